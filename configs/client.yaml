@@ -24,6 +24,8 @@
 #  operation_deadline_ms: 1m
 # First pause before a retry; it doubles up to sixteen times as long.
 #  retry_ms: 100ms
+# What is only read may be so old, and then masters answer that don't lead; while none leads it may be older. 0: always the newest.
+#  stale_ms: 0s
 # A read without an answer for so long is tried at another replica.
 #  read_timeout_ms: 5s
 # A write without an acknowledgement for so long goes on in a new chunk.

@@ -1,10 +1,12 @@
-//! The master that leads gives back what is dead in chunks that files have parts of: as a client, and as root.
+//! The master that leads gives back what is dead in chunks that files have parts of, and writes files together that are in many parts: as a
+//! client, and as root.
 //!
 //! In a closed cluster a master is no user and has no files: there root runs `cairn clean`.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use cairn_core::message::{ClusterStatus, Identity, ServerStatus};
+use cairn_core::client::clean::{self, Cleaned};
+use cairn_core::message::{ClusterStatus, ServerStatus};
 use runtime_real::client::Cluster;
 
 /// It looks so often, and sooner while disks are nearly full: writers wait.
@@ -19,20 +21,73 @@ const LEAST_BYTES: u64 = 256 << 20;
 /// Chunks of which so much is dead are emptied, in this order: the emptiest give back most for each byte that moves.
 const FULL: &[u8] = &[80, 50, 20];
 const USUAL: &[u8] = &[50];
+/// A file that nobody has changed for so long is written together, unless it has few parts.
+const RESTS_MS: u64 = 60_000;
+/// The pause between two looks for such files, and the share of the master's time that they take at the most.
+const BREATH: Duration = Duration::from_millis(20);
+const LOOKS_ONE_IN: u32 = 50;
 
 /// Goes on for as long as the daemon. `address`: where this master is, as the others know it. `reserve`: what writers leave free on each volume.
 pub(crate) async fn run(address: String, reserve: u64) {
-    let root = Identity { user: "root".into(), groups: Vec::new() };
-    let cluster = Cluster::builder().masters([address.clone()]).identity(root).connect();
+    tokio::join!(clean(&address, reserve), gather(&address, reserve));
+}
+
+/// Each has a client of its own: only the one that cleans may use the reserve.
+fn client(address: &str) -> Cluster {
+    Cluster::builder().masters([address]).identity(crate::gateway::root()).connect()
+}
+
+fn leads(status: &ClusterStatus, address: &str) -> bool {
+    status.masters.is_empty()
+        || status.masters.iter().any(|master| master.leads && *master.address.0 == *address)
+}
+
+/// How long so many bytes take at the rate of work in the background.
+fn cost(status: &ClusterStatus, bytes: u64) -> Duration {
+    Duration::from_millis(bytes.saturating_mul(1_000).checked_div(status.move_rate).unwrap_or(0))
+}
+
+/// Goes through all files again and again. Repairs and cleaning go first.
+async fn gather(address: &str, reserve: u64) {
+    let (cluster, mut from, mut round, mut pause) = (client(address), None, Duration::ZERO, EVERY);
+    loop {
+        tokio::time::sleep(pause).await;
+        pause = EVERY;
+        let Ok(status) = cluster.status().await else { continue };
+        if !leads(&status, address)
+            || status.starting
+            || status.repairs > 0
+            || is_nearly_full(&status, reserve)
+        {
+            continue;
+        }
+        let (began, mut gathered) = (Instant::now(), Cleaned::default());
+        match clean::gather(&cluster, from, RESTS_MS, true, &mut gathered).await {
+            Ok(next) => from = next,
+            Err(error) => {
+                tracing::warn!("files in many parts can't be written together now: {error}");
+                continue;
+            }
+        }
+        if gathered.bytes == 0 {
+            round += began.elapsed();
+        }
+        pause = match from {
+            Some(_) => cost(&status, gathered.bytes).saturating_sub(began.elapsed()).max(BREATH),
+            None => EVERY.max(std::mem::take(&mut round) * LOOKS_ONE_IN),
+        };
+    }
+}
+
+async fn clean(address: &str, reserve: u64) {
+    let cluster = client(address);
     let (mut rests, mut known, mut pause) = (Duration::ZERO, 0, EVERY);
     loop {
         tokio::time::sleep(pause).await;
         rests = rests.saturating_sub(pause);
         pause = EVERY;
         let Ok(status) = cluster.status().await else { continue };
-        let leads =
-            |master: &cairn_core::message::MasterStatus| master.leads && *master.address.0 == *address;
-        if !status.masters.is_empty() && !status.masters.iter().any(leads) {
+        if !leads(&status, address) {
             continue;
         }
         if is_nearly_full(&status, reserve) {
@@ -48,6 +103,10 @@ pub(crate) async fn run(address: String, reserve: u64) {
                 Ok(cleaned) if cleaned.parts > 0 => {
                     tracing::info!("{} bytes were moved out of chunks that were mostly dead", cleaned.bytes);
                     rests = Duration::ZERO;
+                    // Where writers wait for room it can't be too quick.
+                    if keep {
+                        pause = pause.max(cost(&status, cleaned.bytes));
+                    }
                     break;
                 }
                 Ok(_) => {}

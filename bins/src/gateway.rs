@@ -75,6 +75,7 @@ pub fn run_gateway(args: GatewayArgs) -> Result<()> {
     let mut options = runtime_real::client::membership::options(identity.as_deref())
         .map_err(|error| Failure::usage(error.to_string()))?;
     options.name_masters(&args.master);
+    options.tuning.stale_ms = 0;
     options.tuning.write_window_bytes = options.tuning.write_window_bytes.min(WINDOW_BYTES);
     options.validate().map_err(|error| Failure::usage(error.to_string()))?;
     if !args.root.starts_with('/') {

@@ -16,6 +16,9 @@ pub struct RequestHeader {
     /// The first owns what the user creates.
     #[prost(string, repeated, tag = "4")]
     pub groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// A master that does not lead may answer a read by what the cluster had so long ago; 0: only the leader.
+    #[prost(uint64, tag = "7")]
+    pub stale_ms: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Empty {}
@@ -560,6 +563,15 @@ pub struct ListPartsRequest {
     pub limit: u32,
     #[prost(uint32, tag = "4")]
     pub dead_percent: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListScatteredRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+    #[prost(message, optional, tag = "2")]
+    pub from: ::core::option::Option<PartPlace>,
+    #[prost(uint64, tag = "3")]
+    pub rest_ms: u64,
 }
 /// A place in a file.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1832,7 +1844,7 @@ pub struct MasterAddresses {
 pub struct MasterError {
     #[prost(
         oneof = "master_error::Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 24"
     )]
     pub body: ::core::option::Option<master_error::Body>,
 }
@@ -1921,6 +1933,9 @@ pub mod master_error {
         /// Whoever asks is not let in. Only releases that know of members are told so.
         #[prost(string, tag = "19")]
         NotAdmitted(::prost::alloc::string::String),
+        /// No master leads, and this one knows how things were so many milliseconds ago. Only who sets `stale_ms` is told so.
+        #[prost(uint64, tag = "24")]
+        Behind(u64),
     }
 }
 /// How a file's bytes are stored; zeros take the master's defaults.
@@ -2236,6 +2251,16 @@ pub struct ReplicaPlace {
     #[prost(bool, tag = "6")]
     pub slow: bool,
 }
+/// Work in the background that is not done yet.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Backlog {
+    #[prost(enumeration = "Chore", tag = "1")]
+    pub chore: i32,
+    #[prost(uint64, tag = "2")]
+    pub left: u64,
+    #[prost(uint64, tag = "3")]
+    pub per_minute: u64,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ClusterStatus {
     #[prost(fixed64, tag = "1")]
@@ -2294,6 +2319,8 @@ pub struct ClusterStatus {
     pub wanted: ::core::option::Option<u32>,
     #[prost(message, repeated, tag = "26")]
     pub masters: ::prost::alloc::vec::Vec<MasterStatus>,
+    #[prost(message, repeated, tag = "45")]
+    pub backlog: ::prost::alloc::vec::Vec<Backlog>,
     /// Of a cluster with members.
     #[prost(message, optional, tag = "27")]
     pub access: ::core::option::Option<AccessStatus>,
@@ -2989,7 +3016,7 @@ pub struct TokenKey {
 pub struct MasterRequest {
     #[prost(
         oneof = "master_request::Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 55, 56, 54, 61, 62, 63, 60, 66, 70"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 80, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 55, 56, 54, 61, 62, 63, 60, 66, 70"
     )]
     pub body: ::core::option::Option<master_request::Body>,
 }
@@ -3083,6 +3110,8 @@ pub mod master_request {
         StatFile(super::StatFileRequest),
         #[prost(message, tag = "43")]
         ListParts(super::ListPartsRequest),
+        #[prost(message, tag = "80")]
+        ListScattered(super::ListScatteredRequest),
         #[prost(message, tag = "44")]
         CheckCreate(super::CheckCreateRequest),
         #[prost(message, tag = "45")]
@@ -3398,6 +3427,41 @@ impl FileKind {
             "FILE_KIND_SOCKET" => Some(Self::Socket),
             "FILE_KIND_CHAR_DEVICE" => Some(Self::CharDevice),
             "FILE_KIND_BLOCK_DEVICE" => Some(Self::BlockDevice),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Chore {
+    Unspecified = 0,
+    Repairs = 1,
+    Drops = 2,
+    Cleaning = 3,
+    Balance = 4,
+}
+impl Chore {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "CHORE_UNSPECIFIED",
+            Self::Repairs => "CHORE_REPAIRS",
+            Self::Drops => "CHORE_DROPS",
+            Self::Cleaning => "CHORE_CLEANING",
+            Self::Balance => "CHORE_BALANCE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "CHORE_UNSPECIFIED" => Some(Self::Unspecified),
+            "CHORE_REPAIRS" => Some(Self::Repairs),
+            "CHORE_DROPS" => Some(Self::Drops),
+            "CHORE_CLEANING" => Some(Self::Cleaning),
+            "CHORE_BALANCE" => Some(Self::Balance),
             _ => None,
         }
     }

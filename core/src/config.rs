@@ -179,6 +179,8 @@ pub struct ClientConfig {
     pub operation_deadline_ms: u64,
     /// First pause before a retry; doubles up to sixteen times as long, with jitter.
     pub retry_ms: u64,
+    /// Names and attributes may be so old, and then masters answer that don't lead; while none leads they may be older. 0: always the newest.
+    pub stale_ms: u64,
     /// A read of one replica without an answer for so long is tried at another.
     pub read_timeout_ms: u64,
     /// A writer whose oldest record is unacknowledged for so long seals the chunk and goes on in a new one.
@@ -213,6 +215,7 @@ impl Default for ClientConfig {
             request_timeout_ms: 5_000,
             operation_deadline_ms: 60_000,
             retry_ms: 100,
+            stale_ms: 0,
             read_timeout_ms: 5_000,
             append_timeout_ms: 4_000,
             settle_ms: 0,

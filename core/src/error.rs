@@ -98,6 +98,9 @@ pub enum MasterError {
     /// are told [`MasterError::PermissionDenied`].
     #[error("{0}")]
     NotAdmitted(String),
+    /// No master serves, and this one knows how things were so many milliseconds ago: longer than whoever asks permits. Clients ask again.
+    #[error("no master leads, and this one knows how things were {0} ms ago")]
+    Behind(u64),
 }
 
 /// Why a chunkserver refused a request.

@@ -22,6 +22,7 @@ pub const MARKS: &[&str] = &[
     "catalog.located_in_trash",
     "catalog.reclaim_goes_on",
     "catalog.retry_applied",
+    "catalog.scattered",
     "catalog.sealed_before",
     "checkpoint.begun",
     "checkpoint.failed",

@@ -18,6 +18,8 @@ pub struct Rules<'a> {
     pub who: Who,
     /// Whether it is answered before a chunkserver has confirmed that the master's log is the right one.
     pub early: Early,
+    /// What a master that does not lead can say to it.
+    pub stale: Stale,
     /// The pack that it names, which lives on by that.
     pub pack: Option<FileId>,
     /// The same of an upload.
@@ -50,6 +52,17 @@ pub enum Early {
     WithoutServers,
 }
 
+/// What a master that does not lead can say to somebody who takes an answer of some age.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stale {
+    /// Who leads.
+    No,
+    /// All of it: the log has the answer.
+    Yes,
+    /// Where bytes may be, while no master leads that knows where they are.
+    WithoutLeader,
+}
+
 /// Whose bytes become a file's. They have to be there, and their end has to be known.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Source<'a> {
@@ -68,6 +81,7 @@ const READ: Rules<'static> = Rules {
     repeatable: false,
     who: Who::All,
     early: Early::No,
+    stale: Stale::No,
     pack: None,
     upload: None,
     source: Source::Nothing,
@@ -83,20 +97,19 @@ impl MasterRequest {
             | Self::Stat { .. }
             | Self::StatFile { .. }
             | Self::Xattrs { .. }
-            | Self::Locate { .. }
-            | Self::LocateFile { .. }
-            | Self::CheckCreate { .. }
             | Self::ListTrash { .. }
             | Self::ListClasses { .. }
-            | Self::ListSnapshots { .. }
-            | Self::ReportBadReplica { .. }
-            | Self::Masters => READ,
+            | Self::Masters => Rules { stale: Stale::Yes, ..READ },
+            Self::Locate { .. } | Self::LocateFile { .. } => Rules { stale: Stale::WithoutLeader, ..READ },
+            Self::CheckCreate { .. } | Self::ListSnapshots { .. } | Self::ReportBadReplica { .. } => READ,
             Self::ClusterStatus => Rules { early: Early::Yes, ..READ },
             Self::Fsck { .. } | Self::ListStrays { .. } => {
                 Rules { who: Who::Root, early: Early::Yes, ..READ }
             }
             Self::WeighSnapshots { .. } => READ,
-            Self::ListParts { .. } | Self::FindUsers { .. } => Rules { who: Who::Root, ..READ },
+            Self::ListParts { .. } | Self::ListScattered { .. } | Self::FindUsers { .. } => {
+                Rules { who: Who::Root, ..READ }
+            }
             Self::ListMembers { .. } => Rules { early: Early::UnlessOutdated, ..READ },
             Self::TestLock { holder: pack, .. } => Rules { pack: Some(*pack), ..READ },
             // A pack's writer whose bytes take long says so in the same way as an upload's.

@@ -60,3 +60,30 @@ fn small_files_share_chunks_that_are_cleaned() {
         assert!(dev.cairn(&["cat", &format!("/many/{number}")]).bytes() == small(number));
     }
 }
+
+#[test]
+fn a_file_in_many_parts_is_written_together_and_its_holes_stay() {
+    let dev = Dev::start();
+    let mut bytes = noise(5, 2 << 20);
+    dev.cairn_with(&["put", "-", "/image"], &bytes).ok();
+    dev.cairn(&["truncate", "--size", "64MiB", "/image"]).ok();
+    bytes.resize(64 << 20, 0);
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let cluster = runtime_real::client::Cluster::connect([dev.master()]);
+        let file = cluster.edit("/image").await.unwrap();
+        // Every other block of the data, the last one first; and a few in the hole.
+        for at in (0..256).rev().map(|block| block * 8_192).chain((1..30).map(|block| block << 21)) {
+            let block = noise(at as u64, 4_096);
+            bytes[at..at + 4_096].copy_from_slice(&block);
+            file.write_at(at as u64, block).await.unwrap();
+        }
+        file.sync().await.unwrap();
+    });
+    let parts = || dev.cairn(&["stat", "--json", "/image"]).json()[0]["extents"].as_u64().unwrap();
+    let before = parts();
+    let said = dev.cairn(&["clean", "--json"]).json().remove(0);
+    assert!(parts() <= before - 500, "{before} parts, then {}", parts());
+    assert!(said["gathered_bytes"].as_u64().unwrap() < 24 << 20, "{said}");
+    assert!(dev.cairn(&["cat", "/image"]).bytes() == bytes);
+    assert_eq!(dev.cairn(&["clean", "--json"]).json()[0]["gathered_parts"], 0, "it comes to an end");
+}

@@ -101,3 +101,31 @@ fn a_blank_directory_becomes_a_cluster_only_if_no_other_master_is_named_or_when_
     cluster.wait_settled();
     assert_eq!(id(&cluster), Some(first));
 }
+
+#[test]
+fn a_command_finds_masters_that_it_was_not_told_of_and_reads_while_none_leads() {
+    let mut cluster = Daemons::start(3);
+    let first = cluster.master().to_owned();
+    let mut others = cluster.more_masters();
+    for master in &others {
+        cluster.cairn(&["admin", "masters", "add", master.address()]).ok();
+    }
+    let bytes = noise(6, 3_000_000);
+    cluster.cairn_with(&["--master", &first, "put", "-", "/file"], &bytes).ok();
+    cluster.master_daemon.kill();
+    cluster.cairn(&["--master", &first, "mkdir", "/found"]).ok();
+    assert!(cluster.cairn(&["--stale", "5s", "rm", "/file"]).failed(2).contains("only read"));
+    assert!(cluster.cairn(&["--stale", "soon", "ls", "/"]).failed(2).contains("give a time"));
+
+    // The one that is left knows that /found counts once something later does.
+    cluster.cairn(&["chmod", "700", "/found"]).ok();
+    others[0].kill();
+    let said = eventually("it says that none leads", || {
+        let listed = cluster.cairn_command(&["--stale", "1s", "ls", "/"]).output().unwrap();
+        assert_eq!(String::from_utf8_lossy(&listed.stdout), "file\nfound/\n");
+        String::from_utf8(listed.stderr).ok().filter(|said| said.contains("no master leads"))
+    });
+    assert!(said.contains("this is how things were up to"), "{said}");
+    assert!(cluster.cairn(&["--quiet", "--stale", "1s", "cat", "/file"]).bytes() == bytes);
+    cluster.cairn(&["--timeout", "1", "ls", "/"]).failed(4);
+}

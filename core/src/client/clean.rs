@@ -1,12 +1,12 @@
 //! Giving back what is dead in chunks that files have parts of. What still lives there is read, appended to a pack and put in its place, after
-//! which nobody refers to the old chunk.
+//! which nobody refers to the old chunk. Files in many small parts are written together in the same way.
 //!
 //! No file changes by it: its content keeps its number, and whoever changes or copies a file meanwhile keeps the old chunk, which is then
 //! cleaned another time. This is done by a client, so the bytes go the way on which all others go, with the same checks.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use core::future::{Future, poll_fn};
 use core::pin::Pin;
 use core::task::Poll;
@@ -14,7 +14,7 @@ use core::task::Poll;
 use super::{Caller, ClientRequest, ClientResponse, FileEdit};
 use crate::error::{ClientError, MasterError};
 use crate::id::ChunkId;
-use crate::message::{LivePart, MasterReply, MasterRequest, PartPlace};
+use crate::message::{FilePlan, LivePart, MasterReply, MasterRequest, PartPlace};
 
 /// Parts that are moved at once.
 const AT_ONCE: usize = 64;
@@ -22,6 +22,8 @@ const AT_ONCE: usize = 64;
 const AT_ONCE_BYTES: u64 = 32 << 20;
 /// Parts asked for with one request.
 const PAGE: u32 = 1_000;
+/// A file that changes so often between two questions is gathered another time.
+const LOCATE_TRIES: u32 = 20;
 
 /// What was done.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -48,7 +50,8 @@ pub async fn clean<C: Caller>(
     let (mut cleaned, mut after, mut read) = (Cleaned::default(), None, 0);
     let mut before = cleaned;
     loop {
-        let (parts, next) = page(caller, after, dead_percent).await?;
+        let (parts, next) =
+            page(caller, MasterRequest::ListParts { after, limit: PAGE, dead_percent }).await?;
         let mut rest = &parts[..];
         while !rest.is_empty() && read < most_bytes {
             let mut bytes = 0;
@@ -96,10 +99,8 @@ pub async fn clean<C: Caller>(
 
 async fn page<C: Caller>(
     caller: &C,
-    after: Option<PartPlace>,
-    dead_percent: u8,
+    request: MasterRequest,
 ) -> Result<(Vec<LivePart>, Option<PartPlace>), ClientError> {
-    let request = MasterRequest::ListParts { after, limit: PAGE, dead_percent };
     match caller.call(ClientRequest::Master(request)).await? {
         ClientResponse::Master(MasterReply::Parts { parts, next }) => Ok((parts, next)),
         other => Err(unexpected(&other)),
@@ -120,21 +121,100 @@ async fn move_part<C: Caller>(caller: &C, part: &LivePart, keep: bool) -> Result
     };
     let read = caller.call(ClientRequest::Read { handle, offset, length }).await;
     caller.call(ClientRequest::Release { handle }).await?;
-    let data = match read? {
-        ClientResponse::Data(mut pieces) if pieces.len() == 1 => pieces.remove(0),
-        ClientResponse::Data(pieces) => {
-            let mut whole = BytesMut::with_capacity(length as usize);
-            pieces.iter().for_each(|piece| whole.extend_from_slice(piece));
-            Bytes::from(whole)
-        }
-        other => return Err(unexpected(&other)),
-    };
+    let data = joined(read?)?;
     if data.len() != length as usize {
         let text = alloc::format!("{} of {length} bytes at {offset} of a file of {ends}", data.len());
         return Err(ClientError::Master(MasterError::Changed(text)));
     }
-    let edits = Vec::from([FileEdit::Move { offset, chunk, at, data, keep }]);
+    let edits = Vec::from([FileEdit::Move { offset, chunk, at, data, keep, shares: true }]);
     caller.call(ClientRequest::Edit { file, storage: (replication, 0), edits }).await.map(drop)
+}
+
+fn joined(read: ClientResponse) -> Result<Bytes, ClientError> {
+    match read {
+        ClientResponse::Data(mut pieces) if pieces.len() == 1 => Ok(pieces.remove(0)),
+        ClientResponse::Data(pieces) => Ok(pieces.concat().into()),
+        other => Err(unexpected(&other)),
+    }
+}
+
+/// Writes the next stretches of files together that consist of many small parts, and returns where to go on; `None` at the end of all files. Root only.
+/// Of files that were changed within `rest_ms`, only the worst. `keep` as in [`clean`].
+///
+/// # Errors
+/// The master's refusal, or that it can't be reached.
+pub async fn gather<C: Caller>(
+    caller: &C,
+    from: Option<PartPlace>,
+    rest_ms: u64,
+    keep: bool,
+    gathered: &mut Cleaned,
+) -> Result<Option<PartPlace>, ClientError> {
+    let (stretches, next) = page(caller, MasterRequest::ListScattered { from, rest_ms }).await?;
+    for stretch in stretches {
+        match gather_stretch(caller, stretch, keep).await {
+            Ok(parts) => {
+                gathered.parts += parts;
+                gathered.bytes += u64::from(stretch.length);
+            }
+            Err(ClientError::Closed) => return Err(ClientError::Closed),
+            Err(_) => gathered.left += 1,
+        }
+    }
+    Ok(next)
+}
+
+/// Moves all parts of a stretch in their order, so that they follow each other in the pack, and are one. A part that is written over meanwhile stays
+/// out of that alone.
+async fn gather_stretch<C: Caller>(caller: &C, stretch: LivePart, keep: bool) -> Result<u64, ClientError> {
+    let plan = locate(caller, stretch).await?;
+    let places: Vec<_> = plan
+        .extents
+        .iter()
+        .map(|part| (part.file_offset, part.chunk.chunk, part.chunk_offset, part.length))
+        .collect();
+    let bytes: u64 = places.iter().map(|(.., length)| length).sum();
+    // The parts at its ends may have become large ones.
+    if places.len() < 2 || bytes > AT_ONCE_BYTES {
+        return Ok(0);
+    }
+    let mut rest = joined(caller.call(ClientRequest::Fetch(plan)).await?)?;
+    if rest.len() as u64 != bytes {
+        return Err(ClientError::Master(MasterError::Changed(alloc::format!("{}", stretch.place.file))));
+    }
+    let edits = places.iter().map(|&(offset, chunk, at, length)| {
+        let data = rest.split_to(length as usize);
+        // The zeros of a hole are the same few again and again, and would never join their neighbours.
+        let shares = data.iter().any(|byte| *byte != 0);
+        FileEdit::Move { offset, chunk, at: at as u32, data, keep, shares }
+    });
+    let (file, storage) = (stretch.place.file, (stretch.replication, 0));
+    caller.call(ClientRequest::Edit { file, storage, edits: edits.collect() }).await?;
+    Ok(places.len() as u64)
+}
+
+/// Where the bytes of a stretch are now. A file that is being written has another content every moment.
+async fn locate<C: Caller>(caller: &C, stretch: LivePart) -> Result<FilePlan, ClientError> {
+    let LivePart { place: PartPlace { file: node, offset }, mut content, length, .. } = stretch;
+    let mut tries = 0..LOCATE_TRIES;
+    loop {
+        let request = MasterRequest::LocateFile { file: content, offset, length: length.into() };
+        match caller.call(ClientRequest::Master(request)).await {
+            Ok(ClientResponse::Master(MasterReply::Located(mut plan))) => {
+                // What somebody appends to is no part yet.
+                let tail = plan.tail.take().map_or(u64::MAX, |tail| tail.file_offset);
+                plan.extents.retain(|part| part.file_offset < tail);
+                return Ok(plan);
+            }
+            Ok(other) => return Err(unexpected(&other)),
+            Err(ClientError::Master(MasterError::NotFound(_))) if tries.next().is_some() => {}
+            Err(error) => return Err(error),
+        }
+        match caller.call(ClientRequest::Master(MasterRequest::StatFile { file: node })).await? {
+            ClientResponse::Master(MasterReply::Status(status)) => content = status.id,
+            other => return Err(unexpected(&other)),
+        }
+    }
 }
 
 /// Waits for all of them, which go on side by side.

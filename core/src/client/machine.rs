@@ -322,6 +322,19 @@ impl Client {
             ClientRequest::Read { handle, offset, length } => {
                 self.on_read(now, call, handle, (offset, length), effects)
             }
+            ClientRequest::Fetch(plan) => {
+                let Some((first, last)) = plan.extents.first().zip(plan.extents.last()) else {
+                    return effects.reply(call, Ok(ClientResponse::Data(Vec::new())));
+                };
+                let (path, range) =
+                    (format!("{}", plan.file), first.file_offset..last.file_offset + last.length);
+                self.reads.insert(call, ReadCall::new(call, identity, path.into(), plan.file, range, now));
+                self.sources.cache.insert(plan);
+                return self.with_read(now, call, effects, |read, cx, sources| read.pump(cx, sources));
+            }
+            ClientRequest::Age => {
+                return effects.reply(call, Ok(ClientResponse::Age(self.requests.stale.oldest_ms)));
+            }
             ClientRequest::Release { handle } => {
                 let found = self.readers.remove(&handle).is_some();
                 self.cancel_followers(now, handle, effects);

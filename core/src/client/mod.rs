@@ -14,6 +14,7 @@ mod reader;
 mod requests;
 mod retry;
 mod sources;
+mod stale;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -33,7 +34,7 @@ use serde::{Deserialize, Serialize};
 use crate::config::ClientConfig;
 use crate::error::ClientError;
 use crate::id::{Address, ChunkId, FileId, HandleId, UploadId};
-use crate::message::{FileStatus, Identity, MasterReply, MasterRequest, StorageOptions};
+use crate::message::{FilePlan, FileStatus, Identity, MasterReply, MasterRequest, StorageOptions};
 
 /// What a client is built from.
 #[derive(Clone, Debug)]
@@ -154,6 +155,10 @@ pub enum ClientRequest {
         /// From `Opened`.
         handle: HandleId,
     },
+    /// Reads all that a plan names, whatever has become of the file since. → [`ClientResponse::Data`]
+    Fetch(FilePlan),
+    /// Whether answers were taken while no master led, whatever `stale_ms` permits. → [`ClientResponse::Age`]
+    Age,
 }
 
 /// One change of a file.
@@ -211,6 +216,8 @@ pub enum FileEdit {
         data: Bytes,
         /// Whether the old place stays for a while.
         keep: bool,
+        /// Whether they may lie where the same were moved to for somebody else, and not beside their neighbours.
+        shares: bool,
     },
 }
 
@@ -287,6 +294,8 @@ pub enum ClientResponse {
     },
     /// Bytes, in order.
     Data(Vec<Bytes>),
+    /// How old the oldest of them was, in milliseconds.
+    Age(Option<u64>),
 }
 
 /// Whatever answers client calls: a simulated client, or one on a real network.

@@ -344,8 +344,11 @@ impl Client {
                 job.parts = job
                     .changes
                     .iter()
-                    .flat_map(|change| parts_of(job.file, change, open.record_bytes))
-                    .map(|part| part.shared(&pack.moved))
+                    .flat_map(|change| {
+                        let shares = matches!(change, FileEdit::Move { shares: true, .. });
+                        let (parts, moved) = (parts_of(job.file, change, open.record_bytes), &pack.moved);
+                        parts.into_iter().map(move |part| if shares { part.shared(moved) } else { part })
+                    })
                     .collect();
                 job.missing = Some(job.parts.iter().filter(|part| !part.bytes.is_empty()).count());
             }
@@ -667,7 +670,7 @@ fn parts_of(file: FileId, change: &FileEdit, record_bytes: u64) -> Vec<Part> {
             let bytes = Bytes::from(alloc::vec![0; zeros.min(record_bytes) as usize]);
             Vec::from([Part { edit: Edit::Fill { file, length: *length, piece: piece(&bytes) }, bytes }])
         }
-        FileEdit::Move { offset, chunk, at, data, keep } => {
+        FileEdit::Move { offset, chunk, at, data, keep, .. } => {
             let parts = cut(data).into_iter().map(|(skip, bytes)| {
                 let (offset, from) = (offset + skip, at + skip as u32);
                 let edit =

@@ -8,12 +8,14 @@ use alloc::vec::Vec;
 
 use super::action::{Context, Origin};
 use super::retry::pause;
+use super::stale::Staleness;
 use crate::config::ms;
 use crate::error::{ClientError, MasterError};
 use crate::id::{Address, ClientId, Peer, RequestId};
 use crate::masters::{Masters, leader_named};
 use crate::message::{Identity, MasterReply, MasterRequest, Message};
 use crate::reached;
+use crate::requests::Stale;
 use crate::time::{Span, Time};
 
 /// So many changes may be under way from the oldest one on. A master remembers the outcomes of the latest 64 of a client: of an older one that
@@ -70,6 +72,7 @@ pub(super) struct Requests {
     learn_at: Option<Time>,
     /// How often a request was sent again.
     pub(super) resent: u64,
+    pub(super) stale: Staleness,
 }
 
 /// Since when a master has said nothing, and whether it was asked something since.
@@ -100,6 +103,16 @@ struct Pending {
     referred: bool,
     timer: Time,
     last_error: Option<MasterError>,
+    /// How old the catalog was of a master that was asked for it while none led.
+    age_ms: Option<u64>,
+}
+
+impl Pending {
+    /// Whether an answer of some age will do. Not for what the client goes on to change.
+    fn may_be_stale(&self, cx: &Context<'_>) -> bool {
+        let only_reads = matches!(self.then, Origin::Call(_) | Origin::Open { .. } | Origin::Locate { .. });
+        cx.config.stale_ms > 0 && only_reads && self.body.rules().stale != Stale::No
+    }
 }
 
 impl Requests {
@@ -117,6 +130,7 @@ impl Requests {
             timers: BTreeSet::new(),
             learn_at: None,
             resent: 0,
+            stale: Staleness::default(),
         }
     }
 
@@ -156,9 +170,19 @@ impl Requests {
         self.last.0 += 1;
         let timer = cx.now;
         let Queued { identity, body, then, deadline } = asked;
-        let (asked, last_error) = (None, None);
-        let pending =
-            Pending { identity, body, then, deadline, attempt: 0, asked, referred: false, timer, last_error };
+        let (asked, last_error, age_ms) = (None, None, None);
+        let pending = Pending {
+            identity,
+            body,
+            then,
+            deadline,
+            attempt: 0,
+            asked,
+            referred: false,
+            timer,
+            last_error,
+            age_ms,
+        };
         self.timers.insert((timer, self.last));
         self.pending.insert(self.last, pending);
         self.send(cx, self.last);
@@ -173,8 +197,21 @@ impl Requests {
         result: Result<MasterReply, MasterError>,
     ) -> Option<Outcome> {
         self.heard(cx.now, from);
+        let Peer::Dial(master) = from else { return None };
         match result {
+            Err(error @ MasterError::Behind(age_ms)) => {
+                // Long enough for all to be asked, also past one that is silent.
+                self.stale.on_behind(cx.now, master, age_ms, Span(quiet(cx).0 * 3 / 2));
+                match self.stale.source(cx.now).is_some() && self.pending.contains_key(&request) {
+                    true => self.send(cx, request),
+                    false => self.on_refused(cx, from, request, error),
+                }
+                None
+            }
             Err(error @ (MasterError::Unavailable(_) | MasterError::Busy(_))) => {
+                if self.pending.get_mut(&request).and_then(|pending| pending.age_ms.take()).is_some() {
+                    self.stale.forget(Some(master));
+                }
                 self.on_refused(cx, from, request, error);
                 None
             }
@@ -189,8 +226,13 @@ impl Requests {
                 let pending = self.pending.remove(&request)?;
                 self.timers.remove(&(pending.timer, request));
                 self.end(cx, request);
-                if let Peer::Dial(master) = from {
-                    self.leave_silent(cx, master);
+                self.leave_silent(cx, master);
+                match pending.age_ms {
+                    None => self.stale.forget(None),
+                    age_ms => self.stale.oldest_ms = self.stale.oldest_ms.max(age_ms),
+                }
+                if pending.body.rules().changes {
+                    self.stale.on_changed(cx.now);
                 }
                 if cx.now >= *self.learn_at.get_or_insert(cx.now + LEARN_AFTER) {
                     self.learn_at = Some(cx.now + LEARN_EVERY);
@@ -234,7 +276,9 @@ impl Requests {
         let leader = leader_named(&error);
         // One that is about to lead has said so itself.
         let leads = leader.as_ref().is_some_and(|leader| *from == Peer::Dial(leader.clone()));
-        let rotate = matches!(error, MasterError::Unavailable(_) | MasterError::Outdated(_)) && !leads;
+        let rotate =
+            matches!(error, MasterError::Unavailable(_) | MasterError::Outdated(_) | MasterError::Behind(_))
+                && !leads;
         let leader = leader.filter(|leader| !self.is_silent(cx, leader));
         let Some(pending) = self.pending.get_mut(&request) else { return };
         pending.last_error = Some(error);
@@ -309,6 +353,7 @@ impl Requests {
                     continue;
                 }
                 reached!("client.request_timed_out");
+                self.stale.forget(Some(&asked));
                 self.rotate_from(&asked);
             }
             self.send(cx, request);
@@ -362,6 +407,12 @@ impl Requests {
     }
 
     fn send(&mut self, cx: &mut Context<'_>, request: RequestId) {
+        if self.pending.get(&request).is_some_and(|pending| pending.may_be_stale(cx)) {
+            let source = self.stale.source(cx.now).map(|(master, _)| master);
+            // Readers spread over all masters.
+            let any = || cx.rng.pick(&self.masters.iter().collect::<Vec<_>>()).copied();
+            self.current = source.or(self.current.as_ref()).or_else(any).cloned();
+        }
         let Some(master) = self.current.clone().or_else(|| self.masters.iter().next().cloned()) else {
             // Nobody is there to ask; it ends with its time.
             return self.arm(request, cx.now + request_timeout(cx));
@@ -413,12 +464,18 @@ impl Requests {
         self.arm(request, at);
     }
 
-    fn post(&self, cx: &mut Context<'_>, request: RequestId, master: Address) {
-        let Some(pending) = self.pending.get(&request) else { return };
+    fn post(&mut self, cx: &mut Context<'_>, request: RequestId, master: Address) {
+        let Some(pending) = self.pending.get_mut(&request) else { return };
+        let (stale_ms, age_ms) = match pending.may_be_stale(cx) {
+            true => self.stale.terms(cx.now, &master, cx.config.stale_ms),
+            false => (0, None),
+        };
+        pending.age_ms = pending.age_ms.max(age_ms);
         let message = Message::MasterRequest {
             client: self.client,
             request,
             identity: (*pending.identity).clone(),
+            stale_ms,
             body: pending.body.clone(),
         };
         cx.send(Peer::Dial(master), message);

@@ -157,6 +157,7 @@ impl ClientConfig {
         within("request_timeout_ms", self.request_timeout_ms, 1..=DAY_MS)?;
         within("operation_deadline_ms", self.operation_deadline_ms, 1..=u64::MAX)?;
         within("retry_ms", self.retry_ms, 1..=DAY_MS)?;
+        within("stale_ms", self.stale_ms, 0..=365 * DAY_MS)?;
         within("read_timeout_ms", self.read_timeout_ms, 1..=DAY_MS)?;
         within("append_timeout_ms", self.append_timeout_ms, 1..=DAY_MS)?;
         within("keep_upload_ms", self.keep_upload_ms, 1..=DAY_MS)?;

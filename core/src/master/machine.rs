@@ -130,8 +130,8 @@ pub(super) fn audit(lines: impl IntoIterator<Item = String>, fx: &mut Fx) {
 impl Master {
     fn on_message(&mut self, now: Time, from: Peer, message: Message, fx: &mut Fx) {
         match message {
-            Message::MasterRequest { client, request, identity, body } => {
-                self.on_request(now, from, (client, request), identity, body, fx);
+            Message::MasterRequest { client, request, identity, stale_ms, body } => {
+                self.on_request(now, from, (client, request), identity, stale_ms, body, fx);
             }
             Message::FromServer(message) => self.on_server_message(now, from, message, fx),
             Message::Masters(letter) if self.access.is_master(&from) => {
@@ -174,6 +174,7 @@ impl Master {
             self.settle_acceptance(now);
             self.compare_servers(now, fx);
             self.compare_media();
+            self.measure_backlog(now);
             let sessions = self.servers.iter().filter_map(|(id, server)| Some((id, server.peer.clone()?)));
             for (peer, keys) in self.access.turn_keys(now, sessions) {
                 fx.send(peer, keys);

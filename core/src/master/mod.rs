@@ -18,6 +18,7 @@ mod requests;
 mod roles;
 mod servers;
 mod snapshots;
+mod stale;
 mod status;
 mod survey;
 #[cfg(test)]

@@ -34,7 +34,7 @@ pub(super) const MAX_PAGE: u32 = 1_000;
 /// Replicas of what is in memory alone: it need not last.
 const SCRATCH_REPLICAS: u8 = 2;
 /// The most extents of one answer.
-const MAX_EXTENTS: usize = 1_000;
+pub(super) const MAX_EXTENTS: usize = 1_000;
 
 /// Why nothing changes, and what to do.
 pub(super) const NO_SPACE: &str = "no space for the operation log; free some on the master's disk";
@@ -73,16 +73,20 @@ impl Master {
         from: Peer,
         asked: (ClientId, RequestId),
         identity: Identity,
+        stale_ms: u64,
         body: MasterRequest,
         fx: &mut Fx,
     ) {
         self.clients.requests += 1;
-        self.group.callers.on_client(now, asked.0);
-        if let Err(error) = self.readiness(now)
-            && !(self.is_ready() && self.is_served_early(&body))
-        {
-            let error = self.who_leads(now).unwrap_or(error);
-            return self.reply(from, asked.1, Err(error), fx);
+        let is_stale = self.answers_stale(now, stale_ms, &body);
+        if !is_stale {
+            self.group.callers.on_client(now, asked.0);
+            if let Err(error) = self.readiness(now)
+                && !(self.is_ready() && self.is_served_early(&body))
+            {
+                let error = self.who_leads(now).unwrap_or(error);
+                return self.reply(from, asked.1, Err(error), fx);
+            }
         }
         let at = self.wall.at(now);
         let (client, identity) = match self.access.admit(&self.catalog, at, &from, asked, identity, &body) {
@@ -92,6 +96,10 @@ impl Master {
                 return self.send_reply(from, asked.1, Err(error), fx);
             }
         };
+        if is_stale {
+            let answer = self.read_stale(now, stale_ms, &identity, body);
+            return self.reply(from, asked.1, answer, fx);
+        }
         let asked = (client, asked.1);
         self.touch_upload(now, &identity, &body);
         if body.rules().changes && !self.admit_change(&from, asked, &identity, &body, fx) {
@@ -374,6 +382,12 @@ impl Master {
                 );
                 Ok(MasterReply::Trash { entries, more })
             }
+            MasterRequest::ListScattered { from, rest_ms } => {
+                self.catalog.require_root(identity)?;
+                let (parts, next) =
+                    self.catalog.scattered(from, (self.wall.at(now), rest_ms), self.config.chunk_bytes);
+                Ok(MasterReply::Parts { parts, next })
+            }
             MasterRequest::KeepUpload { upload } => {
                 self.catalog.writable_upload(identity, upload).map(|_| MasterReply::Done)
             }
@@ -649,6 +663,7 @@ pub(super) fn to_change(
         | MasterRequest::CheckCreate { .. }
         | MasterRequest::TestLock { .. }
         | MasterRequest::KeepUpload { .. }
+        | MasterRequest::ListScattered { .. }
         | MasterRequest::ListTrash { .. }
         | MasterRequest::ListClasses { .. }
         | MasterRequest::ListSnapshots { .. }

@@ -120,6 +120,7 @@ impl Master {
             masters: self.group.masters_status(self.view(now)),
             access: self.access.status(),
             quorum: resolve_options(StorageOptions::default(), &self.config).quorum,
+            backlog: self.left_to_do(now),
             moves,
             bytes_to_move,
             move_rate: self.config.background_bytes_per_second,

@@ -74,6 +74,8 @@ struct List {
     since: u64,
     parts: Vec<LivePart>,
     is_cut: bool,
+    /// Bytes of those that nobody was told of yet.
+    left: u64,
 }
 
 /// All that is known.
@@ -92,6 +94,8 @@ pub(super) struct Surveyor {
     list: List,
     /// When a part was asked for last.
     listed: Time,
+    /// Bytes of all parts that were.
+    handed_out: u64,
 }
 
 impl Surveyor {
@@ -104,10 +108,19 @@ impl Surveyor {
         [("parts of chunks that are looked for", job + self.list.parts.len() + self.questions.len())]
     }
 
+    /// Bytes that the cleaner has yet to ask for, and that it has.
+    pub(super) fn cleaning(&self) -> (u64, u64) {
+        (self.list.left, self.handed_out)
+    }
+
     /// Whether what only snapshots kept may be about to go.
     pub(super) fn is_under_way(&self) -> bool {
         matches!(self.job, Some(Job::Survey(_)))
     }
+}
+
+fn bytes_of(parts: &[LivePart]) -> u64 {
+    parts.iter().map(|part| u64::from(part.length)).sum()
 }
 
 impl Master {
@@ -177,10 +190,13 @@ impl Master {
     }
 
     /// A page of [`About::Parts`].
-    fn next_parts(&self, after: PartPlace, limit: usize) -> MasterReply {
-        let list = &self.surveyor.list;
+    fn next_parts(&mut self, after: PartPlace, limit: usize) -> MasterReply {
+        let list = &mut self.surveyor.list;
         let from = if after.file.0 == list.since { after.offset as usize } else { list.parts.len() };
         let parts: Vec<LivePart> = list.parts.iter().skip(from).take(limit).copied().collect();
+        let bytes = bytes_of(&parts).min(list.left);
+        list.left -= bytes;
+        self.surveyor.handed_out += bytes;
         let (file, end) = (FileId(list.since), from.saturating_add(parts.len()));
         let next = match end < list.parts.len() {
             true => Some(PartPlace { file, offset: end as u64 }),
@@ -283,7 +299,7 @@ impl Master {
         match about {
             About::Parts { limit, .. } => {
                 let parts = self.catalog.movable(finder);
-                self.surveyor.list = List { since, parts, is_cut };
+                self.surveyor.list = List { since, left: bytes_of(&parts), parts, is_cut };
                 self.next_parts(PartPlace { file: FileId(since), offset: 0 }, *limit)
             }
             About::Users(chunk) => self.catalog.users_of(*chunk, finder),

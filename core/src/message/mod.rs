@@ -22,6 +22,9 @@ use crate::access::Token;
 use crate::error::MasterError;
 use crate::id::{ClientId, RequestId, ServerId};
 
+/// The `stale_ms` of somebody who has found no master that leads, and takes what another one has.
+pub const ANY_AGE: u64 = u64::MAX;
+
 /// A message of any conversation. The first five travel by gRPC, the last two by data frames.
 #[derive(Clone, Debug, PartialEq, Hash, Serialize, Deserialize)]
 pub enum Message {
@@ -33,6 +36,8 @@ pub enum Message {
         request: RequestId,
         /// As whom. Asserted by the client: what the master makes of it depends on who has proven to be there.
         identity: Identity,
+        /// A master that does not lead may answer a read by what the cluster had so long ago, or at [`ANY_AGE`]; 0: only the leader.
+        stale_ms: u64,
         /// What.
         body: MasterRequest,
     },

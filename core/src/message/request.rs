@@ -362,6 +362,13 @@ pub enum MasterRequest {
         /// Only of chunks of which so much is dead.
         dead_percent: u8,
     },
+    /// The next stretches of files that consist of many small parts (root only). → [`MasterReply::Parts`], which has a stretch for a part
+    ListScattered {
+        /// Where the last answer said to go on.
+        from: Option<PartPlace>,
+        /// Of a file that was changed less than so long ago, only the worst.
+        rest_ms: u64,
+    },
     /// The attributes of a file that was looked at before, without a path. → [`MasterReply::Status`]
     StatFile {
         /// Its [`FileStatus::node`](super::FileStatus::node).
@@ -581,6 +588,7 @@ lines! {
     EndPack { pack } "EndPack pack={}", pack.0;
     CheckCreate { path, replace } "CheckCreate path={path:?} replace={replace}";
     ListParts { after } "ListParts after={}", after.map_or(0, |place| place.file.0);
+    ListScattered { from } "ListScattered from={}", from.map_or(0, |place| place.file.0);
     FindUsers { chunk } "FindUsers {chunk}";
     WeighSnapshots { path, names } "WeighSnapshots path={path:?} names={names:?}";
     StatFile { file } "StatFile id={}", file.0;

@@ -73,6 +73,8 @@ pub struct ClusterStatus {
     pub access: Option<Box<AccessStatus>>,
     /// How many chunkservers a new file takes at least, if it asks for nothing else; 0 from a master that does not tell.
     pub quorum: u8,
+    /// What is left to do in the background, the most urgent first.
+    pub backlog: Vec<Backlog>,
     /// Chunks that are on their way to disks where they are kept better.
     pub moves: u64,
     /// Bytes that are still to move from disks that are much fuller than others.
@@ -98,6 +100,51 @@ impl ClusterStatus {
         live.fold((0, 0), |(total, free): (u64, u64), server| {
             (total.saturating_add(server.total_bytes), free.saturating_add(server.free_bytes))
         })
+    }
+}
+
+/// Work in the background that is not done yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Backlog {
+    /// Which.
+    pub chore: Chore,
+    /// How much, in the unit that [`Chore`] names.
+    pub left: u64,
+    /// How much was done in a minute lately.
+    pub per_minute: u64,
+}
+
+impl Backlog {
+    /// How long it takes if it goes on like that. `None`: it has not got on yet.
+    pub fn seconds(&self) -> Option<u64> {
+        (self.per_minute > 0).then(|| self.left.saturating_mul(60).div_ceil(self.per_minute))
+    }
+}
+
+/// A kind of work in the background.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Chore {
+    /// Chunks to copy: they lack a replica, or have one on a server that is to go.
+    Repairs,
+    /// Replicas to drop.
+    Drops,
+    /// Bytes to move out of chunks that are mostly dead.
+    Cleaning,
+    /// Bytes to move to emptier disks.
+    Balance,
+}
+
+impl Chore {
+    /// What people call it, and what is counted of it.
+    pub fn words(self) -> (&'static str, &'static str) {
+        match self {
+            Chore::Repairs => ("repairs", "chunks"),
+            Chore::Drops => ("drops", "replicas"),
+            Chore::Cleaning => ("cleaning", "bytes"),
+            Chore::Balance => ("balance", "bytes"),
+        }
     }
 }
 

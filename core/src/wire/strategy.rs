@@ -15,11 +15,11 @@ use crate::id::{
     Incarnation, ProcessId, RequestId, ServerId, SessionId, TrashId, UploadId, VolumeId, WriterId,
 };
 use crate::message::{
-    AccessStatus, AppendMessage, ChunkUser, ChunkUsers, ClusterStatus, Deletion, DropReason, Edit, Edited,
-    ExtentPlan, FileKind, FilePlan, FileStatus, FileToDelete, Finding, FromServer, Grant, Identity,
-    Invitation, LivePart, Lock, LockKind, LockPlace, LogPosition, MasterReply, MasterRequest, MasterStatus,
-    Medium, Member, MemberStatus, Message, Pace, Pack, PartPlace, Piece, Problem, ReadMessage, Replaces,
-    ReplicaPlace, ReplicaReport, ReplicaState, Schedule, SealedChunk, ServerStatus, StorageClass,
+    AccessStatus, AppendMessage, Backlog, Chore, ChunkUser, ChunkUsers, ClusterStatus, Deletion, DropReason,
+    Edit, Edited, ExtentPlan, FileKind, FilePlan, FileStatus, FileToDelete, Finding, FromServer, Grant,
+    Identity, Invitation, LivePart, Lock, LockKind, LockPlace, LogPosition, MasterReply, MasterRequest,
+    MasterStatus, Medium, Member, MemberStatus, Message, Pace, Pack, PartPlace, Piece, Problem, ReadMessage,
+    Replaces, ReplicaPlace, ReplicaReport, ReplicaState, Schedule, SealedChunk, ServerStatus, StorageClass,
     StorageOptions, Stranger, Stray, ToServer, Traffic, TrashEntry, UserKind, VolumeCondition, VolumeStatus,
     Vote, WriterMark,
 };
@@ -425,6 +425,11 @@ fn cluster_status() -> impl Strategy<Value = ClusterStatus> {
                 masters,
                 access,
                 quorum: n[17] as u8,
+                backlog: [Chore::Repairs, Chore::Drops, Chore::Cleaning, Chore::Balance]
+                    [..n[18] as usize % 5]
+                    .iter()
+                    .map(|chore| Backlog { chore: *chore, left: n[0], per_minute: n[1] })
+                    .collect(),
                 moves: n[18],
                 bytes_to_move: n[19],
                 move_rate: n[20],
@@ -604,7 +609,10 @@ fn master_request() -> impl Strategy<Value = MasterRequest> {
         build!(R::Xattrs { file: file() }),
         build!(R::SetLock { holder: file(), file: file(), lock: lock() }),
         build!(R::TestLock { holder: file(), file: file(), lock: lock() }),
-        build!(R::ListParts { after: of(place()), limit: any::<u32>(), dead_percent: any::<u8>() }),
+        prop_oneof![
+            build!(R::ListScattered { from: of(place()), rest_ms: any::<u64>() }),
+            build!(R::ListParts { after: of(place()), limit: any::<u32>(), dead_percent: any::<u8>() }),
+        ],
     ];
     // Each on the heap: together they are more than a test's stack takes.
     prop_oneof![
@@ -693,6 +701,7 @@ fn master_error() -> impl Strategy<Value = MasterError> {
         build!(E::NotEnoughServers { needed: any::<u8>(), live: any::<u8>() }),
         build!(E::QuorumLost { chunk: chunk(), needed: any::<u8>(), answered: any::<u8>() }),
         chunk().prop_map(E::ChunkNotOpen),
+        any::<u64>().prop_map(E::Behind),
         upload().prop_map(E::UploadGone),
     ]
 }
@@ -859,6 +868,7 @@ pub(super) fn control() -> impl Strategy<Value = Message> {
             client: client(),
             request: request(),
             identity: identity,
+            stale_ms: any::<u64>(),
             body: master_request(),
         }),
         (request(), master_reply())

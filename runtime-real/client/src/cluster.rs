@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use cairn_core::client::clean::{self, Cleaned};
 use cairn_core::client::{Caller, Client, ClientRequest, ClientResponse, ClientSetup};
 use cairn_core::config::ClientConfig;
 use cairn_core::error::{ClientError, MasterError};
@@ -92,6 +93,14 @@ impl ClusterBuilder {
     pub fn timeout(mut self, limit: Duration) -> ClusterBuilder {
         self.options.tuning.operation_deadline_ms =
             u64::try_from(limit.as_millis()).unwrap_or(u64::MAX).max(1);
+        self
+    }
+
+    /// Names and attributes may be so old, and then masters answer that don't lead. While none leads they may be older, which
+    /// [`Cluster::oldest_answer`] tells, and files can still be read. What this client has changed itself it sees. Decide on no deletion by
+    /// such answers: use another client for that.
+    pub fn stale(mut self, age: Duration) -> ClusterBuilder {
+        self.options.tuning.stale_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX).min(u64::MAX - 1);
         self
     }
 
@@ -215,6 +224,16 @@ impl Cluster {
         }
     }
 
+    /// Writes files together that consist of many small parts, so that they are read as fast as others. `keep` as in [`Cluster::clean`]. No file
+    /// changes. Root only; the master that leads does it by itself, unless the cluster is closed.
+    pub async fn gather(&self, keep: bool) -> Result<Cleaned> {
+        let (mut gathered, mut from) = (Cleaned::default(), None);
+        while let Some(next) = clean::gather(self, from, 0, keep, &mut gathered).await? {
+            from = Some(next);
+        }
+        Ok(gathered)
+    }
+
     /// The settings in use.
     pub fn tuning(&self) -> &ClientConfig {
         &self.client.config
@@ -225,6 +244,14 @@ impl Cluster {
         match self.call(ClientRequest::Master(request)).await? {
             ClientResponse::Master(reply) => Ok(reply),
             other => unreachable!("{other:?} in answer to a master request"),
+        }
+    }
+
+    /// How old the oldest answer was that this client took while no master led, if it took any: see [`ClusterBuilder::stale`].
+    pub async fn oldest_answer(&self) -> Option<Duration> {
+        match self.call(ClientRequest::Age).await {
+            Ok(ClientResponse::Age(ms)) => ms.map(Duration::from_millis),
+            _ => None,
         }
     }
 
@@ -258,6 +285,7 @@ impl Cluster {
                 | ClientRequest::Open { .. }
                 | ClientRequest::OpenAppend { .. }
                 | ClientRequest::OpenFile { .. }
+                | ClientRequest::Fetch(_)
                 | ClientRequest::Edit { .. }
         );
         let request = match &self.identity {

@@ -49,9 +49,9 @@ pub use cairn_core::error::{ClientError, MasterError};
 pub use cairn_core::id::Durability;
 pub use cairn_core::id::{Address, ChunkId, FileId, ServerId, TrashId, UploadId};
 pub use cairn_core::message::{
-    ChunkUser, ChunkUsers, ClassStatus, ClusterStatus, FileKind, FileStatus, Finding, Identity, Keeping,
-    MasterReply, MasterRequest, MemberStatus, Replaces, Schedule, ScheduleStatus, SnapshotStatus,
-    StorageClass, Stray, TrashEntry, UserKind,
+    Backlog, Chore, ChunkUser, ChunkUsers, ClassStatus, ClusterStatus, FileKind, FileStatus, Finding,
+    Identity, Keeping, MasterReply, MasterRequest, MemberStatus, Replaces, Schedule, ScheduleStatus,
+    SnapshotStatus, StorageClass, Stray, TrashEntry, UserKind,
 };
 pub use cairn_core::time::UnixMs;
 pub use cairn_settings::{ClientOptions, ConfigError};

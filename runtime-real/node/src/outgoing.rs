@@ -117,8 +117,8 @@ impl<I: Inbox> Outgoing<I> {
     }
 
     fn call(&mut self, address: Address, request: RequestId, message: &Message) {
-        let Message::MasterRequest { client, identity, body, .. } = message else { return };
-        let proto = control::request_to_proto(*client, request, identity, body);
+        let Message::MasterRequest { client, identity, stale_ms, body, .. } = message else { return };
+        let proto = control::request_to_proto(*client, request, identity, *stale_ms, body);
         let inbox = self.inbox.clone();
         let channel = match self.channels.get(&address) {
             Some(channel) => Ok(channel.clone()),

@@ -49,6 +49,7 @@ impl Silence {
                     };
                 }
             }
+            Err(MasterError::Behind(_)) => {}
             _ => *pending = None,
         });
     }

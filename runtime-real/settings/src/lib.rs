@@ -24,6 +24,7 @@ use cairn_core::payload::MAX_PAYLOAD;
 use serde::{Deserialize, Serialize};
 
 pub use address::{check as check_address, is_any, is_loopback};
+pub use values::milliseconds;
 
 /// How log lines look.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -427,6 +428,11 @@ impl ClientOptions {
     /// Where this account keeps what proves who it is.
     pub fn identity_home() -> Option<PathBuf> {
         place::Surroundings::current().homes().next().map(|home| home.join(place::IDENTITY))
+    }
+
+    /// Where this account keeps what it can do without.
+    pub fn cache_home() -> Option<PathBuf> {
+        place::cache()
     }
 
     /// Has the masters that a command line or `$CAIRN_MASTER` names take the place of these, if it names any.

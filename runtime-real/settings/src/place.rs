@@ -29,6 +29,13 @@ fn home() -> Option<PathBuf> {
     named.or_else(|| if CAN_ASK { known() } else { None })
 }
 
+/// Cairn's directory among the caches of this account.
+pub(super) fn cache() -> Option<PathBuf> {
+    let named = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
+    let mut places = named.into_iter().chain(home().map(|home| home.join(".cache")));
+    places.find(|place| place.is_absolute()).map(|place| place.join("cairn"))
+}
+
 impl Surroundings {
     /// Of this process.
     pub(super) fn current() -> Surroundings {

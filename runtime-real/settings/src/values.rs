@@ -92,6 +92,14 @@ impl Kind {
     }
 }
 
+/// A time as settings take it, for command lines; else what to write.
+pub fn milliseconds(text: &str) -> Result<u64, String> {
+    number(Kind::Time, text).map_err(|refused| match refused {
+        Refused::Unclear(what) => what,
+        Refused::Negative | Refused::Huge => Kind::Time.wanted().into(),
+    })
+}
+
 fn time_unit(unit: &str) -> Result<u128, Option<String>> {
     let lower = unit.to_lowercase();
     Ok(match lower.as_str() {

@@ -99,6 +99,7 @@ async fn master() -> Master {
 fn request(number: u64, body: MasterRequest) -> Message {
     Message::MasterRequest {
         client: ClientId(7),
+        stale_ms: 0,
         request: RequestId(number),
         identity: Identity { user: "ann".into(), groups: vec!["staff".into()] },
         body,

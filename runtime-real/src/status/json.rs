@@ -56,6 +56,7 @@ pub fn cluster_json(status: &ClusterStatus) -> Value {
         "lost_scratch": status.lost_scratch, "classes_pending": status.classes_pending,
         "snapshots": status.snapshots, "snapshot_bytes": status.snapshot_bytes,
         "snapshot_trouble": status.snapshot_trouble,
+        "backlog": status.backlog.iter().map(backlog_json).collect::<Vec<_>>(),
     })
 }
 
@@ -65,4 +66,9 @@ pub fn master_json(status: &ClusterStatus, master: &MasterStatus) -> Value {
         "address": master.address.0.as_ref(), "leads": master.leads, "votes": master.votes, "live": master.live,
         "log_index": master.log_index, "behind": status.log_index.saturating_sub(master.log_index), "full": master.full,
     })
+}
+
+fn backlog_json(backlog: &cairn_core::message::Backlog) -> Value {
+    let (chore, unit) = backlog.chore.words();
+    json!({ "chore": chore, "unit": unit, "left": backlog.left, "per_minute": backlog.per_minute, "seconds": backlog.seconds() })
 }

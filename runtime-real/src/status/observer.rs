@@ -95,7 +95,8 @@ pub(crate) async fn observe<I: Inbox>(calls: Calls<I>, observer: Arc<Observer>) 
 async fn look<I: Inbox>(calls: &Calls<I>) -> Result<ClusterStatus, MasterError> {
     let identity = Identity { user: "root".into(), groups: Vec::new() };
     let body = MasterRequest::ClusterStatus;
-    let question = Message::MasterRequest { client: ClientId(0), request: RequestId(0), identity, body };
+    let question =
+        Message::MasterRequest { client: ClientId(0), stale_ms: 0, request: RequestId(0), identity, body };
     let proof = Proof { role: Role::Master, name: "master".into(), joined: 0 };
     let this = Caller { proof: Some(Arc::new(proof)), from: None };
     match calls.ask(&this, question).await? {

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use cairn_core::access::Proof;
 use rustls::client::WebPkiServerVerifier;
@@ -10,6 +11,7 @@ use rustls::crypto::CryptoProvider;
 use rustls::crypto::ring::cipher_suite::{TLS13_AES_128_GCM_SHA256, TLS13_CHACHA20_POLY1305_SHA256};
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
 use rustls::server::WebPkiClientVerifier;
+use rustls::time_provider::TimeProvider;
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig, SignatureScheme,
     version::TLS13,
@@ -35,6 +37,17 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::new(CryptoProvider { cipher_suites, ..rustls::crypto::ring::default_provider() })
 }
 
+/// Certificates don't expire: members are revoked. But they name years, from 1975 on, and a machine without a battery boots in 1970. So they are
+/// judged at a time at which all of them are good, whatever the clock shows.
+#[derive(Debug)]
+struct Timeless;
+
+impl TimeProvider for Timeless {
+    fn current_time(&self) -> Option<UnixTime> {
+        Some(UnixTime::since_unix_epoch(Duration::from_secs(1 << 30)))
+    }
+}
+
 fn roots(authority: &[u8]) -> Result<Arc<RootCertStore>, rustls::Error> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from(authority.to_vec()))?;
@@ -50,7 +63,7 @@ fn chain(identity: &Identity) -> (Vec<CertificateDer<'static>>, PrivatePkcs8KeyD
 /// How a member dials.
 pub(crate) fn dialling(identity: &Identity) -> Result<ClientConfig, rustls::Error> {
     let (chain, key) = chain(identity);
-    ClientConfig::builder_with_provider(provider())
+    ClientConfig::builder_with_details(provider(), Arc::new(Timeless))
         .with_protocol_versions(&[&TLS13])?
         .with_root_certificates(roots(&identity.authority)?)
         .with_client_auth_cert(chain, key.into())
@@ -150,7 +163,7 @@ impl ServerCertVerifier for Pinned {
 
 /// A private connection to a master of the authority with this digest, by somebody without an identity.
 pub async fn dial_to_join(authority: [u8; 32], stream: TcpStream) -> io::Result<Stream> {
-    let config = ClientConfig::builder_with_provider(provider())
+    let config = ClientConfig::builder_with_details(provider(), Arc::new(Timeless))
         .with_protocol_versions(&[&TLS13])
         .map_err(io::Error::other)?
         .dangerous()
@@ -194,7 +207,7 @@ impl Doorman {
         let verifier = if nameless { verifier.allow_unauthenticated() } else { verifier };
         let verifier = verifier.build().map_err(|error| rustls::Error::General(error.to_string()))?;
         let (chain, key) = chain(identity);
-        let config = ServerConfig::builder_with_provider(provider())
+        let config = ServerConfig::builder_with_details(provider(), Arc::new(Timeless))
             .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(verifier)
             .with_single_cert(chain, key.into())?;
@@ -309,6 +322,12 @@ mod tests {
         let half = std::fs::read(&path).unwrap();
         std::fs::write(&path, &half[..half.len() / 2]).unwrap();
         assert!(Authority::load(&path).unwrap_err().to_string().contains("backup"));
+    }
+
+    #[test]
+    fn certificates_are_judged_at_one_time_whatever_the_clock_shows() {
+        let config = dialling(member(&Authority::create().unwrap(), Role::User, "ann").identity()).unwrap();
+        assert_eq!(config.time_provider.current_time(), Timeless.current_time());
     }
 
     #[test]

@@ -155,7 +155,8 @@ fn a_change_is_asked_for_again_and_its_answer_goes_nowhere() {
     let faults = story(5, |world| async move {
         let body = MasterRequest::Mkdir { path: "/a".into(), parents: false, mode: 0 };
         let (client, request) = (ClientId(1), RequestId(9));
-        let message = Message::MasterRequest { client, request, identity: Default::default(), body };
+        let message =
+            Message::MasterRequest { client, stale_ms: 0, request, identity: Default::default(), body };
         send(&world, "a", dial("b"), message).await;
         world.sleep(SECOND).await;
         let before = log(&world, "b").len();

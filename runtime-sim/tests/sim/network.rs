@@ -190,6 +190,7 @@ fn a_close_lets_what_was_sent_before_arrive() {
 fn a_unary_call_without_a_master_is_answered_unavailable() {
     let request = |n| Message::MasterRequest {
         client: ClientId(1),
+        stale_ms: 0,
         request: RequestId(n),
         identity: Default::default(),
         body: MasterRequest::ClusterStatus,

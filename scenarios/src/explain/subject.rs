@@ -190,7 +190,10 @@ impl Walk {
             | ClientRequest::Release { handle } => {
                 self.handles.get(&(node, *handle)).copied().unwrap_or_default()
             }
-            ClientRequest::Edit { .. } | ClientRequest::OpenFile { .. } => About::default(),
+            ClientRequest::Edit { .. }
+            | ClientRequest::OpenFile { .. }
+            | ClientRequest::Fetch(_)
+            | ClientRequest::Age => About::default(),
         }
     }
 

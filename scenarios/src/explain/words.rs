@@ -60,6 +60,8 @@ fn call(request: &ClientRequest) -> String {
         ClientRequest::Append { handle, record, .. } => format!("Append {handle} len={}", record.len()),
         ClientRequest::Flush { handle } => format!("Flush {handle}"),
         ClientRequest::Follow { handle, offset, .. } => format!("Follow {handle} at={offset}"),
+        ClientRequest::Fetch(plan) => format!("Fetch {} parts={}", plan.file, plan.extents.len()),
+        ClientRequest::Age => "Age".into(),
         ClientRequest::OpenFile { file } => format!("OpenFile {file}"),
         ClientRequest::Edit { file, edits, .. } => format!("Edit {file} changes={}", edits.len()),
     }
@@ -77,6 +79,7 @@ fn answer(response: &ClientResult) -> String {
             format!("Data len={}", pieces.iter().map(|piece| piece.len()).sum::<usize>())
         }
         Ok(ClientResponse::Appending { handle, length, .. }) => format!("Appending {handle} len={length}"),
+        Ok(ClientResponse::Age(ms)) => format!("Age ms={ms:?}"),
         Ok(ClientResponse::Appended { offset }) => format!("Appended at={offset}"),
         Ok(ClientResponse::Edited { offset, length, .. }) => format!("Edited at={offset} len={length}"),
         Err(error) => format!("error: {error}"),

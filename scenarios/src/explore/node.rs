@@ -121,7 +121,6 @@ pub(super) struct Node {
 
 /// What happens to a node.
 #[derive(Clone, Debug)]
-#[expect(clippy::large_enum_variant, reason = "nearly all are messages")]
 pub(super) enum Happening {
     Message(Peer, Message),
     Lost(Peer),

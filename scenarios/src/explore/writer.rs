@@ -100,6 +100,7 @@ impl Writer {
     fn ask(&self, request: u64, body: MasterRequest) -> (Peer, Message) {
         let message = Message::MasterRequest {
             client: ClientId(u64::from(self.number) + 1),
+            stale_ms: 0,
             request: RequestId(request),
             identity: Identity { user: "root".into(), groups: vec!["root".into()] },
             body,

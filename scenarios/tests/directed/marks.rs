@@ -207,7 +207,8 @@ async fn ask(world: &World, body: MasterRequest) -> Result<MasterReply, MasterEr
 
 async fn begin_to_ask(world: &World, body: MasterRequest) -> RequestId {
     let request = RequestId(world.now().0);
-    let message = Message::MasterRequest { client: ClientId(7), request, identity: root(), body };
+    let message =
+        Message::MasterRequest { client: ClientId(7), stale_ms: 0, request, identity: root(), body };
     Puppet::say(world, "writer", master(), message).await;
     pass(world, 1).await;
     request

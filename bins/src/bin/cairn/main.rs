@@ -2,6 +2,7 @@
 
 mod args;
 mod complete;
+mod connect;
 mod copy;
 mod interrupt;
 mod logs;
@@ -15,21 +16,20 @@ mod trial;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::io::Write;
-use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Result;
 use bins::exit::{Exit, Failure, exit_of, finish};
-use cairn_node::membership::Membership;
 use clap::Parser;
-use runtime_real::client::{Cluster, membership};
-use runtime_real::config::ClientOptions;
+use indicatif::HumanDuration;
+use runtime_real::client::Cluster;
 use rustix::fs::Mode;
 
 use crate::args::{
     AdminArgs, AdminCommand, ClassCommand, Cli, Command, DaemonCommand, FindArgs, Global, SnapshotCommand,
 };
+use crate::connect::Connection;
 use crate::copy::{get, put, sync, transfer, within};
 use crate::logs::{append, tail};
 use crate::names::{attributes, class, edit, find, list, pattern, show, snapshot, trash};
@@ -39,8 +39,6 @@ use crate::trial::{bench, chaos, dev};
 
 /// A master may take so long to answer before the user is told.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// `status` gives up after so long: an operator who looks wants to know that there is no master, and another one leads within two seconds.
-const LOOKS_MS: u64 = 5_000;
 
 fn main() -> ExitCode {
     mount::let_go();
@@ -131,14 +129,12 @@ async fn perform(global: Global, mut command: Command) -> Result<()> {
         }
         _ => {}
     }
+    let Connection { cluster, options } = connect::connect(&global, &command).await?;
     if let Command::Mount(args) = command {
-        let (cluster, options) = connect(&global, false)?;
         return mount::mount(&cluster, &options.masters, out, args).await;
     }
     interrupt::insist()?;
     interrupt::outlive_size_limit()?;
-    let only_looks = matches!(&command, Command::Status(args) if !args.wait);
-    let (cluster, options) = connect(&global, only_looks)?;
     let stores = matches!(command, Command::Put(_) | Command::Sync(_) | Command::Append(_));
     let work = async {
         if !global.literal
@@ -163,12 +159,19 @@ async fn perform(global: Global, mut command: Command) -> Result<()> {
             command => interrupt::dropped(client_command(&cluster, out, command, global.timeout)).await,
         }
     };
-    tokio::select! {
+    let result = tokio::select! {
         biased;
         result = work => result,
         failed = tell_of_silence(&cluster, out) => failed,
         failed = tell_of_waits(&cluster, out, stores) => failed,
+    };
+    if let Some(age) = cluster.oldest_answer().await {
+        let age = Duration::from_secs(age.as_secs() + 1);
+        out.note(&format!("no master leads: this is how things were up to {} ago", HumanDuration(age)))?;
+    } else if result.is_ok() {
+        connect::remember_masters(&cluster, &options.masters).await;
     }
+    result
 }
 
 /// Says what work under way has to wait for, each thing once, and what to do about it.
@@ -292,30 +295,4 @@ async fn client_command(
         | Command::Umount(_)
         | Command::Daemon(_) => Ok(()),
     }
-}
-
-/// Settings from the command line and the environment, else the configuration, else the defaults. Returns them, too. Who only looks how things
-/// are is told soon that nobody answers.
-fn connect(global: &Global, only_looks: bool) -> Result<(Cluster, ClientOptions)> {
-    let mut options = membership::options(global.identity.as_deref().map(Path::new))
-        .map_err(|error| Failure::usage(error.to_string()))?;
-    options.name_masters(&global.master);
-    if let Some(user) = &global.user {
-        options.user.clone_from(user);
-    }
-    if !global.groups.is_empty() {
-        options.groups.clone_from(&global.groups);
-    }
-    if let Some(seconds) = global.timeout {
-        options.tuning.operation_deadline_ms = seconds.saturating_mul(1000);
-    } else if only_looks {
-        options.tuning.operation_deadline_ms = options.tuning.operation_deadline_ms.min(LOOKS_MS);
-    }
-    options.validate().map_err(|error| Failure::usage(error.to_string()))?;
-    // One that can't be used is told at once, not after every master was tried for a minute.
-    let shown = membership::of(&options);
-    if let Membership::Unusable(why) = &shown {
-        return Err(Failure::usage(why.to_string()).into());
-    }
-    Ok((Cluster::builder().options(options.clone()).known_as(shown).connect(), options))
 }

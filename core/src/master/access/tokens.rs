@@ -142,6 +142,23 @@ impl Access {
         }
     }
 
+    /// The number of the key that signs now.
+    pub(in crate::master) fn key(&self) -> u64 {
+        self.signer.first + self.signer.period
+    }
+
+    /// [`Access::sign_plan`] by a master that does not lead, with a key of one that did: chunkservers have that for a period or two.
+    pub(in crate::master) fn sign_plan_with(&self, key: u64, plan: &mut FilePlan) {
+        let Some(authority) = &self.authority else { return };
+        for extent in &mut plan.extents {
+            let right = Right::read(extent.chunk.chunk, extent.chunk.version);
+            for place in &mut extent.replicas {
+                let secret = part_of_key(&authority.secret, key, place.server);
+                place.token = Some(Token::sign(&secret, key, place.server, authority.private, &right));
+            }
+        }
+    }
+
     /// Lets who asked write as granted. The addresses are signed, too: chunkservers dial them.
     pub(in crate::master) fn sign_grant(&self, grant: &mut Grant) {
         if self.has_members() {

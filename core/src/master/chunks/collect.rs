@@ -50,6 +50,11 @@ impl Collect {
         self.reclaiming > 0 || self.ordering || !self.queue.is_empty()
     }
 
+    /// Replicas that wait for their turn.
+    pub(super) fn queued(&self) -> u64 {
+        self.queue.len() as u64
+    }
+
     /// These drops are in the log.
     pub(in crate::master) fn on_ordered(&mut self, drops: Vec<ReplicaDrop>) {
         self.ordered.get_or_insert_default().extend(drops);

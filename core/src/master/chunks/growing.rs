@@ -139,7 +139,7 @@ impl Master {
     }
 
     /// The open tails whose lengths a reply tells.
-    fn tails_in(&self, body: &MasterRequest, reply: &MasterReply) -> BTreeSet<ChunkId> {
+    pub(in crate::master) fn tails_in(&self, body: &MasterRequest, reply: &MasterReply) -> BTreeSet<ChunkId> {
         let tail = |file: FileId| self.catalog.tail(file).map(|(chunk, ..)| chunk);
         match reply {
             // Whoever reads the file knows how far, and is still below the tail.
@@ -225,7 +225,7 @@ impl Master {
 
     /// Where a file's sealed bytes are whose end nobody knows. Its length is the most that it can have: whoever reads so far is told why he
     /// can't, or, if the end is known by then, that he does not have all.
-    fn without_end(&self, reply: MasterReply) -> Option<MasterReply> {
+    pub(in crate::master) fn without_end(&self, reply: MasterReply) -> Option<MasterReply> {
         let MasterReply::Located(mut plan) = reply else { return None };
         let (chunk, _, start) = self.catalog.tail(plan.file)?;
         plan.extents.retain(|extent| extent.file_offset < start);
@@ -242,7 +242,7 @@ impl Master {
     }
 
     /// Puts in what is known of tails. One that was opened while others were measured counts with what it had then: nothing.
-    fn fill_lengths(&self, result: &mut Result<MasterReply, MasterError>) {
+    pub(in crate::master) fn fill_lengths(&self, result: &mut Result<MasterReply, MasterError>) {
         match result {
             Ok(MasterReply::Status(status)) => self.fill_status(status),
             Ok(MasterReply::Entries { entries, .. }) => {

@@ -1,5 +1,6 @@
 //! The life of chunks: granted to chunkservers, growing, sealed, repaired, and collected when nothing refers to them.
 
+mod backlog;
 pub(super) mod collect;
 pub(super) mod grants;
 pub(super) mod growing;
@@ -13,6 +14,7 @@ pub(super) mod walk;
 
 use alloc::collections::BTreeMap;
 
+use self::backlog::Meter;
 use self::collect::Collect;
 use self::growing::Growing;
 use self::locations::Locations;
@@ -39,4 +41,5 @@ pub(super) struct Chunks {
     pub(super) mover: Mover,
     pub(super) walk: Walk,
     room: Room,
+    meters: [Meter; 4],
 }

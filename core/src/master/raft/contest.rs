@@ -57,7 +57,7 @@ impl Contest {
 
 impl Group {
     /// Whether users are served, by this master or by the leader that it follows.
-    pub(super) fn is_served(&self, view: View<'_>) -> bool {
+    pub(in crate::master) fn is_served(&self, view: View<'_>) -> bool {
         let leader = self.consensus.standing().leader;
         let leads = |(master, _, stand): (u64, &Address, &Stand)| master == leader && stand.serves;
         self.serves(view) || self.follows(view.now) && self.roll.stands.heard(view.now).any(leads)

@@ -130,7 +130,13 @@ mod tests {
             any::<u64>().prop_map(|index| Letter::Supplied { index }),
             stand().prop_map(Letter::Stand),
             any::<(bool, u32, u32, u64)>().prop_map(|(is_quick, servers, clients, served_ms)| {
-                Letter::Able(Able { is_quick, servers, clients, served_ms })
+                Letter::Able(Able {
+                    is_quick,
+                    servers,
+                    clients,
+                    served_ms,
+                    key: is_quick.then_some(!served_ms),
+                })
             }),
             any::<(u64, u64, u64)>().prop_map(|(run, began, index)| {
                 Letter::Overruled(LogPosition { run, began: UnixMs(began), index })

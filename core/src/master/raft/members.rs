@@ -217,6 +217,7 @@ impl Group {
             Letter::Able(able) => {
                 self.callers.hear(view.now, from, able);
                 self.contest.hear_served(view.now, able.served_ms);
+                self.leaders_key = able.key.or(self.leaders_key);
             }
             _ => {}
         }
@@ -249,7 +250,8 @@ impl Group {
             reached!("group.double_turned_away");
             self.membership.doubles.remove(&master);
             let text = format!(
-                "the processes at {home} and {address} say that they are the same master: one of them was started on a copy of the other's directory.                  The one at {home} counts; the other one is told to end"
+                "the processes at {home} and {address} say that they are the same master: one of them was started on a copy of the other's directory. \
+                 The one at {home} counts; the other one is told to end"
             );
             out.note(Level::Alarm, text);
             self.turn_away(view, (master, 0), address, out);

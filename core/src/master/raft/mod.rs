@@ -8,6 +8,7 @@
 mod able;
 pub(super) mod actions;
 mod adopt;
+mod age;
 mod contest;
 mod held;
 pub mod letters;
@@ -27,6 +28,7 @@ use bytes::Bytes;
 
 use self::able::Callers;
 use self::actions::{Action, Actions};
+use self::age::Age;
 use self::contest::Contest;
 use self::held::Held;
 use self::letters::Letter as Word;
@@ -70,6 +72,9 @@ pub(super) struct Group {
     roll: Roll,
     pub(super) callers: Callers,
     contest: Contest,
+    age: Age,
+    /// The number of the key with which the master that leads, or did last, signs tokens.
+    pub(super) leaders_key: Option<u64>,
     restored: Vec<Entry>,
     /// The last record that the log knew to be decided when it was read.
     pub(super) decided: u64,
@@ -101,6 +106,8 @@ impl Group {
             roll: Roll::new(seed),
             callers: Callers::default(),
             contest: Contest::default(),
+            age: Age::default(),
+            leaders_key: None,
             restored: Vec::new(),
             decided: 0,
             leads_in: None,
@@ -390,6 +397,7 @@ impl Group {
         self.votes.go_on(out);
         if self.membership.takes_part {
             self.consensus.tick();
+            self.count_age(view);
         }
     }
 
@@ -525,6 +533,7 @@ impl Group {
         self.restored.clear();
         self.decided = 0;
         self.roll.begin_again();
+        self.age = Age::default();
         self.ballot = Ballot::default();
         out.push(Action::ReadAgain(replaces));
     }

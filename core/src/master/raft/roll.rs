@@ -416,6 +416,7 @@ impl Group {
         if self.compare_histories(view, (from, &address), &stand, out) {
             return;
         }
+        self.compare_with_leader(view.now, from, &stand);
         self.roll.stands.hear(view.now, from, address, stand);
     }
 

@@ -179,7 +179,7 @@ fn only_root_empties_servers_and_only_such_as_are_there() {
     let request = RequestId(rig.requests);
     rig.message(
         conn(super::rig::CLIENT),
-        Message::MasterRequest { client: ClientId(1), request, identity, body },
+        Message::MasterRequest { client: ClientId(1), stale_ms: 0, request, identity, body },
     );
     let refused = rig.answer(request.0);
     assert!(matches!(refused, Some(Err(MasterError::PermissionDenied { .. }))), "{refused:?}");

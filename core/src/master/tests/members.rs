@@ -50,7 +50,10 @@ impl Rig {
         body: MasterRequest,
     ) -> Answer {
         let identity = Identity { user: user.into(), groups: Vec::new() };
-        self.message(conn(connection), Message::MasterRequest { client, request, identity, body });
+        self.message(
+            conn(connection),
+            Message::MasterRequest { client, stale_ms: 0, request, identity, body },
+        );
         let answer = self.mail_of(connection).pop();
         let Some(Message::MasterReply { result, .. }) = answer else { panic!("an answer, not {answer:?}") };
         result
@@ -267,7 +270,8 @@ fn the_trail_says_through_whom_somebody_did_something() {
         let asked = (ClientId(77), RequestId(1 + user.len() as u64));
         let identity = Identity { user: user.into(), groups: Vec::new() };
         let body = create(&alloc::format!("/of-{user}"));
-        let message = Message::MasterRequest { client: asked.0, request: asked.1, identity, body };
+        let message =
+            Message::MasterRequest { client: asked.0, stale_ms: 0, request: asked.1, identity, body };
         rig.message(conn(1), message.clone());
         origins.push(rig.master.group.proposals.back().unwrap().2.command.origin);
         rig.disk_held = false;

@@ -260,6 +260,7 @@ impl Rig {
     pub(super) fn ask_as(&mut self, request: u64, body: MasterRequest) {
         let message = Message::MasterRequest {
             client: ClientId(1),
+            stale_ms: 0,
             request: RequestId(request),
             identity: root(),
             body,

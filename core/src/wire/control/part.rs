@@ -5,12 +5,12 @@ use crate::access::{Proof, Role, TokenKey};
 use crate::error::MasterError;
 use crate::id::{Durability, Incarnation};
 use crate::message::{
-    AccessStatus, ChunkUser, ChunkUsers, ClassStatus, ClusterStatus, Deletion, DropReason, Edit, Edited,
-    ExtentPlan, FileKind, FilePlan, FileStatus, FileToDelete, Finding, Grant, Invitation, Keeping, LivePart,
-    Lock, LockKind, LockPlace, LogPosition, MasterStatus, Medium, Member, MemberStatus, Pace, Pack,
-    PartPlace, Piece, Problem, Replaces, ReplicaPlace, ReplicaReport, ReplicaState, Schedule, ScheduleStatus,
-    SealedChunk, ServerStatus, SnapshotStatus, StorageClass, StorageOptions, Stranger, Stray, Traffic,
-    TrashEntry, UserKind, VolumeCondition, VolumeStatus, Vote, WriterMark, Xattr,
+    AccessStatus, Backlog, Chore, ChunkUser, ChunkUsers, ClassStatus, ClusterStatus, Deletion, DropReason,
+    Edit, Edited, ExtentPlan, FileKind, FilePlan, FileStatus, FileToDelete, Finding, Grant, Invitation,
+    Keeping, LivePart, Lock, LockKind, LockPlace, LogPosition, MasterStatus, Medium, Member, MemberStatus,
+    Pace, Pack, PartPlace, Piece, Problem, Replaces, ReplicaPlace, ReplicaReport, ReplicaState, Schedule,
+    ScheduleStatus, SealedChunk, ServerStatus, SnapshotStatus, StorageClass, StorageOptions, Stranger, Stray,
+    Traffic, TrashEntry, UserKind, VolumeCondition, VolumeStatus, Vote, WriterMark, Xattr,
 };
 use crate::wire::{proto, shape};
 
@@ -20,6 +20,8 @@ plain_enum!(ReplicaState = proto::ReplicaState { Open, Fenced, Sealed, Damaged, 
 plain_enum!(
     VolumeCondition = proto::VolumeCondition { Good, Starting, Full, NoInodes, ReadOnly, Missing, Failed }
 );
+plain_enum!(Chore = proto::Chore { Repairs, Drops, Cleaning, Balance });
+record!(Backlog = proto::Backlog { chore, left, per_minute });
 plain_enum!(Medium = proto::Medium { Ram, Ssd, Hdd });
 plain_enum!(StorageClass = proto::StorageClass { Scratch, Standard, Hot });
 plain_enum!(DropReason = proto::DropReason { Reclaimed, Stale, Excess, Unknown, SpaceNeeded });
@@ -74,6 +76,7 @@ record!(
         under_replicated,
         missing,
         over_replicated,
+        backlog,
         repairs,
         uploads,
         log_index,
@@ -143,7 +146,7 @@ variants! {
     MasterError = proto::MasterError, proto::master_error::Body;
     unit ;
     value NotFound, Changed, AlreadyExists, NotADirectory, IsADirectory, NotEmpty, InvalidArgument, ChunkNotOpen, UploadGone,
-        Unavailable, Busy, Protocol, Outdated, NotAdmitted;
+        Unavailable, Busy, Protocol, Outdated, NotAdmitted, Behind;
     PermissionDenied(proto::master_error::PermissionDenied) { path, needs }
     InvalidPath(proto::master_error::InvalidPath) { path, reason }
     NotEnoughServers(proto::master_error::NotEnoughServers) { needed, live }

@@ -23,12 +23,13 @@ pub trait Rpc: prost::Message + Default + 'static {
     fn reply_from_proto(reply: Self::Reply) -> Result<Result<MasterReply, MasterError>, ConvertError>;
 }
 
-fn header(client: ClientId, request: RequestId, identity: &Identity) -> proto::RequestHeader {
+fn header(client: ClientId, request: RequestId, identity: &Identity, stale_ms: u64) -> proto::RequestHeader {
     proto::RequestHeader {
         client_id: client.put(),
         request_id: request.put(),
         user: identity.user.put(),
         groups: identity.groups.put(),
+        stale_ms,
     }
 }
 
@@ -41,6 +42,7 @@ fn message(header: Option<proto::RequestHeader>, body: MasterRequest) -> Result<
             user: Wire::take(header.user, "user")?,
             groups: Wire::take(header.groups, "groups")?,
         },
+        stale_ms: header.stale_ms,
         body,
     })
 }
@@ -60,10 +62,11 @@ macro_rules! rpcs {
             client: ClientId,
             request: RequestId,
             identity: &Identity,
+            stale_ms: u64,
             body: &MasterRequest,
         ) -> proto::MasterRequest {
             use proto::master_request::Body;
-            let header = Some(header(client, request, identity));
+            let header = Some(header(client, request, identity, stale_ms));
             let body = match body {
                 $(MasterRequest::$core { $($field),* } => {
                     Body::$rpc(proto::$request { header, $($field: Wire::put($field)),* })
@@ -174,6 +177,8 @@ rpcs! { $
     Edit = Edit { pack, edits }, EditRequest -> EditReply: edit_reply { Edited };
     EndPack = EndPack { pack }, EndPackRequest -> EndPackReply: end_pack_reply { Done };
     StatFile = StatFile { file }, StatFileRequest -> StatFileReply: stat_file_reply { Status };
+    ListScattered = ListScattered { from, rest_ms },
+        ListScatteredRequest -> ListPartsReply: list_parts_reply { Parts };
     ListParts = ListParts { after, limit, dead_percent },
         ListPartsRequest -> ListPartsReply: list_parts_reply { Parts };
     CheckCreate = CheckCreate { path, replace, mode },

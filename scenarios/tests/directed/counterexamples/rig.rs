@@ -148,7 +148,7 @@ impl Rig {
     async fn begin_to_ask(&self, body: MasterRequest) -> RequestId {
         let request = RequestId(self.world.now().0);
         let identity = Identity { user: "root".into(), groups: vec!["root".into()] };
-        let message = Message::MasterRequest { client: ClientId(7), request, identity, body };
+        let message = Message::MasterRequest { client: ClientId(7), stale_ms: 0, request, identity, body };
         self.say(MASTER, message).await;
         self.pass(1).await;
         request

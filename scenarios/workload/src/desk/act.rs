@@ -1,7 +1,7 @@
 //! Carries deeds out against any client, and judges what comes of them.
 
 use bytes::Bytes;
-use cairn_core::client::clean::clean;
+use cairn_core::client::clean::{Cleaned, clean, gather};
 use cairn_core::client::{AppendMode, ClientRequest, ClientResponse, FileEdit};
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::message::{FileKind, FileStatus, MasterReply, MasterRequest};
@@ -141,6 +141,7 @@ impl Editor {
             Deed::Append { file, content, mistaken } => self.append(client, file, *content, *mistaken).await,
             Deed::Clean { keep } => {
                 // How much can be moved now is not told to anybody.
+                let _ = gather(client, None, 0, *keep, &mut Cleaned::default()).await;
                 let _ = clean(client, DEAD_PERCENT, u64::MAX, *keep).await;
                 Ok(Outcome::Done)
             }

@@ -69,6 +69,9 @@ pub(crate) struct Global {
     /// Give an operation up after so many seconds without progress.
     #[arg(long, global = true, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) timeout: Option<u64>,
+    /// Commands that only read may be told what was so long ago, such as 5s, by any master; and what is older, while none leads.
+    #[arg(long, global = true, value_name = "TIME", value_parser = runtime_real::config::milliseconds)]
+    pub(crate) stale: Option<u64>,
 }
 
 #[derive(Debug, Subcommand)]

@@ -8,7 +8,7 @@ use bins::exit::{Exit, Failure};
 use bins::text::escaped;
 use cairn_core::chunkserver::chunk_path;
 use cairn_core::message::{ClusterStatus, Medium, Problem, ServerStatus, StorageClass};
-use runtime_real::client::{Cleaned, Cluster};
+use runtime_real::client::{Backlog, Chore, Cleaned, ClientError, Cluster, MasterError};
 use runtime_real::status::{Health, chunks, cluster_json, headline, health, server_state};
 pub(crate) use runtime_real::status::{away, usable};
 use serde_json::json;
@@ -97,6 +97,17 @@ fn status_text(status: &ClusterStatus) -> String {
         output::size(status.log_bytes),
         status.uptime_ms / 1000,
     );
+    for backlog in status.backlog.iter().filter(|backlog| backlog.chore != Chore::Balance) {
+        let (name, unit) = backlog.chore.words();
+        let amount = |n: u64| if unit == "bytes" { output::size(n) } else { format!("{n} {unit}") };
+        let time = match backlog.seconds() {
+            Some(seconds) => {
+                format!(" in about {}, at {} a minute", about(seconds), amount(backlog.per_minute))
+            }
+            None => "; none was done lately".to_owned(),
+        };
+        text.push_str(&format!("\n{name:14}{} to go{time}", amount(backlog.left)));
+    }
     if status.moves > 0 || status.bytes_to_move > 0 {
         text.push_str(&moves_text(status));
     }
@@ -154,17 +165,21 @@ fn status_text(status: &ClusterStatus) -> String {
 /// What moves to other disks, and how long that takes.
 fn moves_text(status: &ClusterStatus) -> String {
     let mut text = format!("\nbalance       {} on the way to other disks", chunks(status.moves));
-    if let Some(seconds) =
-        status.bytes_to_move.checked_div(status.move_rate).filter(|_| status.bytes_to_move > 0)
-    {
-        let time = match seconds {
-            0..120 => format!("{} s", seconds.max(1)),
-            120..7_200 => format!("{} min", seconds / 60),
-            _ => format!("{} h", seconds / 3_600),
-        };
-        text.push_str(&format!(", {} to go in about {time}", output::size(status.bytes_to_move)));
+    let measured =
+        status.backlog.iter().find(|backlog| backlog.chore == Chore::Balance).and_then(Backlog::seconds);
+    let seconds = measured.or(status.bytes_to_move.checked_div(status.move_rate));
+    if let Some(seconds) = seconds.filter(|_| status.bytes_to_move > 0) {
+        text.push_str(&format!(", {} to go in about {}", output::size(status.bytes_to_move), about(seconds)));
     }
     text
+}
+
+fn about(seconds: u64) -> String {
+    match seconds {
+        0..120 => format!("{} s", seconds.max(1)),
+        120..7_200 => format!("{} min", seconds / 60),
+        _ => format!("{} h", seconds / 3_600),
+    }
 }
 
 /// Whether anybody has to look at a chunkserver: not at one that is dead when all that it had is elsewhere.
@@ -189,8 +204,8 @@ impl Space {
         let live = status.servers.iter().filter(|server| server.live);
         let quarantine: u64 =
             live.flat_map(|server| &server.volumes).map(|volume| volume.quarantine_bytes).sum();
-        let known =
-            status.file_bytes + status.trash_bytes + status.upload_bytes + status.dead_bytes + quarantine;
+        let needed = status.file_bytes + status.trash_bytes + status.upload_bytes + status.snapshot_bytes;
+        let known = needed + status.dead_bytes + quarantine;
         // While chunks are copied or collected the master's figures run ahead of the disks.
         let taken = known.saturating_sub(status.shared_bytes).min(total.saturating_sub(free));
         Space { total, free, quarantine, taken, others: total.saturating_sub(free).saturating_sub(taken) }
@@ -215,11 +230,7 @@ pub(crate) async fn df(cluster: &Cluster, out: Output, args: DfArgs) -> Result<(
         ("trash", status.trash_bytes, until),
         ("uploads", status.upload_bytes, String::new()),
         ("shared", status.shared_bytes, "of these on disks once: copies share their data".to_owned()),
-        (
-            "dead",
-            status.dead_bytes,
-            "in chunks that files share; `cairn clean` gives back what no snapshot holds".to_owned(),
-        ),
+        ("dead", status.dead_bytes, "in chunks that files share; `cairn clean` gives it back".to_owned()),
         ("snapshots", status.snapshot_bytes, most_freed(cluster, &status).await?),
         ("quarantine", quarantine, "dropped replicas, kept for a while".to_owned()),
         ("others", others, "other programs, and what chunkservers keep free".to_owned()),
@@ -300,8 +311,13 @@ fn space_by_medium(status: &ClusterStatus) -> BTreeMap<&'static str, (u64, u64)>
 /// Gives space back in chunks that files share.
 pub(crate) async fn clean(cluster: &Cluster, out: Output, args: CleanArgs) -> Result<()> {
     let before = cluster.status().await?.dead_bytes;
+    // First, since it leaves dead bytes behind. Masters of earlier releases can't do it.
+    let gathered = match cluster.gather(args.keep).await {
+        Err(ClientError::Master(MasterError::Protocol(_))) => Cleaned::default(),
+        gathered => gathered?,
+    };
     let cleaned = cluster.clean(args.dead, u64::MAX, args.keep).await?;
-    let text = match cleaned.parts {
+    let mut text = match cleaned.parts {
         0 => format!("Nothing to clean: {} are dead, and spread too thinly.", output::size(before)),
         parts => format!(
             "{parts} parts of files with {} were moved. What lay around them is given back {}.",
@@ -309,8 +325,19 @@ pub(crate) async fn clean(cluster: &Cluster, out: Output, args: CleanArgs) -> Re
             if args.keep { "once the trash of today is" } else { "within minutes" }
         ),
     };
+    if gathered.parts > 0 {
+        let size = output::size(gathered.bytes);
+        text.push_str(&format!(
+            " {} small parts of files with {size} were written together.",
+            gathered.parts
+        ));
+    }
     let Cleaned { parts, bytes, left } = cleaned;
-    out.result(&text, &json!({ "parts": parts, "bytes": bytes, "left": left, "dead_bytes": before }))
+    let value = json!({
+        "parts": parts, "bytes": bytes, "left": left + gathered.left, "dead_bytes": before,
+        "gathered_parts": gathered.parts, "gathered_bytes": gathered.bytes,
+    });
+    out.result(&text, &value)
 }
 
 /// What was stored after the backup from which the cluster went on.

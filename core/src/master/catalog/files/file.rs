@@ -129,6 +129,16 @@ impl Extents {
             .skip_while(move |(_, start, extent)| start + u64::from(extent.length) <= offset)
     }
 
+    /// The extents of all files that have rows, from those that begin at a place on: `(file, file offset, extent)`.
+    pub(super) fn all_from(
+        &self,
+        file: FileId,
+        offset: u64,
+    ) -> impl Iterator<Item = (FileId, u64, Extent)> + '_ {
+        let mut rows = self.rows.from(&key(file, offset));
+        core::iter::from_fn(move || rows.next().and_then(|(key, row)| place_of(key, row)))
+    }
+
     /// Adds an extent at the end of a file.
     pub(in crate::master::catalog) fn push(&mut self, id: FileId, file: &mut File, extent: Extent) {
         self.spread(id, file);

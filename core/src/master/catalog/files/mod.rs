@@ -9,5 +9,6 @@ pub(super) mod file;
 pub(super) mod kept;
 pub(super) mod packs;
 pub(super) mod publish;
+pub(super) mod scattered;
 pub(super) mod tails;
 pub(super) mod uploads;

@@ -29,8 +29,9 @@ use crate::time::UnixMs;
 
 /// Extents that one command adds at the most. Before [`levels::JOINED`] no changed file had more.
 const MAX_EXTENTS: u64 = 200_000;
-/// Extents of a file that is changed: a command may have to go through all of them.
+/// Extents of a file that is changed: so many, and one for each so many bytes. That is twice as many as gathering leaves.
 const MOST_EXTENTS: u64 = 1_000_000;
+const BYTES_AN_EXTENT: u64 = 4_096;
 /// Who may append to a pack: its writer.
 const MODE: u16 = 0o600;
 
@@ -342,7 +343,7 @@ impl Catalog {
                 let missing = wanted.saturating_sub(length);
                 let times = missing.div_ceil(piece.length.into());
                 // One record may not ask for more work than a file does.
-                self.check_fragments(plan.identity, id, u64::from(file.extents) + times)?;
+                self.check_fragments(plan.identity, id, &file, times)?;
                 *room = room.checked_sub(times).ok_or_else(|| {
                     MasterError::Busy("too much is to be filled with one request: the rest comes next".into())
                 })?;
@@ -371,7 +372,7 @@ impl Catalog {
             return Ok(Edited::Done { offset: from, length, content: file.content.unwrap_or(id) });
         }
         if !new.is_empty() {
-            self.check_fragments(plan.identity, id, u64::from(file.extents) + new.len() as u64 + 1)?;
+            self.check_fragments(plan.identity, id, &file, new.len() as u64 + 1)?;
         }
         // What only gets longer is the same content.
         if from < to {
@@ -402,13 +403,21 @@ impl Catalog {
         Ok(Edited::Done { offset: from, length: now.0, content: now.1 })
     }
 
-    fn check_fragments(&self, identity: &Identity, id: FileId, extents: u64) -> Result<(), MasterError> {
-        let most = if self.joins_parts() { MOST_EXTENTS } else { MAX_EXTENTS };
+    fn check_fragments(
+        &self,
+        identity: &Identity,
+        id: FileId,
+        file: &File,
+        more: u64,
+    ) -> Result<(), MasterError> {
+        let extents = u64::from(file.extents) + more;
+        let by_length = (MOST_EXTENTS + file.length / BYTES_AN_EXTENT).min(u64::from(u32::MAX / 2));
+        let most = if self.joins_parts() { by_length } else { MAX_EXTENTS };
         if extents <= most {
             return Ok(());
         }
         Err(MasterError::InvalidArgument(format!(
-            "{} would consist of {extents} parts; at most {most} are possible: store it anew, and change that",
+            "{} would consist of {extents} parts; at most {most} are possible: `cairn clean` joins them",
             self.name_for(identity, id)
         )))
     }

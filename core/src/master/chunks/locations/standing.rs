@@ -140,6 +140,11 @@ impl Standing {
         self.draining.get(&server).map_or(0, ChunkSet::len)
     }
 
+    /// How many chunks can be copied and need it.
+    pub(in crate::master) fn to_copy(&self) -> u64 {
+        self.under.values().chain([&self.moving]).map(ChunkSet::len).sum()
+    }
+
     /// Chunks that can be copied and need it, most endangered first.
     pub(in crate::master) fn endangered(&self) -> impl Iterator<Item = ChunkId> {
         self.endangered_from(0, ChunkId(0)).map(|(_, chunk)| chunk)

@@ -26,6 +26,8 @@ pub(crate) enum Kind {
     Vanish,
     /// The disk of the master that leads has no byte left, for a while. Needs three, and the right to mount.
     FullLog,
+    /// The master that leads hears the other masters, and no chunkserver, or no client. Needs three.
+    Unreached,
     /// SIGSTOP, and a later SIGCONT.
     Pause,
     /// One small disk has no byte left, for a while. Needs the right to mount.
@@ -55,14 +57,15 @@ pub(crate) enum Kind {
 impl Kind {
     /// Whether it takes several masters: one alone has nobody to take over, or to be behind of.
     pub(super) fn needs_masters(self) -> bool {
-        use Kind::{FullLog, KillLeader, OldDisk, SlowCopy, Vanish, WipeMaster};
-        matches!(self, KillLeader | WipeMaster | OldDisk | SlowCopy | Vanish | FullLog)
+        use Kind::{FullLog, KillLeader, OldDisk, SlowCopy, Unreached, Vanish, WipeMaster};
+        matches!(self, KillLeader | WipeMaster | OldDisk | SlowCopy | Vanish | FullLog | Unreached)
     }
 
     /// The least time for which it makes sense: what is over sooner has hardly begun.
     fn lasts_at_least(self) -> Duration {
         match self {
             Kind::OldDisk | Kind::SlowCopy | Kind::Vanish | Kind::FullLog => Duration::from_secs(2),
+            Kind::Unreached => Duration::from_secs(6),
             _ => Duration::ZERO,
         }
     }
@@ -84,6 +87,8 @@ pub(super) enum Fault {
     SlowCopy(usize),
     Vanish,
     FullLog,
+    /// By these.
+    Unreached(Vec<Party>),
     Pause(Party),
     FullDisk(usize),
     /// From the first to the second, and back unless `one_way`.
@@ -172,6 +177,8 @@ impl Stage {
             Kind::SlowCopy => Fault::SlowCopy(rng.below(self.masters as u64) as usize),
             Kind::Vanish => Fault::Vanish,
             Kind::FullLog => Fault::FullLog,
+            Kind::Unreached if rng.chance(1, 2) => Fault::Unreached(vec![Party::Users]),
+            Kind::Unreached => Fault::Unreached((0..self.servers).map(Party::Server).collect()),
             Kind::Pause => Fault::Pause(daemon(rng)),
             Kind::FullDisk => Fault::FullDisk(self.small?),
             Kind::Cut | Kind::OneWay => {
@@ -242,6 +249,7 @@ impl Fault {
             Fault::SlowCopy(_) => Kind::SlowCopy,
             Fault::Vanish => Kind::Vanish,
             Fault::FullLog => Kind::FullLog,
+            Fault::Unreached(_) => Kind::Unreached,
             Fault::Pause(_) => Kind::Pause,
             Fault::FullDisk(_) => Kind::FullDisk,
             Fault::Cut { one_way: false, .. } => Kind::Cut,
@@ -287,6 +295,7 @@ impl fmt::Display for Strike {
             }
             Fault::Vanish => write!(f, "the machine of the master that leads vanishes {lasts}"),
             Fault::FullLog => write!(f, "fill the disk of the master that leads {lasts}"),
+            Fault::Unreached(by) => write!(f, "cut the master that leads <-> {} {lasts}", names(by)),
             Fault::Pause(party) => write!(f, "pause {party} {lasts}"),
             Fault::FullDisk(server) => write!(f, "fill the disk of {} {lasts}", Party::Server(*server)),
             Fault::Cut { some, others, one_way } => {

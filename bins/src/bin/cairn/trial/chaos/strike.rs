@@ -311,6 +311,11 @@ impl Striker {
                 };
                 return Ok(Undo::ComeBack(leader, self.lose_leader(cluster, true, vanish).await?));
             }
+            Fault::Unreached(by) => {
+                let Some(leader) = self.leader(cluster, log).await? else { return Ok(Undo::Nothing) };
+                let cut = Trouble::Cut { some: vec![leader], others: by.clone(), one_way: false };
+                return Ok(Undo::EndTrouble(cluster.network.begin(cut).await?));
+            }
             Fault::OldDisk { master, age, freezes } => {
                 let (master, age) = (*master, *age);
                 // Of five, two more would have to miss it.

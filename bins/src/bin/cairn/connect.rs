@@ -1,0 +1,153 @@
+//! Which masters a command talks to, and on which terms.
+//!
+//! A command is over before its client has learnt where all masters are. So each one that succeeds writes that down, for the day on which those
+//! that the settings name are gone.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::Result;
+use bins::exit::Failure;
+use cairn_node::membership::Membership;
+use runtime_real::client::{Cluster, MasterReply, MasterRequest, membership};
+use runtime_real::config::ClientOptions;
+use serde::{Deserialize, Serialize};
+use tokio::time::{sleep, timeout};
+
+use crate::args::{ClassCommand, Command, Global};
+
+/// `status` gives up after so long: an operator who looks wants to know that there is no master, and another one leads within two seconds.
+const LOOKS_MS: u64 = 5_000;
+/// Those that are named have so much time before others are asked, and to say who the others are.
+const HEAD_START: Duration = Duration::from_millis(200);
+/// Others that have not answered within this time are of no help.
+const FOUND_WITHIN: Duration = Duration::from_secs(5);
+/// Of so many clusters the masters are remembered.
+const CLUSTERS: usize = 32;
+
+/// A client, and its settings.
+pub(crate) struct Connection {
+    pub(crate) cluster: Cluster,
+    pub(crate) options: ClientOptions,
+}
+
+/// The masters of one cluster: as somebody names them, and as they told.
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+struct Known {
+    named: Vec<String>,
+    told: Vec<String>,
+}
+
+/// Settings from the command line and the environment, else the configuration, else the defaults.
+pub(crate) async fn connect(global: &Global, command: &Command) -> Result<Connection> {
+    let mut options = membership::options(global.identity.as_deref().map(Path::new))
+        .map_err(|error| Failure::usage(error.to_string()))?;
+    options.name_masters(&global.master);
+    if let Some(user) = &global.user {
+        options.user.clone_from(user);
+    }
+    if !global.groups.is_empty() {
+        options.groups.clone_from(&global.groups);
+    }
+    let tuning = &mut options.tuning;
+    if let Some(seconds) = global.timeout {
+        tuning.operation_deadline_ms = seconds.saturating_mul(1000);
+    } else if matches!(command, Command::Status(args) if !args.wait) {
+        tuning.operation_deadline_ms = tuning.operation_deadline_ms.min(LOOKS_MS);
+    }
+    tuning.stale_ms = match (only_reads(command), global.stale) {
+        (true, stale_ms) => stale_ms.unwrap_or(tuning.stale_ms),
+        (false, None | Some(0)) => 0,
+        (false, Some(_)) => {
+            let text = "--stale is for commands that only read files and their names: ls, stat, find, du, cat, head, get, checksum, sha256sum";
+            return Err(Failure::usage(text).into());
+        }
+    };
+    options.validate().map_err(|error| Failure::usage(error.to_string()))?;
+    // One that can't be used is told at once, not after every master was tried for a minute.
+    let shown = membership::of(&options);
+    if let Membership::Unusable(why) = &shown {
+        return Err(Failure::usage(why.to_string()).into());
+    }
+    let client = |masters: &[String]| {
+        Cluster::builder().options(options.clone()).masters(masters).known_as(shown.clone()).connect()
+    };
+    let mut cluster = client(&options.masters);
+    if let Some(Known { named, told }) = read().into_iter().find(|known| known.named == options.masters) {
+        let others = async {
+            sleep(HEAD_START).await;
+            // Another cluster may be at one of these addresses by now. Its masters are others.
+            let now = masters(&client(&told)).await?;
+            let same = now.iter().filter(|master| told.contains(master)).count();
+            (same * 2 > told.len()).then_some(now)
+        };
+        let limit = FOUND_WITHIN.min(Duration::from_millis(options.tuning.operation_deadline_ms));
+        let found = tokio::select! {
+            _ = masters(&cluster) => None,
+            found = timeout(limit, others) => found.ok().flatten(),
+        };
+        if let Some(found) = found {
+            // Those go last that did not answer.
+            let (gone, there): (Vec<_>, Vec<_>) =
+                found.into_iter().partition(|master| named.contains(master));
+            cluster = client(&[there, gone].concat());
+        }
+    }
+    Ok(Connection { cluster, options })
+}
+
+/// Whether an answer of some age can lead to no change of the cluster, and to no deletion anywhere.
+fn only_reads(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::Ls(_)
+            | Command::Stat(_)
+            | Command::Find(_)
+            | Command::Du(_)
+            | Command::Cat(_)
+            | Command::Head(_)
+            | Command::Get(_)
+            | Command::Checksum(_)
+            | Command::Sha256sum(_)
+            | Command::Class(ClassCommand::Show(_) | ClassCommand::List)
+    )
+}
+
+async fn masters(cluster: &Cluster) -> Option<Vec<String>> {
+    match cluster.master(MasterRequest::Masters).await {
+        Ok(MasterReply::Masters { masters }) => Some(masters.iter().map(ToString::to_string).collect()),
+        _ => None,
+    }
+}
+
+/// Writes down where the masters are, if there are others than those named. Nobody is told if that fails: the command did not.
+pub(crate) async fn remember_masters(cluster: &Cluster, named: &[String]) {
+    let Ok(Some(told)) = timeout(HEAD_START * 5, masters(cluster)).await else { return };
+    let mut all = read();
+    let before = all.iter().position(|known| known.named == named).map(|at| all.remove(at));
+    let has_others = told.len() > 1 && told.iter().any(|master| !named.contains(master));
+    let now = has_others.then(|| Known { named: named.to_vec(), told });
+    if now != before {
+        let all: Vec<Known> = now.into_iter().chain(all).take(CLUSTERS).collect();
+        let _ = write(&all);
+    }
+}
+
+fn file() -> Option<PathBuf> {
+    ClientOptions::cache_home().map(|home| home.join("masters.json"))
+}
+
+fn read() -> Vec<Known> {
+    let bytes = file().and_then(|file| std::fs::read(file).ok());
+    bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
+}
+
+/// Commands run side by side, so the file is replaced in one step.
+fn write(all: &[Known]) -> Result<()> {
+    let Some((file, home)) = file().zip(ClientOptions::cache_home()) else { return Ok(()) };
+    std::fs::create_dir_all(&home)?;
+    let new = tempfile::NamedTempFile::new_in(home)?;
+    serde_json::to_writer(new.as_file(), all)?;
+    new.persist(file)?;
+    Ok(())
+}

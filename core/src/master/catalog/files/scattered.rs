@@ -1,0 +1,116 @@
+//! Finding stretches of files that consist of so many small parts that it pays to write them together (docs/design/packs.md#gathering).
+
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+
+use super::file::Extent;
+use crate::id::FileId;
+use crate::master::catalog::Catalog;
+use crate::master::catalog::names::namespace::ROOT;
+use crate::master::command::MAX_EDITS;
+use crate::message::{LivePart, PartPlace, StorageClass};
+use crate::reached;
+use crate::time::UnixMs;
+
+/// A stretch has so many bytes at the most, and as many parts as one record moves.
+const MOST_BYTES: u64 = 8 << 20;
+/// Of a file that rests, so many parts are worth it; fewer to somebody who does not wait for any rest.
+const LEAST_PARTS: usize = 16;
+const FEW_PARTS: usize = 4;
+/// They are so long on average at the most. A longer one begins no stretch, so that a log is not copied again and again; one of four times that length
+/// is in none.
+const SMALL: u64 = 64 << 10;
+/// The same where the new bytes come on top of the old ones, which snapshots keep; or where zeros take space that took none.
+const TINY: u64 = 8 << 10;
+/// An answer has so many stretches, and takes a look at so many parts: some milliseconds.
+const STRETCHES: usize = 4;
+const LOOKS: usize = 20_000;
+
+/// Parts that follow each other in a file.
+struct Stretch {
+    place: PartPlace,
+    parts: Vec<Extent>,
+    bytes: u64,
+}
+
+impl Catalog {
+    /// The next stretches from a place on, and where to go on. Files that were changed within `rest_ms` are still being worked on. `chunk_bytes`: no
+    /// part gets longer.
+    pub(in crate::master) fn scattered(
+        &self,
+        from: Option<PartPlace>,
+        (now, rest_ms): (UnixMs, u64),
+        chunk_bytes: u64,
+    ) -> (Vec<LivePart>, Option<PartPlace>) {
+        let mut found = Vec::new();
+        if !self.joins_parts() {
+            return (found, None);
+        }
+        let from = from.unwrap_or(PartPlace { file: FileId(0), offset: 0 });
+        let small = SMALL.min(chunk_bytes / 8);
+        let mut stretch = Stretch { place: from, parts: Vec::new(), bytes: 0 };
+        for (looks, (file, offset, extent)) in
+            self.namespace.extents.all_from(from.file, from.offset).enumerate()
+        {
+            let (place, length) = (PartPlace { file, offset }, u64::from(extent.length));
+            let is_large = length > small * 4;
+            let is_full = stretch.parts.len() == MAX_EDITS || stretch.bytes + length > MOST_BYTES;
+            if file != stretch.place.file || is_large || is_full || stretch.parts.is_empty() {
+                found.extend(self.worth_gathering(&stretch, (now, rest_ms), small));
+                if found.len() == STRETCHES || looks >= LOOKS {
+                    return (found, Some(place));
+                }
+                stretch.parts.clear();
+                (stretch.place, stretch.bytes) = (place, 0);
+            }
+            if length <= small || !is_large && !stretch.parts.is_empty() {
+                stretch.parts.push(extent);
+                stretch.bytes += length;
+            }
+        }
+        found.extend(self.worth_gathering(&stretch, (now, rest_ms), small));
+        (found, None)
+    }
+
+    fn worth_gathering(
+        &self,
+        stretch: &Stretch,
+        (now, rest_ms): (UnixMs, u64),
+        small: u64,
+    ) -> Option<LivePart> {
+        let Stretch { place, parts, bytes } = stretch;
+        let first =
+            parts.first().filter(|_| parts.len() >= if rest_ms == 0 { FEW_PARTS } else { LEAST_PARTS })?;
+        // What has no name is a pack, or an old place that is kept for a while.
+        let node = self.namespace.node(place.file).filter(|node| !node.name.is_empty())?;
+        let file = node.file()?;
+        // A clock that was ahead must not keep a file from resting.
+        let rests = now.0.abs_diff(node.modified.0) >= rest_ms;
+        let average = bytes / parts.len() as u64;
+        let is_costly = || parts.iter().any(|part| !self.is_after_snapshots(part.chunk)) || repeats(parts);
+        let is_worth_it = average <= small
+            && (parts.len() == MAX_EDITS || rests && (average <= TINY || !is_costly()))
+            && self.namespace.top_of(place.file) == Some(ROOT)
+            && self.chunk(first.chunk)?.class != StorageClass::Scratch;
+        if !is_worth_it {
+            return None;
+        }
+        reached!("catalog.scattered");
+        Some(LivePart {
+            place: *place,
+            content: file.content.unwrap_or(place.file),
+            chunk: first.chunk,
+            at: first.offset,
+            length: *bytes as u32,
+            replication: file.options.replication,
+        })
+    }
+}
+
+/// Whether two parts have the same bytes, as those of a hole do.
+fn repeats(parts: &[Extent]) -> bool {
+    let sorted: BTreeSet<&Extent> = parts.iter().collect();
+    let overlaps =
+        |(one, next): (&&Extent, &&Extent)| one.chunk == next.chunk && one.offset + one.length > next.offset;
+    sorted.len() < parts.len() || sorted.iter().zip(sorted.iter().skip(1)).any(overlaps)
+}

@@ -1,0 +1,97 @@
+//! Reads that a master answers which does not lead, for clients that take an answer of some age.
+//!
+//! It has the log, and knows neither where replicas are nor how long logs have grown. While a master leads, who needs that is sent there. While
+//! none does, readers get what there is.
+
+use alloc::vec::Vec;
+
+use super::Master;
+use super::machine::Phase;
+use super::requests::MAX_EXTENTS;
+use crate::error::MasterError;
+use crate::message::{ANY_AGE, FilePlan, Identity, MasterReply, MasterRequest, ReplicaPlace};
+use crate::requests::Stale;
+use crate::time::Time;
+
+/// Chunkservers that are named for one extent, and for all of an answer.
+const MOST_SERVERS: usize = 1_024;
+const MOST_PLACES: usize = 10_000;
+
+impl Master {
+    /// Whether this master, which does not lead, has a word of its own for a request.
+    pub(super) fn answers_stale(&self, now: Time, stale_ms: u64, body: &MasterRequest) -> bool {
+        let stale = body.rules().stale;
+        if stale_ms == 0 || stale == Stale::No || self.phase != Phase::Starting {
+            return false;
+        }
+        let view = self.view(now);
+        if !self.group.has_a_past(view) {
+            return false;
+        }
+        // Whoever takes any age has not found the leader, and is told of it.
+        let is_young = stale_ms != ANY_AGE && self.group.age(now).is_some_and(|age| age.as_ms() <= stale_ms);
+        !self.group.is_served(view) || is_young && stale == Stale::Yes
+    }
+
+    /// That word.
+    pub(super) fn read_stale(
+        &mut self,
+        now: Time,
+        stale_ms: u64,
+        identity: &Identity,
+        body: MasterRequest,
+    ) -> Result<MasterReply, MasterError> {
+        let age_ms = self.group.age(now).map(|age| age.as_ms());
+        // Since its start it has heard of no leader: the last change that it knows of was the cluster's last at that time.
+        let by_the_wall = self.wall.at(now).0.saturating_sub(self.catalog.latest().0);
+        let behind = MasterError::Behind(age_ms.unwrap_or(by_the_wall));
+        if age_ms.unwrap_or(ANY_AGE) > stale_ms {
+            return Err(behind);
+        }
+        let extents = (MOST_PLACES / self.catalog.places().count().max(1)).clamp(1, MAX_EXTENTS);
+        let reply = match &body {
+            MasterRequest::Locate { path, offset, length } => {
+                self.anywhere(self.catalog.plan(identity, path, *offset, *length, extents)?)?
+            }
+            MasterRequest::LocateFile { file, offset, length } => {
+                self.anywhere(self.catalog.plan_of(identity, *file, *offset, *length, extents)?)?
+            }
+            _ => self.on_read(now, identity, body.clone())?,
+        };
+        if self.tails_in(&body, &reply).is_empty() {
+            return self.with_lengths(reply);
+        }
+        let view = self.view(now);
+        match reply {
+            _ if self.group.is_served(view) => Err(MasterError::Unavailable(self.group.leader_name(view))),
+            _ if stale_ms != ANY_AGE => Err(behind),
+            MasterReply::Located(_) => self.without_end(reply).ok_or_else(|| {
+                let why = "the end of a file to which somebody appends is known only to a master that leads, and none does";
+                MasterError::Outdated(why.into())
+            }),
+            _ => self.with_lengths(reply),
+        }
+    }
+
+    fn with_lengths(&self, reply: MasterReply) -> Result<MasterReply, MasterError> {
+        let mut result = Ok(reply);
+        self.fill_lengths(&mut result);
+        result
+    }
+
+    /// A plan by which readers ask all chunkservers, until one has the chunk at its version.
+    fn anywhere(&self, mut plan: FilePlan) -> Result<MasterReply, MasterError> {
+        let servers = self.catalog.places().take(MOST_SERVERS).map(|(server, place)| {
+            let (address, rack) = (place.address.clone(), place.rack.clone());
+            ReplicaPlace { server, address, rack, token: None, slow: false, medium: None }
+        });
+        let servers: Vec<ReplicaPlace> = servers.collect();
+        plan.extents.iter_mut().for_each(|extent| extent.replicas.clone_from(&servers));
+        if self.access.is_closed() {
+            let why = "chunkservers let readers in by keys of a master that leads, and this one has heard of none since its start";
+            let key = self.group.leaders_key.ok_or_else(|| MasterError::Outdated(why.into()))?;
+            self.access.sign_plan_with(key, &mut plan);
+        }
+        Ok(MasterReply::Located(plan))
+    }
+}
