@@ -80,7 +80,17 @@ impl Master {
         self.clients.requests += 1;
         let is_stale = self.answers_stale(now, stale_ms, &body);
         if !is_stale {
-            self.group.callers.on_client(now, asked.0);
+            // Daemons ask these of the leader all the time, from its own machine too: that does not show that users reach it.
+            let is_upkeep = matches!(
+                body,
+                MasterRequest::ClusterStatus
+                    | MasterRequest::Masters
+                    | MasterRequest::ListScattered { .. }
+                    | MasterRequest::ListParts { .. }
+            );
+            if !(is_upkeep && self.is_ready()) {
+                self.group.callers.on_client(now, asked.0);
+            }
             if let Err(error) = self.readiness(now)
                 && !(self.is_ready() && self.is_served_early(&body))
             {

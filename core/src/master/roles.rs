@@ -22,6 +22,9 @@ use crate::id::Peer;
 use crate::reached;
 use crate::time::{Time, UnixMs};
 
+/// A chunkserver whose heartbeat is so late does not count as one that reaches this master.
+const LATE_MS: u64 = 500;
+
 impl Master {
     /// Who decides on records, as far as this master knows.
     pub fn standing(&self) -> Standing {
@@ -175,7 +178,8 @@ impl Master {
             return;
         }
         self.drive(now, fx, Group::tick);
-        let lately = ms(self.config.heartbeat_ms * 3);
+        let heartbeat = self.config.heartbeat_ms;
+        let lately = ms(heartbeat + (heartbeat * 2).min(LATE_MS));
         let is_there = |server: &Server| server.peer.is_some() && now < server.last_heard + lately;
         let connected = self.servers.iter().filter(|(_, server)| is_there(server)).count();
         self.group.callers.set_connected(connected as u32);
