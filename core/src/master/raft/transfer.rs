@@ -185,7 +185,11 @@ impl Group {
         out: &mut Actions,
     ) {
         let is_under_way = |taking: &Taking| {
-            (taking.from, taking.index) == (from, index) || view.now < taking.heard + SILENT_AFTER
+            // Asked for the beginning of one that it has sent already, the leader offers a newer one.
+            let is_replaced =
+                (taking.from, taking.step, taking.offset) == (from, Step::Asking, 0) && index > taking.index;
+            (taking.from, taking.index) == (from, index)
+                || view.now < taking.heard + SILENT_AFTER && !is_replaced
         };
         // What this master knows to be decided is not exchanged for a log without it.
         let lacks = |(master, _, stand): (u64, &Address, &Stand)| master == from && stand.lacks;
@@ -347,11 +351,10 @@ impl Group {
         }
         let silent = self.transfer.sending.extract_if(.., |_, sending| view.now >= sending.until);
         silent.map(|(master, _)| master).for_each(|master| self.consensus.supplied(master, false));
-        let unheard = self
-            .transfer
-            .sending
-            .iter_mut()
-            .filter(|(_, sending)| sending.head.is_some() && view.now >= sending.offered + AGAIN_AFTER);
+        // Before the first piece, and after the last one: who could not keep it, or died meanwhile, does not say so.
+        let is_due =
+            |sending: &Sending| sending.piece.is_empty() && view.now >= sending.offered + AGAIN_AFTER;
+        let unheard = self.transfer.sending.iter_mut().filter(|(_, sending)| is_due(sending));
         let offers = unheard.map(|(master, sending)| {
             sending.offered = view.now;
             (*master, Letter::Offer { index: sending.index, term: sending.term })
