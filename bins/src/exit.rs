@@ -117,6 +117,7 @@ impl std::error::Error for Exists {}
 /// The exit code of a client error.
 pub fn code_of(error: &ClientError) -> Exit {
     match error {
+        ClientError::Master(master) if master.is_lost_scratch() => Exit::Data,
         ClientError::Master(master) => match master {
             MasterError::NotFound(_)
             | MasterError::NotADirectory(_)

@@ -2002,6 +2002,9 @@ pub struct FileStatus {
     /// How many names lead to it.
     #[prost(uint32, tag = "19")]
     pub names: u32,
+    /// Nobody appends to it: `growing` only says that its checksum is not known, which is how earlier releases learn that.
+    #[prost(bool, tag = "24")]
+    pub unsummed: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Pack {

@@ -103,6 +103,16 @@ pub enum MasterError {
     Behind(u64),
 }
 
+/// What is said of a file that was in memory alone. It has no variant of its own, which earlier releases could not read.
+pub(crate) const GONE_WITH_MEMORY: &str = "was in memory alone (class `scratch`), and is gone";
+
+impl MasterError {
+    /// Whether it says that a file's bytes were lost with the memory that they were in.
+    pub fn is_lost_scratch(&self) -> bool {
+        matches!(self, MasterError::InvalidArgument(text) if text.contains(GONE_WITH_MEMORY))
+    }
+}
+
 /// Why a chunkserver refused a request.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 pub enum ChunkError {

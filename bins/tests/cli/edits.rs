@@ -87,3 +87,13 @@ fn a_file_in_many_parts_is_written_together_and_its_holes_stay() {
     assert!(dev.cairn(&["cat", "/image"]).bytes() == bytes);
     assert_eq!(dev.cairn(&["clean", "--json"]).json()[0]["gathered_parts"], 0, "it comes to an end");
 }
+
+#[test]
+fn a_file_that_was_changed_does_not_grow() {
+    let dev = Dev::start();
+    dev.cairn_with(&["put", "-", "/f"], b"abcdef").ok();
+    dev.cairn_with(&["write", "--at", "2", "/f"], b"X").ok();
+    let status = dev.cairn(&["stat", "--json", "/f"]).json().remove(0);
+    assert!(status["growing"] == false && status["crc32"].is_null(), "{status}");
+    assert!(dev.cairn(&["checksum", "/f"]).ok().starts_with(&format!("{:08x}", crc32fast::hash(b"abXdef"))));
+}

@@ -14,6 +14,7 @@ mod files;
 mod inspect;
 mod interrupted;
 mod invitations;
+mod links;
 mod logs;
 mod masters;
 mod mount;

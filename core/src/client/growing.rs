@@ -13,7 +13,7 @@ use super::{AppendMode, ClientResponse, ClientResult};
 use crate::error::{ClientError, MasterError};
 use crate::id::{CallId, ChunkId, ChunkVersion, ExclusiveWriter, HandleId, Peer, WriterId};
 use crate::machine::Effects;
-use crate::message::{AppendMessage, FileStatus, Identity, MasterReply, MasterRequest};
+use crate::message::{AppendMessage, FileKind, FileStatus, Identity, MasterReply, MasterRequest};
 use crate::time::Time;
 
 impl Client {
@@ -50,6 +50,10 @@ impl Client {
         let status = match result {
             Ok(MasterReply::Status(status)) if status.directory => {
                 Err(ClientError::Master(MasterError::IsADirectory(status.path)))
+            }
+            Ok(MasterReply::Status(status)) if status.kind != FileKind::Regular => {
+                let text = alloc::format!("{:?} is a link, a device, a pipe or a socket", status.path);
+                Err(ClientError::Master(MasterError::InvalidArgument(text)))
             }
             Ok(MasterReply::Status(status)) => Ok(status),
             Ok(reply) => Err(unexpected("the opening for appends", &reply)),

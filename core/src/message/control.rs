@@ -289,10 +289,13 @@ pub struct FileStatus {
     pub chunk_bytes: u64,
     /// Extents of a file.
     pub extents: u32,
-    /// CRC32 of a file's contents, joined from its chunks'; 0 of a directory, and of a file that grows.
+    /// CRC32 of a file's contents, joined from its chunks'; 0 of a directory, and of a file that grows or is unsummed.
     pub crc: u32,
-    /// Whether it is open for appends, and `length` is what was committed at this moment, or was changed, so that nobody knows its CRC32.
+    /// Whether it is open for appends, and `length` is what was committed at this moment.
     pub growing: bool,
+    /// Whether it does not grow, and was changed in place, so that nobody knows its CRC32.
+    #[serde(skip)]
+    pub unsummed: bool,
     /// What a program has noted with it: see [`MasterRequest::Publish`].
     #[serde(skip)]
     pub notes: String,
@@ -308,6 +311,20 @@ pub struct FileStatus {
     /// How many names lead to it: none if it was deleted while somebody had it open. 0 also from masters of earlier releases.
     #[serde(skip)]
     pub names: u32,
+}
+
+impl FileStatus {
+    /// The CRC32 of a file's contents, if it is known and was told: only who may read a file is.
+    pub fn known_crc(&self) -> Option<u32> {
+        let is_known = !(self.directory || self.growing || self.unsummed) && self.kind == FileKind::Regular;
+        (is_known && (self.crc != 0 || self.length == 0)).then_some(self.crc)
+    }
+
+    /// Somebody appends to it, if so.
+    pub(crate) fn grows_if(&mut self, is_open: bool) {
+        self.growing |= is_open;
+        self.unsummed &= !is_open;
+    }
 }
 
 /// What a file is. Only mounts make others than regular ones.

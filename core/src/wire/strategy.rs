@@ -162,6 +162,7 @@ fn status() -> impl Strategy<Value = FileStatus> {
             extents,
             crc,
             growing,
+            unsummed: !growing && crc % 2 == 0,
             notes,
             node,
             kind,

@@ -7,7 +7,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Bytes, BytesMut};
-use cairn_core::client::{AppendMode, ClientRequest, ClientResponse};
+use cairn_core::client::{AppendMode, Caller, ClientRequest, ClientResponse};
 use cairn_core::error::ClientError;
 use cairn_core::id::{Durability, FileId, HandleId};
 use cairn_core::message::StorageOptions;
@@ -95,11 +95,10 @@ impl IntoFuture for OpenAppend {
         Box::pin(async move {
             let OpenAppend { cluster, path, create, mode, options, exclusive } = self;
             let mode = AppendMode { create: create.then_some((mode, options)), exclusive };
-            match cluster
-                .start(ClientRequest::OpenAppend { path, mode })
-                .await
-                .unwrap_or(Err(ClientError::Closed))?
-            {
+            let open = |mut paths: Vec<String>| {
+                cluster.call(ClientRequest::OpenAppend { path: paths.remove(0), mode })
+            };
+            match cluster.through_links(vec![path], open).await? {
                 ClientResponse::Appending { handle, file, length, term } => {
                     Ok(FileAppender::new(cluster, handle, file, length, term))
                 }

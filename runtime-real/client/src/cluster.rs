@@ -216,7 +216,8 @@ impl Cluster {
     /// Opens a file for reading. What is read is the file of this moment, even if it is moved, replaced or deleted meanwhile, for as
     /// long as the trash keeps it.
     pub async fn open(&self, path: impl Into<String>) -> Result<FileReader> {
-        match self.call(ClientRequest::Open { path: path.into() }).await? {
+        let open = |mut paths: Vec<String>| self.call(ClientRequest::Open { path: paths.remove(0) });
+        match self.through_links(vec![path.into()], open).await? {
             ClientResponse::Opened { handle, length, file } => {
                 Ok(FileReader::new(self.clone(), handle, length, file))
             }

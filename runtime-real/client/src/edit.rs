@@ -75,6 +75,13 @@ impl OpenEdit {
     }
 
     async fn open(self) -> Result<File> {
+        let at = |mut paths: Vec<String>| {
+            OpenEdit { cluster: self.cluster.clone(), path: paths.remove(0), ..self }.open_there()
+        };
+        self.cluster.through_links(vec![self.path.clone()], at).await
+    }
+
+    async fn open_there(self) -> Result<File> {
         let OpenEdit { cluster, path, create, mode, options } = self;
         let body = match create {
             true => MasterRequest::CreateFile { path, mode, options },

@@ -29,6 +29,7 @@ mod cluster;
 mod edit;
 mod follower;
 mod identity;
+mod links;
 mod members;
 pub mod membership;
 mod namespace;

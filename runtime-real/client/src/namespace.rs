@@ -8,8 +8,6 @@ use cairn_core::message::{
     MasterRequest, Replaces, Schedule, ScheduleStatus, SnapshotStatus, StorageClass, StorageOptions, Stray,
     TrashEntry,
 };
-use cairn_core::mount::{MAX_LINKS, target_of};
-
 use cairn_core::time::UnixMs;
 
 use super::{Cluster, Result};
@@ -50,21 +48,6 @@ impl Cluster {
             MasterReply::Status(status) => Ok(status),
             other => unreachable!("{other:?} in answer to Stat"),
         }
-    }
-
-    /// The same of what a path leads to, through symbolic links.
-    pub async fn stat_target(&self, path: impl Into<String>) -> Result<FileStatus> {
-        let mut path = path.into();
-        for _ in 0..=MAX_LINKS {
-            let status = self.stat(&*path).await?;
-            if status.kind != FileKind::Link {
-                return Ok(status);
-            }
-            let missing = || ClientError::Master(MasterError::NotFound(status.notes.clone()));
-            path = target_of(&path, &status.notes).ok_or_else(missing)?;
-        }
-        let text = format!("{path} is one of too many links that lead to each other");
-        Err(ClientError::Master(MasterError::InvalidArgument(text)))
     }
 
     /// Makes a symbolic link. Where it leads is not looked at.
@@ -239,8 +222,9 @@ impl Cluster {
         replace: bool,
         mode: u16,
     ) -> Result<FileStatus> {
-        let sources = sources.into_iter().map(Into::into).collect();
-        match self.master(MasterRequest::Concat { sources, to: to.into(), replace, mode }).await? {
+        let (sources, to) = (sources.into_iter().map(Into::into).collect(), to.into());
+        let concat = |sources| self.master(MasterRequest::Concat { sources, to: to.clone(), replace, mode });
+        match self.through_links(sources, concat).await? {
             MasterReply::Status(status) => Ok(status),
             other => unreachable!("{other:?} in answer to Concat"),
         }

@@ -86,6 +86,22 @@ pub fn health(status: &ClusterStatus) -> Health {
     }
 }
 
+/// Why chunkservers take nothing that is to last, if that is so: before there were classes memory counted as a disk.
+fn in_memory(status: &ClusterStatus) -> String {
+    let has_no_disk = |server: &&ServerStatus| {
+        !server.volumes.is_empty() && server.volumes.iter().all(|volume| volume.medium == Some(Medium::Ram))
+    };
+    let names: Vec<String> =
+        status.servers.iter().filter(has_no_disk).map(|server| server.address.to_string()).collect();
+    match names.is_empty() || is_in_memory(status) {
+        true => String::new(),
+        false => format!(
+            ". The directories of {} are in memory (tmpfs), which holds nothing that is to last; set `media: hdd` there if they are disks",
+            names.join(", ")
+        ),
+    }
+}
+
 /// Whether all that chunkservers have is memory.
 fn is_in_memory(status: &ClusterStatus) -> bool {
     let mut volumes = status.servers.iter().flat_map(|server| &server.volumes).peekable();
@@ -198,7 +214,7 @@ pub fn headline(status: &ClusterStatus, health: Health) -> String {
         }
         Health::Degraded { goal } => format!(
             "DEGRADED: {below} chunks below their replication factor; it takes {goal} chunkservers, {} live{}: \
-             {}start more",
+             {}start more{}",
             match takers(status) {
                 1 => "1 is".to_owned(),
                 takers => format!("{takers} are"),
@@ -209,7 +225,8 @@ pub fn headline(status: &ClusterStatus, health: Health) -> String {
                 _ if takers(status) < usable(status) =>
                     "make room on the others, mend their disks, or ".to_owned(),
                 _ => String::new(),
-            }
+            },
+            in_memory(status),
         ),
         Health::Repairing => format!("REPAIRING: {below} chunks below their replication factor"),
         Health::Silent => {

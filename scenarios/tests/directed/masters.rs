@@ -176,7 +176,7 @@ fn an_answer_is_as_young_as_was_asked_for_or_its_age_is_told() {
                 };
                 let age = Span::from_ms(oldest_ms(&reader).await.unwrap_or(STALE_MS));
                 let due = made.iter().filter(|at| **at + age <= asked).count();
-                assert!(entries.len() >= due, "seed {seed}: {} of {due} that are {age} old", entries.len());
+                assert!(entries.len() >= due, "seed {seed}: {} of {due} that are {age:?} old", entries.len());
             }
             assert!(oldest_ms(&reader).await > Some(STALE_MS), "seed {seed}");
             world.heal_all();

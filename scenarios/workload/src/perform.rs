@@ -407,7 +407,7 @@ async fn edit_draft<C: Caller>(
 
 /// A file's checksum: what the master says, or if it does not know, that of all bytes.
 async fn sum_of<C: Caller>(client: &C, path: &str, status: &FileStatus) -> Result<u32, ClientError> {
-    if status.directory || !status.growing {
+    if status.directory || !status.growing && !status.unsummed {
         return Ok(status.crc);
     }
     match read_whole(client, path).await? {

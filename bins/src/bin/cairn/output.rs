@@ -208,8 +208,7 @@ pub(crate) fn status_json(status: &FileStatus) -> Value {
         "chunk_bytes": status.chunk_bytes,
         "extents": status.extents,
         "growing": status.growing,
-        // Only who may read a file is told.
-        "crc32": if status.directory || status.growing || status.kind != FileKind::Regular || status.crc == 0 && status.length > 0 { Value::Null } else { format!("{:08x}", status.crc).into() },
+        "crc32": status.known_crc().map(|crc| format!("{crc:08x}")),
     });
     if status.kind != FileKind::Regular {
         // Where a link leads, or which device it is.

@@ -59,7 +59,7 @@ impl Catalog {
                 let (mut page, more) = self.namespace.page(id, after, limit.clamp(1, PAGE) as usize);
                 for status in &mut page {
                     conceal(identity, status);
-                    status.growing |= self.tails.chunk(status.node).is_some();
+                    status.grows_if(self.tails.chunk(status.node).is_some());
                 }
                 Ok((page, more))
             }

@@ -7,7 +7,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::mem::take;
 
-use crate::error::MasterError;
+use crate::error::{GONE_WITH_MEMORY, MasterError};
 use crate::id::{ChunkId, FileId};
 use crate::master::Master;
 use crate::master::catalog::{Catalog, Chunk};
@@ -149,7 +149,7 @@ impl Walk {
 /// What is said of a file that was in memory alone.
 pub(in crate::master) fn lost(what: &str) -> MasterError {
     MasterError::InvalidArgument(format!(
-        "{what} was in memory alone (class `scratch`), and is gone: the machines that had it were restarted"
+        "{what} {GONE_WITH_MEMORY}: the machines that had it were restarted"
     ))
 }
 

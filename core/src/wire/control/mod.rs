@@ -77,18 +77,22 @@ trait Wire<P>: Sized {
     fn take(proto: P, field: &'static str) -> Result<Self, ConvertError>;
 }
 
-/// A struct whose proto fields have the same names. With `if check`, only if `check` holds.
+/// A struct whose proto fields have the same names. With `if check`, only if `check` holds. With `as out, back`, a field means something else on
+/// the wire: these functions change it on its way out and back.
 macro_rules! record {
-    ($core:ident = $proto:path { $($field:ident),* } $(max $max:literal)? $(if $check:path)?) => {
+    ($core:ident = $proto:path { $($field:ident),* } $(max $max:literal)? $(if $check:path)? $(as $out:ident, $back:ident)?) => {
         impl Wire<$proto> for $core {
             $(const LIST_MAX: usize = $max;)?
 
             fn put(&self) -> $proto {
                 use $proto as Proto;
-                Proto { $($field: Wire::put(&self.$field)),* }
+                let proto = Proto { $($field: Wire::put(&self.$field)),* };
+                $(let proto = $out(proto);)?
+                proto
             }
 
             fn take(proto: $proto, _field: &'static str) -> Result<Self, ConvertError> {
+                $(let proto = $back(proto);)?
                 let value = $core { $($field: Wire::take(proto.$field, stringify!($field))?),* };
                 $(if !$check(&value) {
                     return Err(ConvertError::Inconsistent(_field));

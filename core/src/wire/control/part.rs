@@ -34,8 +34,18 @@ plain_enum!(Role = proto::MemberRole { User, Server, Master });
 record!(StorageOptions = proto::StorageOptions { replication, quorum, chunk_bytes, durability });
 record!(FileStatus = proto::FileStatus {
     path, id, directory, length, mode, owner, group, modified, replication, chunk_bytes, extents, crc,
-    growing, notes, node, kind, changed, names
-} max 10_000);
+    growing, unsummed, notes, node, kind, changed, names
+} max 10_000 as grows_if_unsummed, grows_unless_unsummed);
+
+/// Earlier releases take every checksum for known unless the file grows.
+fn grows_if_unsummed(status: proto::FileStatus) -> proto::FileStatus {
+    proto::FileStatus { growing: status.growing || status.unsummed, ..status }
+}
+
+fn grows_unless_unsummed(status: proto::FileStatus) -> proto::FileStatus {
+    proto::FileStatus { growing: status.growing && !status.unsummed, ..status }
+}
+
 record!(TrashEntry = proto::TrashEntry { id, path, deleted, expires, directory, by, bytes } max 10_000);
 record!(FileToDelete = proto::FileToDelete { path, only });
 record!(PartPlace = proto::PartPlace { file, offset });

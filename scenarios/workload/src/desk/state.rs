@@ -174,7 +174,7 @@ impl State {
             Kind::Link(target) => (FileKind::Link, Some(0), target.as_str()),
             Kind::File { contents, grows } => {
                 let known = contents.known();
-                if let Some(bytes) = known.filter(|_| !status.growing)
+                if let Some(bytes) = known.filter(|_| !status.growing && !status.unsummed)
                     && crc32fast::hash(bytes) != status.crc
                 {
                     return Err("its checksum is not that of its bytes".into());

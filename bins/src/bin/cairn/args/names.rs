@@ -110,6 +110,9 @@ pub(crate) enum KindArg {
     /// A directory.
     #[value(name = "d", alias = "directory")]
     Directory,
+    /// A symbolic link.
+    #[value(name = "l", alias = "link")]
+    Link,
 }
 
 #[derive(Debug, Args)]
@@ -128,7 +131,7 @@ pub(crate) struct FindArgs {
     /// The whole path matches, as in `/logs/2026-*/**`.
     #[arg(long, value_name = "PATTERN")]
     pub(crate) path: Option<String>,
-    /// It is a file (`f`) or a directory (`d`).
+    /// It is a file (`f`), a directory (`d`) or a symbolic link (`l`).
     #[arg(long = "type", value_name = "KIND")]
     pub(crate) kind: Option<KindArg>,
     /// A file of more (`+1GiB`), less (`-1GiB`) or just so many bytes.

@@ -82,8 +82,8 @@ async fn claim(copier: &Copier<'_>, source: &str, target: &Place, into: bool) ->
     let path = contents.unwrap_or(without_slash(source));
     // What is named is wanted, not a link to it.
     let status = copier.cluster.stat_target(path).await?;
-    let from = Place::Stored(path.to_owned());
-    let to = if into && contents.is_none() { target.at(&from.name()?) } else { target.clone() };
+    let (named, from) = (Place::Stored(path.to_owned()), Place::Stored(status.path.clone()));
+    let to = if into && contents.is_none() { target.at(&named.name()?) } else { target.clone() };
     let is_free = copier.claims.claim(copier.out, source, &to.show(), status.directory)?;
     Ok(is_free.then_some((from, status, to)))
 }

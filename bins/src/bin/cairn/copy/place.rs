@@ -290,7 +290,7 @@ impl Place {
                 });
                 sum.await.context("reading a file")?
             }
-            (Place::Stored(path), Detail::Stored(status)) if status.growing => {
+            (Place::Stored(path), Detail::Stored(status)) if status.known_crc().is_none() => {
                 read_crc(cluster, path, &indicatif::ProgressBar::hidden()).await
             }
             (Place::Stored(_), Detail::Stored(status)) => Ok(status.crc),

@@ -118,7 +118,7 @@ async fn claim(copier: &Copier<'_>, args: &CpArgs, source: &str) -> Result<Optio
     copier.tally.add();
     let contents = contents_of(source);
     let from = contents.unwrap_or(without_slash(source));
-    let status = copier.cluster.stat(from).await?;
+    let status = copier.cluster.stat_target(from).await?;
     let to = match args.no_target_directory || contents.is_some() {
         true => without_slash(&args.target).to_owned(),
         // Several have a directory as their target.
@@ -128,7 +128,7 @@ async fn claim(copier: &Copier<'_>, args: &CpArgs, source: &str) -> Result<Optio
     // A copy of one moment is not mixed with another one.
     let is_merged = status.directory && !args.at_once;
     let is_free = copier.claims.claim(copier.out, source, &to, is_merged)?;
-    Ok(is_free.then(|| (from.to_owned(), status, to)))
+    Ok(is_free.then(|| (status.path.clone(), status, to)))
 }
 
 async fn source(copier: &Copier<'_>, args: &CpArgs, (from, status, to): Found) -> Result<()> {

@@ -5,7 +5,7 @@ use std::time::SystemTime;
 
 use anyhow::Result;
 use bytesize::ByteSize;
-use cairn_core::message::FileStatus;
+use cairn_core::message::{FileKind, FileStatus};
 use glob::{MatchOptions, Pattern};
 use runtime_real::client::Cluster;
 
@@ -84,17 +84,22 @@ impl Wanted<'_> {
         let name = base_name(path).unwrap_or("/");
         let any_case = MatchOptions { case_sensitive: false, ..MatchOptions::default() };
         let minutes = self.now_ms.saturating_sub(entry.modified.0) as f64 / 60_000.0;
-        let kind = if entry.directory { KindArg::Directory } else { KindArg::File };
+        let kind = match entry.kind {
+            _ if entry.directory => Some(KindArg::Directory),
+            FileKind::Regular => Some(KindArg::File),
+            FileKind::Link => Some(KindArg::Link),
+            _ => None,
+        };
         self.name.as_ref().is_none_or(|pattern| pattern.matches(name))
             && self.iname.as_ref().is_none_or(|pattern| pattern.matches_with(name, any_case))
             && self.path.as_ref().is_none_or(|pattern| pattern.matches(path))
-            && args.kind.is_none_or(|wanted| wanted == kind)
+            && args.kind.is_none_or(|wanted| Some(wanted) == kind)
             && args.size.is_none_or(|size| !entry.directory && size.holds(entry.length))
             && args.mtime.is_none_or(|days| days.has_passed(minutes / 1440.0))
             && args.mmin.is_none_or(|wanted| wanted.has_passed(minutes))
             && args.owner.as_ref().is_none_or(|owner| *owner == entry.owner)
             && args.group.as_ref().is_none_or(|group| *group == entry.group)
-            && (!args.empty || entry.length == 0)
+            && (!args.empty || entry.length == 0 && entry.kind == FileKind::Regular)
     }
 }
 

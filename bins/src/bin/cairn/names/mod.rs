@@ -4,6 +4,7 @@ pub(crate) mod attributes;
 pub(crate) mod class;
 pub(crate) mod edit;
 pub(crate) mod find;
+pub(crate) mod links;
 pub(crate) mod list;
 pub(crate) mod pattern;
 pub(crate) mod show;

@@ -26,10 +26,12 @@ async fn locate(cluster: &Cluster, path: &str, offset: u64, length: u64) -> Resu
 }
 
 pub(crate) async fn stat(cluster: &Cluster, out: Output, args: Paths) -> Result<()> {
-    let id = cluster.status().await?.cluster;
+    // Only the leader knows where chunks are.
+    let is_stale = cluster.tuning().stale_ms > 0;
+    let id = if is_stale { ClusterId(0) } else { cluster.status().await?.cluster };
     let tell = async |path: &String| {
         let status = cluster.stat(path).await?;
-        let extents = if status.directory || status.kind != FileKind::Regular {
+        let extents = if is_stale || status.directory || status.kind != FileKind::Regular {
             Vec::new()
         } else {
             extents(cluster, path, status.length).await?
@@ -90,8 +92,10 @@ fn stat_text(
         format!("a device, a pipe or a socket {}", status.notes).trim_end().to_owned()
     } else if status.growing {
         format!("{} bytes, open for appends", status.length)
+    } else if let Some(crc) = status.known_crc() {
+        format!("{} bytes, crc32 {crc:08x}", status.length)
     } else {
-        format!("{} bytes, crc32 {:08x}", status.length, status.crc)
+        format!("{} bytes, checksum not known", status.length)
     };
     let mut text = format!(
         "{}\n  {}  {}:{}  {content}  modified {}",
@@ -139,8 +143,7 @@ pub(crate) async fn checksum(cluster: &Cluster, out: Output, args: ChecksumArgs)
             return Err(Failure::usage(format!("{path}: is a directory; name files")).into());
         }
         let (mut good, mut crc) = (true, status.crc);
-        let is_unknown = status.crc == 0 && status.length > 0;
-        if status.growing || is_unknown {
+        if status.known_crc().is_none() {
             // Nobody keeps a sum of what is not over yet, and only who may read a file is told the one that is kept.
             let bar = out.progress(path, Some(status.length));
             crc = read_crc(cluster, path, &bar).await.with_context(|| format!("reading {path}"))?;

@@ -397,7 +397,7 @@ impl Catalog {
         path: &str,
     ) -> crate::message::FileStatus {
         let mut status = self.namespace.status(id, node, path);
-        status.growing |= self.tails.chunk(id).is_some();
+        status.grows_if(self.tails.chunk(id).is_some());
         status
     }
 }

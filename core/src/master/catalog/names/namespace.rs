@@ -699,6 +699,7 @@ impl Namespace {
             extents: 0,
             crc: 0,
             growing: false,
+            unsummed: false,
             notes: String::new(),
             node: id,
             kind: FileKind::Regular,
@@ -722,7 +723,7 @@ impl Namespace {
                 status.chunk_bytes = file.options.chunk_bytes;
                 status.extents = file.extents;
                 status.crc = file.crc;
-                status.growing = file.is_unsummed;
+                status.unsummed = file.is_unsummed;
                 status.id = file.content.unwrap_or(id);
             }
         }

@@ -125,7 +125,10 @@ fn what_was_written_is_part_of_the_file_and_keeps_its_chunk() {
     let Edited::Done { offset: 4_196, length: 4_206, content } = done[1] else { panic!("{done:?}") };
     let status = story.catalog.stat(&who("ann"), "/f").unwrap();
     assert_eq!((status.id, status.node, status.length, status.extents), (content, file, 4_206, 4));
-    assert!(status.growing && status.crc == 0 && content != file, "nobody knows its checksum");
+    assert!(
+        status.unsummed && !status.growing && status.crc == 0 && content != file,
+        "nobody knows its checksum"
+    );
     let bytes = story.bytes(file);
     assert_eq!((bytes[3_999], bytes[4_000]), ((chunks[0], 3_999), (packed, 0)));
     assert_eq!((bytes[4_149], bytes[4_150], bytes[4_196]), ((packed, 149), (chunks[1], 54), (packed, 200)));

@@ -1,0 +1,43 @@
+//! Symbolic links: those that are named are followed, those in trees are kept.
+
+use crate::cluster::{Dev, Target};
+
+#[test]
+fn every_command_follows_the_links_that_it_is_given() {
+    let dev = Dev::start();
+    let tree = dev.home().join("tree");
+    std::fs::create_dir_all(tree.join("v1")).unwrap();
+    std::fs::write(tree.join("v1/f"), "one\n").unwrap();
+    for (target, name) in
+        [("v1", "current"), ("current/f", "latest"), ("v1/new", "later"), ("circle", "circle")]
+    {
+        std::os::unix::fs::symlink(target, tree.join(name)).unwrap();
+    }
+    dev.cairn(&["put", "-r", "-T", tree.to_str().unwrap(), "/t"]).ok();
+    assert_eq!(dev.cairn(&["find", "/t", "-type", "l"]).ok(), "/t/circle\n/t/current\n/t/later\n/t/latest\n");
+    assert_eq!(dev.cairn(&["find", "/t", "-type", "f"]).ok(), "/t/v1/f\n");
+
+    dev.cairn_with(&["append", "/t/latest"], b"two\n").ok();
+    dev.cairn(&["truncate", "-s", "7", "/t/latest"]).ok();
+    dev.cairn_with(&["write", "--at", "0", "/t/latest"], b"O").ok();
+    for path in ["/t/latest", "/t/current/f", "/t/current/*"] {
+        assert_eq!(dev.cairn(&["cat", path]).ok(), "One\ntwo", "{path}");
+    }
+    assert_eq!(dev.cairn(&["tail", "-n", "1", "/t/latest"]).ok(), "two");
+    dev.cairn(&["checksum", "--verify", "/t/latest"]).ok();
+    dev.cairn(&["concat", "/t/latest", "/t/current/f", "/t/current/both"]).ok();
+    dev.cairn(&["cp", "/t/latest", "/t/current"]).ok();
+    dev.cairn_with(&["append", "/t/later"], b"made\n").ok();
+    dev.cairn(&["chmod", "600", "/t/latest"]).ok();
+    assert_eq!(dev.cairn(&["ls", "/t/current"]).ok(), "both\nf\nlatest\nnew\n");
+    assert_eq!(dev.cairn(&["cat", "/t/v1/latest"]).ok(), "One\ntwo");
+    assert_eq!(dev.cairn(&["stat", "--json", "/t/v1/f"]).json()[0]["mode"], "0600");
+    assert!(dev.cairn(&["ls", "/t/circle"]).failed(2).contains("circle"));
+
+    dev.cairn(&["cp", "-r", "/t", "/copy"]).ok();
+    assert_eq!(dev.cairn(&["stat", "--json", "/copy/current"]).json()[0]["type"], "link");
+    dev.cairn(&["rm", "-r", "/t/current/"]).ok();
+    dev.cairn(&["mv", "/t/latest", "/t/moved"]).ok();
+    assert_eq!(dev.cairn(&["ls", "/t"]).ok().split_whitespace().count(), 4);
+    dev.cairn(&["stat", "/t/v1/f"]).ok();
+}
