@@ -83,7 +83,7 @@ fn a_file_in_many_parts_is_written_together_and_its_holes_stay() {
     let before = parts();
     let said = dev.cairn(&["clean", "--json"]).json().remove(0);
     assert!(parts() <= before - 500, "{before} parts, then {}", parts());
-    assert!(said["gathered_bytes"].as_u64().unwrap() < 24 << 20, "{said}");
+    assert!(said["gathered_bytes"].as_u64().unwrap() < 3 << 20, "{said}");
     assert!(dev.cairn(&["cat", "/image"]).bytes() == bytes);
     assert_eq!(dev.cairn(&["clean", "--json"]).json()[0]["gathered_parts"], 0, "it comes to an end");
 }

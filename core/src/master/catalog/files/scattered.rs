@@ -48,14 +48,20 @@ impl Catalog {
         }
         let from = from.unwrap_or(PartPlace { file: FileId(0), offset: 0 });
         let small = SMALL.min(chunk_bytes / 8);
+        let mut last = None;
         let mut stretch = Stretch { place: from, parts: Vec::new(), bytes: 0 };
         for (looks, (file, offset, extent)) in
             self.namespace.extents.all_from(from.file, from.offset).enumerate()
         {
             let (place, length) = (PartPlace { file, offset }, u64::from(extent.length));
-            let is_large = length > small * 4;
+            // A hole is the same zeros again and again, and takes no space as long as it stays so.
+            let is_hole = last.replace((file, extent)) == Some((file, extent));
+            if is_hole && stretch.parts.pop_if(|part| *part == extent).is_some() {
+                stretch.bytes -= length;
+            }
+            let stays = is_hole || length > small * 4;
             let is_full = stretch.parts.len() == MAX_EDITS || stretch.bytes + length > MOST_BYTES;
-            if file != stretch.place.file || is_large || is_full || stretch.parts.is_empty() {
+            if file != stretch.place.file || stays || is_full || stretch.parts.is_empty() {
                 found.extend(self.worth_gathering(&stretch, (now, rest_ms), small));
                 if found.len() == STRETCHES || looks >= LOOKS {
                     return (found, Some(place));
@@ -63,7 +69,7 @@ impl Catalog {
                 stretch.parts.clear();
                 (stretch.place, stretch.bytes) = (place, 0);
             }
-            if length <= small || !is_large && !stretch.parts.is_empty() {
+            if !stays && (length <= small || !stretch.parts.is_empty()) {
                 stretch.parts.push(extent);
                 stretch.bytes += length;
             }
@@ -107,7 +113,7 @@ impl Catalog {
     }
 }
 
-/// Whether two parts have the same bytes, as those of a hole do.
+/// Whether two parts have the same bytes, as what is left of a hole does.
 fn repeats(parts: &[Extent]) -> bool {
     let sorted: BTreeSet<&Extent> = parts.iter().collect();
     let overlaps =
