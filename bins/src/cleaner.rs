@@ -1,12 +1,11 @@
 //! The master that leads gives back what is dead in chunks that files have parts of, and writes files together that are in many parts: as a
 //! client, and as root.
-//!
-//! In a closed cluster a master is no user and has no files: there root runs `cairn clean`.
 
 use std::time::{Duration, Instant};
 
 use cairn_core::client::clean::{self, Cleaned};
 use cairn_core::message::{ClusterStatus, ServerStatus};
+use cairn_node::membership::Membership;
 use runtime_real::client::Cluster;
 
 /// It looks so often, and sooner while disks are nearly full: writers wait.
@@ -21,6 +20,7 @@ const LEAST_BYTES: u64 = 256 << 20;
 /// Chunks of which so much is dead are emptied, in this order: the emptiest give back most for each byte that moves.
 const FULL: &[u8] = &[80, 50, 20];
 const USUAL: &[u8] = &[50];
+const ASKED: &[u8] = &[20];
 /// A file that nobody has changed for so long is written together, unless it has few parts.
 const RESTS_MS: u64 = 60_000;
 /// The pause between two looks for such files, and the share of the master's time that they take at the most.
@@ -28,13 +28,16 @@ const BREATH: Duration = Duration::from_millis(20);
 const LOOKS_ONE_IN: u32 = 50;
 
 /// Goes on for as long as the daemon. `address`: where this master is, as the others know it. `reserve`: what writers leave free on each volume.
-pub(crate) async fn run(address: String, reserve: u64) {
-    tokio::join!(clean(&address, reserve), gather(&address, reserve));
-}
-
-/// Each has a client of its own: only the one that cleans may use the reserve.
-fn client(address: &str) -> Cluster {
-    Cluster::builder().masters([address]).identity(crate::gateway::root()).connect()
+pub(crate) async fn run(address: String, membership: Membership, reserve: u64) {
+    // Each has a client of its own: only the one that cleans may use the reserve.
+    let client = || {
+        Cluster::builder()
+            .masters([&address])
+            .identity(crate::gateway::root())
+            .known_as(membership.clone())
+            .connect()
+    };
+    tokio::join!(clean(client(), &address, reserve), gather(client(), &address, reserve));
 }
 
 fn leads(status: &ClusterStatus, address: &str) -> bool {
@@ -48,8 +51,8 @@ fn cost(status: &ClusterStatus, bytes: u64) -> Duration {
 }
 
 /// Goes through all files again and again. Repairs and cleaning go first.
-async fn gather(address: &str, reserve: u64) {
-    let (cluster, mut from, mut round, mut pause) = (client(address), None, Duration::ZERO, EVERY);
+async fn gather(cluster: Cluster, address: &str, reserve: u64) {
+    let (mut from, mut round, mut pause) = (None, Duration::ZERO, EVERY);
     loop {
         tokio::time::sleep(pause).await;
         pause = EVERY;
@@ -79,8 +82,8 @@ async fn gather(address: &str, reserve: u64) {
     }
 }
 
-async fn clean(address: &str, reserve: u64) {
-    let cluster = client(address);
+async fn clean(cluster: Cluster, address: &str, reserve: u64) {
+    let mut asked = 0;
     let (mut rests, mut known, mut pause) = (Duration::ZERO, 0, EVERY);
     loop {
         tokio::time::sleep(pause).await;
@@ -93,8 +96,12 @@ async fn clean(address: &str, reserve: u64) {
         if is_nearly_full(&status, reserve) {
             pause = SOON;
         }
-        let Some((percents, keep)) = due(&status, reserve) else { continue };
-        if !rests.is_zero() && status.dead_bytes <= known {
+        // The files of others are moved, too: their old places stay, for backups of the master.
+        let is_asked = std::mem::replace(&mut asked, status.cleanings_asked) < status.cleanings_asked;
+        let Some((percents, keep)) = due(&status, reserve).or(is_asked.then_some((ASKED, true))) else {
+            continue;
+        };
+        if !rests.is_zero() && status.dead_bytes <= known && !is_asked {
             continue;
         }
         (rests, known) = (REST, status.dead_bytes);

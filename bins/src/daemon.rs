@@ -203,6 +203,15 @@ pub fn commands() -> [Command; 3] {
     ]
 }
 
+/// Starts a master in this process, and what gives space back beside it.
+pub async fn start_master(options: MasterOptions) -> Result<Handle, StartError> {
+    let handle = MasterDaemon::start(options.clone()).await?;
+    let address =
+        if options.advertise.is_empty() { handle.address().to_string() } else { options.advertise.clone() };
+    tokio::spawn(cleaner::run(address, MasterDaemon::membership(&options)?, options.tuning.min_free_bytes));
+    Ok(handle)
+}
+
 /// Runs a master until SIGINT or SIGTERM.
 ///
 /// # Errors
@@ -219,17 +228,7 @@ pub fn run_master(args: MasterArgs) -> Result<()> {
         return check(MasterDaemon::check(&options));
     }
     let again = || settings.read_again(&log, read().map(|(settings, _)| settings));
-    let (is_closed, advertised) = (options.closed, options.advertise.clone());
-    let reserve = options.tuning.min_free_bytes;
-    let start = async move {
-        let handle = MasterDaemon::start(options).await?;
-        if !is_closed {
-            let address = if advertised.is_empty() { handle.address().to_string() } else { advertised };
-            tokio::spawn(cleaner::run(address, reserve));
-        }
-        Ok(handle)
-    };
-    serve(start, args.common.ports_file.as_deref(), again)
+    serve(start_master(options), args.common.ports_file.as_deref(), again)
 }
 
 /// Runs a chunkserver until SIGINT or SIGTERM.

@@ -16,7 +16,7 @@ pub mod text;
 pub use authority::pasted;
 pub use daemon::{
     ChunkserverArgs, ChunkserverTool, MasterArgs, check_chunkserver, commands, join_volumes, run_chunkserver,
-    run_master,
+    run_master, start_master,
 };
 pub use gateway::{GatewayArgs, root, run_gateway};
 pub use inspect::{MasterTool, run_tool};

@@ -565,6 +565,11 @@ pub struct ListPartsRequest {
     pub dead_percent: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AskCleaningRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListScatteredRequest {
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<RequestHeader>,
@@ -2324,6 +2329,8 @@ pub struct ClusterStatus {
     pub masters: ::prost::alloc::vec::Vec<MasterStatus>,
     #[prost(message, repeated, tag = "45")]
     pub backlog: ::prost::alloc::vec::Vec<Backlog>,
+    #[prost(uint64, tag = "46")]
+    pub cleanings_asked: u64,
     /// Of a cluster with members.
     #[prost(message, optional, tag = "27")]
     pub access: ::core::option::Option<AccessStatus>,
@@ -3019,7 +3026,7 @@ pub struct TokenKey {
 pub struct MasterRequest {
     #[prost(
         oneof = "master_request::Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 80, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 55, 56, 54, 61, 62, 63, 60, 66, 70"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 80, 81, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 55, 56, 54, 61, 62, 63, 60, 66, 70"
     )]
     pub body: ::core::option::Option<master_request::Body>,
 }
@@ -3115,6 +3122,8 @@ pub mod master_request {
         ListParts(super::ListPartsRequest),
         #[prost(message, tag = "80")]
         ListScattered(super::ListScatteredRequest),
+        #[prost(message, tag = "81")]
+        AskCleaning(super::AskCleaningRequest),
         #[prost(message, tag = "44")]
         CheckCreate(super::CheckCreateRequest),
         #[prost(message, tag = "45")]

@@ -102,6 +102,7 @@ impl MasterRequest {
             | Self::Masters => Rules { stale: Stale::Yes, ..READ },
             Self::Locate { .. } | Self::LocateFile { .. } => Rules { stale: Stale::WithoutLeader, ..READ },
             Self::CheckCreate { .. } | Self::ListSnapshots { .. } | Self::ReportBadReplica { .. } => READ,
+            Self::AskCleaning => READ,
             Self::ClusterStatus => Rules { early: Early::Yes, ..READ },
             Self::Fsck { .. } | Self::ListStrays { .. } => {
                 Rules { who: Who::Root, early: Early::Yes, ..READ }

@@ -25,6 +25,7 @@ pub const UNREACHED: &[(&str, &str)] = &[
     ("record.Revoke", MEMBERS),
     ("record.SetModified", "programs use SetAttributes; `catalog::tests` has it"),
     ("record.Tell", "a clock has to be right for an hour; `catalog::tests::members` has it"),
+    ("request.AskCleaning", "only daemons heed it; `cli::secure` has it"),
     ("request.Invite", MEMBERS),
     ("request.Join", MEMBERS),
     ("request.ListClasses", "the checker of classes asks the catalog itself"),

@@ -151,3 +151,41 @@ fn a_closed_cluster_needs_members_first() {
         assert!(said.contains("no invitation"), "{said}");
     }
 }
+
+#[test]
+fn small_files_of_members_share_chunks_which_the_master_cleans() {
+    let mut cluster = Daemons::start(3);
+    let said = secure(&cluster);
+    cluster.master_daemon.kill();
+    cluster.master_daemon.start();
+    cluster.cairn(&["join", line(&said)]).ok();
+    join_servers(&mut cluster);
+    cluster.master_daemon.add_arguments(&["--closed"]);
+    cluster.master_daemon.kill();
+    cluster.master_daemon.start();
+    cluster.wait_settled();
+    let home = tempfile::tempdir().unwrap();
+    let ann = |arguments: &[&str]| cairn(home.path(), cluster.master(), arguments);
+    ann(&["join", line(&cluster.cairn(&["invite", "ann"]).ok())]).ok();
+
+    let small = |number: u64| noise(number, 2_000 + number as usize);
+    std::fs::create_dir(home.path().join("many")).unwrap();
+    for number in 0..200 {
+        std::fs::write(home.path().join(format!("many/{number:03}")), small(number)).unwrap();
+    }
+    ann(&["put", "-r", "many", "/"]).ok();
+    let chunks = cluster.status().unwrap()["chunks"].as_u64().unwrap();
+    assert!(chunks < 100, "{chunks} chunks for 200 small files");
+    ann(&["rm", "/many/0*", "/many/1[0-8]*"]).ok();
+    ann(&["trash", "empty"]).ok();
+    let part = || ann(&["stat", "--json", "/many/199"]).json()[0]["chunks"][0].clone();
+    let before = part();
+    assert_eq!(before["crc32"], "00000000", "the checksum of the chunk is of its neighbours, too");
+    eventually("what is left has moved", || {
+        assert_eq!(ann(&["clean", "--json"]).json()[0]["asked"], true);
+        (part()["chunk"] != before["chunk"]).then_some(())
+    });
+    for number in 190..200 {
+        assert!(ann(&["cat", &format!("/many/{number}")]).bytes() == small(number));
+    }
+}

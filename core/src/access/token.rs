@@ -1,16 +1,20 @@
 //! Chunk tokens: what opens one chunk on one chunkserver, until its key runs out.
 //!
 //! ```text
-//! 0      1 flags: bit 0, only over an encrypted connection whose dialler is proven
-//! 1      8 number of the key     (little-endian, as all numbers)
+//! 0      1 flags: bit 0, only over an encrypted connection whose dialler is proven; bit 1, for a window
+//! 1      8 number of the key (little-endian, as all numbers); or the window: its first byte (4), and the one behind its last (4)
 //! 9      8 chunkserver
 //! 17    16 HMAC-SHA256, its first half
 //! ```
 //! The master alone signs. Its key number `n` is HMAC(secret, n); a chunkserver is given HMAC(that key, its own id), and so can forge
 //! tokens for nobody but itself. To read, the MAC covers chunk and version; to write, the whole grant.
+//!
+//! Files share chunks, so readers get a token for a *window* of one, which the MAC covers too. It stands in the place of the key's number, and the
+//! chunkserver tries the few keys that it has: so all tokens are of one length, and clients of every release pass them on.
 
 use alloc::vec::Vec;
 use core::fmt;
+use core::ops::Range;
 use hmac::{Hmac, KeyInit, Mac};
 use serde::{Deserialize, Serialize};
 use sha2::Sha256;
@@ -25,6 +29,8 @@ pub const TOKEN_BYTES: usize = 33;
 
 /// The flag of tokens that must not travel in the clear.
 const PRIVATE: u8 = 1;
+/// The flag of those that open a window of their chunk.
+const WINDOW: u8 = 2;
 
 /// Opens one chunk on one chunkserver. Whoever has it may use it, so it is not printed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -40,17 +46,27 @@ pub struct Token {
 pub struct Right {
     purpose: u8,
     covered: Vec<u8>,
+    window: Option<Range<u32>>,
 }
 
 impl Right {
     /// To read a chunk as it is known by this version.
     pub fn read(chunk: ChunkId, version: ChunkVersion) -> Right {
-        Right { purpose: 1, covered: codec::encode(&(chunk, version)) }
+        Right { purpose: 1, covered: codec::encode(&(chunk, version)), window: None }
+    }
+
+    /// To read these bytes of it, and no others.
+    pub fn read_within(chunk: ChunkId, version: ChunkVersion, window: Range<u32>) -> Right {
+        Right {
+            purpose: 3,
+            covered: codec::encode(&(chunk, version, window.start, window.end)),
+            window: Some(window),
+        }
     }
 
     /// To write a chunk as granted, and in no other way.
     pub fn write(grant: &Grant) -> Right {
-        Right { purpose: 2, covered: codec::encode(grant) }
+        Right { purpose: 2, covered: codec::encode(grant), window: None }
     }
 }
 
@@ -58,6 +74,10 @@ impl Token {
     /// A token of the key `number`, of which `secret` is the chunkserver's part.
     pub fn sign(secret: &Secret, number: u64, server: ServerId, is_private: bool, right: &Right) -> Token {
         let flags = if is_private { PRIVATE } else { 0 };
+        let (flags, number) = match &right.window {
+            Some(window) => (flags | WINDOW, u64::from(window.start) | u64::from(window.end) << 32),
+            None => (flags, number),
+        };
         let whole = mac(secret, &[&[flags, right.purpose], &right.covered]).finalize().into_bytes();
         let mut mac = [0; 16];
         mac.copy_from_slice(&whole[..16]);
@@ -70,9 +90,14 @@ impl Token {
         expected.verify_truncated_left(&self.mac).is_ok()
     }
 
-    /// The number of its key.
-    pub fn key(&self) -> u64 {
-        self.key
+    /// The number of its key, if it says that.
+    pub fn key(&self) -> Option<u64> {
+        (self.flags & WINDOW == 0).then_some(self.key)
+    }
+
+    /// The bytes that it claims to open, if not all.
+    pub fn window(&self) -> Option<Range<u32>> {
+        (self.flags & WINDOW != 0).then_some(self.key as u32..(self.key >> 32) as u32)
     }
 
     /// Where it is good.
@@ -108,7 +133,10 @@ impl Token {
 
 impl fmt::Debug for Token {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Token(key {:x}, {})", self.key, self.server)
+        match self.window() {
+            Some(window) => write!(f, "Token(bytes {window:?}, {})", self.server),
+            None => write!(f, "Token(key {:x}, {})", self.key, self.server),
+        }
     }
 }
 
@@ -172,8 +200,17 @@ pub struct TokenKey {
 
 /// A chunkserver's part of the key `number`.
 pub fn part_of_key(master: &Secret, number: u64, server: ServerId) -> Secret {
-    let key = Secret(mac(master, &[&number.to_le_bytes()]).finalize().into_bytes().into());
-    Secret(mac(&key, &[&server.0.to_le_bytes()]).finalize().into_bytes().into())
+    part_of(&whole_key(master, number), server)
+}
+
+/// The key `number`, from which the parts of all chunkservers follow.
+pub(crate) fn whole_key(master: &Secret, number: u64) -> Secret {
+    Secret(mac(master, &[&number.to_le_bytes()]).finalize().into_bytes().into())
+}
+
+/// A chunkserver's part of a key.
+pub(crate) fn part_of(key: &Secret, server: ServerId) -> Secret {
+    Secret(mac(key, &[&server.0.to_le_bytes()]).finalize().into_bytes().into())
 }
 
 fn mac(secret: &Secret, parts: &[&[u8]]) -> Hmac<Sha256> {

@@ -85,13 +85,13 @@ impl Chunkserver {
         match message {
             Message::Append(message) => self.on_append(from, message),
             Message::Read(ReadMessage::Request { read, chunk, version, offset, length, token }) => {
-                match self.admit_reader(&from, token, (chunk, version)) {
+                match self.admit_reader(&from, token, (chunk, version), (offset, length)) {
                     Ok(()) => self.on_read(from, read, chunk, version, offset, length),
                     Err(error) => self.out.send(from, ReadMessage::Reply { read, result: Err(error) }),
                 }
             }
             Message::Read(ReadMessage::Next { read, chunk, version, offset, length, token }) => {
-                match self.admit_reader(&from, token, (chunk, version)) {
+                match self.admit_reader(&from, token, (chunk, version), (offset, length)) {
                     Ok(()) => self.on_next(from, read, (chunk, version), offset, length),
                     Err(error) => self.out.send(from, ReadMessage::Reply { read, result: Err(error) }),
                 }

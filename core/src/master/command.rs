@@ -718,6 +718,8 @@ changes! {
         /// Whether it has to be there, or must not be.
         exists: Option<bool>,
     }
+    /// All chunkservers know tokens for windows of chunks, and no other is let in any more.
+    75 = Windows {}
 }
 
 #[cfg(test)]
@@ -957,6 +959,7 @@ mod tests {
                 value: Some(vec![9]),
                 exists: Some(true),
             },
+            Change::Windows {},
         ]
     }
 
@@ -1030,6 +1033,7 @@ mod tests {
         55 00cc0000000000000001000000000000000800000000000000010000000000000009000000000000000a000000000000000000000002
         59 00cc000000000000000900000000000000
         60 00cc00000000000000010000000000000075000000000000000008000000000000000600000000000000757365722e6e010100000000000000090101
+        75 00cc00000000000000
         ");
     }
 

@@ -38,6 +38,7 @@ pub const fn of(op: u8) -> Option<u32> {
         52 => Some(GROUPS),
         39..=41 => Some(PACKS),
         42..=50 | 53..=55 | 59..=60 => Some(MOUNTS),
+        75 => Some(JOINED),
         _ => None,
     }
 }

@@ -179,10 +179,12 @@ impl Master {
             for (peer, keys) in self.access.turn_keys(now, sessions) {
                 fx.send(peer, keys);
             }
+            self.group.leaders_key = self.access.key();
             // Only what has to be logged waits for a full disk: copies do not.
             let is_trusted = self.is_trusted(now);
             if !self.log.is_full() && is_trusted {
                 self.expire_uploads(now);
+                self.open_windows(now);
             }
             self.start_checkpoint(now, fx);
             self.step_questions(now, fx);

@@ -392,6 +392,10 @@ impl Master {
                 );
                 Ok(MasterReply::Trash { entries, more })
             }
+            MasterRequest::AskCleaning => {
+                self.surveyor.asked += 1;
+                Ok(MasterReply::Done)
+            }
             MasterRequest::ListScattered { from, rest_ms } => {
                 self.catalog.require_root(identity)?;
                 let (parts, next) =
@@ -478,7 +482,7 @@ impl Master {
             return Err(self.awaiting_reports());
         }
         self.fill_plan(&mut plan, offset);
-        self.access.sign_plan(&mut plan);
+        self.access.sign_plan(&mut plan, self.catalog.has_windows());
         Ok(MasterReply::Located(plan))
     }
 
@@ -674,6 +678,7 @@ pub(super) fn to_change(
         | MasterRequest::TestLock { .. }
         | MasterRequest::KeepUpload { .. }
         | MasterRequest::ListScattered { .. }
+        | MasterRequest::AskCleaning
         | MasterRequest::ListTrash { .. }
         | MasterRequest::ListClasses { .. }
         | MasterRequest::ListSnapshots { .. }

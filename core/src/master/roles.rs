@@ -183,9 +183,6 @@ impl Master {
         let is_there = |server: &Server| server.peer.is_some() && now < server.last_heard + lately;
         let connected = self.servers.iter().filter(|(_, server)| is_there(server)).count();
         self.group.callers.set_connected(connected as u32);
-        if self.is_ready() {
-            self.group.leaders_key = Some(self.access.key());
-        }
         if self.group.takes_part() && !self.is_ready() {
             self.start_checkpoint(now, fx);
         }

@@ -89,8 +89,8 @@ impl Master {
         plan.extents.iter_mut().for_each(|extent| extent.replicas.clone_from(&servers));
         if self.access.is_closed() {
             let why = "chunkservers let readers in by keys of a master that leads, and this one has heard of none since its start";
-            let key = self.group.leaders_key.ok_or_else(|| MasterError::Outdated(why.into()))?;
-            self.access.sign_plan_with(key, &mut plan);
+            let key = self.group.leaders_key.as_ref().ok_or_else(|| MasterError::Outdated(why.into()))?;
+            self.access.sign_plan_with(key, &mut plan, self.catalog.has_windows());
         }
         Ok(MasterReply::Located(plan))
     }

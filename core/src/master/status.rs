@@ -121,6 +121,7 @@ impl Master {
             access: self.access.status(),
             quorum: resolve_options(StorageOptions::default(), &self.config).quorum,
             backlog: self.left_to_do(now),
+            cleanings_asked: self.surveyor.asked,
             moves,
             bytes_to_move,
             move_rate: self.config.background_bytes_per_second,

@@ -96,6 +96,8 @@ pub(super) struct Surveyor {
     listed: Time,
     /// Bytes of all parts that were.
     handed_out: u64,
+    /// See [`crate::message::ClusterStatus::cleanings_asked`].
+    pub(super) asked: u64,
 }
 
 impl Surveyor {

@@ -362,6 +362,8 @@ pub enum MasterRequest {
         /// Only of chunks of which so much is dead.
         dead_percent: u8,
     },
+    /// Has the master clean soon, as root would. → [`MasterReply::Done`]
+    AskCleaning,
     /// The next stretches of files that consist of many small parts (root only). → [`MasterReply::Parts`], which has a stretch for a part
     ListScattered {
         /// Where the last answer said to go on.
@@ -588,6 +590,7 @@ lines! {
     EndPack { pack } "EndPack pack={}", pack.0;
     CheckCreate { path, replace } "CheckCreate path={path:?} replace={replace}";
     ListParts { after } "ListParts after={}", after.map_or(0, |place| place.file.0);
+    AskCleaning {} "AskCleaning";
     ListScattered { from } "ListScattered from={}", from.map_or(0, |place| place.file.0);
     FindUsers { chunk } "FindUsers {chunk}";
     WeighSnapshots { path, names } "WeighSnapshots path={path:?} names={names:?}";

@@ -25,6 +25,8 @@ pub struct LogPosition {
 
 /// A bit of `knows` in [`FromServer::Register`]: its heartbeats say which run of a master is written down as the one that it obeys.
 pub const CONFIRMS_RUNS: u32 = 1;
+/// Another one: it knows tokens for windows of chunks.
+pub const CHECKS_WINDOWS: u32 = 4;
 
 /// Heartbeats come at least so often: a silent master is noticed by them, and a slow chunkserver.
 pub(crate) const BEAT: Span = Span::from_ms(1_000);
@@ -52,7 +54,7 @@ pub enum FromServer {
         volumes: Vec<VolumeStatus>,
         /// How far the log was of the master that it obeyed last.
         obeyed: Option<LogPosition>,
-        /// What it can do that not every release can: [`CONFIRMS_RUNS`].
+        /// What it can do that not every release can: [`CONFIRMS_RUNS`], [`CHECKS_WINDOWS`].
         knows: u32,
         /// Where its volumes are, for people; none from one that does not tell.
         paths: Vec<String>,

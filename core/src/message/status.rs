@@ -75,6 +75,8 @@ pub struct ClusterStatus {
     pub quorum: u8,
     /// What is left to do in the background, the most urgent first.
     pub backlog: Vec<Backlog>,
+    /// How often this master was asked to clean by members who may not do it themselves.
+    pub cleanings_asked: u64,
     /// Chunks that are on their way to disks where they are kept better.
     pub moves: u64,
     /// Bytes that are still to move from disks that are much fuller than others.

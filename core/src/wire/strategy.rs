@@ -431,6 +431,7 @@ fn cluster_status() -> impl Strategy<Value = ClusterStatus> {
                     .iter()
                     .map(|chore| Backlog { chore: *chore, left: n[0], per_minute: n[1] })
                     .collect(),
+                cleanings_asked: n[2],
                 moves: n[18],
                 bytes_to_move: n[19],
                 move_rate: n[20],
@@ -611,6 +612,7 @@ fn master_request() -> impl Strategy<Value = MasterRequest> {
         build!(R::SetLock { holder: file(), file: file(), lock: lock() }),
         build!(R::TestLock { holder: file(), file: file(), lock: lock() }),
         prop_oneof![
+            Just(R::AskCleaning),
             build!(R::ListScattered { from: of(place()), rest_ms: any::<u64>() }),
             build!(R::ListParts { after: of(place()), limit: any::<u32>(), dead_percent: any::<u8>() }),
         ],

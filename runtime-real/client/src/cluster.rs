@@ -226,7 +226,7 @@ impl Cluster {
     }
 
     /// Writes files together that consist of many small parts, so that they are read as fast as others. `keep` as in [`Cluster::clean`]. No file
-    /// changes. Root only; the master that leads does it by itself, unless the cluster is closed.
+    /// changes. Root only; the master that leads does it by itself.
     pub async fn gather(&self, keep: bool) -> Result<Cleaned> {
         let (mut gathered, mut from) = (Cleaned::default(), None);
         while let Some(next) = clean::gather(self, from, 0, keep, &mut gathered).await? {

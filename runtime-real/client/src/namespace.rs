@@ -306,7 +306,7 @@ impl Cluster {
 
     /// Gives back space in chunks that files have parts of: what still lives in those of which at least `dead_percent` is dead moves elsewhere, until
     /// `most_bytes` were moved. With `keep` the old chunks stay for as long as something deleted, since a backup of the master's directory may refer to
-    /// them. No file changes. Root only; the master that leads does it by itself, unless the cluster is closed.
+    /// them. No file changes. Root only; the master that leads does it by itself.
     pub async fn clean(&self, dead_percent: u8, most_bytes: u64, keep: bool) -> Result<Cleaned> {
         clean::clean(self, dead_percent, most_bytes, keep).await
     }

@@ -67,6 +67,11 @@ impl MasterDaemon {
 }
 
 impl MasterDaemon {
+    /// What a master with these settings shows to others, for a client in its own process.
+    pub fn membership(options: &MasterOptions) -> Result<Membership, StartError> {
+        members::of_master(options).map(|members| members.membership)
+    }
+
     /// Whether a master could be started with these settings, as far as can be told without opening or binding anything.
     pub fn check(options: &MasterOptions) -> impl Future<Output = Result<(), StartError>> + Send + use<> {
         let (valid, listen) = (options.validate(), options.listen.clone());

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use cairn_core::access::{TOKEN_BYTES, Token, Tokens};
-use cairn_core::id::ChunkId;
+use cairn_core::id::{ChunkId, ChunkVersion};
 use cairn_core::message::{AppendMessage, Grant, Message, ReadMessage};
 use cairn_core::time::{Span, Time};
 
@@ -15,6 +15,8 @@ use crate::world::State;
 const REMEMBERED: usize = 64;
 /// How many old ones are tried.
 const OLD_ONES: usize = 8;
+/// Around so many windows everything is asked for.
+const WINDOWS: usize = 3;
 /// Far beyond what a run's catalog gives out.
 const NOWHERE: u64 = 1 << 40;
 
@@ -53,6 +55,10 @@ impl Stolen {
             let stolen = other_chunk.into_iter().chain(other_server.take(1)).map(Message::token);
             attempts.extend(tokens.chain(stolen).filter_map(|token| with_token(read, token)));
         }
+        let has_window = |message: &&Message| message.token().is_some_and(|token| token.window().is_some());
+        for read in here().filter(has_window).take(WINDOWS) {
+            attempts.extend(around(read));
+        }
         if let Some(Message::Append(open)) = here().find(|message| matches!(message, Message::Append(_))) {
             attempts.extend(changed(open, |grant| grant.tokens = Tokens::default()));
             attempts.extend(changed(open, |_| {}));
@@ -76,6 +82,30 @@ fn flipped(token: Token) -> Option<Token> {
     let mut bytes = token.to_bytes();
     bytes[TOKEN_BYTES - 1] ^= 1;
     Tokens::from_bytes(&bytes)?.at(0)
+}
+
+/// What lies before and behind a window and in the chunk's other versions, with its token as it is, and with one that claims more.
+fn around(message: &Message) -> Vec<Message> {
+    let Message::Read(ReadMessage::Request { read, chunk, version, token: Some(token), .. }) = *message
+    else {
+        return Vec::new();
+    };
+    let Some(window) = token.window() else { return Vec::new() };
+    let (first, length) = (window.start, window.len() as u32);
+    let mut wider = token.to_bytes();
+    wider[1..5].fill(0);
+    let wider = Tokens::from_bytes(&wider).and_then(|tokens| tokens.at(0));
+    let asks = [
+        (version, first.saturating_sub(1), length, Some(token)),
+        (version, window.end - 1, 2, Some(token)),
+        (version, 0, 1, wider),
+        (version.next(), first, 1, Some(token)),
+        (ChunkVersion(version.0 - 1), first, 1, Some(token)),
+    ];
+    let ask = |(version, offset, length, token): (_, u32, _, _)| {
+        ReadMessage::Request { read, chunk, version, offset: offset.into(), length, token }.into()
+    };
+    asks.into_iter().map(ask).collect()
 }
 
 fn with_token(message: &Message, shown: Option<Token>) -> Option<Message> {

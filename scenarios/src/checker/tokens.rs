@@ -1,13 +1,14 @@
-//! Where a cluster has members, whoever reads or opens a chunk shows bytes that the master gave out for that chunk and server, not too
+//! Where a cluster has members, whoever reads or opens a chunk shows bytes that the master gave out for these bytes of that chunk and for that server, not too
 //! long ago; whoever does is not turned away; and the master signs only with keys that it sent in time (invariant 51). Tokens are compared, no
 //! MAC is computed.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
 use cairn_core::access::{Token, Tokens};
 use cairn_core::error::ChunkError;
-use cairn_core::id::{Address, ChunkId, Peer, ProcessId, ServerId};
+use cairn_core::id::{Address, ChunkId, ChunkVersion, Peer, ProcessId, ServerId};
 use cairn_core::message::{AppendMessage, FromServer, Grant, MasterReply, Message, ReadMessage, ToServer};
 use cairn_core::time::{Span, Time};
 
@@ -22,8 +23,27 @@ const LONGEST_IN_EIGHTHS: u64 = 20;
 /// What the master gave a token for.
 #[derive(Clone, Debug, PartialEq)]
 enum Right {
-    Read(ChunkId),
+    /// Which bytes, at which version.
+    Read(ChunkId, Option<ChunkVersion>, Range<u64>),
     Write(Box<Grant>),
+}
+
+impl Right {
+    fn whole(chunk: ChunkId) -> Right {
+        Right::Read(chunk, None, 0..u64::MAX)
+    }
+
+    fn covers(&self, wanted: &Right) -> bool {
+        match (self, wanted) {
+            (Right::Read(chunk, version, window), Right::Read(of, at, bytes)) => {
+                chunk == of
+                    && (version.is_none() || version == at)
+                    && window.start <= bytes.start
+                    && bytes.end <= window.end
+            }
+            _ => self == wanted,
+        }
+    }
 }
 
 #[derive(Default)]
@@ -36,6 +56,7 @@ struct Memory {
     /// Reads that were asked for with a good token.
     rightful: BTreeSet<(String, Peer, u64)>,
     keys: Keys,
+    windows: bool,
 }
 
 /// Which keys each chunkserver was sent, and when.
@@ -87,7 +108,13 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                 memory.opens.remove(&(from.to_owned(), to.clone(), *chunk));
             }
             message => {
-                for (token, right, address) in gifts(message) {
+                // From the first token with a window on, files of different users may share chunks.
+                if let Message::MasterReply { result: Ok(MasterReply::Located(plan)), .. } = message {
+                    let mut places = plan.extents.iter().flat_map(|extent| &extent.replicas);
+                    memory.windows |=
+                        places.any(|place| place.token.is_some_and(|token| token.window().is_some()));
+                }
+                for (token, right, address) in gifts(message, memory.windows) {
                     // For a clock that jumped, whole periods were over at once.
                     if !clocks.clock_jumped(from)
                         && let Err(why) = memory.keys.check(now, period, &token, &address)
@@ -114,7 +141,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         if let (Ok(age), Message::Read(ReadMessage::Request { read, token: Some(token), .. })) =
             (&judged, message)
             && age.0 < period.0 / 2
-            && memory.keys.had.contains(&(to.to_owned(), process, token.key()))
+            && token.key().is_some_and(|key| memory.keys.had.contains(&(to.to_owned(), process, key)))
             && memory.keys.servers.get(to) == Some(&token.server())
             && !shown.clock_jumped(to)
             && !token.is_private()
@@ -149,9 +176,10 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
 /// What a message to a chunkserver asks for.
 fn wanted(message: &Message) -> Option<Right> {
     match message {
-        Message::Read(ReadMessage::Request { chunk, .. } | ReadMessage::Next { chunk, .. }) => {
-            Some(Right::Read(*chunk))
-        }
+        Message::Read(
+            ReadMessage::Request { chunk, version, offset, length, .. }
+            | ReadMessage::Next { chunk, version, offset, length, .. },
+        ) => Some(Right::Read(*chunk, Some(*version), *offset..offset.saturating_add(u64::from(*length)))),
         Message::Append(
             AppendMessage::Open { grant, .. }
             | AppendMessage::OpenTail { grant, .. }
@@ -166,7 +194,7 @@ fn write(grant: &Grant) -> Right {
 }
 
 /// The tokens that a master gives out with a message, what they are for, and where.
-fn gifts(message: &Message) -> Vec<(Token, Right, Address)> {
+fn gifts(message: &Message, windows: bool) -> Vec<(Token, Right, Address)> {
     let each = |tokens: &Tokens, right: Right, addresses: &[Address]| {
         let places = addresses.iter().enumerate();
         places.filter_map(|(i, to)| Some((tokens.at(i)?, right.clone(), to.clone()))).collect()
@@ -177,18 +205,30 @@ fn gifts(message: &Message) -> Vec<(Token, Right, Address)> {
             ..
         } => each(&grant.tokens, write(grant), &grant.addresses),
         Message::MasterReply { result: Ok(MasterReply::Located(plan)), .. } => {
-            let extents = plan.extents.iter().chain(&plan.tail);
-            let places =
-                extents.flat_map(|extent| extent.replicas.iter().map(|place| (extent.chunk.chunk, place)));
-            places
-                .filter_map(|(chunk, at)| Some((at.token?, Right::Read(chunk), at.address.clone())))
-                .collect()
+            let mut gifts = Vec::new();
+            for extent in plan.extents.iter().chain(&plan.tail) {
+                let (chunk, bytes) =
+                    (extent.chunk.chunk, extent.chunk_offset..extent.chunk_offset + extent.length);
+                let is_tail = plan.tail.as_ref().is_some_and(|tail| tail.chunk.chunk == chunk);
+                // What the file has of the chunk, whatever the token says of itself.
+                let right = match windows && !is_tail {
+                    true => Right::Read(chunk, Some(extent.chunk.version), bytes),
+                    false => Right::whole(chunk),
+                };
+                gifts.extend(
+                    extent
+                        .replicas
+                        .iter()
+                        .filter_map(|at| Some((at.token?, right.clone(), at.address.clone()))),
+                );
+            }
+            gifts
         }
         Message::ToServer(ToServer::Copy { sealed, sources, tokens, .. }) => {
-            each(tokens, Right::Read(sealed.chunk), sources)
+            each(tokens, Right::whole(sealed.chunk), sources)
         }
         Message::ToServer(ToServer::Complete { chunk, sources, tokens, .. }) => {
-            each(tokens, Right::Read(*chunk), sources)
+            each(tokens, Right::whole(*chunk), sources)
         }
         _ => Vec::new(),
     }
@@ -209,7 +249,7 @@ impl Memory {
         if *address.0 != *server {
             return Err(format!("with a token for {address}"));
         }
-        if right != wanted {
+        if !right.covers(wanted) {
             return Err("with a token for something else".into());
         }
         let age = now.since(*at);
@@ -233,7 +273,8 @@ impl Keys {
 
     /// Whether a chunkserver had the time to learn of a token's key.
     fn check(&self, now: Time, period: Span, token: &Token, address: &Address) -> Result<(), String> {
-        match self.sent.get(&(address.clone(), token.key())) {
+        let Some(key) = token.key() else { return Ok(()) };
+        match self.sent.get(&(address.clone(), key)) {
             None => Err("it never sent there".into()),
             Some(Some(at)) if now.since(*at).0 < period.0 / 2 => {
                 Err(format!("it sent there only {} ms before", now.since(*at).as_ms()))

@@ -85,17 +85,26 @@ impl Chunkserver {
         (self.master.guard.is_closed, self.master.guard.hears) = (Some(closed), true);
     }
 
-    /// Whether a chunk may be read on this connection.
+    /// Whether so many bytes of a chunk may be read on this connection, from `offset` on.
     pub(in crate::chunkserver) fn admit_reader(
         &mut self,
         from: &Peer,
         token: Option<Token>,
         (chunk, version): (ChunkId, ChunkVersion),
+        (offset, length): (u64, u32),
     ) -> Result<(), ChunkError> {
         if !self.asks_for_tokens() {
             return Ok(());
         }
-        self.check_token(from, token, chunk, &Right::read(chunk, version))
+        let bytes = offset..offset.saturating_add(length.into());
+        // Outside of its window a token is judged as one for the whole chunk, which it is not.
+        let window = token.and_then(|token| token.window()).filter(|window| {
+            let is_within = u64::from(window.start) <= bytes.start && bytes.end <= u64::from(window.end);
+            is_within && !window.is_empty()
+        });
+        let right = window
+            .map_or_else(|| Right::read(chunk, version), |window| Right::read_within(chunk, version, window));
+        self.check_token(from, token, chunk, &right)
     }
 
     /// Whether a chunk may be opened on this connection as this grant says.
@@ -168,15 +177,14 @@ impl Chunkserver {
         if token.server() != self.server {
             return Err("a token for another chunkserver");
         }
-        let (secret, _) = self
-            .master
-            .guard
-            .keys
-            .get(&token.key())
-            .filter(|(_, until)| self.now < *until)
-            .ok_or("a token that has run out")?;
-        if !token.allows(secret, right) {
-            return Err("a token for something else");
+        let keys = self.master.guard.keys.range(token.key().map_or(0..=u64::MAX, |key| key..=key)).rev();
+        let keys = keys.filter(|(_, (_, until))| self.now < *until);
+        if !keys.clone().any(|(_, (secret, _))| token.allows(secret, right)) {
+            return Err(match keys.count() {
+                0 => "a token that has run out",
+                _ if token.key().is_some() => "a token for something else",
+                _ => "a token for other bytes, or one that has run out",
+            });
         }
         if token.is_private() && !self.master.guard.proven.contains(from) {
             return Err(IN_THE_CLEAR);

@@ -171,3 +171,19 @@ fn a_blank_server_is_who_its_certificate_says_and_no_other_goes_on_with_it() {
     world.restart(0, false);
     assert_eq!((world.nodes[0].halted.take(), world.nodes[0].server), (None, ServerId(9)));
 }
+
+proptest::proptest! {
+    #[test]
+    fn no_byte_outside_of_a_window_is_told(first in 0_u32..5, end in 0_u32..6, offset in 0_u32..6, length in 1_u32..6, key in 1_u64..4) {
+        let mut world = written();
+        let token = Some(sign(&world, 0, key, false, &Right::read_within(ChunkId(5), V1, first..end)));
+        world.to_client.clear();
+        world.client(0, ReadMessage::Request { read: 1, chunk: ChunkId(5), version: V1, offset: offset.into(), length, token });
+        world.run();
+        let Some(Message::Read(ReadMessage::Reply { result, .. })) = world.to_client.pop() else { panic!("no answer") };
+        let is_allowed = first <= offset && offset + length <= end && key < 3;
+        let bytes = b"bytes".get(offset as usize..(offset + length) as usize).filter(|_| is_allowed);
+        let told = result.ok().map(|payload| (payload.bytes.to_vec(), payload.crcs));
+        proptest::prop_assert_eq!(told, bytes.map(|bytes| (bytes.to_vec(), alloc::vec![crc32fast::hash(bytes)])));
+    }
+}

@@ -12,7 +12,7 @@ use super::Access;
 use crate::access::{Proof, Role, Secret, Sum, for_others};
 use crate::error::MasterError;
 use crate::id::{Address, ClientId, Peer, RequestId, ServerId};
-use crate::master::catalog::{Catalog, ROOT_USER};
+use crate::master::catalog::{Catalog, ROOT_USER, as_root};
 use crate::master::command::Change;
 use crate::message::{Identity, MasterReply, MasterRequest};
 use crate::requests::Who;
@@ -44,6 +44,22 @@ fn denied<T>(what: &str, needs: &str) -> Result<T, MasterError> {
 
 fn revoked(name: &str) -> String {
     format!("{name:?} was revoked; ask for a new invitation, then run `cairn join`")
+}
+
+/// Whether a master's own cleaner needs a request.
+fn is_cleaners(body: &MasterRequest) -> bool {
+    use MasterRequest::*;
+    match body {
+        Edit { edits, .. } => edits.iter().all(|edit| matches!(edit, crate::message::Edit::Move { .. })),
+        Masters
+        | ListParts { .. }
+        | ListScattered { .. }
+        | StatFile { .. }
+        | LocateFile { .. }
+        | ReportBadReplica { .. } => true,
+        BeginPack { .. } | OpenTail { .. } | SealTail { .. } | KeepUpload { .. } | EndPack { .. } => true,
+        _ => false,
+    }
 }
 
 /// Why a chunkserver is not let in.
@@ -108,6 +124,9 @@ impl Access {
         if proof.role == Role::Master && matches!(body, MasterRequest::ClusterStatus) {
             // For the page that it serves.
             return Ok(Identity { user: name.clone(), groups: Vec::new() });
+        }
+        if proof.role == Role::Master && is_cleaners(body) {
+            return Ok(as_root());
         }
         if proof.role != Role::User {
             return refused(format!("{proof} is no user, and has no files"));

@@ -2,7 +2,7 @@
 
 mod admission;
 mod audit;
-mod tokens;
+pub(super) mod tokens;
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;

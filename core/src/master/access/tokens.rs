@@ -9,11 +9,14 @@ use alloc::string::ToString;
 use alloc::vec::Vec;
 
 use super::Access;
-use crate::access::{Right, Role, Secret, Token, TokenKey, Tokens, part_of_key};
+use crate::access::{Right, Role, Secret, Token, TokenKey, Tokens, part_of, part_of_key, whole_key};
 use crate::id::{ChunkId, ChunkVersion, Peer, ServerId};
-use crate::message::{FilePlan, Grant, ToServer};
+use crate::message::{FilePlan, Grant, SealedChunk, ToServer};
 use crate::reached;
 use crate::time::{Span, Time};
+
+/// A key's number, and it.
+pub(in crate::master) type SigningKey = (u64, Secret);
 
 /// Keys of this master.
 #[derive(Clone, Debug, Default, Hash)]
@@ -129,34 +132,33 @@ impl Access {
         servers.map(|server| self.token(server, &right)).collect()
     }
 
-    /// Lets who asked read what the plan names.
-    pub(in crate::master) fn sign_plan(&self, plan: &mut FilePlan) {
-        if !self.has_members() {
-            return;
-        }
-        for extent in plan.extents.iter_mut().chain(&mut plan.tail) {
-            let right = Right::read(extent.chunk.chunk, extent.chunk.version);
-            for place in &mut extent.replicas {
-                place.token = self.token(place.server, &right);
-            }
+    /// Lets who asked read what the plan names. `windows`: and no other byte of those chunks.
+    pub(in crate::master) fn sign_plan(&self, plan: &mut FilePlan, windows: bool) {
+        if self.has_members() {
+            sign(plan, windows, |server, right| self.token(server, right));
         }
     }
 
-    /// The number of the key that signs now.
-    pub(in crate::master) fn key(&self) -> u64 {
-        self.signer.first + self.signer.period
+    /// The key that signs now, for the other masters of a closed cluster: letters between those are encrypted.
+    pub(in crate::master) fn key(&self) -> Option<SigningKey> {
+        let (authority, number) = (
+            self.authority.as_ref().filter(|authority| authority.closed)?,
+            self.signer.first + self.signer.period,
+        );
+        Some((number, whole_key(&authority.secret, number)))
     }
 
     /// [`Access::sign_plan`] by a master that does not lead, with a key of one that did: chunkservers have that for a period or two.
-    pub(in crate::master) fn sign_plan_with(&self, key: u64, plan: &mut FilePlan) {
-        let Some(authority) = &self.authority else { return };
-        for extent in &mut plan.extents {
-            let right = Right::read(extent.chunk.chunk, extent.chunk.version);
-            for place in &mut extent.replicas {
-                let secret = part_of_key(&authority.secret, key, place.server);
-                place.token = Some(Token::sign(&secret, key, place.server, authority.private, &right));
-            }
-        }
+    pub(in crate::master) fn sign_plan_with(
+        &self,
+        (number, key): &SigningKey,
+        plan: &mut FilePlan,
+        windows: bool,
+    ) {
+        let is_private = self.authority.as_ref().is_some_and(|authority| authority.private);
+        sign(plan, windows, |server, right| {
+            Some(Token::sign(&part_of(key, server), *number, server, is_private, right))
+        });
     }
 
     /// Lets who asked write as granted. The addresses are signed, too: chunkservers dial them.
@@ -164,6 +166,26 @@ impl Access {
         if self.has_members() {
             let right = Right::write(grant);
             grant.tokens = grant.members.iter().map(|member| self.token(member.server, &right)).collect();
+        }
+    }
+}
+
+fn sign(plan: &mut FilePlan, windows: bool, token: impl Fn(ServerId, &Right) -> Option<Token>) {
+    // The open end of a log is that file's alone, and who follows it reads beyond what is there now.
+    let tail = plan.tail.as_ref().map(|tail| tail.file_offset);
+    for extent in plan.extents.iter_mut().chain(&mut plan.tail) {
+        let SealedChunk { chunk, version, length, .. } = extent.chunk;
+        let mut right = Right::read(chunk, version);
+        if windows && tail != Some(extent.file_offset) {
+            let first = extent.chunk_offset as u32;
+            right = Right::read_within(chunk, version, first..(extent.chunk_offset + extent.length) as u32);
+            // Whoever knows most of a chunk could work a short neighbour out of its checksum.
+            if extent.length < length {
+                extent.chunk.crc = 0;
+            }
+        }
+        for place in &mut extent.replicas {
+            place.token = token(place.server, &right);
         }
     }
 }

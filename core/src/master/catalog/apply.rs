@@ -79,6 +79,7 @@ pub(super) enum Plan<'a> {
         budget: u32,
     },
     Drain(ServerId, bool),
+    Windows,
     SetServer(ServerId, Place),
     ForgetServer(ServerId),
     BeginPack(&'a Identity, StorageOptions),
@@ -156,6 +157,7 @@ impl Catalog {
             Change::Adopt {} => Ok(Plan::Adopt(None)),
             Change::Accept { drawn } => Ok(Plan::Adopt(Some(*drawn))),
             Change::Tell {} => Ok(Plan::Answered(MasterReply::Done)),
+            Change::Windows {} => Ok(Plan::Windows),
             Change::Lead { term } => Ok(Plan::Lead(*term)),
             Change::Publish { identity, from, to, replaces, notes, undelete_ms } => {
                 self.prepare_publish(identity, (from, to), *replaces, notes, *undelete_ms)
@@ -422,6 +424,7 @@ impl Catalog {
             | Change::Adopt {}
             | Change::Accept { .. }
             | Change::Tell {}
+            | Change::Windows {}
             | Change::Raise { .. }
             | Change::Lead { .. }
             | Change::SeatMaster { .. }
@@ -506,6 +509,7 @@ impl Catalog {
             Plan::SealTail(plan) => return self.commit_seal_tail(&plan, at, events),
             Plan::TakeTail(file) => return self.commit_take_tail(file),
             Plan::ReleaseTail(file) => self.commit_release_tail(file),
+            Plan::Windows => self.windows = true,
             Plan::Lead(term) => self.term = term,
             Plan::SeatMaster(master, seat) => drop(self.masters.insert(master, seat)),
             Plan::UnseatMaster(master) => drop(self.masters.remove(&master)),

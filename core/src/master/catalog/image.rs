@@ -177,6 +177,7 @@ impl Catalog {
             locks,
             classes,
             snapshots,
+            windows: false,
             newly_accepted: false,
         })
     }

@@ -171,6 +171,8 @@ pub struct Catalog {
     members: Members,
     packs: Packs,
     locks: Locks,
+    /// See [`Change::Windows`](super::command::Change::Windows).
+    windows: bool,
     classes: Classes,
     snapshots: Snapshots,
     /// See [`Catalog::is_newly_accepted`]. A checkpoint does not have it.
@@ -200,6 +202,7 @@ impl Default for Catalog {
             members: Members::default(),
             packs: Packs::new(),
             locks: Locks::default(),
+            windows: false,
             classes: Classes::default(),
             snapshots: Snapshots::default(),
             newly_accepted: false,
@@ -303,6 +306,9 @@ impl Catalog {
         }
         if !self.snapshots.is_empty() {
             self.snapshots.hash(&mut hasher);
+        }
+        if self.windows {
+            self.windows.hash(&mut hasher);
         }
         hasher.finish()
     }

@@ -45,8 +45,6 @@ pub(super) struct Able {
     pub(super) clients: u32,
     /// For how long users have been served without a long pause.
     pub(super) served_ms: u64,
-    /// The number of the key with which it signs tokens, if it leads.
-    pub(super) key: Option<u64>,
 }
 
 /// Who has turned to this master, and how its disk does.
@@ -116,7 +114,7 @@ impl Callers {
             is_quick: !self.is_slow(now),
             servers: self.servers.len() as u32 + if leads { self.connected } else { 0 },
             clients: self.clients.values().filter(is_left_alone).count() as u32,
-            ..Able::default()
+            served_ms: 0,
         }
     }
 
@@ -140,11 +138,13 @@ impl Group {
             self.contest.on_served(view.now);
         }
         let served_ms = self.contest.served_ms(view.now);
-        let own =
-            Able { served_ms, key: self.leaders_key.filter(|_| leads), ..self.callers.own(view.now, leads) };
+        let own = Able { served_ms, ..self.callers.own(view.now, leads) };
         let others = view.catalog.masters().keys().filter(|master| **master != self.membership.me);
         for master in others.filter(|master| self.level_of(**master) >= Some(levels::JOINED)) {
             self.write_to(view, *master, Letter::Able(own), out);
+            if let Some(key) = self.leaders_key.clone().filter(|_| leads) {
+                self.write_to(view, *master, Letter::Signs(key), out);
+            }
         }
     }
 
@@ -231,11 +231,11 @@ mod tests {
         callers.on_client(at(1_000), ClientId(2));
         callers.on_server(at(0), ServerId(1));
         let says = |callers: &Callers, leads| callers.own(at(1_000), leads);
-        assert_eq!(says(&callers, false), Able { is_quick: true, servers: 1, clients: 1, ..Able::default() });
+        assert_eq!(says(&callers, false), Able { is_quick: true, servers: 1, clients: 1, served_ms: 0 });
         callers.set_connected(3);
-        assert_eq!(says(&callers, true), Able { is_quick: true, servers: 4, clients: 2, ..Able::default() });
+        assert_eq!(says(&callers, true), Able { is_quick: true, servers: 4, clients: 2, served_ms: 0 });
         callers.forget_old(at(5_500));
-        assert_eq!(says(&callers, false), Able { is_quick: true, servers: 0, clients: 1, ..Able::default() });
+        assert_eq!(says(&callers, false), Able { is_quick: true, servers: 0, clients: 1, served_ms: 0 });
     }
 
     #[test]

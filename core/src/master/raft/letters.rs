@@ -10,6 +10,7 @@ use super::able::Able;
 use super::stand::Stand;
 use crate::codec;
 use crate::id::{Address, ClusterId};
+use crate::master::access::tokens::SigningKey;
 use crate::message::LogPosition;
 use crate::wire::control::MAX_CONTROL_BYTES;
 
@@ -61,6 +62,8 @@ pub(super) enum Letter {
     Overruled(LogPosition),
     /// The reader's place was taken by another master, which had nothing: since then the reader's disk was put back.
     Succeeded,
+    /// With this the leader of a closed cluster signs tokens, so that the reader can let users at chunks while none leads.
+    Signs(SigningKey),
 }
 
 impl Envelope {
@@ -120,6 +123,8 @@ mod tests {
             Just(Letter::Gone),
             Just(Letter::Lacks),
             Just(Letter::Succeeded),
+            any::<(u64, [u8; 32])>()
+                .prop_map(|(number, key)| Letter::Signs((number, crate::access::Secret(key)))),
             any::<(u64, u64)>().prop_map(|(index, term)| Letter::Offer { index, term }),
             any::<(u64, u64)>().prop_map(|(index, offset)| Letter::Next { index, offset }),
             (any::<(u64, u64)>(), bytes()).prop_map(|((index, offset), bytes)| Letter::Piece {
@@ -130,13 +135,7 @@ mod tests {
             any::<u64>().prop_map(|index| Letter::Supplied { index }),
             stand().prop_map(Letter::Stand),
             any::<(bool, u32, u32, u64)>().prop_map(|(is_quick, servers, clients, served_ms)| {
-                Letter::Able(Able {
-                    is_quick,
-                    servers,
-                    clients,
-                    served_ms,
-                    key: is_quick.then_some(!served_ms),
-                })
+                Letter::Able(Able { is_quick, servers, clients, served_ms })
             }),
             any::<(u64, u64, u64)>().prop_map(|(run, began, index)| {
                 Letter::Overruled(LogPosition { run, began: UnixMs(began), index })

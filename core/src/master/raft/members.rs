@@ -217,8 +217,8 @@ impl Group {
             Letter::Able(able) => {
                 self.callers.hear(view.now, from, able);
                 self.contest.hear_served(view.now, able.served_ms);
-                self.leaders_key = able.key.or(self.leaders_key);
             }
+            Letter::Signs(key) if from == self.consensus.standing().leader => self.leaders_key = Some(key),
             _ => {}
         }
     }

@@ -37,6 +37,7 @@ use self::roll::Roll;
 use self::transfer::CheckpointTransfer;
 use self::votes::Vote;
 use self::votes::Votes;
+use super::access::tokens::SigningKey;
 use super::catalog::{Catalog, Seat};
 use super::command::{Change, Command, Role, seating};
 use super::log::oplog::Oplog;
@@ -73,8 +74,8 @@ pub(super) struct Group {
     pub(super) callers: Callers,
     contest: Contest,
     age: Age,
-    /// The number of the key with which the master that leads, or did last, signs tokens.
-    pub(super) leaders_key: Option<u64>,
+    /// With which the master that leads, or did last, signs tokens.
+    pub(super) leaders_key: Option<SigningKey>,
     restored: Vec<Entry>,
     /// The last record that the log knew to be decided when it was read.
     pub(super) decided: u64,

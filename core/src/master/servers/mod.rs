@@ -36,6 +36,7 @@ pub(super) struct Registration {
     pub(super) obeyed: Option<LogPosition>,
     /// Whether it says when it has written down whom it obeys.
     pub(super) confirms: bool,
+    pub(super) checks_windows: bool,
     /// Where its volumes are.
     pub(super) paths: Vec<String>,
 }
@@ -53,6 +54,7 @@ pub(super) struct Server {
     pub(super) volumes: Vec<VolumeStatus>,
     /// Whether it says when it has written down whom it obeys.
     pub(super) confirms: bool,
+    pub(super) checks_windows: bool,
     /// Where they are.
     pub(super) paths: Vec<String>,
     /// What was taken off their free bytes since they were told.
@@ -247,6 +249,7 @@ impl Servers {
             peer: Some(asked.peer.clone()),
             volumes: asked.volumes,
             confirms: asked.confirms,
+            checks_windows: asked.checks_windows,
             paths: asked.paths,
             reserved: BTreeMap::new(),
             told_before: ChunkId(0),
@@ -457,6 +460,7 @@ pub(super) mod tests {
             volumes: Vec::new(),
             obeyed: None,
             confirms: true,
+            checks_windows: true,
             paths: Vec::new(),
         };
         let admission = servers.register(Time(at), ClusterId(1), asked);
@@ -480,6 +484,7 @@ pub(super) mod tests {
             volumes: Vec::new(),
             obeyed: None,
             confirms: true,
+            checks_windows: true,
             paths: Vec::new(),
         };
         let beat = |servers: &mut Servers, at, sequence, acked| {

@@ -11,9 +11,11 @@ use crate::master::catalog::{Chunk, Owner, Place};
 use crate::master::chunks::locations::is_base;
 use crate::master::command::Change;
 use crate::master::expected;
+use crate::master::levels;
 use crate::master::machine::{Fx, Phase, audit};
 use crate::message::{
-    CONFIRMS_RUNS, DropReason, FromServer, ReplicaReport, ReplicaState, ToServer, VolumeStatus,
+    CHECKS_WINDOWS, CONFIRMS_RUNS, DropReason, FromServer, ReplicaReport, ReplicaState, ToServer,
+    VolumeStatus,
 };
 use crate::reached;
 use crate::time::{Span, Time};
@@ -58,6 +60,7 @@ impl Master {
                 volumes,
                 obeyed,
                 confirms,
+                checks_windows: knows & CHECKS_WINDOWS != 0,
                 paths: paths.into_iter().take(MAX_PATHS).collect(),
             };
             return self.on_register(now, asked, fx);
@@ -143,6 +146,12 @@ impl Master {
             self.early.push(asked);
             return;
         }
+        let has_windows =
+            self.catalog.has_windows() || self.group.proposes(|change| *change == Change::Windows {});
+        if has_windows && !asked.checks_windows {
+            let reason = "files of different members share chunks here, and a chunkserver of this release would let each read all: upgrade it";
+            return fx.send(asked.peer, ToServer::Declined { reason: reason.into() });
+        }
         if asked.cluster == Some(self.log.cluster())
             && let Some(reason) = self.hear_witness(now, (asked.server, &asked.address), asked.obeyed, fx)
         {
@@ -209,6 +218,20 @@ impl Master {
                     self.propose(now, Change::SetServer { server, address, rack });
                 }
             }
+        }
+    }
+
+    /// In a cluster with members, files share chunks as soon as all chunkservers can keep their readers apart.
+    pub(in crate::master) fn open_windows(&mut self, now: Time) {
+        let is_due = self.access.has_members()
+            && !self.catalog.has_windows()
+            && self.catalog.rules().level >= levels::JOINED;
+        if is_due
+            && self.absent().next().is_none()
+            && self.servers.iter().all(|(_, server)| server.checks_windows)
+            && !self.group.proposes(|change| *change == Change::Windows {})
+        {
+            self.propose(now, Change::Windows {});
         }
     }
 

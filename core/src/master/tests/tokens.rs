@@ -45,9 +45,9 @@ fn three_servers() -> Rig {
 fn number(grant: &Grant, server: u64) -> Option<u64> {
     let place = grant.members.iter().position(|member| member.server == ServerId(server)).unwrap();
     let token = grant.tokens.at(place)?;
-    let secret = part_of_key(&SECRET, token.key(), ServerId(server));
+    let secret = part_of_key(&SECRET, token.key()?, ServerId(server));
     assert!(token.allows(&secret, &Right::write(grant)));
-    Some(token.key() & 0xffff_ffff)
+    Some(token.key()? & 0xffff_ffff)
 }
 
 #[test]
@@ -73,7 +73,6 @@ fn two_starts_of_a_master_share_no_key() {
     rig.restart();
     register(&mut rig);
     let (_, after) = rig.open_chunk("/g", 2);
-    let numbers =
-        |grant: &Grant| (0..3).filter_map(|at| Some(grant.tokens.at(at)?.key())).collect::<Vec<_>>();
+    let numbers = |grant: &Grant| (0..3).filter_map(|at| grant.tokens.at(at)?.key()).collect::<Vec<_>>();
     assert!(numbers(&before).iter().all(|number| !numbers(&after).contains(number)));
 }

@@ -87,6 +87,7 @@ record!(
         missing,
         over_replicated,
         backlog,
+        cleanings_asked,
         repairs,
         uploads,
         log_index,

@@ -177,6 +177,7 @@ rpcs! { $
     Edit = Edit { pack, edits }, EditRequest -> EditReply: edit_reply { Edited };
     EndPack = EndPack { pack }, EndPackRequest -> EndPackReply: end_pack_reply { Done };
     StatFile = StatFile { file }, StatFileRequest -> StatFileReply: stat_file_reply { Status };
+    AskCleaning = AskCleaning {}, AskCleaningRequest -> EndPackReply: end_pack_reply { Done };
     ListScattered = ListScattered { from, rest_ms },
         ListScatteredRequest -> ListPartsReply: list_parts_reply { Parts };
     ListParts = ListParts { after, limit, dead_percent },

@@ -8,7 +8,7 @@ use bins::exit::{Exit, Failure};
 use bins::text::escaped;
 use cairn_core::chunkserver::chunk_path;
 use cairn_core::message::{ClusterStatus, Medium, Problem, ServerStatus, StorageClass};
-use runtime_real::client::{Backlog, Chore, Cleaned, ClientError, Cluster, MasterError};
+use runtime_real::client::{Backlog, Chore, Cleaned, ClientError, Cluster, MasterError, MasterRequest};
 use runtime_real::status::{Health, chunks, cluster_json, headline, health, server_state};
 pub(crate) use runtime_real::status::{away, usable};
 use serde_json::json;
@@ -310,10 +310,19 @@ fn space_by_medium(status: &ClusterStatus) -> BTreeMap<&'static str, (u64, u64)>
 
 /// Gives space back in chunks that files share.
 pub(crate) async fn clean(cluster: &Cluster, out: Output, args: CleanArgs) -> Result<()> {
-    let before = cluster.status().await?.dead_bytes;
+    let status = cluster.status().await?;
+    let (before, is_closed) = (status.dead_bytes, status.access.is_some());
     // First, since it leaves dead bytes behind. Masters of earlier releases can't do it.
     let gathered = match cluster.gather(args.keep).await {
         Err(ClientError::Master(MasterError::Protocol(_))) => Cleaned::default(),
+        Err(ClientError::Master(MasterError::PermissionDenied { .. })) if is_closed => {
+            cluster.master(MasterRequest::AskCleaning).await?;
+            let text = format!("The master cleans in the background; {} are dead now.", output::size(before));
+            return out.result(
+                &text,
+                &json!({ "parts": 0, "bytes": 0, "left": 0, "dead_bytes": before, "asked": true }),
+            );
+        }
         gathered => gathered?,
     };
     let cleaned = cluster.clean(args.dead, u64::MAX, args.keep).await?;

@@ -13,7 +13,7 @@ use cairn_mount::Mounted;
 use cairn_trust::Identity;
 use runtime_real::client::Cluster;
 use runtime_real::config::{ChunkserverOptions, ClientOptions, MasterOptions};
-use runtime_real::daemon::{ChunkserverDaemon, Handle, MasterDaemon, StartError};
+use runtime_real::daemon::{ChunkserverDaemon, Handle, StartError};
 use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
@@ -313,7 +313,7 @@ async fn start_master(
         },
         ..MasterOptions::default()
     };
-    patiently(|| MasterDaemon::start(options.clone())).await.map_err(|error| {
+    patiently(|| bins::start_master(options.clone())).await.map_err(|error| {
         let hint = match error {
             StartError::Listen { .. } => {
                 " (if another cluster runs there, give --listen 127.0.0.1:0 for a free port)"

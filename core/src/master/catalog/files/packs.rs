@@ -76,6 +76,11 @@ impl Catalog {
         self.rules.level >= levels::PACKS
     }
 
+    /// Whether readers are given windows of chunks, so that files of different members may share one.
+    pub fn has_windows(&self) -> bool {
+        self.windows
+    }
+
     /// Whether parts of a file that follow each other are joined.
     pub(in crate::master::catalog) fn joins_parts(&self) -> bool {
         self.rules.level >= levels::JOINED
@@ -109,7 +114,11 @@ impl Catalog {
         let file = self.namespace.create_hidden(attributes, File::new(options), at);
         self.packs.insert(file);
         events.push(Event::PackBegun(file));
-        MasterReply::Pack(Pack { file, chunk_bytes: options.chunk_bytes, alone: self.has_members() })
+        MasterReply::Pack(Pack {
+            file,
+            chunk_bytes: options.chunk_bytes,
+            alone: self.has_members() && !self.windows,
+        })
     }
 
     /// A pack that `identity` may use.

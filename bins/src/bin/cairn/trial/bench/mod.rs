@@ -57,7 +57,7 @@ pub(crate) async fn run(out: Output, args: BenchArgs) -> Result<()> {
         return metadata::measure(out, dir, stock).await;
     }
     if args.tls {
-        let (figures, daemons) = tls::measure(dir, (args.size.0, args.files), args.storage).await?;
+        let (figures, daemons) = tls::measure(dir, &args).await?;
         let memory = finish(daemons).await?;
         return report(out, "OPEN CLUSTER", &figures, &memory);
     }

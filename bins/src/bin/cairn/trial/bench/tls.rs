@@ -8,18 +8,16 @@ use anyhow::Result;
 use runtime_real::client::Cluster;
 
 use super::s3::{get, put};
-use super::{Figure, SMALL, connect, median, start};
-use crate::args::StorageArgs;
+use super::{Figure, SMALL, appends, connect, edits, median, small_files, start};
+use crate::args::{BenchArgs, StorageArgs};
 use crate::trial::processes::Daemon;
 
 /// Turns of the large file, of which the medians count. Odd.
 const ROUNDS: usize = 5;
+const SHARED_ROUNDS: usize = 3;
 
-pub(super) async fn measure(
-    dir: &Path,
-    (bytes, files): (u64, u32),
-    storage: StorageArgs,
-) -> Result<(Vec<Figure>, Vec<Daemon>)> {
+pub(super) async fn measure(dir: &Path, args: &BenchArgs) -> Result<(Vec<Figure>, Vec<Daemon>)> {
+    let (bytes, files, storage) = (args.size.0, args.files, args.storage);
     let (mut daemons, open) = start(&dir.join("open"), false).await?;
     let (closed_daemons, closed) = start(&dir.join("closed"), true).await?;
     daemons.extend(closed_daemons);
@@ -64,7 +62,42 @@ pub(super) async fn measure(
             ceiling: Some(amount / open),
         });
     }
+    let mut rates: [Vec<Vec<Figure>>; 2] = Default::default();
+    for _ in 0..SHARED_ROUNDS {
+        for ((_, cluster), rates) in both.iter().zip(&mut rates) {
+            rates.push(shared(cluster, dir, args).await?);
+        }
+    }
+    let [open, closed] = &rates;
+    let of =
+        |rounds: &[Vec<Figure>], row: usize| median(rounds.iter().map(|round| round[row].value).collect());
+    for (row, Figure { name, unit, .. }) in closed[0].iter().enumerate() {
+        figures.push(Figure {
+            name: name.clone(),
+            value: of(closed, row),
+            unit,
+            ceiling: Some(of(open, row)),
+        });
+    }
     Ok((figures, daemons))
+}
+
+/// The rates of what shares chunks: small files, records and changes in place.
+async fn shared(cluster: &Cluster, dir: &Path, args: &BenchArgs) -> Result<Vec<Figure>> {
+    let mut figures = Vec::new();
+    if args.files > 0 {
+        small_files(cluster, dir, args.files, args.storage, &mut figures).await?;
+        cluster.delete("/small", true).await?;
+    }
+    if args.records > 0 {
+        figures.extend(appends::measure(cluster, dir, args.records, args.storage).await?.into_iter().take(1));
+    }
+    if args.writes > 0 {
+        figures.extend(
+            edits::measure(cluster, dir, (args.size.0, args.writes), args.storage).await?.into_iter().take(1),
+        );
+    }
+    Ok(figures)
 }
 
 async fn large(
