@@ -65,6 +65,18 @@ fn a_storm_around_several_masters_ends_clean() {
 }
 
 #[test]
+fn a_cluster_that_got_full_in_a_storm_has_room_again() {
+    let home = tempfile::tempdir().unwrap();
+    let arguments = ["--json", "--minutes", "0.1", "--fill-up", "--faults", "kill,reset"];
+    let done = Done::of(storm(home.path(), &arguments).output().unwrap());
+    if done.code == 2 {
+        return skip(&done.failed(2));
+    }
+    let told = done.json().remove(0);
+    assert_eq!(told["clean"], true, "{told}");
+}
+
+#[test]
 fn a_storm_in_namespaces_ends_clean() {
     let Some(told) = outcome("namespaces", "cut,one-way,unmount,flip-journal") else { return };
     assert_eq!(told["network"], "namespaces");

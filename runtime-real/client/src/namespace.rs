@@ -161,7 +161,9 @@ impl Cluster {
         files: impl IntoIterator<Item = (S, Option<FileId>)>,
     ) -> Result<Vec<std::result::Result<TrashId, MasterError>>> {
         let files = files.into_iter().map(|(path, only)| FileToDelete { path: path.into(), only });
-        let (mut files, mut answers) = (files.peekable(), Vec::new());
+        // Collected: with the caller's iterator in it, this future could not be sent to another thread.
+        let files: Vec<FileToDelete> = files.collect();
+        let (mut files, mut answers) = (files.into_iter().peekable(), Vec::new());
         let mut failed = None;
         while files.peek().is_some() {
             let step = step_of(&mut files);

@@ -105,6 +105,9 @@ pub(crate) struct ChaosArgs {
     /// Chunkservers.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(3..=16))]
     pub(crate) chunkservers: u16,
+    /// On small disks, with a user who fills the cluster and deletes, in turns. Needs the right to mount.
+    #[arg(long)]
+    pub(crate) fill_up: bool,
     /// What goes wrong [default: everything].
     #[arg(long, value_name = "KIND[,KIND…]", value_delimiter = ',')]
     pub(crate) faults: Vec<Kind>,

@@ -11,6 +11,7 @@ use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 use serde_json::json;
 use tempfile::TempDir;
 
+use super::party::Party;
 use super::volume::Volume;
 
 /// The small file system.
@@ -19,6 +20,10 @@ const SMALL: &str = "small";
 const SMALL_SIZE: &CStr = c"size=384m";
 /// The size of a master's disk where that may run full.
 const LOG_SIZE: &CStr = c"size=48m";
+/// The size of each chunkserver's disk where the cluster is to get full. Half of it is kept free.
+const CRAMPED_SIZE: &CStr = c"size=96m";
+/// A chunkserver with less takes no new chunks.
+pub(super) const MIN_FREE_BYTES: u64 = 32 * 1024 * 1024;
 /// Where namespaces have their names.
 const NAMES: &str = "namespaces";
 /// Where volumes are mounted.
@@ -68,6 +73,12 @@ impl Arena {
     /// Mounts a small file system for the directory of a master, and returns its place, or says why that can't be.
     pub(super) fn mount_log(&mut self, master: &str) -> IoResult<PathBuf> {
         self.mount(&format!("disk-of-{master}"), LOG_SIZE)
+    }
+
+    /// Mounts a small file system where each of so many chunkservers has its disk, or says why that can't be.
+    pub(super) fn cramp(&mut self, servers: u16) -> IoResult<()> {
+        (0..usize::from(servers))
+            .try_for_each(|server| self.mount(&Party::Server(server).to_string(), CRAMPED_SIZE).map(drop))
     }
 
     /// A place for the names of namespaces, which are mounted there.
@@ -120,7 +131,7 @@ impl Arena {
             log_segment_bytes: log_bytes,
             checkpoint_bytes: log_bytes,
             chunk_bytes: 2 * 1024 * 1024,
-            min_free_bytes: 32 * 1024 * 1024,
+            min_free_bytes: MIN_FREE_BYTES,
             ..MasterConfig::default()
         };
         let server = ChunkserverConfig {

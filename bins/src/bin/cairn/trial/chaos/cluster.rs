@@ -10,7 +10,7 @@ use runtime_real::client::Cluster;
 use rustix::process::Signal;
 use workload::checker::health;
 
-use super::arena::Arena;
+use super::arena::{Arena, clear, copy};
 use super::network::Network;
 use super::party::Party;
 use super::volume::Volume;
@@ -32,6 +32,8 @@ const LEVEL_WITHIN: Duration = Duration::from_secs(10);
 pub(super) struct Processes {
     pub(super) network: Network,
     masters: Vec<Master>,
+    /// Where there are several, one more machine: it is switched on with a copy of another one's disk.
+    double: Option<Master>,
     servers: Vec<Server>,
     entry: Entry,
 }
@@ -68,7 +70,11 @@ impl Processes {
         }
         let master_address = masters_at.join(",");
         let mut group = Vec::new();
-        for (index, address) in masters_at.iter().enumerate() {
+        let double_at = match masters {
+            1 => None,
+            _ => Some(network.open(Party::Master(masters_at.len())).await?.to_string()),
+        };
+        for (index, address) in masters_at.iter().chain(&double_at).enumerate() {
             let party = Party::Master(index);
             let log = disks.get(index).map_or(arena.dir().join(party.to_string()), |disk| disk.join("log"));
             std::fs::create_dir_all(&log)?;
@@ -80,6 +86,7 @@ impl Processes {
             let daemon = network.wires().settle(party, daemon)?;
             group.push(Master { daemon, address: address.clone(), log });
         }
+        let double = double_at.and_then(|_| group.pop());
         let directories: Vec<&Path> = group.iter().map(|master| &*master.log).collect();
         let founded = if closed { Some(Founded::new(&directories)?) } else { None };
         group[0].daemon.add_flag(NEW_CLUSTER);
@@ -96,7 +103,7 @@ impl Processes {
             servers.push(Server { daemon: network.wires().settle(party, daemon)?, address, volume });
         }
         let entry = Entry::open(masters_at.clone());
-        let mut cluster = Processes { network, masters: group, servers, entry };
+        let mut cluster = Processes { network, masters: group, double, servers, entry };
         for party in cluster.parties() {
             if let (Some(founded), Party::Server(0)) = (&founded, party) {
                 cluster.have_join(founded, masters_at.clone()).await?;
@@ -230,7 +237,10 @@ impl Processes {
     fn daemon(&mut self, party: Party) -> &mut Daemon {
         match party {
             Party::Server(index) => &mut self.servers[index].daemon,
-            Party::Master(index) => &mut self.masters[index].daemon,
+            Party::Master(index) => match &mut self.double {
+                Some(double) if index == self.masters.len() => &mut double.daemon,
+                _ => &mut self.masters[index].daemon,
+            },
             Party::Users => &mut self.masters[0].daemon,
         }
     }
@@ -253,6 +263,50 @@ impl Processes {
         Ok(())
     }
 
+    /// Starts a copy of a master's disk on the machine that is there for it. With `hangs` the original stands still from now on.
+    pub(super) async fn start_double(&mut self, master: usize, hangs: bool) -> Result<()> {
+        let disk = &self.double.as_ref().context("a machine for the copy")?.log;
+        clear(disk)?;
+        self.standing_still(master, || copy(self.log_of(master), disk)).await??;
+        if hangs {
+            self.signal(Party::Master(master), Signal::STOP)?;
+        }
+        self.up(Party::Master(self.masters.len())).await
+    }
+
+    /// Switches the copy off, in peace. If it has taken the original's place, its disk moves to the original's machine; returns whether.
+    pub(super) async fn end_double(&mut self, master: usize) -> Result<bool> {
+        let (party, double) = (Party::Master(master), Party::Master(self.masters.len()));
+        let at = self.double.as_ref().context("a machine for the copy")?;
+        let (there, disk) = (at.address.clone(), at.log.clone());
+        let here = self.masters[master].address.clone();
+        // Whoever does not count ends, or has never been a master.
+        let has_moved = self.heard_at(&[&here, &there]).await? == there;
+        self.down(double).await?;
+        if has_moved {
+            self.down(party).await?;
+            clear(self.log_of(master))?;
+            copy(&disk, self.log_of(master))?;
+        }
+        self.up(party).await?;
+        self.heard_at(&[&here]).await?;
+        Ok(has_moved)
+    }
+
+    /// Waits until the leader hears of a voter at one of these addresses, and says at which.
+    async fn heard_at(&self, addresses: &[&str]) -> Result<String> {
+        let (client, deadline) = (self.client(), Instant::now() + START_WITHIN);
+        loop {
+            let masters = client.status().await.map(|status| status.masters).unwrap_or_default();
+            let mut heard = masters.iter().filter(|one| one.live && one.votes).map(|one| &*one.address.0);
+            if let Some(address) = heard.find(|address| addresses.contains(address)) {
+                return Ok(address.to_owned());
+            }
+            anyhow::ensure!(Instant::now() < deadline, "no master votes at {}", addresses.join(" or "));
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    }
+
     /// SIGSTOP or SIGCONT.
     pub(super) fn signal(&mut self, party: Party, signal: Signal) -> Result<()> {
         self.daemon(party).signal(signal)
@@ -272,7 +326,8 @@ impl Processes {
 
     /// kill -9 to everybody, whatever state they are in.
     pub(super) async fn kill_all(&mut self) -> Result<()> {
-        for party in self.parties() {
+        let double = self.double.as_ref().map(|_| Party::Master(self.masters.len()));
+        for party in self.parties().into_iter().chain(double) {
             self.down(party).await?;
         }
         Ok(())
@@ -293,9 +348,14 @@ impl Processes {
 
 /// A client with time-outs shorter than in production.
 pub(super) fn client(entry: &Entry) -> Cluster {
+    client_within(entry, 12_000)
+}
+
+/// The same, whose operations end after so long without progress.
+pub(super) fn client_within(entry: &Entry, operation_deadline_ms: u64) -> Cluster {
     let config = ClientConfig {
         request_timeout_ms: 1_500,
-        operation_deadline_ms: 12_000,
+        operation_deadline_ms,
         read_timeout_ms: 1_000,
         append_timeout_ms: 2_500,
         keep_upload_ms: 1_500,

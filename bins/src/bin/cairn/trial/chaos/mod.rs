@@ -11,6 +11,7 @@ mod damage;
 mod editors;
 mod enclosure;
 mod histories;
+mod hoard;
 mod log;
 mod meeting;
 mod network;
@@ -42,6 +43,7 @@ use self::copies::Copies;
 use self::editors::{Desk, EDITORS, Editors};
 use self::enclosure::Enclosure;
 pub(crate) use self::enclosure::{NetworkArg, Told};
+use self::hoard::Hoard;
 use self::log::Log;
 use self::meeting::{Meeting, Record};
 use self::party::Party;
@@ -116,6 +118,9 @@ fn command(args: &ChaosArgs, network: &str) -> String {
     if args.closed {
         text.push_str(" --closed");
     }
+    if args.fill_up {
+        text.push_str(" --fill-up");
+    }
     if !args.faults.is_empty() {
         let names: Vec<String> = args.faults.iter().map(Kind::to_string).collect();
         text.push_str(&format!(" --faults {}", names.join(",")));
@@ -136,6 +141,12 @@ async fn story(
     kinds.dedup();
     if args.masters < 3 {
         kinds.retain(|kind| !kind.needs_masters());
+    }
+    if args.fill_up {
+        kinds.retain(|kind| !matches!(kind, Kind::FullDisk | Kind::Client));
+        arena
+            .cramp(args.chunkservers)
+            .map_err(|error| Failure::usage(format!("--fill-up needs small disks: {error}")))?;
     }
     let wires = wires(enclosure, args, arena).await?;
     let network = wires.name();
@@ -169,6 +180,7 @@ async fn story(
         stage,
         habits: users::habits(args.seed, args.chunkservers, restores),
         striker: Striker::new(args.seed, small.as_deref(), &disks, copies),
+        hoard: if args.fill_up { Some(Hoard::new(cluster.entry(), args.seed).await?) } else { None },
         users: Vec::new(),
         logs: Vec::new(),
         desks: Vec::new(),
@@ -190,7 +202,8 @@ async fn wires(enclosure: &Enclosure, args: &ChaosArgs, arena: &mut Arena) -> Re
         return Ok(Wires::Loopback);
     }
     let mut parties = vec![Party::Users];
-    parties.extend((0..usize::from(args.masters)).map(Party::Master));
+    // One more machine, for a copy of a master's disk.
+    parties.extend((0..usize::from(args.masters + u16::from(args.masters > 1))).map(Party::Master));
     parties.extend((0..usize::from(args.chunkservers)).map(Party::Server));
     Ok(Wires::Switch(Switch::build(&arena.mount_names()?, parties).await?))
 }
@@ -233,6 +246,8 @@ struct Storm<'a> {
     stage: Stage,
     habits: Habits,
     striker: Striker,
+    /// With `--fill-up`, who is there in place of all others.
+    hoard: Option<Hoard>,
     users: Vec<User>,
     /// What was appended to, by rounds; kept for as long as the users of its round.
     logs: Vec<Logs>,
@@ -250,7 +265,10 @@ impl Storm<'_> {
     async fn rage(&mut self, cluster: &mut Processes) -> Result<()> {
         let end = self.log.seconds() + self.args.minutes * 60.0;
         while self.log.seconds() < end && !self.violations.any() {
-            self.round(cluster).await?;
+            match self.hoard.take() {
+                Some(hoard) => self.fill_up(cluster, hoard).await?,
+                None => self.round(cluster).await?,
+            }
             self.settle(cluster).await?;
             if self.users.len() > ROUNDS_KEPT * USERS {
                 self.delete(cluster, USERS).await;
@@ -295,6 +313,20 @@ impl Storm<'_> {
         struck.and(healed)
     }
 
+    /// A round in which the cluster gets full, again and again.
+    async fn fill_up(&mut self, cluster: &mut Processes, hoard: Hoard) -> Result<()> {
+        let round = format!("round {}", self.report.rounds);
+        let strikes = self.stage.draw(&mut Rng::stream(self.args.seed, &round));
+        self.log.say(&round)?;
+        self.report.rounds += 1;
+        let hoarding = tokio::spawn(hoard.in_a_storm(Instant::now() + self.stage.length));
+        self.striker.storm(cluster, &strikes, self.stage.length, &[], self.log).await?;
+        self.striker.heal(cluster, self.log).await?;
+        self.log.say("healed")?;
+        let told = self.hoard.insert(hoarding.await?).in_peace(&self.violations).await;
+        self.log.say(&told)
+    }
+
     /// Everything must be whole, and as the users were told.
     async fn settle(&mut self, cluster: &Processes) -> Result<()> {
         if self.violations.any() {
@@ -311,6 +343,9 @@ impl Storm<'_> {
             let (more, files) = desk.check(cluster, start, &self.violations).await;
             checked.add(more);
             self.report.edits.checked += files;
+        }
+        if let Some(hoard) = &self.hoard {
+            checked.add(hoard.check(cluster, start, &self.violations).await);
         }
         self.report.checked.add(checked);
         if let Some(met) = self.met.take() {
@@ -352,6 +387,9 @@ impl Storm<'_> {
         if !self.violations.any() {
             self.log.say("everything is deleted; nothing may be left")?;
             self.delete(cluster, self.users.len()).await;
+            if let Some(hoard) = self.hoard.take() {
+                hoard.delete(&self.violations).await;
+            }
             check::delete_parts(&cluster.client(), &self.violations).await;
             check::empty(cluster, undelete, self.striker.keepers(), &self.violations).await;
         }

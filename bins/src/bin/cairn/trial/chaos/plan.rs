@@ -20,6 +20,8 @@ pub(crate) enum Kind {
     /// A master comes back on a copy of its disk that was made seconds to a minute earlier, half of the time while the leader is frozen. The
     /// same master; needs three.
     OldDisk,
+    /// A copy of a master's disk is started on another machine, while the master runs or hangs. The same master; needs three.
+    CopiedDisk,
     /// A master that has missed something comes back and goes on in short turns only, so that whatever it copies takes long. Needs three.
     SlowCopy,
     /// The machine of the master that leads vanishes without a word, and comes back seconds later. Needs three.
@@ -57,14 +59,19 @@ pub(crate) enum Kind {
 impl Kind {
     /// Whether it takes several masters: one alone has nobody to take over, or to be behind of.
     pub(super) fn needs_masters(self) -> bool {
-        use Kind::{FullLog, KillLeader, OldDisk, SlowCopy, Unreached, Vanish, WipeMaster};
-        matches!(self, KillLeader | WipeMaster | OldDisk | SlowCopy | Vanish | FullLog | Unreached)
+        use Kind::{CopiedDisk, FullLog, KillLeader, OldDisk, SlowCopy, Unreached, Vanish, WipeMaster};
+        matches!(
+            self,
+            KillLeader | WipeMaster | OldDisk | CopiedDisk | SlowCopy | Vanish | FullLog | Unreached
+        )
     }
 
     /// The least time for which it makes sense: what is over sooner has hardly begun.
     fn lasts_at_least(self) -> Duration {
         match self {
-            Kind::OldDisk | Kind::SlowCopy | Kind::Vanish | Kind::FullLog => Duration::from_secs(2),
+            Kind::OldDisk | Kind::CopiedDisk | Kind::SlowCopy | Kind::Vanish | Kind::FullLog => {
+                Duration::from_secs(2)
+            }
             Kind::Unreached => Duration::from_secs(6),
             _ => Duration::ZERO,
         }
@@ -83,6 +90,11 @@ pub(super) enum Fault {
         age: Duration,
         /// Whether the leader is frozen while it starts, and the third master lacks the newest changes.
         freezes: bool,
+    },
+    CopiedDisk {
+        master: usize,
+        /// Whether the original stands still at first. The copy runs until the round ends.
+        hangs: bool,
     },
     SlowCopy(usize),
     Vanish,
@@ -174,6 +186,7 @@ impl Stage {
                 let age = Duration::from_secs(1 + rng.below(longest));
                 Fault::OldDisk { master: lost_master, age, freezes: rng.chance(1, 2) }
             }
+            Kind::CopiedDisk => Fault::CopiedDisk { master: lost_master, hangs: rng.chance(1, 2) },
             Kind::SlowCopy => Fault::SlowCopy(rng.below(self.masters as u64) as usize),
             Kind::Vanish => Fault::Vanish,
             Kind::FullLog => Fault::FullLog,
@@ -219,7 +232,9 @@ impl Stage {
 /// Whether no earlier strike has `fault`'s process in its hands at that time.
 fn is_free(strikes: &[Strike], fault: &Fault, at: Duration) -> bool {
     fault.process().is_none_or(|party| {
-        strikes.iter().all(|strike| strike.fault.process() != Some(party) || strike.at + strike.lasts < at)
+        let is_over =
+            |strike: &Strike| strike.at + strike.lasts < at && strike.fault.kind() != Kind::CopiedDisk;
+        strikes.iter().all(|strike| strike.fault.process() != Some(party) || is_over(strike))
     })
 }
 
@@ -228,9 +243,10 @@ impl Fault {
     fn process(&self) -> Option<Party> {
         match self {
             Fault::Kill(party) | Fault::Pause(party) => Some(*party),
-            Fault::WipeMaster(master) | Fault::OldDisk { master, .. } | Fault::SlowCopy(master) => {
-                Some(Party::Master(*master))
-            }
+            Fault::WipeMaster(master)
+            | Fault::OldDisk { master, .. }
+            | Fault::CopiedDisk { master, .. }
+            | Fault::SlowCopy(master) => Some(Party::Master(*master)),
             Fault::FullDisk(server)
             | Fault::FlipJournal(server)
             | Fault::Wipe(server)
@@ -246,6 +262,7 @@ impl Fault {
             Fault::KillLeader => Kind::KillLeader,
             Fault::WipeMaster(_) => Kind::WipeMaster,
             Fault::OldDisk { .. } => Kind::OldDisk,
+            Fault::CopiedDisk { .. } => Kind::CopiedDisk,
             Fault::SlowCopy(_) => Kind::SlowCopy,
             Fault::Vanish => Kind::Vanish,
             Fault::FullLog => Kind::FullLog,
@@ -289,6 +306,10 @@ impl fmt::Display for Strike {
                 let frozen = if *freezes { ", with the leader frozen" } else { "" };
                 let (master, age) = (Party::Master(*master), age.as_secs());
                 write!(f, "set the disk of {master} back by {age} s {lasts}{frozen}")
+            }
+            Fault::CopiedDisk { master, hangs } => {
+                let does = if *hangs { format!("hangs {lasts}") } else { "runs".into() };
+                write!(f, "start a copy of the disk of {} elsewhere, while it {does}", Party::Master(*master))
             }
             Fault::SlowCopy(master) => {
                 write!(f, "kill -9 {0} {lasts}, and slow {0} down for as long", Party::Master(*master))
@@ -351,7 +372,9 @@ mod tests {
             let masters: BTreeSet<usize> = strikes
                 .iter()
                 .filter_map(|strike| match strike.fault {
-                    Fault::WipeMaster(master) | Fault::OldDisk { master, .. } => Some(master),
+                    Fault::WipeMaster(master)
+                    | Fault::OldDisk { master, .. }
+                    | Fault::CopiedDisk { master, .. } => Some(master),
                     _ => None,
                 })
                 .collect();

@@ -79,6 +79,8 @@ pub(super) struct Striker {
     disks: Vec<PathBuf>,
     /// Of the masters' disks, if one may come back old.
     copies: Option<Copies>,
+    /// The master of whose disk a copy runs, until all is healed. Either of the two may be told to end.
+    doubled: Option<usize>,
     /// For how long nothing could be changed after a leader was lost, and whether its machine had vanished.
     failovers: JoinSet<(bool, Duration)>,
 }
@@ -94,6 +96,7 @@ impl Striker {
             small: small.map(Path::to_owned),
             disks: disks.to_vec(),
             copies,
+            doubled: None,
             failovers: JoinSet::new(),
         }
     }
@@ -123,7 +126,8 @@ impl Striker {
                 self.standing.push((start + strike.at + strike.lasts, undo));
             } else {
                 self.copy_disks(cluster).await?;
-                for party in cluster.fallen(&self.down()) {
+                let expected = [self.down(), self.doubled.map(Party::Master).into_iter().collect()].concat();
+                for party in cluster.fallen(&expected) {
                     // It may have been starting when its disk went away.
                     if !self.lacks_disk(party) || !cluster.found_no_disk(party)? {
                         bail!("{party} ended by itself");
@@ -152,7 +156,10 @@ impl Striker {
             };
             self.undo(cluster, at_once, log).await?;
         }
-        cluster.network.heal().await
+        cluster.network.heal().await?;
+        let Some(master) = self.doubled.take() else { return Ok(()) };
+        let counts = if cluster.end_double(master).await? { "the copy" } else { "the original" };
+        log.note(&format!("    of the two of {}, {counts} counted", Party::Master(master)))
     }
 
     /// Chunkservers that have read a rotten journal since they were asked about last, and go on as the same volume
@@ -328,6 +335,13 @@ impl Striker {
                 }
                 cluster.down(Party::Master(master)).await?;
                 return Ok(Undo::StartOld { master, age });
+            }
+            Fault::CopiedDisk { master, hangs } => {
+                if *hangs {
+                    self.standing.push((Instant::now() + *lasts, Undo::Continue(Party::Master(*master))));
+                }
+                cluster.start_double(*master, *hangs).await?;
+                self.doubled = Some(*master);
             }
             Fault::SlowCopy(master) => {
                 cluster.down(Party::Master(*master)).await?;
