@@ -25,12 +25,13 @@ async function main() {
   assert.equal((await send('HeadObject', { ...at, PartNumber: 1 })).ContentLength, Body.length);
   assert.notEqual((await send('HeadObject', at)).ETag, ETag);
 
-  // The SDK's own way is to put the bucket's name before the host's: that must not store into another bucket.
+  // The SDK's own way is to put the bucket's name before the host's: it is told what to do instead.
   const lookup = (host, options, done) => (options.all ? done(null, [{ address: endpoint.hostname, family: 4 }]) : done(null, endpoint.hostname, 4));
   const requestHandler = { httpAgent: new http.Agent({ lookup }) };
   const byHost = new s3.S3Client({ region, endpoint: `http://gateway.example:${endpoint.port}`, requestHandler });
-  const astray = new s3.PutObjectCommand({ Bucket, Key: `${Bucket}/astray`, Body: 'x' });
-  await assert.rejects(byHost.send(astray), /path-style/);
+  for (const Key of ['marker', 'album/cat.jpg']) {
+    await assert.rejects(byHost.send(new s3.PutObjectCommand({ Bucket, Key, Body: '' })), /path-style/);
+  }
 
   const listed = await send('ListObjectsV2', { Bucket });
   assert.deepEqual(listed.Contents.map((object) => object.Key), [at.Key]);

@@ -4,10 +4,13 @@ import concurrent.futures
 import importlib
 import io
 import os
+import pathlib
+import re
 import sys
 
 import boto3
 import botocore
+from botocore.config import Config
 from botocore.exceptions import ClientError
 
 large = open(sys.argv[1], "rb").read()
@@ -41,6 +44,27 @@ assert stored["ETag"] == '"5d41402abc4b2a76b9719d911017c592"'
 got = s3.get_object(**at, Range="bytes=1-3")
 assert got["Body"].read() == b"ell" and got["ContentRange"] == "bytes 1-3/5" and got["Metadata"] == {"colour": "blue"}
 assert s3.get_object_tagging(**at)["TagSet"] == [{"Key": "a", "Value": "b"}, {"Key": "c", "Value": "d e"}]
+
+# After an empty object the next answer is still understood. A second attempt would hide that it was not.
+once = boto3.client("s3", config=Config(retries={"total_max_attempts": 1}, read_timeout=20))
+for key in ["_SUCCESS", "logs/"]:
+    assert once.put_object(Bucket="boto3", Key=key, Body=b"")["ETag"] == '"d41d8cd98f00b204e9800998ecf8427e"'
+    assert once.put_object(**at, Body=b"hello")["ETag"] == stored["ETag"]
+    assert once.get_object(Bucket="boto3", Key=key)["Body"].read() == b""
+    refused("NoSuchBucket", once.put_object, Bucket="not-there", Key=key, Body=b"")
+    assert once.put_object(**at, Body=b"hello")["ETag"] == stored["ETag"]
+    once.delete_object(Bucket="boto3", Key=key)
+
+# The manual has the calls of the model, each with its request. Later models have more, which is no fault of this build.
+manual = (pathlib.Path(__file__).parent.parent / "docs/s3.md").read_text()
+requests = dict(re.findall(r"^\| `(\w+)` \| `([A-Z]+ /.*?)` \|", manual, re.MULTILINE))
+for name in s3.meta.service_model.operation_names:
+    http = s3.meta.service_model.operation_model(name).http
+    path = http["requestUri"].replace("{Bucket}", "bucket").replace("{Key+}", "key")
+    if name in requests:
+        assert requests[name].startswith(f"{http['method']} {path}"), name
+    else:
+        say("docs/s3.md", f"has no row for {name}")
 
 # Compare and swap: of many who believe the same, one succeeds.
 refused("PreconditionFailed", s3.put_object, **at, Body=b"x", IfNoneMatch="*")

@@ -1,18 +1,21 @@
 //! S3 as a client sees it: two gateways of one cluster, keys, conditions, and what is left when somebody dies.
 
 mod answers;
+mod calls;
 mod forms;
+mod http;
 mod members;
 mod privacy;
 mod replacing;
+mod sums;
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use runtime_real::client::{Cluster, Identity};
 use rusty_s3::actions::{CreateMultipartUpload, ListParts, S3Action};
-use rusty_s3::{Bucket, Credentials, UrlStyle};
+use rusty_s3::{Bucket, Credentials, Method, UrlStyle};
 
 use crate::cluster::{Daemon, Daemons, Killed, Target, command, eventually, noise};
 
@@ -28,14 +31,36 @@ struct Client {
 type Answer = (u16, Vec<u8>);
 
 /// All that came back.
-#[derive(Debug)]
 struct Reply {
     status: u16,
     head: String,
     body: Vec<u8>,
 }
 
+impl std::fmt::Debug for Reply {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}{}", self.head, self.text())
+    }
+}
+
 impl Reply {
+    /// All that comes until a connection ends.
+    fn read(mut stream: TcpStream) -> Reply {
+        let mut answer = Vec::new();
+        stream.read_to_end(&mut answer).unwrap();
+        let end = answer.windows(4).position(|four| four == b"\r\n\r\n").unwrap();
+        let body = answer.split_off(end + 4);
+        let head = String::from_utf8(answer).unwrap();
+        Reply { status: head[9..12].parse().unwrap(), head, body }
+    }
+
+    /// The status, and the code if it is a refusal: `404 NoSuchKey`.
+    fn code(&self) -> String {
+        let text = self.text();
+        let code = text.split_once("<Code>").and_then(|(_, rest)| rest.split_once('<'));
+        code.map_or(self.status.to_string(), |(code, _)| format!("{} {code}", self.status))
+    }
+
     fn header(&self, wanted: &str) -> Option<&str> {
         let headers = self.head.lines().filter_map(|line| line.split_once(": "));
         headers.into_iter().find(|(name, _)| name.eq_ignore_ascii_case(wanted)).map(|(_, value)| value)
@@ -87,12 +112,46 @@ impl Client {
     }
 
     fn ask_unsigned<'a>(&self, action: &impl S3Action<'a>, headers: &str, body: &[u8]) -> Reply {
-        let (mut answer, mut stream) = (Vec::new(), send(&self.at, action, headers, body));
-        stream.read_to_end(&mut answer).unwrap();
-        let end = answer.windows(4).position(|four| four == b"\r\n\r\n").unwrap();
-        let body = answer.split_off(end + 4);
-        let head = String::from_utf8(answer).unwrap();
-        Reply { status: head[9..12].parse().unwrap(), head, body }
+        Reply::read(send(&self.at, action, headers, body))
+    }
+
+    /// The first lines of any request, signed if there is a key. The query of `target` is not encoded, but its path is.
+    fn request_line(&self, method: &str, target: &str, headers: &[(&str, &str)]) -> String {
+        let mut target = target.to_owned();
+        if let Some(key) = &self.key {
+            let methods = [Method::Head, Method::Get, Method::Post, Method::Put, Method::Delete];
+            let method = methods.into_iter().find(|known| known.to_str() == method).unwrap();
+            let (path, query) = target.split_once('?').unwrap_or((&target, ""));
+            let pairs = query.split('&').filter(|pair| !pair.is_empty());
+            let mut query: Vec<_> = pairs.map(|pair| pair.split_once('=').unwrap_or((pair, ""))).collect();
+            let mut headers = headers.to_vec();
+            query.sort_unstable();
+            headers.sort_unstable();
+            let url = rusty_s3::signing::sign(
+                &SystemTime::now().try_into().unwrap(),
+                method,
+                format!("http://{}{path}", self.at).parse().unwrap(),
+                key.key(),
+                key.secret(),
+                None,
+                "us-east-1",
+                600,
+                query.into_iter(),
+                headers.into_iter(),
+            );
+            target = format!("{}?{}", url.path(), url.query().unwrap());
+        }
+        let lines: String = headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect();
+        format!("{method} {target} HTTP/1.1\r\nHost: {}\r\n{lines}", self.at)
+    }
+
+    /// Sends such a request.
+    fn call(&self, method: &str, target: &str, headers: &[(&str, &str)], body: &[u8]) -> Reply {
+        let (line, length) = (self.request_line(method, target, headers), body.len());
+        let head = format!("{line}Content-Length: {length}\r\nConnection: close\r\n\r\n");
+        let mut stream = TcpStream::connect(&self.at).unwrap();
+        stream.write_all(&[head.as_bytes(), body].concat()).unwrap();
+        Reply::read(stream)
     }
 
     fn request<'a>(&self, action: &impl S3Action<'a>, headers: &str, body: &[u8]) -> Answer {
@@ -134,6 +193,15 @@ impl Client {
 fn key(cluster: &Daemons, user: &str) -> Credentials {
     let key = cluster.cairn(&["admin", "s3-key", "create", user, "--json"]).json().remove(0);
     Credentials::new(key["access_key"].as_str().unwrap(), key["secret_key"].as_str().unwrap())
+}
+
+/// Runs a test with the owner of a new bucket.
+fn with_bucket(name: &str, test: impl FnOnce(&Client)) {
+    let cluster = Daemons::start(2);
+    let (gateway, ann) = (cluster.gateway("gateway"), key(&cluster, "ann"));
+    let client = Client::new(&gateway, name, Some(&ann));
+    assert_eq!(client.call("PUT", &format!("/{name}"), &[], b"").status, 200);
+    test(&client);
 }
 
 /// Has somebody ask the cluster by the client library.
@@ -271,6 +339,31 @@ fn who_makes_the_directory_of_the_keys_first_does_not_become_root() {
     for (id, status) in [("NAMELESSNAMELESS", 403), ("PLANTEDPLANTED", 503)] {
         let key = Credentials::new(id, "known");
         assert_eq!(Client::new(&gateway, "missing", Some(&key)).get("object").0, status, "{id}");
+    }
+}
+
+#[test]
+fn nobody_but_root_can_rename_a_directory_on_the_way_to_the_keys() {
+    let cluster = Daemons::start(2);
+    let create =
+        |user| cluster.cairn(&["--user", user, "admin", "s3-key", "create", "ann", "--root", "/srv/exports"]);
+    // Who is not root leaves nothing in the way.
+    create("eve").failed(2);
+    assert_eq!(cluster.cairn(&["ls", "/"]).ok(), "");
+    create("root").ok();
+    for path in ["/", "/srv", "/srv/exports"] {
+        cluster.cairn(&["chown", "eve", path]).ok();
+        assert!(create("root").failed(2).contains(&format!(" {path} belongs to eve")));
+        // Nor is a key believed that is there.
+        cluster.cairn(&["admin", "s3-key", "list", "--root", "/srv/exports"]).failed(2);
+        cluster.cairn(&["chown", "root", path]).ok();
+        cluster.cairn(&["chmod", "775", path]).ok();
+        assert!(create("root").failed(2).contains(&format!("`cairn chmod 1775 {path}`")));
+        cluster.cairn(&["chmod", "1777", path]).ok();
+        create("root").ok();
+    }
+    for path in ["/srv", "/srv/exports", "/srv/exports/.s3"] {
+        cluster.cairn(&["--user", "eve", "mv", path, &format!("{path}-old")]).failed(3);
     }
 }
 

@@ -6,11 +6,12 @@ use cairn_core::message::{MasterReply, MasterRequest};
 use s3s::dto::*;
 use s3s::{S3Error, S3Response, S3Result, s3_error};
 
+use crate::door::User;
 use crate::errors::refused;
 use crate::notes::{Notes, etag, modified};
 use crate::objects::listing::{Directories, Listed, MOST_LOOKED_AT, Wanted, list};
-use crate::rights::READ;
-use crate::store::{Store, User};
+use crate::rights::{READ, SEARCH, is_open};
+use crate::store::Store;
 
 /// Entries of a directory that are read at once.
 const PAGE: u32 = 1_000;
@@ -23,9 +24,10 @@ pub(crate) fn answer<T>(output: T) -> Answer<T> {
 
 /// What an object is encoded with: `aws-chunked` says only how its bytes were sent. Objects from before that was left out have it still.
 pub(crate) fn encoding_of(header: Option<String>) -> Option<String> {
-    let encodings = header.as_deref()?.split(',').map(str::trim);
-    let kept: Vec<_> = encodings.filter(|encoding| !encoding.eq_ignore_ascii_case("aws-chunked")).collect();
-    Some(kept.join(",")).filter(|kept| !kept.is_empty())
+    let encodings = header.as_deref()?.split(',');
+    let kept: Vec<_> =
+        encodings.filter(|encoding| !encoding.trim().eq_ignore_ascii_case("aws-chunked")).collect();
+    Some(kept.join(",").trim().to_owned()).filter(|kept| !kept.is_empty())
 }
 
 /// The headers of a request that are kept.
@@ -43,22 +45,24 @@ macro_rules! headers {
 }
 pub(crate) use headers;
 
-/// What an object says of itself.
+/// What an object says of itself, or its asker wants to have said.
 macro_rules! describe {
-    ($output:expr, $status:expr, $notes:expr, $asks_for_checksum:expr) => {{
+    ($output:expr, $input:expr, $status:expr, $notes:expr, $is_whole:expr) => {{
         let (status, notes): (&FileStatus, &Notes) = ($status, $notes);
         $output.accept_ranges = Some("bytes".into());
         $output.e_tag = Some(etag(status, notes));
         $output.last_modified = Some(modified(status));
         let headers = notes.headers.clone();
-        $output.content_type = Some(headers.content_type.unwrap_or_else(|| "binary/octet-stream".into()));
-        $output.content_encoding = $crate::answers::encoding_of(headers.content_encoding);
-        $output.content_language = headers.content_language;
-        $output.content_disposition = headers.content_disposition;
-        $output.cache_control = headers.cache_control;
-        $output.expires = headers.expires;
+        let content_type = $input.response_content_type.or(headers.content_type);
+        $output.content_type = Some(content_type.unwrap_or_else(|| "binary/octet-stream".into()));
+        let encoding = $crate::answers::encoding_of(headers.content_encoding);
+        $output.content_encoding = $input.response_content_encoding.or(encoding);
+        $output.content_language = $input.response_content_language.or(headers.content_language);
+        $output.content_disposition = $input.response_content_disposition.or(headers.content_disposition);
+        $output.cache_control = $input.response_cache_control.or(headers.cache_control);
+        $output.expires = $input.response_expires.or(headers.expires);
         $output.metadata = Some(notes.metadata.clone().into_iter().collect());
-        if $asks_for_checksum && !notes.sums.value.is_empty() {
+        if $is_whole && !notes.sums.value.is_empty() {
             tell!(notes.sums, $output);
             $output.checksum_type = Some(notes::checksum_type(notes.sums.is_full));
         }
@@ -70,6 +74,18 @@ pub(crate) use describe;
 pub(crate) struct Encoding(pub(crate) Option<EncodingType>);
 
 impl Encoding {
+    pub(crate) fn asked(kind: &Option<EncodingType>) -> S3Result<Encoding> {
+        match kind.as_ref().map(EncodingType::as_str) {
+            None | Some("" | EncodingType::URL) => Ok(Encoding(kind.clone())),
+            Some(other) => Err(s3_error!(InvalidArgument, "the encoding-type is url, and not {other:?}")),
+        }
+    }
+
+    /// An empty one is none.
+    pub(crate) fn of_delimiter(&self, delimiter: Option<String>) -> Option<String> {
+        delimiter.filter(|delimiter| !delimiter.is_empty()).map(|delimiter| self.of(&delimiter))
+    }
+
     pub(crate) fn of(&self, text: &str) -> String {
         if self.0.as_ref().map(EncodingType::as_str) != Some(EncodingType::URL) {
             return text.to_owned();
@@ -142,9 +158,6 @@ impl Store {
         encoding: &Encoding,
     ) -> S3Result<Page> {
         let top = self.root.bucket(bucket);
-        if !user.may(&user.bucket(bucket).await?, READ) {
-            return Err(s3_error!(AccessDenied, "what is in the bucket is not yours to see"));
-        }
         let (listed, next) = list(user, &top, &wanted, MOST_LOOKED_AT).await?;
         let (mut contents, mut common) = (Vec::new(), Vec::new());
         for listed in listed {
@@ -176,6 +189,27 @@ pub(crate) fn bytes(status: &FileStatus) -> u64 {
     if status.directory { 0 } else { status.length }
 }
 
+/// Up to `most` of the parts that an object was made of, which are counted from 1.
+pub(crate) fn parts_of(notes: &Notes, after: i32, most: i32) -> GetObjectAttributesParts {
+    let lengths =
+        notes.parts.iter().flat_map(|(count, length)| std::iter::repeat_n(*length, *count as usize));
+    let part = |(number, length): (i32, u64)| ObjectPart {
+        part_number: Some(number),
+        size: Some(length as i64),
+        ..ObjectPart::default()
+    };
+    let mut later = (1..).zip(lengths.clone()).filter(|(number, _)| *number > after).map(part);
+    let page: Vec<_> = later.by_ref().take(most as usize).collect();
+    GetObjectAttributesParts {
+        total_parts_count: Some(lengths.count() as i32),
+        max_parts: Some(most),
+        part_number_marker: Some(after),
+        next_part_number_marker: page.last().and_then(|last| last.part_number),
+        is_truncated: Some(later.next().is_some()),
+        parts: Some(page),
+    }
+}
+
 /// How S3 calls the version of an object in a bucket without versions.
 pub(crate) const ONLY_VERSION: &str = "null";
 
@@ -197,18 +231,21 @@ pub(crate) fn owner(name: &str) -> Owner {
     Owner { display_name: Some(name.to_owned()), id: Some(name.to_owned()) }
 }
 
-pub(crate) fn full_control(name: &str) -> Vec<Grant> {
-    let grantee = Grantee {
-        id: Some(name.to_owned()),
-        display_name: Some(name.to_owned()),
-        type_: Type::from_static(Type::CANONICAL_USER),
-        email_address: None,
-        uri: None,
+/// The list of rights of a bucket, or of an object in it, as far as one can say what permission bits do.
+pub(crate) fn grants(bucket: &FileStatus, object: Option<&FileStatus>) -> Vec<Grant> {
+    let status = object.unwrap_or(bucket);
+    let grant = |kind, permission, name: Option<&String>, uri| {
+        let (id, display_name) = (name.cloned(), name.cloned());
+        let grantee = Grantee { id, display_name, type_: Type::from_static(kind), email_address: None, uri };
+        Grant { grantee: Some(grantee), permission: Some(Permission::from_static(permission)) }
     };
-    vec![Grant {
-        grantee: Some(grantee),
-        permission: Some(Permission::from_static(Permission::FULL_CONTROL)),
-    }]
+    let mut grants = vec![grant(Type::CANONICAL_USER, Permission::FULL_CONTROL, Some(&status.owner), None)];
+    if status.mode & READ != 0 && bucket.mode & SEARCH != 0 {
+        let group = if is_open(bucket) { "AllUsers" } else { "AuthenticatedUsers" };
+        let uri = format!("http://acs.amazonaws.com/groups/global/{group}");
+        grants.push(grant(Type::GROUP, Permission::READ, None, Some(uri)));
+    }
+    grants
 }
 
 /// The key after which a listing goes on: in hexadecimal, so that no client reads anything into it.
@@ -229,7 +266,7 @@ mod tests {
             ("aws-chunked", None),
             ("gzip,aws-chunked", Some("gzip")),
             ("aws-chunked, gzip", Some("gzip")),
-            ("gzip", Some("gzip")),
+            ("deflate, gzip", Some("deflate, gzip")),
             ("", None),
         ] {
             assert_eq!(encoding_of(Some(sent.into())).as_deref(), kept, "{sent}");

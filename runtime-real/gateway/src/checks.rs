@@ -1,15 +1,11 @@
-//! What a request may ask for: limits, conditions, tags, and nothing that would be promised and not kept.
+//! What a request may ask for: limits, tags, and nothing that would be promised and not kept.
 
 use std::collections::BTreeMap;
 
-use axum::http::header::{CACHE_CONTROL, ETAG, EXPIRES, LAST_MODIFIED};
-use axum::http::{HeaderMap, HeaderValue};
-use cairn_client::FileStatus;
-use s3s::dto::{ETagCondition, Metadata, Timestamp, TimestampFormat};
-use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
+use s3s::dto::Metadata;
+use s3s::{S3Result, s3_error};
 
 use crate::answers::ONLY_VERSION;
-use crate::notes::{Notes, etag, modified};
 
 /// The most entries of one page.
 pub(crate) const MOST_KEYS: i32 = 1_000;
@@ -80,51 +76,6 @@ pub(crate) fn tags_of(header: Option<&str>) -> S3Result<Vec<(String, String)>> {
     check_tags(pairs(header.unwrap_or_default()))
 }
 
-/// Whether an object is to be given, by what its asker has of it.
-pub(crate) fn check_reading(
-    (status, notes): (&FileStatus, &Notes),
-    (if_match, if_none_match): (Option<&ETagCondition>, Option<&ETagCondition>),
-    (modified_since, unmodified_since): (Option<&Timestamp>, Option<&Timestamp>),
-) -> S3Result<()> {
-    let (etag, at) = (etag(status, notes), modified(status));
-    let is =
-        |condition: &ETagCondition| condition.as_etag().is_none_or(|wanted| wanted.value() == etag.value());
-    let refused = match if_match {
-        Some(condition) => !is(condition),
-        None => unmodified_since.is_some_and(|since| at > *since),
-    };
-    if refused {
-        return Err(s3_error!(PreconditionFailed, "the object is another one"));
-    }
-    let has_it = match if_none_match {
-        Some(condition) => is(condition),
-        None => modified_since.is_some_and(|since| at <= *since),
-    };
-    if has_it {
-        let mut error = S3Error::new(S3ErrorCode::NotModified);
-        error.set_headers(of_unchanged(status, notes));
-        return Err(error);
-    }
-    Ok(())
-}
-
-/// What is said of an object to who has it already.
-fn of_unchanged(status: &FileStatus, notes: &Notes) -> HeaderMap {
-    let date = |time: &Timestamp| {
-        let mut text = Vec::new();
-        time.format(TimestampFormat::HttpDate, &mut text).ok()?;
-        HeaderValue::from_bytes(&text).ok()
-    };
-    let cached = notes.headers.cache_control.as_deref();
-    let headers = [
-        (ETAG, etag(status, notes).to_http_header().ok()),
-        (LAST_MODIFIED, date(&modified(status))),
-        (CACHE_CONTROL, cached.and_then(|value| HeaderValue::from_str(value).ok())),
-        (EXPIRES, notes.headers.expires.as_ref().and_then(date)),
-    ];
-    headers.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
-}
-
 pub(crate) fn limit(asked: Option<i32>) -> S3Result<i32> {
     match asked {
         Some(..0) => Err(s3_error!(InvalidArgument, "a page can't have fewer than 0 entries")),
@@ -137,13 +88,5 @@ pub(crate) fn check_version(asked: Option<&str>) -> S3Result<()> {
     match asked {
         None | Some(ONLY_VERSION) => Ok(()),
         Some(_) => Err(s3_error!(NoSuchVersion, "there are no versions")),
-    }
-}
-
-/// Of a copy's source, whatever is not as believed is a failed condition.
-pub(crate) fn as_precondition(error: S3Error) -> S3Error {
-    match error.code() {
-        S3ErrorCode::NotModified => s3_error!(PreconditionFailed, "the source is not as believed"),
-        _ => error,
     }
 }

@@ -1,7 +1,8 @@
 //! What Cairn refuses, in S3's words.
 
+use axum::http::StatusCode;
 use cairn_client::{ClientError, MasterError};
-use s3s::{S3Error, s3_error};
+use s3s::{S3Error, S3ErrorCode, StdError, s3_error};
 
 /// Why something in `bucket`, which is at a path, was refused.
 pub(crate) fn refused(error: ClientError, bucket: &str) -> S3Error {
@@ -34,6 +35,24 @@ pub(crate) fn refused(error: ClientError, bucket: &str) -> S3Error {
             s3_error!(ServiceUnavailable, "{text}")
         }
         _ => s3_error!(InternalError, "{text}"),
+    }
+}
+
+/// Why the body of a request did not come as it should. `s3s` keeps the types of its errors to itself, so they are known by their texts.
+pub(crate) fn broken_body(error: StdError) -> S3Error {
+    let text = error.to_string();
+    match error.downcast::<S3Error>() {
+        Ok(error) => *error,
+        Err(_) if text.contains("Sha256Mismatch") => {
+            let code = S3ErrorCode::Custom("XAmzContentSHA256Mismatch".into());
+            let mut error = S3Error::with_message(code, "x-amz-content-sha256 is of other bytes");
+            error.set_status_code(StatusCode::BAD_REQUEST);
+            error
+        }
+        Err(_) if text.contains("SignatureMismatch") => {
+            s3_error!(SignatureDoesNotMatch, "the signature of a chunk is of other bytes")
+        }
+        Err(_) => s3_error!(IncompleteBody, "the body ended early: {text}"),
     }
 }
 

@@ -5,6 +5,7 @@
 
 mod answers;
 mod checks;
+mod conditions;
 mod door;
 mod errors;
 mod fresh;

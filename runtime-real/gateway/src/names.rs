@@ -75,9 +75,11 @@ impl Root {
 
 /// Whether keys can begin with the names of these directories, which a slash follows each.
 pub(crate) fn can_begin_keys(directories: &str) -> bool {
-    let is_name =
-        |name: &str| !matches!(name, "" | "." | "..") && !name.contains('\0') && name.len() <= MAX_NAME;
-    directories.strip_suffix('/').unwrap_or(directories).split('/').all(is_name)
+    let is_name = |name: &str| {
+        !matches!(name, "" | "." | "..") && !name.contains(char::is_control) && name.len() <= MAX_NAME
+    };
+    directories.len() <= MAX_KEY
+        && directories.strip_suffix('/').unwrap_or(directories).split('/').all(is_name)
 }
 
 fn check(key: &str) -> S3Result<()> {
@@ -90,8 +92,8 @@ fn check(key: &str) -> S3Result<()> {
     if names.split('/').any(|name| name == "." || name == "..") {
         return refuse("a name in it is . or ..");
     }
-    if names.contains('\0') {
-        return refuse("it has a zero byte");
+    if names.contains(char::is_control) {
+        return refuse("it has a control character");
     }
     if key.len() > MAX_KEY || names.split('/').any(|name| name.len() > MAX_NAME) {
         let error: S3Error = s3_error!(
@@ -125,7 +127,7 @@ mod tests {
             }
         }
         let (long, deep) = ("x".repeat(256), "x/".repeat(513));
-        for key in ["", "/", "/a", "a//b", "a//", ".", "a/..", "a/./b", "a\0b", &long, &deep] {
+        for key in ["", "/", "/a", "a//b", "a//", ".", "a/..", "a/./b", "a\0b", "a\nb", &long, &deep] {
             assert!(Root::new("/").place("b", key).is_err(), "{key:?}");
         }
     }

@@ -2,8 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use axum::http::{HeaderName, HeaderValue};
 use cairn_client::FileStatus;
+use cairn_core::config::MAX_NOTES_BYTES;
 use s3s::dto::{ChecksumType, ETag, Timestamp};
+use s3s::{S3Result, s3_error};
 use serde::{Deserialize, Serialize};
 
 use crate::sums::Sums;
@@ -105,6 +108,37 @@ impl Notes {
 
     pub(crate) fn text(&self) -> String {
         serde_json::to_string(self).unwrap_or_default()
+    }
+
+    /// The text of notes that a user has a say in, if they can be kept and told again. Fields of forms can have what no header can.
+    pub(crate) fn checked_text(&self) -> S3Result<String> {
+        let Headers {
+            content_type,
+            content_encoding,
+            content_language,
+            content_disposition,
+            cache_control,
+            ..
+        } = &self.headers;
+        let values = [content_type, content_encoding, content_language, content_disposition, cache_control];
+        let is_no_value = |value: &String| HeaderValue::from_str(value).is_err();
+        let is_no_name = |name: &String| HeaderName::from_bytes(name.as_bytes()).is_err();
+        if let Some(wrong) = values
+            .into_iter()
+            .flatten()
+            .find(|value| is_no_value(value))
+            .or(self.metadata.keys().find(|name| is_no_name(name)))
+        {
+            return Err(s3_error!(InvalidArgument, "{wrong:?} can't be in a header"));
+        }
+        let text = self.text();
+        if text.len() > MAX_NOTES_BYTES {
+            return Err(s3_error!(
+                MetadataTooLarge,
+                "headers, metadata and tags have {MAX_NOTES_BYTES} bytes together at the most"
+            ));
+        }
+        Ok(text)
     }
 }
 

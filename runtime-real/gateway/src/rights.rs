@@ -4,10 +4,10 @@ use cairn_client::{ClientError, Cluster, FileStatus, MasterError, Replaces};
 use s3s::dto::{BucketCannedACL, ObjectCannedACL};
 use s3s::{S3Result, s3_error};
 
+use crate::door::User;
 use crate::errors::refused;
 use crate::names::{Root, is_bucket};
 use crate::notes::Notes;
-use crate::store::User;
 
 /// Bits of one class: owner, group or others.
 pub(crate) const READ: u16 = 4;
@@ -56,15 +56,12 @@ impl User {
         self.may(directory, READ) || self.may(directory, SEARCH)
     }
 
-    /// A bucket's directory, for who may list it or go through it.
+    /// A bucket's directory.
     pub(crate) async fn bucket(&self, bucket: &str) -> S3Result<FileStatus> {
         let path = self.root.bucket(bucket);
         let status = self.cluster.stat(&path).await.map_err(|error| refused(error, &path))?;
         if !status.directory {
             return Err(s3_error!(NoSuchBucket, "there is no such bucket"));
-        }
-        if !self.may_enter(&status) {
-            return Err(s3_error!(AccessDenied, "the bucket is not open to you"));
         }
         Ok(status)
     }

@@ -1,4 +1,4 @@
-//! S3's calls. What is not here answers that it is not implemented; what a bucket can be without answers as S3 does for one without it.
+//! S3's calls. None is reached unless `door::admission` names it, and has let its maker in.
 
 use async_trait::async_trait;
 use cairn_client::{ClientError, MasterError};
@@ -6,18 +6,20 @@ use s3s::dto::*;
 use s3s::{S3, S3Request, S3Response, s3_error};
 
 use crate::answers::{
-    Answer, Encoding, ONLY_VERSION, answer, bytes, full_control, headers, only_version, owner, read_token,
+    Answer, Encoding, ONLY_VERSION, answer, bytes, grants, headers, only_version, owner, parts_of, read_token,
 };
 use crate::checks::{check_tags, limit, metadata, refuse_promises, tags_of};
+use crate::conditions::Conditions;
+use crate::door::User;
 use crate::door::forms::{Form, Posted};
-use crate::door::told::Location;
+use crate::door::told::{BareEtag, Location};
 use crate::errors::refused;
 use crate::names::is_bucket;
 use crate::notes::{self, Headers, Notes, etag, modified};
 use crate::objects::listing::{Directories as _, Wanted};
 use crate::objects::{copying, deleting, reading};
 use crate::rights::of_bucket;
-use crate::store::{Conditions, Content, OBJECT_MODE, Store, hear_out};
+use crate::store::{Content, OBJECT_MODE, Store};
 use crate::sums::{Claim, fields, tell};
 use crate::uploads;
 use crate::without::without;
@@ -28,11 +30,16 @@ const MOST_BUCKETS: i32 = 10_000;
 #[async_trait]
 impl S3 for Store {
     async fn create_bucket(&self, req: S3Request<CreateBucketInput>) -> Answer<CreateBucketOutput> {
-        let user = self.user(req.credentials.as_ref()).await?;
+        let user = User::of(&req.extensions)?;
         if req.input.object_lock_enabled_for_bucket == Some(true) {
             return Err(s3_error!(NotImplemented, "objects can't be locked by this store"));
         }
         let bucket = self.root.bucket(&req.input.bucket);
+        // No host can be called so. Those that are there are served.
+        let is_odd = req.input.bucket.contains(".-") || req.input.bucket.contains("-.");
+        if is_odd && user.bucket(&req.input.bucket).await.is_err() {
+            return Err(s3_error!(InvalidBucketName, "a bucket's name has no hyphen beside a dot"));
+        }
         let mode = of_bucket(req.input.acl.as_ref().map(BucketCannedACL::as_str)).unwrap_or(self.bucket_mode);
         match user.cluster.mkdir(&bucket, false, mode).await {
             Err(ClientError::Master(MasterError::AlreadyExists(_))) => {
@@ -48,19 +55,13 @@ impl S3 for Store {
     }
 
     async fn delete_bucket(&self, req: S3Request<DeleteBucketInput>) -> Answer<DeleteBucketOutput> {
-        let user = self.user(req.credentials.as_ref()).await?;
+        let user = User::of(&req.extensions)?;
         user.delete_bucket(&self.root.bucket(&req.input.bucket)).await?;
         answer(DeleteBucketOutput::default())
     }
 
-    async fn head_bucket(&self, req: S3Request<HeadBucketInput>) -> Answer<HeadBucketOutput> {
-        let user = self.reader(req.credentials.as_ref(), &req.input.bucket).await?;
-        user.bucket(&req.input.bucket).await?;
-        answer(HeadBucketOutput::default())
-    }
-
     async fn list_buckets(&self, req: S3Request<ListBucketsInput>) -> Answer<ListBucketsOutput> {
-        let user = self.user(req.credentials.as_ref()).await?;
+        let user = User::of(&req.extensions)?;
         let input = req.input;
         let is_paged = input.prefix.is_some() || input.continuation_token.is_some();
         let most = match input.max_buckets {
@@ -99,36 +100,23 @@ impl S3 for Store {
         })
     }
 
-    async fn get_bucket_location(
+    async fn get_bucket_request_payment(
         &self,
-        req: S3Request<GetBucketLocationInput>,
-    ) -> Answer<GetBucketLocationOutput> {
-        let user = self.user(req.credentials.as_ref()).await?;
-        user.bucket(&req.input.bucket).await?;
-        answer(GetBucketLocationOutput::default())
-    }
-
-    async fn get_bucket_versioning(
-        &self,
-        req: S3Request<GetBucketVersioningInput>,
-    ) -> Answer<GetBucketVersioningOutput> {
-        self.user(req.credentials.as_ref()).await?.bucket(&req.input.bucket).await?;
-        answer(GetBucketVersioningOutput::default())
+        _: S3Request<GetBucketRequestPaymentInput>,
+    ) -> Answer<GetBucketRequestPaymentOutput> {
+        answer(GetBucketRequestPaymentOutput { payer: Some(Payer::from_static(Payer::BUCKET_OWNER)) })
     }
 
     async fn get_bucket_acl(&self, req: S3Request<GetBucketAclInput>) -> Answer<GetBucketAclOutput> {
-        let user = self.user(req.credentials.as_ref()).await?;
+        let user = User::of(&req.extensions)?;
         let status = user.bucket(&req.input.bucket).await?;
-        answer(GetBucketAclOutput {
-            grants: Some(full_control(&status.owner)),
-            owner: Some(owner(&status.owner)),
-        })
+        answer(GetBucketAclOutput { grants: Some(grants(&status, None)), owner: Some(owner(&status.owner)) })
     }
 
     async fn get_object_acl(&self, req: S3Request<GetObjectAclInput>) -> Answer<GetObjectAclOutput> {
-        let user = self.user(req.credentials.as_ref()).await?;
+        let user = User::of(&req.extensions)?;
         let (status, _) = user.readable(&self.root.place(&req.input.bucket, &req.input.key)?).await?;
-        let grants = Some(full_control(&status.owner));
+        let grants = Some(grants(&user.bucket(&req.input.bucket).await?, Some(&status)));
         answer(GetObjectAclOutput {
             grants,
             owner: Some(owner(&status.owner)),
@@ -137,13 +125,17 @@ impl S3 for Store {
     }
 
     async fn put_object(&self, req: S3Request<PutObjectInput>) -> Answer<PutObjectOutput> {
-        let trailers = req.trailing_headers.clone();
+        let trailers = req.extensions.get().cloned();
         let posted = req.extensions.get::<Form>().and_then(Form::take);
         let mut location = None;
         let mut input = req.input;
+        let (mut claim, mut conditions) = (Claim::of(&req.headers)?, Conditions::of(&req.extensions));
         if let Some(Posted { file, tagging, acl }) = posted {
             // What came with the form stands for it.
             (input.body, input.content_length) = (Some(file), None);
+            claim = Claim { md5: input.content_md5.take(), values: fields!(input), ..Claim::default() };
+            conditions.if_match.extend(input.if_match.take());
+            conditions.if_none_match.extend(input.if_none_match.take());
             input.tagging = tagging.or(input.tagging);
             input.acl = acl.map(ObjectCannedACL::from).or(input.acl);
             let url = Encoding(Some(EncodingType::from_static(EncodingType::URL)));
@@ -152,9 +144,8 @@ impl S3 for Store {
             location = Some(Location(format!("{origin}{path}/{}", url.of(&input.key))));
         }
         refuse_promises!(input);
-        let user = self.user(req.credentials.as_ref()).await?;
+        let user = User::of(&req.extensions)?;
         let place = self.root.place(&input.bucket, &input.key)?;
-        let conditions = Conditions { if_match: input.if_match, if_none_match: input.if_none_match };
         if place.is_directory && !conditions.are_none() {
             return Err(s3_error!(
                 NotImplemented,
@@ -168,14 +159,11 @@ impl S3 for Store {
             tags: tags_of(input.tagging.as_deref())?,
             ..Notes::default()
         };
-        let algorithm = input.checksum_algorithm.as_ref().map(ChecksumAlgorithm::as_str);
-        let claim = Claim::new(input.content_md5, algorithm, fields!(input));
-        let mut content = Content { body: input.body, length: input.content_length, claim, trailers };
-        if !place.is_directory
-            && let Err(error) = user.check_place(&place, &conditions).await
-        {
-            hear_out(&req.headers, &mut content).await;
-            return Err(error);
+        notes.checked_text()?;
+        let claim = claim.or(input.checksum_algorithm.as_ref().map(ChecksumAlgorithm::as_str));
+        let content = Content { body: input.body, length: input.content_length, claim, trailers };
+        if !place.is_directory {
+            user.check_place(&place, &conditions).await?;
         }
         let stored = user.store(content, mode.unwrap_or(OBJECT_MODE)).await?;
         (notes.length, notes.etag, notes.sums) = (stored.length, stored.etag, stored.sums);
@@ -225,8 +213,8 @@ impl S3 for Store {
 
     async fn list_objects(&self, req: S3Request<ListObjectsInput>) -> Answer<ListObjectsOutput> {
         let input = req.input;
-        let user = self.reader(req.credentials.as_ref(), &input.bucket).await?;
-        let (limit, encoding) = (limit(input.max_keys)?, Encoding(input.encoding_type.clone()));
+        let user = User::of(&req.extensions)?;
+        let (limit, encoding) = (limit(input.max_keys)?, Encoding::asked(&input.encoding_type)?);
         let wanted = Wanted {
             prefix: input.prefix.clone().unwrap_or_default(),
             delimiter: input.delimiter.clone(),
@@ -238,7 +226,7 @@ impl S3 for Store {
             name: Some(input.bucket),
             prefix: Some(encoding.of(&input.prefix.unwrap_or_default())),
             marker: Some(encoding.of(&input.marker.unwrap_or_default())),
-            delimiter: input.delimiter.map(|delimiter| encoding.of(&delimiter)),
+            delimiter: encoding.of_delimiter(input.delimiter),
             max_keys: Some(limit),
             is_truncated: Some(page.next.is_some()),
             next_marker: page.next.map(|next| encoding.of(&next)),
@@ -251,8 +239,8 @@ impl S3 for Store {
 
     async fn list_objects_v2(&self, req: S3Request<ListObjectsV2Input>) -> Answer<ListObjectsV2Output> {
         let input = req.input;
-        let user = self.reader(req.credentials.as_ref(), &input.bucket).await?;
-        let (limit, encoding) = (limit(input.max_keys)?, Encoding(input.encoding_type.clone()));
+        let user = User::of(&req.extensions)?;
+        let (limit, encoding) = (limit(input.max_keys)?, Encoding::asked(&input.encoding_type)?);
         let token = input.continuation_token.as_deref().map(read_token).transpose()?;
         let wanted = Wanted {
             prefix: input.prefix.clone().unwrap_or_default(),
@@ -267,7 +255,7 @@ impl S3 for Store {
         answer(ListObjectsV2Output {
             name: Some(input.bucket),
             prefix: Some(encoding.of(&input.prefix.unwrap_or_default())),
-            delimiter: input.delimiter.map(|delimiter| encoding.of(&delimiter)),
+            delimiter: encoding.of_delimiter(input.delimiter),
             max_keys: Some(limit),
             key_count: Some((page.contents.len() + page.common.len()) as i32),
             is_truncated: Some(page.next.is_some()),
@@ -285,7 +273,7 @@ impl S3 for Store {
         &self,
         req: S3Request<GetObjectTaggingInput>,
     ) -> Answer<GetObjectTaggingOutput> {
-        let user = self.user(req.credentials.as_ref()).await?;
+        let user = User::of(&req.extensions)?;
         let (_, notes) = user.readable(&self.root.place(&req.input.bucket, &req.input.key)?).await?;
         let tag = |(key, value)| Tag { key: Some(key), value: Some(value) };
         answer(GetObjectTaggingOutput {
@@ -298,10 +286,11 @@ impl S3 for Store {
         &self,
         req: S3Request<PutObjectTaggingInput>,
     ) -> Answer<PutObjectTaggingOutput> {
-        let user = self.user(req.credentials.as_ref()).await?;
+        let user = User::of(&req.extensions)?;
         let place = self.root.place(&req.input.bucket, &req.input.key)?;
         // To who may not read it, what is noted does not show, and would be gone.
         let (status, notes) = user.readable(&place).await?;
+        Conditions::of(&req.extensions).check_changing(&status, &notes)?;
         let pair = |tag: Tag| (tag.key.unwrap_or_default(), tag.value.unwrap_or_default());
         let tags = check_tags(req.input.tagging.tag_set.into_iter().map(pair).collect())?;
         user.put_notes(&place, &Notes { tags, ..notes }, &status).await?;
@@ -312,9 +301,10 @@ impl S3 for Store {
         &self,
         req: S3Request<DeleteObjectTaggingInput>,
     ) -> Answer<DeleteObjectTaggingOutput> {
-        let user = self.user(req.credentials.as_ref()).await?;
+        let user = User::of(&req.extensions)?;
         let place = self.root.place(&req.input.bucket, &req.input.key)?;
         let (status, notes) = user.readable(&place).await?;
+        Conditions::of(&req.extensions).check_changing(&status, &notes)?;
         user.put_notes(&place, &Notes { tags: Vec::new(), ..notes }, &status).await?;
         answer(DeleteObjectTaggingOutput::default())
     }
@@ -338,25 +328,25 @@ impl S3 for Store {
         &self,
         req: S3Request<CompleteMultipartUploadInput>,
     ) -> Answer<CompleteMultipartUploadOutput> {
-        uploads::complete(self, req).await
+        uploads::complete(req).await
     }
 
     async fn abort_multipart_upload(
         &self,
         req: S3Request<AbortMultipartUploadInput>,
     ) -> Answer<AbortMultipartUploadOutput> {
-        uploads::abort(self, req).await
+        uploads::abort(req).await
     }
 
     async fn list_parts(&self, req: S3Request<ListPartsInput>) -> Answer<ListPartsOutput> {
-        uploads::parts(self, req).await
+        uploads::parts(req).await
     }
 
     async fn list_multipart_uploads(
         &self,
         req: S3Request<ListMultipartUploadsInput>,
     ) -> Answer<ListMultipartUploadsOutput> {
-        uploads::list(self, req).await
+        uploads::list(req).await
     }
 
     async fn list_object_versions(
@@ -364,8 +354,8 @@ impl S3 for Store {
         req: S3Request<ListObjectVersionsInput>,
     ) -> Answer<ListObjectVersionsOutput> {
         let input = req.input;
-        let user = self.user(req.credentials.as_ref()).await?;
-        let (limit, encoding) = (limit(input.max_keys)?, Encoding(input.encoding_type.clone()));
+        let user = User::of(&req.extensions)?;
+        let (limit, encoding) = (limit(input.max_keys)?, Encoding::asked(&input.encoding_type)?);
         let wanted = Wanted {
             prefix: input.prefix.clone().unwrap_or_default(),
             delimiter: input.delimiter.clone(),
@@ -378,7 +368,7 @@ impl S3 for Store {
             name: Some(input.bucket),
             prefix: Some(encoding.of(&input.prefix.unwrap_or_default())),
             key_marker: Some(encoding.of(&input.key_marker.unwrap_or_default())),
-            delimiter: input.delimiter.map(|delimiter| encoding.of(&delimiter)),
+            delimiter: encoding.of_delimiter(input.delimiter),
             max_keys: Some(limit),
             is_truncated: Some(next.is_some()),
             next_version_id_marker: next.as_ref().map(|_| ONLY_VERSION.to_owned()),
@@ -394,7 +384,7 @@ impl S3 for Store {
         &self,
         req: S3Request<GetObjectAttributesInput>,
     ) -> Answer<GetObjectAttributesOutput> {
-        let user = self.user(req.credentials.as_ref()).await?;
+        let user = User::of(&req.extensions)?;
         let (status, notes) = user.readable(&self.root.place(&req.input.bucket, &req.input.key)?).await?;
         // One header may have several.
         let asked = || req.input.object_attributes.iter().flat_map(|asked| asked.as_str().split(','));
@@ -406,11 +396,8 @@ impl S3 for Store {
         output.storage_class =
             asks(ObjectAttributes::STORAGE_CLASS).then(|| StorageClass::from_static(StorageClass::STANDARD));
         if asks(ObjectAttributes::OBJECT_PARTS) && !notes.parts.is_empty() {
-            let total = notes.parts.iter().map(|(count, _)| *count as i32).sum();
-            output.object_parts = Some(GetObjectAttributesParts {
-                total_parts_count: Some(total),
-                ..GetObjectAttributesParts::default()
-            });
+            let (most, after) = (limit(req.input.max_parts)?, req.input.part_number_marker.unwrap_or(0));
+            output.object_parts = Some(parts_of(&notes, after, most));
         }
         if asks(ObjectAttributes::CHECKSUM) && !notes.sums.value.is_empty() {
             let mut checksum = Checksum::default();
@@ -418,22 +405,17 @@ impl S3 for Store {
             checksum.checksum_type = Some(notes::checksum_type(notes.sums.is_full));
             output.checksum = Some(checksum);
         }
-        answer(output)
+        let mut answer = S3Response::new(output);
+        answer.extensions.insert(BareEtag);
+        Ok(answer)
     }
 
     without! {
-        get_bucket_cors(GetBucketCorsInput) -> GetBucketCorsOutput: "NoSuchCORSConfiguration";
-        get_bucket_encryption(GetBucketEncryptionInput) -> GetBucketEncryptionOutput: "ServerSideEncryptionConfigurationNotFoundError";
-        get_bucket_lifecycle_configuration(GetBucketLifecycleConfigurationInput) -> GetBucketLifecycleConfigurationOutput: "NoSuchLifecycleConfiguration";
-        get_bucket_ownership_controls(GetBucketOwnershipControlsInput) -> GetBucketOwnershipControlsOutput: "OwnershipControlsNotFoundError";
-        get_bucket_policy(GetBucketPolicyInput) -> GetBucketPolicyOutput: "NoSuchBucketPolicy";
-        get_bucket_policy_status(GetBucketPolicyStatusInput) -> GetBucketPolicyStatusOutput: "NoSuchBucketPolicy";
-        get_bucket_replication(GetBucketReplicationInput) -> GetBucketReplicationOutput: "ReplicationConfigurationNotFoundError";
-        get_bucket_tagging(GetBucketTaggingInput) -> GetBucketTaggingOutput: "NoSuchTagSet";
-        get_bucket_website(GetBucketWebsiteInput) -> GetBucketWebsiteOutput: "NoSuchWebsiteConfiguration";
-        get_object_legal_hold(GetObjectLegalHoldInput) -> GetObjectLegalHoldOutput: "NoSuchObjectLockConfiguration";
-        get_object_lock_configuration(GetObjectLockConfigurationInput) -> GetObjectLockConfigurationOutput: "ObjectLockConfigurationNotFoundError";
-        get_object_retention(GetObjectRetentionInput) -> GetObjectRetentionOutput: "NoSuchObjectLockConfiguration";
-        get_public_access_block(GetPublicAccessBlockInput) -> GetPublicAccessBlockOutput: "NoSuchPublicAccessBlockConfiguration";
+        head_bucket(HeadBucketInput) -> HeadBucketOutput;
+        get_bucket_accelerate_configuration(GetBucketAccelerateConfigurationInput) -> GetBucketAccelerateConfigurationOutput;
+        get_bucket_location(GetBucketLocationInput) -> GetBucketLocationOutput;
+        get_bucket_logging(GetBucketLoggingInput) -> GetBucketLoggingOutput;
+        get_bucket_notification_configuration(GetBucketNotificationConfigurationInput) -> GetBucketNotificationConfigurationOutput;
+        get_bucket_versioning(GetBucketVersioningInput) -> GetBucketVersioningOutput;
     }
 }

@@ -4,19 +4,19 @@ use std::future::{Future, IntoFuture as _};
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http::header::{EXPECT, HeaderMap, HeaderName, IF_MATCH, IF_NONE_MATCH};
-use cairn_client::{ClientError, Cluster, FileKind, FileStatus, Identity, MasterError, Replaces};
+use cairn_client::{ClientError, Cluster, FileKind, FileStatus, MasterError, Replaces};
 use futures_util::StreamExt as _;
-use s3s::auth::Credentials;
-use s3s::dto::{ETag, ETagCondition, StreamingBlob};
+use s3s::dto::StreamingBlob;
 use s3s::{S3Error, S3ErrorCode, S3Result, TrailingHeaders, s3_error};
 
-use crate::errors::{is_denied, is_missing, refused};
+use crate::conditions::Conditions;
+use crate::door::User;
+use crate::errors::{broken_body, is_denied, is_missing, refused};
 use crate::ids;
-use crate::keys::{Keys, NOBODY};
+use crate::keys::Keys;
 use crate::names::{Place, Root};
-use crate::notes::{Notes, etag};
-use crate::rights::{READ, SEARCH, STICKY, WRITE, is_open, of_marker};
+use crate::notes::Notes;
+use crate::rights::{READ, SEARCH, STICKY, WRITE, of_marker};
 use crate::sums::{Claim, Hashing, Sums};
 
 /// Who sends nothing of a body for so long loses what was sent.
@@ -26,8 +26,6 @@ pub(crate) const ATTEMPTS: usize = 8;
 /// The permission bits of objects that name none, and of directories that they need.
 pub(crate) const OBJECT_MODE: u16 = 0o644;
 pub(crate) const DIRECTORY_MODE: u16 = 0o755;
-/// So much is read of the body of a request that is refused: many clients look for the answer only after they have sent all.
-const HEARD_OUT: usize = 16 * 1024 * 1024;
 
 /// All that a gateway is made of. It has no state of its own.
 #[derive(Clone, Debug)]
@@ -38,43 +36,6 @@ pub(crate) struct Store {
     pub(crate) keys: Arc<Keys>,
     /// The permission bits of new buckets.
     pub(crate) bucket_mode: u16,
-    /// Whose requests these are, if that was found out before.
-    signer: Option<Credentials>,
-}
-
-/// The same for who asks.
-#[derive(Clone, Debug)]
-pub(crate) struct User {
-    pub(crate) cluster: Cluster,
-    /// As root, for what is the gateway's own.
-    gateway: Cluster,
-    pub(crate) root: Root,
-    /// Whose the request is.
-    pub(crate) name: String,
-    pub(crate) groups: Vec<String>,
-}
-
-/// What a writer of an object believes of its place.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Conditions {
-    pub(crate) if_match: Option<ETagCondition>,
-    pub(crate) if_none_match: Option<ETagCondition>,
-}
-
-impl Conditions {
-    /// Those of a copy on what it replaces, which `s3s` leaves in the headers.
-    pub(crate) fn of(headers: &HeaderMap) -> S3Result<Conditions> {
-        let read = |name: HeaderName| {
-            let condition =
-                headers.get(&name).map(|value| ETagCondition::parse_http_header(value.as_bytes()));
-            condition.transpose().map_err(|_| s3_error!(InvalidArgument, "{name} has no ETag"))
-        };
-        Ok(Conditions { if_match: read(IF_MATCH)?, if_none_match: read(IF_NONE_MATCH)? })
-    }
-
-    pub(crate) fn are_none(&self) -> bool {
-        self.if_match.is_none() && self.if_none_match.is_none()
-    }
 }
 
 /// Bytes to store, and what their sender says of them.
@@ -97,41 +58,7 @@ pub(crate) struct Stored {
 impl Store {
     pub(crate) fn new(cluster: Cluster, root: &str, bucket_mode: u16) -> Store {
         let keys = Arc::new(Keys::new(cluster.clone(), root));
-        Store { cluster, root: Root::new(root), keys, bucket_mode, signer: None }
-    }
-
-    /// The same for requests of somebody whose signature was checked.
-    pub(crate) fn signed_by(&self, signer: Option<Credentials>) -> Store {
-        Store { signer, ..self.clone() }
-    }
-
-    /// Who asks, by their key.
-    pub(crate) async fn user(&self, credentials: Option<&Credentials>) -> S3Result<User> {
-        let Some(credentials) = credentials.or(self.signer.as_ref()) else {
-            return Err(s3_error!(AccessDenied, "only public buckets can be read without a key"));
-        };
-        let key = self.keys.find(&credentials.access_key).await?;
-        Ok(self.acting_for(key.identity()))
-    }
-
-    /// Who reads `bucket`: anybody, if it is public.
-    pub(crate) async fn reader(&self, credentials: Option<&Credentials>, bucket: &str) -> S3Result<User> {
-        if credentials.or(self.signer.as_ref()).is_some() {
-            return self.user(credentials).await;
-        }
-        match self.cluster.stat(self.root.bucket(bucket)).await {
-            Ok(status) if is_open(&status) => {
-                Ok(self.acting_for(Identity { user: NOBODY.into(), groups: Vec::new() }))
-            }
-            Err(error) if !is_missing(&error) => Err(refused(error, "")),
-            _ => self.user(None).await,
-        }
-    }
-
-    fn acting_for(&self, identity: Identity) -> User {
-        let Identity { user: name, groups } = identity.clone();
-        let (cluster, gateway) = (self.cluster.with_identity(identity), self.cluster.clone());
-        User { cluster, gateway, root: self.root.clone(), name, groups }
+        Store { cluster, root: Root::new(root), keys, bucket_mode }
     }
 }
 
@@ -191,12 +118,7 @@ impl User {
     {
         match act().await {
             Err(error) if is_missing(&error) || is_denied(&error) => {
-                let home = self.root.home(&self.name);
-                match self.gateway.mkdir(&home, false, 0o700).await {
-                    Err(ClientError::Master(MasterError::AlreadyExists(_))) => {}
-                    made => made?,
-                }
-                self.gateway.chown(&home, Some(self.name.clone()), None).await?;
+                self.make_home().await?;
                 act().await
             }
             done => done,
@@ -249,10 +171,7 @@ impl User {
                 |_| s3_error!(RequestTimeout, "nothing of the body came for {} s", COMES_WITHIN.as_secs());
             while let Some(bytes) = tokio::time::timeout(COMES_WITHIN, body.next()).await.map_err(stalled)? {
                 // A writer that is dropped leaves nothing.
-                let bytes = bytes.map_err(|error| match error.downcast::<S3Error>() {
-                    Ok(error) => *error,
-                    Err(error) => s3_error!(IncompleteBody, "the body ended early: {error}"),
-                })?;
+                let bytes = bytes.map_err(broken_body)?;
                 hashing.update(&bytes);
                 stored += bytes.len() as u64;
                 file.write_bytes(bytes).await.map_err(of_cairn)?;
@@ -261,11 +180,7 @@ impl User {
         if length.is_some_and(|length| length as u64 != stored) {
             return Err(s3_error!(IncompleteBody, "the body has {stored} bytes"));
         }
-        let trailer = |name: &str| {
-            let read = |headers: &HeaderMap| Some(headers.get(name)?.to_str().ok()?.to_owned());
-            trailers.as_ref()?.read(read)?
-        };
-        let (etag, sums) = hashing.finish(trailer)?;
+        let (etag, sums) = hashing.finish(trailers.as_ref())?;
         file.close().await.map_err(of_cairn)?;
         Ok(Stored { path, length: stored, etag, sums })
     }
@@ -275,22 +190,14 @@ impl User {
         if conditions.are_none() {
             return Ok(Replaces::Anything);
         }
-        let there = match self.find(place).await {
-            Ok((status, notes)) => Some((status.id, etag(&status, &notes))),
-            Err(error) if *error.code() == S3ErrorCode::NoSuchKey => None,
-            Err(error) => return Err(error),
-        };
-        let changed = || s3_error!(PreconditionFailed, "the object is another one, or is there");
-        let is = |condition: &ETagCondition, etag: &ETag| match condition {
-            ETagCondition::Any => true,
-            ETagCondition::ETag(wanted) => wanted.value() == etag.value(),
-        };
-        match (&conditions.if_match, &conditions.if_none_match, there) {
-            (Some(_), _, None) => Err(s3_error!(NoSuchKey, "there is no such object")),
-            (Some(wanted), _, Some((id, etag))) if is(wanted, &etag) => Ok(Replaces::File(id)),
-            (None, Some(unwanted), Some((id, etag))) if !is(unwanted, &etag) => Ok(Replaces::File(id)),
-            (None, _, None) => Ok(Replaces::Nothing),
-            _ => Err(changed()),
+        match self.find(place).await {
+            Ok((status, notes)) => {
+                conditions.check_changing(&status, &notes).map(|()| Replaces::File(status.id))
+            }
+            Err(error) if *error.code() == S3ErrorCode::NoSuchKey && conditions.if_match.is_empty() => {
+                Ok(Replaces::Nothing)
+            }
+            Err(error) => Err(error),
         }
     }
 
@@ -317,22 +224,37 @@ impl User {
         conditions: &Conditions,
         notes: &Notes,
     ) -> S3Result<FileStatus> {
-        let text = notes.text();
+        let text = notes.checked_text()?;
         for _ in 0..ATTEMPTS {
             let replaces = self.replaces(place, conditions).await?;
             match self.cluster.publish(from, &place.path, replaces, &text).await {
                 // Directories are made as objects need them, and go when they are empty.
                 Err(error) if is_missing(&error) => self.make_parents(place).await?,
+                // What has come there meanwhile may be as believed, too.
+                Err(ClientError::Master(MasterError::Changed(_))) => {}
                 published => return published.map_err(|error| refused(error, &place.bucket)),
             }
         }
-        Err(s3_error!(SlowDown, "others remove the directories of this object as fast as they are made"))
+        Err(s3_error!(
+            SlowDown,
+            "others change this object, or remove its directories, as fast as it is stored"
+        ))
     }
 
     async fn make_parents(&self, place: &Place) -> S3Result<()> {
         let of_cairn = |error| refused(error, &place.bucket);
         self.cluster.stat(&place.bucket).await.map_err(of_cairn)?;
-        self.cluster.mkdir(parent(&place.path), true, DIRECTORY_MODE).await.map_err(of_cairn)
+        self.make_directory(place, parent(&place.path), DIRECTORY_MODE).await
+    }
+
+    async fn make_directory(&self, place: &Place, path: &str, mode: u16) -> S3Result<()> {
+        self.cluster.mkdir(path, true, mode).await.map_err(|error| match error {
+            // An object is in the way, which is no failed condition.
+            ClientError::Master(MasterError::AlreadyExists(path)) => {
+                refused(ClientError::Master(MasterError::NotADirectory(path)), &place.bucket)
+            }
+            error => refused(error, &place.bucket),
+        })
     }
 
     /// A directory that stands for the key with a slash at its end, with the permission bits of such an object if any are named.
@@ -340,13 +262,13 @@ impl User {
         let of_cairn = |error| refused(error, &place.bucket);
         self.make_parents(place).await?;
         let wanted = mode.map(of_marker);
-        self.cluster.mkdir(&place.path, true, wanted.unwrap_or(DIRECTORY_MODE)).await.map_err(of_cairn)?;
+        self.make_directory(place, &place.path, wanted.unwrap_or(DIRECTORY_MODE)).await?;
         let there = self.cluster.stat(&place.path).await.map_err(of_cairn)?;
         if let Some(wanted) = wanted.filter(|wanted| *wanted != there.mode) {
             self.cluster.chmod(&place.path, wanted).await.map_err(of_cairn)?;
         }
         let asked = wanted.or(Notes::of(&there).asked);
-        let text = Notes { marker: true, asked, ..notes }.text();
+        let text = Notes { marker: true, asked, ..notes }.checked_text()?;
         self.cluster.publish(&place.path, &place.path, Replaces::Anything, text).await.map_err(of_cairn)
     }
 
@@ -355,20 +277,6 @@ impl User {
         if let Ok(entry) = self.cluster.delete(path, recursive).await {
             let _ = self.cluster.purge_trash(&[entry]).await;
         }
-    }
-}
-
-/// Reads what a sender has to say whose request is refused, unless that is much, or they wait for the answer.
-pub(crate) async fn hear_out(headers: &HeaderMap, content: &mut Content) {
-    let is_much = content.length.is_some_and(|length| length > HEARD_OUT as i64);
-    let Some(body) = content.body.as_mut().filter(|_| !is_much && !headers.contains_key(EXPECT)) else {
-        return;
-    };
-    let mut heard = 0;
-    while heard <= HEARD_OUT
-        && let Ok(Some(Ok(bytes))) = tokio::time::timeout(COMES_WITHIN, body.next()).await
-    {
-        heard += bytes.len();
     }
 }
 

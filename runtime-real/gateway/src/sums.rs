@@ -1,16 +1,35 @@
 //! Hashes of what is stored: the ETag, and the checksum that a client asks for.
 
+use axum::http::HeaderMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use md5::{Digest, Md5};
 use s3s::checksum::ChecksumHasher;
 use s3s::crypto::Checksum as _;
 use s3s::dto::Checksum;
-use s3s::{S3Result, s3_error};
+use s3s::{S3Result, TrailingHeaders, s3_error};
 use serde::{Deserialize, Serialize};
 
 /// The checksums that S3 knows, in its own words.
 pub(crate) const ALGORITHMS: [&str; 5] = ["CRC32", "CRC32C", "SHA1", "SHA256", "CRC64NVME"];
+
+/// A checksum of each of the [`ALGORITHMS`], or none, in base64.
+pub(crate) type Values = [Option<String>; 5];
+
+/// Those that are there, with their algorithms.
+pub(crate) fn named(values: &Values) -> impl Iterator<Item = (&'static str, &str)> {
+    ALGORITHMS.into_iter().zip(values).filter_map(|(algorithm, value)| Some((algorithm, value.as_deref()?)))
+}
+
+fn header_of(algorithm: &str) -> String {
+    format!("x-amz-checksum-{}", algorithm.to_lowercase())
+}
+
+/// Whether a header has the checksum of no bytes.
+pub(crate) fn is_of_nothing(name: &str, value: &str) -> bool {
+    let algorithm = ALGORITHMS.into_iter().find(|algorithm| header_of(algorithm) == name);
+    hasher(algorithm).is_ok_and(|hasher| named(&values_of(hasher)).any(|(_, made)| made == value))
+}
 
 /// One checksum of an object, if it has any.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -29,10 +48,12 @@ pub(crate) struct Sums {
 pub(crate) struct Claim {
     /// In base64.
     pub(crate) md5: Option<String>,
-    /// Which checksum to make.
+    /// Which checksum to keep; else one of those that are claimed.
     pub(crate) algorithm: Option<String>,
-    /// What it is, if that is known before the bytes.
-    pub(crate) value: Option<String>,
+    /// What is known before the bytes.
+    pub(crate) values: Values,
+    /// The algorithms of those that are to come after them.
+    pub(crate) later: Vec<&'static str>,
 }
 
 /// The fields of a request or reply that have checksums.
@@ -63,19 +84,42 @@ macro_rules! tell {
 pub(crate) use {fields, tell};
 
 impl Claim {
-    pub(crate) fn new(md5: Option<String>, algorithm: Option<&str>, values: [Option<String>; 5]) -> Claim {
-        let given = values.into_iter().zip(ALGORITHMS).find_map(|(value, name)| Some((name, value?)));
-        let named = algorithm.map(str::to_owned);
-        match given {
-            Some((algorithm, value)) => Claim { md5, algorithm: Some(algorithm.into()), value: Some(value) },
-            None => Claim { md5, algorithm: named, value: None },
+    /// What the headers of a request say of its body.
+    pub(crate) fn of(headers: &HeaderMap) -> S3Result<Claim> {
+        // Several lines make a text that is no checksum.
+        let text = |name: &str| {
+            let lines = headers.get_all(name).iter().map(|line| String::from_utf8_lossy(line.as_bytes()));
+            Some(lines.collect::<Vec<_>>()).filter(|lines| !lines.is_empty()).map(|lines| lines.join(","))
+        };
+        let md5 = text("content-md5");
+        if md5.as_ref().is_some_and(|md5| STANDARD.decode(md5).ok().is_none_or(|bytes| bytes.len() != 16)) {
+            return Err(s3_error!(InvalidDigest, "a Content-MD5 is 16 bytes in base64"));
         }
+        let trailers = text("x-amz-trailer").unwrap_or_default().to_lowercase();
+        let is_later = |algorithm: &&str| trailers.split(',').any(|name| name.trim() == header_of(algorithm));
+        Ok(Claim {
+            md5,
+            algorithm: None,
+            values: ALGORITHMS.map(|algorithm| text(&header_of(algorithm)).filter(|value| !value.is_empty())),
+            later: ALGORITHMS.into_iter().filter(is_later).collect(),
+        })
+    }
+
+    fn algorithms(&self) -> impl Iterator<Item = &str> {
+        let claimed = named(&self.values).map(|(algorithm, _)| algorithm).chain(self.later.iter().copied());
+        self.algorithm.as_deref().into_iter().chain(claimed.map(|algorithm| -> &str { algorithm }))
+    }
+
+    /// The same with a checksum to keep if none is claimed.
+    pub(crate) fn or(self, algorithm: Option<&str>) -> Claim {
+        let algorithm = self.algorithms().next().or(algorithm).map(str::to_owned);
+        Claim { algorithm, ..self }
     }
 }
 
 impl Sums {
     /// In the order of [`ALGORITHMS`].
-    pub(crate) fn by_algorithm(&self) -> [Option<String>; 5] {
+    pub(crate) fn by_algorithm(&self) -> Values {
         ALGORITHMS.map(|name| (name == self.algorithm).then(|| self.value.clone()))
     }
 }
@@ -87,23 +131,47 @@ pub(crate) struct Hashing {
     claim: Claim,
 }
 
-fn hasher(algorithm: Option<&str>) -> S3Result<ChecksumHasher> {
+fn hasher<'a>(algorithms: impl IntoIterator<Item = &'a str>) -> S3Result<ChecksumHasher> {
     let mut hasher = ChecksumHasher::default();
-    match algorithm {
-        None => {}
-        Some("CRC32") => hasher.crc32 = Some(s3s::crypto::Crc32::new()),
-        Some("CRC32C") => hasher.crc32c = Some(s3s::crypto::Crc32c::new()),
-        Some("SHA1") => hasher.sha1 = Some(s3s::crypto::Sha1::new()),
-        Some("SHA256") => hasher.sha256 = Some(s3s::crypto::Sha256::new()),
-        Some("CRC64NVME") => hasher.crc64nvme = Some(s3s::crypto::Crc64Nvme::new()),
-        Some(other) => return Err(s3_error!(InvalidArgument, "there is no checksum {other}")),
+    for algorithm in algorithms {
+        match algorithm {
+            "CRC32" => hasher.crc32 = Some(s3s::crypto::Crc32::new()),
+            "CRC32C" => hasher.crc32c = Some(s3s::crypto::Crc32c::new()),
+            "SHA1" => hasher.sha1 = Some(s3s::crypto::Sha1::new()),
+            "SHA256" => hasher.sha256 = Some(s3s::crypto::Sha256::new()),
+            "CRC64NVME" => hasher.crc64nvme = Some(s3s::crypto::Crc64Nvme::new()),
+            other => {
+                let known = ALGORITHMS.join(", ");
+                return Err(s3_error!(
+                    InvalidArgument,
+                    "there is no checksum {other}, but there are {known}"
+                ));
+            }
+        }
     }
     Ok(hasher)
 }
 
+fn values_of(hasher: ChecksumHasher) -> Values {
+    let made: Checksum = hasher.finalize();
+    fields!(made)
+}
+
+/// Refuses a checksum that an object of parts can't have.
+pub(crate) fn check_joinable(algorithm: Option<&str>, is_full: bool) -> S3Result<()> {
+    hasher(algorithm)?;
+    match algorithm {
+        Some(hash @ ("SHA1" | "SHA256")) if is_full => Err(s3_error!(
+            InvalidRequest,
+            "{hash} of all bytes does not follow from the parts: ask for COMPOSITE"
+        )),
+        _ => Ok(()),
+    }
+}
+
 impl Hashing {
     pub(crate) fn new(claim: Claim) -> S3Result<Hashing> {
-        Ok(Hashing { md5: Md5::new(), checksum: hasher(claim.algorithm.as_deref())?, claim })
+        Ok(Hashing { md5: Md5::new(), checksum: hasher(claim.algorithms())?, claim })
     }
 
     pub(crate) fn update(&mut self, bytes: &[u8]) {
@@ -111,20 +179,40 @@ impl Hashing {
         self.checksum.update(bytes);
     }
 
-    /// The ETag and the checksum, if they are what the client said, in `trailer` at the latest.
-    pub(crate) fn finish(self, trailer: impl Fn(&str) -> Option<String>) -> S3Result<(String, Sums)> {
+    /// The ETag and the checksum, if the bytes are all that the client said, in `trailers` at the latest.
+    pub(crate) fn finish(self, trailers: Option<&TrailingHeaders>) -> S3Result<(String, Sums)> {
+        let after = trailers.and_then(|trailers| trailers.read(Claim::of)).transpose()?;
+        self.finish_with(&after.unwrap_or_default().values)
+    }
+
+    fn finish_with(self, after: &Values) -> S3Result<(String, Sums)> {
         let digest = self.md5.finalize();
-        if self.claim.md5.is_some_and(|claimed| claimed != STANDARD.encode(digest)) {
+        if self.claim.md5.as_ref().is_some_and(|claimed| *claimed != STANDARD.encode(digest)) {
             return Err(s3_error!(BadDigest, "the Content-MD5 is of other bytes"));
         }
-        let algorithm = self.claim.algorithm.unwrap_or_default();
-        let made = self.checksum.finalize();
-        let value = fields!(made).into_iter().flatten().next().unwrap_or_default();
-        let header = format!("x-amz-checksum-{}", algorithm.to_lowercase());
-        let claimed = self.claim.value.or_else(|| trailer(&header)).filter(|_| !algorithm.is_empty());
-        if claimed.is_some_and(|claimed| claimed != value) {
-            return Err(s3_error!(BadDigest, "the {algorithm} checksum is of other bytes"));
+        let made = values_of(self.checksum);
+        let value_of =
+            |wanted: &str| named(&made).find(|(algorithm, _)| *algorithm == wanted).map(|(_, value)| value);
+        let is_missing = |wanted: &&&str| named(after).all(|(algorithm, _)| algorithm != **wanted);
+        if let Some(algorithm) = self.claim.later.iter().find(is_missing) {
+            return Err(s3_error!(InvalidRequest, "the {algorithm} checksum did not come after the body"));
         }
+        for (algorithm, claimed) in named(&self.claim.values).chain(named(after)) {
+            match value_of(algorithm) {
+                None => {
+                    return Err(s3_error!(
+                        InvalidRequest,
+                        "x-amz-trailer does not name the {algorithm} checksum"
+                    ));
+                }
+                Some(made) if made != claimed => {
+                    return Err(s3_error!(BadDigest, "the {algorithm} checksum is of other bytes"));
+                }
+                Some(_) => {}
+            }
+        }
+        let algorithm = self.claim.algorithms().next().unwrap_or_default().to_owned();
+        let value = value_of(&algorithm).unwrap_or_default().to_owned();
         Ok((hex(&digest), Sums { algorithm, value, is_full: true }))
     }
 }
@@ -179,8 +267,7 @@ pub(crate) fn joined_sums(parts: &[Part], algorithm: Option<&str>, is_full: bool
     } else {
         let mut hasher = hasher(Some(algorithm)).ok()?;
         values.iter().for_each(|value| hasher.update(value));
-        let made: Checksum = hasher.finalize();
-        format!("{}-{}", fields!(made).into_iter().flatten().next()?, parts.len())
+        format!("{}-{}", values_of(hasher).into_iter().flatten().next()?, parts.len())
     };
     Some(Sums { algorithm: algorithm.into(), value, is_full })
 }
@@ -193,7 +280,7 @@ mod tests {
         let mut hashing =
             Hashing::new(Claim { algorithm: Some(algorithm.into()), ..Claim::default() }).unwrap();
         hashing.update(bytes);
-        let (etag, sums) = hashing.finish(|_| None).unwrap();
+        let (etag, sums) = hashing.finish(None).unwrap();
         Part { length: bytes.len() as u64, etag, sums }
     }
 
@@ -216,13 +303,40 @@ mod tests {
         for (bytes, is_right) in [(b"hello", true), (b"jello", false)] {
             let mut hashing = Hashing::new(Claim { md5: Some(md5.clone()), ..Claim::default() }).unwrap();
             hashing.update(bytes);
-            assert_eq!(hashing.finish(|_| None).is_ok(), is_right);
-            // A checksum may come after the bytes.
-            let mut hashing =
-                Hashing::new(Claim { algorithm: Some("CRC32".into()), ..Claim::default() }).unwrap();
-            hashing.update(bytes);
-            let trailer = |name: &str| (name == "x-amz-checksum-crc32").then(|| "NhCmhg==".to_owned());
-            assert_eq!(hashing.finish(trailer).is_ok(), is_right);
+            assert_eq!(hashing.finish(None).is_ok(), is_right);
         }
+    }
+
+    #[test]
+    fn each_checksum_counts_before_the_bytes_and_after_them() {
+        type Lines<'a> = &'a [(&'static str, &'static str)];
+        let claim = |lines: Lines| {
+            let line = |(name, value): &(&str, &str)| (name.parse().unwrap(), value.parse().unwrap());
+            Claim::of(&lines.iter().map(line).collect())
+        };
+        let told = |before: Lines, after: Lines| {
+            let done = claim(before).and_then(Hashing::new).and_then(|mut hashing| {
+                hashing.update(b"hello");
+                hashing.finish_with(&claim(after)?.values)
+            });
+            done.map_or_else(|error| error.code().as_str().to_owned(), |(_, sums)| sums.value)
+        };
+        let (right, wrong) = (("x-amz-checksum-crc32", "NhCmhg=="), ("x-amz-checksum-crc32", "AAAAAA=="));
+        let (later, other) =
+            (("x-amz-trailer", "X-Amz-Checksum-CRC32"), ("x-amz-checksum-crc32c", "AAAAAA=="));
+        assert_eq!([told(&[right], &[]), told(&[later], &[right])], ["NhCmhg=="; 2]);
+        for (before, after, code) in [
+            (&[wrong][..], &[][..], "BadDigest"),
+            (&[right, other], &[], "BadDigest"),
+            (&[right, wrong], &[], "BadDigest"),
+            (&[later], &[wrong], "BadDigest"),
+            (&[right, later], &[wrong], "BadDigest"),
+            (&[later], &[], "InvalidRequest"),
+            (&[later], &[right, other], "InvalidRequest"),
+            (&[("content-md5", "AAAA")], &[], "InvalidDigest"),
+        ] {
+            assert_eq!(told(before, after), code, "{before:?} {after:?}");
+        }
+        assert!(is_of_nothing(wrong.0, wrong.1) && !is_of_nothing(right.0, right.1));
     }
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use rusty_s3::UrlStyle;
 use rusty_s3::actions::S3Action;
 
-use super::{Client, Reply, key};
+use super::{Client, Reply, key, with_bucket};
 use crate::cluster::{Daemons, Target, noise};
 
 #[test]
@@ -86,6 +86,38 @@ fn parts_of_objects_are_given_as_asked() {
     assert_eq!(last.header("content-range"), Some("bytes 5242880-5242886/5242887"));
     assert!(part("1").body == parts[0]);
     assert_eq!((part("3").status, part("0").status), (416, 400));
+}
+
+#[test]
+fn an_object_is_described_as_s3_does() {
+    with_bucket("told", |client| {
+        let upload = client.begin("k", &[("x-amz-tagging", "a=b&c=d")]);
+        let etags = [(1, noise(1, 5 << 20)), (2, noise(2, 7))]
+            .map(|(number, bytes)| client.part("k", &upload, number, &bytes));
+        client.complete("k", &upload, &[&etags[0], &etags[1]], &[]);
+        let head = client.call("HEAD", "/told/k", &[], b"");
+        assert_eq!(head.header("x-amz-tagging-count"), Some("2"));
+        let asked = [("x-amz-object-attributes", "ETag,ObjectParts"), ("x-amz-part-number-marker", "1")];
+        let told = client.call("GET", "/told/k?attributes", &asked, b"").text();
+        assert!(
+            told.contains(&format!("<ETag>{}<", head.header("etag").unwrap().trim_matches('"'))),
+            "{told}"
+        );
+        assert!(told.contains("<Size>7</Size>") && told.matches("<Part>").count() == 1, "{told}");
+        assert!(!client.call("GET", "/told?delimiter=", &[], b"").text().contains("Delimiter"));
+        assert_eq!(client.call("PUT", "/a.-b", &[], b"").code(), "400 InvalidBucketName");
+
+        // Who asks whether others can read it is told.
+        client.call("PUT", "/open", &[("x-amz-acl", "authenticated-read")], b"");
+        client.call("PUT", "/open/plain", &[], b"");
+        client.call("PUT", "/open/private", &[("x-amz-acl", "private")], b"");
+        let is_open =
+            |path| client.call("GET", &format!("{path}?acl"), &[], b"").text().contains("AuthenticatedUsers");
+        assert_eq!(
+            ["/open", "/open/plain", "/open/private", "/told", "/told/k"].map(is_open),
+            [true, true, false, false, false]
+        );
+    });
 }
 
 #[test]

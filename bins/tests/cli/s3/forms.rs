@@ -8,7 +8,7 @@ use chrono::{DateTime, TimeDelta, Utc};
 use rusty_s3::Credentials;
 use sha2::{Digest, Sha256};
 
-use super::{Client, early_status, key};
+use super::{Client, Reply, early_status, key};
 use crate::cluster::{Daemon, Daemons, noise};
 
 fn hex(bytes: &[u8]) -> String {
@@ -73,6 +73,49 @@ fn in_chunks(gateway: &Daemon, key: &Credentials, path: &str, (sent, more): (&st
     )
 }
 
+/// Sends a form with these fields, whatever their values, and a file of 1 to 9 bytes that is called `cat.jpg`.
+fn post(
+    client: &Client,
+    (signed_at, ends_at): (DateTime<Utc>, DateTime<Utc>),
+    fields: &[(&str, &str)],
+    file: &str,
+) -> Reply {
+    let (date, ends, bucket) = (amz(signed_at), ends_at.format("%Y-%m-%dT%H:%M:%SZ"), client.bucket.name());
+    let credential = format!("{}/{}", client.key.as_ref().map_or("", Credentials::key), scope(&date));
+    let free: String = fields.iter().map(|(name, _)| format!(r#"["starts-with","${name}",""],"#)).collect();
+    let policy = base64(
+        format!(
+            r#"{{"expiration":"{ends}","conditions":[{{"bucket":"{bucket}"}},{free}
+                {{"x-amz-algorithm":"AWS4-HMAC-SHA256"}},{{"x-amz-credential":"{credential}"}},
+                {{"x-amz-date":"{date}"}},["content-length-range",1,9]]}}"#
+        )
+        .as_bytes(),
+    );
+    let signed = client.key.as_ref().map(|key| signature(key, &date, &policy));
+    let mut fields = fields.to_vec();
+    if let Some(signed) = &signed {
+        fields.extend([
+            ("x-amz-algorithm", "AWS4-HMAC-SHA256"),
+            ("x-amz-credential", &*credential),
+            ("x-amz-date", &*date),
+            ("x-amz-signature", signed),
+            ("policy", &*policy),
+        ]);
+    }
+    let part = |name: &str| format!("--xYz\r\nContent-Disposition: form-data; name=\"{name}\"");
+    let mut form: String =
+        fields.iter().map(|(name, value)| format!("{}\r\n\r\n{value}\r\n", part(name))).collect();
+    form += &format!("{}; filename=\"cat.jpg\"\r\n\r\n{file}\r\n--xYz--\r\n", part("file"));
+    let kind = ("content-type", "multipart/form-data; boundary=xYz");
+    let browser = Client { at: client.at.clone(), bucket: client.bucket.clone(), key: None };
+    browser.call("POST", &format!("/{bucket}"), &[kind], form.as_bytes())
+}
+
+/// The same with a policy that is good now.
+pub(super) fn post_now(client: &Client, fields: &[(&str, &str)]) -> Reply {
+    post(client, (Utc::now(), Utc::now() + TimeDelta::hours(1)), fields, "a cat")
+}
+
 #[test]
 fn a_form_is_good_for_as_long_as_its_policy() {
     let cluster = Daemons::start(2);
@@ -80,39 +123,8 @@ fn a_form_is_good_for_as_long_as_its_policy() {
     let album = Client::new(&gateway, "album", Some(&ann));
     assert_eq!(album.ask(album.bucket.create_bucket(&ann), &[], b"").status, 200);
     let post = |signed_at: DateTime<Utc>, ends_at: DateTime<Utc>, file: &str| {
-        let (date, ends) = (amz(signed_at), ends_at.format("%Y-%m-%dT%H:%M:%SZ"));
-        let credential = format!("{}/{}", ann.key(), scope(&date));
-        let policy = base64(
-            format!(
-                r#"{{"expiration":"{ends}","conditions":[{{"bucket":"album"}},["starts-with","$key","in/"],
-                    {{"x-amz-algorithm":"AWS4-HMAC-SHA256"}},{{"x-amz-credential":"{credential}"}},
-                    {{"x-amz-date":"{date}"}},["content-length-range",1,9]]}}"#
-            )
-            .as_bytes(),
-        );
-        let signed = signature(&ann, &date, &policy);
-        let fields = [
-            ("key", "in/${filename}"),
-            ("x-amz-algorithm", "AWS4-HMAC-SHA256"),
-            ("x-amz-credential", &*credential),
-            ("x-amz-date", &*date),
-            ("x-amz-signature", &*signed),
-            ("policy", &*policy),
-        ];
-        let part = |name: &str| format!("--xYz\r\nContent-Disposition: form-data; name=\"{name}\"");
-        let mut form: String =
-            fields.iter().map(|(name, value)| format!("{}\r\n\r\n{value}\r\n", part(name))).collect();
-        form += &format!("{}; filename=\"cat.jpg\"\r\n\r\n{file}\r\n--xYz--\r\n", part("file"));
-        let head = format!(
-            "POST /album HTTP/1.1\r\nHost: {}\r\nConnection: close\r\nContent-Length: {}\r\n",
-            gateway.address(),
-            form.len()
-        );
-        let kind = "Content-Type: multipart/form-data; boundary=xYz\r\n\r\n";
-        let (mut answer, mut stream) =
-            (String::new(), connect(&gateway, format!("{head}{kind}{form}").as_bytes()));
-        stream.read_to_string(&mut answer).unwrap();
-        (answer[9..12].to_owned(), answer)
+        let reply = post(&album, (signed_at, ends_at), &[("key", "in/${filename}")], file);
+        (reply.status.to_string(), reply.text())
     };
     let (now, hours) = (Utc::now(), TimeDelta::hours(5));
     let (status, answer) = post(now - hours, now + hours, "a cat");
@@ -120,6 +132,10 @@ fn a_form_is_good_for_as_long_as_its_policy() {
     assert_eq!(album.get("in/cat.jpg"), (200, b"a cat".to_vec()));
     assert_eq!(post(now - hours, now - TimeDelta::hours(1), "late").0, "403");
     assert_eq!(post(now, now + hours, "more than nine").0, "400");
+    // The object could never be read again.
+    for field in [("content-type", "a\nb"), ("x-amz-meta-a b", "c")] {
+        assert_eq!(post_now(&album, &[("key", "in/cat.jpg"), field]).code(), "400 InvalidArgument");
+    }
     assert_eq!(album.get("in/cat.jpg"), (200, b"a cat".to_vec()));
 }
 

@@ -111,31 +111,32 @@ fn a_host_name_stands_for_a_bucket_only_below_a_domain() {
     let mut gateway = cluster.gateway("gateway");
     let (plain, ann) = hers(&cluster, &gateway, "photos");
     hers(&cluster, &gateway, "other");
-    let bob = key(&cluster, "bob");
     let port = |gateway: &Daemon| gateway.address().rsplit_once(':').unwrap().1.to_owned();
     let by = |gateway: &Daemon, style, host: &str, bucket: &str, key| {
         let endpoint = format!("http://{host}:{}", port(gateway));
         Client::by(gateway, &endpoint, style, (bucket, Some(key)))
     };
-    // What a client means as `2026/y.jpg` in its bucket must not go into the bucket `other`.
-    let in_host = by(&gateway, UrlStyle::VirtualHost, "s3.example", "photos", &ann);
-    let refused = in_host.ask(in_host.bucket.put_object(Some(&ann), "other/y.jpg"), &[], b"mine");
-    assert_eq!(refused.status, 400, "{}", refused.text());
-    assert!(refused.text().contains("path-style") && refused.text().contains("--domain s3.example"));
-    assert_eq!(cluster.cairn(&["ls", "/other"]).ok(), "");
-    // Others can use such a name for the gateway itself.
+    // A name that the gateway was not given is its own, whatever buckets there are.
     plain.put("cat.jpg", "", b"cat");
-    cluster.cairn(&["chmod", "755", "/photos"]).ok();
-    let his = by(&gateway, UrlStyle::Path, "photos.example", "photos", &bob);
-    assert_eq!(his.get("cat.jpg"), (200, b"cat".to_vec()));
+    for host in ["photos", "photos.example", "photos.s3.example"] {
+        assert_eq!(by(&gateway, UrlStyle::Path, host, "photos", &ann).get("cat.jpg"), (200, b"cat".to_vec()));
+        assert_eq!(by(&gateway, UrlStyle::Path, host, "other", &ann).put("dog.jpg", "", b"dog").0, 200);
+    }
+    // Who means a bucket by it hears what helps.
+    let in_host = by(&gateway, UrlStyle::VirtualHost, "s3.example", "photos", &ann);
+    let refused = in_host.ask(in_host.bucket.put_object(Some(&ann), "2026/y.jpg"), &[], b"mine");
+    assert!(refused.status == 404 && refused.text().contains("path-style"), "{refused:?}");
+    assert_eq!(plain.call("PUT", "/marker?x-id=PutObject", &[], b"").code(), "400 InvalidRequest");
 
-    gateway.add_arguments(&["--domain", "s3.example"]);
+    gateway.add_arguments(&["--domain", "s3.example,more.s3.example"]);
     gateway.kill();
     gateway.start();
     let in_host = by(&gateway, UrlStyle::VirtualHost, "s3.example", "photos", &ann);
     assert_eq!(in_host.put("other/y.jpg", "", b"mine").0, 200);
     assert_eq!(in_host.get("other/y.jpg"), (200, b"mine".to_vec()));
     assert_eq!(cluster.cairn(&["cat", "/photos/other/y.jpg"]).ok(), "mine");
+    let more = Client::new(&gateway, "more", Some(&ann));
+    assert_eq!(more.call("PUT", "/more", &[], b"").code(), "400 InvalidBucketName");
     let in_path = by(&gateway, UrlStyle::Path, "s3.example", "photos", &ann);
     assert_eq!(in_path.get("other/y.jpg"), (200, b"mine".to_vec()));
 }

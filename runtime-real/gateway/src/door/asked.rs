@@ -1,12 +1,15 @@
 //! What a request may ask for. `s3s` runs an operation that it does not know as the plain reading, storing or deleting of an object, and
 //! passes over headers that it does not know; here both are refused before anything happens.
 
+use axum::http::header::{CONTENT_RANGE, HOST};
 use axum::http::request::Parts;
 use axum::http::{HeaderName, HeaderValue, Method};
 use s3s::{S3Result, s3_error};
 
+use super::hosts::BY_PATH;
 use crate::answers::ONLY_VERSION;
 use crate::checks::{decoded, pairs};
+use crate::sums::is_of_nothing;
 
 /// Names and values of a query.
 pub(super) type Query = Vec<(String, String)>;
@@ -171,6 +174,8 @@ pub(super) fn is_promise(name: &str, value: &str) -> bool {
         "x-amz-storage-class" => is_none_of(&["STANDARD"]),
         "x-amz-object-ownership" => is_none_of(&["ObjectWriter"]),
         "x-amz-bucket-namespace" => is_none_of(&["global"]),
+        // The headers that come after the body.
+        "x-amz-trailer" => value.split(',').any(|name| is_promise(&name.trim().to_ascii_lowercase(), "")),
         "x-amz-checksum-sha512"
         | "x-amz-checksum-md5"
         | "x-amz-checksum-xxhash64"
@@ -221,6 +226,14 @@ pub(super) fn check(request: &Parts, path: &str) -> S3Result<Query> {
                 "{name:?} in the query asks for what this store does not do"
             ));
         }
+        // Taken as it stands, it would make, list or delete the bucket that is called like the key.
+        let is_of_object = ["CopyObject", "DeleteObject", "GetObject", "PutObject"].contains(&&**value);
+        if name == "x-id" && is_of_object && level != Level::Object {
+            return Err(s3_error!(
+                InvalidRequest,
+                "the path of this {value} has no bucket and key: {BY_PATH}"
+            ));
+        }
         if name == "versionId" && !value.is_empty() && value != ONLY_VERSION {
             return Err(s3_error!(NoSuchVersion, "there are no versions"));
         }
@@ -228,6 +241,19 @@ pub(super) fn check(request: &Parts, path: &str) -> S3Result<Query> {
     let has = |wanted: &str| query.iter().any(|(name, _)| name == wanted);
     if method == Method::PUT && has("partNumber") != has("uploadId") {
         return Err(s3_error!(InvalidRequest, "a part has a partNumber and an uploadId"));
+    }
+    if !reads
+        && has("id")
+        && !["analytics", "intelligent-tiering", "inventory", "metrics"].into_iter().any(has)
+    {
+        return Err(s3_error!(InvalidRequest, "the query has an id, and does not say of what"));
+    }
+    if request.headers.get_all(HOST).iter().count() > 1 {
+        return Err(s3_error!(InvalidRequest, "a request names one host"));
+    }
+    let is_piece = request.headers.get(CONTENT_RANGE).is_some_and(|range| !is_whole(range));
+    if method == Method::PUT && is_piece && !has("uploadId") {
+        return Err(s3_error!(InvalidRequest, "an object is stored whole, and not by Content-Range"));
     }
     for (name, value) in &request.headers {
         if is_promise(name.as_str(), &String::from_utf8_lossy(value.as_bytes())) {
@@ -237,18 +263,26 @@ pub(super) fn check(request: &Parts, path: &str) -> S3Result<Query> {
     Ok(query)
 }
 
+/// Whether a `Content-Range` is of all bytes.
+fn is_whole(range: &HeaderValue) -> bool {
+    let numbers = range.to_str().ok().and_then(|range| range.strip_prefix("bytes 0-")?.split_once('/'));
+    let numbers = numbers.and_then(|(last, length)| last.parse::<u64>().ok().zip(length.parse().ok()));
+    numbers.is_some_and(|(last, length)| last.checked_add(1) == Some(length))
+}
+
 /// Headers that a presigned link has in its query are headers: some clients put them there.
 pub(super) fn take_headers(request: &mut Parts, query: &Query) -> S3Result<()> {
     for (name, value) in query {
         let lower = name.to_ascii_lowercase();
-        // A checksum there is that of no bytes: the link was made before they were known.
-        if !lower.starts_with("x-amz-") || is_of_signature(&lower) || lower.contains("checksum") {
+        // SDKs put the checksum of no bytes there when the link is made before they are known.
+        if !lower.starts_with("x-amz-") || is_of_signature(&lower) || is_of_nothing(&lower, value) {
             continue;
         }
         let invalid = || s3_error!(InvalidArgument, "{name:?} in the query can't be a header");
         let header = HeaderName::from_bytes(lower.as_bytes()).map_err(|_| invalid())?;
         let value = HeaderValue::from_bytes(value.as_bytes()).map_err(|_| invalid())?;
-        request.headers.entry(header).or_insert(value);
+        // What the link says was signed.
+        request.headers.insert(header, value);
     }
     Ok(())
 }
@@ -289,6 +323,7 @@ mod tests {
             ("PUT", "/b/k", "x-amz-server-side-encryption", "AES256"),
             ("PUT", "/b/k", "x-amz-expected-bucket-owner", "1"),
             ("DELETE", "/b/k", "x-amz-if-match-size", "5"),
+            ("PUT", "/b/k", "x-amz-trailer", "x-amz-checksum-sha512"),
         ];
         for (method, target, header, value) in refused {
             let error = asked(method, target, &[(header, value)]).expect_err(target);
@@ -296,6 +331,13 @@ mod tests {
         }
         for target in ["/b/k?partNumber=1", "/b/k?uploadId=u", "/b/k?tagging&versionId=v"] {
             assert!(asked("PUT", target, &[]).is_err(), "{target}");
+        }
+        for target in ["/b?id=a", "/k?x-id=DeleteObject"] {
+            assert!(asked("DELETE", target, &[]).is_err(), "{target}");
+        }
+        assert!(asked("GET", "/b/k", &[("host", "a"), ("host", "b")]).is_err());
+        for (range, is_whole) in [("bytes 0-4/5", true), ("bytes 0-4/9", false), ("bytes 5-8/9", false)] {
+            assert_eq!(asked("PUT", "/b/k", &[("content-range", range)]).is_ok(), is_whole, "{range}");
         }
     }
 

@@ -7,8 +7,12 @@ use std::sync::Arc;
 use axum::http::header::HOST;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, Uri};
-use s3s::S3Result;
 use s3s::host::{S3Host, VirtualHost};
+use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
+
+/// What helps a client that has the bucket in a host name which stands for none.
+pub(super) const BY_PATH: &str =
+    "have your client use path-style addresses, or the gateway started with `--domain`";
 
 /// Domains, each of which has a host name for every bucket.
 #[derive(Clone, Debug, Default)]
@@ -68,11 +72,28 @@ impl Hosts {
         }
     }
 
-    /// The first word of a host name that stands for no bucket, and what comes after it. A client may mean a bucket by it all the same.
-    pub(crate) fn first_word(&self, host: &str) -> Option<(String, String)> {
-        let name = name_of(host).filter(|name| !self.0.contains(name) && self.bucket(name).is_none())?;
-        let (word, rest) = name.split_once('.').unwrap_or((&name, ""));
-        Some((word.to_owned(), rest.to_owned()))
+    /// Refuses a new bucket whose host name would be one of the domains, and so not lead to it.
+    pub(crate) fn check_new(&self, bucket: &str) -> S3Result<()> {
+        match self.0.iter().map(|domain| format!("{bucket}.{domain}")).find(|host| self.0.contains(host)) {
+            Some(host) => {
+                Err(s3_error!(InvalidBucketName, "{host} is a name of this gateway: choose another"))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Many clients put the bucket's name before the host's unless told otherwise. That can't be known from a request, but it is worth a word
+    /// where the path has no bucket.
+    pub(crate) fn explain(&self, error: S3Error, host: &str) -> S3Error {
+        let is_unknown =
+            |name: &String| name.contains('.') && !self.0.contains(name) && self.bucket(name).is_none();
+        match name_of(host).filter(is_unknown) {
+            Some(name) if *error.code() == S3ErrorCode::NoSuchBucket => s3_error!(
+                NoSuchBucket,
+                "there is no such bucket; if {name} begins with the one that you mean, {BY_PATH}"
+            ),
+            _ => error,
+        }
     }
 }
 
@@ -107,12 +128,8 @@ mod tests {
         ] {
             assert_eq!(hosts.bucket(host).as_deref(), bucket, "{host}");
         }
-        let words = |host: &str| hosts.first_word(host);
-        assert_eq!(words("photos.gateway.example:9000"), Some(("photos".into(), "gateway.example".into())));
-        assert_eq!(words("localhost:9000"), Some(("localhost".into(), String::new())));
-        for host in ["s3.example", "photos.s3.example", "10.0.0.1", "10.0.0.1:80", "[::1]", "::1"] {
-            assert_eq!(words(host), None, "{host}");
-        }
+        assert!(hosts.check_new("photos").is_ok() && hosts.check_new("s3.example").is_ok());
+        assert!(hosts.check_new("more").is_err());
     }
 
     #[test]

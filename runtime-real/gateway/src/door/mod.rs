@@ -1,12 +1,14 @@
 //! What happens to each request before `s3s` looks at it, and to each answer: what is not done is refused, and operators are told.
 
+mod admission;
 mod asked;
 pub(crate) mod browsers;
 mod chunks;
 pub(crate) mod crowd;
 pub(crate) mod forms;
 pub(crate) mod hosts;
-mod odd;
+mod plain;
+mod received;
 mod signed;
 pub(crate) mod silence;
 pub(crate) mod told;
@@ -16,25 +18,24 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use axum::http::HeaderValue;
+use axum::http::header::{CONNECTION, EXPECT};
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, Method, Uri};
 use hyper::body::Incoming;
-use s3s::access::{S3Access, S3AccessContext};
-use s3s::auth::Credentials;
 use s3s::config::{S3Config, StaticConfigProvider};
 use s3s::service::{S3Service, S3ServiceBuilder};
-use s3s::{Body, HttpError, HttpRequest, HttpResponse, S3Error, S3Result, s3_error};
+use s3s::{Body, HttpError, HttpRequest, HttpResponse, S3, S3Error, S3Result, s3_error};
 use tokio::sync::oneshot;
 
-use crate::errors::{is_missing, refused};
-use crate::fresh::Fresh;
 use crate::keys::Verifier;
-use crate::names::is_bucket;
 use crate::store::Store;
+use admission::Admission;
+pub(crate) use admission::User;
 use browsers::Origins;
 use crowd::{Place, Taken};
-use hosts::{Hosts, host_of};
-use silence::Received;
+use hosts::Hosts;
+use plain::Plain;
+use received::Received;
 use told::{Told, for_log};
 
 /// Whoever waits for masters hears so long after that they don't answer. Clients give up after a minute.
@@ -54,52 +55,43 @@ pub(crate) struct Counts {
 
 /// The way into a gateway.
 pub(crate) struct Door {
-    service: S3Service,
-    /// Answers forms.
-    forms: S3Service,
-    admission: Admission,
+    /// Finds out whose a request is, and has `calls` answer it.
+    signatures: S3Service,
+    /// Answers requests that are without their signatures by now, and forms, which have theirs in their bodies.
+    calls: S3Service,
+    store: Store,
+    hosts: Hosts,
     origins: Origins,
     counts: Arc<Counts>,
 }
 
-/// What a service answers.
-#[derive(Clone, Copy, PartialEq)]
-enum Answers {
-    /// Requests, whose signatures are good for a while.
-    Requests,
-    /// Forms, whose signatures are good for as long as their policies say.
-    Forms,
-    /// Requests of whoever is known already.
-    Known,
-}
+/// What is behind the `s3s` that looks at signatures.
+struct NoCalls;
 
-/// `s3s` in front of the store.
-fn service(admission: &Admission, answers: Answers) -> S3Service {
-    let mut service = S3ServiceBuilder::new(admission.store.clone());
-    if answers != Answers::Known {
-        service.set_auth(Verifier(admission.store.keys.clone()));
-        service.set_access(admission.clone());
-        service.set_route(odd::OddRanges(admission.clone()));
-    }
-    if !admission.hosts.are_none() {
-        service.set_host(admission.hosts.clone());
-    }
-    let mut config = S3Config::default();
-    config.normalize_forward_slash_path = false;
-    config.xml_max_body_size = MOST_XML;
-    if answers == Answers::Forms {
-        config.presigned_url_max_skew_time_secs = u32::MAX;
-    }
-    service.set_config(Arc::new(StaticConfigProvider::new(Arc::new(config))));
-    service.build()
-}
+impl S3 for NoCalls {}
 
 impl Door {
     pub(crate) fn new(store: Store, hosts: Hosts, origins: Vec<String>, counts: Arc<Counts>) -> Door {
-        let admission = Admission { store, hosts, owners: Arc::default() };
-        let [service, forms] =
-            [Answers::Requests, Answers::Forms].map(|answers| service(&admission, answers));
-        Door { service, forms, admission, origins: Origins(origins), counts }
+        let build = |mut service: S3ServiceBuilder, mut config: S3Config| {
+            // Without this `s3s` would not ask who may do what either.
+            service.set_auth(Verifier(store.keys.clone()));
+            if !hosts.are_none() {
+                service.set_host(hosts.clone());
+            }
+            config.normalize_forward_slash_path = false;
+            config.xml_max_body_size = MOST_XML;
+            service.set_config(Arc::new(StaticConfigProvider::new(Arc::new(config))));
+            service.build()
+        };
+        let (mut calls, mut of_forms) = (S3ServiceBuilder::new(store.clone()), S3Config::default());
+        calls.set_access(Admission::new(store.clone(), hosts.clone()));
+        // The signature of a form is good for as long as its policy says.
+        of_forms.presigned_url_max_skew_time_secs = u32::MAX;
+        let calls = build(calls, of_forms);
+        let mut signatures = S3ServiceBuilder::new(NoCalls);
+        signatures.set_route(Plain(calls.clone()));
+        let signatures = build(signatures, S3Config::default());
+        Door { signatures, calls, store, hosts, origins: Origins(origins), counts }
     }
 
     /// Answers a request, and says so: the access log is at the level INFO of the target `s3`. An answer to somebody without a key is one of
@@ -112,6 +104,9 @@ impl Door {
         let (method, uri, begin) = (request.method().clone(), request.uri().clone(), Instant::now());
         let told = Arc::new(Told::new(Some(place.clone())));
         request.extensions_mut().insert(told.clone());
+        let expects = request.headers().contains_key(EXPECT);
+        let request = request.map(|body| Received::new(body, expects, told.clone()));
+        let body = request.body().clone();
         let (mut answer, taken) = match self.origins.before(&request) {
             Ok(headers) => {
                 let (mut answer, mut taken) = (self.serve(request, &told).await?, None);
@@ -126,6 +121,9 @@ impl Door {
             }
             Err(answer) => (*answer, None),
         };
+        if !body.hear_out().await {
+            answer.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        }
         let reason = told.finish(&mut answer).unwrap_or_default();
         let status = answer.status().as_u16();
         self.counts.requests.fetch_add(1, Ordering::Relaxed);
@@ -146,15 +144,14 @@ impl Door {
     /// Has a request answered that asks for what is done, and whose signature covers it.
     async fn serve(
         &self,
-        request: HttpRequest<Incoming>,
+        request: HttpRequest<Received>,
         told: &Arc<Told>,
     ) -> Result<HttpResponse, HttpError> {
         let (mut head, body) = request.into_parts();
-        let body = Body::http_body(Received::new(body, told.clone()));
+        let body = Body::http_body(body);
         let (refuses, refused) = oneshot::channel();
         let answer = async {
-            let is_form = forms::is_form(&head);
-            let service = if is_form { &self.forms } else { &self.service };
+            let service = if forms::is_form(&head) { &self.calls } else { &self.signatures };
             match self.examine(&mut head, body, refuses).await {
                 Ok(body) => service.call(HttpRequest::from_parts(head, body)).await,
                 Err(error) => refusal(error),
@@ -175,7 +172,7 @@ impl Door {
         body: Body,
         refuses: oneshot::Sender<S3Error>,
     ) -> S3Result<Body> {
-        let query = asked::check(head, &self.admission.hosts.path(head))?;
+        let query = asked::check(head, &self.hosts.path(head))?;
         signed::check(head, &query)?;
         if query.iter().any(|(name, _)| name == "X-Amz-Signature") {
             asked::take_headers(head, &query)?;
@@ -191,7 +188,7 @@ impl Door {
     async fn no_master(&self, told: &Told) -> S3Error {
         tokio::time::sleep(MASTERS_ANSWER_WITHIN).await;
         loop {
-            let silent = self.admission.store.cluster.silent_for(MASTERS_ANSWER_WITHIN);
+            let silent = self.store.cluster.silent_for(MASTERS_ANSWER_WITHIN);
             if let Some((master, why)) = silent.filter(|_| told.rests_for() >= MASTERS_ANSWER_WITHIN) {
                 tracing::warn!("S3: the master at {master} does not answer: {why}");
                 return s3_error!(ServiceUnavailable, "no master answers; try again");
@@ -203,77 +200,4 @@ impl Door {
 
 fn refusal(error: S3Error) -> Result<HttpResponse, HttpError> {
     error.to_http_response().map_err(|error| HttpError::new(Box::new(error)))
-}
-
-/// Lets requests through once it is known whose they are. What their senders may do is decided where it is known what it is about.
-#[derive(Clone)]
-pub(crate) struct Admission {
-    pub(crate) store: Store,
-    hosts: Hosts,
-    /// Whose the directories are that host names begin with.
-    owners: Arc<Fresh<Option<String>>>,
-}
-
-#[async_trait::async_trait]
-impl S3Access for Admission {
-    async fn check(&self, request: &mut S3AccessContext<'_>) -> S3Result<()> {
-        let told = request.extensions_mut().get::<Arc<Told>>().cloned();
-        self.admit(request.credentials(), (request.method(), request.uri()), request.headers(), told).await
-    }
-}
-
-impl Admission {
-    async fn admit(
-        &self,
-        credentials: Option<&Credentials>,
-        (method, uri): (&Method, &Uri),
-        headers: &HeaderMap,
-        told: Option<Arc<Told>>,
-    ) -> S3Result<()> {
-        let Some(credentials) = credentials else {
-            // Whether the bucket is public is found out by who reads it. What would be done otherwise may have a long body, which must not be read.
-            return match *method {
-                Method::GET | Method::HEAD | Method::OPTIONS => Ok(()),
-                _ => Err(s3_error!(AccessDenied, "only public buckets can be read without a key")),
-            };
-        };
-        let user = self.store.keys.find(&credentials.access_key).await?.user;
-        told.inspect(|told| told.is_of(&user));
-        let Some(host) = host_of(headers, uri) else { return Ok(()) };
-        let Some((word, rest)) = self.hosts.first_word(host).filter(|(word, _)| is_bucket(word)) else {
-            return Ok(());
-        };
-        // What is stored must not go astray even if the bucket was made a moment ago.
-        let reads = method == Method::GET || method == Method::HEAD;
-        let known = self.owners.get(&word).filter(|_| reads);
-        let owner = match known {
-            Some(owner) => owner,
-            None => {
-                let owner = self.owner(&word).await?;
-                self.owners.put(&word, owner.clone());
-                owner
-            }
-        };
-        if owner.as_ref() != Some(&user) {
-            return Ok(());
-        }
-        // Many clients put the bucket's name there unless told otherwise. What comes first in the path would be taken for another bucket.
-        let domain = if rest.is_empty() { "NAME" } else { &rest };
-        Err(s3_error!(
-            InvalidRequest,
-            "{host} begins with the name of your bucket {word}, but this gateway takes buckets from the path: have your client use path-style \
-             addresses, or the gateway started with `--domain {domain}`"
-        ))
-    }
-
-    async fn owner(&self, bucket: &str) -> S3Result<Option<String>> {
-        let path = self.store.root.bucket(bucket);
-        match self.store.cluster.stat(&path).await {
-            Err(error) if is_missing(&error) => Ok(None),
-            status => {
-                let status = status.map_err(|error| refused(error, &path))?;
-                Ok(status.directory.then_some(status.owner))
-            }
-        }
-    }
 }

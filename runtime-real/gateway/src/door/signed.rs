@@ -57,7 +57,9 @@ pub(super) fn check(request: &Parts, query: &Query) -> S3Result<()> {
     let matters = |name: &&str| {
         name.starts_with("x-amz-") && !name.starts_with("x-amz-checksum-") && !HARMLESS.contains(name)
     };
-    match request.headers.keys().map(|name| name.as_str()).filter(matters).find(|name| !is_signed(name)) {
+    // The host may name the bucket, and says which store is meant.
+    let sent = request.headers.keys().map(|name| name.as_str()).filter(matters);
+    match sent.chain(["host"]).find(|name| !is_signed(name)) {
         Some(name) => Err(s3_error!(AccessDenied, "the header {name} was not signed")),
         None => Ok(()),
     }
@@ -90,6 +92,9 @@ mod tests {
         assert_eq!(refused(&link("604800", "host"), &[checked, ("range", "bytes=0-1")]), None);
         assert_eq!(refused(&link("600", "host%3Bx-amz-copy-source"), &[copies]), None);
         assert_eq!(refused(&link("600", "host"), &[copies]), Some(S3ErrorCode::AccessDenied));
+        assert_eq!(refused(&link("600", "range"), &[]), Some(S3ErrorCode::AccessDenied));
+        let hostless = ("authorization", "AWS4-HMAC-SHA256 SignedHeaders=x-amz-date, Signature=c");
+        assert_eq!(refused("/b/k", &[hostless]), Some(S3ErrorCode::AccessDenied));
         for seconds in ["604801", "", "-1", "x"] {
             let expected = Some(S3ErrorCode::AuthorizationQueryParametersError);
             assert_eq!(refused(&link(seconds, "host"), &[]), expected, "{seconds}");

@@ -1,23 +1,19 @@
-//! Connections on which nothing is asked, and requests of which nothing comes, end after a while.
+//! Connections on which nothing is asked end after a while.
 
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use hyper::body::{Body, Frame, Incoming, SizeHint};
+use hyper::body::{Body, Frame, SizeHint};
 use s3s::StdError;
 use tokio::sync::watch;
-use tokio::time::{Instant, Sleep, sleep, timeout};
+use tokio::time::timeout;
 
 use super::crowd::Taken;
-use super::told::Told;
 
 /// So long a connection may be without a request.
 const ASKS_WITHIN: Duration = Duration::from_secs(60);
-/// So long the next bytes of a request may take. Objects have a limit of their own, which comes first.
-const COMES_WITHIN: Duration = Duration::from_secs(70);
 
 /// The requests under way on a connection.
 #[derive(Clone, Debug)]
@@ -83,53 +79,10 @@ impl Body for Sent {
     }
 }
 
-/// The body of a request, whose sender may not fall silent.
-pub(crate) struct Received {
-    body: Incoming,
-    told: Arc<Told>,
-    patience: Pin<Box<Sleep>>,
-    waits: bool,
-}
-
-impl Received {
-    pub(crate) fn new(body: Incoming, told: Arc<Told>) -> Received {
-        Received { body, told, patience: Box::pin(sleep(COMES_WITHIN)), waits: false }
-    }
-}
-
-impl Body for Received {
-    type Data = Bytes;
-    type Error = StdError;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, StdError>>> {
-        let received = &mut *self;
-        if let Poll::Ready(frame) = Pin::new(&mut received.body).poll_frame(cx) {
-            received.waits = false;
-            received.told.moves();
-            return Poll::Ready(frame.map(|frame| frame.map_err(StdError::from)));
-        }
-        if !received.waits {
-            received.waits = true;
-            received.patience.as_mut().reset(Instant::now() + COMES_WITHIN);
-        }
-        let late = || Some(Err(StdError::from("nothing came for too long")));
-        received.patience.as_mut().poll(cx).map(|()| late())
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use tokio::time::{Instant, sleep};
+
     use super::*;
 
     #[tokio::test(start_paused = true)]

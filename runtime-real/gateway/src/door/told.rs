@@ -31,6 +31,10 @@ pub(crate) struct Told {
 #[derive(Clone, Debug)]
 pub(crate) struct Location(pub(crate) String);
 
+/// Of an answer that has its ETag without quotes, as S3 does among the attributes of an object. `s3s` can't write it so.
+#[derive(Clone, Debug)]
+pub(crate) struct BareEtag;
+
 fn set<T>(of: &Mutex<T>, value: T) {
     *of.lock().unwrap_or_else(PoisonError::into_inner) = value;
 }
@@ -76,6 +80,11 @@ impl Told {
         }
         if let Some(Location(address)) = answer.extensions_mut().remove::<Location>() {
             relocate(answer, &address);
+        }
+        if let (Some(BareEtag), Some(text)) = (answer.extensions().get(), answer.body().bytes()) {
+            let text =
+                String::from_utf8_lossy(&text).replace("<ETag>\"", "<ETag>").replace("\"</ETag>", "</ETag>");
+            *answer.body_mut() = text.into();
         }
         if answer.status().as_u16() < 400 {
             return None;

@@ -1,13 +1,15 @@
 //! How keys are kept: each is an empty file whose notes have it, since notes are nowhere but in the masters' directories, while bytes of files
 //! are on every chunkserver. Only root can read notes there.
 //!
-//! Whoever can write where they are can make one that is root's, so nothing is believed there unless all of it is root's alone.
+//! Whoever can write where they are can make one that is root's, so nothing is believed there unless all of it is root's alone. Whoever
+//! can rename a directory above them can end them all, or put others in their place, so the same goes for the way there.
 
 use cairn_client::{ClientError, FileStatus, MasterError, Replaces};
 use serde::{Deserialize, Serialize};
 
 use super::{AccessKey, Keys, invalid, is_id};
 use crate::errors::is_missing;
+use crate::rights::STICKY;
 
 /// How often a key is read again that is being written anew.
 const ATTEMPTS: usize = 8;
@@ -44,7 +46,41 @@ fn check_roots_alone(path: &str, status: &FileStatus) -> cairn_client::Result<()
     )))
 }
 
+/// Refuses a directory above the gateways' own in which somebody else than root can rename what is root's.
+fn check_on_the_way(path: &str, status: &FileStatus) -> cairn_client::Result<()> {
+    let FileStatus { owner, mode, .. } = status;
+    if !status.directory {
+        return Err(ClientError::Master(MasterError::NotADirectory(path.to_owned())));
+    }
+    if owner == "root" && (mode & 0o022 == 0 || mode & STICKY != 0) {
+        return Ok(());
+    }
+    Err(invalid(format!(
+        "{path} belongs to {owner} and has the mode {mode:o}, but whoever can rename what is in it can end all access keys: as root, \
+         `cairn chown root {path}` and `cairn chmod {:o} {path}`; with 1777 everybody can make buckets there, with 1775 its group",
+        mode | STICKY
+    )))
+}
+
+/// Refuses a directory that is not as it must be.
+type Check = fn(&str, &FileStatus) -> cairn_client::Result<()>;
+
 impl Keys {
+    /// The directories from `/` to that of the keys, each with the mode of a new one.
+    fn way(&self) -> Vec<(String, u16, Check)> {
+        let own = self.own();
+        let above = own
+            .match_indices('/')
+            .map(|(at, _)| (own[..at.max(1)].to_owned(), 0o755, check_on_the_way as Check));
+        // Users need what is beside the keys.
+        above
+            .chain([
+                (own.clone(), 0o755, check_roots_alone as Check),
+                (self.directory(), 0o700, check_roots_alone),
+            ])
+            .collect()
+    }
+
     /// What has everything of the gateways.
     fn own(&self) -> String {
         self.root.own("").trim_end_matches('/').to_owned()
@@ -60,14 +96,15 @@ impl Keys {
 
     /// Makes the directories that have the keys, unless they are there, and refuses them if anything in them may be somebody else's.
     pub(crate) async fn prepare(&self) -> cairn_client::Result<()> {
-        self.cluster.mkdir(self.root.path(), true, 0o755).await?;
-        // Users need what is beside the keys.
-        for (path, mode) in [(self.own(), 0o755), (self.directory(), 0o700)] {
-            let is_new = match self.cluster.mkdir(&path, false, mode).await {
-                Err(ClientError::Master(MasterError::AlreadyExists(_))) => false,
-                made => made.map(|()| true)?,
+        for (path, mode, check) in self.way() {
+            let is_new = match self.cluster.stat(&path).await {
+                Err(error) if is_missing(&error) => match self.cluster.mkdir(&path, false, mode).await {
+                    Err(ClientError::Master(MasterError::AlreadyExists(_))) => false,
+                    made => made.map(|()| true)?,
+                },
+                there => there.map(|_| false)?,
             };
-            let checked = check_roots_alone(&path, &self.cluster.stat(&path).await?);
+            let checked = check(&path, &self.cluster.stat(&path).await?);
             if is_new && checked.is_err() {
                 // Left there, it would be in the way of every gateway.
                 self.cluster.delete(&path, false).await?;
@@ -85,8 +122,8 @@ impl Keys {
     }
 
     async fn check_directories(&self) -> cairn_client::Result<()> {
-        for path in [self.own(), self.directory()] {
-            check_roots_alone(&path, &self.cluster.stat(&path).await?)?;
+        for (path, _, check) in self.way() {
+            check(&path, &self.cluster.stat(&path).await?)?;
         }
         Ok(())
     }

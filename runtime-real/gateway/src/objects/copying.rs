@@ -4,12 +4,15 @@ use cairn_client::{FileStatus, Replaces};
 use s3s::dto::*;
 use s3s::{S3Request, S3Result, s3_error};
 
-use crate::answers::{Answer, answer, headers};
-use crate::checks::{as_precondition, check_reading, check_version, metadata, refuse_promises, tags_of};
+use crate::answers::{Answer, answer, bytes, headers};
+use crate::checks::{check_version, metadata, refuse_promises, tags_of};
+use crate::conditions::Conditions;
+use crate::door::User;
 use crate::errors::refused;
 use crate::names::Place;
 use crate::notes::{Headers, Notes, etag, modified};
-use crate::store::{ATTEMPTS, Conditions, Store, User};
+use crate::rights::of_marker;
+use crate::store::{ATTEMPTS, Content, DIRECTORY_MODE, Store};
 use crate::sums::tell;
 
 impl Store {
@@ -34,38 +37,50 @@ impl User {
         is: &FileStatus,
     ) -> S3Result<FileStatus> {
         // Another object that is there meanwhile keeps its own.
-        let done = self.cluster.publish(&place.path, &place.path, Replaces::File(is.id), notes.text()).await;
+        let done = self
+            .cluster
+            .publish(&place.path, &place.path, Replaces::File(is.id), notes.checked_text()?)
+            .await;
         done.map_err(|error| refused(error, &place.bucket))
     }
 }
 
+/// Whether a copy gets what the request has in place of what its source has.
+fn replaces(directive: Option<&str>) -> S3Result<bool> {
+    match directive {
+        None | Some("COPY") => Ok(false),
+        Some("REPLACE") => Ok(true),
+        Some(other) => Err(s3_error!(InvalidArgument, "a directive is COPY or REPLACE, and not {other:?}")),
+    }
+}
+
 pub(crate) async fn copy(store: &Store, req: S3Request<CopyObjectInput>) -> Answer<CopyObjectOutput> {
-    let conditions = Conditions::of(&req.headers)?;
+    let (conditions, of_source) = (Conditions::of(&req.extensions), Conditions::of_source(&req.extensions));
     let input = req.input;
     refuse_promises!(input);
-    let user = store.user(req.credentials.as_ref()).await?;
+    let user = User::of(&req.extensions)?;
     let to = store.root.place(&input.bucket, &input.key)?;
     let from = store.source(&input.copy_source)?;
     let acl = input.acl.as_ref().map(ObjectCannedACL::as_str);
     let asked_mode = user.of_object(acl, &input.bucket).await?;
-    let replaces = |directive: Option<&str>| directive == Some("REPLACE");
-    let new_notes = replaces(input.metadata_directive.as_ref().map(MetadataDirective::as_str));
-    let new_tags = replaces(input.tagging_directive.as_ref().map(TaggingDirective::as_str));
+    let new_notes = replaces(input.metadata_directive.as_ref().map(MetadataDirective::as_str))?;
+    let new_tags = replaces(input.tagging_directive.as_ref().map(TaggingDirective::as_str))?;
     if from == to && !new_notes {
         return Err(s3_error!(InvalidRequest, "a copy to itself changes nothing without other metadata"));
     }
     let given = (headers!(input), metadata(input.metadata)?, tags_of(input.tagging.as_deref())?);
-    let tags = (input.copy_source_if_match.as_ref(), input.copy_source_if_none_match.as_ref());
-    let since =
-        (input.copy_source_if_modified_since.as_ref(), input.copy_source_if_unmodified_since.as_ref());
+    let algorithm = input.checksum_algorithm.as_ref().map(ChecksumAlgorithm::as_str);
     for _ in 0..ATTEMPTS {
         let (status, old) = user.readable(&from).await?;
-        check_reading((&status, &old), tags, since).map_err(as_precondition)?;
-        if !conditions.are_none() && (status.directory || from == to) {
+        of_source.check_copying(&status, &old)?;
+        if !conditions.are_none() && (to.is_directory || from == to) {
             return Err(s3_error!(
                 NotImplemented,
                 "this copy is made without conditions on what it replaces"
             ));
+        }
+        if to.is_directory && bytes(&status) > 0 {
+            return Err(s3_error!(InvalidArgument, "an object whose key ends with a slash can't have bytes"));
         }
         let mut notes = Notes { public: false, marker: false, asked: None, ..old };
         if new_notes {
@@ -74,11 +89,19 @@ pub(crate) async fn copy(store: &Store, req: S3Request<CopyObjectInput>) -> Answ
         if new_tags {
             notes.tags.clone_from(&given.2);
         }
+        if let Some(algorithm) = algorithm.filter(|asked| *asked != notes.sums.algorithm && !status.directory)
+        {
+            // If this is another object's by now, that is found out below.
+            (notes.sums, notes.length) = (user.sum_of(&from.path, algorithm).await?, status.length);
+        }
         // Nobody else gets to read a copy who may not read what it is of.
         let mode = asked_mode.unwrap_or(status.mode & 0o777);
-        let copied = if status.directory {
-            let is_usual = asked_mode.is_none() && mode == 0o755;
+        let copied = if to.is_directory {
+            let is_usual = asked_mode.is_none() && of_marker(mode) == DIRECTORY_MODE;
             user.mark(&to, notes, Some(mode).filter(|_| !is_usual)).await?
+        } else if status.directory {
+            let empty = user.store(Content::default(), mode & 0o666).await?;
+            user.publish(&empty.path, &to, &conditions, &Notes { etag: empty.etag, ..notes }).await?
         } else if from == to {
             if let Some(mode) = asked_mode {
                 user.cluster.chmod(&to.path, mode).await.map_err(|error| refused(error, &to.bucket))?;

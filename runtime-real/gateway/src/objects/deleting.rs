@@ -8,11 +8,13 @@ use s3s::dto::*;
 use s3s::{S3Error, S3ErrorCode, S3Request, S3Result, s3_error};
 
 use crate::answers::{Answer, answer};
-use crate::checks::{MOST_KEYS, check_reading, check_version};
+use crate::checks::{MOST_KEYS, check_version};
+use crate::conditions::Conditions;
+use crate::door::User;
 use crate::errors::{is_denied, is_missing, refused};
 use crate::names::Place;
 use crate::notes::Notes;
-use crate::store::{ATTEMPTS, DIRECTORY_MODE, Store, User, parent};
+use crate::store::{ATTEMPTS, DIRECTORY_MODE, Store, parent};
 
 /// So much is asked at once for a request that deletes many.
 const AT_ONCE: usize = 16;
@@ -41,23 +43,22 @@ fn told(error: &S3Error) -> (String, Option<String>) {
 
 pub(crate) async fn one(store: &Store, req: S3Request<DeleteObjectInput>) -> Answer<DeleteObjectOutput> {
     check_version(req.input.version_id.as_deref())?;
-    let user = store.user(req.credentials.as_ref()).await?;
+    let user = User::of(&req.extensions)?;
     let place = store.root.place(&req.input.bucket, &req.input.key)?;
-    match &req.input.if_match {
-        Some(wanted) => user.delete_if(&place, wanted).await?,
-        None => user.delete(&place).await?,
+    match Conditions::of(&req.extensions) {
+        conditions if conditions.are_none() => user.delete(&place).await?,
+        conditions => user.delete_if(&place, &conditions).await?,
     }
     answer(DeleteObjectOutput::default())
 }
 
 pub(crate) async fn many(store: &Store, req: S3Request<DeleteObjectsInput>) -> Answer<DeleteObjectsOutput> {
-    let user = store.user(req.credentials.as_ref()).await?;
+    let user = User::of(&req.extensions)?;
     let Delete { objects, quiet } = req.input.delete;
     if objects.len() > MOST_KEYS as usize {
         return Err(s3_error!(MalformedXML, "{MOST_KEYS} objects are deleted by one request at the most"));
     }
     let bucket = store.root.bucket(&req.input.bucket);
-    user.cluster.stat(&bucket).await.map_err(|error| refused(error, &bucket))?;
     let (asker, bucket_name) = (&user, &*req.input.bucket);
     let looks = objects.clone().into_iter().map(|object| async move {
         match store.root.place(bucket_name, &object.key) {
@@ -86,7 +87,10 @@ pub(crate) async fn many(store: &Store, req: S3Request<DeleteObjectsInput>) -> A
                     Ok(())
                 }
                 // There was no such object.
-                Some(Err(MasterError::NotFound(_) | MasterError::IsADirectory(_))) | None => Ok(()),
+                Some(Err(
+                    MasterError::NotFound(_) | MasterError::IsADirectory(_) | MasterError::NotADirectory(_),
+                ))
+                | None => Ok(()),
                 Some(Err(error)) => Err(told(&refused(ClientError::Master(error), &bucket))),
             },
         };
@@ -113,17 +117,20 @@ impl User {
             if meant.last_modified_time.is_some() || meant.size.is_some() {
                 return Err(s3_error!(NotImplemented, "objects are deleted by key and ETag"));
             }
+            let only = |etag: &ETag| Conditions {
+                if_match: vec![ETagCondition::ETag(etag.clone())],
+                ..Conditions::default()
+            };
             match (&meant.e_tag, place.is_directory) {
                 (None, false) => Ok(Left::File(place.path.clone(), None)),
                 (None, true) => self.delete(place).await.map(|()| Left::Nothing(Ok(()))),
                 (Some(etag), true) => {
-                    self.delete_if(place, &ETagCondition::ETag(etag.clone())).await?;
+                    self.delete_if(place, &only(etag)).await?;
                     Ok(Left::Nothing(Ok(())))
                 }
                 (Some(etag), false) => {
                     let (status, notes) = self.find(place).await?;
-                    let wanted = ETagCondition::ETag(etag.clone());
-                    check_reading((&status, &notes), (Some(&wanted), None), (None, None))?;
+                    only(etag).check_changing(&status, &notes)?;
                     Ok(Left::File(place.path.clone(), Some(status.id)))
                 }
             }
@@ -148,17 +155,22 @@ impl User {
                 let absent = self.absent(place).await;
                 return if *absent.code() == S3ErrorCode::NoSuchKey { Ok(()) } else { Err(absent) };
             }
-            Some(Err(MasterError::IsADirectory(_))) | None => {}
+            Some(Err(MasterError::IsADirectory(_) | MasterError::NotADirectory(_))) | None => {}
             Some(Err(error)) => return Err(refused(ClientError::Master(error), &place.bucket)),
         }
         Ok(())
     }
 
     /// Deletes an object if it is the one that is meant.
-    async fn delete_if(&self, place: &Place, wanted: &ETagCondition) -> S3Result<()> {
+    async fn delete_if(&self, place: &Place, conditions: &Conditions) -> S3Result<()> {
         for _ in 0..ATTEMPTS {
-            let (status, notes) = self.find(place).await?;
-            check_reading((&status, &notes), (Some(wanted), None), (None, None))?;
+            let (status, notes) = match self.find(place).await {
+                Err(error) if *error.code() == S3ErrorCode::NoSuchKey && conditions.if_match.is_empty() => {
+                    return Ok(());
+                }
+                found => found?,
+            };
+            conditions.check_changing(&status, &notes)?;
             if status.directory {
                 return self.unmark(place, &status).await;
             }
@@ -191,9 +203,6 @@ impl User {
     pub(crate) async fn delete_bucket(&self, bucket: &str) -> S3Result<()> {
         let of_cairn = |error| refused(error, bucket);
         let has_objects = || s3_error!(BucketNotEmpty, "there are objects in the bucket");
-        if !self.cluster.stat(bucket).await.map_err(of_cairn)?.directory {
-            return Err(s3_error!(NoSuchBucket, "there is no such bucket"));
-        }
         match self.cluster.delete(bucket, false).await {
             Err(ClientError::Master(MasterError::NotEmpty(_))) => {}
             deleted => return deleted.map(drop).map_err(of_cairn),

@@ -124,7 +124,7 @@ pub(crate) async fn list<D: Directories>(
 
 impl Wanted {
     /// What a key is listed as, if it is one of several.
-    fn common<'a>(&self, key: &'a str) -> Option<&'a str> {
+    pub(crate) fn common<'a>(&self, key: &'a str) -> Option<&'a str> {
         let delimiter = self.delimiter.as_deref().filter(|delimiter| !delimiter.is_empty())?;
         let at = key.get(self.prefix.len()..)?.find(delimiter)?;
         Some(&key[..self.prefix.len() + at + delimiter.len()])

@@ -8,17 +8,19 @@ use axum::http::header::{CONTENT_RANGE, IF_RANGE};
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use bytes::Bytes;
 use cairn_client::{ClientError, FileReader, FileStatus};
-use futures_util::Stream;
+use futures_util::{Stream, StreamExt as _};
 use s3s::dto::*;
-use s3s::{S3Error, S3ErrorCode, S3Request, S3Result, s3_error};
+use s3s::{S3Error, S3ErrorCode, S3Request, S3Response, S3Result, s3_error};
 
 use crate::answers::{Answer, answer, bytes, describe};
-use crate::checks::{check_reading, check_version};
+use crate::checks::check_version;
+use crate::conditions::{Conditions, date};
+use crate::door::User;
 use crate::errors::{is_missing, refused};
 use crate::names::Place;
 use crate::notes::{self, Notes, etag, modified};
-use crate::store::{Store, User};
-use crate::sums::tell;
+use crate::store::Store;
+use crate::sums::{Claim, Hashing, Sums, tell};
 use crate::uploads::parts::check_number;
 
 /// How often an object is looked for again that is replaced at this moment.
@@ -40,6 +42,17 @@ impl User {
             }
         }
         Err(s3_error!(SlowDown, "the object is replaced as fast as it is looked for"))
+    }
+
+    /// A checksum of a file that was not made when it was stored. All its bytes are read.
+    pub(crate) async fn sum_of(&self, path: &str, algorithm: &str) -> S3Result<Sums> {
+        let of_cairn = |error| refused(error, "");
+        let mut hashing = Hashing::new(Claim::default().or(Some(algorithm)))?;
+        let mut body = Body::new(self.cluster.open(path).await.map_err(of_cairn)?, 0, u64::MAX);
+        while let Some(bytes) = body.next().await {
+            hashing.update(&bytes.map_err(of_cairn)?);
+        }
+        hashing.finish(None).map(|(_, sums)| sums)
     }
 }
 
@@ -129,31 +142,19 @@ fn has_same(headers: &HeaderMap, status: &FileStatus, notes: &Notes) -> bool {
     let Some(named) = headers.get(IF_RANGE) else { return true };
     match ETag::parse_http_header(named.as_bytes()) {
         Ok(named) => named.strong_cmp(&etag(status, notes)),
-        Err(_) => {
-            let named =
-                named.to_str().ok().and_then(|text| Timestamp::parse(TimestampFormat::HttpDate, text).ok());
-            named == Some(modified(status))
-        }
+        Err(_) => date(named.as_bytes()) == Some(modified(status)),
     }
 }
 
 pub(crate) async fn get(store: &Store, req: S3Request<GetObjectInput>) -> Answer<GetObjectOutput> {
     let input = req.input;
     check_version(input.version_id.as_deref())?;
-    let user = store.reader(req.credentials.as_ref(), &input.bucket).await?;
+    let user = User::of(&req.extensions)?;
     let (status, notes, reader) = user.open(&store.root.place(&input.bucket, &input.key)?).await?;
-    let tags = (input.if_match.as_ref(), input.if_none_match.as_ref());
-    let times = (input.if_modified_since.as_ref(), input.if_unmodified_since.as_ref());
-    check_reading((&status, &notes), tags, times)?;
+    Conditions::of(&req.extensions).check_reading(&status, &notes)?;
     let span = Span::of((input.range, input.part_number), &req.headers, (&status, &notes))?;
     let mut output = GetObjectOutput::default();
-    describe!(output, &status, &notes, span.is_whole);
-    output.content_type = input.response_content_type.or(output.content_type);
-    output.content_encoding = input.response_content_encoding.or(output.content_encoding);
-    output.content_language = input.response_content_language.or(output.content_language);
-    output.content_disposition = input.response_content_disposition.or(output.content_disposition);
-    output.cache_control = input.response_cache_control.or(output.cache_control);
-    output.expires = input.response_expires.or(output.expires);
+    describe!(output, input, &status, &notes, span.is_whole);
     output.tag_count = (!notes.tags.is_empty()).then_some(notes.tags.len() as i32);
     output.parts_count = span.parts;
     output.content_range = span.header(&status);
@@ -167,18 +168,20 @@ pub(crate) async fn get(store: &Store, req: S3Request<GetObjectInput>) -> Answer
 pub(crate) async fn head(store: &Store, req: S3Request<HeadObjectInput>) -> Answer<HeadObjectOutput> {
     let input = req.input;
     check_version(input.version_id.as_deref())?;
-    let user = store.reader(req.credentials.as_ref(), &input.bucket).await?;
+    let user = User::of(&req.extensions)?;
     let (status, notes) = user.readable(&store.root.place(&input.bucket, &input.key)?).await?;
-    let tags = (input.if_match.as_ref(), input.if_none_match.as_ref());
-    let times = (input.if_modified_since.as_ref(), input.if_unmodified_since.as_ref());
-    check_reading((&status, &notes), tags, times)?;
+    Conditions::of(&req.extensions).check_reading(&status, &notes)?;
     let span = Span::of((input.range, input.part_number), &req.headers, (&status, &notes))?;
     let mut output = HeadObjectOutput::default();
-    describe!(output, &status, &notes, span.is_whole);
+    describe!(output, input, &status, &notes, span.is_whole);
     output.parts_count = span.parts;
     output.content_range = span.header(&status);
     output.content_length = Some(span.length() as i64);
-    answer(output)
+    let mut answer = S3Response::new(output);
+    if !notes.tags.is_empty() {
+        answer.headers.insert("x-amz-tagging-count", notes.tags.len().into());
+    }
+    Ok(answer)
 }
 
 /// A part of a file as the body of an answer. Nothing is read that its receiver has no room for.

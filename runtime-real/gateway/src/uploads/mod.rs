@@ -1,5 +1,6 @@
 //! S3's calls for uploads of several parts.
 
+mod claims;
 pub(crate) mod parts;
 
 use axum::http::{HeaderMap, Uri};
@@ -8,12 +9,16 @@ use s3s::dto::*;
 use s3s::{S3Request, S3Result, s3_error};
 
 use crate::answers::{Answer, Encoding, answer, bytes, headers, owner};
-use crate::checks::{as_precondition, check_reading, limit, metadata, refuse_promises, tags_of};
+use crate::checks::{limit, metadata, refuse_promises, tags_of};
+use crate::conditions::Conditions;
+use crate::door::User;
 use crate::door::hosts::host_of;
 use crate::notes::{self, Headers, Notes, Upload, modified};
+use crate::objects::listing::Wanted;
 use crate::objects::reading::Body;
-use crate::store::{Conditions, Content, Store};
-use crate::sums::{Claim, fields, tell};
+use crate::store::{Content, Store};
+use crate::sums::{Claim, check_joinable, fields, tell};
+use claims::Whole;
 use parts::check_number;
 
 /// Parts are nobody else's business, whoever may read the whole.
@@ -32,7 +37,7 @@ pub(crate) async fn create(
 ) -> Answer<CreateMultipartUploadOutput> {
     let input = req.input;
     refuse_promises!(input);
-    let user = store.user(req.credentials.as_ref()).await?;
+    let user = User::of(&req.extensions)?;
     let place = store.root.place(&input.bucket, &input.key)?;
     if place.is_directory {
         return Err(s3_error!(InvalidArgument, "an object whose key ends with a slash can't have bytes"));
@@ -45,6 +50,7 @@ pub(crate) async fn create(
         Some(kind) => kind == ChecksumType::FULL_OBJECT,
         None => algorithm.as_deref() == Some("CRC64NVME"),
     };
+    check_joinable(algorithm.as_deref(), is_full)?;
     let notes = Notes {
         headers: headers!(input),
         metadata: metadata(input.metadata)?,
@@ -71,21 +77,33 @@ pub(crate) async fn create(
 }
 
 pub(crate) async fn put_part(store: &Store, req: S3Request<UploadPartInput>) -> Answer<UploadPartOutput> {
-    let trailers = req.trailing_headers.clone();
+    let trailers = req.extensions.get().cloned();
     let input = req.input;
-    let user = store.user(req.credentials.as_ref()).await?;
+    let user = User::of(&req.extensions)?;
     let under = user.upload(&input.upload_id, &input.bucket, &input.key).await?;
     check_number(input.part_number)?;
-    let algorithm = input.checksum_algorithm.as_ref().map(ChecksumAlgorithm::as_str);
-    let algorithm = algorithm.or(under.upload.algorithm.as_deref());
-    let claim = Claim::new(input.content_md5, algorithm, fields!(input));
+    user.check_place(&store.root.place(&input.bucket, &input.key)?, &Conditions::default()).await?;
+    // The checksum of the whole is made of those that the upload was begun with.
+    let claim = Claim { algorithm: under.upload.algorithm.clone(), ..Claim::of(&req.headers)? };
+    let claim = claim.or(input.checksum_algorithm.as_ref().map(ChecksumAlgorithm::as_str));
+    let mut values = claim.values.clone();
     let content = Content { body: input.body, length: input.content_length, claim, trailers };
     let stored = user.store(content, PART_MODE).await?;
     let notes = Notes { length: stored.length, etag: stored.etag, sums: stored.sums, ..Notes::default() };
     user.add_part(&under, input.part_number, &stored.path, &notes).await?;
     let e_tag = Some(ETag::Strong(notes.etag.clone()));
     let mut output = UploadPartOutput { e_tag, ..UploadPartOutput::default() };
-    tell!(notes.sums, output);
+    values
+        .iter_mut()
+        .zip(notes.sums.by_algorithm())
+        .for_each(|(claimed, kept)| *claimed = kept.or(claimed.take()));
+    [
+        output.checksum_crc32,
+        output.checksum_crc32c,
+        output.checksum_sha1,
+        output.checksum_sha256,
+        output.checksum_crc64nvme,
+    ] = values;
     answer(output)
 }
 
@@ -104,15 +122,13 @@ pub(crate) async fn copy_part(
     req: S3Request<UploadPartCopyInput>,
 ) -> Answer<UploadPartCopyOutput> {
     let input = req.input;
-    let user = store.user(req.credentials.as_ref()).await?;
+    let user = User::of(&req.extensions)?;
     let under = user.upload(&input.upload_id, &input.bucket, &input.key).await?;
     check_number(input.part_number)?;
+    user.check_place(&store.root.place(&input.bucket, &input.key)?, &Conditions::default()).await?;
     let from = store.source(&input.copy_source)?;
     let (status, old, reader) = user.open(&from).await?;
-    let tags = (input.copy_source_if_match.as_ref(), input.copy_source_if_none_match.as_ref());
-    let since =
-        (input.copy_source_if_modified_since.as_ref(), input.copy_source_if_unmodified_since.as_ref());
-    check_reading((&status, &old), tags, since).map_err(as_precondition)?;
+    Conditions::of_source(&req.extensions).check_copying(&status, &old)?;
     let range = match input.copy_source_range {
         Some(range) => copied(&range, bytes(&status))?,
         None => 0..bytes(&status),
@@ -133,16 +149,15 @@ pub(crate) async fn copy_part(
 }
 
 pub(crate) async fn complete(
-    store: &Store,
     req: S3Request<CompleteMultipartUploadInput>,
 ) -> Answer<CompleteMultipartUploadOutput> {
     let input = req.input;
-    let user = store.user(req.credentials.as_ref()).await?;
+    let user = User::of(&req.extensions)?;
     let parts = input.multipart_upload.as_ref().and_then(|named| named.parts.clone()).unwrap_or_default();
-    let claimed = (input.mpu_object_size, fields!(input).into_iter().flatten().next());
-    let conditions = Conditions { if_match: input.if_match, if_none_match: input.if_none_match };
+    let claimed = Whole { length: input.mpu_object_size, sums: fields!(input), kind: input.checksum_type };
+    let conditions = Conditions::of(&req.extensions);
     let upload = (&*input.upload_id, &*input.bucket, &*input.key);
-    let notes = user.complete(upload, parts, &conditions, claimed).await?;
+    let notes = user.complete(upload, parts, &conditions, &claimed).await?;
     let mut output = CompleteMultipartUploadOutput {
         location: Some(format!("{}{}", origin(&req.headers, &req.uri), req.uri.path())),
         bucket: Some(input.bucket),
@@ -157,18 +172,15 @@ pub(crate) async fn complete(
     answer(output)
 }
 
-pub(crate) async fn abort(
-    store: &Store,
-    req: S3Request<AbortMultipartUploadInput>,
-) -> Answer<AbortMultipartUploadOutput> {
-    let user = store.user(req.credentials.as_ref()).await?;
+pub(crate) async fn abort(req: S3Request<AbortMultipartUploadInput>) -> Answer<AbortMultipartUploadOutput> {
+    let user = User::of(&req.extensions)?;
     user.abort(&req.input.upload_id, &req.input.bucket, &req.input.key).await?;
     answer(AbortMultipartUploadOutput::default())
 }
 
-pub(crate) async fn parts(store: &Store, req: S3Request<ListPartsInput>) -> Answer<ListPartsOutput> {
+pub(crate) async fn parts(req: S3Request<ListPartsInput>) -> Answer<ListPartsOutput> {
     let input = req.input;
-    let user = store.user(req.credentials.as_ref()).await?;
+    let user = User::of(&req.extensions)?;
     let under = user.upload(&input.upload_id, &input.bucket, &input.key).await?;
     let (limit, after) = (limit(input.max_parts)?, input.part_number_marker.unwrap_or(0));
     let mut parts = user.parts(&under).await?.into_iter().filter(|(number, ..)| *number > after);
@@ -199,13 +211,10 @@ pub(crate) async fn parts(store: &Store, req: S3Request<ListPartsInput>) -> Answ
     })
 }
 
-pub(crate) async fn list(
-    store: &Store,
-    req: S3Request<ListMultipartUploadsInput>,
-) -> Answer<ListMultipartUploadsOutput> {
+pub(crate) async fn list(req: S3Request<ListMultipartUploadsInput>) -> Answer<ListMultipartUploadsOutput> {
     let input = req.input;
-    let user = store.user(req.credentials.as_ref()).await?;
-    let (limit, encoding) = (limit(input.max_uploads)?, Encoding(input.encoding_type.clone()));
+    let user = User::of(&req.extensions)?;
+    let (limit, encoding) = (limit(input.max_uploads)?, Encoding::asked(&input.encoding_type)?);
     let prefix = input.prefix.clone().unwrap_or_default();
     let marker = (input.key_marker.clone().unwrap_or_default(), input.upload_id_marker.clone());
     let is_later = |id: &String, key: &String| match &marker {
@@ -213,17 +222,43 @@ pub(crate) async fn list(
         (after, None) => after.is_empty() || key > after,
     };
     let all = user.uploads(&input.bucket).await?;
-    let mut later = all
-        .into_iter()
-        .filter(|(id, upload, _)| upload.key.starts_with(&prefix) && is_later(id, &upload.key));
-    let page: Vec<_> = later.by_ref().take(limit as usize).collect();
-    let last = page.last().map(|(id, upload, _)| (id.clone(), upload.key.clone()));
-    let is_truncated = later.next().is_some();
+    let wanted = Wanted { prefix: prefix.clone(), delimiter: input.delimiter.clone(), ..Wanted::default() };
+    let (mut page, mut common) = (Vec::new(), Vec::new());
+    // The last key or common prefix, and the id of the upload if it is one.
+    let (mut last, mut is_truncated) = (None::<(String, Option<String>)>, false);
+    for (id, upload, status) in all {
+        let shared = wanted.common(&upload.key).map(str::to_owned);
+        let is_listed =
+            |shared: &String| *shared <= marker.0 || last.as_ref().is_some_and(|last| last.0 == *shared);
+        if !upload.key.starts_with(&prefix)
+            || !is_later(&id, &upload.key)
+            || shared.as_ref().is_some_and(is_listed)
+        {
+            continue;
+        }
+        is_truncated = page.len() + common.len() == limit as usize;
+        if is_truncated {
+            break;
+        }
+        match shared {
+            Some(shared) => {
+                common.push(CommonPrefix { prefix: Some(encoding.of(&shared)) });
+                last = Some((shared, None));
+            }
+            None => {
+                last = Some((upload.key.clone(), Some(id.clone())));
+                page.push((id, upload, status));
+            }
+        }
+    }
+    let (next_key, next_id) = last.filter(|_| is_truncated).unzip();
     let upload = |(id, upload, status): (String, Upload, FileStatus)| MultipartUpload {
         key: Some(encoding.of(&upload.key)),
         upload_id: Some(id),
         initiated: Some(modified(&status)),
         owner: Some(owner(&status.owner)),
+        initiator: Some(Initiator { display_name: Some(status.owner.clone()), id: Some(status.owner) }),
+        storage_class: Some(StorageClass::from_static(StorageClass::STANDARD)),
         ..MultipartUpload::default()
     };
     answer(ListMultipartUploadsOutput {
@@ -231,8 +266,12 @@ pub(crate) async fn list(
         prefix: Some(encoding.of(&prefix)),
         max_uploads: Some(limit),
         is_truncated: Some(is_truncated),
-        next_key_marker: last.as_ref().filter(|_| is_truncated).map(|(_, key)| encoding.of(key)),
-        next_upload_id_marker: last.filter(|_| is_truncated).map(|(id, _)| id),
+        key_marker: Some(encoding.of(&marker.0)),
+        upload_id_marker: input.upload_id_marker,
+        delimiter: encoding.of_delimiter(input.delimiter),
+        next_key_marker: next_key.map(|key| encoding.of(&key)),
+        next_upload_id_marker: next_id.flatten(),
+        common_prefixes: Some(common),
         uploads: Some(page.into_iter().map(upload).collect()),
         encoding_type: input.encoding_type,
         ..ListMultipartUploadsOutput::default()

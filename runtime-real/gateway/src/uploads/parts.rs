@@ -11,10 +11,13 @@ use cairn_client::{ClientError, FileId, FileStatus, MasterError, Replaces};
 use s3s::dto::CompletedPart;
 use s3s::{S3Error, S3Result, s3_error};
 
+use super::claims::Whole;
+use crate::conditions::Conditions;
+use crate::door::User;
 use crate::errors::{is_missing, refused};
 use crate::ids::{self, LENGTH, is_name};
 use crate::notes::{Joined, Notes, Upload};
-use crate::store::{ATTEMPTS, Conditions, OBJECT_MODE, User};
+use crate::store::{ATTEMPTS, OBJECT_MODE};
 use crate::sums::{Part, joined_etag, joined_sums};
 
 /// The highest number of a part.
@@ -91,10 +94,11 @@ impl User {
     pub(crate) async fn begin_upload(&self, notes: Notes) -> S3Result<String> {
         let id = format!("{}{}", ids::of_user(&self.name), ids::draw_name()?);
         let (path, of_cairn) = (self.upload_path(&id)?, |error| refused(error, ""));
+        let text = notes.checked_text()?;
         // Both directories in one step.
         let parts = format!("{path}/{PARTS}");
         self.at_home(|| self.cluster.mkdir(&*parts, true, 0o700)).await.map_err(of_cairn)?;
-        self.cluster.publish(&path, &path, Replaces::Anything, notes.text()).await.map_err(of_cairn)?;
+        self.cluster.publish(&path, &path, Replaces::Anything, text).await.map_err(of_cairn)?;
         Ok(id)
     }
 
@@ -231,31 +235,22 @@ impl User {
         (id, bucket, key): (&str, &str, &str),
         named: Vec<CompletedPart>,
         conditions: &Conditions,
-        (length, claimed): (Option<i64>, Option<String>),
+        claimed: &Whole,
     ) -> S3Result<Notes> {
         for _ in 0..ATTEMPTS {
             let under = self.under(id, bucket, key).await?;
             if under.is_over {
                 return match is_made_of(&under.notes, &named) {
-                    true => Ok(under.notes),
+                    true => claimed.check_noted(&under.notes).map(|()| under.notes),
                     false => Err(gone()),
                 };
             }
-            let made = self.whole_of(&under, &named).await;
+            let made = self.whole_of(&under, &named, claimed).await;
             if made.is_err() && self.under(id, bucket, key).await?.is_over {
                 // Parts go once the object is stored.
                 continue;
             }
             let (notes, sources) = made?;
-            if length.is_some_and(|length| u64::try_from(length) != Ok(notes.length)) {
-                return Err(s3_error!(InvalidRequest, "the parts have {} bytes together", notes.length));
-            }
-            if claimed
-                .as_ref()
-                .is_some_and(|claimed| !notes.sums.value.is_empty() && *claimed != notes.sums.value)
-            {
-                return Err(s3_error!(BadDigest, "the checksum of the whole is of other parts"));
-            }
             let whole = whole(&under.path, &notes.etag);
             let file = match self.join(&under, sources, &whole).await {
                 Ok(status) => status.id,
@@ -277,7 +272,7 @@ impl User {
             }
             if now.upload.joined.as_ref().is_none_or(|joined| joined.file != file.0) {
                 let upload = Upload { joined: Some(Joined { file: file.0, at: now_ms() }), ..now.upload };
-                let text = Notes { upload: Some(upload), ..notes.clone() }.text();
+                let text = Notes { upload: Some(upload), ..notes.clone() }.checked_text()?;
                 let noted = self.cluster.publish(&under.path, &under.path, Replaces::Anything, text).await;
                 noted.map_err(|error| refused(error, ""))?;
             }
@@ -295,8 +290,13 @@ impl User {
         Err(s3_error!(SlowDown, "others complete this upload at the same time"))
     }
 
-    /// What is noted with an object of certain parts, and where these are.
-    async fn whole_of(&self, under: &Under, named: &[CompletedPart]) -> S3Result<(Notes, Vec<String>)> {
+    /// What is noted with an object of certain parts, and where these are, if all is as claimed.
+    async fn whole_of(
+        &self,
+        under: &Under,
+        named: &[CompletedPart],
+        claimed: &Whole,
+    ) -> S3Result<(Notes, Vec<String>)> {
         if named.is_empty() {
             return Err(s3_error!(MalformedXML, "no part is named"));
         }
@@ -328,6 +328,7 @@ impl User {
             upload: None,
             ..under.notes.clone()
         };
+        self.check_claims((named, claimed), (&parts, &sources), (&under.upload, &notes)).await?;
         Ok((notes, sources))
     }
 

@@ -1,0 +1,132 @@
+//! The table of calls in `docs/s3.md` is true: each call is made as it stands there, by all kinds of users.
+
+use super::{Client, Reply, key};
+use crate::cluster::{Daemons, Target};
+
+const MANUAL: &str = include_str!("../../../../docs/s3.md");
+
+struct Row {
+    name: &'static str,
+    method: &'static str,
+    target: &'static str,
+    /// What it needs if it is done, else its answer.
+    said: String,
+    is_done: bool,
+}
+
+fn rows() -> Vec<Row> {
+    let section = MANUAL.split("\n## ").find(|section| section.starts_with("Every call")).unwrap();
+    let tables = section.split("\n### ").flat_map(|table| table.lines().map(move |line| (table, line)));
+    let row = |(table, line): (&str, &'static str)| {
+        let cells: Vec<&str> = line.strip_prefix("| `")?.split('|').map(|cell| cell.trim()).collect();
+        let (method, target) = cells[1].trim_matches('`').split_once(' ').unwrap();
+        let (name, said) = (cells[0].trim_matches('`'), cells[2].replace('`', ""));
+        Some(Row { name, method, target, said, is_done: table.starts_with("Done") })
+    };
+    tables.filter_map(row).collect()
+}
+
+/// Makes a call in the client's bucket, where `key` is an object that `upload` is to replace.
+fn make(row: &Row, client: &Client, upload: &str) -> Reply {
+    if row.name == "PostObject" {
+        return super::forms::post_now(client, &[("key", "key")]);
+    }
+    let target = row.target.replacen("/bucket", &format!("/{}", client.bucket.name()), 1);
+    let target = target.replace("uploadId=…", &format!("uploadId={upload}")).replace('…', "1");
+    let source = format!("/{}/source", client.bucket.name());
+    let copies = [("x-amz-copy-source", &*source)];
+    let (headers, body): (&[_], _) = match row.name {
+        "CopyObject" | "UploadPartCopy" => (&copies, ""),
+        "GetObjectAttributes" => (&[("x-amz-object-attributes", "ETag")], ""),
+        "DeleteObjects" => (&[], "<Delete><Object><Key>key</Key></Object></Delete>"),
+        "PutObjectTagging" => (&[], "<Tagging><TagSet></TagSet></Tagging>"),
+        "CompleteMultipartUpload" => (
+            &[],
+            "<CompleteMultipartUpload><Part><PartNumber>1</PartNumber></Part></CompleteMultipartUpload>",
+        ),
+        _ => (&[], ""),
+    };
+    client.call(row.method, &target, headers, body.as_bytes())
+}
+
+#[test]
+fn every_call_is_answered_as_the_manual_says() {
+    let cluster = Daemons::start(2);
+    let (gateway, ann, eve) = (cluster.gateway("gateway"), key(&cluster, "ann"), key(&cluster, "eve"));
+    let of = |bucket: &str, key| Client::new(&gateway, bucket, key);
+    for bucket in ["own", "passage", "public"] {
+        assert_eq!(of(bucket, Some(&ann)).call("PUT", &format!("/{bucket}"), &[], b"").status, 200);
+        assert_eq!(["key", "source"].map(|name| of(bucket, Some(&ann)).put(name, "", b"").0), [200; 2]);
+    }
+    cluster.cairn(&["chmod", "711", "/passage"]).ok();
+    cluster.cairn(&["admin", "s3-public", "public"]).ok();
+    let (owner, rows) = (of("own", Some(&ann)), rows());
+    assert_eq!(rows.len(), 112);
+    for row in &rows {
+        let (name, said) = (row.name, &*row.said);
+        let mut upload = String::new();
+        if row.target.contains("uploadId") {
+            upload = owner.begin("key", &[]);
+            owner.part("key", &upload, 1, b"");
+        }
+        let told = |bucket: &str, key| make(row, &of(bucket, key), &upload);
+        let is_refusal =
+            |reply: &Reply, status: u16| reply.status == status || !row.is_done && reply.code() == said;
+
+        let nobody = told("own", None);
+        assert!(is_refusal(&nobody, 403), "{name} without a key: {nobody:?}");
+        let (public, is_public) = (told("public", None), said.contains("public"));
+        assert!(
+            if is_public { public.status == 200 } else { is_refusal(&public, 403) },
+            "{name}: {public:?}"
+        );
+        if said != "a key" {
+            let (others, missing) = (told("own", Some(&eve)), told("missing", Some(&eve)));
+            // What is refused to all may be refused before it is known who asks.
+            let is_early = |reply: &Reply| !said.starts_with("404") && !row.is_done && reply.code() == said;
+            assert!(others.status == 403 || is_early(&others), "{name} in another's bucket: {others:?}");
+            let is_missing =
+                missing.code() == "404 NoSuchBucket" || row.method == "HEAD" && missing.status == 404;
+            assert!(is_missing || is_early(&missing), "{name} in no bucket: {missing:?}");
+        }
+        if row.is_done && said != "a key" {
+            // Entry is enough to read, and for nothing that changes.
+            let is_enough =
+                said.starts_with("entry") && ["GET", "HEAD"].contains(&row.method) && upload.is_empty();
+            let passing = told("passage", Some(&eve));
+            let is_denied = passing.status == 403 || passing.text().contains("AccessDenied");
+            assert!(
+                if is_enough { passing.status == 200 } else { is_denied },
+                "{name} with entry: {passing:?}"
+            );
+        }
+
+        let is_of_new = ["CreateBucket", "DeleteBucket"].contains(&name);
+        let answer = told(if is_of_new { "new" } else { "own" }, Some(&ann));
+        match row.is_done {
+            true => assert!(answer.status / 100 == 2, "{name}: {answer:?}"),
+            false => assert_eq!(answer.code(), said, "{name}"),
+        }
+        if ["DeleteObject", "DeleteObjects"].contains(&name) {
+            assert_eq!((owner.get("key").0, owner.put("key", "", b"").0), (404, 200), "{name}");
+        }
+    }
+}
+
+#[test]
+fn uploads_are_listed_by_delimiter_and_page() {
+    let cluster = Daemons::start(2);
+    let (gateway, ann) = (cluster.gateway("gateway"), key(&cluster, "ann"));
+    let client = Client::new(&gateway, "parts", Some(&ann));
+    client.call("PUT", "/parts", &[], b"");
+    for name in ["a/1", "a/2", "b", "c/1"] {
+        client.begin(name, &[]);
+    }
+    let list =
+        |more: &str| client.call("GET", &format!("/parts?uploads&delimiter=/&max-uploads=2{more}"), &[], b"");
+    let (first, second) = (list("").text(), list("&key-marker=b").text());
+    assert!(first.contains("<Prefix>a/</Prefix>") && first.matches("<Key>").count() == 1, "{first}");
+    assert!(first.contains("<NextKeyMarker>b<") && first.contains("<IsTruncated>true"), "{first}");
+    assert!(second.contains("<Prefix>c/</Prefix>") && second.contains("<IsTruncated>false"), "{second}");
+    assert!(!list("&key-marker=a/").text().contains("<Prefix>a/</Prefix>"));
+}

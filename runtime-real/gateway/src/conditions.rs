@@ -1,0 +1,213 @@
+//! What a request believes of an object, as RFC 9110 has it in its section 13. `s3s` reads one ETag where there may be several, and refuses
+//! dates that are to be passed over, so these headers are taken out before it sees them.
+
+use axum::http::header::{CACHE_CONTROL, ETAG, EXPIRES, LAST_MODIFIED};
+use axum::http::{Extensions, HeaderMap, HeaderValue};
+use cairn_client::FileStatus;
+use s3s::dto::{ETag, ETagCondition, Timestamp, TimestampFormat};
+use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
+
+use crate::notes::{Notes, etag, modified};
+
+/// Conditions on one object. Lists without an ETag are none.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Conditions {
+    pub(crate) if_match: Vec<ETagCondition>,
+    pub(crate) if_none_match: Vec<ETagCondition>,
+    pub(crate) modified_since: Option<Timestamp>,
+    pub(crate) unmodified_since: Option<Timestamp>,
+}
+
+/// Those on what a copy is made of.
+#[derive(Clone)]
+struct OfSource(Conditions);
+
+/// Moves the conditions of a request from its headers to its extensions.
+pub(crate) fn take(headers: &mut HeaderMap, extensions: &mut Extensions) -> S3Result<()> {
+    extensions.insert(Conditions::take(headers, "")?);
+    extensions.insert(OfSource(Conditions::take(headers, "x-amz-copy-source-")?));
+    Ok(())
+}
+
+/// A date in any of the three forms that HTTP has had.
+pub(crate) fn date(text: &[u8]) -> Option<Timestamp> {
+    let text = std::str::from_utf8(text).ok()?;
+    let usual = Timestamp::parse(TimestampFormat::HttpDate, text).ok();
+    usual.or_else(|| httpdate::parse_http_date(text).ok().map(Timestamp::from))
+}
+
+/// The ETags of a list. They may have commas between their quotes.
+fn etags(list: &[u8]) -> Option<Vec<ETagCondition>> {
+    let mut is_quoted = false;
+    let members = list.split(|byte| {
+        is_quoted ^= *byte == b'"';
+        *byte == b',' && !is_quoted
+    });
+    let members = members.map(<[u8]>::trim_ascii).filter(|member| !member.is_empty());
+    members.map(|member| ETagCondition::parse_http_header(member).ok()).collect()
+}
+
+fn has(list: &[ETagCondition], etag: &ETag, is_same: fn(&ETag, &ETag) -> bool) -> bool {
+    list.iter().any(|member| member.as_etag().is_none_or(|named| is_same(named, etag)))
+}
+
+fn failed() -> S3Error {
+    s3_error!(PreconditionFailed, "the object is another one, or is there")
+}
+
+impl Conditions {
+    /// Those of a request on the object that it names.
+    pub(crate) fn of(request: &Extensions) -> Conditions {
+        request.get().cloned().unwrap_or_default()
+    }
+
+    /// Those of a request on what it copies.
+    pub(crate) fn of_source(request: &Extensions) -> Conditions {
+        request.get().map(|OfSource(conditions)| conditions.clone()).unwrap_or_default()
+    }
+
+    fn take(headers: &mut HeaderMap, prefix: &str) -> S3Result<Conditions> {
+        // Several lines are one list.
+        let mut take = |name: &str| {
+            let name = format!("{prefix}{name}");
+            let lines: Vec<&[u8]> = headers.get_all(&name).iter().map(HeaderValue::as_bytes).collect();
+            let list = lines.join(&b',');
+            headers.remove(&name);
+            list
+        };
+        let mut list = |name: &str| {
+            etags(&take(name)).ok_or_else(|| s3_error!(InvalidArgument, "{prefix}{name} is no list of ETags"))
+        };
+        Ok(Conditions {
+            if_match: list("if-match")?,
+            if_none_match: list("if-none-match")?,
+            modified_since: date(&take("if-modified-since")),
+            unmodified_since: date(&take("if-unmodified-since")),
+        })
+    }
+
+    /// Whether an object is changed whatever it is. `If-Modified-Since` is for readers alone.
+    pub(crate) fn are_none(&self) -> bool {
+        self.if_match.is_empty() && self.if_none_match.is_empty() && self.unmodified_since.is_none()
+    }
+
+    /// Whether it is the object that is meant.
+    fn is_meant(&self, status: &FileStatus, notes: &Notes) -> bool {
+        match self.if_match.is_empty() {
+            true => self.unmodified_since.as_ref().is_none_or(|since| modified(status) <= *since),
+            false => has(&self.if_match, &etag(status, notes), ETag::strong_cmp),
+        }
+    }
+
+    /// Whether it is one that the asker has, and does not want again.
+    fn is_known(&self, status: &FileStatus, notes: &Notes) -> bool {
+        match self.if_none_match.is_empty() {
+            true => self.modified_since.as_ref().is_some_and(|since| modified(status) <= *since),
+            false => has(&self.if_none_match, &etag(status, notes), ETag::weak_cmp),
+        }
+    }
+
+    /// Whether an object is to be given.
+    pub(crate) fn check_reading(&self, status: &FileStatus, notes: &Notes) -> S3Result<()> {
+        if !self.is_meant(status, notes) {
+            return Err(s3_error!(PreconditionFailed, "the object is another one"));
+        }
+        if self.is_known(status, notes) {
+            let mut error = S3Error::new(S3ErrorCode::NotModified);
+            error.set_headers(of_unchanged(status, notes));
+            return Err(error);
+        }
+        Ok(())
+    }
+
+    /// Whether it is to be copied.
+    pub(crate) fn check_copying(&self, status: &FileStatus, notes: &Notes) -> S3Result<()> {
+        match self.is_meant(status, notes) && !self.is_known(status, notes) {
+            true => Ok(()),
+            false => Err(s3_error!(PreconditionFailed, "the source is not as believed")),
+        }
+    }
+
+    /// Whether it is to be replaced, changed or deleted.
+    pub(crate) fn check_changing(&self, status: &FileStatus, notes: &Notes) -> S3Result<()> {
+        let is_unwanted = has(&self.if_none_match, &etag(status, notes), ETag::weak_cmp);
+        if self.is_meant(status, notes) && !is_unwanted { Ok(()) } else { Err(failed()) }
+    }
+}
+
+/// What is said of an object to who has it already.
+fn of_unchanged(status: &FileStatus, notes: &Notes) -> HeaderMap {
+    let date = |time: &Timestamp| {
+        let mut text = Vec::new();
+        time.format(TimestampFormat::HttpDate, &mut text).ok()?;
+        HeaderValue::from_bytes(&text).ok()
+    };
+    let cached = notes.headers.cache_control.as_deref();
+    let headers = [
+        (ETAG, etag(status, notes).to_http_header().ok()),
+        (LAST_MODIFIED, date(&modified(status))),
+        (CACHE_CONTROL, cached.and_then(|value| HeaderValue::from_str(value).ok())),
+        (EXPIRES, notes.headers.expires.as_ref().and_then(date)),
+    ];
+    headers.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::http::HeaderName;
+
+    use super::*;
+
+    /// What comes of reading, and of changing, an object with the ETag `"a"` from the year 2001.
+    fn told(lines: &[(&'static str, &'static str)]) -> [u16; 2] {
+        let mut status = crate::tests::status();
+        status.modified.0 = 1_000_000_000_500;
+        let notes = Notes { etag: "a".into(), ..Notes::default() };
+        let line = |&(name, value): &(&'static str, &'static str)| {
+            (HeaderName::from_static(name), HeaderValue::from_static(value))
+        };
+        let mut headers: HeaderMap = lines.iter().map(line).collect();
+        let Ok(conditions) = Conditions::take(&mut headers, "") else { return [400; 2] };
+        assert!(headers.is_empty(), "{headers:?}");
+        [conditions.check_reading(&status, &notes), conditions.check_changing(&status, &notes)]
+            .map(|done| done.map_or_else(|error| error.status_code().unwrap().as_u16(), |()| 200))
+    }
+
+    #[test]
+    fn one_etag_of_several_is_enough() {
+        for (list, is_strong, is_weak) in [
+            ("*", true, true),
+            ("a", true, true),
+            (r#""x", "a""#, true, true),
+            (r#","a" ,, W/"x","#, true, true),
+            (r#"W/"a""#, false, true),
+            (r#""x","y""#, false, false),
+            (r#""x,a,y""#, false, false),
+        ] {
+            assert_eq!(told(&[("if-match", list)]), if is_strong { [200; 2] } else { [412; 2] }, "{list}");
+            assert_eq!(
+                told(&[("if-none-match", list)]),
+                if is_weak { [304, 412] } else { [200; 2] },
+                "{list}"
+            );
+        }
+        assert_eq!(told(&[("if-match", "\"x\""), ("if-match", "\"a\"")]), [200; 2]);
+        assert_eq!(told(&[("if-match", "\"a\""), ("if-none-match", "*")]), [304, 412]);
+        assert_eq!(told(&[("if-none-match", "\"a")]), [400; 2]);
+    }
+
+    #[test]
+    fn dates_count_if_they_are_dates_and_no_etag_is_named() {
+        let (then, before) = ("Sun, 09 Sep 2001 01:46:40 GMT", "Sun, 09 Sep 2001 01:46:39 GMT");
+        for same in [then, "Sunday, 09-Sep-01 01:46:40 GMT", "Sun Sep  9 01:46:40 2001"] {
+            assert_eq!(told(&[("if-modified-since", same)]), [304, 200], "{same}");
+        }
+        assert_eq!(told(&[("if-modified-since", before)]), [200; 2]);
+        assert_eq!(told(&[("if-unmodified-since", then)]), [200; 2]);
+        assert_eq!(told(&[("if-unmodified-since", before)]), [412; 2]);
+        assert_eq!(told(&[("if-unmodified-since", before), ("if-match", "a")]), [200; 2]);
+        assert_eq!(told(&[("if-modified-since", then), ("if-none-match", "x")]), [200; 2]);
+        assert_eq!(told(&[("if-modified-since", "yesterday"), ("if-unmodified-since", "0")]), [200; 2]);
+        assert_eq!(told(&[("if-modified-since", then), ("if-modified-since", then)]), [200; 2]);
+    }
+}

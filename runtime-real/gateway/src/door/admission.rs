@@ -1,0 +1,241 @@
+//! Who may make which call. `s3s` asks here before it runs any, and a call acts as the [`User`] that it gets from here, which is the only
+//! place that makes one. So a call that is not named in [`Call::named`] is refused, and one that is named has said what it needs.
+//!
+//! This is about the bucket. What may be done with a path in it is decided by the masters, who are asked in the user's name.
+
+use std::sync::Arc;
+
+use axum::http::{Extensions, StatusCode};
+use cairn_client::{Cluster, FileStatus, Identity};
+use s3s::access::{S3Access, S3AccessContext};
+use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
+
+use super::hosts::{Hosts, host_of};
+use super::plain::Signer;
+use super::told::Told;
+use crate::errors::{is_missing, refused};
+use crate::fresh::Fresh;
+use crate::keys::NOBODY;
+use crate::names::Root;
+use crate::rights::{READ, is_open};
+use crate::store::Store;
+
+/// Who asks, and was let in.
+#[derive(Clone, Debug)]
+pub(crate) struct User {
+    pub(crate) cluster: Cluster,
+    /// As root, for what is the gateway's own.
+    gateway: Cluster,
+    pub(crate) root: Root,
+    /// Whose the request is.
+    pub(crate) name: String,
+    pub(crate) groups: Vec<String>,
+}
+
+impl User {
+    /// Whose a request is.
+    pub(crate) fn of(request: &Extensions) -> S3Result<User> {
+        request.get().cloned().ok_or_else(|| s3_error!(AccessDenied, "nobody was let in for this call"))
+    }
+
+    /// Makes the directory for what this user has not finished, unless it is there.
+    pub(crate) async fn make_home(&self) -> cairn_client::Result<()> {
+        let home = self.root.home(&self.name);
+        match self.gateway.mkdir(&home, false, 0o700).await {
+            Err(cairn_client::ClientError::Master(cairn_client::MasterError::AlreadyExists(_))) => {}
+            made => made?,
+        }
+        self.gateway.chown(&home, Some(self.name.clone()), None).await
+    }
+}
+
+/// What the maker of a call must have.
+#[derive(Clone, Copy, PartialEq)]
+enum Needs {
+    /// A key: the call is about no bucket that is there.
+    Key,
+    /// A bucket that is open to them.
+    Entry,
+    /// The same, for a call that does nothing before the masters have let them through the bucket's directory: so it is enough that it was open
+    /// a moment ago, which spares the most frequent calls a question.
+    Passage,
+    /// The right to list the bucket.
+    Listing,
+    /// The bucket itself.
+    Ownership,
+}
+
+/// What comes of a call for who has that.
+#[derive(Clone, Copy, PartialEq)]
+enum Call {
+    Done(Needs),
+    /// In a public bucket for those without a key, too.
+    Public(Needs),
+    /// It reads what a bucket can be without, and here always is. S3 has an error for each such thing, on which clients go on.
+    Without(&'static str),
+    Refused,
+}
+
+impl Call {
+    /// `docs/s3.md` has the same as a table, which a test goes through.
+    fn named(name: &str) -> Call {
+        match name {
+            "CreateBucket" | "ListBuckets" => Call::Done(Needs::Key),
+            "DeleteBucket" => Call::Done(Needs::Ownership),
+            "HeadBucket" => Call::Public(Needs::Entry),
+            "ListObjects" | "ListObjectsV2" => Call::Public(Needs::Listing),
+            "ListObjectVersions" => Call::Done(Needs::Listing),
+            "GetObject" | "HeadObject" => Call::Public(Needs::Passage),
+            "DeleteObject" | "PostObject" | "PutObject" => Call::Done(Needs::Passage),
+            "AbortMultipartUpload"
+            | "CompleteMultipartUpload"
+            | "CopyObject"
+            | "CreateMultipartUpload"
+            | "DeleteObjectTagging"
+            | "DeleteObjects"
+            | "GetBucketAccelerateConfiguration"
+            | "GetBucketAcl"
+            | "GetBucketLocation"
+            | "GetBucketLogging"
+            | "GetBucketNotificationConfiguration"
+            | "GetBucketRequestPayment"
+            | "GetBucketVersioning"
+            | "GetObjectAcl"
+            | "GetObjectAttributes"
+            | "GetObjectTagging"
+            | "ListMultipartUploads"
+            | "ListParts"
+            | "PutObjectTagging"
+            | "UploadPart"
+            | "UploadPartCopy" => Call::Done(Needs::Entry),
+            "GetBucketCors" => Call::Without("NoSuchCORSConfiguration"),
+            "GetBucketEncryption" => Call::Without("ServerSideEncryptionConfigurationNotFoundError"),
+            "GetBucketLifecycleConfiguration" => Call::Without("NoSuchLifecycleConfiguration"),
+            "GetBucketOwnershipControls" => Call::Without("OwnershipControlsNotFoundError"),
+            "GetBucketPolicy" | "GetBucketPolicyStatus" => Call::Without("NoSuchBucketPolicy"),
+            "GetBucketReplication" => Call::Without("ReplicationConfigurationNotFoundError"),
+            "GetBucketTagging" => Call::Without("NoSuchTagSet"),
+            "GetBucketWebsite" => Call::Without("NoSuchWebsiteConfiguration"),
+            "GetObjectLegalHold" | "GetObjectRetention" => Call::Without("NoSuchObjectLockConfiguration"),
+            "GetObjectLockConfiguration" => Call::Without("ObjectLockConfigurationNotFoundError"),
+            "GetPublicAccessBlock" => Call::Without("NoSuchPublicAccessBlockConfiguration"),
+            _ => Call::Refused,
+        }
+    }
+
+    fn needs(self) -> Needs {
+        match self {
+            Call::Done(needs) | Call::Public(needs) => needs,
+            Call::Without(_) | Call::Refused => Needs::Entry,
+        }
+    }
+}
+
+impl Needs {
+    fn check(self, user: &User, bucket: &FileStatus) -> S3Result<()> {
+        let (has, why) = match self {
+            Needs::Key => return Ok(()),
+            Needs::Entry | Needs::Passage => (user.may_enter(bucket), "the bucket is not open to you"),
+            Needs::Listing => (user.may(bucket, READ), "what is in the bucket is not yours to see"),
+            Needs::Ownership => (user.name == "root" || user.name == bucket.owner, "the bucket is not yours"),
+        };
+        if has { Ok(()) } else { Err(s3_error!(AccessDenied, "{why}")) }
+    }
+}
+
+pub(super) struct Admission {
+    store: Store,
+    hosts: Hosts,
+    /// Access keys, each with a bucket that was open to it.
+    passed: Fresh<()>,
+}
+
+fn needs_key() -> S3Error {
+    s3_error!(AccessDenied, "only public buckets can be read without a key")
+}
+
+#[async_trait::async_trait]
+impl S3Access for Admission {
+    async fn check(&self, request: &mut S3AccessContext<'_>) -> S3Result<()> {
+        let signer = request.extensions_mut().get().map(|Signer(key)| key.clone());
+        let told = request.extensions_mut().get::<Arc<Told>>().cloned();
+        let key = request.credentials().map(|credentials| credentials.access_key.clone()).or(signer);
+        let (name, bucket) = (request.s3_op().name(), request.s3_path().get_bucket_name());
+        let call = Call::named(name);
+        let user = match (key, bucket, call) {
+            (Some(key), ..) => {
+                let user = self.acting_for(self.store.keys.find(&key).await?.identity());
+                told.inspect(|told| told.is_of(&user.name));
+                if let Some(bucket) = bucket {
+                    let host = host_of(request.headers(), request.uri()).unwrap_or_default();
+                    self.check_bucket((&user, &key), call.needs(), bucket, host).await?;
+                }
+                user
+            }
+            (None, Some(bucket), Call::Public(needs)) => self.stranger(needs, bucket).await?,
+            (None, ..) => return Err(needs_key()),
+        };
+        match call {
+            Call::Done(_) | Call::Public(_) => drop(request.extensions_mut().insert(user)),
+            Call::Without(code) => {
+                let mut error =
+                    S3Error::with_message(S3ErrorCode::Custom(code.into()), "the bucket has none");
+                error.set_status_code(StatusCode::NOT_FOUND);
+                return Err(error);
+            }
+            Call::Refused => return Err(s3_error!(NotImplemented, "this store does not do {name}")),
+        }
+        Ok(())
+    }
+}
+
+impl Admission {
+    pub(super) fn new(store: Store, hosts: Hosts) -> Admission {
+        Admission { store, hosts, passed: Fresh::default() }
+    }
+
+    fn acting_for(&self, identity: Identity) -> User {
+        let Store { cluster, root, .. } = &self.store;
+        let Identity { user: name, groups } = identity.clone();
+        User {
+            cluster: cluster.with_identity(identity),
+            gateway: cluster.clone(),
+            root: root.clone(),
+            name,
+            groups,
+        }
+    }
+
+    async fn check_bucket(
+        &self,
+        (user, key): (&User, &str),
+        needs: Needs,
+        bucket: &str,
+        host: &str,
+    ) -> S3Result<()> {
+        if needs == Needs::Key {
+            return self.hosts.check_new(bucket);
+        }
+        let passage = format!("{key}/{bucket}");
+        if needs == Needs::Passage && self.passed.get(&passage).is_some() {
+            return Ok(());
+        }
+        needs.check(user, &user.bucket(bucket).await.map_err(|error| self.hosts.explain(error, host))?)?;
+        if needs == Needs::Passage {
+            self.passed.put(&passage, ());
+        }
+        Ok(())
+    }
+
+    /// Who has no key is not told which other buckets there are.
+    async fn stranger(&self, needs: Needs, bucket: &str) -> S3Result<User> {
+        match self.store.cluster.stat(self.store.root.bucket(bucket)).await {
+            Ok(status) if status.directory && is_open(&status) => {
+                let user = self.acting_for(Identity { user: NOBODY.into(), groups: Vec::new() });
+                needs.check(&user, &status).map(|()| user)
+            }
+            Err(error) if !is_missing(&error) => Err(refused(error, "")),
+            _ => Err(needs_key()),
+        }
+    }
+}

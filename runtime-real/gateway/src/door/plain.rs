@@ -1,0 +1,153 @@
+//! Requests without their signatures. `s3s` refuses headers that HTTP permits, and these can't be taken away before it has looked at the
+//! signature, which may cover them. So one `s3s` finds out whose a request is, and does nothing else; another one answers what is left of it.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use async_trait::async_trait;
+use axum::http::header::{AUTHORIZATION, CONTENT_RANGE, RANGE};
+use axum::http::{Extensions, HeaderMap, HeaderValue, Method, StatusCode, Uri};
+use futures_util::{StreamExt as _, stream};
+use s3s::dto::{Range, StreamingBlob};
+use s3s::route::S3Route;
+use s3s::service::S3Service;
+use s3s::{Body, HttpRequest, S3Error, S3Request, S3Response, S3Result, TrailingHeaders, s3_error};
+
+use super::asked::is_of_signature;
+use crate::checks::{decoded, pairs};
+use crate::conditions;
+use crate::errors::broken_body;
+use crate::sums::{Claim, Hashing};
+
+/// The access key with which a request was signed.
+#[derive(Clone)]
+pub(super) struct Signer(pub(super) String);
+
+/// Hands requests whose signatures are right, or that have none, to what answers them.
+pub(super) struct Plain(pub(super) S3Service);
+
+/// The one range of bytes that is asked for. Of other units, malformed ones, or several at once, RFC 9110 and S3 give the whole object.
+fn range(headers: &HeaderMap) -> Option<HeaderValue> {
+    let mut lines = headers.get_all(RANGE).iter();
+    let text = lines.next().filter(|_| lines.next().is_none())?.to_str().ok()?.to_ascii_lowercase();
+    Range::parse(&text).ok().and_then(|_| text.parse().ok())
+}
+
+/// An address without what a presigned link has in it.
+fn unsigned(uri: &Uri) -> S3Result<Uri> {
+    let name = |pair: &str| decoded(pair.split('=').next().unwrap_or_default()).to_ascii_lowercase();
+    let kept = uri.query().unwrap_or_default().split('&').filter(|pair| !is_of_signature(&name(pair)));
+    let query = kept.collect::<Vec<_>>().join("&");
+    let address = format!("{}?{query}", uri.path());
+    address.parse().map_err(|_| s3_error!(InvalidURI, "the address can't be read"))
+}
+
+/// What a request says of its body, if that is a document, which `s3s` reads. Objects and parts are checked where they are stored.
+fn of_document(request: &S3Request<Body>) -> S3Result<Option<Claim>> {
+    let query = pairs(request.uri.query().unwrap_or_default());
+    let has = |wanted: &str| query.iter().any(|(name, _)| name == wanted);
+    Ok(if has("delete") || has("tagging") {
+        Some(Claim::of(&request.headers)?)
+    } else if request.method == Method::POST {
+        // The checksums of who completes an upload are those of the object.
+        Some(Claim { md5: Claim::of(&request.headers)?.md5, ..Claim::default() })
+    } else {
+        None
+    })
+}
+
+/// What is wrong with a body: `s3s` would take it for its own fault.
+type Fault = Arc<Mutex<Option<S3Error>>>;
+
+/// The same bytes, which end with an error unless they are those that were hashed and signed.
+fn checked(body: Body, hashing: Option<Hashing>, trailers: Option<TrailingHeaders>, fault: Fault) -> Body {
+    let (mut body, mut hashing) = (StreamingBlob::from(body), hashing);
+    let bytes = stream::poll_fn(move |cx| {
+        body.poll_next_unpin(cx).map(|next| {
+            let error = match next {
+                Some(Ok(bytes)) => {
+                    hashing.iter_mut().for_each(|hashing| hashing.update(&bytes));
+                    return Some(Ok(bytes));
+                }
+                Some(Err(error)) => broken_body(error),
+                None => hashing.take()?.finish(trailers.as_ref()).err()?,
+            };
+            *fault.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);
+            Some(Err(s3_error!(IncompleteBody)))
+        })
+    });
+    StreamingBlob::wrap(bytes).into()
+}
+
+#[async_trait]
+impl S3Route for Plain {
+    fn is_match(&self, _: &Method, _: &Uri, _: &HeaderMap, _: &mut Extensions) -> bool {
+        true
+    }
+
+    /// That is done once it is known which call it is.
+    async fn check_access(&self, _: &mut S3Request<Body>) -> S3Result<()> {
+        Ok(())
+    }
+
+    async fn call(&self, request: S3Request<Body>) -> S3Result<S3Response<Body>> {
+        let hashing = of_document(&request)?.map(Hashing::new).transpose()?;
+        let S3Request {
+            input, method, uri, mut headers, mut extensions, credentials, trailing_headers, ..
+        } = request;
+        conditions::take(&mut headers, &mut extensions)?;
+        match range(&headers) {
+            Some(range) => headers.insert(RANGE, range),
+            None => headers.remove(RANGE),
+        };
+        headers.remove(AUTHORIZATION);
+        if let Some(credentials) = credentials {
+            extensions.insert(Signer(credentials.access_key));
+        }
+        if let Some(trailers) = trailing_headers.clone() {
+            extensions.insert(trailers);
+        }
+        let fault = Fault::default();
+        let mut plain = HttpRequest::new(checked(input, hashing, trailing_headers, fault.clone()));
+        (*plain.method_mut(), *plain.uri_mut()) = (method, unsigned(&uri)?);
+        (*plain.headers_mut(), *plain.extensions_mut()) = (headers, extensions);
+        let answer = self.0.call(plain).await.map_err(|error| s3_error!(InternalError, "{:?}", error))?;
+        if let Some(error) = fault.lock().unwrap_or_else(PoisonError::into_inner).take() {
+            return Err(error);
+        }
+        let (head, body) = answer.into_parts();
+        // `s3s` says so of GET alone.
+        let is_partial = head.status == StatusCode::OK && head.headers.contains_key(CONTENT_RANGE);
+        let status = Some(if is_partial { StatusCode::PARTIAL_CONTENT } else { head.status });
+        Ok(S3Response { output: body, status, headers: head.headers, extensions: head.extensions })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_one_range_of_bytes_is_a_range() {
+        for (asked, is_one) in [
+            ("bytes=0-499", true),
+            ("Bytes=-5", true),
+            ("bytes=7-", true),
+            ("bytes=0-1,4-5", false),
+            ("bytes=5-3", false),
+            ("lines=0-1", false),
+            ("bytes=", false),
+            ("nonsense", false),
+        ] {
+            let headers = HeaderMap::from_iter([(RANGE, HeaderValue::from_static(asked))]);
+            assert_eq!(range(&headers).is_some(), is_one, "{asked}");
+        }
+        assert_eq!(range(&HeaderMap::new()), None);
+    }
+
+    #[test]
+    fn an_address_loses_its_signature_alone() {
+        let signed =
+            "/b/a%20b?X-Amz-Signature=a&response-content-type=text%2Fplain&X-Amz-Date=b".parse().unwrap();
+        assert_eq!(unsigned(&signed).unwrap(), "/b/a%20b?response-content-type=text%2Fplain");
+    }
+}

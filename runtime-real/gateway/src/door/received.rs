@@ -1,0 +1,99 @@
+//! Bodies of requests: their senders may not fall silent, and after an answer both sides must agree on where the next request begins.
+
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use hyper::body::{Body, Frame, Incoming, SizeHint};
+use s3s::StdError;
+use tokio::time::{Instant, Sleep, sleep, timeout_at};
+
+use super::told::Told;
+
+/// So long the next bytes of a request may take. Objects have a limit of their own, which comes first.
+const COMES_WITHIN: Duration = Duration::from_secs(70);
+/// So much is read of the body of a request that has its answer: many clients look for that only after they have sent all.
+const HEARD_OUT: u64 = 16 * 1024 * 1024;
+/// So long the next bytes of such a body may take; without a key, all of them.
+const HEARD_WITHIN: Duration = Duration::from_secs(3);
+
+/// The body of a request. Each clone reads on where another one stopped.
+#[derive(Clone)]
+pub(crate) struct Received(Arc<Mutex<Reading>>, Arc<Told>);
+
+struct Reading {
+    body: Incoming,
+    patience: Pin<Box<Sleep>>,
+    waits: bool,
+    /// Whether its sender waits for `100 Continue`, for all that is known. `hyper` says that when the body is asked for, unless it is empty.
+    is_held_back: bool,
+}
+
+impl Received {
+    /// `is_held_back` if the request has the header `Expect`.
+    pub(crate) fn new(body: Incoming, is_held_back: bool, told: Arc<Told>) -> Received {
+        let reading = Reading { body, patience: Box::pin(sleep(COMES_WITHIN)), waits: false, is_held_back };
+        Received(Arc::new(Mutex::new(reading)), told)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Reading> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Reads what is left once there is an answer. Returns whether the connection is good for another request then. It is not if the sender
+    /// was never told to go on: they may send the body yet, and boto3 takes the next answer for this one's.
+    pub(crate) async fn hear_out(mut self) -> bool {
+        if self.lock().is_held_back {
+            return false;
+        }
+        let (mut heard, mut until) = (0, Instant::now() + HEARD_WITHIN);
+        while heard + self.size_hint().lower() <= HEARD_OUT {
+            if self.is_end_stream() {
+                return true;
+            }
+            match timeout_at(until, std::future::poll_fn(|cx| Pin::new(&mut self).poll_frame(cx))).await {
+                Ok(Some(Ok(frame))) => heard += frame.data_ref().map_or(0, Bytes::len) as u64,
+                Ok(None) => return true,
+                Ok(Some(Err(_))) | Err(_) => return false,
+            }
+            if self.1.has_key() {
+                until = Instant::now() + HEARD_WITHIN;
+            }
+        }
+        false
+    }
+}
+
+impl Body for Received {
+    type Data = Bytes;
+    type Error = StdError;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, StdError>>> {
+        let mut reading = self.lock();
+        if let Poll::Ready(frame) = Pin::new(&mut reading.body).poll_frame(cx) {
+            reading.waits = false;
+            reading.is_held_back &= frame.is_none();
+            self.1.moves();
+            return Poll::Ready(frame.map(|frame| frame.map_err(StdError::from)));
+        }
+        if !reading.waits {
+            reading.waits = true;
+            reading.patience.as_mut().reset(Instant::now() + COMES_WITHIN);
+        }
+        let late = || Some(Err(StdError::from("nothing came for too long")));
+        reading.patience.as_mut().poll(cx).map(|()| late())
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.lock().body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.lock().body.size_hint()
+    }
+}
