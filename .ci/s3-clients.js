@@ -30,7 +30,7 @@ async function main() {
   const requestHandler = { httpAgent: new http.Agent({ lookup }) };
   const byHost = new s3.S3Client({ region, endpoint: `http://gateway.example:${endpoint.port}`, requestHandler });
   for (const Key of ['marker', 'album/cat.jpg']) {
-    await assert.rejects(byHost.send(new s3.PutObjectCommand({ Bucket, Key, Body: '' })), /path-style/);
+    await assert.rejects(byHost.send(new s3.PutObjectCommand({ Bucket, Key, Body: 'x' })), /path-style/);
   }
 
   const listed = await send('ListObjectsV2', { Bucket });

@@ -9,7 +9,7 @@ import re
 import sys
 
 import boto3
-import botocore
+import botocore.session
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
@@ -58,8 +58,9 @@ for key in ["_SUCCESS", "logs/"]:
 # The manual has the calls of the model, each with its request. Later models have more, which is no fault of this build.
 manual = (pathlib.Path(__file__).parent.parent / "docs/s3.md").read_text()
 requests = dict(re.findall(r"^\| `(\w+)` \| `([A-Z]+ /.*?)` \|", manual, re.MULTILINE))
-for name in s3.meta.service_model.operation_names:
-    http = s3.meta.service_model.operation_model(name).http
+model = botocore.session.Session().get_service_model("s3")  # a client changes its own
+for name in model.operation_names:
+    http = model.operation_model(name).http
     path = http["requestUri"].replace("{Bucket}", "bucket").replace("{Key+}", "key")
     if name in requests:
         assert requests[name].startswith(f"{http['method']} {path}"), name
