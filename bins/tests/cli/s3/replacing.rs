@@ -126,6 +126,10 @@ fn a_host_name_stands_for_a_bucket_only_below_a_domain() {
     let in_host = by(&gateway, UrlStyle::VirtualHost, "s3.example", "photos", &ann);
     let refused = in_host.ask(in_host.bucket.put_object(Some(&ann), "2026/y.jpg"), &[], b"mine");
     assert!(refused.status == 404 && refused.text().contains("path-style"), "{refused:?}");
+    assert_eq!(
+        in_host.ask(in_host.bucket.list_objects_v2(Some(&ann)), &[], b"").code(),
+        "400 InvalidRequest"
+    );
     assert_eq!(plain.call("PUT", "/marker?x-id=PutObject", &[], b"").code(), "400 InvalidRequest");
 
     gateway.add_arguments(&["--domain", "s3.example,more.s3.example"]);

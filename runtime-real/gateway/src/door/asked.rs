@@ -234,6 +234,10 @@ pub(super) fn check(request: &Parts, path: &str) -> S3Result<Query> {
                 "the path of this {value} has no bucket and key: {BY_PATH}"
             ));
         }
+        // The list of buckets would be read as that of an empty bucket.
+        if name == "list-type" && level == Level::Root {
+            return Err(s3_error!(InvalidRequest, "the path of this list has no bucket: {BY_PATH}"));
+        }
         if name == "versionId" && !value.is_empty() && value != ONLY_VERSION {
             return Err(s3_error!(NoSuchVersion, "there are no versions"));
         }
