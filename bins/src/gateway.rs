@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::Result;
 use cairn_gateway::{Gateway, GatewayError, GatewayOptions, Serving};
@@ -38,6 +39,9 @@ pub struct GatewayArgs {
     /// Sites whose pages may use it from a browser, such as `https://photos.example`; `*` stands for all.
     #[arg(long, value_name = "ORIGIN[,ORIGIN…]", value_delimiter = ',')]
     allow_origin: Vec<String>,
+    /// HEAD and lists may tell what was so long ago, such as 5s, and what is older while no master leads. S3's clients don't expect that.
+    #[arg(long, value_name = "TIME", value_parser = runtime_real::config::milliseconds)]
+    stale: Option<u64>,
     /// Which log lines appear; `warn,s3=info` has the access log alone.
     #[arg(long, default_value = "info,s3s=off", value_name = "FILTER")]
     log_filter: String,
@@ -101,15 +105,19 @@ async fn serve(args: GatewayArgs, options: ClientOptions) -> Result<()> {
     } else {
         Some(bind("--http-listen", &args.http_listen).await?)
     };
-    let cluster = Cluster::builder().options(options).identity(root()).connect();
+    let client = || Cluster::builder().options(options.clone()).identity(root());
+    let cluster = client().connect();
+    let lagging =
+        args.stale.filter(|ms| *ms > 0).map(|ms| client().stale(Duration::from_millis(ms)).connect());
     let gateway_options =
         GatewayOptions { cluster: cluster.clone(), root: args.root, origins: args.allow_origin };
     let serving = Serving { domains: args.domain, bucket_mode: args.bucket_mode };
-    let gateway =
-        Gateway::start_as(listener, gateway_options, serving).await.map_err(|error| match error {
+    let gateway = Gateway::start_lagging(listener, gateway_options, serving, lagging).await.map_err(
+        |error| match error {
             GatewayError::Domain(_) => Failure::usage(format!("--domain: {error}")).into(),
             error => anyhow::Error::from(error),
-        })?;
+        },
+    )?;
     let gateway = Arc::new(gateway);
     let address = gateway.address();
     tracing::info!("S3 is served on http://{address}");

@@ -357,10 +357,14 @@ impl Daemons {
 
     /// An S3 gateway, which is started.
     pub(crate) fn gateway(&self, name: &str) -> Daemon {
+        self.gateway_with(name, &[])
+    }
+
+    pub(crate) fn gateway_with(&self, name: &str, flags: &[&str]) -> Daemon {
         let mut gateway = Daemon {
             name: name.into(),
             program: env!("CARGO_BIN_EXE_cairn-gateway"),
-            arguments: vec!["--master".into(), self.master.clone()],
+            arguments: [&["--master", &self.master], flags].concat().into_iter().map(String::from).collect(),
             listen: "127.0.0.1:0".into(),
             address: String::new(),
             home: self.home.path().to_owned(),

@@ -266,6 +266,30 @@ fn objects_are_files_through_any_gateway_whoever_dies() {
 }
 
 #[test]
+fn a_gateway_that_may_lag_lists_while_most_masters_are_gone() {
+    let mut cluster = Daemons::start(2);
+    let mut others = cluster.more_masters();
+    for master in &others {
+        cluster.cairn(&["admin", "masters", "add", master.address()]).ok();
+    }
+    let (gateway, ann) = (cluster.gateway_with("gateway", &["--stale", "5s"]), key(&cluster, "ann"));
+    let client = Client::new(&gateway, "photos", Some(&ann));
+    assert_eq!(client.call("PUT", "/photos", &[], b"").status, 200);
+    assert_eq!(client.put("may", "", b"roses").0, 200);
+    assert_eq!(client.get("may"), (200, b"roses".to_vec()), "objects are as they are now");
+
+    // The one that is left is needed for what comes next, and so learns that the object counts.
+    cluster.master_daemon.kill();
+    cluster.cairn(&["mkdir", "/later"]).ok();
+    cluster.cairn(&["mkdir", "/last"]).ok();
+    others[0].kill();
+    let head = client.call("HEAD", "/photos/may", &[], b"");
+    assert_eq!((head.status, head.header("content-length")), (200, Some("5")), "{head:?}");
+    let listed = client.call("GET", "/photos?list-type=2", &[], b"");
+    assert!(listed.text().contains("<Key>may</Key>"), "{listed:?}");
+}
+
+#[test]
 fn nobody_gets_more_than_their_key_allows() {
     let cluster = Daemons::start(2);
     let gateway = cluster.gateway("gateway");

@@ -98,6 +98,16 @@ impl Gateway {
         options: GatewayOptions,
         serving: Serving,
     ) -> Result<Gateway, GatewayError> {
+        Gateway::start_lagging(listener, options, serving, None).await
+    }
+
+    /// The same; HEAD and lists are asked of `lagging`, a client of the same cluster, as root, that takes answers of some age.
+    pub async fn start_lagging(
+        listener: TcpListener,
+        options: GatewayOptions,
+        serving: Serving,
+        lagging: Option<Cluster>,
+    ) -> Result<Gateway, GatewayError> {
         let GatewayOptions { cluster, root, origins } = options;
         let Serving { domains, bucket_mode } = serving;
         let wrong = || domains.iter().find(|domain| Hosts::new(&[(*domain).clone()]).is_none());
@@ -108,7 +118,10 @@ impl Gateway {
         let (address, stop) = (listener.local_addr()?, CancellationToken::new());
         let (keys, counts) = (store.keys.clone(), Arc::new(Counts::default()));
         tokio::spawn(sweep(store.clone(), stop.clone()));
-        let door = Arc::new(Door::new(store, hosts, origins, counts.clone()));
+        let to = |store| Door::new(store, hosts.clone(), origins.clone(), counts.clone());
+        let mut door = to(store);
+        door.lagging = lagging.map(|cluster| Box::new(to(Store::new(cluster, &root, bucket_mode))));
+        let door = Arc::new(door);
         let (ended, serving) = (CancellationToken::new(), serve(listener, door, stop.clone()));
         let guard = ended.clone().drop_guard();
         let serving = tokio::spawn(async move {

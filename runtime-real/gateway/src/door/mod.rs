@@ -18,9 +18,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use axum::http::HeaderValue;
 use axum::http::header::{CONNECTION, EXPECT};
 use axum::http::request::Parts;
+use axum::http::{HeaderValue, Method};
 use hyper::body::Incoming;
 use s3s::config::{S3Config, StaticConfigProvider};
 use s3s::service::{S3Service, S3ServiceBuilder};
@@ -63,6 +63,8 @@ pub(crate) struct Door {
     hosts: Hosts,
     origins: Origins,
     counts: Arc<Counts>,
+    /// For HEAD and lists, where answers of some age will do. It remembers keys for itself: what it believes of one lets nobody write.
+    pub(crate) lagging: Option<Box<Door>>,
 }
 
 /// What is behind the `s3s` that looks at signatures.
@@ -91,7 +93,7 @@ impl Door {
         let mut signatures = S3ServiceBuilder::new(NoCalls);
         signatures.set_route(Plain(calls.clone()));
         let signatures = build(signatures, S3Config::default());
-        Door { signatures, calls, store, hosts, origins: Origins(origins), counts }
+        Door { signatures, calls, store, hosts, origins: Origins(origins), counts, lagging: None }
     }
 
     /// Answers a request, and says so: the access log is at the level INFO of the target `s3`. An answer to somebody without a key is one of
@@ -150,8 +152,9 @@ impl Door {
         let (mut head, body) = request.into_parts();
         let body = Body::http_body(body);
         let (refuses, refused) = oneshot::channel();
+        let door = self.lagging.as_deref().filter(|_| self.only_looks(&head)).unwrap_or(self);
         let answer = async {
-            let service = if forms::is_form(&head) { &self.calls } else { &self.signatures };
+            let service = if forms::is_form(&head) { &door.calls } else { &door.signatures };
             match self.examine(&mut head, body, refuses).await {
                 Ok(body) => service.call(HttpRequest::from_parts(head, body)).await,
                 Err(error) => refusal(error),
@@ -161,8 +164,16 @@ impl Door {
             biased;
             answer = answer => answer,
             Ok(error) = refused => refusal(error),
-            error = self.no_master(told) => refusal(error),
+            error = door.no_master(told) => refusal(error),
         }
+    }
+
+    /// Whether it is a HEAD, or a GET that names no object.
+    fn only_looks(&self, head: &Parts) -> bool {
+        let path = self.hosts.path(head);
+        // A slash that is written as an escape begins a key, too.
+        let has_key = path.contains('%') || path.splitn(3, '/').nth(2).is_some_and(|key| !key.is_empty());
+        head.method == Method::HEAD || head.method == Method::GET && !has_key
     }
 
     /// Returns the body for `s3s`. What turns out to be wrong with that later goes to `refuses`.
