@@ -166,7 +166,7 @@ pub struct Piece {
 /// One change of a file.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Edit {
-    #[prost(oneof = "edit::Body", tags = "1, 2, 3, 4, 5, 6, 7")]
+    #[prost(oneof = "edit::Body", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
     pub body: ::core::option::Option<edit::Body>,
 }
 /// Nested message and enum types in `Edit`.
@@ -239,6 +239,14 @@ pub mod edit {
         #[prost(uint64, tag = "2")]
         pub holder: u64,
     }
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Stamp {
+        #[prost(uint64, tag = "1")]
+        pub file: u64,
+        /// Milliseconds since the Unix epoch.
+        #[prost(uint64, tag = "2")]
+        pub modified: u64,
+    }
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Body {
         #[prost(message, tag = "1")]
@@ -255,6 +263,8 @@ pub mod edit {
         Move(Move),
         #[prost(message, tag = "7")]
         Guard(Guard),
+        #[prost(message, tag = "8")]
+        Stamp(Stamp),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

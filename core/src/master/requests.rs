@@ -338,6 +338,7 @@ impl Master {
         let checked = if settled { self.catalog.check(&change) } else { Catalog::check_bounds(&change) };
         let checked = checked
             .and_then(|()| self.check_leaver(&change))
+            .and_then(|()| self.catalog.check_of_mount(&change))
             .and_then(|()| self.catalog.check_reach(&change));
         if let Err(error) = checked {
             self.clients.refused.remember(asked.0, asked.1, Err(error.clone()), self.clients.requests);

@@ -94,6 +94,14 @@ pub enum Edit {
         /// See [`MasterRequest::SetLock`](crate::message::MasterRequest::SetLock).
         holder: FileId,
     },
+    /// The edits of the file before this one were made at that time, however long they were on their way. From
+    /// [`levels::JOINED`](crate::master::levels::JOINED) on.
+    Stamp {
+        /// The file.
+        file: FileId,
+        /// When, by the writer's clock.
+        modified: UnixMs,
+    },
 }
 
 impl Edit {
@@ -105,6 +113,7 @@ impl Edit {
             | Edit::Fill { file, .. }
             | Edit::Move { file, .. }
             | Edit::Guard { file, .. }
+            | Edit::Stamp { file, .. }
             | Edit::Cut { file, .. } => Some(*file),
             Edit::Make { .. } => None,
         }
@@ -118,7 +127,7 @@ impl Edit {
             | Edit::Fill { piece, .. }
             | Edit::Move { piece, .. } => Some(piece),
             Edit::Make { piece, .. } => piece.as_ref(),
-            Edit::Guard { .. } | Edit::Cut { .. } => None,
+            Edit::Guard { .. } | Edit::Cut { .. } | Edit::Stamp { .. } => None,
         }
     }
 
@@ -130,7 +139,7 @@ impl Edit {
             | Edit::Fill { piece, .. }
             | Edit::Move { piece, .. } => Some(piece),
             Edit::Make { piece, .. } => piece.as_mut(),
-            Edit::Guard { .. } | Edit::Cut { .. } => None,
+            Edit::Guard { .. } | Edit::Cut { .. } | Edit::Stamp { .. } => None,
         }
     }
 }

@@ -193,6 +193,7 @@ fn edit() -> impl Strategy<Value = Edit> {
         build!(Edit::Fill { file: file(), length: any::<u64>(), piece: piece() }),
         build!(Edit::Cut { file: file(), length: any::<u64>() }),
         build!(Edit::Guard { file: file(), holder: file() }),
+        build!(Edit::Stamp { file: file(), modified: any::<u64>().prop_map(UnixMs) }),
         build!(Edit::Move {
             file: file(),
             offset: any::<u64>(),

@@ -166,6 +166,7 @@ variants! {
     Fill(proto::edit::Fill) { file, length, piece }
     Cut(proto::edit::Cut) { file, length }
     Guard(proto::edit::Guard) { file, holder }
+    Stamp(proto::edit::Stamp) { file, modified }
     Move(proto::edit::Move) { file, offset, chunk, from, piece, keep }
     Make(proto::edit::Make) { path, replace, mode, modified, piece }
 }
