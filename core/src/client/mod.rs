@@ -34,6 +34,7 @@ use crate::config::ClientConfig;
 use crate::error::ClientError;
 use crate::id::{Address, ChunkId, FileId, HandleId, UploadId};
 use crate::message::{FileStatus, Identity, MasterReply, MasterRequest, StorageOptions};
+use crate::time::UnixMs;
 
 /// What a client is built from.
 #[derive(Clone, Debug)]
@@ -211,6 +212,11 @@ pub enum FileEdit {
         data: Bytes,
         /// Whether the old place stays for a while.
         keep: bool,
+    },
+    /// The changes before this one were made at that time: see [`Edit::Stamp`](crate::message::Edit::Stamp).
+    Stamp {
+        /// When.
+        modified: UnixMs,
     },
 }
 

@@ -15,6 +15,7 @@ use super::machine::{Client, unexpected};
 use super::retry::pause;
 use super::timers::Sleeper;
 use super::{ClientResponse, ClientResult, FileEdit};
+use crate::config::MAX_PARTS;
 use crate::error::{ClientError, MasterError};
 use crate::id::{CallId, ChunkId, ExclusiveWriter, FileId, HandleId, UploadId, WriterId};
 use crate::machine::Effects;
@@ -44,6 +45,8 @@ const UNKNOWN: Span = Span::from_ms(60_000);
 /// What a file lacks is filled with pieces of at least so many zeros, and at the most so many pieces as long as records allow it.
 const LEAST_ZEROS: u64 = 4_096;
 const MOST_FILLS: u64 = 4_096;
+/// One record of the master's takes no more than twice so many. It has the others wait, and the steps that are done cost nothing again.
+const FILLS_AT_ONCE: u64 = 100_000;
 
 /// All packs of a client.
 #[derive(Debug, Default)]
@@ -190,7 +193,10 @@ impl Client {
         effects: &mut Effects<ClientResult>,
     ) {
         let only = self.packs.alone.then_some(job.file);
-        let is_zeros = job.changes.iter().all(|change| matches!(change, FileEdit::Grow { .. }));
+        let is_zeros = job.changes.iter().any(|change| matches!(change, FileEdit::Grow { .. }))
+            && job.changes.iter().all(|change| {
+                matches!(change, FileEdit::Grow { .. } | FileEdit::Guard { .. } | FileEdit::Stamp { .. })
+            });
         let found = self.find_pack(&identity, options, (only, is_zeros));
         let number = found.unwrap_or_else(|| self.add_pack(now, identity, options, (only, is_zeros)));
         if let Some(pack) = self.packs.packs.get_mut(&number) {
@@ -665,7 +671,14 @@ fn parts_of(file: FileId, change: &FileEdit, record_bytes: u64) -> Vec<Part> {
             let missing = length.saturating_sub(*from);
             let zeros = (missing / MOST_FILLS).next_power_of_two().max(LEAST_ZEROS).min(missing.max(1));
             let bytes = Bytes::from(alloc::vec![0; zeros.min(record_bytes) as usize]);
-            Vec::from([Part { edit: Edit::Fill { file, length: *length, piece: piece(&bytes) }, bytes }])
+            // What no file can take is refused as a whole.
+            let step = FILLS_AT_ONCE * bytes.len() as u64;
+            let steps = if missing / bytes.len() as u64 > MAX_PARTS { 1 } else { missing.div_ceil(step) };
+            let fill = |length| Part {
+                edit: Edit::Fill { file, length, piece: piece(&bytes) },
+                bytes: bytes.clone(),
+            };
+            (1..steps).map(|done| from + done * step).chain([*length]).map(fill).collect()
         }
         FileEdit::Move { offset, chunk, at, data, keep } => {
             let parts = cut(data).into_iter().map(|(skip, bytes)| {
@@ -686,6 +699,9 @@ fn parts_of(file: FileId, change: &FileEdit, record_bytes: u64) -> Vec<Part> {
         }
         FileEdit::Guard { holder } => {
             Vec::from([Part { edit: Edit::Guard { file, holder: *holder }, bytes: Bytes::new() }])
+        }
+        FileEdit::Stamp { modified } => {
+            Vec::from([Part { edit: Edit::Stamp { file, modified: *modified }, bytes: Bytes::new() }])
         }
         FileEdit::Cut { length } => {
             Vec::from([Part { edit: Edit::Cut { file, length: *length }, bytes: Bytes::new() }])

@@ -1,14 +1,16 @@
 //! The files that the kernel knows by number, and where they are.
 //!
 //! The kernel finds a file by its name once, and asks by number from then on. Numbers are those that the cluster has for files, whatever becomes of
-//! their names and contents. What is new in a directory is asked for by path, so each file is known by the directory that it was found in, and
-//! moves with that.
+//! their names and contents. Each file is also known by the directory that it was found in, and moves with that: masters of earlier releases
+//! are asked by path.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use sha2::{Digest, Sha256};
 
+use super::Cached;
 use crate::config::MAX_PATH_BYTES;
 use crate::id::FileId;
 use crate::message::{FileKind, FileStatus};
@@ -42,6 +44,8 @@ pub struct Known {
     pub changed: UnixMs,
     /// How many names lead to it.
     pub names: u32,
+    /// Whether it may have holes.
+    pub is_sparse: bool,
 }
 
 impl Known {
@@ -59,16 +63,29 @@ impl Known {
             modified: status.modified,
             changed: status.changed.max(status.modified),
             names: status.names,
+            // Nobody knows the checksum of what was filled up.
+            is_sparse: status.crc == 0 && status.extents > 1,
         }
+    }
+
+    /// The number of its content and its length: of two sights the greater is the later one.
+    pub fn version(&self) -> (FileId, u64) {
+        (self.content, self.length)
     }
 
     /// The newer one of two sights: a listing may be older than the last look.
     fn newest(self, before: Known) -> Known {
-        let is_older = !self.directory && (self.content, self.length) < (before.content, before.length);
+        let is_older = !self.directory && self.version() < before.version();
+        let Known { content, length, modified, is_sparse, .. } = before;
         match is_older {
-            true => {
-                Known { content: before.content, length: before.length, modified: before.modified, ..self }
-            }
+            true => Known {
+                content,
+                length,
+                modified,
+                is_sparse,
+                changed: self.changed.max(before.changed),
+                ..self
+            },
             false => self,
         }
     }
@@ -91,8 +108,18 @@ struct Node {
     lookups: u64,
     /// Handles that are open.
     open: u32,
-    /// Somebody else has changed its content since it was opened last.
-    is_changed: bool,
+    cached: Cached,
+}
+
+impl Node {
+    fn new(known: Known) -> Node {
+        Node { places: Vec::new(), known, lookups: 0, open: 0, cached: Cached::new(known.version()) }
+    }
+}
+
+/// Of which snapshot, or list of them, a number is; 0 of the present.
+fn snapshot_of(number: u64) -> u64 {
+    number >> FileId::SNAPSHOT_BIT
 }
 
 /// What the kernel was told of and may ask for.
@@ -102,14 +129,16 @@ pub struct Nodes {
     nodes: BTreeMap<u64, Node>,
     /// What was found at each place.
     places: BTreeMap<Place, u64>,
+    /// What snapshots are called, by their numbers, of which there are some thousands.
+    snapshots: BTreeMap<u64, Arc<str>>,
 }
 
 impl Nodes {
     /// Of a mount of the directory `root`.
     pub fn new(root: &str, known: Known) -> Nodes {
         let root: Arc<str> = root.trim_end_matches('/').into();
-        let node = Node { places: Vec::new(), known, lookups: 1, open: 0, is_changed: false };
-        Nodes { root, nodes: BTreeMap::from([(ROOT, node)]), places: BTreeMap::new() }
+        let nodes = BTreeMap::from([(ROOT, Node::new(known))]);
+        Nodes { root, nodes, places: BTreeMap::new(), snapshots: BTreeMap::new() }
     }
 
     /// How many there are.
@@ -153,6 +182,33 @@ impl Nodes {
         (path.len() <= MAX_PATH_BYTES).then_some(path)
     }
 
+    /// In which directory a file was found last, and by which name.
+    pub fn place(&self, number: u64) -> Option<(u64, Arc<str>)> {
+        self.nodes.get(&number)?.places.last().cloned()
+    }
+
+    /// The number that programs are shown for a file. Backups read again what has another one than the night before, and `cp` and `diff` take what has
+    /// the same for one and the same. So a file has one number in all snapshots for as long as nothing about it changes, a directory in all of one
+    /// name, and neither has that of the present.
+    pub fn shown(&self, number: u64, known: &Known) -> u64 {
+        let name = self.snapshots.get(&snapshot_of(number));
+        if snapshot_of(number) == 0 || known.directory && name.is_none() {
+            return number;
+        }
+        let mut sum = Sha256::new_with_prefix(FileId(number).of_present().0.to_le_bytes());
+        match name.filter(|_| known.directory) {
+            Some(name) => sum.update(name.as_bytes()),
+            None => {
+                for figure in [known.content.of_present().0, known.length, known.modified.0, known.changed.0]
+                {
+                    sum.update(figure.to_le_bytes());
+                }
+            }
+        }
+        let mixed = sum.finalize().iter().take(8).fold(0, |mixed, byte| mixed << 8 | u64::from(*byte));
+        mixed >> 2 | 1 << 62
+    }
+
     /// What was found at a place last.
     pub fn at(&self, directory: u64, name: &str) -> Option<u64> {
         self.places.get(&(directory, name.into())).copied()
@@ -170,9 +226,10 @@ impl Nodes {
 
     /// The kernel is told that a name in a directory leads to this file.
     pub fn found(&mut self, number: u64, directory: u64, name: &str, seen: Known) -> Known {
-        let fresh = || Node { places: Vec::new(), known: seen, lookups: 0, open: 0, is_changed: false };
-        let node = self.nodes.entry(number).or_insert_with(fresh);
-        node.is_changed |= seen.content > node.known.content;
+        if ![0, snapshot_of(number)].contains(&snapshot_of(directory)) {
+            self.snapshots.insert(snapshot_of(number), name.into());
+        }
+        let node = self.nodes.entry(number).or_insert_with(|| Node::new(seen));
         node.known = seen.newest(node.known);
         node.lookups += 1;
         let known = node.known;
@@ -186,13 +243,17 @@ impl Nodes {
             self.found(number, directory, name, seen);
             return;
         }
-        let fresh = || Node { places: Vec::new(), known: seen, lookups: 0, open: 0, is_changed: false };
-        self.nodes.entry(number).or_insert_with(fresh).lookups += 1;
+        self.nodes.entry(number).or_insert_with(|| Node::new(seen)).lookups += 1;
     }
 
-    /// Whether somebody else has changed the file's content since this was asked last.
-    pub fn was_changed(&mut self, number: u64) -> bool {
-        self.nodes.get_mut(&number).is_some_and(|node| core::mem::take(&mut node.is_changed))
+    /// What the kernel keeps of a file.
+    pub fn cached(&mut self, number: u64) -> Option<&mut Cached> {
+        self.nodes.get_mut(&number).map(|node| &mut node.cached)
+    }
+
+    /// How many handles of it are open.
+    pub fn handles(&self, number: u64) -> u32 {
+        self.nodes.get(&number).map_or(0, |node| node.open)
     }
 
     /// A name leads to this file.
@@ -237,10 +298,15 @@ impl Nodes {
         }
     }
 
+    /// Somebody else has taken a name away. Returns whether it was known.
+    pub fn vanished(&mut self, directory: u64, name: &str) -> bool {
+        let place: Place = (directory, name.into());
+        self.places.remove(&place).inspect(|number| self.lose(*number, &place)).is_some()
+    }
+
     /// The file was seen again.
     pub fn seen(&mut self, number: u64, seen: Known) -> Known {
         let Some(node) = self.nodes.get_mut(&number) else { return seen };
-        node.is_changed |= seen.content > node.known.content;
         node.known = seen.newest(node.known);
         node.known
     }
@@ -252,10 +318,16 @@ impl Nodes {
         Some(node.known)
     }
 
-    /// The file has these bytes now.
-    pub fn written(&mut self, number: u64, (content, length): (FileId, u64)) {
-        if let Some(node) = self.nodes.get_mut(&number) {
-            (node.known.content, node.known.length) = (content, length);
+    /// These bytes are stored of a file, unless later ones are known. `written`: when, if they came of a change by this machine.
+    pub fn stored(&mut self, number: u64, version: (FileId, u64), written: Option<UnixMs>) {
+        let Some(Node { known, cached, .. }) = self.nodes.get_mut(&number) else { return };
+        if written.is_some() {
+            cached.sent(version.0);
+        }
+        if version > known.version() {
+            (known.content, known.length) = version;
+            known.modified = written.unwrap_or(known.modified);
+            known.changed = known.changed.max(known.modified);
         }
     }
 
@@ -312,6 +384,7 @@ mod tests {
             modified: UnixMs(0),
             changed: UnixMs(0),
             names: 1,
+            is_sparse: false,
         }
     }
 
@@ -377,9 +450,6 @@ mod tests {
         nodes.forget(5, 1);
         nodes.forget(9, 2);
         assert_eq!(nodes.len(), 1);
-        nodes.found(9, ROOT, "x", known(1));
-        nodes.found(9, ROOT, "x", Known { content: FileId(10), ..known(1) });
-        assert_eq!([nodes.was_changed(9), nodes.was_changed(9)], [true, false]);
     }
 
     #[test]
@@ -404,7 +474,7 @@ mod tests {
         // It was cut.
         let cut = Known { content: FileId(10), ..known(3) };
         assert_eq!((nodes.seen(7, cut), nodes.newest(7, known(120)).length), (cut, 3));
-        nodes.written(7, (FileId(11), 8));
+        nodes.stored(7, (FileId(11), 8), None);
         assert_eq!(nodes.newest(7, cut).length, 8);
     }
 }

@@ -1,30 +1,29 @@
 //! Files that are changed in place: bytes written anywhere, cut and added.
 
-use std::collections::VecDeque;
+mod holes;
+mod mounted;
+mod sending;
+mod stream;
+
+pub use stream::FileStream;
+
 use std::future::{Future, IntoFuture};
-use std::io::{self, SeekFrom};
 use std::pin::Pin;
-use std::sync::{Arc, PoisonError};
-use std::task::{Context, Poll, ready};
+use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use cairn_core::client::{Caller, ClientRequest, ClientResponse, FileEdit};
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::FileId;
 use cairn_core::message::{FileKind, FileStatus, MasterReply, MasterRequest, StorageOptions};
-use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite, ReadBuf};
+use cairn_core::mount::Held;
 use tokio::sync::Mutex;
-use tokio::task::{JoinError, JoinHandle};
 
-use super::{Cluster, FileReader, Result, io_error};
+use super::{Cluster, FileReader, Result};
 
-/// What was written is sent once there is so much of it.
-const HELD_BYTES: usize = 8 << 20;
-/// Writes that follow each other are sent as one, up to so many bytes.
+/// What is longer is taken in pieces.
 const PIECE_BYTES: usize = 1 << 20;
-/// The master takes 1,000 changes at once. A write may need zeros before it, and be cut into chunks.
-const MOST_WRITES: usize = 300;
 /// A read begins anew so often if the content is another one each time.
 const TRIES: u32 = 5;
 /// What others have changed shows after this time at the latest.
@@ -119,20 +118,26 @@ impl File {
             true => self::status(cluster.master(MasterRequest::StatFile { file: status.node }).await?),
             false => status,
         };
-        let (node, storage) = (status.node, (status.replication, quorum.min(status.replication)));
         let state = State {
-            length: status.length,
-            content: status.id,
+            stored: (status.id, status.length),
+            stamp: None,
             looked: Instant::now(),
-            written: VecDeque::new(),
-            held: 0,
-            reader: None,
-            failed: None,
-            guard: None,
+            held: Held::default(),
             unsent: None,
+            guard: None,
+            failed: None,
+            failures: 0,
+            mounted: None,
         };
-        let shown = std::sync::Mutex::new(state.shown());
-        Ok(File { cluster, node, storage, state: Mutex::new(state), shown })
+        Ok(File {
+            cluster,
+            node: status.node,
+            storage: (status.replication, quorum.min(status.replication)),
+            state: std::sync::Mutex::new(state),
+            turn: Mutex::default(),
+            reader: Mutex::default(),
+            zeros: std::sync::Mutex::default(),
+        })
     }
 }
 
@@ -156,176 +161,134 @@ pub struct File {
     node: FileId,
     /// Replicas, and how many of them must hold what is written.
     storage: (u8, u8),
-    state: Mutex<State>,
-    /// What is known of it, also while something is sent.
-    shown: std::sync::Mutex<Shown>,
-}
-
-#[derive(Clone, Debug)]
-struct Shown {
-    content: FileId,
-    end: u64,
-    unsent: Option<(Instant, SystemTime)>,
-    is_failed: bool,
+    state: std::sync::Mutex<State>,
+    /// One change is on its way at a time. Meanwhile others write, and read.
+    turn: Mutex<()>,
+    reader: Mutex<Option<Arc<FileReader>>>,
+    zeros: std::sync::Mutex<holes::Zeros>,
 }
 
 #[derive(Debug)]
 struct State {
-    /// The file's length and content, as far as is known, without what was not sent.
-    length: u64,
-    content: FileId,
+    /// The file's content and length, as far as is known, without what is held.
+    stored: (FileId, u64),
+    /// When that was written, if through this `File`.
+    stamp: Option<SystemTime>,
     looked: Instant,
-    /// Written and not sent, in order; without a place at the end.
-    written: VecDeque<(Option<u64>, BytesMut)>,
-    held: usize,
-    reader: Option<Arc<FileReader>>,
-    failed: Option<ClientError>,
+    held: Held,
+    /// Since when something is held, and when the last of it was written.
+    unsent: Option<(Instant, SystemTime)>,
     /// The pack with which the locks end under which this is changed.
     guard: Option<FileId>,
-    /// Since when something is written and not sent, and when the last of it was written.
-    unsent: Option<(Instant, SystemTime)>,
+    /// Why what was written could not be sent when that was tried last, and how often it could not.
+    failed: Option<ClientError>,
+    failures: u64,
+    mounted: Option<mounted::Mounted>,
 }
 
 impl State {
     /// How long the file is with what was written.
     fn end(&self) -> u64 {
-        self.written
-            .iter()
-            .fold(self.length, |end, (offset, bytes)| end.max(offset.unwrap_or(end) + bytes.len() as u64))
+        self.held.end(self.stored.1)
     }
 
-    /// Whether what was written and not sent may be among these bytes.
+    /// Whether what is held may be among these bytes.
     fn covers(&self, offset: u64, length: usize) -> bool {
-        let end = offset.saturating_add(length as u64);
-        let is_there = |(at, bytes): &(Option<u64>, BytesMut)| match at {
-            Some(at) => *at < end && offset < at + bytes.len() as u64,
-            None => true,
-        };
-        end > self.length && !self.written.is_empty() || self.written.iter().any(is_there)
+        let is_beyond = offset.saturating_add(length as u64) > self.stored.1;
+        !self.held.is_empty()
+            && (is_beyond || self.held.has_appends() || !self.held.within(offset, length).0.is_empty())
     }
 
-    fn hold(&mut self, offset: Option<u64>, bytes: &[u8]) {
-        if bytes.is_empty() {
-            return;
+    /// Something was written just now, or is not held any more.
+    fn note_held(&mut self, is_written: bool) {
+        if is_written {
+            self.unsent =
+                Some((self.unsent.map_or_else(Instant::now, |(since, _)| since), SystemTime::now()));
         }
-        let since = self.unsent.map_or_else(Instant::now, |(since, _)| since);
-        self.unsent = Some((since, SystemTime::now()));
-        let follows = self.written.back_mut().filter(|(at, before)| {
-            let is_next = match (*at, offset) {
-                (Some(at), Some(offset)) => at + before.len() as u64 == offset,
-                (at, offset) => at == offset,
-            };
-            is_next && before.len() + bytes.len() <= PIECE_BYTES
-        });
-        match follows {
-            Some((_, before)) => before.extend_from_slice(bytes),
-            None => self.written.push_back((offset, BytesMut::from(bytes))),
-        }
-        self.held += bytes.len();
+        self.unsent.take_if(|_| self.held.is_empty());
     }
 
-    fn shown(&self) -> Shown {
-        Shown {
-            content: self.content,
-            end: self.end(),
-            unsent: self.unsent,
-            is_failed: self.failed.is_some(),
+    /// The master has said how the file is. When it was asked, `before` was known: what has become known since may be later.
+    fn hear(&mut self, before: (FileId, u64), now: (FileId, u64)) {
+        if now != self.stored && (self.stored == before || now > self.stored) {
+            (self.stored, self.stamp) = (now, None);
         }
+        self.looked = Instant::now();
     }
 
     fn check(&self) -> Result<()> {
-        self.failed.clone().map_or(Ok(()), Err)
+        self.failed.clone().filter(|_| self.mounted.is_none()).map_or(Ok(()), Err)
     }
 }
 
 impl File {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Reads `length` bytes at `offset`, fewer at the file's end. What was written there through this `File` before is sent first, so others see it,
     /// too.
     pub async fn read_at(&self, offset: u64, length: usize) -> Result<Bytes> {
-        let mut tries = 0;
-        loop {
-            let reader = {
-                let mut state = self.state.lock().await;
-                state.check()?;
-                if state.covers(offset, length) {
-                    self.send(&mut state).await?;
-                }
-                self.reader(&mut state, tries > 0).await
-            };
-            let read = match reader {
-                Ok(reader) => reader.read_at(offset, length).await,
-                Err(error) => Err(error),
-            };
-            match read {
-                // Its content was changed meanwhile.
-                Err(_) if tries < TRIES => tries += 1,
-                read => return read,
-            }
+        self.state().check()?;
+        if self.state().covers(offset, length) {
+            self.sync().await?;
         }
+        self.read_stored(offset, length).await
     }
 
     /// Writes all of `bytes` at `offset`, whatever is there. Between the file's end and `offset` there are zeros then. A future that is dropped may
     /// have written them or not, but never a part.
     pub async fn write_at(&self, offset: u64, bytes: impl Into<Bytes>) -> Result<()> {
-        let mut state = self.state.lock().await;
-        state.check()?;
         let bytes = bytes.into();
         if offset.checked_add(bytes.len() as u64).is_none() {
             let text = format!("{} bytes at {offset} are beyond the end of any file", bytes.len());
             return Err(ClientError::Master(MasterError::InvalidArgument(text)));
         }
-        state.hold(Some(offset), &bytes);
-        self.show(&state);
-        if state.held >= HELD_BYTES { self.send(&mut state).await } else { Ok(()) }
+        self.write(|held| held.write(Some(offset), &bytes)).await
     }
 
     /// Writes `bytes` where the file ends when they are sent, whoever else does the same: for many of them in a row, where [`File::append`] waits for
     /// each. One call's bytes stay together.
     pub async fn write_end(&self, bytes: impl Into<Bytes>) -> Result<()> {
-        let mut state = self.state.lock().await;
-        state.check()?;
-        for piece in bytes.into().chunks(PIECE_BYTES) {
-            state.hold(None, piece);
-        }
-        self.show(&state);
-        if state.held >= HELD_BYTES { self.send(&mut state).await } else { Ok(()) }
+        let bytes = bytes.into();
+        self.write(|held| held.write(None, &bytes)).await
+    }
+
+    async fn write(&self, hold: impl FnOnce(&mut Held)) -> Result<()> {
+        let is_full = {
+            let mut state = self.state();
+            state.check()?;
+            hold(&mut state.held);
+            state.note_held(true);
+            state.held.weight() > 0
+        };
+        if is_full { self.sync().await } else { Ok(()) }
     }
 
     /// Adds `bytes` at the end, whoever else does the same, for everybody to see at once. Returns where they are. A future that is dropped may have
     /// added them or not.
     pub async fn append(&self, bytes: impl Into<Bytes>) -> Result<u64> {
-        let mut state = self.state.lock().await;
-        self.send(&mut state).await?;
-        let data = bytes.into();
+        let (data, _turn) = (bytes.into(), self.sent().await?);
         if data.is_empty() {
-            return Ok(state.length);
+            return Ok(self.state().stored.1);
         }
-        self.change(&mut state, Vec::from([FileEdit::Append { data }])).await
+        let added = self.change(Vec::from([FileEdit::Append { data }]), SystemTime::now(), |_| {}).await;
+        added.inspect_err(|error| self.state().fail(error))
     }
 
     /// Cuts the file, or adds zeros, so that it has `length` bytes, for everybody at once.
     pub async fn set_len(&self, length: u64) -> Result<()> {
-        let mut state = self.state.lock().await;
-        self.send(&mut state).await?;
-        self.look(&mut state).await?;
-        let edit = match length < state.length {
-            true => FileEdit::Cut { length },
-            false => FileEdit::Grow { from: state.length, length },
-        };
-        let changed = self.change(&mut state, Vec::from([edit])).await;
-        if changed.is_err() {
-            // All that was written is stored, so nothing is lost that somebody would have to hear of.
-            state.failed = None;
-            self.show(&state);
-        }
-        changed.map(drop)
+        // All that was written is stored then, so an error loses nothing that somebody would have to hear of later.
+        let _turn = self.sent().await?;
+        let (_, from) = self.look().await?;
+        let edit = if length <= from { FileEdit::Cut { length } } else { FileEdit::Grow { from, length } };
+        self.change(Vec::from([edit]), SystemTime::now(), |_| {}).await.map(drop)
     }
 
     /// Waits until all that was written is stored and seen by everybody. If that can't be done, the error stays: the file has to be opened again, and
     /// what was written since the last `sync` may be there or not.
     pub async fn sync(&self) -> Result<()> {
-        let mut state = self.state.lock().await;
-        self.send(&mut state).await
+        self.sent().await.map(drop)
     }
 
     /// The same, and then nothing more can be done.
@@ -335,49 +298,39 @@ impl File {
 
     /// The file's length in bytes now, with what was written through this `File`.
     pub async fn len(&self) -> Result<u64> {
-        let mut state = self.state.lock().await;
-        if state.looked.elapsed() >= KNOWN {
-            self.look(&mut state).await?;
+        if self.state().looked.elapsed() >= KNOWN {
+            self.look().await?;
         }
-        Ok(state.end())
+        Ok(self.state().end())
     }
 
     /// From now on changes are made only while this pack of the caller's lives, with which its locks of the file end: see
     /// [`MasterRequest::SetLock`].
     pub async fn guard(&self, holder: Option<FileId>) {
-        self.state.lock().await.guard = holder;
-    }
-
-    fn show(&self, state: &State) {
-        *self.shown.lock().unwrap_or_else(PoisonError::into_inner) = state.shown();
-    }
-
-    fn shown(&self) -> Shown {
-        self.shown.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.state().guard = holder;
     }
 
     /// Since when something is written and not sent, if anything is, and when the last of it was written.
     pub fn unsent(&self) -> Option<(Instant, SystemTime)> {
-        self.shown().unsent
+        self.state().unsent
     }
 
     /// Whether an error stays until the file is opened again.
     pub fn is_failed(&self) -> bool {
-        self.shown().is_failed
+        self.state().check().is_err()
     }
 
     /// Asks the cluster how the file is now, whatever is known. Returns the number of its content, which another one has as soon as bytes are
     /// taken away or written over, and its length.
     pub async fn refresh(&self) -> Result<(FileId, u64)> {
-        let mut state = self.state.lock().await;
-        self.look(&mut state).await?;
-        Ok((state.content, state.end()))
+        self.look().await?;
+        Ok(self.seen())
     }
 
     /// The content and the length that were seen last.
     pub fn seen(&self) -> (FileId, u64) {
-        let shown = self.shown();
-        (shown.content, shown.end)
+        let state = self.state();
+        (state.stored.0, state.end())
     }
 
     /// The file's number, whatever becomes of its name and content: [`FileStatus::node`].
@@ -385,230 +338,57 @@ impl File {
         self.node
     }
 
-    /// Sends what was written. What is not known to be stored stays, and is sent again by the next call.
-    async fn send(&self, state: &mut State) -> Result<()> {
-        state.check()?;
-        let mut is_again = false;
-        while let Some((first, _)) = state.written.front() {
-            // What is refused may be sent again, but not with bytes for the end: they could be there twice.
-            let is_placed = first.is_some();
-            let alike =
-                state.written.iter().take(MOST_WRITES).take_while(|(at, _)| at.is_some() == is_placed);
-            let (mut edits, mut end, mut sent) = (Vec::new(), state.length, 0);
-            for (offset, bytes) in alike {
-                let data = Bytes::copy_from_slice(bytes);
-                sent += 1;
-                let Some(offset) = *offset else {
-                    edits.push(FileEdit::Append { data });
-                    continue;
-                };
-                if offset > end {
-                    edits.push(FileEdit::Grow { from: end, length: offset });
-                }
-                end = end.max(offset + bytes.len() as u64);
-                edits.push(FileEdit::Write { offset, data });
-            }
-            match self.change(state, edits).await {
-                Ok(_) => {
-                    state.written.drain(..sent);
-                    state.held = state.written.iter().map(|(_, bytes)| bytes.len()).sum();
-                    state.unsent.take_if(|_| state.written.is_empty());
-                    self.show(state);
-                }
-                // Somebody else has cut the file.
-                Err(ClientError::Master(MasterError::InvalidArgument(_))) if is_placed && !is_again => {
-                    is_again = true;
-                    state.failed = None;
-                    self.look(state).await?;
-                }
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(())
-    }
-
-    /// Changes the file. Returns where the first bytes are.
-    async fn change(&self, state: &mut State, mut edits: Vec<FileEdit>) -> Result<u64> {
-        if let Some(holder) = state.guard {
-            edits.insert(0, FileEdit::Guard { holder });
-        }
-        if edits.iter().any(|edit| matches!(edit, FileEdit::Append { .. })) {
-            // Should this future be dropped, nobody knows whether the bytes are there, and sent again they could be there twice.
-            let text = "bytes were added at the end, and nobody waited for the answer";
-            state.failed = Some(ClientError::Timeout(text.into()));
-        }
-        let request = ClientRequest::Edit { file: self.node, storage: self.storage, edits };
-        match self.cluster.call(request).await {
-            Ok(ClientResponse::Edited { offset, length, content }) => {
-                state.failed = None;
-                (state.length, state.content, state.looked) = (length, content, Instant::now());
-                self.show(state);
-                Ok(offset)
-            }
-            Ok(other) => unreachable!("{other:?} in answer to Edit"),
-            Err(error) => {
-                state.failed = Some(error.clone());
-                self.show(state);
-                Err(error)
-            }
-        }
-    }
-
-    async fn look(&self, state: &mut State) -> Result<()> {
+    /// What is stored now.
+    async fn look(&self) -> Result<(FileId, u64)> {
+        let before = self.state().stored;
         let status = status(self.cluster.master(MasterRequest::StatFile { file: self.node }).await?);
-        (state.length, state.content, state.looked) = (status.length, status.id, Instant::now());
-        self.show(state);
-        Ok(())
+        let mut state = self.state();
+        state.hear(before, (status.id, status.length));
+        Ok(state.stored)
+    }
+
+    async fn read_stored(&self, offset: u64, length: usize) -> Result<Bytes> {
+        let (mut tries, mut turn) = (0, None);
+        loop {
+            let read = match self.reader(tries > 0).await {
+                Ok(reader) => reader.read_at(offset, length).await,
+                Err(error @ ClientError::Timeout(_)) => return Err(error),
+                Err(error) => Err(error),
+            };
+            match read {
+                // Its content was changed meanwhile.
+                Err(_) if tries < TRIES => tries += 1,
+                read => return read,
+            }
+            if turn.is_none() {
+                // At least not from here again.
+                turn = Some(self.turn.lock().await);
+            }
+        }
     }
 
     /// What reads the present content.
-    async fn reader(&self, state: &mut State, is_again: bool) -> Result<Arc<FileReader>> {
-        if is_again || state.looked.elapsed() >= KNOWN {
-            match self.look(state).await {
+    async fn reader(&self, is_again: bool) -> Result<Arc<FileReader>> {
+        let mut last = self.reader.lock().await;
+        if is_again || self.state().looked.elapsed() >= KNOWN {
+            match self.look().await {
                 // Somebody has deleted or replaced it. What it was can be read while the trash keeps it.
                 Err(ClientError::Master(MasterError::NotFound(_))) if !is_again => {
-                    state.looked = Instant::now()
+                    self.state().looked = Instant::now();
                 }
-                looked => looked?,
+                looked => drop(looked?),
             }
         }
-        let (content, length) = (state.content, state.length);
-        let fits = |reader: &&Arc<FileReader>| reader.id() == content && reader.len() == length;
-        if let Some(reader) = state.reader.as_ref().filter(fits) {
+        let (content, length) = self.state().stored;
+        if let Some(reader) = last.as_ref().filter(|reader| reader.id() == content && reader.len() >= length)
+        {
             return Ok(reader.clone());
         }
         match self.cluster.call(ClientRequest::OpenFile { file: content }).await? {
             ClientResponse::Opened { handle, length, file } => {
-                let reader = Arc::new(FileReader::new(self.cluster.clone(), handle, length, file));
-                state.reader = Some(reader.clone());
-                Ok(reader)
+                Ok(last.insert(Arc::new(FileReader::new(self.cluster.clone(), handle, length, file))).clone())
             }
             other => unreachable!("{other:?} in answer to OpenFile"),
         }
-    }
-}
-
-type Doing<T> = JoinHandle<Result<T>>;
-
-/// What a task of ours has done.
-fn done<T>(doing: std::result::Result<Result<T>, JoinError>) -> io::Result<T> {
-    doing.map_err(io::Error::other)?.map_err(io_error)
-}
-
-/// A [`File`] as a stream with a position, for what reads and writes through tokio's traits. `flush` and `shutdown` sync the file; an error of a write
-/// shows with the next operation.
-pub struct FileStream {
-    file: Arc<File>,
-    position: u64,
-    /// From where, and what.
-    reading: Option<(u64, Doing<Bytes>)>,
-    writing: Option<Doing<()>>,
-    syncing: Option<Doing<()>>,
-    seeking: Option<Doing<u64>>,
-}
-
-impl std::fmt::Debug for FileStream {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "FileStream({:?} at {})", self.file.node, self.position)
-    }
-}
-
-impl FileStream {
-    /// Begins at the file's first byte.
-    pub fn new(file: Arc<File>) -> FileStream {
-        FileStream { file, position: 0, reading: None, writing: None, syncing: None, seeking: None }
-    }
-
-    /// Waits for the write that was begun last.
-    fn poll_written(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let Some(writing) = &mut self.writing else { return Poll::Ready(Ok(())) };
-        let written = ready!(Pin::new(writing).poll(cx));
-        self.writing = None;
-        Poll::Ready(done(written))
-    }
-
-    fn poll_sync(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(self.poll_written(cx))?;
-        let file = &self.file;
-        let syncing = self.syncing.get_or_insert_with(|| {
-            let file = file.clone();
-            tokio::spawn(async move { file.sync().await })
-        });
-        let synced = ready!(Pin::new(syncing).poll(cx));
-        self.syncing = None;
-        Poll::Ready(done(synced))
-    }
-}
-
-impl AsyncRead for FileStream {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        into: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        ready!(self.poll_written(cx))?;
-        let (file, at, length) = (self.file.clone(), self.position, into.remaining());
-        // One that was given up before a seek is of no use.
-        self.reading.take_if(|(from, _)| *from != at);
-        let (_, reading) = self
-            .reading
-            .get_or_insert_with(|| (at, tokio::spawn(async move { file.read_at(at, length).await })));
-        let read = ready!(Pin::new(reading).poll(cx));
-        self.reading = None;
-        // Whoever gave a wait up may come back with less room.
-        let bytes = done(read)?;
-        let taken = bytes.len().min(into.remaining());
-        into.put_slice(&bytes[..taken]);
-        self.position += taken as u64;
-        Poll::Ready(Ok(()))
-    }
-}
-
-impl AsyncWrite for FileStream {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        ready!(self.poll_written(cx))?;
-        let (file, at) = (self.file.clone(), self.position);
-        let bytes = Bytes::copy_from_slice(&bytes[..bytes.len().min(PIECE_BYTES)]);
-        let length = bytes.len();
-        self.reading = None;
-        self.writing = Some(tokio::spawn(async move { file.write_at(at, bytes).await }));
-        self.position += length as u64;
-        Poll::Ready(Ok(length))
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.poll_sync(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.poll_sync(cx)
-    }
-}
-
-impl AsyncSeek for FileStream {
-    fn start_seek(mut self: Pin<&mut Self>, to: SeekFrom) -> io::Result<()> {
-        let (file, position, writing) = (self.file.clone(), self.position, self.writing.take());
-        self.seeking = Some(tokio::spawn(async move {
-            if let Some(writing) = writing {
-                writing.await.map_err(|_| ClientError::Closed)??;
-            }
-            let place = match to {
-                SeekFrom::Start(place) => Some(place),
-                SeekFrom::Current(by) => position.checked_add_signed(by),
-                SeekFrom::End(by) => file.len().await?.checked_add_signed(by),
-            };
-            let text = "a place before the file's beginning";
-            place.ok_or_else(|| ClientError::Master(MasterError::InvalidArgument(text.into())))
-        }));
-        Ok(())
-    }
-
-    fn poll_complete(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<u64>> {
-        if let Some(seeking) = &mut self.seeking {
-            let place = ready!(Pin::new(seeking).poll(cx));
-            self.seeking = None;
-            self.position = done(place)?;
-        }
-        Poll::Ready(Ok(self.position))
     }
 }

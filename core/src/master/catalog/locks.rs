@@ -10,6 +10,7 @@ use super::Catalog;
 use super::apply::Plan;
 use crate::error::MasterError;
 use crate::id::FileId;
+use crate::master::levels;
 use crate::message::{Identity, Lock, LockKind, LockPlace, MasterReply};
 
 /// Locks of one file. One more can be the rest of one that is cut in two.
@@ -89,7 +90,9 @@ impl Catalog {
             return Err(MasterError::Taken { path: format!("a lock of {file}"), term: 0 });
         }
         if lock.kind != LockKind::Free {
-            if self.check_way(identity, file)? && !self.is_unlinked(file) {
+            // Databases lock what they only read, also in a snapshot.
+            let is_past = self.rules.level >= levels::JOINED && self.past_of(identity, file)?.is_some();
+            if !is_past && self.check_way(identity, file)? && !self.is_unlinked(file) {
                 return Err(MasterError::NotFound(format!("{file}")));
             }
             if self.locks.of(file).len() >= MAX_LOCKS {

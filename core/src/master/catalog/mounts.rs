@@ -11,18 +11,22 @@ use super::changes::{Discard, NewAttributes, Rename};
 use super::files::file::File;
 use super::files::uploads::check_options;
 use super::names::namespace::Place;
-use super::names::node::{Kind, Node};
+use super::names::node::{Directory, Kind, Node};
 use super::names::path::Path;
 use super::names::permission::{self, WRITE};
 use super::names::way::conceal;
 use crate::error::MasterError;
 use crate::id::{FileId, TrashId};
+use crate::master::command::Change;
 use crate::master::levels;
-use crate::message::{FileKind, FileStatus, Identity, MasterReply, StorageOptions};
+use crate::message::{Edit, FileKind, FileStatus, Identity, MasterReply, StorageOptions};
+use crate::mount::NOW;
 use crate::time::UnixMs;
 
 /// Names of one file.
 const MAX_NAMES: usize = 1_000;
+/// The bits by which a program runs as its owner or group.
+const SET_ID: u16 = 0o6000;
 /// What replaces nothing.
 pub(super) const NO_ENTRY: TrashId = TrashId(0);
 
@@ -51,25 +55,70 @@ impl Catalog {
     ) -> Result<Plan<'a>, MasterError> {
         permission::check_mode(mode)?;
         check_options(options)?;
-        let kind = match kind {
-            FileKind::Regular => Kind::File(File::new(options)),
-            FileKind::Link if target.is_empty() => {
-                return Err(MasterError::InvalidArgument("a link has to lead somewhere".into()));
-            }
-            kind => Kind::Special(kind, Arc::from(target)),
-        };
+        let is_numbered = self.start_of(path).is_some();
+        let directory = path.strip_suffix('/').filter(|_| is_numbered && kind == FileKind::Regular);
+        self.change_by_path(identity, directory.unwrap_or(path), |from_root| {
+            let kind = match kind {
+                _ if directory.is_some() => Kind::Directory(Directory::default()),
+                // Whoever wrote the record could not tell which class the place has.
+                FileKind::Regular if is_numbered => {
+                    Kind::File(File::new(self.options_at(from_root, options)))
+                }
+                FileKind::Regular => Kind::File(File::new(options)),
+                FileKind::Link if target.is_empty() => {
+                    return Err(MasterError::InvalidArgument("a link has to lead somewhere".into()));
+                }
+                kind => Kind::Special(kind, Arc::from(target)),
+            };
+            let to = self.free_place(identity, from_root)?;
+            Ok(Plan::MakeNode(MakeNode { identity, to, path, mode, kind }))
+        })
+    }
+
+    /// A place where nothing is, and `identity` may put something.
+    fn free_place(&self, identity: &Identity, path: &str) -> Result<Place, MasterError> {
         let parsed = Path::parse(path)?;
         let place = self.namespace.place(identity, &parsed)?;
         if place.existing.is_some() {
             return Err(MasterError::AlreadyExists(path.into()));
         }
         self.namespace.require_writable(identity, &place, &parsed)?;
-        Ok(Plan::MakeNode(MakeNode { identity, to: place, path, mode, kind }))
+        Ok(place)
+    }
+
+    /// Refuses what must not get into the log: what some master could not read, and a move after which something would have no path.
+    pub(in crate::master) fn check_of_mount(&self, change: &Change) -> Result<(), MasterError> {
+        match change {
+            Change::Edit { edits, .. }
+                if self.rules.level < levels::JOINED
+                    && edits.iter().any(|edit| matches!(edit, Edit::Stamp { .. })) =>
+            {
+                let why = "edits can have times once all masters are of this release";
+                Err(MasterError::InvalidArgument(why.into()))
+            }
+            Change::Move { identity, from, to, replace, undelete_ms, .. }
+                if self.start_of(from).or(self.start_of(to)).is_some() =>
+            {
+                let check = |from: &str, to: &str| {
+                    let (identity, from, to) = (identity.clone(), from.into(), to.into());
+                    let (replace, undelete_ms) = (*replace, *undelete_ms);
+                    self.check_reach(&Change::Rename { identity, from, to, replace, undelete_ms })
+                };
+                let checked =
+                    self.by_path(identity, from, |from| self.by_path(identity, to, |to| check(from, to)));
+                // All else is for the log to decide.
+                checked.or_else(|error| match error {
+                    MasterError::InvalidArgument(_) => Err(error),
+                    _ => Ok(()),
+                })
+            }
+            _ => Ok(()),
+        }
     }
 
     pub(super) fn commit_make_node(&mut self, plan: MakeNode<'_>, at: UnixMs) -> MasterReply {
         let attributes = self.attributes(plan.identity, plan.mode);
-        let attributes = self.inherited(plan.to.parent, attributes, false);
+        let attributes = self.inherited(plan.to.parent, attributes, matches!(plan.kind, Kind::Directory(_)));
         let id = self.namespace.create(plan.to.parent, plan.to.name, attributes, plan.kind, at);
         let mut status = self.namespace.status(id, &self.namespace.known(id), plan.path);
         conceal(plan.identity, &mut status);
@@ -77,6 +126,16 @@ impl Catalog {
     }
 
     pub(super) fn prepare_unlink<'a>(
+        &self,
+        identity: &'a Identity,
+        path: &str,
+        directory: bool,
+        kept: (Option<u64>, u64),
+    ) -> Result<Plan<'a>, MasterError> {
+        self.change_by_path(identity, path, |path| self.unlink_from_root(identity, path, directory, kept))
+    }
+
+    fn unlink_from_root<'a>(
         &self,
         identity: &'a Identity,
         path: &str,
@@ -96,6 +155,18 @@ impl Catalog {
     }
 
     pub(super) fn prepare_move<'a>(
+        &self,
+        identity: &'a Identity,
+        (from, to): (&str, &str),
+        replace: bool,
+        kept: (Option<u64>, u64),
+    ) -> Result<Plan<'a>, MasterError> {
+        self.change_by_path(identity, from, |from| {
+            self.change_by_path(identity, to, |to| self.move_from_root(identity, (from, to), replace, kept))
+        })
+    }
+
+    fn move_from_root<'a>(
         &self,
         identity: &'a Identity,
         (from, to): (&str, &str),
@@ -153,12 +224,7 @@ impl Catalog {
             let text = format!("{file} has {MAX_NAMES} names, and can't have more");
             return Err(MasterError::InvalidArgument(text));
         }
-        let path = Path::parse(to)?;
-        let place = self.namespace.place(identity, &path)?;
-        if place.existing.is_some() {
-            return Err(MasterError::AlreadyExists(to.into()));
-        }
-        self.namespace.require_writable(identity, &place, &path)?;
+        let place = self.change_by_path(identity, to, |to| self.free_place(identity, to))?;
         Ok(Plan::Link(file, place, to))
     }
 
@@ -181,7 +247,20 @@ impl Catalog {
             return Err(missing());
         }
         let node = self.namespace.node(id).ok_or_else(missing)?;
-        if !self.namespace.owns(identity, &node) {
+        // What a write would do anyway: it sets the time, and the kernel takes the set-ID bits away before it.
+        let is_as_written = self.rules.level >= levels::JOINED
+            && (owner, group) == (None, None)
+            && match (mode, modified) {
+                (None, Some(NOW)) => true,
+                (Some(mode), None) => {
+                    let gone = node.mode ^ mode;
+                    node.file().is_some() && gone != 0 && gone & !(node.mode & SET_ID) == 0
+                }
+                _ => false,
+            };
+        if is_as_written && !self.namespace.owns(identity, &node) {
+            self.require_of(identity, (id, &node), WRITE)?;
+        } else if !self.namespace.owns(identity, &node) {
             return Err(permission::denied(&self.name_for(identity, id), "ownership"));
         }
         if owner.is_some() || group.is_some() {
@@ -191,7 +270,9 @@ impl Catalog {
     }
 
     pub(super) fn commit_set_attributes(&mut self, plan: &NewAttributes<'_>, at: UnixMs) -> MasterReply {
-        self.commit_attributes(plan, at);
+        let is_now = plan.modified == Some(NOW) && self.rules.level >= levels::JOINED;
+        let modified = if is_now { Some(at) } else { plan.modified };
+        self.commit_attributes(&NewAttributes { modified, ..*plan }, at);
         MasterReply::Status(self.status_told(plan.node, ""))
     }
 

@@ -29,6 +29,14 @@ const ELSEWHERE_MS: u64 = 60_000;
 impl Catalog {
     /// A file's or directory's attributes.
     pub fn stat(&self, identity: &Identity, path: &str) -> Result<FileStatus, MasterError> {
+        if let Some(past) = self.numbered_past(identity, path)? {
+            return Ok(self.past_status(identity, &past, path));
+        }
+        let status = self.by_path(identity, path, |path| self.stat_from_root(identity, path))?;
+        Ok(FileStatus { path: path.into(), ..status })
+    }
+
+    fn stat_from_root(&self, identity: &Identity, path: &str) -> Result<FileStatus, MasterError> {
         let path = Path::parse(path)?;
         if let Some(past) = self.past_at(identity, &path)? {
             return Ok(self.past_status(identity, &past, path.text()));
@@ -48,15 +56,29 @@ impl Catalog {
         after: Option<&str>,
         limit: u32,
     ) -> Result<(Vec<FileStatus>, bool), MasterError> {
+        let limit = limit.clamp(1, PAGE) as usize;
+        match self.numbered_past(identity, path)? {
+            Some(past) => self.past_page(identity, past, path.trim_start_matches('\0'), after, limit),
+            None => self.by_path(identity, path, |path| self.list_from_root(identity, path, after, limit)),
+        }
+    }
+
+    fn list_from_root(
+        &self,
+        identity: &Identity,
+        path: &str,
+        after: Option<&str>,
+        limit: usize,
+    ) -> Result<(Vec<FileStatus>, bool), MasterError> {
         let path = Path::parse(path)?;
         if let Some(past) = self.past_at(identity, &path)? {
-            return self.past_page(identity, past, path.text(), after, limit.clamp(1, PAGE) as usize);
+            return self.past_page(identity, past, path.text(), after, limit);
         }
         let (id, node) = self.namespace.find(identity, &path)?;
         match &node.kind {
             Kind::Directory(_) => {
                 self.namespace.require(identity, &node, READ, path.text())?;
-                let (mut page, more) = self.namespace.page(id, after, limit.clamp(1, PAGE) as usize);
+                let (mut page, more) = self.namespace.page(id, after, limit);
                 for status in &mut page {
                     conceal(identity, status);
                     status.growing |= self.tails.chunk(status.node).is_some();
@@ -264,6 +286,9 @@ impl Catalog {
     /// The attributes of a file that was looked at before.
     pub fn stat_file(&self, identity: &Identity, id: FileId) -> Result<FileStatus, MasterError> {
         let missing = || MasterError::NotFound(id.to_string());
+        if let Some(list) = self.list_of_snapshots(identity, id)? {
+            return Ok(self.past_status(identity, &list, &id.to_string()));
+        }
         if let Some((names, found, node, snapshot)) = self.past_of(identity, id)? {
             let past = Past::Found { number: snapshot, names, id: found, node };
             return Ok(self.past_status(identity, &past, &id.to_string()));

@@ -52,6 +52,9 @@ impl Catalog {
 
     /// All extended attributes of a file or directory.
     pub fn xattrs(&self, identity: &Identity, file: FileId) -> Result<Vec<Xattr>, MasterError> {
+        if self.list_of_snapshots(identity, file)?.is_some() {
+            return Ok(Vec::new());
+        }
         match self.past_of(identity, file)? {
             Some((names, _, node, _)) => names.require(identity, &node, READ, &file.to_string())?,
             None => self.check_xattrs(identity, file, false)?,

@@ -3,7 +3,7 @@
 //!
 //! Only its pack can name bytes that no file has yet: when that has ended, nobody can. Its chunks live for as long as any file or snapshot has a part of them.
 
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -11,6 +11,7 @@ use alloc::vec::Vec;
 use super::chunks::Owner;
 use super::file::{Extent, File};
 use super::uploads::check_options;
+use crate::config::MAX_PARTS;
 use crate::error::MasterError;
 use crate::id::{Durability, FileId, UploadId};
 use crate::master::catalog::apply::Plan;
@@ -29,8 +30,8 @@ use crate::time::UnixMs;
 
 /// Extents that one command adds at the most. Before [`levels::JOINED`] no changed file had more.
 const MAX_EXTENTS: u64 = 200_000;
-/// Extents of a file that is changed: a command may have to go through all of them.
-const MOST_EXTENTS: u64 = 1_000_000;
+/// A writer's time that is further from the master's is not believed: whoever may write could hide a change behind it.
+const SKEW_MS: u64 = 3_600_000;
 /// Who may append to a pack: its writer.
 const MODE: u16 = 0o600;
 
@@ -177,6 +178,11 @@ impl Catalog {
         let mut refused: BTreeSet<FileId> = BTreeSet::new();
         let (mut moved, mut past, mut room) = (Vec::new(), PastMoves::new(), MAX_EXTENTS);
         let joins = self.joins_parts();
+        let changed_before = |edit: &Edit| {
+            let Edit::Stamp { file, .. } = edit else { return None };
+            self.namespace.node(*file).map(|node| (*file, node.changed.unwrap_or(node.modified)))
+        };
+        let changed: BTreeMap<FileId, UnixMs> = plan.edits.iter().filter_map(changed_before).collect();
         let edit = |edit: &Edit| {
             // What only moves changes nothing that a later edit could rest on.
             let file = edit.file().filter(|_| !(joins && matches!(edit, Edit::Move { .. })));
@@ -190,6 +196,10 @@ impl Catalog {
                     self.move_past(plan, edit, &mut past, &mut moved)
                 }
                 Edit::Move { .. } => self.move_part(plan, edit, &mut moved, events),
+                Edit::Stamp { file, modified } => {
+                    let modified = if modified.0.abs_diff(at.0) <= SKEW_MS { *modified } else { at };
+                    self.stamp(plan.identity, *file, modified, changed.get(file).copied())
+                }
                 _ => self.edit_file(plan, edit, at, &mut room, events),
             };
             done.unwrap_or_else(|error| {
@@ -362,7 +372,7 @@ impl Catalog {
                 let path = format!("a lock of {}", self.name_for(plan.identity, id));
                 return Err(MasterError::Taken { path, term: 0 });
             }
-            Edit::Make { .. } | Edit::Move { .. } => {
+            Edit::Make { .. } | Edit::Move { .. } | Edit::Stamp { .. } => {
                 return Err(MasterError::Protocol("no file is changed by this".into()));
             }
         };
@@ -402,8 +412,25 @@ impl Catalog {
         Ok(Edited::Done { offset: from, length: now.0, content: now.1 })
     }
 
+    /// A file was written at this time. `changed`: when anything about it was changed before this record, which may be later.
+    fn stamp(
+        &mut self,
+        identity: &Identity,
+        id: FileId,
+        modified: UnixMs,
+        changed: Option<UnixMs>,
+    ) -> Result<Edited, MasterError> {
+        let node = self.changeable(identity, id)?;
+        let file = node.bytes_at(|| id.to_string())?;
+        let done =
+            Edited::Done { offset: file.length, length: file.length, content: file.content.unwrap_or(id) };
+        let changed = changed.filter(|changed| *changed > modified);
+        self.namespace.put(id, &Node { modified, changed, ..node });
+        Ok(done)
+    }
+
     fn check_fragments(&self, identity: &Identity, id: FileId, extents: u64) -> Result<(), MasterError> {
-        let most = if self.joins_parts() { MOST_EXTENTS } else { MAX_EXTENTS };
+        let most = if self.joins_parts() { MAX_PARTS } else { MAX_EXTENTS };
         if extents <= most {
             return Ok(());
         }

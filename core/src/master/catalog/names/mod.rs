@@ -3,6 +3,7 @@
 pub(super) mod intern;
 pub(super) mod namespace;
 pub(super) mod node;
+mod numbered;
 pub(super) mod path;
 pub(super) mod permission;
 pub(super) mod trash;

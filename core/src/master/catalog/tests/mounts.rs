@@ -1,5 +1,7 @@
 //! What mounts ask of names.
 
+mod numbered;
+
 use super::*;
 use crate::message::{Edit, Edited, FileKind, Lock, LockKind, LockPlace, Piece};
 use alloc::collections::BTreeMap;

@@ -1,0 +1,123 @@
+//! Paths that begin at a directory's number ([`crate::mount::numbered`]). The directory's present path takes the number's place when a request is
+//! carried out, so all rules are those of that path.
+
+use alloc::format;
+use alloc::string::{String, ToString};
+
+use super::path::Path;
+use super::permission::{EXECUTE, READ};
+use crate::error::MasterError;
+use crate::id::FileId;
+use crate::master::catalog::Catalog;
+use crate::master::catalog::snapshots::past::Past;
+use crate::master::levels;
+use crate::message::{FileStatus, Identity};
+use crate::mount::split_numbered;
+
+impl Catalog {
+    /// The directory at which a path begins, and the rest. At earlier levels such a path is not valid, as for the releases that have them.
+    pub(in crate::master::catalog) fn start_of<'a>(&self, path: &'a str) -> Option<(FileId, &'a str)> {
+        split_numbered(path).filter(|_| self.rules.level >= levels::JOINED)
+    }
+
+    /// Does `work` with the path from the root. Of a directory that is deleted, the error has the number alone.
+    pub(in crate::master::catalog) fn by_path<T>(
+        &self,
+        identity: &Identity,
+        path: &str,
+        work: impl FnOnce(&str) -> Result<T, MasterError>,
+    ) -> Result<T, MasterError> {
+        let Some((id, rest)) = self.start_of(path) else { return work(path) };
+        let missing = || MasterError::NotFound(id.to_string());
+        if self.check_way(identity, id)? {
+            return Err(missing());
+        }
+        if self.namespace.node(id).is_none_or(|node| node.directory().is_none()) {
+            return Err(MasterError::NotADirectory(id.to_string()));
+        }
+        let (_, above) = self.namespace.path_from_top(id).ok_or_else(missing)?;
+        let path = format!("{above}{rest}");
+        work(if path.is_empty() { "/" } else { &path }).map_err(|mut error| {
+            // Numbers can be guessed, and the names above may be none of the asker's business.
+            let told = self.name_for(identity, id);
+            if let Some(text) = text_of(&mut error).filter(|_| !above.is_empty() && told != above) {
+                *text = if text.ends_with('…') { told } else { text.replace(&above, &told) };
+            }
+            error
+        })
+    }
+
+    /// The same for a change.
+    pub(in crate::master::catalog) fn change_by_path<T>(
+        &self,
+        identity: &Identity,
+        path: &str,
+        work: impl FnOnce(&str) -> Result<T, MasterError>,
+    ) -> Result<T, MasterError> {
+        match self.start_of(path) {
+            None => work(path),
+            Some((id, _)) if id.of_present() != id => {
+                Err(MasterError::InvalidArgument(format!("{id} is of a snapshot, which nobody changes")))
+            }
+            Some(_) => self.by_path(identity, path, |path| {
+                self.check_present([path, ""])?;
+                work(path)
+            }),
+        }
+    }
+
+    /// The list of a directory's snapshots, if that has this number.
+    pub(in crate::master::catalog) fn list_of_snapshots(
+        &self,
+        identity: &Identity,
+        id: FileId,
+    ) -> Result<Option<Past<'_>>, MasterError> {
+        let directory = id.of_present();
+        let node = self.names_with(id).is_none().then(|| self.namespace.node(directory)).flatten();
+        let Some(node) = node.filter(|node| node.directory().is_some()) else { return Ok(None) };
+        let list = Past::List(directory, node.clone());
+        let FileStatus { node: number, length, .. } = self.past_status(identity, &list, "");
+        if number != id || length == 0 {
+            return Ok(None);
+        }
+        self.check_way(identity, directory)?;
+        self.namespace.require(identity, &node, READ | EXECUTE, &id.to_string())?;
+        Ok(Some(list))
+    }
+
+    /// Where a path leads that begins in a snapshot or in a list of them; `None` if it begins elsewhere.
+    pub(in crate::master::catalog) fn numbered_past(
+        &self,
+        identity: &Identity,
+        path: &str,
+    ) -> Result<Option<Past<'_>>, MasterError> {
+        let Some((mut id, rest)) = self.start_of(path).filter(|(id, _)| id.of_present() != *id) else {
+            return Ok(None);
+        };
+        let (rest, mut first) = (Path::parse(if rest.is_empty() { "/" } else { rest })?, 0);
+        if let Some(list) = self.list_of_snapshots(identity, id)? {
+            let Some(name) = rest.parts().first() else { return Ok(Some(list)) };
+            let (all, _) = self.past_page(identity, list, "", None, usize::MAX)?;
+            let found = all.iter().find(|snapshot| snapshot.path == *name);
+            (id, first) = (found.ok_or_else(|| MasterError::NotFound((*name).into()))?.node, 1);
+        }
+        let Some((names, directory, _, number)) = self.past_of(identity, id)? else { return Ok(None) };
+        let (id, node) = names.find_below(identity, directory, &rest, first)?;
+        Ok(Some(Past::Found { number, names, id, node }))
+    }
+}
+
+/// What may have a path in it.
+fn text_of(error: &mut MasterError) -> Option<&mut String> {
+    match error {
+        MasterError::NotFound(text)
+        | MasterError::AlreadyExists(text)
+        | MasterError::NotADirectory(text)
+        | MasterError::IsADirectory(text)
+        | MasterError::NotEmpty(text)
+        | MasterError::InvalidArgument(text)
+        | MasterError::PermissionDenied { path: text, .. }
+        | MasterError::InvalidPath { path: text, .. } => Some(text),
+        _ => None,
+    }
+}

@@ -1,0 +1,253 @@
+//! What was written to a file and is not known to be stored.
+
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+use bytes::{Bytes, BytesMut};
+
+use crate::client::FileEdit;
+
+/// So many bytes go together, and writes that follow each other are one part of the file up to this length.
+const BATCH_BYTES: usize = 8 << 20;
+/// The master takes 1,000 changes at once. A write may need zeros before it, and be cut into chunks.
+const BATCH_WRITES: usize = 300;
+/// So many writes weigh as much as a batch, however short they are: reads go through all of them.
+const MANY_WRITES: usize = 2_048;
+
+/// Where bytes go; `None`: to the end, wherever that is when they arrive.
+type Place = Option<u64>;
+
+/// The writes of one file, in their order.
+#[derive(Debug, Default)]
+pub struct Held {
+    /// On their way, or to be sent again.
+    batch: Vec<(Place, Bytes)>,
+    /// How long the file was when they left.
+    before: u64,
+    waiting: VecDeque<(Place, BytesMut)>,
+    /// The first part of a write whose rest may follow. It is in no batch.
+    begun: Option<(Place, BytesMut)>,
+    bytes: usize,
+}
+
+fn follows((at, before): &(Place, BytesMut), place: Place) -> bool {
+    at.map(|at| at + before.len() as u64) == place
+}
+
+fn extended<'a>(length: u64, writes: impl Iterator<Item = (Place, &'a [u8])>) -> u64 {
+    writes.fold(length, |end, (at, bytes)| end.max(at.unwrap_or(end) + bytes.len() as u64))
+}
+
+impl Held {
+    /// Takes a write, or the rest of one that was begun.
+    pub fn write(&mut self, place: Place, bytes: &[u8]) {
+        self.bytes += bytes.len();
+        match self.begun.take_if(|begun| follows(begun, place)) {
+            Some((at, mut whole)) => {
+                whole.extend_from_slice(bytes);
+                self.push(at, &whole);
+            }
+            None => {
+                self.finish();
+                self.push(place, bytes);
+            }
+        }
+    }
+
+    /// Takes what may be the first part of a write. It stays here until the next write, or [`Held::finish`].
+    pub fn begin(&mut self, place: Place, bytes: &[u8]) {
+        self.finish();
+        self.bytes += bytes.len();
+        self.begun = Some((place, BytesMut::from(bytes)));
+    }
+
+    /// What was begun is all of its write.
+    pub fn finish(&mut self) {
+        if let Some((place, bytes)) = self.begun.take() {
+            self.push(place, &bytes);
+        }
+    }
+
+    fn push(&mut self, place: Place, bytes: &[u8]) {
+        match self.waiting.back_mut() {
+            _ if bytes.is_empty() => {}
+            Some(last) if follows(last, place) && last.1.len() + bytes.len() <= BATCH_BYTES => {
+                last.1.extend_from_slice(bytes);
+            }
+            _ => self.waiting.push_back((place, BytesMut::from(bytes))),
+        }
+    }
+
+    fn sent(&self) -> impl Iterator<Item = (Place, &[u8])> {
+        self.batch.iter().map(|(at, bytes)| (*at, &bytes[..]))
+    }
+
+    fn unsent(&self) -> impl Iterator<Item = (Place, &[u8])> {
+        self.waiting.iter().chain(&self.begun).map(|(at, bytes)| (*at, &bytes[..]))
+    }
+
+    /// Whether nothing is held.
+    pub fn is_empty(&self) -> bool {
+        self.bytes == 0
+    }
+
+    /// How many writes can be sent.
+    pub fn due(&self) -> usize {
+        self.batch.len() + self.waiting.len()
+    }
+
+    /// How many full batches it amounts to.
+    pub fn weight(&self) -> usize {
+        (self.bytes / BATCH_BYTES).max(self.due() / MANY_WRITES)
+    }
+
+    /// Whether some of it goes to the end.
+    pub fn has_appends(&self) -> bool {
+        self.sent().chain(self.unsent()).any(|(at, _)| at.is_none())
+    }
+
+    /// How long a file is with all of it, of which `length` bytes are stored. What is on its way may be among those.
+    pub fn end(&self, length: u64) -> u64 {
+        let before = if self.sent().any(|(at, _)| at.is_none()) { self.before } else { length };
+        extended(extended(before, self.sent()).max(length), self.unsent())
+    }
+
+    /// What has a place within a range: where in the range, and the bytes, the oldest first. And up to where in it the file reaches by such writes.
+    pub fn within(&self, offset: u64, length: usize) -> (Vec<(usize, Bytes)>, usize) {
+        let (end, mut found, mut reach) = (offset.saturating_add(length as u64), Vec::new(), offset);
+        for (at, bytes) in self.sent().chain(self.unsent()).filter_map(|(at, bytes)| Some((at?, bytes))) {
+            let (from, to) = (at.max(offset), end.min(at + bytes.len() as u64));
+            reach = reach.max(to);
+            if from < to {
+                let part = &bytes[(from - at) as usize..(to - at) as usize];
+                found.push(((from - offset) as usize, Bytes::copy_from_slice(part)));
+            }
+        }
+        (found, (reach - offset) as usize)
+    }
+
+    /// The next batch for a file of `length` bytes: the same until it is [`Held::stored`]. All of it has places, or none.
+    pub fn batch(&mut self, length: u64) -> Vec<FileEdit> {
+        if self.batch.is_empty() {
+            let (is_placed, mut room) =
+                (self.waiting.front().is_some_and(|(at, _)| at.is_some()), BATCH_BYTES);
+            while self.batch.len() < BATCH_WRITES
+                && let Some((at, bytes)) = self.waiting.front()
+                && (self.batch.is_empty() || at.is_some() == is_placed && bytes.len() <= room)
+            {
+                room = room.saturating_sub(bytes.len());
+                self.batch.extend(self.waiting.pop_front().map(|(at, bytes)| (at, bytes.freeze())));
+            }
+        }
+        self.before = length;
+        let (mut edits, mut end) = (Vec::new(), length);
+        for (place, data) in self.batch.iter().cloned() {
+            let Some(offset) = place else {
+                edits.push(FileEdit::Append { data });
+                continue;
+            };
+            if offset > end {
+                edits.push(FileEdit::Grow { from: end, length: offset });
+            }
+            end = end.max(offset + data.len() as u64);
+            edits.push(FileEdit::Write { offset, data });
+        }
+        edits
+    }
+
+    /// The batch is stored. Returns how many writes it had.
+    pub fn stored(&mut self) -> usize {
+        self.bytes -= self.sent().map(|(_, bytes)| bytes.len()).sum::<usize>();
+        core::mem::take(&mut self.batch).len()
+    }
+
+    /// Gives up what goes to the end. Returns whether there was any.
+    pub fn drop_appends(&mut self) -> bool {
+        self.batch.retain(|(at, _)| at.is_some());
+        self.waiting.retain(|(at, _)| at.is_some());
+        self.begun.take_if(|(at, _)| at.is_none());
+        let left = self.sent().chain(self.unsent()).map(|(_, bytes)| bytes.len()).sum();
+        core::mem::replace(&mut self.bytes, left) > left
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use alloc::vec;
+    use proptest::prelude::*;
+
+    fn put(file: &mut Vec<u8>, place: Place, bytes: &[u8]) {
+        let at = place.map_or(file.len(), |at| at as usize);
+        file.resize(file.len().max(at + bytes.len()), 0);
+        file[at..at + bytes.len()].copy_from_slice(bytes);
+    }
+
+    fn apply(file: &mut Vec<u8>, edits: Vec<FileEdit>) {
+        for edit in edits {
+            match edit {
+                FileEdit::Append { data } => put(file, None, &data),
+                FileEdit::Grow { length, .. } => put(file, Some(length), &[]),
+                FileEdit::Write { offset, data } => {
+                    assert!(offset as usize <= file.len(), "the master refuses that");
+                    put(file, Some(offset), &data);
+                }
+                other => panic!("{other:?}"),
+            }
+        }
+    }
+
+    #[test]
+    fn the_parts_of_a_write_go_together() {
+        let (mut held, head) = (Held::default(), vec![1; BATCH_BYTES / 2]);
+        held.write(None, &head);
+        held.begin(None, &head);
+        assert_eq!((held.due(), held.end(3)), (1, 3 + BATCH_BYTES as u64));
+        held.write(None, b"rest");
+        let mut lengths = Vec::new();
+        while held.due() > 0 {
+            let mut file = Vec::new();
+            apply(&mut file, held.batch(0));
+            lengths.push(file.len());
+            held.stored();
+        }
+        assert_eq!(lengths, [head.len(), head.len() + 4]);
+        held.write(Some(1), b"placed");
+        held.begin(None, b"added");
+        assert_eq!([held.drop_appends(), held.drop_appends()], [true, false]);
+        assert_eq!(held.end(0), 7);
+    }
+
+    proptest! {
+        #[test]
+        fn what_is_stored_and_what_is_held_are_all_that_was_written(
+            steps in proptest::collection::vec((0_u8..8, proptest::option::weighted(0.9, 0_u64..60), 1_usize..20), 1..60),
+        ) {
+            let (mut held, mut stored, mut model) = (Held::default(), Vec::new(), Vec::new());
+            let mut is_unanswered = false;
+            for (mark, (step, place, length)) in steps.into_iter().enumerate() {
+                let bytes = vec![mark as u8 + 1; length];
+                match step {
+                    0..=3 => held.write(place, &bytes),
+                    4 => held.begin(place, &bytes),
+                    _ if core::mem::take(&mut is_unanswered) => drop(held.stored()),
+                    _ => {
+                        let edits = held.batch(stored.len() as u64);
+                        apply(&mut stored, edits);
+                        is_unanswered = true;
+                    }
+                }
+                if step <= 4 {
+                    put(&mut model, place, &bytes);
+                }
+                prop_assert_eq!(held.end(stored.len() as u64), model.len() as u64);
+                if !held.has_appends() {
+                    let (parts, reach) = held.within(5, 1_000);
+                    let mut read = stored.get(5..).unwrap_or_default().to_vec();
+                    read.resize(read.len().max(reach), 0);
+                    parts.iter().for_each(|(at, bytes)| put(&mut read, Some(*at as u64), bytes));
+                    prop_assert_eq!(read, model.get(5..).unwrap_or_default());
+                }
+            }
+        }
+    }
+}

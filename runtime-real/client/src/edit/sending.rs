@@ -1,0 +1,106 @@
+//! How what was written gets to the cluster, and what becomes of it if it doesn't.
+
+use std::time::SystemTime;
+
+use cairn_core::client::{Caller, ClientRequest, ClientResponse, FileEdit};
+use cairn_core::error::{ClientError, MasterError};
+use tokio::sync::MutexGuard;
+
+use super::{File, State};
+use crate::Result;
+
+impl State {
+    pub(super) fn fail(&mut self, error: &ClientError) {
+        (self.failed, self.failures) = (Some(error.clone()), self.failures + 1);
+        self.go_on(error);
+    }
+}
+
+/// Bytes for the end that are on their way. If nobody waits for the answer, nobody knows whether they are there, and sent again they could be there
+/// twice.
+struct Unanswered<'a>(Option<&'a File>);
+
+impl Drop for Unanswered<'_> {
+    fn drop(&mut self) {
+        if let Some(file) = self.0 {
+            let text = "bytes were added at the end, and nobody waited for the answer";
+            file.state().fail(&ClientError::Timeout(text.into()));
+        }
+    }
+}
+
+impl File {
+    /// Sends what was written up to now. Returns the turn for another change.
+    pub(super) async fn sent(&self) -> Result<MutexGuard<'_, ()>> {
+        let failures = self.state().failures;
+        let turn = self.turn.lock().await;
+        let mut due = {
+            let state = self.state();
+            state.check()?;
+            // Whoever had the turn has tried for both.
+            state.failed.clone().filter(|_| state.failures > failures).map_or(Ok(state.held.due()), Err)?
+        };
+        let mut is_again = false;
+        while due > 0 {
+            let (edits, written) = {
+                let mut state = self.state();
+                let (length, written) =
+                    (state.stored.1, state.unsent.map_or_else(SystemTime::now, |at| at.1));
+                (state.held.batch(length), written)
+            };
+            let is_placed = !has_appends(&edits);
+            let stored = |state: &mut State| {
+                due = due.saturating_sub(state.held.stored());
+                state.failed = None;
+                state.note_held(false);
+            };
+            let mut sent = self.change(edits, written, stored).await.map(drop);
+            // Somebody else has cut the file. What is refused may be sent again, but not with bytes for the end: they could be there twice.
+            let is_cut = matches!(sent, Err(ClientError::Master(MasterError::InvalidArgument(_))));
+            if is_cut && is_placed && !std::mem::replace(&mut is_again, true) {
+                sent = self.look().await.map(drop);
+            }
+            sent.inspect_err(|error| self.state().fail(error))?;
+        }
+        Ok(turn)
+    }
+
+    /// Changes the file, in the caller's turn. `done` follows in one step with the news of its length. Returns where the first bytes are.
+    pub(super) async fn change(
+        &self,
+        mut edits: Vec<FileEdit>,
+        written: SystemTime,
+        done: impl FnOnce(&mut State),
+    ) -> Result<u64> {
+        let before = {
+            let state = self.state();
+            if let Some(holder) = state.guard {
+                edits.insert(0, FileEdit::Guard { holder });
+            }
+            if state.stamps() {
+                edits.push(FileEdit::Stamp { modified: written.into() });
+            }
+            state.stored
+        };
+        let mut unanswered = Unanswered(has_appends(&edits).then_some(self));
+        let answer =
+            self.cluster.call(ClientRequest::Edit { file: self.node, storage: self.storage, edits }).await;
+        unanswered.0 = None;
+        match answer? {
+            ClientResponse::Edited { offset, length, content } => {
+                let mut state = self.state();
+                state.hear(before, (content, length));
+                if state.stored == (content, length) {
+                    state.stamp = Some(written);
+                }
+                done(&mut state);
+                Ok(offset)
+            }
+            other => unreachable!("{other:?} in answer to Edit"),
+        }
+    }
+}
+
+fn has_appends(edits: &[FileEdit]) -> bool {
+    edits.iter().any(|edit| matches!(edit, FileEdit::Append { .. }))
+}

@@ -1,0 +1,139 @@
+//! A file that is changed, behind tokio's traits.
+
+use std::io::{self, SeekFrom};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use cairn_core::error::{ClientError, MasterError};
+use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite, ReadBuf};
+use tokio::task::{JoinError, JoinHandle};
+
+use super::{File, PIECE_BYTES};
+use crate::{Result, io_error};
+
+type Doing<T> = JoinHandle<Result<T>>;
+
+/// What a task of ours has done.
+fn done<T>(doing: std::result::Result<Result<T>, JoinError>) -> io::Result<T> {
+    doing.map_err(io::Error::other)?.map_err(io_error)
+}
+
+/// A [`File`] as a stream with a position, for what reads and writes through tokio's traits. `flush` and `shutdown` sync the file; an error of a write
+/// shows with the next operation.
+pub struct FileStream {
+    file: Arc<File>,
+    position: u64,
+    /// From where, and what.
+    reading: Option<(u64, Doing<Bytes>)>,
+    writing: Option<Doing<()>>,
+    syncing: Option<Doing<()>>,
+    seeking: Option<Doing<u64>>,
+}
+
+impl std::fmt::Debug for FileStream {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "FileStream({:?} at {})", self.file.node, self.position)
+    }
+}
+
+impl FileStream {
+    /// Begins at the file's first byte.
+    pub fn new(file: Arc<File>) -> FileStream {
+        FileStream { file, position: 0, reading: None, writing: None, syncing: None, seeking: None }
+    }
+
+    /// Waits for the write that was begun last.
+    fn poll_written(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let Some(writing) = &mut self.writing else { return Poll::Ready(Ok(())) };
+        let written = ready!(Pin::new(writing).poll(cx));
+        self.writing = None;
+        Poll::Ready(done(written))
+    }
+
+    fn poll_sync(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.poll_written(cx))?;
+        let file = &self.file;
+        let syncing = self.syncing.get_or_insert_with(|| {
+            let file = file.clone();
+            tokio::spawn(async move { file.sync().await })
+        });
+        let synced = ready!(Pin::new(syncing).poll(cx));
+        self.syncing = None;
+        Poll::Ready(done(synced))
+    }
+}
+
+impl AsyncRead for FileStream {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        into: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        ready!(self.poll_written(cx))?;
+        let (file, at, length) = (self.file.clone(), self.position, into.remaining());
+        // One that was given up before a seek is of no use.
+        self.reading.take_if(|(from, _)| *from != at);
+        let (_, reading) = self
+            .reading
+            .get_or_insert_with(|| (at, tokio::spawn(async move { file.read_at(at, length).await })));
+        let read = ready!(Pin::new(reading).poll(cx));
+        self.reading = None;
+        // Whoever gave a wait up may come back with less room.
+        let bytes = done(read)?;
+        let taken = bytes.len().min(into.remaining());
+        into.put_slice(&bytes[..taken]);
+        self.position += taken as u64;
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for FileStream {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        ready!(self.poll_written(cx))?;
+        let (file, at) = (self.file.clone(), self.position);
+        let bytes = Bytes::copy_from_slice(&bytes[..bytes.len().min(PIECE_BYTES)]);
+        let length = bytes.len();
+        self.reading = None;
+        self.writing = Some(tokio::spawn(async move { file.write_at(at, bytes).await }));
+        self.position += length as u64;
+        Poll::Ready(Ok(length))
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.poll_sync(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.poll_sync(cx)
+    }
+}
+
+impl AsyncSeek for FileStream {
+    fn start_seek(mut self: Pin<&mut Self>, to: SeekFrom) -> io::Result<()> {
+        let (file, position, writing) = (self.file.clone(), self.position, self.writing.take());
+        self.seeking = Some(tokio::spawn(async move {
+            if let Some(writing) = writing {
+                writing.await.map_err(|_| ClientError::Closed)??;
+            }
+            let place = match to {
+                SeekFrom::Start(place) => Some(place),
+                SeekFrom::Current(by) => position.checked_add_signed(by),
+                SeekFrom::End(by) => file.len().await?.checked_add_signed(by),
+            };
+            let text = "a place before the file's beginning";
+            place.ok_or_else(|| ClientError::Master(MasterError::InvalidArgument(text.into())))
+        }));
+        Ok(())
+    }
+
+    fn poll_complete(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<u64>> {
+        if let Some(seeking) = &mut self.seeking {
+            let place = ready!(Pin::new(seeking).poll(cx));
+            self.seeking = None;
+            self.position = done(place)?;
+        }
+        Poll::Ready(Ok(self.position))
+    }
+}
