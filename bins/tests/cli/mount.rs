@@ -1,10 +1,14 @@
 //! A cluster as a directory of this machine. Where nobody may mount, there is nothing to try.
 
+mod bytes;
+mod directories;
+mod processes;
+
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -28,21 +32,25 @@ pub(crate) fn may_mount() -> bool {
 }
 
 /// A mount that goes with the test.
-pub(crate) struct Mount<'a> {
-    dev: &'a Dev,
+pub(crate) struct Mount {
+    unmount: Command,
     at: PathBuf,
 }
 
-impl<'a> Mount<'a> {
-    fn of(dev: &'a Dev, arguments: &[&str]) -> Mount<'a> {
+impl Mount {
+    fn of(dev: &Dev, arguments: &[&str]) -> Mount {
         Mount::at(dev, "my mount", arguments)
     }
 
-    pub(crate) fn at(dev: &'a Dev, name: &str, arguments: &[&str]) -> Mount<'a> {
-        let at = dev.home().join(name);
+    pub(crate) fn at(cluster: &impl Target, name: &str, arguments: &[&str]) -> Mount {
+        let at = cluster.home().join(name);
         fs::create_dir_all(&at).unwrap();
-        dev.cairn(&[&["mount", at.to_str().unwrap()], arguments].concat()).ok();
-        Mount { dev, at }
+        cluster.cairn(&[&["mount", at.to_str().unwrap()], arguments].concat()).ok();
+        Mount::to_be(cluster, at)
+    }
+
+    fn to_be(cluster: &impl Target, at: PathBuf) -> Mount {
+        Mount { unmount: cluster.cairn_command(&["umount", "--lazy", at.to_str().unwrap()]), at }
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
@@ -50,11 +58,17 @@ impl<'a> Mount<'a> {
     }
 }
 
-impl Drop for Mount<'_> {
+impl Drop for Mount {
     fn drop(&mut self) {
         // A test may have removed it.
-        let _ = self.dev.cairn(&["umount", "--lazy", self.at.to_str().unwrap()]);
+        let _ = self.unmount.output();
     }
+}
+
+/// Why a call failed.
+#[track_caller]
+fn refusal<T: std::fmt::Debug>(done: std::io::Result<T>) -> rustix::io::Errno {
+    rustix::io::Errno::from_io_error(&done.unwrap_err()).unwrap()
 }
 
 fn names(directory: &Path) -> Vec<String> {
@@ -175,7 +189,7 @@ fn a_mount_ends_in_good_order_and_what_a_killed_one_left_is_cleared() {
 
     drop(in_foreground(&dev, &at));
     assert!(fs::metadata(&at).is_err());
-    let mount = Mount { dev: &dev, at: at.clone() };
+    let mount = Mount::to_be(&dev, at.clone());
     dev.cairn(&["mount", place]).ok();
     assert_eq!(fs::read(mount.path("file")).unwrap(), b"here");
     dev.cairn(&["umount", place]).ok();

@@ -103,7 +103,7 @@ fn two_machines_lock_and_add_to_one_file() {
     }
     let dev = Dev::start();
     let (here, there) = (Mount::at(&dev, "here", &[]), Mount::at(&dev, "there", &[]));
-    let open = |mount: &Mount<'_>| File::options().append(true).create(true).open(mount.path("log")).unwrap();
+    let open = |mount: &Mount| File::options().append(true).create(true).open(mount.path("log")).unwrap();
     let (mut one, mut other) = (open(&here), open(&there));
     flock(&one, FlockOperation::LockExclusive).unwrap();
     let refused = flock(&other, FlockOperation::NonBlockingLockExclusive);

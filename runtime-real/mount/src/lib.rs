@@ -6,12 +6,16 @@ mod files;
 mod kernel;
 mod locks;
 mod owners;
+mod process;
+mod turns;
 
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use cairn_client::{ClientError, Cluster};
+use cairn_client::{ClientError, Cluster, FileId, MasterError};
+use cairn_core::mount::numbered;
 use tokio::sync::watch;
 
 use files::Files;
@@ -94,8 +98,10 @@ pub async fn mount(cluster: Cluster, at: &Path, options: MountOptions) -> Result
     if root.node.0 == 0 {
         return Err(MountError::Outdated);
     }
-    let (files, locks) = (Arc::new(Files::default()), Arc::new(Locks::new(cluster.clone())));
-    let kernel = Kernel::new(cluster, (files.clone(), locks.clone()), &root, &options).await;
+    let masters = Arc::new(Masters { cluster: cluster.clone(), root: root.node, are_current: false.into() });
+    masters.ask().await?;
+    let (files, locks) = (Arc::new(Files::default()), Arc::new(Locks::new(cluster)));
+    let kernel = Kernel::new(masters.clone(), (files.clone(), locks.clone()), &root, &options).await;
     let (tell, ended) = watch::channel(None);
     let (place, runtime) = (at.to_owned(), tokio::runtime::Handle::current());
     // It waits for the runtime, so it must not keep one of its threads.
@@ -105,11 +111,46 @@ pub async fn mount(cluster: Cluster, at: &Path, options: MountOptions) -> Result
     match mounted {
         Ok(unmounter) => {
             tokio::spawn(tend(files.clone(), locks, ended.clone()));
+            tokio::spawn(masters.await_upgrade(ended.clone()));
             Ok(Mounted { unmounter, files, ended })
         }
         Err(error) => {
             let hint = hint(&error);
             Err(MountError::Kernel { at: at.to_owned(), error, hint })
+        }
+    }
+}
+
+/// The cluster, and what its masters understand.
+#[derive(Debug)]
+struct Masters {
+    cluster: Cluster,
+    /// The cluster's number for what is mounted.
+    root: FileId,
+    are_current: AtomicBool,
+}
+
+impl Masters {
+    /// Whether they know directories by number and take the times of writes. Those of earlier releases are asked by path.
+    fn are_current(&self) -> bool {
+        self.are_current.load(Ordering::Relaxed)
+    }
+
+    async fn ask(&self) -> Result<(), ClientError> {
+        match self.cluster.stat(numbered(self.root)).await {
+            Ok(_) => self.are_current.store(true, Ordering::Relaxed),
+            Err(ClientError::Master(MasterError::InvalidPath { .. })) => {}
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    /// A mount outlives the upgrade of its masters.
+    async fn await_upgrade(self: Arc<Self>, mut ended: watch::Receiver<Option<Result<(), String>>>) {
+        while !self.are_current()
+            && tokio::time::timeout(locks::TELL, ended.wait_for(Option::is_some)).await.is_err()
+        {
+            let _ = self.ask().await;
         }
     }
 }
@@ -157,7 +198,9 @@ impl Mounted {
 
     /// Unmounts it. Who still has files open there can use them for some seconds more.
     pub async fn unmount(mut self) -> Result<(), String> {
-        self.files.send_all().await;
+        if let Err(error) = self.files.send_all().await {
+            tracing::warn!("sending what was written: {error}");
+        }
         let unmounter = self.unmounter.clone();
         let asked = tokio::task::spawn_blocking(move || unmounter.unmount()).await;
         asked.map_err(|end| end.to_string())?.map_err(|error| error.to_string())?;

@@ -1,16 +1,20 @@
 //! Names and numbers of users and groups: the cluster knows names, the kernel numbers.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::hash::Hash;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use cairn_client::{FileStatus, Identity, account};
 
+use crate::process;
+
 /// What the system said is believed for so long.
 const KEPT: Duration = Duration::from_secs(60);
 /// No more than so many answers are kept.
 const MOST: usize = 10_000;
+/// Masters take no more groups.
+const MOST_GROUPS: usize = 64;
 /// Whom files belong to whose owner has no account here.
 const NOBODY: u32 = 65_534;
 
@@ -19,6 +23,7 @@ const NOBODY: u32 = 65_534;
 pub(crate) struct Owners {
     users: Answers<String, u32>,
     groups: Answers<String, u32>,
+    group_names: Answers<u32, String>,
     identities: Answers<(u32, u32), Identity>,
 }
 
@@ -74,10 +79,42 @@ impl Owners {
         )
     }
 
-    /// Who a process of this machine is.
-    pub(crate) async fn identity(&self, uid: u32, gid: u32) -> Identity {
+    /// Who a thread of this machine is. It has the groups that it tells itself: those of a container are in no account, and an account's are not those
+    /// of whoever logged in before. `besides`: groups that it has in any case.
+    pub(crate) async fn identity(&self, (uid, gid): (u32, u32), thread: u32, besides: &[String]) -> Identity {
         let nobody = Identity { user: "nobody".into(), groups: Vec::new() };
-        self.identities.get(&(uid, gid), |ids| account::identity(ids.0, ids.1), nobody).await
+        let mut identity =
+            self.identities.get(&(uid, gid), |ids| account::identity(ids.0, ids.1), nobody).await;
+        // Root needs none but the first.
+        let own = if uid == 0 { Some(Vec::new()) } else { process::groups(thread) };
+        if let Some(own) = own {
+            identity.groups.truncate(1);
+            for id in std::iter::once(gid).chain(own) {
+                let name = |id: &u32| account::group_name(*id).unwrap_or_else(|| id.to_string());
+                let name = self.group_names.get(&id, name, id.to_string()).await;
+                // Files have its number that were given to it before it had a name, or where it has none.
+                let number = Some(id.to_string()).filter(|number| self.groups.locked().contains_key(number));
+                identity.groups.extend(std::iter::once(name).chain(number));
+            }
+        }
+        identity.groups.extend_from_slice(besides);
+        let mut met = HashSet::new();
+        identity.groups.retain(|name| met.insert(name.clone()));
+        if identity.groups.len() > MOST_GROUPS {
+            // Those count that files were seen to have.
+            let seen = self.groups.locked();
+            identity.groups[1..].sort_by_key(|name| !seen.contains_key(name));
+            identity.groups.truncate(MOST_GROUPS);
+        }
+        identity
+    }
+
+    /// The name of a group that a file is given to.
+    pub(crate) async fn give_to(&self, id: u32) -> String {
+        let name = tokio::task::spawn_blocking(move || account::group_name(id)).await;
+        let name = name.ok().flatten().unwrap_or_else(|| id.to_string());
+        self.groups.locked().insert(name.clone(), (Instant::now(), id));
+        name
     }
 }
 

@@ -2,14 +2,17 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Instant;
 
-use cairn_client::{ClientError, FileStatus, MasterReply, MasterRequest};
-use cairn_core::mount::{Known, Listing, Step};
-use fuser::asynchronous::{RequestContext, Result};
-use fuser::{Errno, FileHandle, INodeNo};
+use cairn_client::{MasterReply, MasterRequest};
+use cairn_core::mount::{Known, Listing, ROOT, Step};
+use fuser::asynchronous::{OpenResponse, RequestContext, Result};
+use fuser::{Errno, FileHandle, FopenFlags, INodeNo};
 
 use super::Kernel;
-use super::words::errno;
+use super::asking::Answer;
+use super::words::{BELIEVED, errno};
+use crate::files::is_missing;
 use crate::locked;
 
 /// Entries of one page.
@@ -19,83 +22,126 @@ pub(super) type Directory = Arc<tokio::sync::Mutex<OpenDirectory>>;
 
 #[derive(Default)]
 pub(super) struct OpenDirectory {
-    pub(super) listing: Listing,
+    listing: Listing,
     /// Its first page came with the opening, and nobody has read it.
-    pub(super) unread: bool,
-    /// How often names had been changed here when the present page was asked for.
-    pub(super) as_of: u64,
+    unread: bool,
+    /// When the present page was asked for, and how often names had been changed here then.
+    as_of: Option<(Instant, u64)>,
+}
+
+/// One name of a listing.
+pub(super) struct Listed<'a> {
+    /// The next one's place.
+    pub(super) offset: u64,
+    pub(super) name: &'a str,
+    pub(super) number: u64,
+    pub(super) known: Known,
+    /// Whether it may be out of date.
+    pub(super) is_old: bool,
 }
 
 impl Kernel {
-    /// The entries of a directory after a name, and whether others come after them.
-    pub(super) async fn page(
+    /// Fetches the entries of a directory after a name.
+    async fn page(
         &self,
         context: &RequestContext,
-        path: &str,
+        (number, open): (INodeNo, &mut OpenDirectory),
         after: Option<String>,
-    ) -> Result<std::result::Result<(Vec<FileStatus>, bool), ClientError>> {
-        let request = MasterRequest::List { path: path.to_owned(), after, limit: PAGE };
-        let cluster = self.cluster(context).await;
-        match self.answer(context, cluster.master(request)).await? {
-            Ok(MasterReply::Entries { entries, more }) => Ok(Ok((entries, more))),
-            Ok(_) => Err(Errno::EIO),
-            Err(error) => Ok(Err(error)),
+    ) -> Result<Answer<()>> {
+        open.as_of = Some((Instant::now(), self.changes.load(Ordering::Relaxed)));
+        let request = MasterRequest::List { path: self.path(number)?, after, limit: PAGE };
+        Ok(self.ask(context, request).await?.map(|reply| match reply {
+            MasterReply::Entries { entries, more } => open.listing.take(entries, more),
+            other => unreachable!("{other:?} in answer to List"),
+        }))
+    }
+
+    pub(super) async fn open_directory(
+        &self,
+        context: &RequestContext,
+        number: INodeNo,
+    ) -> Result<OpenResponse> {
+        let mut open = OpenDirectory::default();
+        // `df` opens what is mounted, and must not wait.
+        if number.0 != ROOT {
+            if !self.masters.are_current() {
+                // Its name may lead to another directory by now.
+                self.look(context, number, None).await?;
+            }
+            // Whether it may be read shows now, and most who open it read it.
+            match self.page(context, (number, &mut open), None).await? {
+                Ok(()) => open.unread = true,
+                Err(error) if !is_missing(&error) => return Err(errno(&error)),
+                // One that was deleted can be opened by who is in it.
+                Err(_) if self.stale.is_again(context.pid(), self.file(number)) => {}
+                Err(_) => return Err(Errno::ESTALE),
+            }
         }
+        let handle = self.files.handle();
+        locked(&self.directories).insert(handle, Arc::new(tokio::sync::Mutex::new(open)));
+        locked(&self.nodes).opened(number.0);
+        Ok(OpenResponse::new(FileHandle(handle), FopenFlags::empty()))
     }
 
-    pub(super) fn directory(&self, handle: FileHandle) -> Result<Directory> {
-        locked(&self.directories).get(&handle.0).cloned().ok_or(Errno::EBADF)
-    }
-
-    /// Calls `add` with each entry from `offset` on, its place, the file's number, and whether it may be out of date, until that says that there is no room. The first two
-    /// places are `.` and `..`, and an entry's offset is the next one's place.
+    /// Calls `add` with each entry from `offset` on, until that says that there is no room. The first two places are `.` and `..`. With `is_plus` the
+    /// kernel takes each for the answer to a question for its name.
     pub(super) async fn list(
         &self,
         context: &RequestContext,
         (number, handle, offset): (INodeNo, FileHandle, u64),
-        mut add: impl FnMut(u64, &str, u64, &Known, bool) -> bool,
+        is_plus: bool,
+        mut add: impl FnMut(Listed<'_>) -> bool,
     ) -> Result<()> {
-        let (directory, path) = (self.directory(handle)?, self.path(number)?);
-        let itself = locked(&self.nodes).known(number.0).ok_or(Errno::ESTALE)?;
+        let directory = locked(&self.directories).get(&handle.0).cloned().ok_or(Errno::EBADF)?;
+        let (known, above) = {
+            let nodes = locked(&self.nodes);
+            (
+                nodes.known(number.0).ok_or(Errno::ESTALE)?,
+                nodes.place(number.0).map_or(number.0, |place| place.0),
+            )
+        };
         let mut open = directory.lock().await;
         if offset == 0 && !std::mem::take(&mut open.unread) {
             // Whoever begins anew wants to see what is there now.
             open.listing = Listing::default();
         }
-        let now = || self.changes.load(Ordering::Relaxed);
-        let OpenDirectory { listing, as_of, .. } = &mut *open;
         let mut place = offset;
-        for (at, name) in [".", ".."].into_iter().enumerate().skip(offset as usize) {
-            place = at as u64 + 1;
-            if !add(place, name, number.0, &itself, false) {
+        for (name, number) in [(".", number.0), ("..", above)].into_iter().skip(offset as usize) {
+            place += 1;
+            if !add(Listed { offset: place, name, number, known, is_old: false }) {
                 return Ok(());
             }
         }
         let mut any = false;
         loop {
-            let after = match listing.at(place - 2) {
+            let as_of = open.as_of;
+            let after = match open.listing.at(place - 2) {
                 Step::End => return Ok(()),
                 // What is here already need not wait for more.
                 Step::Ask(_) if any => return Ok(()),
                 Step::Ask(after) => after,
                 Step::Entries(entries) => {
                     for status in entries {
+                        let (name, found) = (&*status.path, status.node.0);
                         let seen = Known::of(status, self.owners.of(status).await);
-                        let known = locked(&self.nodes).newest(status.node.0, seen);
-                        if !add(place + 1, &status.path, status.node.0, &known, *as_of != now()) {
+                        let known = if is_plus { self.tell(found, seen, false).await } else { seen };
+                        let is_old = as_of.is_none_or(|(at, changes)| {
+                            at.elapsed() >= BELIEVED || changes != self.changes.load(Ordering::Relaxed)
+                        });
+                        if !add(Listed { offset: place + 1, name, number: found, known, is_old }) {
                             return Ok(());
                         }
-                        place += 1;
-                        any = true;
+                        match (is_plus, is_old) {
+                            (true, true) => locked(&self.nodes).met(found, number.0, name, seen),
+                            (true, false) => drop(locked(&self.nodes).found(found, number.0, name, seen)),
+                            (false, _) => {}
+                        }
+                        (place, any) = (place + 1, true);
                     }
                     continue;
                 }
             };
-            *as_of = now();
-            match self.page(context, &path, after).await? {
-                Ok((entries, more)) => listing.take(entries, more),
-                Err(error) => return Err(errno(&error)),
-            }
+            self.page(context, (number, &mut open), after).await?.map_err(|error| errno(&error))?;
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::ffi::OsStr;
 use std::time::{Duration, SystemTime};
 
-use cairn_client::{ClientError, MasterError};
+use cairn_client::{ClientError, FileId, MasterError};
 use cairn_core::message::FileKind;
 use cairn_core::mount::Known;
 use fuser::asynchronous::EntryResponse;
@@ -41,6 +41,12 @@ pub(super) fn errno(error: &ClientError) -> Errno {
             Errno::EPERM
         }
         MasterError::PermissionDenied { .. } | MasterError::NotAdmitted(_) => Errno::EACCES,
+        // Older masters have to be understood, too, and they have only words for these.
+        MasterError::InvalidArgument(why) if why.contains("which nobody could name") => Errno::ENAMETOOLONG,
+        MasterError::InvalidArgument(why) if why.contains("which nobody changes") => Errno::EROFS,
+        MasterError::InvalidArgument(why) if why.contains("has snapshots") => Errno::EBUSY,
+        MasterError::InvalidArgument(why) if why.contains("names, and can't have more") => Errno::EMLINK,
+        MasterError::InvalidArgument(why) if why.contains("parts; at most") => Errno::EFBIG,
         MasterError::InvalidArgument(_) => {
             tracing::warn!("{error}");
             Errno::EINVAL
@@ -50,6 +56,23 @@ pub(super) fn errno(error: &ClientError) -> Errno {
             Errno::EIO
         }
     }
+}
+
+/// The same for `read`, `write`, `fsync` and `close`, whose callers know of no names and permissions.
+pub(super) fn of_bytes(error: Errno) -> Errno {
+    match error {
+        Errno::ENOENT => Errno::ESTALE,
+        Errno::ENOSPC | Errno::EFBIG | Errno::EINTR | Errno::ESTALE | Errno::EIO => error,
+        other => {
+            tracing::warn!("an open file can't be used: {}", std::io::Error::from_raw_os_error(other.code()));
+            Errno::EIO
+        }
+    }
+}
+
+/// Whether it is in a snapshot, or a list of them.
+pub(super) fn is_past(file: FileId) -> bool {
+    file.of_present() != file
 }
 
 /// Whether there can be an extended attribute with this name.
@@ -86,7 +109,12 @@ pub(super) fn attributes(number: u64, known: &Known) -> FileAttr {
     FileAttr {
         ino: INodeNo(number),
         size: known.length,
-        blocks: if known.directory { 0 } else { known.length.div_ceil(BLOCK) },
+        blocks: match known {
+            Known { directory: true, .. } => 0,
+            // `cp` and `tar` look for holes only where blocks are missing. How many are, nobody has counted.
+            Known { is_sparse: true, .. } => (known.length / BLOCK).saturating_sub(1).max(1),
+            _ => known.length.div_ceil(BLOCK),
+        },
         atime: modified,
         mtime: modified,
         ctime: known.changed.into(),
@@ -113,15 +141,13 @@ pub(super) fn major_minor(device: u32) -> (u32, u32) {
     ((device >> 8) & 0xfff, (device & 0xff) | ((device >> 12) & 0xfff00))
 }
 
-pub(super) fn entry(number: u64, known: &Known) -> EntryResponse {
+/// What the kernel hears of a name. If that may be out of date, it is to ask for the name before it uses it.
+pub(super) fn entry(number: u64, known: &Known, is_old: bool) -> EntryResponse {
+    let name = if is_old { Duration::ZERO } else { BELIEVED };
+    // What is in a snapshot shows another number than the kernel has for it, and only a question for its attributes can tell that.
+    let file = if is_past(FileId(number)) { Duration::ZERO } else { name };
     // Numbers are never used again.
-    EntryResponse::new(BELIEVED, BELIEVED, attributes(number, known), Generation(0))
-}
-
-/// What a listing says of a name. If it may be out of date, the kernel is to ask for the name before it uses it.
-pub(super) fn listed(number: u64, known: &Known, is_old: bool) -> EntryResponse {
-    let believed = if is_old { Duration::ZERO } else { BELIEVED };
-    EntryResponse::new(believed, believed, attributes(number, known), Generation(0))
+    EntryResponse::new(file, name, attributes(number, known), Generation(0))
 }
 
 #[cfg(test)]

@@ -1,0 +1,207 @@
+//! What programs take for granted of bytes, lengths and times.
+
+use std::fs::{self, File};
+use std::io::{Read, Write};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use rustix::fs::{FallocateFlags, OFlags, SeekFrom, fallocate, seek};
+use rustix::io::Errno;
+
+use super::{Mount, may_mount, refusal};
+use crate::cluster::{Daemons, Dev, Target, eventually, noise};
+
+const MIB: usize = 1 << 20;
+
+fn appending(mount: &Mount, name: &str, flags: OFlags) -> File {
+    File::options()
+        .append(true)
+        .create(true)
+        .custom_flags(flags.bits() as i32)
+        .open(mount.path(name))
+        .unwrap()
+}
+
+#[test]
+fn who_follows_a_log_gets_its_bytes_as_far_as_its_length_says() {
+    if !may_mount() {
+        return;
+    }
+    let dev = Dev::start();
+    let (here, there) = (Mount::at(&dev, "here", &[]), Mount::at(&dev, "there", &[]));
+    let mut log = appending(&here, "log", OFlags::DSYNC);
+    let whole: Vec<u8> =
+        (0..300).flat_map(|line| format!("{line:08} something happened\n").into_bytes()).collect();
+    let is_over = AtomicBool::new(false);
+    let follow = |mount: &Mount| {
+        let (file, mut at) = (File::open(mount.path("log")).unwrap(), 0);
+        loop {
+            let was_over = is_over.load(Ordering::Relaxed);
+            // Each opening has the mount learn the length anew.
+            drop(File::open(mount.path("log")).unwrap());
+            let (length, mut bytes) = (file.metadata().unwrap().len() as usize, [0; 16_384]);
+            let read = file.read_at(&mut bytes, at as u64).unwrap();
+            assert!(at + read >= length, "a read ends at {}, and the length was {length}", at + read);
+            assert_eq!(
+                String::from_utf8_lossy(&bytes[..read]),
+                String::from_utf8_lossy(&whole[at..at + read])
+            );
+            at += read;
+            if was_over {
+                return assert_eq!(at, whole.len());
+            }
+        }
+    };
+    std::thread::scope(|scope| {
+        for mount in [&there, &there, &there, &here] {
+            scope.spawn(|| follow(mount));
+        }
+        let written = whole.chunks(28).try_for_each(|line| log.write_all(line));
+        is_over.store(true, Ordering::Relaxed);
+        written.unwrap();
+    });
+}
+
+#[test]
+fn what_is_written_is_seen_here_and_stored_when_it_is_synced() {
+    if !may_mount() {
+        return;
+    }
+    let dev = Dev::start();
+    let mount = Mount::at(&dev, "here", &[]);
+    for (name, flags) in [("sync", OFlags::SYNC), ("dsync", OFlags::DSYNC)] {
+        let mut log = appending(&mount, name, flags);
+        // To start a program closes descriptors, which sends, too.
+        let elsewhere = Mount::at(&dev, &format!("{name}ed"), &[]);
+        log.write_all(b"line\n").unwrap();
+        assert_eq!(fs::read(elsewhere.path(name)).unwrap(), b"line\n");
+    }
+    let mut file = File::create(mount.path("open")).unwrap();
+    file.write_all(b"not sent").unwrap();
+    let listed =
+        fs::read_dir(&mount.at).unwrap().map(Result::unwrap).find(|entry| entry.file_name() == "open");
+    assert_eq!(listed.unwrap().metadata().unwrap().len(), 8);
+
+    // More than the mount holds at once.
+    let large = noise(3, 30 * MIB + 5);
+    fs::write(mount.path("large"), &large).unwrap();
+    assert!(dev.cairn(&["cat", "/large"]).bytes() == large, "other bytes than were written");
+}
+
+#[test]
+fn records_of_one_mib_are_whole_wherever_their_buffers_begin() {
+    if !may_mount() {
+        return;
+    }
+    let dev = Dev::start();
+    let mounts = [Mount::at(&dev, "here", &[]), Mount::at(&dev, "there", &[])];
+    std::thread::scope(|scope| {
+        for (mark, (mount, skip)) in [(0, 1), (1, 4_095), (1, 0)].into_iter().enumerate() {
+            let mut log = appending(&mounts[mount], "records", OFlags::empty());
+            scope.spawn(move || {
+                let room = vec![mark as u8; MIB + 8_192];
+                let record = &room[room.as_ptr().align_offset(4_096) + skip..][..MIB];
+                (0..12).for_each(|_| assert_eq!(log.write(record).unwrap(), MIB));
+            });
+        }
+    });
+    let all = dev.cairn(&["cat", "/records"]).bytes();
+    let torn = all.chunks(MIB).filter(|record| *record != vec![record[0]; MIB]).count();
+    assert_eq!((all.len(), torn), (36 * MIB, 0));
+}
+
+#[test]
+fn a_write_keeps_the_time_at_which_it_was_made() {
+    if !may_mount() {
+        return;
+    }
+    let dev = Dev::start();
+    let (here, there) = (Mount::at(&dev, "here", &[]), Mount::at(&dev, "there", &[]));
+    let times = |seen: fs::Metadata| (seen.mtime(), seen.mtime_nsec(), seen.ctime(), seen.ctime_nsec());
+    for (name, is_append) in [("placed", false), ("added", true)] {
+        let mut file =
+            File::options().write(true).append(is_append).create(true).open(here.path(name)).unwrap();
+        file.write_all(b"bytes").unwrap();
+        let written = file.metadata().unwrap();
+        let is_later = |time: std::time::SystemTime| time.elapsed().is_ok_and(|since| since.as_millis() > 5);
+        eventually("the clock goes on", || is_later(written.modified().unwrap()).then_some(()));
+        drop(file);
+        for mount in [&here, &there] {
+            assert_eq!(times(fs::metadata(mount.path(name)).unwrap()), times(written.clone()), "{name}");
+        }
+    }
+}
+
+#[test]
+fn open_files_go_on_after_the_cluster_took_nothing() {
+    if !may_mount() {
+        return;
+    }
+    let mut cluster = Daemons::start(3);
+    let mount = Mount::at(&cluster, "here", &["--timeout", "2"]);
+    let mut placed =
+        File::options().read(true).write(true).create_new(true).open(mount.path("placed")).unwrap();
+    let mut added = appending(&mount, "added", OFlags::empty());
+    let mut synced = appending(&mount, "synced", OFlags::SYNC);
+    cluster.servers.iter_mut().for_each(|server| server.kill());
+    for file in [&mut placed, &mut added] {
+        file.write_all(b"taken\n").unwrap();
+        assert_eq!(refusal(file.sync_all()), Errno::IO);
+    }
+    assert_eq!(refusal(placed.write(b"refused\n")), Errno::IO);
+    assert_eq!(refusal(synced.write(b"refused\n")), Errno::IO);
+    let mut text = String::new();
+    File::open(mount.path("placed")).unwrap().read_to_string(&mut text).unwrap();
+    assert_eq!(text, "taken\n");
+
+    cluster.servers.iter_mut().for_each(|server| drop(server.start()));
+    cluster.wait_settled();
+    for file in [&mut placed, &mut added, &mut synced] {
+        eventually("the next write is taken", || file.write_all(b"next\n").ok());
+        file.sync_all().unwrap();
+    }
+    // Behind what has a place its program writes on, so that is kept.
+    for (path, text) in [("/placed", "taken\nnext\n"), ("/added", "next\n"), ("/synced", "next\n")] {
+        assert_eq!(cluster.cairn(&["cat", path]).ok(), text);
+    }
+}
+
+#[test]
+fn holes_are_made_and_found() {
+    if !may_mount() {
+        return;
+    }
+    let dev = Dev::start();
+    let mount = Mount::at(&dev, "here", &[]);
+    let file = File::options().read(true).write(true).create_new(true).open(mount.path("image")).unwrap();
+    let (middle, end) = (20 * MIB as u64, 64 * MIB as u64);
+    fallocate(&file, FallocateFlags::KEEP_SIZE, 0, end).unwrap();
+    assert_eq!(file.metadata().unwrap().len(), 0);
+    fallocate(&file, FallocateFlags::empty(), 0, end).unwrap();
+    fallocate(&file, FallocateFlags::empty(), 0, 5).unwrap();
+    file.write_all_at(&[7; 16_384], middle).unwrap();
+    let seen = file.metadata().unwrap();
+    assert!(seen.len() == end && seen.blocks() * 512 < end, "{seen:?}");
+    assert_eq!(seek(&file, SeekFrom::Hole(0)), Ok(0));
+    assert_eq!(seek(&file, SeekFrom::Data(0)), Ok(middle));
+    assert_eq!(seek(&file, SeekFrom::Hole(middle)), Ok(middle + 16_384));
+    assert_eq!(seek(&file, SeekFrom::Data(middle + 16_384)), Err(Errno::NXIO));
+    let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+    assert_eq!(fallocate(&file, punch, middle, 9), Err(Errno::OPNOTSUPP));
+
+    // What a file has twice is no hole for that.
+    let part = [vec![0; 8_192], vec![1]].concat();
+    dev.cairn_with(&["put", "-", "/part"], &part).ok();
+    dev.cairn(&["concat", "/part", "/part", "/twice"]).ok();
+    assert_eq!(seek(File::open(mount.path("twice")).unwrap(), SeekFrom::Hole(0)), Ok(2 * 8_193));
+
+    let free = rustix::fs::statvfs(&mount.at).map(|space| space.f_bavail * space.f_frsize).unwrap();
+    let refused = fallocate(&file, FallocateFlags::empty(), end, free).unwrap_err();
+    assert!([Errno::NOSPC, Errno::FBIG].contains(&refused), "{refused}");
+    assert_eq!(refusal(file.set_len(1 << 50)), Errno::FBIG);
+    assert_eq!(refusal(file.write_at(b"x", 1 << 50)), Errno::FBIG);
+    file.set_len(4 << 40).unwrap();
+    let mut last = [1; 3];
+    file.read_exact_at(&mut last, (4 << 40) - 3).unwrap();
+    assert_eq!(last, [0; 3]);
+}

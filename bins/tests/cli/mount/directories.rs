@@ -1,0 +1,102 @@
+//! A directory is what was opened, whatever its path is now; and snapshots are directories like others.
+
+use std::fs::{self, File};
+use std::io::Read;
+use std::os::unix::fs::MetadataExt;
+
+use rustix::fs::{AtFlags, FlockOperation, Mode, OFlags, flock, mkdirat, openat, renameat, unlinkat};
+use rustix::io::Errno;
+
+use super::{Mount, may_mount, names, refusal};
+use crate::cluster::{Dev, Target, eventually};
+
+fn make(directory: &File, name: &str) -> rustix::io::Result<()> {
+    openat(directory, name, OFlags::CREATE | OFlags::WRONLY | OFlags::CLOEXEC, Mode::RUSR).map(drop)
+}
+
+#[test]
+fn programs_stay_in_their_directory_when_another_takes_its_name() {
+    if !may_mount() {
+        return;
+    }
+    let dev = Dev::start();
+    for (path, text) in [("/top/site", "old"), ("/next/site", "new")] {
+        dev.cairn(&["mkdir", "-p", path]).ok();
+        dev.cairn_with(&["put", "-", &format!("{path}/data")], text.as_bytes()).ok();
+    }
+    let (mount, below) = (Mount::at(&dev, "all", &[]), Mount::at(&dev, "below", &["--path", "/top/site"]));
+    let site = File::open(mount.path("top/site")).unwrap();
+    dev.cairn(&["mv", "/top", "/aside"]).ok();
+    dev.cairn(&["mv", "/next", "/top"]).ok();
+
+    let mut text = String::new();
+    let data = openat(&site, "data", OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty()).unwrap();
+    File::from(data).read_to_string(&mut text).unwrap();
+    assert_eq!(text, "old");
+    make(&site, "made").unwrap();
+    mkdirat(&site, "sub", Mode::RWXU).unwrap();
+    renameat(&site, "made", &site, "sub/moved").unwrap();
+    unlinkat(&site, "data", AtFlags::empty()).unwrap();
+    fs::write(below.path("through"), b"").unwrap();
+    assert_eq!(names(&below.at), ["sub", "through"]);
+    assert_eq!(dev.cairn(&["ls", "/aside/site/sub"]).ok(), "moved\n");
+    assert_eq!(dev.cairn(&["ls", "/top/site"]).ok(), "data\n");
+
+    // Who names a deleted directory by its path gets the new one at once, and who is in it finds nothing.
+    let deleted = File::open(mount.path("aside/site")).unwrap();
+    dev.cairn(&["rm", "-r", "/aside/site"]).ok();
+    dev.cairn(&["mkdir", "/aside/site"]).ok();
+    fs::write(mount.path("aside/site/again"), b"").unwrap();
+    assert_eq!(make(&deleted, "lost"), Err(Errno::NOENT));
+    assert_eq!(unlinkat(&deleted, "through", AtFlags::empty()), Err(Errno::NOENT));
+    eventually("it has no name", || (deleted.metadata().unwrap().nlink() == 0).then_some(()));
+    assert_eq!(dev.cairn(&["ls", "/aside/site"]).ok(), "again\n");
+}
+
+#[test]
+fn snapshots_are_listed_and_read_and_never_changed() {
+    if !may_mount() {
+        return;
+    }
+    let dev = Dev::start();
+    let mount = Mount::at(&dev, "here", &[]);
+    fs::create_dir_all(mount.path("p/sub")).unwrap();
+    for (snapshot, text) in [("monday", "one"), ("tuesday", "two")] {
+        fs::write(mount.path("p/sub/changes"), text).unwrap();
+        if snapshot == "monday" {
+            fs::write(mount.path("p/sub/stays"), "same").unwrap();
+        }
+        dev.cairn(&["snapshot", "create", "/p", snapshot]).ok();
+    }
+    assert_eq!(names(&mount.path("p/.snapshot")), ["monday", "tuesday"]);
+    assert_eq!(names(&mount.path("p/.snapshot/monday/sub")), ["changes", "stays"]);
+    let then = |snapshot: &str, name: &str| mount.path(&format!("p/.snapshot/{snapshot}/{name}"));
+    assert_eq!(fs::read(then("monday", "sub/changes")).unwrap(), b"one");
+
+    let numbers = |name: &str| {
+        [then("monday", name), then("tuesday", name), mount.path("p").join(name)]
+            .map(|path| fs::metadata(path).unwrap().ino())
+    };
+    let [monday, tuesday, now] = numbers("sub/stays");
+    assert!(monday == tuesday && monday != now, "{monday} {tuesday} {now}");
+    for name in ["sub", "sub/changes"] {
+        let [monday, tuesday, now] = numbers(name);
+        assert!(monday != tuesday && tuesday != now, "`diff` would not compare {name}");
+    }
+
+    let file = then("monday", "sub/stays");
+    flock(File::open(&file).unwrap(), FlockOperation::LockShared).unwrap();
+    for refused in [
+        refusal(File::options().write(true).open(&file)),
+        refusal(fs::remove_file(&file)),
+        refusal(fs::set_permissions(&file, fs::metadata(&file).unwrap().permissions())),
+        refusal(fs::rename(&file, mount.path("p/back"))),
+        refusal(fs::write(then("monday", "new"), b"")),
+        refusal(fs::create_dir(mount.path("p/.snapshot/wednesday"))),
+        refusal(fs::remove_dir(mount.path("p/.snapshot"))),
+    ] {
+        assert_eq!(refused, Errno::ROFS);
+    }
+    assert_eq!(refusal(fs::hard_link(&file, mount.path("p/back"))), Errno::XDEV);
+    assert_eq!(refusal(fs::remove_dir_all(mount.path("p"))), Errno::BUSY);
+}

@@ -1,0 +1,145 @@
+//! Who a process is, which signals end its calls, and when its locks end.
+
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader, Read};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::process::Stdio;
+use std::time::{Duration, Instant};
+
+use nix::libc;
+use rustix::fs::{FlockOperation, flock};
+use rustix::io::Errno;
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::{Mount, may_mount};
+use crate::cluster::{Daemons, Dev, Done, Killed, Target, command, eventually};
+
+#[test]
+fn only_a_deadly_signal_ends_a_call() {
+    if !may_mount() {
+        return;
+    }
+    let cluster = Daemons::start(3);
+    cluster.cairn(&["mkdir", "/one", "/other"]).ok();
+    let mount = Mount::at(&cluster, "here", &[]);
+    cluster.master_daemon.signal(Signal::STOP);
+    let [mut patient, mut dying] = ["one", "other"].map(|name| {
+        let mut shell = command("/bin/sh", cluster.home());
+        shell.args(["-c", "trap : USR1; echo ready; test -e \"$0\" && echo there"]).arg(mount.path(name));
+        let mut shell = Killed(shell.stdout(Stdio::piped()).spawn().unwrap());
+        let mut said = BufReader::new(shell.0.stdout.take().unwrap());
+        said.read_line(&mut String::new()).unwrap();
+        (shell, said)
+    });
+    // As a timer does, for longer than a healthy cluster takes.
+    let began = Instant::now();
+    eventually("the timer has run", || {
+        for (shell, _) in [&patient, &dying] {
+            kill_process(Pid::from_child(&shell.0), Signal::USR1).unwrap();
+        }
+        (began.elapsed() > Duration::from_secs(3)).then_some(())
+    });
+    kill_process(Pid::from_child(&dying.0.0), Signal::TERM).unwrap();
+    assert_eq!(dying.0.0.wait().unwrap().signal(), Some(libc::SIGTERM));
+    cluster.master_daemon.signal(Signal::CONT);
+    let mut said = String::new();
+    patient.1.read_to_string(&mut said).unwrap();
+    assert_eq!(said, "there\n");
+}
+
+/// Locks one byte for the open file itself.
+fn lock_byte(file: &File, byte: i64) -> rustix::io::Result<()> {
+    let lock = libc::flock { l_type: libc::F_WRLCK as _, l_whence: 0, l_start: byte, l_len: 1, l_pid: 0 };
+    // SAFETY: the descriptor is open, and the lock outlives the call.
+    match unsafe { libc::fcntl(file.as_raw_fd(), libc::F_OFD_SETLK, &lock) } {
+        0 => Ok(()),
+        _ => Err(Errno::from_io_error(&std::io::Error::last_os_error()).unwrap()),
+    }
+}
+
+#[test]
+fn locks_of_an_open_file_end_with_its_last_descriptor() {
+    if !may_mount() {
+        return;
+    }
+    let dev = Dev::start();
+    let (here, there) = (Mount::at(&dev, "here", &[]), Mount::at(&dev, "there", &[]));
+    let open = |mount: &Mount| File::options().append(true).create(true).open(mount.path("image")).unwrap();
+    let (first, beside, other) = (open(&here), open(&here), open(&there));
+    lock_byte(&first, 100).unwrap();
+    lock_byte(&beside, 101).unwrap();
+    drop((first.try_clone().unwrap(), open(&here)));
+    assert_eq!([lock_byte(&beside, 100), lock_byte(&other, 100)], [Err(Errno::AGAIN); 2]);
+    drop(first);
+    eventually("the lock ends", || lock_byte(&other, 100).ok());
+    assert_eq!(lock_byte(&other, 101), Err(Errno::AGAIN));
+
+    // Two who share a lock and want it alone don't wait for each other.
+    for file in [&beside, &other] {
+        flock(file, FlockOperation::LockShared).unwrap();
+    }
+    assert_eq!(flock(&beside, FlockOperation::NonBlockingLockExclusive), Err(Errno::AGAIN));
+    flock(&other, FlockOperation::NonBlockingLockExclusive).unwrap();
+}
+
+#[test]
+fn a_process_has_the_groups_that_it_tells() {
+    if !may_mount() {
+        return;
+    }
+    let dev = Dev::start();
+    fs::set_permissions(dev.home(), PermissionsExt::from_mode(0o755)).unwrap();
+    let mount = Mount::at(&dev, "here", &["--allow-other"]);
+    let (shared, team) = (mount.path("shared"), 54_400);
+    fs::create_dir(&shared).unwrap();
+    fs::write(shared.join("program"), b"").unwrap();
+    for (path, mode) in [(shared.clone(), 0o2775), (shared.join("program"), 0o4775)] {
+        chown(&path, None, Some(team)).unwrap();
+        fs::set_permissions(path, PermissionsExt::from_mode(mode)).unwrap();
+    }
+    let run = |groups: Vec<u32>, script: &str| {
+        let mut shell = command("/bin/sh", dev.home());
+        let become_it = move || {
+            // SAFETY: the list outlives the call.
+            let results = unsafe {
+                [libc::setgroups(groups.len(), groups.as_ptr()), libc::setgid(54_321), libc::setuid(54_321)]
+            };
+            if results == [0; 3] { Ok(()) } else { Err(std::io::Error::last_os_error()) }
+        };
+        // SAFETY: between fork and exec it makes system calls, and nothing else.
+        unsafe { shell.pre_exec(become_it) };
+        Done::of(shell.args(["-c", &format!("cd \"$0\" && {script}")]).arg(&shared).output().unwrap())
+    };
+    run(vec![team], "echo x > one").ok();
+    // More than masters take.
+    run((team - 200..=team).collect(), "mkdir many").ok();
+    assert!(run(vec![team - 1], "echo x > none").err.contains("Permission denied"));
+    // What takes the right to write, and not the ownership.
+    run(vec![team], "touch program && echo x >> program").ok();
+    assert_eq!(fs::metadata(shared.join("program")).unwrap().mode() & 0o7777, 0o775);
+    assert!(run(vec![team], "touch -t 200101010000 program").err.contains("not permitted"));
+}
+
+#[test]
+fn a_mount_of_one_user_says_what_that_one_may() {
+    if !may_mount() {
+        return;
+    }
+    let dev = Dev::start();
+    dev.cairn_with(&["put", "-", "/roots"], b"bytes").ok();
+    dev.cairn(&["chmod", "644", "/roots"]).ok();
+    let mount = Mount::at(&dev, "here", &["--user", "ann"]);
+    let may = |name: &str, what| rustix::fs::access(mount.path(name), what);
+    assert_eq!(may("roots", rustix::fs::Access::READ_OK), Ok(()));
+    assert_eq!(may("roots", rustix::fs::Access::WRITE_OK), Err(Errno::ACCESS));
+    assert_eq!(may("no\nname", rustix::fs::Access::EXISTS), Err(Errno::NOENT));
+
+    fs::write(mount.path("own"), b"bytes").unwrap();
+    fs::set_permissions(mount.path("own"), PermissionsExt::from_mode(0o444)).unwrap();
+    let path = std::ffi::CString::new(mount.path("own").to_str().unwrap()).unwrap();
+    // SAFETY: the path outlives the call.
+    assert_eq!(unsafe { libc::truncate(path.as_ptr(), 0) }, -1);
+    assert_eq!(fs::read(mount.path("own")).unwrap(), b"bytes");
+}

@@ -1,0 +1,157 @@
+//! As whom the cluster is asked, and for how long programs wait for it.
+
+use std::pin::pin;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use cairn_client::{
+    ClientError, Cluster, ClusterStatus, FileStatus, MasterError, MasterReply, MasterRequest,
+};
+use fuser::Errno;
+use fuser::asynchronous::{RequestContext, Result};
+
+use super::Kernel;
+use super::words::errno;
+use crate::process;
+
+/// Who asks how the mounted directory is, or how full the cluster, hears within this time: `df` asks all mounts, and must not hang.
+pub(super) const SOON: Duration = Duration::from_secs(3);
+/// What an error says that came since too few chunkservers take bytes. If they are there, their disks are full.
+const NOT_ENOUGH: &str = "not enough chunkservers";
+/// The kernel tells of a call's first signal only, and not which it is. After that it is looked up so often.
+const WATCH: Duration = Duration::from_millis(100);
+
+/// What the cluster says.
+pub(super) type Answer<T> = std::result::Result<T, ClientError>;
+
+/// Whom a mount serves.
+pub(super) enum Serves {
+    /// Every user of this machine, each as who they are.
+    Everybody,
+    /// The account that has mounted it, which had these groups then.
+    Account(Vec<String>),
+    /// Whom settings or a certificate name.
+    Named,
+}
+
+/// Waits until the thread that asks is about to die. No other signal ends a call: on a disk none does, so few programs try again.
+async fn death(context: &RequestContext) {
+    let _ = context.interruptible(std::future::pending::<()>()).await;
+    while !process::is_dying(context.pid()) {
+        tokio::time::sleep(WATCH).await;
+    }
+}
+
+impl Kernel {
+    /// The cluster, asked as whoever asks the kernel.
+    pub(super) async fn cluster(&self, context: &RequestContext) -> Cluster {
+        let cluster = &self.masters.cluster;
+        let (ids, besides) = match (&self.serves, context.uid().zip(context.gid())) {
+            (Serves::Everybody, Some(ids)) => (ids, &[][..]),
+            (Serves::Account(groups), Some(ids @ (1.., _))) => (ids, &groups[..]),
+            _ => return cluster.clone(),
+        };
+        let mut identity = self.owners.identity(ids, context.pid(), besides).await;
+        if !besides.is_empty() {
+            identity.user = cluster.identity().user;
+        }
+        cluster.with_identity(identity)
+    }
+
+    /// What the cluster answers, or that nobody does.
+    pub(super) async fn answer<T>(
+        &self,
+        context: &RequestContext,
+        work: impl Future<Output = Answer<T>>,
+    ) -> Result<Answer<T>> {
+        let patience = if self.is_away.load(Ordering::Relaxed) { SOON } else { Duration::MAX };
+        let mut answered = pin!(async {
+            tokio::select! {
+                biased;
+                answer = work => Ok(answer),
+                () = death(context) => Err(Errno::EINTR),
+            }
+        });
+        let answer = match tokio::time::timeout(patience, &mut answered).await {
+            Ok(answer) => answer?,
+            // They may be back, and this one thing takes long.
+            Err(_) => match tokio::time::timeout(SOON, self.masters.cluster.ping()).await {
+                Ok(Ok(())) => answered.await?,
+                _ => return Err(Errno::EIO),
+            },
+        };
+        let is_away = matches!(
+            answer,
+            Err(ClientError::Timeout(_)
+                | ClientError::Master(MasterError::Unavailable(_) | MasterError::Busy(_)))
+        );
+        self.is_away.store(is_away, Ordering::Relaxed);
+        Ok(answer)
+    }
+
+    /// Asks the master as whoever asks the kernel.
+    pub(super) async fn ask(
+        &self,
+        context: &RequestContext,
+        request: MasterRequest,
+    ) -> Result<Answer<MasterReply>> {
+        self.answer(context, self.cluster(context).await.master(request)).await
+    }
+
+    /// The same where the answer is how a file is.
+    pub(super) async fn status(
+        &self,
+        context: &RequestContext,
+        request: MasterRequest,
+    ) -> Result<Answer<FileStatus>> {
+        Ok(self.ask(context, request).await?.map(status))
+    }
+
+    /// Does something to its end, even if whoever asked for it dies.
+    pub(super) async fn to_its_end<T: Send + 'static>(
+        &self,
+        context: &RequestContext,
+        work: impl Future<Output = Answer<T>> + Send + 'static,
+    ) -> Result<Answer<T>> {
+        let task = tokio::spawn(work);
+        self.answer(context, async { task.await.unwrap_or(Err(ClientError::Closed)) }).await
+    }
+
+    /// The same with an open file.
+    pub(super) async fn on_file<T: Send + 'static>(
+        &self,
+        context: &RequestContext,
+        work: impl Future<Output = Answer<T>> + Send + 'static,
+    ) -> Result<T> {
+        match self.to_its_end(context, work).await? {
+            Ok(done) => Ok(done),
+            Err(error) if self.is_full(&error).await => Err(Errno::ENOSPC),
+            Err(error) => Err(errno(&error)),
+        }
+    }
+
+    /// Whether something failed since the cluster has no space.
+    async fn is_full(&self, error: &ClientError) -> bool {
+        // Whatever gave up in the end says what it waited for.
+        if !error.to_string().contains(NOT_ENOUGH) {
+            return false;
+        }
+        let Ok(Ok(status)) = tokio::time::timeout(SOON, self.masters.cluster.status()).await else {
+            return false;
+        };
+        let live = status.servers.iter().filter(|server| server.live && !server.draining).count();
+        live > 0 && live >= usize::from(status.quorum)
+    }
+
+    /// How the cluster is.
+    pub(super) async fn figures(&self, context: &RequestContext) -> Result<ClusterStatus> {
+        self.answer(context, self.masters.cluster.status()).await?.map_err(|error| errno(&error))
+    }
+}
+
+pub(super) fn status(reply: MasterReply) -> FileStatus {
+    match reply {
+        MasterReply::Status(status) => status,
+        other => unreachable!("{other:?} in answer to a question for a file"),
+    }
+}

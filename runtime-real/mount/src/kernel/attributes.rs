@@ -1,0 +1,262 @@
+//! Attributes, extended ones too, and who may do what.
+
+use std::ffi::OsStr;
+use std::time::SystemTime;
+
+use cairn_client::{ClientError, FileStatus, MasterError, MasterReply, MasterRequest, UnixMs, account};
+use cairn_core::message::Xattr;
+use cairn_core::mount::{Known, NOW, ROOT};
+use fuser::asynchronous::{AttrResponse, RequestContext, Result, SetAttr};
+use fuser::{AccessFlags, Errno, FileHandle, INodeNo, Mode, TimeOrNow};
+
+use super::Kernel;
+use super::asking::{SOON, status};
+use super::stale::is_gone;
+use super::words::{BELIEVED, attributes, errno, is_past, is_xattr};
+use crate::files::is_missing;
+use crate::locked;
+
+impl Kernel {
+    /// Notes what the master has said of a file. Returns the latest that is known.
+    pub(super) async fn seen(&self, number: u64, status: &FileStatus) -> Known {
+        let seen = Known::of(status, self.owners.of(status).await);
+        locked(&self.nodes).seen(number, seen)
+    }
+
+    /// How a file is now, without what is not sent.
+    pub(super) async fn look(
+        &self,
+        context: &RequestContext,
+        number: INodeNo,
+        handle: Option<FileHandle>,
+    ) -> Result<Known> {
+        // An open file can be given to somebody who could not have opened it.
+        let open = handle.and_then(|handle| self.files.at(handle.0));
+        let cluster = match open.or_else(|| self.files.find(number.0, |_| true)) {
+            Some(open) => open.file.cluster.clone(),
+            None => self.cluster(context).await,
+        };
+        let file = self.file(number);
+        let asked = self.answer(context, cluster.master(MasterRequest::StatFile { file }));
+        let answer = match number.0 {
+            ROOT => match tokio::time::timeout(SOON, asked).await {
+                Ok(answer) => answer?,
+                Err(_) => return locked(&self.nodes).known(ROOT).ok_or(Errno::EIO),
+            },
+            _ => asked.await?,
+        };
+        match answer {
+            Ok(reply) => Ok(self.seen(number.0, &status(reply)).await),
+            // Somebody else has deleted or replaced it. For who has it open or works in it, it is what it was.
+            Err(error) if is_missing(&error) => {
+                let mut nodes = locked(&self.nodes);
+                let is_in_use = nodes.handles(number.0) > 0 || self.stale.is_again(context.pid(), file);
+                is_in_use.then(|| nodes.nameless(number.0)).flatten().ok_or(Errno::ESTALE)
+            }
+            Err(error) => Err(errno(&error)),
+        }
+    }
+
+    pub(super) async fn attributes(
+        &self,
+        context: &RequestContext,
+        number: INodeNo,
+        handle: Option<FileHandle>,
+    ) -> Result<AttrResponse> {
+        let seen = match self.ignored(number.0) {
+            Some(seen) => seen,
+            None => self.look(context, number, handle).await?,
+        };
+        let known = self.tell(number.0, seen, false).await;
+        let shown = locked(&self.nodes).shown(number.0, &known);
+        Ok(AttrResponse::new(BELIEVED, attributes(shown, &known)))
+    }
+
+    pub(super) async fn change_attributes(
+        &self,
+        context: &RequestContext,
+        number: INodeNo,
+        changes: &SetAttr,
+        handle: Option<FileHandle>,
+    ) -> Result<AttrResponse> {
+        if is_past(self.file(number)) {
+            return Err(Errno::EROFS);
+        }
+        if let Some(size) = changes.size {
+            self.resize(context, number, size, handle).await?;
+        }
+        let seen = match self.set_attributes(context, number, changes).await? {
+            Some(status) => self.seen(number.0, &status).await,
+            None => self.look(context, number, handle).await?,
+        };
+        let known = match changes.size {
+            Some(_) => self.with_written(number.0, seen),
+            None => self.tell(number.0, seen, false).await,
+        };
+        Ok(AttrResponse::new(BELIEVED, attributes(number.0, &known)))
+    }
+
+    /// Sets all but the length. Returns how the file is then, if there was anything to set.
+    async fn set_attributes(
+        &self,
+        context: &RequestContext,
+        number: INodeNo,
+        changes: &SetAttr,
+    ) -> Result<Option<FileStatus>> {
+        let owner = changes.uid.map(|id| account::user_name(id).unwrap_or_else(|| id.to_string()));
+        let group = match changes.gid {
+            Some(id) => Some(self.owners.give_to(id).await),
+            None => None,
+        };
+        let modified = match changes.mtime {
+            // A change of the size sets it by itself.
+            Some(TimeOrNow::Now) if changes.size.is_some() => None,
+            Some(TimeOrNow::Now) => Some(UnixMs::from(SystemTime::now())),
+            Some(TimeOrNow::SpecificTime(at)) => Some(UnixMs::from(at).min(UnixMs(NOW.0 - 1))),
+            None => None,
+        };
+        let mode = changes.mode.map(|mode| mode.bits() & 0o7777);
+        if mode.is_none() && owner.is_none() && group.is_none() && modified.is_none() {
+            return Ok(None);
+        }
+        // What is sent later would be a later change, or be refused to who wrote it.
+        if modified.is_some() || owner.is_some() || self.is_written_by_others(context, number.0).await {
+            self.settle(context, number.0).await?;
+        }
+        let file = self.file(number);
+        let request = |modified| MasterRequest::SetAttributes {
+            file,
+            mode,
+            owner: owner.clone(),
+            group: group.clone(),
+            modified,
+        };
+        let mut set = self.status(context, request(modified)).await?;
+        let is_denied = matches!(set, Err(ClientError::Master(MasterError::PermissionDenied { .. })));
+        if is_denied && changes.mtime == Some(TimeOrNow::Now) && self.masters.are_current() {
+            // `touch` takes no more than the right to write, and then the master's clock counts.
+            set = self.status(context, request(Some(NOW))).await?;
+        }
+        set.map(Some).map_err(|error| self.refusal(context, &error, &[file]))
+    }
+
+    /// A program that somebody changes runs as its owner no more. For writes that pass its pages by, the kernel leaves that to the file system.
+    pub(super) async fn drop_set_id(&self, context: &RequestContext, number: INodeNo) -> Result<()> {
+        // Without the group's right to run it, the group's bit means something else.
+        let without = |mode: u16| mode & !if mode & 0o010 == 0 { 0o4000 } else { 0o6000 };
+        if locked(&self.nodes).known(number.0).is_none_or(|known| without(known.mode) == known.mode) {
+            return Ok(());
+        }
+        let mode = self.look(context, number, None).await?.mode;
+        if without(mode) != mode {
+            let mut changes = SetAttr::default();
+            changes.mode = Some(Mode::from_bits_truncate(without(mode)));
+            if let Some(status) = self.set_attributes(context, number, &changes).await? {
+                self.seen(number.0, &status).await;
+            }
+            self.notify(move |kernel| kernel.inval_inode(number, -1, 0)).await;
+        }
+        Ok(())
+    }
+
+    async fn is_written_by_others(&self, context: &RequestContext, number: u64) -> bool {
+        let mut written = self.files.sound(number);
+        written.retain(|file| file.unsent().is_some());
+        !written.is_empty() && {
+            let user = self.cluster(context).await.identity().user;
+            written.iter().any(|file| file.cluster.identity().user != user)
+        }
+    }
+
+    /// Whether who asks may read, write or run a file, as far as its permission bits tell.
+    pub(super) async fn check_access(
+        &self,
+        context: &RequestContext,
+        status: &FileStatus,
+        wanted: AccessFlags,
+    ) -> Result<()> {
+        if wanted.contains(AccessFlags::W_OK) && is_past(status.node) {
+            return Err(Errno::EROFS);
+        }
+        let (identity, mode) = (self.cluster(context).await.identity(), status.mode);
+        let has = match () {
+            () if identity.user == "root" => 6 | u16::from(status.directory || mode & 0o111 != 0),
+            () if identity.user == status.owner => mode >> 6,
+            // In a closed cluster only the master knows the groups of its members.
+            () if identity.groups.is_empty() => mode >> 3 | mode,
+            () if identity.groups.contains(&status.group) => mode >> 3,
+            () => mode,
+        };
+        let wanted = wanted.bits() as u16 & 7;
+        if has & wanted == wanted { Ok(()) } else { Err(Errno::EACCES) }
+    }
+
+    /// How a file is for who asks, whatever its name is now.
+    pub(super) async fn status_of(&self, context: &RequestContext, number: INodeNo) -> Result<FileStatus> {
+        let file = self.file(number);
+        let found = self.status(context, MasterRequest::StatFile { file }).await?;
+        found.map_err(|error| self.refusal(context, &error, &[file]))
+    }
+
+    pub(super) async fn may(
+        &self,
+        context: &RequestContext,
+        number: INodeNo,
+        wanted: AccessFlags,
+    ) -> Result<()> {
+        let status = self.status_of(context, number).await?;
+        self.check_access(context, &status, wanted).await?;
+        if !self.cluster(context).await.identity().groups.is_empty() {
+            return Ok(());
+        }
+        // The master is asked for something that takes the permission.
+        let mut trials = Vec::new();
+        if wanted.contains(AccessFlags::R_OK) {
+            trials.push(match status.directory {
+                true => MasterRequest::List { path: self.path(number)?, after: None, limit: 1 },
+                false => MasterRequest::LocateFile { file: status.id, offset: 0, length: 0 },
+            });
+        }
+        if wanted.contains(AccessFlags::X_OK) && status.directory {
+            trials.push(MasterRequest::Stat { path: self.child((number, "-"))? });
+        }
+        for trial in trials {
+            if let Err(ClientError::Master(MasterError::PermissionDenied { .. })) =
+                self.ask(context, trial).await?
+            {
+                return Err(Errno::EACCES);
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn xattrs(&self, context: &RequestContext, number: INodeNo) -> Result<Vec<Xattr>> {
+        let file = self.file(number);
+        match self.ask(context, MasterRequest::Xattrs { file }).await? {
+            Ok(MasterReply::Xattrs { attributes }) => Ok(attributes),
+            Ok(other) => unreachable!("{other:?} in answer to Xattrs"),
+            Err(error) => Err(self.refusal(context, &error, &[file])),
+        }
+    }
+
+    pub(super) async fn set_xattr(
+        &self,
+        context: &RequestContext,
+        number: INodeNo,
+        name: &OsStr,
+        value: Option<Vec<u8>>,
+        exists: Option<bool>,
+    ) -> Result<()> {
+        let known = Some(name).filter(|name| is_xattr(name)).and_then(OsStr::to_str);
+        let (name, file) = (known.ok_or(Errno::EOPNOTSUPP)?.to_owned(), self.file(number));
+        if is_past(file) {
+            return Err(Errno::EROFS);
+        }
+        match self.ask(context, MasterRequest::SetXattr { file, name, value, exists }).await? {
+            Ok(_) => Ok(()),
+            Err(error) if is_missing(&error) && !is_gone(&error, file) => Err(Errno::ENODATA),
+            Err(ClientError::Master(MasterError::InvalidArgument(_))) => Err(Errno::ENOSPC),
+            Err(error) => Err(self.refusal(context, &error, &[file])),
+        }
+    }
+}

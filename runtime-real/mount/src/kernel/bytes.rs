@@ -1,0 +1,186 @@
+//! The bytes of open files: read, written, synced, cut and searched for holes.
+
+use std::sync::Arc;
+
+use fuser::asynchronous::{ReadResponse, RequestContext, Result, WriteData};
+use fuser::{AccessFlags, Errno, FallocateFlags, FileHandle, INodeNo, OpenFlags, Whence};
+
+use super::Kernel;
+use super::words::of_bytes;
+use crate::files::{Handle, How};
+
+impl Kernel {
+    pub(super) async fn read_bytes(
+        &self,
+        context: &RequestContext,
+        handle: FileHandle,
+        offset: u64,
+        size: usize,
+    ) -> Result<ReadResponse> {
+        let (handle, files, thread) = (self.handle(handle)?, self.files.clone(), context.pid());
+        // The kernel takes a short answer for the file's end, or fills it up with zeros.
+        self.known(handle.file.number);
+        let reading = async move { files.read(thread, &handle.file, offset, size).await };
+        self.on_file(context, reading).await.map(ReadResponse::new).map_err(of_bytes)
+    }
+
+    /// `flags`: those of the call, or none if the kernel writes what was mapped.
+    pub(super) async fn write_bytes(
+        &self,
+        context: &RequestContext,
+        handle: FileHandle,
+        (offset, data): (u64, WriteData),
+        flags: Option<OpenFlags>,
+    ) -> Result<u32> {
+        let (handle, files, thread) = (self.handle(handle)?, self.files.clone(), context.pid());
+        let (number, length) = (handle.file.number, data.len() as u32);
+        let end = offset.saturating_add(length.into());
+        if end > handle.file.longest {
+            return Err(Errno::EFBIG);
+        }
+        let has = |flag: i32| flags.is_some_and(|flags| flags.0 & flag != 0);
+        let place = Some(offset).filter(|_| !has(libc::O_APPEND));
+        let is_direct = handle.how.is_direct && flags.is_some();
+        // What goes through the kernel's pages it syncs by itself, after all parts of the write.
+        let is_sync = is_direct && has(libc::O_DSYNC);
+        let writing = async move { files.write((thread, &handle), place, &data, is_sync).await };
+        let written = self.on_file(context, writing).await;
+        if written.is_err() {
+            self.cached(number, |cached| cached.spoil());
+            return written.map(|()| 0).map_err(of_bytes);
+        }
+        if !is_direct {
+            self.cached(number, |cached| cached.written(offset..end));
+        } else if self.files.find(number, |other| other.how.reads && !other.how.is_direct).is_some() {
+            // The kernel is about to take the file for longer.
+            self.tell_known(number).await;
+        }
+        Ok(length)
+    }
+
+    /// Sends what was written to a file, whoever did.
+    pub(super) async fn settle(&self, context: &RequestContext, number: u64) -> Result<()> {
+        if self.files.sound(number).iter().all(|file| file.unsent().is_none()) {
+            return Ok(());
+        }
+        let (files, thread) = (self.files.clone(), context.pid());
+        let sent = self.on_file(context, async move { files.settle(thread, number).await }).await;
+        self.after_sending(number, sent).map_err(of_bytes)
+    }
+
+    pub(super) async fn sync(&self, context: &RequestContext, handle: FileHandle) -> Result<()> {
+        let (handle, files, thread) = (self.handle(handle)?, self.files.clone(), context.pid());
+        let number = handle.file.number;
+        let syncing = async move {
+            handle.file.check()?;
+            handle.tell(files.settle(thread, number).await)
+        };
+        self.after_sending(number, self.on_file(context, syncing).await).map_err(of_bytes)
+    }
+
+    /// The kernel may keep bytes that never arrived.
+    pub(super) fn after_sending(&self, number: u64, sent: Result<()>) -> Result<()> {
+        sent.inspect_err(|_| self.cached(number, |cached| cached.spoil()))
+    }
+
+    pub(super) async fn resize(
+        &self,
+        context: &RequestContext,
+        number: INodeNo,
+        size: u64,
+        handle: Option<FileHandle>,
+    ) -> Result<()> {
+        let identity = self.cluster(context).await.identity();
+        let may_write = |open: &Handle| {
+            open.how.writes && open.file.check().is_ok() && open.file.cluster.identity() == identity
+        };
+        // For `O_TRUNC` the kernel names no handle.
+        let open = handle.and_then(|handle| self.files.at(handle.0));
+        if let Some(open) = open.or_else(|| self.files.find(number.0, may_write)) {
+            return self.cut(context, &open, size).await;
+        }
+        let status = self.status_of(context, number).await?;
+        self.check_access(context, &status, AccessFlags::W_OK).await?;
+        let how = How { reads: false, writes: false, is_direct: true };
+        let (id, open) = self.handle_for(context, status, how).await?;
+        let cut = self.cut(context, &open, size).await;
+        self.known(number.0);
+        self.files.close(id);
+        cut
+    }
+
+    /// Gives an open file this length.
+    pub(super) async fn cut(&self, context: &RequestContext, handle: &Arc<Handle>, size: u64) -> Result<()> {
+        let (file, files, thread) = (handle.file.clone(), self.files.clone(), context.pid());
+        if size > file.longest {
+            return Err(Errno::EFBIG);
+        }
+        let cutting = async move {
+            files.give_way(thread, &file).await?;
+            file.resize(thread, size).await
+        };
+        match self.on_file(context, cutting).await {
+            Ok(()) => self.cached(handle.file.number, |cached| cached.resized(size)),
+            Err(error @ (Errno::EACCES | Errno::EPERM)) => return Err(error),
+            Err(error) => return Err(of_bytes(error)),
+        }
+        Ok(())
+    }
+
+    /// `fallocate`. Nothing can be reserved, for each write takes new space; it is refused if the space is not there now.
+    pub(super) async fn allocate(
+        &self,
+        context: &RequestContext,
+        handle: FileHandle,
+        (offset, length): (u64, u64),
+        mode: FallocateFlags,
+    ) -> Result<()> {
+        if mode.bits() & !libc::FALLOC_FL_KEEP_SIZE != 0 {
+            return Err(Errno::EOPNOTSUPP);
+        }
+        let (file, files, thread) = (self.handle(handle)?.file.clone(), self.files.clone(), context.pid());
+        let (number, end) = (file.number, offset.saturating_add(length));
+        if end > file.longest {
+            return Err(Errno::EFBIG);
+        }
+        let new = end.saturating_sub(file.seen().1.max(offset));
+        if new > 0 && new * u64::from(file.replication) > self.figures(context).await?.space().1 {
+            return Err(Errno::ENOSPC);
+        }
+        if mode.is_empty() {
+            let growing = async move {
+                file.check()?;
+                files.settle(thread, number).await?;
+                file.grow(end).await
+            };
+            self.on_file(context, growing).await.map_err(of_bytes)?;
+            self.tell_known(number).await;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn seek(
+        &self,
+        context: &RequestContext,
+        handle: FileHandle,
+        offset: u64,
+        whence: Whence,
+    ) -> Result<u64> {
+        let handle = self.handle(handle)?;
+        let (file, is_hole) = (handle.file.clone(), whence == Whence::Hole);
+        let found = match handle.how.reads && self.settle(context, file.number).await.is_ok() {
+            true => self
+                .on_file(context, async move { file.seek(offset, is_hole).await })
+                .await
+                .map_err(of_bytes)?,
+            // To call all of it data is never wrong.
+            false => {
+                let end = self.known(file.number).map_or(0, |known| known.length);
+                (offset < end).then_some(if is_hole { end } else { offset })
+            }
+        };
+        // Who is told of bytes goes on to read them.
+        self.tell_known(handle.file.number).await;
+        found.ok_or(Errno::ENXIO)
+    }
+}

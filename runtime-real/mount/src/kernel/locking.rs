@@ -1,0 +1,137 @@
+//! `flock` and `fcntl`. Who takes a lock sees what others have written before, and who lets it go has sent all.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_client::{ClientError, FileId};
+use cairn_core::message::{Lock, LockKind};
+use fuser::asynchronous::{LockResponse, RequestContext, Result};
+use fuser::{Errno, FileHandle, INodeNo, LockType};
+
+use super::Kernel;
+use super::asking::Answer;
+use super::words::of_bytes;
+use crate::files::{Files, Handle};
+use crate::locks::{Locks, Owner};
+
+/// Who waits for a lock asks again after this time at first, then after longer ones.
+const AGAIN: Duration = Duration::from_millis(5);
+const LONGEST: Duration = Duration::from_millis(200);
+
+pub(super) fn kind_of(lock: LockType) -> LockKind {
+    match lock {
+        LockType::Read => LockKind::Shared,
+        LockType::Write => LockKind::Exclusive,
+        LockType::Unlock => LockKind::Free,
+    }
+}
+
+/// All that these calls have for trouble with a server.
+fn no_lock(error: ClientError) -> Errno {
+    tracing::warn!("a lock: {error}");
+    Errno::ENOLCK
+}
+
+/// Locks of a file were taken or let go: what is written to it counts only while those last that are left.
+async fn guard(files: &Files, locks: &Locks, file: FileId) {
+    for open in files.sound(file.0) {
+        open.guard(locks.guard(file)).await;
+    }
+}
+
+/// One try, in the file's turn.
+async fn try_lock(
+    files: Arc<Files>,
+    locks: Arc<Locks>,
+    (file, handle): (FileId, u64),
+    lock: Lock,
+) -> Answer<bool> {
+    let _turn = locks.turn(file).await;
+    let owner = Owner { file, id: lock.owner, whole: lock.place.whole };
+    let mut set = locks.set(file, handle, lock).await;
+    if owner.whole && matches!(set, Ok(false)) {
+        // As on a disk `flock` lets go of what it had: else two who share a lock and want it alone would wait for each other.
+        set = locks.free(owner).await.map(|()| false);
+    }
+    guard(&files, &locks, file).await;
+    set
+}
+
+impl Kernel {
+    /// What is in the way of a lock.
+    pub(super) async fn test_lock(
+        &self,
+        context: &RequestContext,
+        number: INodeNo,
+        lock: Lock,
+    ) -> Result<Option<LockResponse>> {
+        let file = self.file(number);
+        let testing = async {
+            drop(self.locks.turn(file).await);
+            self.locks.test(file, lock).await
+        };
+        let found = self.answer(context, testing).await?.map_err(no_lock)?;
+        let kind = match found.kind {
+            LockKind::Free => return Ok(None),
+            LockKind::Shared => LockType::Read,
+            LockKind::Exclusive => LockType::Write,
+        };
+        Ok(Some(LockResponse::new(found.place.from, found.place.to, kind, found.process)))
+    }
+
+    /// Takes a lock, changes it or lets it go.
+    pub(super) async fn lock(
+        &self,
+        context: &RequestContext,
+        (number, id): (INodeNo, FileHandle),
+        lock: Lock,
+        non_blocking: bool,
+    ) -> Result<()> {
+        let (handle, file, thread) = (self.handle(id)?, self.file(number), context.pid());
+        let owner = Owner { file, id: lock.owner, whole: lock.place.whole };
+        let mut sent = Ok(());
+        // Others may get in.
+        if lock.kind == LockKind::Free
+            || self.locks.has(owner) && (lock.kind == LockKind::Shared || owner.whole)
+        {
+            let open = handle.file.clone();
+            sent = self.on_file(context, async move { open.send_or_give_up(thread).await }).await;
+            sent = self.after_sending(number.0, sent).map_err(of_bytes);
+        }
+        if sent == Err(Errno::EINTR) || sent.is_err() && lock.kind != LockKind::Free {
+            return sent;
+        }
+        let mut pause = AGAIN;
+        loop {
+            let trying = try_lock(self.files.clone(), self.locks.clone(), (file, id.0), lock.clone());
+            match self.to_its_end(context, trying).await?.map_err(no_lock)? {
+                true => break,
+                false if non_blocking => return Err(Errno::EAGAIN),
+                // Here any signal ends the wait, as on a disk. No answer is under way that could grant the lock afterwards.
+                false => context.interruptible(tokio::time::sleep(pause)).await?,
+            }
+            pause = (pause * 2).min(LONGEST);
+        }
+        if lock.kind != LockKind::Free {
+            // What the kernel keeps may be older than what others have written under theirs.
+            let seen = self.look(context, number, Some(id)).await?;
+            self.tell(number.0, seen, true).await;
+        }
+        sent
+    }
+
+    /// Lets go of all that owners have of a file, in its turn.
+    pub(super) async fn let_go(&self, handle: &Handle, owners: &[Owner]) -> Answer<()> {
+        let mut done = Ok(());
+        match handle.file.is_stuck() {
+            // It was tried just now.
+            true => handle.file.give_up().await,
+            false => done = handle.file.send_or_give_up(0).await,
+        }
+        for owner in owners {
+            done = done.and(self.locks.free(*owner).await);
+            guard(&self.files, &self.locks, owner.file).await;
+        }
+        done
+    }
+}

@@ -1,0 +1,132 @@
+//! A file's length has one memory: what the kernel is told, what reads return and what the kernel keeps are brought together here. See
+//! [`Cached`](cairn_core::mount::Cached).
+
+use std::collections::HashMap;
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use cairn_client::{FileId, UnixMs};
+use cairn_core::mount::{Cached, Known};
+use fuser::{INodeNo, Notifier};
+
+use super::Kernel;
+use crate::locked;
+use crate::turns::Turns;
+
+/// For so long a question for attributes waits for a file's last byte.
+const LAST_BYTE: Duration = Duration::from_secs(1);
+/// For so long an answer that the kernel has ignored is good for its next question.
+const FRESH: Duration = Duration::from_millis(100);
+
+#[derive(Default)]
+pub(super) struct Pages {
+    turns: Turns,
+    /// When the kernel has last dropped bytes of files. It ignores the answer that made it, and asks again.
+    dropped: Mutex<HashMap<u64, Instant>>,
+}
+
+impl Kernel {
+    /// What was seen of a file, with what was written here since. No read ends before that length from now on.
+    pub(super) fn with_written(&self, number: u64, seen: Known) -> Known {
+        let files = self.files.sound(number);
+        let mut nodes = locked(&self.nodes);
+        let mut sights = Vec::new();
+        for file in &files {
+            let sight = file.sight(seen.version());
+            nodes.stored(number, sight.stored, sight.stamp.map(UnixMs::from));
+        }
+        let stored = nodes.newest(number, seen).version();
+        for file in &files {
+            // It may have been sent just now.
+            let sight = file.sight(stored);
+            nodes.stored(number, sight.stored, sight.stamp.map(UnixMs::from));
+            sights.extend(sight.held);
+        }
+        let mut known = nodes.newest(number, seen);
+        if let Some((written, _)) = sights.iter().max() {
+            known.modified = UnixMs::from(*written);
+            known.changed = known.changed.max(known.modified);
+        }
+        known.length = sights.iter().fold(known.length, |length, (_, end)| length.max(*end));
+        known
+    }
+
+    /// The same of what is known already.
+    pub(super) fn known(&self, number: u64) -> Option<Known> {
+        let known = locked(&self.nodes).known(number)?;
+        Some(self.with_written(number, known))
+    }
+
+    /// The same if it was seen a moment ago, and the kernel did not listen.
+    pub(super) fn ignored(&self, number: u64) -> Option<Known> {
+        let dropped = locked(&self.pages.dropped).remove(&number)?;
+        (dropped.elapsed() < FRESH).then(|| locked(&self.nodes).known(number))?
+    }
+
+    pub(super) fn cached(&self, number: u64, note: impl FnOnce(&mut Cached)) {
+        locked(&self.nodes).cached(number).map(note);
+    }
+
+    /// What to tell the kernel of a file that was seen, which has dropped what does not fit that. `is_strict`: somebody opens or locks it.
+    ///
+    /// This waits for pages. So it is not for questions during which the kernel holds some: reads, writes through them, and changes of the length.
+    pub(super) async fn tell(&self, number: u64, seen: Known, is_strict: bool) -> Known {
+        let outdated = |known: &Known| {
+            let mut nodes = locked(&self.nodes);
+            // Whoever is the first to open it comes by here.
+            let handles = Some(nodes.handles(number)).filter(|handles| *handles > 0 && !known.directory)?;
+            let cached = nodes.cached(number)?;
+            let is_awaited = known.length > cached.length() && (handles > 1 || !is_strict);
+            Some((cached.outdated(known.version(), is_strict)?, is_awaited))
+        };
+        let known = self.with_written(number, seen);
+        if outdated(&known).is_none() {
+            return known;
+        }
+        let _turn = self.pages.turns.take(number).await;
+        let known = self.with_written(number, seen);
+        let Some((from, is_awaited)) = outdated(&known) else { return known };
+        self.notify(move |kernel| kernel.inval_inode(INodeNo(number), from as i64, 0)).await;
+        if is_awaited {
+            self.extend(number, known.version()).await;
+        }
+        self.cached(number, |cached| cached.dropped(from, known.version()));
+        let mut dropped = locked(&self.pages.dropped);
+        dropped.retain(|_, at| at.elapsed() < FRESH);
+        dropped.insert(number, Instant::now());
+        known
+    }
+
+    /// The same when the master was not asked: so the kernel's next question is for the master.
+    pub(super) async fn tell_known(&self, number: u64) {
+        let Some(known) = locked(&self.nodes).known(number) else { return };
+        self.tell(number, known, false).await;
+        locked(&self.pages.dropped).remove(&number);
+    }
+
+    /// Gives the kernel a file's last byte, and with it the length. Programs hear the answer that it ignores, and their reads would end before.
+    async fn extend(&self, number: u64, (content, length): (FileId, u64)) {
+        let Some(handle) = self.files.find(number, |handle| handle.how.reads) else { return };
+        let file = handle.file.clone();
+        // What is written here the kernel knows of.
+        let is_stored = || {
+            let sight = handle.file.sight((content, length));
+            sight.held.is_none() && sight.stored.0 == content && sight.stored.1 >= length
+        };
+        if !is_stored() {
+            return;
+        }
+        let reading = tokio::spawn(async move { file.read_through(length - 1, 1).await });
+        if let Ok(Ok(Ok(last))) = tokio::time::timeout(LAST_BYTE, reading).await
+            && is_stored()
+        {
+            self.notify(move |kernel| kernel.store(INodeNo(number), length - 1, &last)).await;
+        }
+    }
+
+    pub(super) async fn notify(&self, news: impl FnOnce(&Notifier) -> std::io::Result<()> + Send + 'static) {
+        let notifier = self.notifier.clone();
+        // It fails if the kernel has forgotten the file.
+        let _ = tokio::task::spawn_blocking(move || notifier.get().map(news)).await;
+    }
+}

@@ -1,0 +1,55 @@
+//! What the kernel knows of a thread that asks, and does not say in its request.
+
+/// Signals that end nobody who has no handler for them.
+const HARMLESS: [i32; 8] = [
+    libc::SIGCHLD,
+    libc::SIGCONT,
+    libc::SIGURG,
+    libc::SIGWINCH,
+    libc::SIGSTOP,
+    libc::SIGTSTP,
+    libc::SIGTTIN,
+    libc::SIGTTOU,
+];
+
+/// `None` of a thread that can't be seen from here.
+fn status(thread: u32) -> Option<String> {
+    // A program's name need not be text.
+    Some(String::from_utf8_lossy(&std::fs::read(format!("/proc/{thread}/status")).ok()?).into_owned())
+}
+
+fn field<'a>(status: &'a str, name: &str) -> Option<&'a str> {
+    status.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).map(str::trim)
+}
+
+/// Its supplementary groups.
+pub(crate) fn groups(thread: u32) -> Option<Vec<u32>> {
+    field(&status(thread)?, "Groups")?.split_whitespace().map(|group| group.parse().ok()).collect()
+}
+
+/// Whether a signal waits for it that will end it.
+pub(crate) fn is_dying(thread: u32) -> bool {
+    status(thread).is_some_and(|status| has_deadly_signal(&status))
+}
+
+fn has_deadly_signal(status: &str) -> bool {
+    let set = |name| field(status, name).and_then(|bits| u128::from_str_radix(bits, 16).ok()).unwrap_or(0);
+    let harmless = HARMLESS.iter().fold(0, |all, signal| all | 1 << (signal - 1));
+    (set("SigPnd") | set("ShdPnd")) & !(set("SigBlk") | set("SigIgn") | set("SigCgt") | harmless) != 0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_signal_is_deadly_that_nobody_handles() {
+        let is_deadly = |pending: i32, handled: i32| {
+            let (pending, handled) = (1_u64 << (pending - 1), 1_u64 << (handled - 1));
+            has_deadly_signal(&format!("SigPnd:\t0\nShdPnd:\t{pending:016x}\nSigCgt:\t{handled:016x}\n"))
+        };
+        assert!(is_deadly(libc::SIGKILL, libc::SIGALRM) && is_deadly(libc::SIGQUIT, libc::SIGALRM));
+        assert!(!is_deadly(libc::SIGALRM, libc::SIGALRM) && !is_deadly(libc::SIGTSTP, libc::SIGALRM));
+        assert!(!is_dying(std::process::id()) && !is_dying(0));
+    }
+}
