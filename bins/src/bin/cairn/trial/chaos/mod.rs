@@ -13,6 +13,7 @@ mod enclosure;
 mod histories;
 mod log;
 mod meeting;
+mod mounts;
 mod network;
 mod party;
 mod plan;
@@ -44,6 +45,7 @@ use self::enclosure::Enclosure;
 pub(crate) use self::enclosure::{NetworkArg, Told};
 use self::log::Log;
 use self::meeting::{Meeting, Record};
+use self::mounts::{Hosts, Work};
 use self::party::Party;
 pub(crate) use self::plan::Kind;
 use self::plan::Stage;
@@ -73,6 +75,9 @@ pub(crate) async fn run(out: Output, args: ChaosArgs) -> Result<()> {
         return Err(Failure::usage("--minutes takes a number above 0, up to 1440").into());
     }
     let Some(enclosure) = enclosure::enter(args.network, &args.told).await? else { return Ok(()) };
+    if args.mount && !enclosure.mounts {
+        return Err(Failure::usage("--mount takes a namespace of mounts: run this as root").into());
+    }
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut arena = Arena::new(args.dir.as_deref(), enclosure.mounts)?;
@@ -115,6 +120,9 @@ fn command(args: &ChaosArgs, network: &str) -> String {
     }
     if args.closed {
         text.push_str(" --closed");
+    }
+    if args.mount {
+        text.push_str(" --mount");
     }
     if !args.faults.is_empty() {
         let names: Vec<String> = args.faults.iter().map(Kind::to_string).collect();
@@ -173,6 +181,8 @@ async fn story(
         logs: Vec::new(),
         desks: Vec::new(),
         met: None,
+        places: args.mount.then(|| arena.dir().to_owned()),
+        worked: None,
         violations: Violations::default(),
         report: Report { network, ..Report::default() },
         log,
@@ -240,6 +250,9 @@ struct Storm<'a> {
     desks: Vec<Desk>,
     /// What the last round's guests saw, until it is judged.
     met: Option<Record>,
+    /// Where mounts are made, if any are, and what was done in those of the last round.
+    places: Option<PathBuf>,
+    worked: Option<Work>,
     violations: Violations,
     report: Report,
     log: &'a mut Log,
@@ -272,6 +285,10 @@ impl Storm<'_> {
         let (round, seed) = (self.report.rounds, self.args.seed);
         let strikes = self.stage.draw(&mut Rng::stream(seed, &format!("round {round}")));
         self.log.say(&format!("round {round}"))?;
+        let hosts = match &self.places {
+            Some(at) => Some(Hosts::start(&cluster.entry(), at, (seed, round), &self.violations).await?),
+            None => None,
+        };
         let crowd = Crowd::start(&cluster.entry(), seed, round, &self.habits, &self.violations);
         let meeting = Meeting::start(&cluster.entry(), seed, round, &self.habits, &self.violations).await;
         let writers = Writers::start(&cluster.entry(), seed, round, &self.habits, &self.violations);
@@ -292,6 +309,9 @@ impl Storm<'_> {
         let (desk, edits) = editors.stop(&self.violations).await;
         self.desks.push(desk);
         self.report.edits.add(edits);
+        if let Some(hosts) = hosts {
+            self.worked = Some(hosts.stop().await);
+        }
         struck.and(healed)
     }
 
@@ -315,6 +335,9 @@ impl Storm<'_> {
         self.report.checked.add(checked);
         if let Some(met) = self.met.take() {
             self.report.ordered += met.judge(&cluster.client(), &self.violations).await;
+        }
+        if let Some(work) = self.worked.take() {
+            self.log.say(&work.judge(&cluster.client()).await)?;
         }
         for party in self.striker.trusting(cluster) {
             self.violations
