@@ -11,6 +11,7 @@ use cairn_client::{ClientError, Cluster, File, FileStatus, MasterError, MasterRe
 use cairn_core::config::MAX_PARTS;
 use cairn_core::payload::MAX_BATCH;
 
+use crate::later::Later;
 use crate::locked;
 use crate::turns::Turns;
 
@@ -41,6 +42,9 @@ pub(crate) struct OpenFile {
     pub(crate) replication: u8,
     file: File,
     begun: Mutex<Option<Begun>>,
+    pub(crate) later: Mutex<Later>,
+    /// Those attributes are sent once.
+    setting: tokio::sync::Mutex<()>,
     /// What was written is being sent, though nobody asked for it.
     is_sending: AtomicBool,
     /// Its locks were lost, and with them what was read under them.
@@ -163,7 +167,29 @@ impl OpenFile {
     pub(crate) async fn send(&self, thread: u32) -> Result<()> {
         self.check()?;
         self.finish(thread).await;
-        self.file.sync().await
+        self.file.sync().await?;
+        self.send_attributes().await
+    }
+
+    /// After the bytes, which would set the time anew.
+    async fn send_attributes(&self) -> Result<()> {
+        let _once = self.setting.lock().await;
+        if !locked(&self.later).close() {
+            return Ok(());
+        }
+        self.file.sync().await?;
+        let request = locked(&self.later).changes().request(self.file.node());
+        let set = self.cluster.master(request).await;
+        // What was refused would be again. Else whoever closes the file tries once more, and is told.
+        if !matches!(set, Err(ClientError::Timeout(_))) {
+            locked(&self.later).sent();
+        }
+        set.map(drop)
+    }
+
+    /// Whether bytes or attributes wait here.
+    pub(crate) fn is_ahead(&self) -> bool {
+        self.file.unsent().is_some() || locked(&self.later).is_waiting()
     }
 
     /// The same where it must not arrive later.
@@ -185,6 +211,9 @@ impl OpenFile {
             let mut sent = open.file.sync().await;
             while sent.is_ok() && open.file.weight() > 0 && open.check().is_ok() {
                 sent = open.file.sync().await;
+            }
+            if sent.is_ok() && locked(&open.later).is_due() {
+                sent = open.send(0).await;
             }
             sent.unwrap_or_else(|error| tracing::warn!("sending what was written: {error}"));
             open.is_sending.store(false, Ordering::Relaxed);
@@ -237,8 +266,19 @@ impl Files {
                 let (longest, replication) =
                     (MAX_PARTS * MAX_BATCH.min(status.chunk_bytes), status.replication);
                 let file = cluster.edit_found(status).await?.mounted(stamps);
-                let (begun, is_sending, is_lost) = Default::default();
-                Arc::new(OpenFile { number, cluster, longest, replication, file, begun, is_sending, is_lost })
+                let (begun, later, setting, is_sending, is_lost) = Default::default();
+                Arc::new(OpenFile {
+                    number,
+                    cluster,
+                    longest,
+                    replication,
+                    file,
+                    begun,
+                    later,
+                    setting,
+                    is_sending,
+                    is_lost,
+                })
             }
         };
         let told = AtomicU64::new(file.losses().0);
@@ -276,7 +316,7 @@ impl Files {
     /// Those besides `file` who hold something of the same file.
     fn others(&self, file: &Arc<OpenFile>) -> Vec<Arc<OpenFile>> {
         let mut others = self.sound(file.number);
-        others.retain(|other| !Arc::ptr_eq(other, file) && other.unsent().is_some());
+        others.retain(|other| !Arc::ptr_eq(other, file) && other.is_ahead());
         others
     }
 
@@ -316,6 +356,7 @@ impl Files {
         let file = &handle.file;
         handle.tell(file.check())?;
         self.give_way(thread, file).await?;
+        locked(&file.later).written();
         let written = match is_sync {
             true => file.write_through(thread, offset, bytes).await,
             false => file.write(thread, offset, bytes).await,
@@ -382,7 +423,7 @@ impl Files {
     fn written(&self) -> Vec<Arc<OpenFile>> {
         let numbers: Vec<u64> = locked(&self.by_file).keys().copied().collect();
         let open = numbers.into_iter().flat_map(|number| self.sound(number));
-        open.filter(|file| file.unsent().is_some()).collect()
+        open.filter(|file| file.is_ahead()).collect()
     }
 
     /// Sends what was written, as much of it as can be.
@@ -398,7 +439,8 @@ impl Files {
     pub(crate) fn send_old(&self) {
         for file in self.written() {
             file.finish_if(|begun| begun.since.elapsed() >= HELD);
-            if file.unsent().is_some_and(|(since, _)| since.elapsed() >= HELD) {
+            if file.unsent().is_some_and(|(since, _)| since.elapsed() >= HELD) || locked(&file.later).is_due()
+            {
                 file.send_behind();
             }
         }

@@ -4,6 +4,7 @@
 
 mod files;
 mod kernel;
+mod later;
 mod locks;
 mod owners;
 mod process;

@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use rustix::fs::{FallocateFlags, OFlags, SeekFrom, fallocate, seek};
@@ -204,4 +204,38 @@ fn holes_are_made_and_found() {
     let mut last = [1; 3];
     file.read_exact_at(&mut last, (4 << 40) - 3).unwrap();
     assert_eq!(last, [0; 3]);
+}
+
+#[test]
+fn attributes_of_a_new_file_wait_for_close_unless_they_take_rights_away() {
+    if !may_mount() {
+        return;
+    }
+    let dev = Dev::start();
+    let (here, there) = (Mount::at(&dev, "here", &[]), Mount::at(&dev, "there", &[]));
+    let records = || dev.cairn(&["--json", "status"]).json()[0]["log_index"].as_u64().unwrap();
+    let long_ago = std::time::UNIX_EPOCH + std::time::Duration::from_secs(1_000_000);
+    let new =
+        |name: &str| File::options().write(true).create_new(true).mode(0o600).open(here.path(name)).unwrap();
+    let look = |seen: fs::Metadata| (seen.mode() & 0o777, seen.uid(), seen.mtime(), seen.len());
+    let before = records();
+    for name in 0..50 {
+        let mut file = new(&name.to_string());
+        file.write_all(b"bytes").unwrap();
+        file.set_modified(long_ago).unwrap();
+        std::os::unix::fs::fchown(&file, Some(54_321), Some(54_321)).unwrap();
+        file.set_permissions(PermissionsExt::from_mode(0o644)).unwrap();
+        assert_eq!(look(file.metadata().unwrap()), (0o644, 54_321, 1_000_000, 5));
+    }
+    let records = records() - before;
+    assert!(records < 50 * 5, "{records} records");
+    assert_eq!(look(fs::metadata(there.path("49")).unwrap()), (0o644, 54_321, 1_000_000, 5));
+
+    let mut file = new("open");
+    file.set_modified(long_ago).unwrap();
+    file.set_permissions(PermissionsExt::from_mode(0o666)).unwrap();
+    file.write_all(b"later").unwrap();
+    file.set_permissions(PermissionsExt::from_mode(0o640)).unwrap();
+    let (mode, _, modified, _) = look(fs::metadata(there.path("open")).unwrap());
+    assert!(mode == 0o640 && modified > 1_000_000, "{mode:o} {modified}");
 }

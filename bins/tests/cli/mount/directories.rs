@@ -44,13 +44,21 @@ fn programs_stay_in_their_directory_when_another_takes_its_name() {
 
     // Who names a deleted directory by its path gets the new one at once, and who is in it finds nothing.
     let deleted = File::open(mount.path("aside/site")).unwrap();
-    dev.cairn(&["rm", "-r", "/aside/site"]).ok();
-    dev.cairn(&["mkdir", "/aside/site"]).ok();
-    fs::write(mount.path("aside/site/again"), b"").unwrap();
+    let other = Mount::at(&dev, "other", &[]);
+    let replace = || {
+        fs::remove_dir_all(other.path("aside/site")).unwrap();
+        fs::create_dir_all(other.path("aside/site/theirs")).unwrap();
+    };
+    fs::metadata(mount.path("aside/site")).unwrap();
+    replace();
+    fs::metadata(mount.path("aside/site/theirs")).unwrap();
+    replace();
+    fs::create_dir(mount.path("aside/site/again")).unwrap();
     assert_eq!(make(&deleted, "lost"), Err(Errno::NOENT));
-    assert_eq!(unlinkat(&deleted, "through", AtFlags::empty()), Err(Errno::NOENT));
+    assert_eq!(mkdirat(&deleted, "lost", Mode::RWXU), Err(Errno::NOENT));
+    assert_eq!(unlinkat(&deleted, "theirs", AtFlags::REMOVEDIR), Err(Errno::NOENT));
     eventually("it has no name", || (deleted.metadata().unwrap().nlink() == 0).then_some(()));
-    assert_eq!(dev.cairn(&["ls", "/aside/site"]).ok(), "again\n");
+    assert_eq!(names(&mount.path("aside/site")), ["again", "theirs"]);
 }
 
 #[test]

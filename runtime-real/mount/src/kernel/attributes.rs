@@ -7,13 +7,14 @@ use cairn_client::{ClientError, FileStatus, MasterError, MasterReply, MasterRequ
 use cairn_core::message::Xattr;
 use cairn_core::mount::{Known, NOW, ROOT};
 use fuser::asynchronous::{AttrResponse, RequestContext, Result, SetAttr};
-use fuser::{AccessFlags, Errno, FileHandle, INodeNo, Mode, TimeOrNow};
+use fuser::{AccessFlags, Errno, FileHandle, INodeNo, TimeOrNow};
 
 use super::Kernel;
 use super::asking::{SOON, status};
 use super::stale::is_gone;
 use super::words::{BELIEVED, attributes, errno, is_past, is_xattr};
 use crate::files::is_missing;
+use crate::later::Changes;
 use crate::locked;
 
 impl Kernel {
@@ -82,12 +83,20 @@ impl Kernel {
         if is_past(self.file(number)) {
             return Err(Errno::EROFS);
         }
+        let wanted = self.in_names(changes).await;
+        if changes.size.is_none()
+            && let Some(known) = self.set_later(context, number, &wanted).await
+        {
+            return Ok(AttrResponse::new(BELIEVED, attributes(number.0, &known)));
+        }
+        self.settle_attributes(context, number).await?;
         if let Some(size) = changes.size {
             self.resize(context, number, size, handle).await?;
         }
-        let seen = match self.set_attributes(context, number, changes).await? {
-            Some(status) => self.seen(number.0, &status).await,
-            None => self.look(context, number, handle).await?,
+        let is_touch = changes.mtime == Some(TimeOrNow::Now);
+        let seen = match wanted == Changes::default() {
+            true => self.look(context, number, handle).await?,
+            false => self.set_attributes(context, number, wanted, is_touch).await?,
         };
         let known = match changes.size {
             Some(_) => self.with_written(number.0, seen),
@@ -96,16 +105,11 @@ impl Kernel {
         Ok(AttrResponse::new(BELIEVED, attributes(number.0, &known)))
     }
 
-    /// Sets all but the length. Returns how the file is then, if there was anything to set.
-    async fn set_attributes(
-        &self,
-        context: &RequestContext,
-        number: INodeNo,
-        changes: &SetAttr,
-    ) -> Result<Option<FileStatus>> {
-        let owner = changes.uid.map(|id| account::user_name(id).unwrap_or_else(|| id.to_string()));
+    /// All but the length, as masters take it.
+    async fn in_names(&self, changes: &SetAttr) -> Changes {
+        let owner = changes.uid.map(|id| (id, account::user_name(id).unwrap_or_else(|| id.to_string())));
         let group = match changes.gid {
-            Some(id) => Some(self.owners.give_to(id).await),
+            Some(id) => Some((id, self.owners.give_to(id).await)),
             None => None,
         };
         let modified = match changes.mtime {
@@ -115,29 +119,49 @@ impl Kernel {
             Some(TimeOrNow::SpecificTime(at)) => Some(UnixMs::from(at).min(UnixMs(NOW.0 - 1))),
             None => None,
         };
-        let mode = changes.mode.map(|mode| mode.bits() & 0o7777);
-        if mode.is_none() && owner.is_none() && group.is_none() && modified.is_none() {
-            return Ok(None);
-        }
+        Changes { mode: changes.mode.map(|mode| mode.bits() & 0o7777), owner, group, modified }
+    }
+
+    /// Has attributes wait, if they may. Returns how the file is with them.
+    async fn set_later(&self, context: &RequestContext, number: INodeNo, wanted: &Changes) -> Option<Known> {
+        let made = self.files.sound(number.0).into_iter().find(|file| locked(&file.later).is_allowed)?;
+        let identity = self.cluster(context).await.identity();
+        let may_wait = wanted.may_wait(&self.known(number.0)?, identity.user == "root");
+        let mut later = locked(&made.later);
+        later.is_allowed &= may_wait && identity == made.cluster.identity() && *wanted != Changes::default();
+        later.is_allowed.then(|| later.add(wanted.clone()))?;
+        drop(later);
+        self.known(number.0)
+    }
+
+    /// Sends the attributes that wait, before the master is asked for something that depends on them.
+    pub(super) async fn settle_attributes(&self, context: &RequestContext, number: INodeNo) -> Result<()> {
+        let waits = self.files.sound(number.0).iter().any(|file| locked(&file.later).is_waiting());
+        if waits { self.settle(context, number.0).await } else { Ok(()) }
+    }
+
+    async fn set_attributes(
+        &self,
+        context: &RequestContext,
+        number: INodeNo,
+        wanted: Changes,
+        is_touch: bool,
+    ) -> Result<Known> {
         // What is sent later would be a later change, or be refused to who wrote it.
-        if modified.is_some() || owner.is_some() || self.is_written_by_others(context, number.0).await {
+        if wanted.modified.is_some()
+            || wanted.owner.is_some()
+            || self.is_written_by_others(context, number.0).await
+        {
             self.settle(context, number.0).await?;
         }
         let file = self.file(number);
-        let request = |modified| MasterRequest::SetAttributes {
-            file,
-            mode,
-            owner: owner.clone(),
-            group: group.clone(),
-            modified,
-        };
-        let mut set = self.status(context, request(modified)).await?;
+        let mut set = self.status(context, wanted.request(file)).await?;
         let is_denied = matches!(set, Err(ClientError::Master(MasterError::PermissionDenied { .. })));
-        if is_denied && changes.mtime == Some(TimeOrNow::Now) && self.masters.are_current() {
+        if is_denied && is_touch && self.masters.are_current() {
             // `touch` takes no more than the right to write, and then the master's clock counts.
-            set = self.status(context, request(Some(NOW))).await?;
+            set = self.status(context, Changes { modified: Some(NOW), ..wanted }.request(file)).await?;
         }
-        set.map(Some).map_err(|error| self.refusal(context, &error, &[file]))
+        Ok(self.seen(number.0, &set.map_err(|error| self.refusal(context, &error, &[file]))?).await)
     }
 
     /// A program that somebody changes runs as its owner no more. For writes that pass its pages by, the kernel leaves that to the file system.
@@ -149,11 +173,8 @@ impl Kernel {
         }
         let mode = self.look(context, number, None).await?.mode;
         if without(mode) != mode {
-            let mut changes = SetAttr::default();
-            changes.mode = Some(Mode::from_bits_truncate(without(mode)));
-            if let Some(status) = self.set_attributes(context, number, &changes).await? {
-                self.seen(number.0, &status).await;
-            }
+            let wanted = Changes { mode: Some(without(mode)), ..Changes::default() };
+            self.set_attributes(context, number, wanted, false).await?;
             self.notify(move |kernel| kernel.inval_inode(number, -1, 0)).await;
         }
         Ok(())
@@ -204,6 +225,7 @@ impl Kernel {
         number: INodeNo,
         wanted: AccessFlags,
     ) -> Result<()> {
+        self.settle_attributes(context, number).await?;
         let status = self.status_of(context, number).await?;
         self.check_access(context, &status, wanted).await?;
         if !self.cluster(context).await.identity().groups.is_empty() {

@@ -60,7 +60,7 @@ impl Kernel {
 
     /// Sends what was written to a file, whoever did.
     pub(super) async fn settle(&self, context: &RequestContext, number: u64) -> Result<()> {
-        if self.files.sound(number).iter().all(|file| file.unsent().is_none()) {
+        if self.files.sound(number).iter().all(|file| !file.is_ahead()) {
             return Ok(());
         }
         let (files, thread) = (self.files.clone(), context.pid());

@@ -75,8 +75,10 @@ impl Kernel {
         };
         let directory = self.file(parent);
         let was_there = crate::files::is_missing(&error) && locked(&self.nodes).vanished(parent.0, name);
-        // Of a name that it knew, the kernel takes any refusal for a reason to ask anew.
-        if was_there && is_gone(&error, directory) {
+        // Of a name that it knew, the kernel takes any refusal for a reason to ask anew. And who is about to make one does not try again after this
+        // question, but after the next.
+        if is_gone(&error, directory) && (was_there || !self.is_in_successor(context, (parent, name)).await?)
+        {
             return Err(Errno::ENOENT);
         }
         match self.refusal(context, &error, &[directory]) {
@@ -84,6 +86,12 @@ impl Kernel {
             Errno::EINVAL => Err(Errno::ENOENT),
             other => Err(other),
         }
+    }
+
+    /// Whether a name is in another directory that has the path of a deleted one now.
+    async fn is_in_successor(&self, context: &RequestContext, (parent, name): Name<'_>) -> Result<bool> {
+        let Some(path) = locked(&self.nodes).child(parent.0, name) else { return Ok(false) };
+        Ok(self.ask(context, MasterRequest::Stat { path }).await?.is_ok())
     }
 
     pub(super) async fn find(&self, context: &RequestContext, name: Name<'_>) -> Result<EntryResponse> {

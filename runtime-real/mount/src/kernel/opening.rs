@@ -69,6 +69,7 @@ impl Kernel {
         number: INodeNo,
         flags: OpenFlags,
     ) -> Result<OpenResponse> {
+        self.settle_attributes(context, number).await?;
         let status = match self.still_named(context, number).await? {
             Some(status) => status,
             None => self.status_of(context, number).await?,
@@ -113,6 +114,7 @@ impl Kernel {
         if !is_new && flags.0 & libc::O_TRUNC != 0 {
             self.cut(context, &handle, 0).await.inspect_err(|_| self.files.close(id))?;
         }
+        locked(&handle.file.later).is_allowed = is_new && handle.how.writes;
         self.found(name, &status).await;
         locked(&self.nodes).opened(number);
         let known = self.tell(number, self.seen(number, &status).await, true).await;
@@ -191,6 +193,9 @@ impl Kernel {
         }
         if handle.file.losses().0 > 0 || handle.file.check().is_err() {
             self.cached(number.0, |cached| cached.spoil());
+        }
+        if handle.how.writes {
+            locked(&handle.file.later).is_allowed = false;
         }
         sent.unwrap_or_else(|error| tracing::warn!("closing a file: {error}"));
         self.known(number.0);

@@ -48,6 +48,7 @@ impl Kernel {
             known.changed = known.changed.max(known.modified);
         }
         known.length = sights.iter().fold(known.length, |length, (_, end)| length.max(*end));
+        files.iter().for_each(|file| locked(&file.later).show(&mut known));
         known
     }
 
