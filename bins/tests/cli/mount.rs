@@ -248,3 +248,16 @@ fn what_cannot_be_kept_is_refused() {
     assert!(dev.cairn(&["mount", directory, "--log", "no/such/log"]).failed(2).contains("no/such/log"));
     assert!(fs::metadata(directory).is_ok());
 }
+
+#[test]
+fn programs_in_mounts_come_through_a_storm() {
+    if !may_mount() {
+        return;
+    }
+    let home = tempfile::tempdir().unwrap();
+    let mut storm = command(env!("CARGO_BIN_EXE_cairn"), home.path());
+    storm.args(["chaos", "--mount", "--minutes", "0.1", "--chunkservers", "3", "--faults", "kill,reset"]);
+    let said = Done::of(storm.args(["--network", "proxies", "--dir", "storm"]).output().unwrap()).ok();
+    assert!(said.contains("in mounts: ") && said.ends_with("clean\n"), "{said}");
+    assert_eq!(names(&home.path().join("storm")), [""; 0]);
+}

@@ -105,6 +105,9 @@ pub(crate) struct ChaosArgs {
     /// Chunkservers.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(3..=16))]
     pub(crate) chunkservers: u16,
+    /// Programs work in two mounts, too. This takes root and /dev/fuse.
+    #[arg(long)]
+    pub(crate) mount: bool,
     /// What goes wrong [default: everything].
     #[arg(long, value_name = "KIND[,KIND…]", value_delimiter = ',')]
     pub(crate) faults: Vec<Kind>,
