@@ -108,3 +108,19 @@ fn snapshots_are_listed_and_read_and_never_changed() {
     assert_eq!(refusal(fs::hard_link(&file, mount.path("p/back"))), Errno::XDEV);
     assert_eq!(refusal(fs::remove_dir_all(mount.path("p"))), Errno::BUSY);
 }
+
+/// As sqlite's journal does, which is rolled back by whoever can open it.
+#[test]
+fn a_file_that_comes_and_goes_elsewhere_is_not_opened_when_it_is_gone() {
+    if !may_mount() {
+        return;
+    }
+    let dev = Dev::start();
+    let (here, there) = (Mount::at(&dev, "here", &[]), Mount::at(&dev, "there", &[]));
+    for _ in 0..10 {
+        fs::write(there.path("journal"), b"hot").unwrap();
+        fs::metadata(here.path("journal")).unwrap();
+        fs::remove_file(there.path("journal")).unwrap();
+        assert_eq!(refusal(File::open(here.path("journal"))), Errno::NOENT);
+    }
+}

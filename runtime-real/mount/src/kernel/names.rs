@@ -66,11 +66,10 @@ impl Kernel {
     /// What has a name.
     pub(super) async fn at(&self, context: &RequestContext, (parent, name): Name<'_>) -> Result<FileStatus> {
         let request = MasterRequest::Stat { path: self.child((parent, name))? };
-        let error = match self.status(context, request).await? {
-            Ok(status) => {
-                self.stale.has_found(context.pid(), status.node);
-                return Ok(status);
-            }
+        let found = self.status(context, request).await?;
+        self.stale.has_found(context.pid(), found.as_ref().ok().map(|status| status.node));
+        let error = match found {
+            Ok(status) => return Ok(status),
             Err(error) => error,
         };
         let directory = self.file(parent);

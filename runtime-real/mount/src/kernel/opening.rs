@@ -98,7 +98,7 @@ impl Kernel {
             }
         }
         // The kernel looks the name up again, and opens what is there.
-        if self.stale.is_again(context.pid(), self.file(number)) { Ok(None) } else { Err(Errno::ESTALE) }
+        if self.stale.opens_again(context.pid(), self.file(number)) { Ok(None) } else { Err(Errno::ESTALE) }
     }
 
     pub(super) async fn create_file(
@@ -109,6 +109,7 @@ impl Kernel {
         flags: OpenFlags,
     ) -> Result<(EntryResponse, OpenResponse)> {
         let (status, is_new) = self.make_or_find(context, name, mode, flags).await?;
+        self.stale.is_over(context.pid());
         let number = status.node.0;
         let (id, handle) = self.handle_for(context, status.clone(), how(flags)).await?;
         if !is_new && flags.0 & libc::O_TRUNC != 0 {

@@ -10,7 +10,7 @@ use fuser::Errno;
 use fuser::asynchronous::RequestContext;
 
 use super::Kernel;
-use super::words::errno;
+use super::words::{BELIEVED, errno};
 use crate::locked;
 
 /// The second try comes within this time.
@@ -23,25 +23,35 @@ pub(super) struct Stale(Mutex<HashMap<u32, Told>>);
 struct Told {
     at: Instant,
     of: FileId,
-    /// What it has looked up since. If that is gone again, it was there all the same.
-    found: Option<FileId>,
+    /// While an `open` is tried again: what it has looked up last. If that is gone again, it was there all the same. For any later call it was not.
+    opens: Option<FileId>,
 }
 
 impl Stale {
     /// Whether a thread tries for the second time. Else it is to be told now.
     pub(super) fn is_again(&self, thread: u32, file: FileId) -> bool {
+        self.tries(thread, file, None)
+    }
+
+    /// The same for one that opens the file.
+    pub(super) fn opens_again(&self, thread: u32, file: FileId) -> bool {
+        self.tries(thread, file, Some(file))
+    }
+
+    fn tries(&self, thread: u32, file: FileId, opens: Option<FileId>) -> bool {
         let mut all = locked(&self.0);
         all.retain(|_, told| told.at.elapsed() < AGAIN);
-        let is_again = all.get(&thread).is_some_and(|told| told.of == file || told.found == Some(file));
+        let is_found = |told: &Told| opens.is_some() && told.opens == opens && told.at.elapsed() < BELIEVED;
+        let is_again = all.get(&thread).is_some_and(|told| told.of == file || is_found(told));
         if !is_again {
-            all.insert(thread, Told { at: Instant::now(), of: file, found: None });
+            all.insert(thread, Told { at: Instant::now(), of: file, opens });
         }
         is_again
     }
 
-    /// A thread has looked a name up, and this file had it.
-    pub(super) fn has_found(&self, thread: u32, file: FileId) {
-        locked(&self.0).entry(thread).and_modify(|told| told.found = Some(file));
+    /// A thread has looked a name up, and this file had it, or none.
+    pub(super) fn has_found(&self, thread: u32, file: Option<FileId>) {
+        locked(&self.0).entry(thread).and_modify(|told| told.opens = told.opens.and(file));
     }
 
     /// Its call is over, and the next name that is out of date is another story.
