@@ -22,8 +22,10 @@ use tokio::sync::Mutex;
 
 use super::{Cluster, FileReader, Result};
 
-/// What is longer is taken in pieces.
+/// Streams write, and holes are read, in pieces of so many bytes.
 const PIECE_BYTES: usize = 1 << 20;
+/// One request has no more of what is added at the end.
+const TOGETHER_BYTES: usize = 300 << 20;
 /// A read begins anew so often if the content is another one each time.
 const TRIES: u32 = 5;
 /// What others have changed shows after this time at the latest.
@@ -251,7 +253,7 @@ impl File {
     /// each. One call's bytes stay together.
     pub async fn write_end(&self, bytes: impl Into<Bytes>) -> Result<()> {
         let bytes = bytes.into();
-        self.write(|held| held.write(None, &bytes)).await
+        self.write(|held| bytes.chunks(TOGETHER_BYTES).for_each(|part| held.write(None, part))).await
     }
 
     async fn write(&self, hold: impl FnOnce(&mut Held)) -> Result<()> {
