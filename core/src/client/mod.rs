@@ -35,6 +35,7 @@ use crate::config::ClientConfig;
 use crate::error::ClientError;
 use crate::id::{Address, ChunkId, FileId, HandleId, UploadId};
 use crate::message::{FilePlan, FileStatus, Identity, MasterReply, MasterRequest, StorageOptions};
+use crate::time::UnixMs;
 
 /// What a client is built from.
 #[derive(Clone, Debug)]
@@ -218,6 +219,11 @@ pub enum FileEdit {
         keep: bool,
         /// Whether they may lie where the same were moved to for somebody else, and not beside their neighbours.
         shares: bool,
+    },
+    /// The changes before this one were made at that time: see [`Edit::Stamp`](crate::message::Edit::Stamp).
+    Stamp {
+        /// When.
+        modified: UnixMs,
     },
 }
 

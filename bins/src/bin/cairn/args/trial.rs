@@ -106,8 +106,11 @@ pub(crate) struct ChaosArgs {
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(3..=16))]
     pub(crate) chunkservers: u16,
     /// On small disks, with a user who fills the cluster and deletes, in turns. Needs the right to mount.
-    #[arg(long)]
+    #[arg(long, conflicts_with = "mount")]
     pub(crate) fill_up: bool,
+    /// Programs work in two mounts, too. This takes root and /dev/fuse.
+    #[arg(long)]
+    pub(crate) mount: bool,
     /// What goes wrong [default: everything].
     #[arg(long, value_name = "KIND[,KIND…]", value_delimiter = ',')]
     pub(crate) faults: Vec<Kind>,
