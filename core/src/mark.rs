@@ -154,6 +154,7 @@ pub const MARKS: &[&str] = &[
     "losers.not_moved",
     "mover.balance",
     "mover.medium",
+    "mover.rack",
     "oplog.damage",
     "oplog.disk_error",
     "oplog.full",

@@ -95,7 +95,8 @@ impl MasterRequest {
             Self::Fsck { .. } | Self::ListStrays { .. } => {
                 Rules { who: Who::Root, early: Early::Yes, ..READ }
             }
-            Self::WeighSnapshots { .. } => READ,
+            Self::WeighSnapshots { .. } | Self::DiffSnapshots { .. } | Self::CheckClass { .. } => READ,
+            Self::DeleteWithSnapshots { dry_run, .. } => Rules { changes: !dry_run, ..READ },
             Self::ListParts { .. } | Self::FindUsers { .. } => Rules { who: Who::Root, ..READ },
             Self::ListMembers { .. } => Rules { early: Early::UnlessOutdated, ..READ },
             Self::TestLock { holder: pack, .. } => Rules { pack: Some(*pack), ..READ },
@@ -131,10 +132,14 @@ impl MasterRequest {
             | Self::CreateSnapshot { .. }
             | Self::DeleteSnapshot { .. }
             | Self::KeepSnapshots { .. }
+            | Self::RestoreSnapshot { .. }
+            | Self::RenameSnapshot { .. }
             | Self::Drain { .. } => CHANGE,
             Self::Concat { sources, .. } => Rules { source: Source::Files(sources), ..CHANGE },
             Self::Edit { pack, edits } => Rules { pack: Some(*pack), source: Source::Edits(edits), ..CHANGE },
-            Self::SetLock { holder: pack, .. } => Rules { pack: Some(*pack), ..CHANGE },
+            Self::SetLock { holder: pack, .. } | Self::BorrowSnapshot { pack, .. } => {
+                Rules { pack: Some(*pack), ..CHANGE }
+            }
             Self::CompleteUpload { upload, .. } => {
                 Rules { upload: Some(*upload), source: Source::Upload(*upload), ..CHANGE }
             }

@@ -19,12 +19,16 @@ pub const CI: &[(Profile, u64, u64)] =
 /// Requests and records that no storm of CI has, and why that may be.
 pub const UNREACHED: &[(&str, &str)] = &[
     ("record.Adopt", "earlier releases wrote it; `catalog::tests` has it"),
+    ("record.BorrowSnapshot", BORROWED),
     ("record.ForgetServer", "a server has to be away for days; `master::tests::service` has it"),
     ("record.Invite", MEMBERS),
     ("record.Join", MEMBERS),
     ("record.Revoke", MEMBERS),
+    ("record.SetMemoryOnly", "each simulated chunkserver has a disk; `master::tests::classes` has it"),
     ("record.SetModified", "programs use SetAttributes; `catalog::tests` has it"),
     ("record.Tell", "a clock has to be right for an hour; `catalog::tests::members` has it"),
+    ("request.BorrowSnapshot", BORROWED),
+    ("request.CheckClass", "the checker of classes looks at the disks; `master::tests::classes` has it"),
     ("request.Invite", MEMBERS),
     ("request.Join", MEMBERS),
     ("request.ListClasses", "the checker of classes asks the catalog itself"),
@@ -33,6 +37,8 @@ pub const UNREACHED: &[(&str, &str)] = &[
     ("request.Revoke", MEMBERS),
     ("request.SetModified", "programs use SetAttributes; `catalog::tests` has it"),
 ];
+const BORROWED: &str =
+    "only `cairn cp --at-once` asks; `catalog::tests::restores` and `cli::snapshots` have it";
 const MEMBERS: &str = "members of simulated clusters have joined before; `cli::invitations` has others join";
 
 static USED: Mutex<BTreeMap<(&str, &str), u64>> = Mutex::new(BTreeMap::new());

@@ -38,6 +38,11 @@ fn a_class_gives_files_more_or_fewer_replicas() {
 
     cluster.cairn(&["class", "unset", "/d"]).ok();
     assert!(cluster.cairn(&["class", "list"]).ok().contains("Nothing has a class"));
+    eventually("it is as it was stored", || {
+        replicas(&cluster, "/d/f").iter().all(|chunk| chunk.len() == 3).then_some(())
+    });
+    let refused = cluster.cairn(&["class", "set", "standard", "--replicas", "5", "/d"]).failed(2);
+    assert!(refused.contains("at most 4 are possible"), "{refused}");
     assert!(cluster.cairn(&["class", "set", "hot", "/none"]).failed(2).contains("no such file"));
     assert!(cluster.cairn(&["class", "set", "cold", "/d"]).failed(2).contains("standard"));
     assert!(cluster.cairn(&["class", "set", "hot", "--replicas", "9", "/d"]).failed(2).contains("9"));
@@ -77,8 +82,13 @@ fn scratch_files_are_in_memory_and_others_are_not() {
     }
     let media = cluster.cairn(&["df"]).ok();
     assert!(media.contains("memory") && media.contains("hdd"), "{media}");
+    cluster.cairn(&["cp", "/scratch/small", "/copied"]).ok();
     cluster.cairn(&["mv", "/scratch/large", "/kept"]).ok();
-    eventually("what is to last goes to disks", || {
+    for path in ["/copied", "/kept"] {
+        let on_disks = |chunk: &Vec<String>| chunk.iter().filter(|kind| *kind == "hdd").count() >= 2;
+        assert!(replicas(&cluster, path).iter().all(on_disks), "{path} is safe when the command returns");
+    }
+    eventually("what is to last leaves memory", || {
         let chunks = replicas(&cluster, "/kept");
         chunks.iter().all(|chunk| chunk.len() == 3 && chunk.iter().all(|kind| kind == "hdd")).then_some(())
     });

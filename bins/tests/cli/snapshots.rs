@@ -89,3 +89,35 @@ fn a_copy_of_one_moment_is_whole_or_not_there() {
     dev.cairn(&copy).ok();
     assert_eq!(dev.cairn(&["cat", "/open/b/secret", "/open/b/sealed/file"]).ok(), "secretsealed/file");
 }
+
+#[test]
+fn a_directory_goes_back_to_a_snapshot_and_forth_again() {
+    let dev = Dev::start();
+    let cairn = |args: &[&str]| dev.cairn(args);
+    cairn(&["mkdir", "-p", "/data/sub"]).ok();
+    for path in ["/data/a", "/data/sub/b"] {
+        dev.cairn_with(&["put", "-", path], path.as_bytes()).ok();
+    }
+    let names: Vec<_> =
+        (0..3).map(|_| cairn(&["--json", "snapshot", "create", "/data"]).json().remove(0)).collect();
+    cairn(&["snapshot", "rename", "/data", names[2]["name"].as_str().unwrap(), "good"]).ok();
+    dev.cairn_with(&["append", "/data/a"], b" and more\n").ok();
+    cairn(&["mv", "/data/sub", "/data/moved"]).ok();
+    assert_eq!(cairn(&["snapshot", "diff", "/data", "good"]).ok(), "M a\nR sub -> moved\n");
+    let refused = cairn(&["sync", "--delete", "cairn:/data/.snapshot/good", "cairn:/data"]).failed(2);
+    assert!(refused.contains("cairn snapshot restore /data good"), "{refused}");
+
+    let restored = cairn(&["--json", "snapshot", "restore", "/data", "good"]).json().remove(0);
+    assert_eq!(cairn(&["cat", "/data/a", "/data/sub/b"]).ok(), "/data/a/data/sub/b");
+    assert_eq!(cairn(&["snapshot", "diff", "/data", "good"]).ok(), "");
+    cairn(&["snapshot", "restore", "/data", restored["kept_as"].as_str().unwrap(), "--keep-as", "again"])
+        .ok();
+    assert_eq!(cairn(&["cat", "/data/a", "/data/moved/b"]).ok(), "/data/a and more\n/data/sub/b");
+
+    // What can't be undone is not done by a command that fails.
+    cairn(&["rm", "--snapshots", "/data"]).failed(3);
+    assert!(cairn(&["rm", "-r", "--snapshots", "/data", "/typo"]).failed(2).contains("nothing was deleted"));
+    assert_eq!(cairn(&["ls", "/data/.snapshot"]).ok().lines().count(), 5);
+    cairn(&["rm", "-rf", "--snapshots", "/typo", "/data"]).ok();
+    assert_eq!(cairn(&["snapshot", "list"]).ok(), "There are no snapshots.\n");
+}

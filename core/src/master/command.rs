@@ -17,7 +17,7 @@ use crate::id::{
 use crate::log::MAX_RECORD;
 use crate::master::levels;
 use crate::message::{
-    DropReason, Edit, FileKind, FileToDelete, Identity, Keeping, Lock, Member, Replaces, Schedule,
+    DropReason, Edit, FileKind, FileToDelete, Identity, Keeping, Lock, Member, Period, Replaces, Schedule,
     StorageOptions, WriterMark,
 };
 use crate::time::UnixMs;
@@ -718,13 +718,80 @@ changes! {
         /// Whether it has to be there, or must not be.
         exists: Option<bool>,
     }
+    /// The snapshot that a schedule asks for, unless that period has had one.
+    64 = ScheduledSnapshot {
+        /// The directory.
+        directory: FileId,
+        /// For which hour, day or week.
+        period: Period,
+    }
+    /// See [`crate::message::MasterRequest::RenameSnapshot`].
+    65 = RenameSnapshot {
+        /// As whom.
+        identity: Identity,
+        /// The directory.
+        path: String,
+        /// Its name,
+        from: String,
+        /// and the new one.
+        to: String,
+    }
+    /// See [`crate::message::MasterRequest::RestoreSnapshot`].
+    66 = RestoreSnapshot {
+        /// As whom.
+        identity: Identity,
+        /// The directory.
+        path: String,
+        /// The snapshot.
+        name: String,
+        /// The snapshot that is made first.
+        keep_as: String,
+        /// How long what goes can be restored from the trash.
+        undelete_ms: u64,
+    }
+    /// See [`crate::message::MasterRequest::DeleteWithSnapshots`].
+    67 = DeleteWithSnapshots {
+        /// As whom.
+        identity: Identity,
+        /// The path.
+        path: String,
+        /// Also directories that are not empty.
+        recursive: bool,
+        /// How long it can be restored, without its snapshots.
+        undelete_ms: u64,
+    }
+    /// See [`crate::message::MasterRequest::BorrowSnapshot`].
+    68 = BorrowSnapshot {
+        /// As whom.
+        identity: Identity,
+        /// The directory.
+        path: String,
+        /// What it is called.
+        name: String,
+        /// With which it ends.
+        pack: FileId,
+        /// What else goes then.
+        copy: String,
+    }
+    /// Has chunks kept no better than their files need, which are older than a snapshot, and were found in none.
+    69 = LowerGoals {
+        /// At most [`MAX_GOALS`].
+        chunks: Vec<ChunkGoal>,
+        /// Only if no snapshot was made after this record.
+        since: u64,
+    }
+    /// Whether chunkservers have nothing but memory, so that the next leader need not wait for all of them to find out.
+    70 = SetMemoryOnly {
+        /// Whether it is so.
+        is_so: bool,
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::id::{BootId, ProcessId, SessionId, WriterId};
-    use crate::message::{LockKind, LockPlace, Piece, StorageClass};
+    use crate::message::{LockKind, LockPlace, PeriodKind, Piece, StorageClass};
     use alloc::format;
     use alloc::vec;
     use proptest::prelude::*;
@@ -732,6 +799,7 @@ mod tests {
     /// One command of each op, in order of op codes, each field with a value of its own.
     fn examples() -> Vec<Change> {
         let identity = Identity { user: "u".into(), groups: vec!["g".into()] };
+        let user = || Identity { user: "u".into(), groups: Vec::new() };
         let undelete_ms = 0x1122;
         let member = Member {
             server: ServerId(1),
@@ -932,12 +1000,12 @@ mod tests {
                 undelete_ms,
             },
             Change::KeepSnapshots {
-                identity: Identity { user: "u".into(), groups: Vec::new() },
+                identity: user(),
                 path: "/d".into(),
                 schedule: Schedule { hourly: 5, daily: 6, weekly: 7 },
             },
             Change::SetClass {
-                identity: Identity { user: "u".into(), groups: Vec::new() },
+                identity: user(),
                 path: "/d".into(),
                 keeping: Some(Keeping { class: StorageClass::Hot, replicas: 4 }),
             },
@@ -951,12 +1019,41 @@ mod tests {
             },
             Change::Accept { drawn: 9 },
             Change::SetXattr {
-                identity: Identity { user: "u".into(), groups: Vec::new() },
+                identity: user(),
                 file: FileId(8),
                 name: "user.n".into(),
                 value: Some(vec![9]),
                 exists: Some(true),
             },
+            Change::ScheduledSnapshot {
+                directory: FileId(8),
+                period: Period { kind: PeriodKind::Daily, number: 9 },
+            },
+            Change::RenameSnapshot { identity: user(), path: "/d".into(), from: "a".into(), to: "b".into() },
+            Change::RestoreSnapshot {
+                identity: user(),
+                path: "/d".into(),
+                name: "a".into(),
+                keep_as: "b".into(),
+                undelete_ms,
+            },
+            Change::DeleteWithSnapshots { identity: user(), path: "/d".into(), recursive: true, undelete_ms },
+            Change::BorrowSnapshot {
+                identity: user(),
+                path: "/d".into(),
+                name: "a".into(),
+                pack: FileId(8),
+                copy: "/c".into(),
+            },
+            Change::LowerGoals {
+                chunks: vec![ChunkGoal {
+                    chunk: ChunkId(9),
+                    refs: 10,
+                    keeping: Keeping { class: StorageClass::Scratch, replicas: 2 },
+                }],
+                since: 11,
+            },
+            Change::SetMemoryOnly { is_so: true },
         ]
     }
 
@@ -1030,6 +1127,13 @@ mod tests {
         55 00cc0000000000000001000000000000000800000000000000010000000000000009000000000000000a000000000000000000000002
         59 00cc000000000000000900000000000000
         60 00cc00000000000000010000000000000075000000000000000008000000000000000600000000000000757365722e6e010100000000000000090101
+        64 00cc000000000000000800000000000000010000000900000000000000
+        65 00cc00000000000000010000000000000075000000000000000002000000000000002f64010000000000000061010000000000000062
+        66 00cc00000000000000010000000000000075000000000000000002000000000000002f640100000000000000610100000000000000622211000000000000
+        67 00cc00000000000000010000000000000075000000000000000002000000000000002f64012211000000000000
+        68 00cc00000000000000010000000000000075000000000000000002000000000000002f64010000000000000061080000000000000002000000000000002f63
+        69 00cc00000000000000010000000000000009000000000000000a0000000000000000000000020b00000000000000
+        70 00cc0000000000000001
         ");
     }
 
@@ -1053,7 +1157,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_bytes_make_the_decoder_panic(op in 0_u8..62, payload in proptest::collection::vec(any::<u8>(), 0..200)) {
+        fn no_bytes_make_the_decoder_panic(op in 0_u8..72, payload in proptest::collection::vec(any::<u8>(), 0..200)) {
             if let Ok(command) = Command::decode(op, &payload) {
                 prop_assert_eq!(command.encode(), (op, payload));
             }

@@ -191,6 +191,7 @@ impl Master {
             if self.grace_is_over(now) && is_trusted {
                 self.step_repairs(now, fx);
                 self.step_moves(now, fx);
+                self.note_media(now);
                 self.step_walk(now);
                 self.step_snapshots(now, fx);
                 self.make_room(now, fx);
@@ -388,6 +389,7 @@ impl Master {
             Event::ChunkSealed(sealed) => {
                 self.on_chunk_sealed(now, sealed, fx);
                 self.on_tail_sealed(now, sealed.chunk, fx);
+                self.on_tail_closed(now, sealed.chunk, fx);
             }
             Event::ChunksRemoved { chunks, at_once } => {
                 self.on_chunks_removed(&chunks, at_once, fx);

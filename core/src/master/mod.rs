@@ -6,9 +6,11 @@
 mod access;
 pub mod catalog;
 mod chunks;
+mod classes;
 mod clock;
 pub mod command;
 mod deletes;
+mod diffs;
 mod fingerprint;
 pub mod levels;
 mod log;

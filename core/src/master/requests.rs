@@ -11,6 +11,7 @@ use super::catalog::dedup::{Dedup, Outcome};
 use super::catalog::{Catalog, OpenChunk, ROOT_USER, as_root, resolve_options};
 use super::chunks::locations::{Quality, Replica};
 use super::chunks::walk::lost;
+use super::classes::SCRATCH_REPLICAS;
 use super::command::Change;
 use super::levels;
 use super::machine::{Fx, Phase, audit};
@@ -18,7 +19,7 @@ use super::survey::About;
 use crate::access::Sum;
 use crate::config::{MasterConfig, ms};
 use crate::error::MasterError;
-use crate::id::{ChunkId, ChunkVersion, ClientId, FileId, Peer, RequestId, ServerId, UploadId};
+use crate::id::{ChunkId, ChunkVersion, ClientId, FileId, Peer, RequestId, ServerId, TrashId, UploadId};
 use crate::message::{
     ClassStatus, Edit, FilePlan, Identity, Keeping, Lock, LockKind, MasterReply, MasterRequest, Medium,
     PACK_SILENCE, ReplicaPlace, StorageClass, StorageOptions, ToServer,
@@ -31,8 +32,6 @@ use crate::time::Time;
 const MAX_BACKLOG: usize = 10_000;
 /// The most entries of one page.
 pub(super) const MAX_PAGE: u32 = 1_000;
-/// Replicas of what is in memory alone: it need not last.
-const SCRATCH_REPLICAS: u8 = 2;
 /// The most extents of one answer.
 const MAX_EXTENTS: usize = 1_000;
 
@@ -143,6 +142,16 @@ impl Master {
         if let Err(error) = self.check_in_memory(&body) {
             return self.reply(from, asked.1, Err(error), fx);
         }
+        if let Err(error) = self.check_replicas(now, &body) {
+            return self.refuse(from, asked, error, fx);
+        }
+        let snapshot = matches!(
+            body,
+            MasterRequest::CreateSnapshot { .. }
+                | MasterRequest::BorrowSnapshot { .. }
+                | MasterRequest::RestoreSnapshot { .. }
+        );
+        let (snapshot, is_trial) = (snapshot.then(|| body.clone()), !body.rules().changes);
         match body {
             MasterRequest::ListParts { after, limit, dead_percent } => {
                 self.on_list_parts(now, from, asked, identity, (after, limit, dead_percent), fx);
@@ -205,8 +214,15 @@ impl Master {
                     let why = "files can be changed once all masters are of this release";
                     self.reply(from, asked.1, Err(MasterError::Busy(why.into())), fx);
                 }
-                Ok(change @ Change::Snapshot { .. }) => self.on_snapshot(now, from, asked, change, fx),
-                Ok(change) => self.on_change(now, from, asked, change, fx),
+                Ok(change @ Change::DeleteWithSnapshots { .. }) if is_trial => {
+                    let checked =
+                        self.catalog.check(&change).map(|()| MasterReply::Trashed(TrashId::default()));
+                    self.reply(from, asked.1, checked, fx);
+                }
+                Ok(change) => match snapshot {
+                    Some(body) => self.on_snapshot(now, (from, asked, identity.clone(), body), change, fx),
+                    None => self.on_change(now, from, asked, change, fx),
+                },
                 Err(read) => self.answer_read(now, from, asked, identity, read, fx),
             },
         }
@@ -340,8 +356,7 @@ impl Master {
             .and_then(|()| self.check_leaver(&change))
             .and_then(|()| self.catalog.check_reach(&change));
         if let Err(error) = checked {
-            self.clients.refused.remember(asked.0, asked.1, Err(error.clone()), self.clients.requests);
-            return self.reply(from, asked.1, Err(error), fx);
+            return self.refuse(from, asked, error, fx);
         }
         let waiting = self.clients.waiters.entry(asked).or_default();
         waiting.push(from);
@@ -350,6 +365,12 @@ impl Master {
             return;
         }
         self.propose_for(now, change, Some(asked), Some(asked));
+    }
+
+    /// Refuses a change for good, also if it comes again late.
+    fn refuse(&mut self, from: Peer, asked: (ClientId, RequestId), error: MasterError, fx: &mut Fx) {
+        self.clients.refused.remember(asked.0, asked.1, Err(error.clone()), self.clients.requests);
+        self.reply(from, asked.1, Err(error), fx);
     }
 
     pub(super) fn on_read(
@@ -406,6 +427,10 @@ impl Master {
                 let (snapshots, schedules) = self.catalog.list_snapshots(identity, path.as_deref(), frees)?;
                 Ok(MasterReply::Snapshots { snapshots, schedules })
             }
+            MasterRequest::DiffSnapshots { path, from, to, after } => {
+                self.diff_page(now, identity, path, (&from, to.as_deref()), after)
+            }
+            MasterRequest::CheckClass { path, after } => self.class_progress(now, identity, &path, after),
             MasterRequest::Xattrs { file } => {
                 Ok(MasterReply::Xattrs { attributes: self.catalog.xattrs(identity, file)? })
             }
@@ -632,11 +657,26 @@ pub(super) fn to_change(
             };
             Change::SetClass { identity, path, keeping: class.map(|class| Keeping { class, replicas }) }
         }
-        MasterRequest::CreateSnapshot { path, name } => {
+        MasterRequest::BorrowSnapshot { path, name, pack, copy }
+            if catalog.rules().level >= levels::JOINED =>
+        {
+            Change::BorrowSnapshot { identity, path, name, pack, copy }
+        }
+        // Beside masters of an earlier release whoever borrows one has to give it back.
+        MasterRequest::CreateSnapshot { path, name } | MasterRequest::BorrowSnapshot { path, name, .. } => {
             Change::Snapshot { identity, path, name, by_schedule: false }
         }
         MasterRequest::DeleteSnapshot { path, name } => Change::DropSnapshot { identity, path, name },
         MasterRequest::KeepSnapshots { path, schedule } => Change::KeepSnapshots { identity, path, schedule },
+        MasterRequest::RenameSnapshot { path, from, to } => {
+            Change::RenameSnapshot { identity, path, from, to }
+        }
+        MasterRequest::RestoreSnapshot { path, name, keep_as } => {
+            Change::RestoreSnapshot { identity, path, name, keep_as, undelete_ms }
+        }
+        MasterRequest::DeleteWithSnapshots { path, recursive, .. } => {
+            Change::DeleteWithSnapshots { identity, path, recursive, undelete_ms }
+        }
         MasterRequest::Link { file, to } => Change::Link { identity, file, to },
         MasterRequest::SetLock { holder, file, lock } => Change::SetLock { identity, holder, file, lock },
         // These are answered by `on_read`.
@@ -652,6 +692,8 @@ pub(super) fn to_change(
         | MasterRequest::ListTrash { .. }
         | MasterRequest::ListClasses { .. }
         | MasterRequest::ListSnapshots { .. }
+        | MasterRequest::DiffSnapshots { .. }
+        | MasterRequest::CheckClass { .. }
         | MasterRequest::ListMembers { .. }
         | MasterRequest::ListStrays { .. }
         | MasterRequest::Fsck { .. }

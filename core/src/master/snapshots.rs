@@ -1,106 +1,193 @@
 //! What the leader does for snapshots: tails are sealed before one is made, and those of schedules are made and removed.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
-use alloc::string::String;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
 
 use super::Master;
+use super::chunks::seal::Held;
 use super::command::Change;
+use super::diffs::Diffs;
 use super::machine::Fx;
-use crate::config::ms;
-use crate::id::{ChunkId, ClientId, FileId, Peer, RequestId};
+use crate::error::MasterError;
+use crate::id::{ChunkId, FileId};
 use crate::machine::Level;
-use crate::message::MasterRequest;
 use crate::reached;
-use crate::time::{Span, Time};
+use crate::time::{Span, Time, UnixMs};
 
 /// Schedules are looked at so often.
 const PAUSE: Span = Span::from_ms(10_000);
 /// Snapshots of schedules that are made or removed at once.
 const MAX_DUE: usize = 100;
+/// Appenders are held up until no tail was sealed for so long,
+const HOLD: Span = Span::from_ms(1_000);
+/// and no longer than this, however many tails there are.
+const LONGEST_HOLD: Span = Span::from_ms(4_000);
+/// After a hold that came to nothing they are left alone for so long.
+const TURN: Span = Span::from_ms(4_000);
+/// Operators are told of a snapshot that waits for a log for longer.
+const LATE: Span = Span::from_ms(2_000);
+
+/// No tail is opened below a directory of which a snapshot is about to be made.
+#[derive(Clone, Debug, Hash)]
+struct Hold {
+    /// Those that are being sealed.
+    open: BTreeSet<ChunkId>,
+    began: Time,
+    until: Time,
+}
+
+/// What has to happen before a snapshot is made.
+enum Wait {
+    /// This tail is sealed.
+    Seal(ChunkId),
+    /// Appenders have their turn: this one was not sealed in time, or was opened since.
+    Turn(ChunkId),
+}
+
 /// What is being done for them.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Keeper {
-    /// Directories of which one is about to be made, and until when: no tail is opened below them.
-    closing: BTreeMap<FileId, Time>,
+    holds: BTreeMap<FileId, Hold>,
     next_due: Time,
-    /// Why one that a schedule asks for can't be made.
-    pub(super) trouble: Option<String>,
+    /// Since when one that a schedule asks for is not made.
+    late: Option<Time>,
+    /// Why, and since when by the wall clock.
+    pub(super) trouble: Option<(String, UnixMs)>,
+    pub(super) diffs: Diffs,
 }
 
 impl Master {
-    /// [`crate::message::MasterRequest::CreateSnapshot`].
-    pub(super) fn on_snapshot(
-        &mut self,
-        now: Time,
-        from: Peer,
-        asked: (ClientId, RequestId),
-        change: Change,
-        fx: &mut Fx,
-    ) {
-        let Change::Snapshot { identity, path, name, .. } = &change else { return };
+    /// A request whose `change` makes a snapshot.
+    pub(super) fn on_snapshot(&mut self, now: Time, held: Held, change: Change, fx: &mut Fx) {
+        let directory = self.directory_of(&change);
         // Who may not make one has nothing sealed for it.
-        let open = self.catalog.check(&change).is_ok().then(|| self.close_tails(now, path, fx)).flatten();
-        let Some(open) = open else { return self.on_change(now, from, asked, change, fx) };
-        let body = MasterRequest::CreateSnapshot { path: path.clone(), name: name.clone() };
-        self.after_seal(now, (from, asked, identity.clone(), body), open, fx);
+        let closes =
+            |id: &FileId| self.catalog.tails_below(*id).is_empty() || self.catalog.check(&change).is_ok();
+        let why = match directory.filter(closes).and_then(|directory| self.close_tails(now, directory, fx)) {
+            Some(Wait::Seal(chunk)) => return self.after_seal(now, held, chunk, fx),
+            Some(Wait::Turn(_)) => {
+                "logs below the directory take too long to be sealed, and their writers go on first"
+            }
+            // What is appended there before the restore counts would be in neither state.
+            None if matches!(change, Change::RestoreSnapshot { .. })
+                && directory.is_some_and(|id| self.opens_tail_below(id)) =>
+            {
+                "a log below the directory is just being opened"
+            }
+            None => return self.on_change(now, held.0, held.1, change, fx),
+        };
+        self.reply(held.0, held.1.1, Err(MasterError::Busy(why.into())), fx);
+    }
+
+    /// Of which directory a change makes a snapshot.
+    fn directory_of(&self, change: &Change) -> Option<FileId> {
+        match change {
+            Change::ScheduledSnapshot { directory, .. } => Some(*directory),
+            Change::Snapshot { path, .. }
+            | Change::BorrowSnapshot { path, .. }
+            | Change::RestoreSnapshot { path, .. } => self.catalog.file_at(path),
+            _ => None,
+        }
+    }
+
+    fn opens_tail_below(&self, directory: FileId) -> bool {
+        self.group.proposes(|change| matches!(change, Change::GrantTail { file, .. } if self.catalog.is_below(*file, directory)))
     }
 
     /// Has the tails of logs below a directory sealed, and opens none there until a snapshot is in the log: whoever sees in it what was
-    /// appended last to one log sees in it what was appended before to others. Returns a tail that is still open.
-    pub(super) fn close_tails(&mut self, now: Time, path: &str, fx: &mut Fx) -> Option<ChunkId> {
-        let directory = self.catalog.file_at(path)?;
-        let open = self.catalog.tails_below(directory);
+    /// appended last to one log sees in it what was appended before to others.
+    fn close_tails(&mut self, now: Time, directory: FileId, fx: &mut Fx) -> Option<Wait> {
+        let mut open = self.catalog.tails_below(directory);
         if open.is_empty() {
-            self.keeper.closing.remove(&directory);
+            self.keeper.holds.remove(&directory);
             return None;
         }
         reached!("snapshots.tails_sealed");
-        self.keeper.closing.insert(directory, now + ms(self.config.seal_timeout_ms) + PAUSE);
+        let until = self.keeper.holds.get(&directory).map(|hold| hold.until);
+        if until.is_none_or(|until| now >= until) {
+            // Nobody else waits for those that may take long: they go first.
+            let slow: Vec<ChunkId> =
+                open.iter().copied().filter(|chunk| self.is_slow_to_seal(now, *chunk, HOLD)).collect();
+            if !slow.is_empty() {
+                open = slow;
+            } else if until.is_some_and(|until| now < until + TURN) {
+                return Some(Wait::Turn(open[0]));
+            } else {
+                let hold = Hold { open: open.iter().copied().collect(), began: now, until: now + HOLD };
+                self.keeper.holds.insert(directory, hold);
+            }
+        }
         open.iter().for_each(|chunk| self.want_seal(now, *chunk, fx));
-        // Some may have been sealed at once.
-        open.into_iter().find(|chunk| self.catalog.open_chunk(*chunk).is_some())
+        Some(Wait::Seal(open[0]))
+    }
+
+    /// A tail is sealed: others may follow, or it was the last one that a schedule waited for.
+    pub(super) fn on_tail_closed(&mut self, now: Time, chunk: ChunkId, fx: &mut Fx) {
+        let mut was_last = false;
+        for hold in self.keeper.holds.values_mut().filter(|hold| now < hold.until) {
+            if hold.open.remove(&chunk) {
+                hold.until = (now + HOLD).min(hold.began + LONGEST_HOLD);
+                was_last |= hold.open.is_empty();
+            }
+        }
+        if was_last && self.keeper.late.is_some() && self.is_ready() && !self.log.is_full() {
+            self.keep_schedules(now, fx);
+        }
     }
 
     /// Whether a snapshot is about to be made of what is above a file.
     pub(super) fn is_closing(&self, now: Time, file: FileId) -> bool {
-        let mut closing = self.keeper.closing.iter().filter(|(_, until)| now < **until);
-        closing.any(|(directory, _)| self.catalog.is_below(file, *directory))
+        let mut holds = self.keeper.holds.iter().filter(|(_, hold)| now < hold.until);
+        holds.any(|(directory, _)| self.catalog.is_below(file, *directory))
     }
 
     /// One bounded step.
     pub(super) fn step_snapshots(&mut self, now: Time, fx: &mut Fx) {
-        self.keeper.closing.retain(|_, until| now < *until);
+        self.keeper.holds.retain(|_, hold| now < hold.until + TURN);
+        self.keeper.diffs.forget(now);
         if self.log.is_full() {
             return;
         }
-        if self.catalog.has_snapshots() && self.wall.is_settled() && now >= self.keeper.next_due {
+        if (self.catalog.has_snapshots() || self.keeper.late.is_some()) && now >= self.keeper.next_due {
             self.keep_schedules(now, fx);
         }
         self.survey(now, fx);
     }
 
     fn keep_schedules(&mut self, now: Time, fx: &mut Fx) {
+        if !self.wall.is_settled() {
+            return;
+        }
         self.keeper.next_due = now + PAUSE;
-        let mut trouble = None;
-        for change in self.catalog.due_snapshots(self.wall.at(now), MAX_DUE) {
+        let (mut refused, mut awaited, mut room) = (None, None, MAX_DUE);
+        for change in self.catalog.due_snapshots(self.wall.at(now)) {
             if let Err(error) = self.catalog.check(&change) {
-                trouble.get_or_insert_with(|| format!("{error}"));
-                continue;
-            }
-            if let Change::Snapshot { path, .. } = &change
-                && self.close_tails(now, path, fx).is_some()
+                refused.get_or_insert_with(|| error.to_string());
+            } else if let Some(Wait::Seal(chunk) | Wait::Turn(chunk)) =
+                self.directory_of(&change).and_then(|directory| self.close_tails(now, directory, fx))
             {
                 self.keeper.next_due = now;
-                continue;
+                awaited.get_or_insert(chunk);
+            } else if room > 0 {
+                room -= 1;
+                self.propose(now, change);
             }
-            self.propose(now, change);
         }
-        if trouble.is_some() && trouble != self.keeper.trouble {
-            let text = format!("a snapshot that is due can't be made: {}", trouble.as_deref().unwrap_or(""));
-            fx.note(Level::Warn, text);
+        let since = self.keeper.late.unwrap_or(now);
+        self.keeper.late = (refused.is_some() || awaited.is_some()).then_some(since);
+        let awaited = awaited.filter(|_| now >= since + LATE).map(|chunk| {
+            let log = self.catalog.chunk_path(chunk).unwrap_or_default();
+            format!("the end of {log} ({chunk}) is not sealed, since its chunkservers are away or slow; appends to other files go on")
+        });
+        let (trouble, known) = (refused.or(awaited), self.keeper.trouble.take());
+        if let Some(why) = trouble.as_ref().filter(|why| known.as_ref().is_none_or(|(told, _)| told != *why))
+        {
+            fx.note(Level::Warn, format!("a snapshot that is due can't be made: {why}"));
         }
-        self.keeper.trouble = trouble;
+        let since = known.map_or(self.wall.at(since), |(_, since)| since);
+        self.keeper.trouble = trouble.map(|why| (why, since));
     }
 
     /// In a full cluster, gives up the oldest snapshot that a schedule made. Whether there was one.

@@ -12,7 +12,7 @@ use crate::config::ms;
 use crate::error::MasterError;
 use crate::id::{Address, ChunkId, FileId, ServerId};
 use crate::message::{
-    ClusterStatus, Finding, Keeping, MasterReply, Member, Problem, ReplicaReport, ServerStatus,
+    ClusterStatus, Finding, Keeping, MasterReply, Medium, Member, Problem, ReplicaReport, ServerStatus,
     StorageOptions, Stray, VolumeCondition, VolumeStatus,
 };
 use crate::stats::{MetricKind, Metrics, put};
@@ -90,6 +90,10 @@ impl Master {
         };
         let tails = self.catalog.tails_after(FileId(0));
         let missing = missing + tails.filter(|(_, tail)| is_lost(*tail)).count() as u64;
+        let stuck =
+            self.chunks.seals.keys().filter(|tail| self.is_stuck(now, **tail).is_some() && !is_lost(**tail));
+        let under_replicated = under_replicated + stuck.count() as u64;
+        let (snapshot_trouble, snapshot_trouble_since) = self.keeper.trouble.clone().unzip();
         ClusterStatus {
             cluster: self.log.cluster(),
             servers: self.server_statuses(now),
@@ -125,16 +129,17 @@ impl Master {
             move_rate: self.config.background_bytes_per_second,
             lost_scratch,
             classes_pending: self.catalog.has_classes()
-                && !(self.chunks.walk.is_over
-                    && (self.chunks.mover.is_settled || self.config.background_bytes_per_second == 0)),
+                && (!self.chunks.walk.is_over || self.moves_to_media()),
             snapshots: self.catalog.snapshot_count(),
             snapshot_bytes: space.snapshots,
-            snapshot_trouble: self.keeper.trouble.clone(),
+            snapshot_trouble,
+            snapshot_trouble_since,
+            few_racks: self.chunks.racks.len(),
         }
     }
 
     /// Those heard of since the start, and those that belong to the cluster and have not come back yet.
-    fn server_statuses(&self, now: Time) -> Vec<ServerStatus> {
+    pub(super) fn server_statuses(&self, now: Time) -> Vec<ServerStatus> {
         let met = self.servers.iter().map(|(id, server)| self.server_status(now, id, server));
         let silence = self.uptime(now).as_ms();
         let absent = self.absent().map(|(id, place)| ServerStatus {
@@ -210,7 +215,15 @@ impl Master {
         findings.extend(files.into_iter().filter_map(|(file, chunk)| {
             let (path, Keeping { replicas: goal, class }) =
                 (self.catalog.path_of(file), self.catalog.chunk(chunk)?.keeping());
-            Some(Finding { chunk, path, problem: Problem::Missing, good: 0, goal, class: Some(class) })
+            Some(Finding {
+                chunk,
+                path,
+                problem: Problem::Missing,
+                good: 0,
+                goal,
+                class: Some(class),
+                lacks_racks: 0,
+            })
         }));
         MasterReply::Findings { findings, next: next.map(|file| ChunkId(OF_FILES + file.0)) }
     }
@@ -257,6 +270,7 @@ impl Master {
         let entry = self.catalog.chunk(chunk)?;
         let expected = self.expected(chunk);
         let (mut good, goal) = (self.chunks.locations.good(chunk, expected), entry.goal);
+        let mut lacks_racks = 0;
         let problem = match entry.open() {
             Some(open) => match entry.owner {
                 Owner::Upload(upload) => {
@@ -278,10 +292,13 @@ impl Master {
             None if !self.is_there(now, chunk, &entry) => Problem::Missing,
             None if good < goal => Problem::UnderReplicated,
             None if self.chunks.locations.standing().is_crowded(chunk) => Problem::OverReplicated,
-            None => return None,
+            None => {
+                lacks_racks = self.lacks_racks(chunk);
+                (lacks_racks > 0).then_some(Problem::UnderReplicated)?
+            }
         };
         let (path, class) = (self.catalog.chunk_path(chunk), Some(entry.class));
-        Some(Finding { chunk, path, problem, good, goal, class })
+        Some(Finding { chunk, path, problem, good, goal, class, lacks_racks })
     }
 
     pub(super) fn metrics(&self, now: Time) -> Metrics {
@@ -293,6 +310,13 @@ impl Master {
         let slow = servers().filter(|s| s.slow).count() as u64;
         let total = servers().fold(0_u64, |sum, s| sum.saturating_add(s.total_bytes));
         let free = servers().fold(0_u64, |sum, s| sum.saturating_add(s.free_bytes));
+        let [ram, ssd, hdd] = [Medium::Ram, Medium::Ssd, Medium::Hdd].map(|medium| {
+            let volumes =
+                servers().flat_map(|s| &s.volumes).filter(|v| v.medium.unwrap_or(Medium::Hdd) == medium);
+            volumes.fold((0_u64, 0_u64), |(total, free), v| {
+                (total.saturating_add(v.total_bytes), free.saturating_add(v.free_bytes))
+            })
+        });
         let figures = [
             (Gauge, "cairn_master_uptime_ms", "Milliseconds since the start.", status.uptime_ms),
             (Counter, "cairn_master_requests_total", "Requests from clients.", self.clients.requests),
@@ -321,6 +345,24 @@ impl Master {
             (Gauge, "cairn_master_slow_servers", "Chunkservers much slower than the others.", slow),
             (Gauge, "cairn_master_total_bytes", "Capacity of live chunkservers.", total),
             (Gauge, "cairn_master_free_bytes", "Free space on live chunkservers.", free),
+            (Gauge, "cairn_master_ram_total_bytes", "Capacity in memory.", ram.0),
+            (Gauge, "cairn_master_ram_free_bytes", "Free space in memory.", ram.1),
+            (Gauge, "cairn_master_ssd_total_bytes", "Capacity on SSDs.", ssd.0),
+            (Gauge, "cairn_master_ssd_free_bytes", "Free space on SSDs.", ssd.1),
+            (Gauge, "cairn_master_hdd_total_bytes", "Capacity on other disks.", hdd.0),
+            (Gauge, "cairn_master_hdd_free_bytes", "Free space on other disks.", hdd.1),
+            (
+                Gauge,
+                "cairn_master_few_racks_chunks",
+                "Chunks in fewer racks than they could be.",
+                status.few_racks,
+            ),
+            (
+                Gauge,
+                "cairn_master_snapshot_late",
+                "Whether a snapshot that is due can't be made.",
+                u64::from(status.snapshot_trouble.is_some()),
+            ),
             (
                 Gauge,
                 "cairn_master_under_replicated_chunks",

@@ -4,8 +4,8 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
 use super::Master;
-use super::catalog::{Finder, Space, Survey, Uses};
-use super::command::{Change, MAX_FREED};
+use super::catalog::{Finder, Holders, Space, Survey, Uses};
+use super::command::{Change, ChunkGoal, MAX_FREED, MAX_GOALS};
 use super::machine::Fx;
 use super::requests::MAX_PAGE;
 use crate::config::ms;
@@ -66,6 +66,7 @@ enum Job {
     Survey(Survey),
     Weigh(Survey),
     Find(Finder),
+    Hold(Holders),
 }
 
 /// Parts to move, in order, as of the record after which they were searched for.
@@ -99,6 +100,7 @@ impl Surveyor {
         let job = match &self.job {
             Some(Job::Survey(survey) | Job::Weigh(survey)) => survey.len(),
             Some(Job::Find(finder)) => finder.len(),
+            Some(Job::Hold(holders)) => holders.free.len() + holders.held.len(),
             None => 0,
         };
         [("parts of chunks that are looked for", job + self.list.parts.len() + self.questions.len())]
@@ -203,6 +205,7 @@ impl Master {
         let is_over = match &mut job {
             Job::Survey(survey) | Job::Weigh(survey) => survey.step(&self.catalog, budget),
             Job::Find(finder) => finder.step(budget),
+            Job::Hold(holders) => holders.step(budget),
         };
         match job {
             job if !is_over => self.surveyor.job = Some(job),
@@ -212,6 +215,7 @@ impl Master {
                 self.answer_first(|_, _| MasterReply::Weight { bytes }, fx);
             }
             Job::Find(finder) => self.answer_first(|master, about| master.found(finder, about), fx),
+            Job::Hold(holders) => self.end_holders(now, holders),
         }
     }
 
@@ -250,7 +254,8 @@ impl Master {
                     (*began, *ended),
                 ) =>
             {
-                return None;
+                let spare = self.chunks.walk.doubtful();
+                return (!spare.is_empty()).then(|| Job::Hold(Holders::new(&self.catalog, spare.clone())));
             }
             None => {}
         }
@@ -275,6 +280,15 @@ impl Master {
             reached!("snapshots.freed");
             self.propose(now, Change::FreeKept { chunks: chunks.to_vec(), since });
         }
+    }
+
+    /// What no snapshot has is kept no better than its files need.
+    fn end_holders(&mut self, now: Time, holders: Holders) {
+        let free: Vec<ChunkGoal> = holders.free.values().copied().collect();
+        for chunks in free.chunks(MAX_GOALS) {
+            self.propose(now, Change::LowerGoals { chunks: chunks.to_vec(), since: holders.since });
+        }
+        self.chunks.walk.on_searched(holders);
     }
 
     /// What comes of a search for parts.

@@ -15,6 +15,7 @@ mod races;
 mod rig;
 mod seal;
 mod service;
+mod snapshots;
 mod space;
 mod tokens;
 mod witnesses;

@@ -11,8 +11,8 @@ use crate::id::{
     ProcessId, ServerId, SessionId, TrashId, UploadId, VolumeId,
 };
 use crate::message::{
-    ChunkUsers, ClusterStatus, Edited, Finding, Invitation, LivePart, Lock, Medium, MemberStatus, Pack,
-    PartPlace, Stray, WriterMark, Xattr,
+    ChunkUsers, ClassProgress, ClusterStatus, DiffPlace, Difference, Edited, Finding, Invitation, LivePart,
+    Lock, Medium, MemberStatus, Pack, PartPlace, Period, Stray, WriterMark, Xattr,
 };
 use crate::time::UnixMs;
 
@@ -106,6 +106,8 @@ pub struct SnapshotStatus {
     pub by_schedule: bool,
     /// Bytes on disks that would be free without it, as far as was counted.
     pub frees: u64,
+    /// For which a schedule made it.
+    pub period: Option<Period>,
 }
 
 /// What was said of a file or directory.
@@ -261,6 +263,15 @@ pub enum MasterReply {
         /// One for each, in their order.
         edits: Vec<Edited>,
     },
+    /// A page of a comparison. It is empty while the master compares.
+    Differences {
+        /// What was there, by its old path; then what was made.
+        differences: Vec<Difference>,
+        /// Continue here; `None` at the end.
+        next: Option<DiffPlace>,
+    },
+    /// How far some files are from their class.
+    ClassProgress(ClassProgress),
 }
 
 /// Attributes of a file or directory.

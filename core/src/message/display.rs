@@ -120,6 +120,12 @@ impl Display for MasterReply {
                 write!(f, "Users len={length} needed={needed} count={count}")
             }
             MasterReply::Weight { bytes } => write!(f, "Weight bytes={bytes}"),
+            MasterReply::Differences { differences, next } => {
+                write!(f, "Differences count={} more={}", differences.len(), next.is_some())
+            }
+            MasterReply::ClassProgress(progress) => {
+                write!(f, "ClassProgress pending={} more={}", progress.pending, progress.next.is_some())
+            }
             MasterReply::Joined { proof, .. } => write!(f, "Joined {proof} since={}", proof.joined),
             MasterReply::Members { members, more, invitations } => {
                 write!(f, "Members count={} more={more} invitations={}", members.len(), invitations.len())

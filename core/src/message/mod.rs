@@ -6,6 +6,7 @@ mod display;
 mod edit;
 mod request;
 mod session;
+mod snapshots;
 mod status;
 
 pub use control::*;
@@ -13,6 +14,7 @@ pub use data::*;
 pub use edit::*;
 pub use request::*;
 pub use session::*;
+pub use snapshots::*;
 pub use status::*;
 
 use bytes::Bytes;

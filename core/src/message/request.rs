@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::display::At;
 use super::{
-    Edit, FileKind, FileToDelete, Lock, PartPlace, Replaces, Schedule, StorageClass, StorageOptions,
+    DiffPlace, Edit, FileKind, FileToDelete, Lock, PartPlace, Replaces, Schedule, StorageClass,
+    StorageOptions,
 };
 use crate::access::{Role, Secret};
 use crate::id::{
@@ -507,6 +508,62 @@ pub enum MasterRequest {
         /// They.
         names: Vec<String>,
     },
+    /// Makes a directory what it was, in one step. What is replaced or was not there goes to the trash. → [`MasterReply::Done`]
+    RestoreSnapshot {
+        /// The directory.
+        path: String,
+        /// The snapshot.
+        name: String,
+        /// What the directory is now becomes a snapshot of this name.
+        keep_as: String,
+    },
+    /// Gives a snapshot another name. No schedule removes it any more. → [`MasterReply::Done`]
+    RenameSnapshot {
+        /// The directory.
+        path: String,
+        /// Its name,
+        from: String,
+        /// and the new one.
+        to: String,
+    },
+    /// What became of a directory since a snapshot. → [`MasterReply::Differences`]
+    DiffSnapshots {
+        /// The directory.
+        path: String,
+        /// The older snapshot.
+        from: String,
+        /// The newer one; `None`: how it is when the first page is asked for.
+        to: Option<String>,
+        /// Where the last page ended. [`MasterError::Changed`](crate::error::MasterError::Changed) if the master knows that no more.
+        after: Option<DiffPlace>,
+    },
+    /// As [`MasterRequest::Delete`], and the snapshots of the directory and below it go for good: all or nothing. → [`MasterReply::Trashed`]
+    DeleteWithSnapshots {
+        /// The directory.
+        path: String,
+        /// Also one that is not empty.
+        recursive: bool,
+        /// Change nothing, but refuse what would be refused.
+        dry_run: bool,
+    },
+    /// Makes a snapshot to copy from, of which nothing is left if whoever copies dies. → [`MasterReply::Done`]
+    BorrowSnapshot {
+        /// The directory.
+        path: String,
+        /// What it is called.
+        name: String,
+        /// A pack of the asker's. The snapshot goes when that ends.
+        pack: FileId,
+        /// So does what was made at this path meanwhile, and is still there.
+        copy: String,
+    },
+    /// How far a file, or those below a directory, are from their class. → [`MasterReply::ClassProgress`]
+    CheckClass {
+        /// The file or directory.
+        path: String,
+        /// Where the last page ended.
+        after: Option<FileId>,
+    },
 }
 
 /// The impl of [`Display`] from a line for each request: its name in it, and after the line the values that have no name.
@@ -601,6 +658,14 @@ lines! {
     KeepSnapshots { path, schedule } "KeepSnapshots path={path:?} {schedule:?}";
     SetLock { holder, file, lock } "SetLock id={} holder={} {lock:?}", file.0, holder.0;
     TestLock { holder, file, lock } "TestLock id={} holder={} {lock:?}", file.0, holder.0;
+    RestoreSnapshot { path, name, keep_as } "RestoreSnapshot path={path:?} name={name:?} keep_as={keep_as:?}";
+    RenameSnapshot { path, from, to } "RenameSnapshot path={path:?} from={from:?} to={to:?}";
+    DiffSnapshots { path, from, to, after }
+        "DiffSnapshots path={path:?} from={from:?} to={to:?} after={}", after.map_or(0, |place| place.line);
+    DeleteWithSnapshots { path, recursive, dry_run }
+        "DeleteWithSnapshots path={path:?} recursive={recursive} dry_run={dry_run}";
+    BorrowSnapshot { path, name, pack, copy } "BorrowSnapshot path={path:?} name={name:?} pack={} copy={copy:?}", pack.0;
+    CheckClass { path, after } "CheckClass path={path:?} after={}", after.map_or(0, |file| file.0);
 }
 
 /// The first of a list that has any.

@@ -89,6 +89,10 @@ pub struct ClusterStatus {
     pub snapshot_bytes: u64,
     /// Why one that is due by itself can't be made.
     pub snapshot_trouble: Option<String>,
+    /// Since when.
+    pub snapshot_trouble_since: Option<UnixMs>,
+    /// Chunks that were found to have all their replicas, in fewer racks than they could.
+    pub few_racks: u64,
 }
 
 impl ClusterStatus {
@@ -325,6 +329,9 @@ pub struct Finding {
     pub goal: u8,
     /// Where they are to be; `None` from a master that does not tell.
     pub class: Option<StorageClass>,
+    /// In how many more racks it could be, if nothing else is lacking. To earlier releases that is [`Problem::UnderReplicated`]: they can't read
+    /// another problem.
+    pub lacks_racks: u8,
 }
 
 /// What can be wrong with a chunk.

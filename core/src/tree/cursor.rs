@@ -1,9 +1,11 @@
 //! Walking over a tree in the order of keys.
 
 use alloc::vec::Vec;
+use core::cmp::Ordering;
+use core::ptr;
 
 use super::leaf::Leaf;
-use super::{Inner, Page};
+use super::{Inner, Page, Tree};
 
 /// A place in a tree.
 #[derive(Clone, Debug)]
@@ -44,6 +46,16 @@ impl<'a> Cursor<'a> {
         }
     }
 
+    /// Both are at the same key: goes past the rest of the pages that they have in common.
+    fn skip_with(&mut self, other: &mut Cursor<'_>) {
+        let Some((leaf, _)) = self.leaf.zip(other.leaf).filter(|(a, b)| ptr::eq(*a, *b)) else { return };
+        (self.at, other.at) = (leaf.len(), leaf.len());
+        while self.above.last().zip(other.above.last()).is_some_and(|(a, b)| ptr::eq(a.0, b.0)) {
+            self.above.pop();
+            other.above.pop();
+        }
+    }
+
     fn next_leaf(&mut self) -> Option<&'a Leaf> {
         loop {
             let (inner, at) = self.above.last_mut()?;
@@ -56,6 +68,96 @@ impl<'a> Cursor<'a> {
                 Page::Leaf(leaf) => return Some(leaf),
                 Page::Inner(inner) => self.above.push((inner, 0)),
             }
+        }
+    }
+}
+
+impl Tree {
+    /// Shows `each` key from `from` on that only one of two trees has, or whose values differ. Pages that they have in common are not looked at.
+    /// After `budget` looks it returns from which key to go on.
+    pub fn differences(
+        &self,
+        other: &Tree,
+        from: &[u8],
+        budget: usize,
+        mut each: impl FnMut(&[u8]),
+    ) -> Option<Vec<u8>> {
+        fn value<'a>(cursor: &mut Cursor<'a>) -> Option<&'a [u8]> {
+            cursor.next().map(|(_, value)| value)
+        }
+        let (mut a, mut b) = (self.from(from), other.from(from));
+        let (mut of_a, mut of_b) = (value(&mut a), value(&mut b));
+        let mut looks = 0;
+        loop {
+            let order = match (of_a, of_b) {
+                (None, None) => return None,
+                (Some(_), None) => Ordering::Less,
+                (None, Some(_)) => Ordering::Greater,
+                (Some(_), Some(_)) => a.key.cmp(&b.key),
+            };
+            let key = if order.is_le() { &a.key } else { &b.key };
+            if looks == budget {
+                return Some(key.clone());
+            }
+            looks += 1;
+            if order.is_ne() || of_a != of_b {
+                each(key);
+            } else {
+                a.skip_with(&mut b);
+            }
+            if order.is_le() {
+                of_a = value(&mut a);
+            }
+            if order.is_ge() {
+                of_b = value(&mut b);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    fn tree(entries: u16) -> Tree {
+        let mut tree = Tree::default();
+        (0..entries).for_each(|key| assert!(tree.insert(&(key * 2).to_be_bytes(), &[0])));
+        tree
+    }
+
+    #[test]
+    fn what_trees_have_in_common_takes_no_looks() {
+        let one = tree(20_000);
+        let mut other = one.clone();
+        other.insert(&[50, 0], &[1]);
+        let mut found = Vec::new();
+        assert_eq!(one.differences(&other, &[], 100, |key| found.push(key.to_vec())), None);
+        assert_eq!(found, [[50, 0]]);
+    }
+
+    proptest! {
+        #[test]
+        fn all_differences_are_found_in_steps(
+            entries in 0_u16..600,
+            changes in proptest::collection::vec((any::<bool>(), 0_u16..1_300, proptest::option::of(0_u8..2)), 0..200),
+            budget in 1_usize..50,
+        ) {
+            let one = tree(entries);
+            let mut trees = [one.clone(), one];
+            for (second, key, value) in changes {
+                let (tree, key) = (&mut trees[usize::from(second)], key.to_be_bytes());
+                match value {
+                    Some(value) => tree.insert(&key, &[value]),
+                    None => tree.remove(&key),
+                };
+            }
+            let (mut found, mut next) = (Vec::new(), Some(Vec::new()));
+            while let Some(from) = next {
+                next = trees[0].differences(&trees[1], &from, budget, |key| found.push(key.to_vec()));
+            }
+            let keys = (0_u16..1_300).map(|key| key.to_be_bytes().to_vec());
+            prop_assert_eq!(found, keys.filter(|key| trees[0].get(key) != trees[1].get(key)).collect::<Vec<_>>());
         }
     }
 }

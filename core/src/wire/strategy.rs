@@ -15,13 +15,14 @@ use crate::id::{
     Incarnation, ProcessId, RequestId, ServerId, SessionId, TrashId, UploadId, VolumeId, WriterId,
 };
 use crate::message::{
-    AccessStatus, AppendMessage, ChunkUser, ChunkUsers, ClusterStatus, Deletion, DropReason, Edit, Edited,
-    ExtentPlan, FileKind, FilePlan, FileStatus, FileToDelete, Finding, FromServer, Grant, Identity,
-    Invitation, LivePart, Lock, LockKind, LockPlace, LogPosition, MasterReply, MasterRequest, MasterStatus,
-    Medium, Member, MemberStatus, Message, Pace, Pack, PartPlace, Piece, Problem, ReadMessage, Replaces,
-    ReplicaPlace, ReplicaReport, ReplicaState, Schedule, SealedChunk, ServerStatus, StorageClass,
-    StorageOptions, Stranger, Stray, ToServer, Traffic, TrashEntry, UserKind, VolumeCondition, VolumeStatus,
-    Vote, WriterMark,
+    AccessStatus, AppendMessage, ChunkUser, ChunkUsers, ClassProgress, ClusterStatus, Deletion, DiffPlace,
+    Difference, DifferenceKind, DropReason, Edit, Edited, ExtentPlan, FileKind, FilePlan, FileStatus,
+    FileToDelete, Finding, FromServer, Grant, Identity, Invitation, LivePart, Lock, LockKind, LockPlace,
+    LogPosition, MasterReply, MasterRequest, MasterStatus, Medium, Member, MemberStatus, Message, Pace, Pack,
+    PartPlace, Period, PeriodKind, Piece, Problem, ReadMessage, Replaces, ReplicaPlace, ReplicaReport,
+    ReplicaState, Schedule, SealedChunk, ServerStatus, SnapshotStatus, StorageClass, StorageOptions,
+    Stranger, Stray, ToServer, Traffic, TrashEntry, UserKind, VolumeCondition, VolumeStatus, Vote,
+    WriterMark,
 };
 use crate::payload::Payload;
 use crate::time::UnixMs;
@@ -433,6 +434,8 @@ fn cluster_status() -> impl Strategy<Value = ClusterStatus> {
                 snapshots: n[21],
                 snapshot_bytes: n[20],
                 snapshot_trouble: (n[20] % 2 == 0).then(|| "full".into()),
+                snapshot_trouble_since: trash_until,
+                few_racks: n[19],
             }
         },
     )
@@ -477,8 +480,41 @@ fn finding() -> impl Strategy<Value = Finding> {
         problem: problem,
         good: any::<u8>(),
         goal: any::<u8>(),
-        class: of(class())
+        class: of(class()),
+        lacks_racks: any::<u8>()
     })
+}
+
+fn diff_place() -> impl Strategy<Value = DiffPlace> {
+    build!(DiffPlace { diff: any::<u64>(), line: any::<u64>() })
+}
+
+/// What is told of snapshots and classes.
+fn kept() -> impl Strategy<Value = MasterReply> {
+    use DifferenceKind::{Changed, Deleted, Made, Moved};
+    let kind = prop_oneof![Just(Made), Just(Changed), Just(Moved), Just(Deleted)];
+    let difference = build!(Difference { kind: kind, path: text(), from: of(text()) });
+    let kind = prop_oneof![Just(PeriodKind::Hourly), Just(PeriodKind::Daily), Just(PeriodKind::Weekly)];
+    let snapshot = build!(SnapshotStatus {
+        path: text(),
+        name: text(),
+        at: unix(),
+        by_schedule: any::<bool>(),
+        frees: any::<u64>(),
+        period: of(build!(Period { kind: kind, number: any::<u64>() }))
+    });
+    let progress = build!(ClassProgress {
+        pending: any::<u64>(),
+        in_memory: any::<u64>(),
+        missing: any::<u64>(),
+        held: any::<u64>(),
+        next: of(file())
+    });
+    prop_oneof![
+        build!(MasterReply::Differences { differences: vec(difference, 0..3), next: of(diff_place()) }),
+        build!(MasterReply::Snapshots { snapshots: vec(snapshot, 0..3), schedules: Just(Vec::new()) }),
+        progress.prop_map(MasterReply::ClassProgress),
+    ]
 }
 
 fn master_request() -> impl Strategy<Value = MasterRequest> {
@@ -576,6 +612,12 @@ fn master_request() -> impl Strategy<Value = MasterRequest> {
         build!(R::CreateSnapshot { path: text(), name: text() }),
         build!(R::DeleteSnapshot { path: text(), name: text() }),
         build!(R::KeepSnapshots { path: text(), schedule: schedule }),
+        build!(R::RestoreSnapshot { path: text(), name: text(), keep_as: text() }),
+        build!(R::RenameSnapshot { path: text(), from: text(), to: text() }),
+        build!(R::DiffSnapshots { path: text(), from: text(), to: of(text()), after: of(diff_place()) }),
+        build!(R::DeleteWithSnapshots { path: text(), recursive: any::<bool>(), dry_run: any::<bool>() }),
+        build!(R::BorrowSnapshot { path: text(), name: text(), pack: file(), copy: text() }),
+        build!(R::CheckClass { path: text(), after: of(file()) }),
     ];
     let mounts = prop_oneof![
         build!(R::MakeNode {
@@ -650,6 +692,7 @@ fn master_reply() -> impl Strategy<Value = MasterReply> {
         build!(R::Findings { findings: vec(finding(), 0..3), next: of(chunk()) }),
         users().prop_map(R::Users),
         build!(R::Weight { bytes: any::<u64>() }),
+        kept().boxed(),
         build!(R::Strays { strays: vec(stray(), 0..3), next: of(chunk()) }),
     ];
     prop_oneof![

@@ -35,6 +35,7 @@ mod namespace;
 #[cfg(feature = "object_store")]
 pub mod object_store;
 mod reader;
+mod snapshots;
 mod whole;
 mod writer;
 
@@ -49,9 +50,9 @@ pub use cairn_core::error::{ClientError, MasterError};
 pub use cairn_core::id::Durability;
 pub use cairn_core::id::{Address, ChunkId, FileId, ServerId, TrashId, UploadId};
 pub use cairn_core::message::{
-    ChunkUser, ChunkUsers, ClassStatus, ClusterStatus, FileKind, FileStatus, Finding, Identity, Keeping,
-    MasterReply, MasterRequest, MemberStatus, Replaces, Schedule, ScheduleStatus, SnapshotStatus,
-    StorageClass, Stray, TrashEntry, UserKind,
+    ChunkUser, ChunkUsers, ClassProgress, ClassStatus, ClusterStatus, Difference, DifferenceKind, FileKind,
+    FileStatus, Finding, Identity, Keeping, MasterReply, MasterRequest, MemberStatus, Period, PeriodKind,
+    Replaces, Schedule, ScheduleStatus, SnapshotStatus, StorageClass, Stray, TrashEntry, UserKind,
 };
 pub use cairn_core::time::UnixMs;
 pub use cairn_settings::{ClientOptions, ConfigError};
@@ -61,6 +62,7 @@ pub use follower::FileFollower;
 pub use identity::current as current_identity;
 pub use namespace::{FsckScan, Listing, TrashListing};
 pub use reader::FileReader;
+pub use snapshots::{BorrowedSnapshot, Differences};
 pub use writer::{CreateFile, FileWriter};
 
 /// What client operations return.

@@ -4,9 +4,9 @@ use cairn_core::client::clean::{self, Cleaned};
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::{Address, ChunkId, FileId, ServerId, TrashId};
 use cairn_core::message::{
-    ChunkUsers, ClassStatus, ClusterStatus, FileKind, FileStatus, FileToDelete, Finding, MasterReply,
-    MasterRequest, Replaces, Schedule, ScheduleStatus, SnapshotStatus, StorageClass, StorageOptions, Stray,
-    TrashEntry,
+    ChunkUsers, ClassProgress, ClassStatus, ClusterStatus, FileKind, FileStatus, FileToDelete, Finding,
+    MasterReply, MasterRequest, Replaces, Schedule, ScheduleStatus, SnapshotStatus, StorageClass,
+    StorageOptions, Stray, TrashEntry,
 };
 use cairn_core::mount::{MAX_LINKS, target_of};
 
@@ -94,6 +94,19 @@ impl Cluster {
         let missing = || ClientError::Master(MasterError::NotFound(path.clone()));
         let classes = self.list_classes(Some(path.clone())).await?;
         classes.into_iter().next().ok_or_else(missing)
+    }
+
+    /// How far a file, or some of those below a directory, are from their class; [`ClassProgress::next`] says where to go on. What was moved or
+    /// copied out of `scratch` is safe once nothing is [`in_memory`](ClassProgress::in_memory).
+    pub async fn class_progress(
+        &self,
+        path: impl Into<String>,
+        after: Option<FileId>,
+    ) -> Result<ClassProgress> {
+        match self.master(MasterRequest::CheckClass { path: path.into(), after }).await? {
+            MasterReply::ClassProgress(progress) => Ok(progress),
+            other => unreachable!("{other:?} in answer to CheckClass"),
+        }
     }
 
     /// All that was said of how files are kept.
@@ -336,7 +349,7 @@ impl Cluster {
         }
     }
 
-    async fn done(&self, request: MasterRequest) -> Result<()> {
+    pub(crate) async fn done(&self, request: MasterRequest) -> Result<()> {
         self.master(request).await.map(|_| ())
     }
 }

@@ -56,6 +56,7 @@ pub fn cluster_json(status: &ClusterStatus) -> Value {
         "lost_scratch": status.lost_scratch, "classes_pending": status.classes_pending,
         "snapshots": status.snapshots, "snapshot_bytes": status.snapshot_bytes,
         "snapshot_trouble": status.snapshot_trouble,
+        "snapshot_trouble_since_ms": status.snapshot_trouble_since.map(|at| at.0), "few_racks": status.few_racks,
     })
 }
 

@@ -32,7 +32,7 @@ pub fn check(cluster: &Cluster) -> Result<(), String> {
     for (table, size) in sizes {
         let most = match table {
             "servers" | "witnesses" | "servers with keys" | "callers known by name" => servers,
-            "locations" | "demands on shared chunks" => chunks + SLACK,
+            "locations" | "demands on shared chunks" | "chunks that snapshots hold" => chunks + SLACK,
             "clients" | "clients by use" => REMEMBERED_CLIENTS as usize,
             "failed copies" | "delayed repairs" => chunks * servers,
             // Whatever was asked, sealed, copied or queued is over.

@@ -1,6 +1,6 @@
 //! What is said last of a directory or file holds for all below of which nothing nearer is said. After healing the disks have as many copies of each
 //! chunk as the most demanding of its files is to have, of those that are to be on SSDs as many as can be, and nothing that is to last is in
-//! memory (invariant 56).
+//! memory. What a snapshot has is never kept less well than it was (invariant 56).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -9,7 +9,7 @@ use cairn_core::error::ClientError;
 use cairn_core::id::ChunkId;
 use cairn_core::master::Master;
 use cairn_core::message::{ClusterStatus, Identity, Keeping, MasterRequest, Medium, StorageClass};
-use cairn_core::time::{Span, Time};
+use cairn_core::time::{Span, Time, UnixMs};
 
 use super::stored;
 use crate::cluster::{Cluster, lock};
@@ -24,7 +24,23 @@ const FRESH: Span = Span::from_ms(3_000);
 
 /// What operators said, in the order of their asking.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Said(Arc<Mutex<Vec<Word>>>);
+pub(crate) struct Said(Arc<Mutex<Vec<Word>>>, Arc<Mutex<Held>>);
+
+/// How the chunks of each snapshot are kept. A snapshot is known by its path and its time.
+type Held = BTreeMap<(ChunkId, String, UnixMs), Keeping>;
+
+fn in_snapshots(master: &Master) -> Held {
+    let (catalog, root) = (master.catalog(), Identity { user: "root".into(), groups: Vec::new() });
+    let mut held = Held::new();
+    for snapshot in catalog.list_snapshots(&root, None, &BTreeMap::new()).unwrap_or_default().0 {
+        let path = format!("{}/.snapshot/{}", snapshot.path.trim_end_matches('/'), snapshot.name);
+        for part in stored::files_below(catalog, path.clone()).into_iter().flat_map(|(.., parts)| parts) {
+            let id = part.chunk.chunk;
+            held.extend(catalog.chunk(id).map(|chunk| ((id, path.clone(), snapshot.at), chunk.keeping())));
+        }
+    }
+    held
+}
 
 #[derive(Clone, Debug)]
 struct Word {
@@ -42,6 +58,9 @@ pub(crate) fn say(cluster: &Cluster, path: &str, keeping: Option<Keeping>) {
     let Some(client) = cluster.clients.first().cloned() else { return };
     let (said, world, path) = (cluster.said.clone(), cluster.world.clone(), path.to_owned());
     let word = Word { path: path.clone(), keeping, asked: world.now(), heard: None, refused: false };
+    for (chunk, keeping) in cluster.master(in_snapshots).unwrap_or_default() {
+        lock(&said.1).entry(chunk).or_insert(keeping);
+    }
     let number = {
         let mut words = lock(&said.0);
         words.push(word);
@@ -91,7 +110,7 @@ pub fn check(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
     if status.classes_pending {
         return Err("files are still looked for that are not kept as their class says".into());
     }
-    let (held, wanted) = cluster.master(Wanted::of).ok_or("the master is down")?;
+    let (held, mut wanted) = cluster.master(Wanted::of).ok_or("the master is down")?;
     let paths: BTreeSet<String> = lock(&cluster.said.0).iter().map(|word| word.path.clone()).collect();
     for path in paths.iter().chain(held.keys()) {
         let holds = held.get(path).copied();
@@ -105,6 +124,15 @@ pub fn check(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
                 "whoever asks how {path} is kept is told {holds:?}, and was promised {may:?}"
             ));
         }
+    }
+    let kept = if paths.is_empty() { Held::new() } else { cluster.master(in_snapshots).unwrap_or_default() };
+    for (key @ (chunk, snapshot, _), now) in &kept {
+        if let Some(was) =
+            lock(&cluster.said.1).get(key).filter(|was| now.class < was.class || now.replicas < was.replicas)
+        {
+            return Err(format!("{chunk} of {snapshot} was kept as {was:?}, and is as {now:?}"));
+        }
+        wanted.entry(*chunk).and_modify(|wanted| wanted.is_all = false);
     }
     let mut places: BTreeMap<ChunkId, Vec<(String, u16)>> = BTreeMap::new();
     for name in cluster.server_names() {

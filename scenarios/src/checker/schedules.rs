@@ -1,5 +1,6 @@
 //! Snapshots that a schedule makes, whatever masters' wall clocks showed before: while time is right there is one of each hour, day and week that
-//! begins, and of each kind the newest stay, as many as were asked for (invariant 60).
+//! begins, and of each kind the newest stay, as many as were asked for. A clock that leaps pushes none out, and none comes back that was deleted
+//! (invariant 60).
 
 use std::collections::BTreeSet;
 
@@ -22,6 +23,9 @@ const HOUR_MS: u64 = 60 * 60 * 1000;
 /// Schedules are looked at every ten seconds, and what is too much goes when there is something new.
 const WITHIN: Span = Span::from_ms(45_000);
 const STEP: Span = Span::from_ms(1_000);
+/// In so much time schedules are looked at twice.
+const TWICE: Span = Span::from_ms(22_000);
+const YEAR: u64 = 365 * 24;
 /// The hours that begin: all but the first one are seen to begin.
 const HOURS: u64 = 3;
 const KEPT: Schedule = Schedule { hourly: 2, daily: 1, weekly: 1 };
@@ -41,17 +45,44 @@ pub(super) async fn check(cluster: &Cluster, plan: &Plan, violations: &Violation
         return;
     }
     let client = &cluster.clients[0];
-    let mut result = keep(client, KEPT).await;
-    for hour in 0..HOURS {
-        set_clocks(cluster, hour as i64);
-        if result.is_ok() {
-            result = until_kept(cluster, hour).await;
-        }
-    }
+    let result = follow(cluster).await;
     set_clocks(cluster, 0);
     if let Err(text) = result.and(keep(client, Schedule::default()).await) {
         violations.add(NAME, text);
     }
+}
+
+async fn follow(cluster: &Cluster) -> Result<(), String> {
+    let client = &cluster.clients[0];
+    let old = list(client).await?;
+    keep(client, KEPT).await?;
+    for hour in 0..HOURS {
+        set_clocks(cluster, hour as i64);
+        until_kept(cluster, hour, &old).await?;
+    }
+    let mut own = list(client).await?;
+    own.retain(|found| found.by_schedule && !is_among(found, &old));
+    if let Some(SnapshotStatus { path, name, period, .. }) = own.pop() {
+        let request = MasterRequest::DeleteSnapshot { path, name: name.clone() };
+        master(client, request).await.map_err(|error| format!("{name} can't be deleted: {error}"))?;
+        cluster.world.sleep(TWICE).await;
+        let now = list(client).await?;
+        if now.iter().any(|found| found.period == period && !is_among(found, &old)) {
+            return Err(format!("{name} was deleted, and is there again"));
+        }
+        own.retain(|found| is_among(found, &now));
+    }
+    set_clocks(cluster, YEAR as i64);
+    cluster.world.sleep(TWICE).await;
+    let now = list(client).await?;
+    match own.iter().find(|found| !is_among(found, &now)) {
+        Some(gone) => Err(format!("{} has gone since clocks were a year ahead for a moment", gone.name)),
+        None => Ok(()),
+    }
+}
+
+fn is_among(one: &SnapshotStatus, all: &[SnapshotStatus]) -> bool {
+    all.iter().any(|other| (&other.path, &other.name, other.at) == (&one.path, &one.name, one.at))
 }
 
 async fn keep(client: &ClientHandle, schedule: Schedule) -> Result<(), String> {
@@ -67,13 +98,13 @@ pub(super) async fn list(client: &ClientHandle) -> Result<Vec<SnapshotStatus>, S
     }
 }
 
-async fn until_kept(cluster: &Cluster, hour: u64) -> Result<(), String> {
+async fn until_kept(cluster: &Cluster, hour: u64, old: &[SnapshotStatus]) -> Result<(), String> {
     let (world, until) = (&cluster.world, cluster.world.now() + WITHIN);
     loop {
         let snapshots = list(&cluster.clients[0]).await?;
         let leader = cluster.leader();
         let now = world.wall_clock(&leader).at(world.clock(&leader)).0 + hour * HOUR_MS;
-        let result = are_kept(&snapshots, now, hour);
+        let result = are_kept(&snapshots, old, now, hour);
         if result.is_ok() || world.now() > until {
             return result;
         }
@@ -81,8 +112,9 @@ async fn until_kept(cluster: &Cluster, hour: u64) -> Result<(), String> {
     }
 }
 
-/// Whether those of the present hour, day and week are there, and of the hours before as many as are kept.
-fn are_kept(snapshots: &[SnapshotStatus], now: u64, hour: u64) -> Result<(), String> {
+/// Whether those of the present hour, day and week are there, and of the hours before as many as are kept. Of `old` ones, which
+/// wrong clocks may have made, there can be more.
+fn are_kept(snapshots: &[SnapshotStatus], old: &[SnapshotStatus], now: u64, hour: u64) -> Result<(), String> {
     // Weeks begin on Monday; 1970 began on a Thursday.
     for (kind, keep, lasts, shift) in [
         ("hourly", KEPT.hourly, HOUR_MS, 0),
@@ -93,7 +125,9 @@ fn are_kept(snapshots: &[SnapshotStatus], now: u64, hour: u64) -> Result<(), Str
         let there: BTreeSet<u64> = own().map(|found| (found.at.0 + shift) / lasts).collect();
         let last = (now + shift) / lasts;
         let first = last - if lasts == HOUR_MS { hour.min(u64::from(keep) - 1) } else { 0 };
-        if (first..=last).any(|one| !there.contains(&one)) || own().count() > usize::from(keep) {
+        if (first..=last).any(|one| !there.contains(&one))
+            || own().filter(|found| !is_among(found, old)).count() > usize::from(keep)
+        {
             let names: Vec<&str> = own().map(|found| found.name.as_str()).collect();
             return Err(format!(
                 "{hour} h after a schedule was set for {keep} {kind} snapshots there are {names:?}"

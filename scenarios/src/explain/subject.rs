@@ -360,6 +360,12 @@ fn paths(request: &MasterRequest) -> Vec<&str> {
         | MasterRequest::CreateSnapshot { path, .. }
         | MasterRequest::DeleteSnapshot { path, .. }
         | MasterRequest::KeepSnapshots { path, .. }
+        | MasterRequest::RestoreSnapshot { path, .. }
+        | MasterRequest::RenameSnapshot { path, .. }
+        | MasterRequest::DiffSnapshots { path, .. }
+        | MasterRequest::DeleteWithSnapshots { path, .. }
+        | MasterRequest::BorrowSnapshot { path, .. }
+        | MasterRequest::CheckClass { path, .. }
         | MasterRequest::ListSnapshots { path: Some(path) }
         | MasterRequest::CheckCreate { path, .. }
         | MasterRequest::MakeNode { path, .. }

@@ -20,6 +20,7 @@ use super::names::namespace::{self, NOWHERE};
 use super::names::node::Kind;
 use super::names::path::check_length;
 use super::names::permission;
+use super::snapshots::{Loan, Restoration};
 use super::{Applied, Catalog, Event, Place, Rules, Seat, Upload, changes};
 use crate::access::Sum;
 use crate::config::MAX_REPLICATION;
@@ -30,7 +31,7 @@ use crate::master::command::{
     MAX_PURGED, MAX_SOURCES,
 };
 use crate::master::levels;
-use crate::message::{Edit, Identity, Keeping, Lock, MasterReply, Schedule, StorageOptions};
+use crate::message::{Edit, Identity, Keeping, Lock, MasterReply, Period, Schedule, StorageOptions};
 use crate::time::UnixMs;
 
 /// A change that was found to be allowed, with all that the search for it has found.
@@ -97,6 +98,13 @@ pub(super) enum Plan<'a> {
     FreeKept(&'a [ChunkId], u64),
     Schedule(FileId, Schedule),
     SetGoals(&'a [FileId], &'a [ChunkGoal]),
+    ScheduledSnapshot(FileId, String, Period),
+    RenameSnapshot(u16, &'a str),
+    RestoreSnapshot(Restoration<'a>),
+    DeleteWithSnapshots(changes::Discard<'a>, Vec<u16>),
+    BorrowSnapshot(FileId, &'a str, FileId, Loan),
+    LowerGoals(&'a [ChunkGoal], u64),
+    SetMemoryOnly(bool),
 }
 
 impl Catalog {
@@ -120,6 +128,11 @@ impl Catalog {
                     && said != self.said_of(node).0
                 {
                     events.push(Event::ClassSet(node));
+                }
+                if let (Change::Edit { pack, edits, .. }, MasterReply::Edited { edits: done }) =
+                    (&command.change, &reply)
+                {
+                    self.raise_moved(*pack, edits, done, &mut events);
                 }
                 Ok(reply)
             }
@@ -280,6 +293,21 @@ impl Catalog {
             }
             Change::FreeKept { chunks, since } => Ok(Plan::FreeKept(chunks, *since)),
             Change::SetGoals { files, chunks } => Ok(Plan::SetGoals(files, chunks)),
+            Change::ScheduledSnapshot { directory, period } => self.prepare_scheduled(*directory, *period),
+            Change::RenameSnapshot { identity, path, from, to } => {
+                self.prepare_rename_snapshot(identity, path, from, to)
+            }
+            Change::RestoreSnapshot { identity, path, name, keep_as, undelete_ms } => {
+                self.prepare_restore_snapshot(identity, path, (name, keep_as), *undelete_ms)
+            }
+            Change::DeleteWithSnapshots { identity, path, recursive, undelete_ms } => {
+                self.prepare_delete_with_snapshots(identity, path, *recursive, *undelete_ms)
+            }
+            Change::BorrowSnapshot { identity, path, name, pack, copy } => {
+                self.prepare_borrow(identity, (path, name), *pack, copy)
+            }
+            Change::LowerGoals { chunks, since } => Ok(Plan::LowerGoals(chunks, *since)),
+            Change::SetMemoryOnly { is_so } => Ok(Plan::SetMemoryOnly(*is_so)),
             Change::Link { identity, file, to } => self.prepare_link(identity, *file, to),
             Change::SetLock { identity, holder, file, lock } => {
                 self.prepare_lock(identity, *holder, *file, lock)
@@ -304,6 +332,7 @@ impl Catalog {
             | Change::Chmod { identity, path, .. }
             | Change::SetModified { identity, path, .. }
             | Change::Delete { identity, path, .. }
+            | Change::DeleteWithSnapshots { identity, path, .. }
             | Change::CreateFile { identity, path, .. }
             | Change::BeginUpload { identity, path, .. } => (Some(identity), [path, ""]),
             Change::SetClass { identity, path, .. } | Change::KeepSnapshots { identity, path, .. } => {
@@ -312,6 +341,18 @@ impl Catalog {
             Change::Snapshot { identity, path, name, .. } | Change::DropSnapshot { identity, path, name } => {
                 check_length(name)?;
                 (Some(identity), [path, ""])
+            }
+            Change::RenameSnapshot { identity, path, from: one, to: other }
+            | Change::RestoreSnapshot { identity, path, name: one, keep_as: other, .. }
+            | Change::BorrowSnapshot { identity, path, name: one, copy: other, .. } => {
+                check_length(one).and(check_length(other))?;
+                (Some(identity), [path, ""])
+            }
+            Change::LowerGoals { chunks, .. } if chunks.len() > MAX_GOALS => {
+                return Err(MasterError::InvalidArgument(format!(
+                    "goals of {} chunks; at most {MAX_GOALS} are allowed",
+                    chunks.len()
+                )));
             }
             Change::FreeKept { chunks, .. } if chunks.len() > MAX_FREED => {
                 return Err(MasterError::InvalidArgument(format!(
@@ -431,6 +472,9 @@ impl Catalog {
             | Change::ForgetServer { .. }
             | Change::StepClock { .. }
             | Change::SetGoals { .. }
+            | Change::LowerGoals { .. }
+            | Change::ScheduledSnapshot { .. }
+            | Change::SetMemoryOnly { .. }
             | Change::FreeKept { .. }
             | Change::GrantChunk { .. }
             | Change::SealChunk { .. }
@@ -473,13 +517,24 @@ impl Catalog {
                 self.masters.clear();
                 // Their writers go on in places that this log may know otherwise.
                 for pack in self.packs.clone() {
+                    self.end_loan(pack, at);
                     self.commit_end_pack(pack, at, events);
                 }
             }
             Plan::Mkdir(plan) => self.commit_mkdir(&plan, at),
             Plan::Attributes(plan) => self.commit_attributes(&plan, at),
             Plan::SetClass(id, keeping) => self.commit_set_class(id, keeping, events),
-            Plan::Snapshot(id, name, by_schedule) => self.commit_snapshot(id, name, by_schedule, at),
+            Plan::Snapshot(id, name, by_schedule) => drop(self.commit_snapshot(id, name, by_schedule, at)),
+            Plan::ScheduledSnapshot(id, name, period) => self.commit_scheduled(id, &name, period, at),
+            Plan::RenameSnapshot(number, name) => self.commit_rename_snapshot(number, name),
+            Plan::RestoreSnapshot(plan) => self.commit_restore_snapshot(plan, at, events),
+            Plan::DeleteWithSnapshots(plan, numbers) => {
+                numbers.into_iter().for_each(|number| self.commit_drop_snapshot(number));
+                return MasterReply::Trashed(self.commit_discard(&plan, at));
+            }
+            Plan::BorrowSnapshot(id, name, pack, loan) => self.commit_borrow(id, name, (pack, loan), at),
+            Plan::LowerGoals(chunks, since) => self.commit_lower_goals(chunks, since, events),
+            Plan::SetMemoryOnly(is_so) => self.memory_only = is_so,
             Plan::DropSnapshot(number) => self.commit_drop_snapshot(number),
             Plan::Schedule(id, schedule) => self.commit_schedule(id, schedule),
             Plan::FreeKept(chunks, since) => self.commit_free_kept(chunks, since, events),
@@ -516,6 +571,7 @@ impl Catalog {
                 self.newly_accepted = false;
                 self.rules = rules;
                 self.dedup.keep(rules.clients);
+                self.stamp_snapshots();
             }
             Plan::Seal { chunk, length, crc } => {
                 let sealed = self.chunks.seal(chunk, length, crc);
@@ -530,7 +586,10 @@ impl Catalog {
             Plan::BeginPack(identity, options) => {
                 return self.commit_begin_pack(identity, options, at, events);
             }
-            Plan::EndPack(pack) => self.commit_end_pack(pack, at, events),
+            Plan::EndPack(pack) => {
+                self.end_loan(pack, at);
+                self.commit_end_pack(pack, at, events);
+            }
             Plan::Edit(plan) => return self.commit_edit(&plan, at, events),
             Plan::MakeNode(plan) => return self.commit_make_node(plan, at),
             Plan::Unlink(plan) => return MasterReply::Trashed(self.commit_discard(&plan, at)),

@@ -19,7 +19,7 @@ use crate::message::{Identity, MasterReply};
 use crate::time::UnixMs;
 
 /// Nodes that are looked at to find out how long the paths in a tree really are.
-const REACH_STEPS: usize = 100_000;
+pub(super) const REACH_STEPS: usize = 100_000;
 
 const SET_GROUP: u16 = 0o2000;
 /// What the owner of a directory needs to make further ones in it.
@@ -313,19 +313,25 @@ impl Catalog {
         let path = Path::parse(path)?;
         let (id, node) = self.removable(identity, &path)?;
         self.check_without_snapshots((id, &node), path.text())?;
+        self.discard_of(identity, (id, &node), &path, recursive, undelete_ms).map(Plan::Delete)
+    }
+
+    /// How something goes that is [removable](Catalog::removable), if all below it may go too.
+    pub(super) fn discard_of<'a>(
+        &self,
+        identity: &'a Identity,
+        (id, node): (FileId, &Node),
+        path: &Path<'_>,
+        recursive: bool,
+        undelete_ms: u64,
+    ) -> Result<Discard<'a>, MasterError> {
         if node.directory().is_some_and(|directory| directory.entries > 0) {
             if !recursive {
                 return Err(MasterError::NotEmpty(path.text().into()));
             }
             self.namespace.require_emptiable(identity, id, path.text())?;
         }
-        Ok(Plan::Delete(Discard {
-            node: id,
-            path: path.text().into(),
-            by: identity,
-            undelete_ms,
-            for_good: false,
-        }))
+        Ok(Discard { node: id, path: path.text().into(), by: identity, undelete_ms, for_good: false })
     }
 
     /// Detaches a file or a whole tree in one step and lists it in the trash.

@@ -6,6 +6,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::hash::{Hash, Hasher};
 use serde::{Deserialize, Serialize};
 
 use super::apply::Plan;
@@ -20,20 +21,51 @@ use crate::config::MAX_REPLICATION;
 use crate::error::MasterError;
 use crate::id::{ChunkId, Durability, FileId};
 use crate::master::command::ChunkGoal;
-use crate::message::{ClassStatus, Identity, Keeping, StorageClass, StorageOptions};
+use crate::message::{ClassStatus, FileToDelete, Identity, Keeping, StorageClass, StorageOptions};
+use crate::tree::Tree;
+use crate::tree::number::key;
 
 /// What was said of directories and files.
-#[derive(Clone, Debug, Default, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Classes {
     said: BTreeMap<FileId, Keeping>,
     /// Something was said once: what was kept so may not be as it should yet.
     is_used: bool,
+    /// Of files to which a class has given another number of replicas: with how many they were stored, and with what quorum.
+    #[serde(skip)]
+    pub(super) stored: Tree,
+}
+
+/// Logs of earlier levels have the digests that they had.
+impl Hash for Classes {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        (&self.said, self.is_used).hash(state);
+        if !self.stored.is_empty() {
+            self.stored.hash(state);
+        }
+    }
 }
 
 impl Classes {
     /// A file or directory is erased.
     pub(super) fn erase(&mut self, id: FileId) {
         self.said.remove(&id);
+        self.stored.remove(&key(id.0));
+    }
+
+    /// How a file was stored that has these options now.
+    fn as_stored(&self, id: FileId, options: StorageOptions) -> StorageOptions {
+        match self.stored.get(&key(id.0)) {
+            Some(&[replication, quorum]) => StorageOptions { replication, quorum, ..options },
+            _ => options,
+        }
+    }
+
+    /// A file is made like another one.
+    pub(super) fn inherit_stored(&mut self, from: FileId, to: FileId) {
+        if let Some(row) = self.stored.get(&key(from.0)).map(<[u8]>::to_vec) {
+            self.stored.insert(&key(to.0), &row);
+        }
     }
 
     pub(super) fn is_used(&self) -> bool {
@@ -43,6 +75,21 @@ impl Classes {
 
 /// What files want of their chunks: `None` of what is no file, `Some(None)` of what stays as it is.
 type Demands = BTreeMap<FileId, Option<Option<Keeping>>>;
+
+/// The better of two in each respect.
+fn best(a: Keeping, b: Keeping) -> Keeping {
+    Keeping { class: a.class.max(b.class), replicas: a.replicas.max(b.replicas) }
+}
+
+/// A chunk of a file, and how it is to be kept.
+pub(in crate::master) struct Wish {
+    pub(in crate::master) id: ChunkId,
+    pub(in crate::master) chunk: Chunk,
+    /// As its files would have it; of one that is used in parts, as this file would.
+    pub(in crate::master) asked: Keeping,
+    /// What it can get without a look at all files or snapshots: others may need it as it is.
+    pub(in crate::master) goal: Keeping,
+}
 
 /// How a file with these options is stored from now on. What is in memory alone may leave it, and has as many replicas then as were asked for.
 fn adapted(options: StorageOptions, keeping: Keeping) -> StorageOptions {
@@ -192,7 +239,7 @@ impl Catalog {
     /// The class of what is at a path, and where that was said.
     pub fn class_status(&self, identity: &Identity, path: &str) -> Result<ClassStatus, MasterError> {
         let (id, node) = self.namespace.find(identity, &Path::parse(path)?)?;
-        let own = node.file().map_or(0, |file| file.options.replication);
+        let own = node.file().map_or(0, |file| self.classes.as_stored(id, file.options).replication);
         let none = Keeping { class: StorageClass::Standard, replicas: own };
         let (from, keeping) = match self.said_of(id).0 {
             Some((from, keeping)) => (self.path_of(from), keeping),
@@ -213,7 +260,8 @@ impl Catalog {
     /// How a file is to be kept. Of one that has no class, what it was stored with counts. `None`: it is as good as gone, and stays as it is.
     fn keeping_of(&self, id: FileId, file: &File) -> Option<Keeping> {
         let (said, is_there) = self.said_of(id);
-        let own = Keeping { class: StorageClass::Standard, replicas: file.options.replication };
+        let replicas = self.classes.as_stored(id, file.options).replication;
+        let own = Keeping { class: StorageClass::Standard, replicas };
         is_there.then(|| said.map_or(own, |(_, keeping)| keeping))
     }
 
@@ -234,12 +282,51 @@ impl Catalog {
         if replicas == 0 { chunk.keeping() } else { Keeping { class, replicas } }
     }
 
+    /// Whether a snapshot may have a chunk. Then it is kept less well only by [`Change::LowerGoals`](crate::master::command::Change::LowerGoals).
+    pub(in crate::master) fn may_be_held(&self, chunk: ChunkId) -> bool {
+        self.joins_parts() && !self.is_after_snapshots(chunk)
+    }
+
+    /// The chunks of a file that is to be kept as `wanted`.
+    fn wishes(&self, id: FileId, file: &File, wanted: Keeping) -> Vec<Wish> {
+        let chunks: BTreeSet<ChunkId> =
+            self.namespace.extents.from(id, file, 0).map(|(_, _, extent)| extent.chunk).collect();
+        let mut known = Demands::new();
+        let wish = |id: ChunkId| {
+            let chunk = self.chunk(id)?;
+            let asked = if chunk.in_parts { wanted } else { self.goal_of(id, &chunk, &mut known) };
+            let goal =
+                if chunk.in_parts || self.may_be_held(id) { best(asked, chunk.keeping()) } else { asked };
+            Some(Wish { id, chunk, asked, goal })
+        };
+        chunks.into_iter().filter_map(wish).collect()
+    }
+
+    /// The same of any file that is there.
+    pub(in crate::master) fn wishes_of(&self, id: FileId) -> Vec<Wish> {
+        let node = self.namespace.node(id);
+        let Some(file) = node.as_ref().and_then(Node::file) else { return Vec::new() };
+        self.keeping_of(id, file).map_or_else(Vec::new, |wanted| self.wishes(id, file, wanted))
+    }
+
+    /// How a file is stored from now on that is to be kept as `wanted`.
+    fn options_for(&self, id: FileId, file: &File, wanted: Keeping) -> StorageOptions {
+        let stored = self.classes.as_stored(id, file.options);
+        if stored.replication == wanted.replicas && wanted.class != StorageClass::Scratch {
+            stored
+        } else {
+            adapted(file.options, wanted)
+        }
+    }
+
     /// Whether a file and its chunks are kept as they should be, and how many parts of it were looked at. What each chunk is to be like that it
-    /// shares with others is noted in `shared`: only who has seen all files knows how few replicas are enough.
+    /// shares with others is noted in `shared`: only who has seen all files knows how few replicas are enough. `spare` is told of those that only
+    /// a snapshot could need as they are.
     pub(in crate::master) fn is_kept_right(
         &self,
         id: FileId,
         shared: &mut BTreeMap<ChunkId, Keeping>,
+        mut spare: impl FnMut(ChunkGoal),
     ) -> (bool, usize) {
         let node = self.namespace.node(id);
         let Some(file) = node.as_ref().and_then(Node::file) else { return (true, 1) };
@@ -252,23 +339,40 @@ impl Catalog {
             }
             return (true, 1 + file.extents as usize);
         };
-        let mut is_right = adapted(file.options, wanted) == file.options;
-        let (mut looks, mut last, mut known) = (1, ChunkId(0), Demands::new());
-        for (_, _, extent) in self.namespace.extents.from(id, file, 0) {
-            looks += 1;
-            if core::mem::replace(&mut last, extent.chunk) == extent.chunk {
-                continue;
+        let mut is_right = self.options_for(id, file, wanted) == file.options;
+        for Wish { id, chunk, asked, goal } in self.wishes(id, file, wanted) {
+            is_right &= goal == chunk.keeping();
+            if chunk.in_parts {
+                demand(shared, id, asked);
+            } else if asked != goal {
+                spare(ChunkGoal { chunk: id, refs: chunk.refs, keeping: asked });
             }
-            let Some(chunk) = self.chunk(extent.chunk) else { continue };
-            is_right &= match chunk.in_parts {
-                true => {
-                    demand(shared, extent.chunk, wanted);
-                    chunk.goal >= wanted.replicas && chunk.class >= wanted.class
-                }
-                false => self.goal_of(extent.chunk, &chunk, &mut known) == chunk.keeping(),
-            };
         }
-        (is_right, looks)
+        (is_right, 1 + file.extents as usize)
+    }
+
+    /// The name that comes after one below `top`, what is in a directory right after it.
+    pub(in crate::master) fn next_below(&self, top: FileId, mut at: FileId) -> Option<FileId> {
+        let mut next = self.entries_from(at, "").next();
+        while next.is_none() && at != top {
+            let node = self.namespace.node(at)?;
+            (next, at) = (self.entries_from(node.parent, &format!("{}\0", node.name)).next(), node.parent);
+        }
+        next.map(|(_, id)| id)
+    }
+
+    /// What `identity` finds at a path.
+    pub(in crate::master) fn found_at(&self, identity: &Identity, path: &str) -> Result<FileId, MasterError> {
+        Ok(self.namespace.find(identity, &Path::parse(path)?)?.0)
+    }
+
+    /// A file of the class `scratch` as it is deleted, unless something else takes its place first.
+    pub(in crate::master) fn scratch_to_delete(&self, id: FileId) -> Option<FileToDelete> {
+        let is_scratch = !self.is_discarded(id) && self.class_of(id) == StorageClass::Scratch;
+        Some(FileToDelete {
+            path: self.path_of(id).filter(|_| is_scratch)?,
+            only: Some(self.namespace.content_of(id)),
+        })
     }
 
     /// Whether a file has a chunk of this kind.
@@ -312,18 +416,13 @@ impl Catalog {
         else {
             return;
         };
-        let mut raised = BTreeSet::new();
-        for part in parts {
-            let Some(chunk) = self.chunk(part.chunk) else { continue };
-            let goal =
-                Keeping { class: chunk.class.max(wanted.class), replicas: chunk.goal.max(wanted.replicas) };
-            if self.chunks.set_goal(part.chunk, goal) {
-                raised.insert(part.chunk);
-            }
-        }
-        if !raised.is_empty() {
-            events.push(Event::GoalsSet(raised.into_iter().collect()));
-        }
+        let raised = parts.iter().map(|part| part.chunk).filter(|chunk| self.raise_goal(*chunk, wanted));
+        tell(raised.collect(), events);
+    }
+
+    /// Has a chunk kept at least so well. Whether it was not.
+    pub(super) fn raise_goal(&mut self, id: ChunkId, least: Keeping) -> bool {
+        self.chunk(id).is_some_and(|chunk| self.chunks.set_goal(id, best(chunk.keeping(), least)))
     }
 
     /// [`Change::SetGoals`](crate::master::command::Change::SetGoals).
@@ -338,40 +437,53 @@ impl Catalog {
             let Some(node) = self.namespace.node(*id) else { continue };
             let Some(file) = node.file().cloned() else { continue };
             let Some(wanted) = self.keeping_of(*id, &file) else { continue };
-            let of_file: BTreeSet<ChunkId> =
-                self.namespace.extents.from(*id, &file, 0).map(|(_, _, extent)| extent.chunk).collect();
-            self.namespace.adapt(*id, node, adapted(file.options, wanted));
-            let mut known = Demands::new();
-            for id in of_file {
-                let Some(chunk) = self.chunk(id) else { continue };
-                let goal = match chunk.in_parts {
-                    // Others may want more.
-                    true => Keeping {
-                        class: chunk.class.max(wanted.class),
-                        replicas: chunk.goal.max(wanted.replicas),
-                    },
-                    false => self.goal_of(id, &chunk, &mut known),
-                };
-                if self.chunks.set_goal(id, goal) {
-                    changed.insert(id);
-                }
+            let (stored, options) =
+                (self.classes.as_stored(*id, file.options), self.options_for(*id, &file, wanted));
+            if options == stored {
+                self.classes.stored.remove(&key(id.0));
+            } else if self.joins_parts() {
+                self.classes.stored.insert(&key(id.0), &[stored.replication, stored.quorum]);
+            }
+            self.namespace.adapt(*id, node, options);
+            for Wish { id, goal, .. } in self.wishes(*id, &file, wanted) {
+                changed.extend(self.chunks.set_goal(id, goal).then_some(id));
             }
         }
-        for ChunkGoal { chunk: id, refs, keeping } in chunks {
-            // Somebody else may have a part of it by now.
-            let is_same = |chunk: &Chunk| chunk.in_parts && chunk.open().is_none() && chunk.refs == *refs;
-            let known = self.chunk(*id).filter(is_same);
-            if known.is_some() && self.chunks.set_goal(*id, *keeping) {
-                changed.insert(*id);
+        for goal in chunks {
+            changed.extend((!self.may_be_held(goal.chunk) && self.lower_shared(goal)).then_some(goal.chunk));
+        }
+        tell(changed, events);
+    }
+
+    /// Has a chunk that is used in parts kept less well, unless somebody else has a part of it by now. Whether it changes.
+    fn lower_shared(&mut self, ChunkGoal { chunk: id, refs, keeping }: &ChunkGoal) -> bool {
+        let is_same = |chunk: Chunk| chunk.in_parts && chunk.open().is_none() && chunk.refs == *refs;
+        self.chunk(*id).is_some_and(is_same) && self.chunks.set_goal(*id, *keeping)
+    }
+
+    /// [`Change::LowerGoals`](crate::master::command::Change::LowerGoals).
+    pub(super) fn commit_lower_goals(&mut self, chunks: &[ChunkGoal], since: u64, events: &mut Vec<Event>) {
+        if self.has_snapshot_after(since) {
+            return;
+        }
+        let mut known = Demands::new();
+        let lowered = chunks.iter().filter(|goal| match self.chunk(goal.chunk) {
+            Some(chunk) if !chunk.in_parts => {
+                let keeping = self.goal_of(goal.chunk, &chunk, &mut known);
+                self.chunks.set_goal(goal.chunk, keeping)
             }
-        }
-        if !changed.is_empty() {
-            events.push(Event::GoalsSet(changed.into_iter().collect()));
-        }
+            _ => self.lower_shared(goal),
+        });
+        tell(lowered.map(|goal| goal.chunk).collect(), events);
+    }
+}
+
+fn tell(changed: BTreeSet<ChunkId>, events: &mut Vec<Event>) {
+    if !changed.is_empty() {
+        events.push(Event::GoalsSet(changed.into_iter().collect()));
     }
 }
 
 fn demand(shared: &mut BTreeMap<ChunkId, Keeping>, chunk: ChunkId, keeping: Keeping) {
-    let known = shared.entry(chunk).or_insert(keeping);
-    (known.class, known.replicas) = (known.class.max(keeping.class), known.replicas.max(keeping.replicas));
+    shared.entry(chunk).and_modify(|known| *known = best(*known, keeping)).or_insert(keeping);
 }

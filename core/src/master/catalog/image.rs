@@ -17,7 +17,7 @@ use super::members::Members;
 use super::names::namespace::Namespace;
 use super::names::trash::Trash;
 use super::servers::Places;
-use super::snapshots::Snapshots;
+use super::snapshots::{Ledger, Snapshots};
 use super::{Catalog, Rules};
 use crate::codec;
 use crate::id::{ClusterId, ServerId};
@@ -29,7 +29,7 @@ use crate::tree::image::Image;
 /// What checkpoints of version 1 begin with. Those of version 2 have the term after it, later ones the masters too. Version 4
 /// has the members as well, and is only written if there are any. Version 5 has packs and the numbers of contents, and is written from
 /// level 4 of the log on, which earlier releases don't read either; version 6 has locks, classes, snapshots and the names of files that have several, from
-/// level 5 on.
+/// level 5 on. Version 7, from level 6 on, has [`Latest`] and a tree of how files were stored.
 type Head = (ClusterId, u32, u64, UnixMs, Rules);
 
 /// Everything but the trees, in this order.
@@ -38,8 +38,11 @@ type Rest<H> = (H, Namespace, ChunkTable, Uploads, Trash, Tails, Dedup, BTreeSet
 /// What came to version 6 after the locks.
 type Later = (Classes, u64, Snapshots, Kept);
 
+/// What came with version 7: more about snapshots, and whether there is nothing but memory.
+type Latest = (Ledger, bool);
+
 /// Trees of the present; those of snapshots follow.
-const TREES: usize = 7;
+const TREES: usize = 8;
 
 /// More than any record is: what a file claims is bounded by its size.
 const MOST_BYTES: usize = 1 << 40;
@@ -61,7 +64,7 @@ impl Catalog {
             &self.history,
             &self.places,
         );
-        let rest = match self.has_members() {
+        let mut rest = match self.has_members() {
             _ if self.knows_mounts() => {
                 let later = (&self.classes, self.chunks.scratch, &self.snapshots, &self.chunks.kept);
                 let changed = (&self.packs, self.chunks.dead_bytes, &self.locks, later);
@@ -74,9 +77,14 @@ impl Catalog {
             true => codec::encode(&(head, term, masters, &self.members, others)),
             false => codec::encode(&(head, term, masters, others)),
         };
+        if self.image_version() >= 7 {
+            rest.extend(codec::encode(&(&self.snapshots.ledger, self.memory_only)));
+        }
         let Namespace { nodes, entries, extents, notes, contents, links, .. } = &self.namespace;
-        let trees = [nodes, entries, &extents.rows, &self.chunks.chunks, notes, contents, links];
+        let stored = &self.classes.stored;
+        let trees = [nodes, entries, &extents.rows, &self.chunks.chunks, notes, contents, links, stored];
         let count = match self.image_version() {
+            7 => 8,
             6 => 7,
             5 => 6,
             _ => 5,
@@ -90,6 +98,7 @@ impl Catalog {
     /// The format version of [`Catalog::image`].
     pub(in crate::master) fn image_version(&self) -> u32 {
         match self.has_members() {
+            _ if self.joins_parts() => 7,
             _ if self.knows_mounts() => 6,
             _ if self.knows_packs() => 5,
             true => 4,
@@ -112,9 +121,15 @@ impl Catalog {
             // No file had several names.
             trees.push(Tree::default());
         }
+        if version < 7 {
+            // No file remembered how it was stored.
+            trees.insert(trees.len().min(TREES - 1), Tree::default());
+        }
         let of_snapshots = if trees.len() > TREES { trees.split_off(TREES) } else { Vec::new() };
-        let [nodes, entries, extents, table, notes, contents, links] = <[_; TREES]>::try_from(trees).ok()?;
+        let [nodes, entries, extents, table, notes, contents, links, stored] =
+            <[_; TREES]>::try_from(trees).ok()?;
         let mut changed = (Packs::new(), 0, Locks::default(), Later::default());
+        let mut latest_part = Latest::default();
         let rest = match version {
             1 => {
                 let (head, a, b, c, d, e, f, g, h, i) =
@@ -138,10 +153,16 @@ impl Catalog {
                 (changed.0, changed.1) = of_packs;
                 rest
             }
-            _ => {
+            6 => {
                 type All = (Rest<(Head, u64, Masters, Members)>, (Packs, u64, Locks, Later));
                 let (rest, of_packs) = codec::decode::<All, MOST_BYTES>(&image.rest).ok()?;
                 changed = of_packs;
+                rest
+            }
+            _ => {
+                type All = (Rest<(Head, u64, Masters, Members)>, (Packs, u64, Locks, Later), Latest);
+                let rest;
+                (rest, changed, latest_part) = codec::decode::<All, MOST_BYTES>(&image.rest).ok()?;
                 rest
             }
         };
@@ -149,9 +170,10 @@ impl Catalog {
         (namespace.nodes, namespace.entries, namespace.extents.rows) = (nodes, entries, extents);
         (chunks.chunks, namespace.notes, namespace.contents) = (table, notes, contents);
         namespace.links = links;
-        let (packs, locks, classes);
-        let mut snapshots;
+        let (packs, locks, memory_only);
+        let (mut classes, mut snapshots);
         (packs, chunks.dead_bytes, locks, (classes, chunks.scratch, snapshots, chunks.kept)) = changed;
+        (classes.stored, (snapshots.ledger, memory_only)) = (stored, latest_part);
         snapshots.take_trees(of_snapshots, &namespace)?;
         let ((cluster, epoch, applied, latest, rules), term, masters, members) = head;
         chunks.kept.now = applied;
@@ -177,6 +199,7 @@ impl Catalog {
             locks,
             classes,
             snapshots,
+            memory_only,
             newly_accepted: false,
         })
     }

@@ -21,13 +21,14 @@ mod servers;
 mod snapshots;
 mod xattrs;
 
+pub(super) use classes::Wish;
 pub use files::chunks::{Chunk, ChunkState, OpenChunk, Owner};
 pub use files::uploads::{Upload, resolve_options};
 pub use masters::Seat;
 pub use members::{MAX_INVITATIONS, MAX_MEMBERS, MAX_VALID_MS, UserAccount};
 pub(super) use names::permission::{ROOT_USER, as_root};
 pub use servers::Place;
-pub(super) use snapshots::{Finder, Survey, Uses};
+pub(super) use snapshots::{Diff, Finder, Holders, Survey, Uses};
 
 use alloc::collections::BTreeSet;
 use alloc::string::String;
@@ -173,6 +174,8 @@ pub struct Catalog {
     locks: Locks,
     classes: Classes,
     snapshots: Snapshots,
+    /// Chunkservers have nothing but memory.
+    memory_only: bool,
     /// See [`Catalog::is_newly_accepted`]. A checkpoint does not have it.
     newly_accepted: bool,
 }
@@ -202,6 +205,7 @@ impl Default for Catalog {
             locks: Locks::default(),
             classes: Classes::default(),
             snapshots: Snapshots::default(),
+            memory_only: false,
             newly_accepted: false,
         }
     }
@@ -303,6 +307,9 @@ impl Catalog {
         }
         if !self.snapshots.is_empty() {
             self.snapshots.hash(&mut hasher);
+        }
+        if self.memory_only {
+            true.hash(&mut hasher);
         }
         hasher.finish()
     }

@@ -30,6 +30,11 @@ impl Catalog {
         self.places.iter().map(|(server, place)| (*server, place))
     }
 
+    /// Whether all chunkservers had nothing but memory when a leader last knew them all.
+    pub(in crate::master) fn is_memory_only(&self) -> bool {
+        self.memory_only
+    }
+
     /// Whoever was at the address before had its disks replaced.
     pub(super) fn commit_place(&mut self, server: ServerId, place: Place) {
         self.places.retain(|_, other| other.address != place.address);

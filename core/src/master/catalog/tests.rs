@@ -7,6 +7,7 @@ mod members;
 mod mounts;
 mod notes;
 mod permissions;
+mod restores;
 mod schedules;
 mod snapshots;
 mod way;

@@ -5,6 +5,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use super::locations::{Quality, Replica, is_base};
+use super::racks::Spread;
 use crate::config::ms;
 use crate::error::MasterError;
 use crate::id::{ChunkId, ServerId, TrashId, VolumeId};
@@ -149,7 +150,8 @@ impl Master {
                 .filter(|(quality, r)| *quality == Quality::Good && self.stays_with(r, goal))
                 .filter_map(|(_, r)| Some((r, self.servers.by_id(r.server)?)))
                 .collect();
-            let crowd = |rack: &str| good.iter().filter(|(_, s)| s.rack == rack).count();
+            let spread: Spread<'_> = good.iter().map(|(_, server)| server.rack.as_str()).collect();
+            let crowd = |rack: &str| spread.crowd(rack);
             let was_replaced = |(r, _): &&(&Replica, &Server)| Some((r.server, r.report.volume)) == replaced;
             let victim = good.iter().find(was_replaced).or_else(|| {
                 good.iter()
@@ -229,10 +231,7 @@ impl Master {
     /// Whether a replica is alone in its rack while another rack has several. It was not when it was chosen, or not known to
     /// be: the order may have been long on its way into the log.
     pub(in crate::master) fn would_bare_a_rack(&self, chunk: ChunkId, server: ServerId) -> bool {
-        let good = self.good_places(chunk);
-        let others = |rack: &str| good.iter().filter(|(id, r)| *id != server && *r == rack).count();
-        let own = self.rack_of(server).map_or(0, others);
-        own == 0 && good.iter().any(|(id, rack)| *id != server && others(rack) > 1)
+        !self.may_leave(server, self.good_places(chunk).into_iter().map(|(id, _)| id))
     }
 
     /// The orders are in the log, and all that was decided with them is applied: those that still hold are sent. What they name counts no more from

@@ -383,7 +383,7 @@ impl Master {
     }
 
     /// Whether a tail is in memory alone though its file is to last: its class was changed, or the cluster has got disks.
-    fn must_leave_memory(&self, file: FileId, chunk: ChunkId) -> bool {
+    pub(in crate::master) fn must_leave_memory(&self, file: FileId, chunk: ChunkId) -> bool {
         let Some(open) = self.catalog.open_chunk(chunk) else { return false };
         let is_in_memory = |member: &Member| {
             let server = self.servers.by_id(member.server);

@@ -6,6 +6,7 @@ pub(super) mod growing;
 pub(super) mod locations;
 pub(super) mod mover;
 pub(super) mod placement;
+mod racks;
 pub(super) mod repair;
 pub(super) mod seal;
 pub(super) mod space;
@@ -17,6 +18,7 @@ use self::collect::Collect;
 use self::growing::Growing;
 use self::locations::Locations;
 use self::mover::Mover;
+use self::racks::FewRacks;
 use self::repair::Repair;
 use self::seal::SealTask;
 use self::space::Room;
@@ -37,6 +39,7 @@ pub(super) struct Chunks {
     pub(super) repair: Repair,
     pub(super) collect: Collect,
     pub(super) mover: Mover,
+    pub(super) racks: FewRacks,
     pub(super) walk: Walk,
     room: Room,
 }

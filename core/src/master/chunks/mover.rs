@@ -1,16 +1,16 @@
-//! Moving what is well kept to where it is kept better: to the medium of its class, and from full disks to emptier ones of the same medium.
+//! Moving what is well kept to where it is kept better: to a rack that has nothing of it, to the medium of its class, and from full disks to emptier ones of the same medium.
 //!
 //! First the new place, then the old one goes: a move is a copy beyond the goal, and the collection of surplus replicas ends it. Nothing of
 //! this begins while a chunk below its goal could be copied.
 
 use alloc::collections::BTreeMap;
-use alloc::string::String;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
 use super::grants::tier;
 use super::locations::{Goal, Quality, Replica};
 use super::placement;
+use super::racks::Spread;
 use crate::config::ms;
 use crate::id::{ChunkId, ServerId, VolumeId};
 use crate::master::Master;
@@ -124,12 +124,18 @@ impl Master {
             now < planned.until && stays
         });
         mover.busy.retain(|_, until| now < *until);
+        let few_racks = self.find_few_racks();
         if self.config.background_bytes_per_second == 0
             || self.could_repair()
             || !self.chunks.locations.is_judged()
             || !self.has_room_for_moves()
         {
             return;
+        }
+        for chunk in few_racks {
+            if self.has_room_for_moves() {
+                self.move_to_rack(now, chunk, fx);
+            }
         }
         self.move_to_medium(now, fx);
         let is_resting = !self.chunks.mover.busy.is_empty();
@@ -153,6 +159,30 @@ impl Master {
         self.chunks.repair.under_way() > 0
             || endangered.len() == budget
             || endangered.into_iter().any(|chunk| !self.copy_places(chunk).free.is_empty())
+    }
+
+    /// Has a replica go from the rack that has most to one that has none.
+    fn move_to_rack(&mut self, now: Time, chunk: ChunkId, fx: &mut Fx) {
+        let Some((sealed, goal, holders)) = self.movable(chunk) else { return };
+        let racks = self.racks_of(holders.iter().map(|r| r.server));
+        let spread: Spread<'_> = racks.iter().map(|rack| rack.as_str()).collect();
+        let mut candidates = self.candidates(sealed.length, goal.class, &[], |_| true);
+        candidates.retain(|to| spread.crowd(&to.rack) == 0 && !self.is_resting(now, to.server));
+        let crowd = |r: &&Replica| {
+            (self.rack_of(r.server).map(|rack| spread.crowd(rack)), !self.is_resting(now, r.server))
+        };
+        let Some(from) = holders.iter().max_by_key(crowd) else { return };
+        if let Some(to) = placement::choose(&candidates, 1, &racks, &mut self.rng).first() {
+            reached!("mover.rack");
+            self.begin_move(now, sealed, from, (to.server, to.volume), fx);
+        }
+    }
+
+    /// Whether replicas may still go to the media of their classes.
+    pub(in crate::master) fn moves_to_media(&self) -> bool {
+        self.catalog.has_classes()
+            && !self.chunks.mover.is_settled
+            && self.config.background_bytes_per_second > 0
     }
 
     /// Looks at some chunks whose class wants a certain medium.
@@ -204,12 +234,7 @@ impl Master {
         let others = |id: ServerId| holders.iter().any(|r| r.server == id && r.server != from.server);
         let mut candidates = self.candidates(sealed.length, goal.class, &[], |id| !others(id));
         candidates.retain(|candidate| candidate.tier == 0);
-        let racks: Vec<String> = holders
-            .iter()
-            .filter(|r| r.server != from.server)
-            .filter_map(|r| self.rack_of(r.server).map(String::from))
-            .collect();
-        let racks: Vec<&str> = racks.iter().map(String::as_str).collect();
+        let racks = self.racks_of(holders.iter().map(|r| r.server).filter(|id| *id != from.server));
         let chosen = placement::choose(&candidates, 1, &racks, &mut self.rng);
         let to = chosen.first().filter(|to| self.racks_allow(holders, from.server, to.server))?;
         Some((to.server, to.volume))
@@ -231,14 +256,7 @@ impl Master {
 
     /// Whether a replica can go when its chunk has another one elsewhere, without leaving a rack bare.
     fn racks_allow(&self, holders: &[Replica], from: ServerId, to: ServerId) -> bool {
-        if from == to {
-            return true;
-        }
-        let others = holders.iter().map(|r| r.server).filter(|id| *id != from);
-        let mut racks: Vec<Option<&str>> = others.chain([to]).map(|id| self.rack_of(id)).collect();
-        racks.sort_unstable();
-        // As surplus replicas are chosen: see `would_bare_a_rack`.
-        racks.contains(&self.rack_of(from)) || racks.windows(2).all(|pair| pair[0] != pair[1])
+        from == to || self.may_leave(from, holders.iter().map(|r| r.server).chain([to]))
     }
 
     fn begin_move(

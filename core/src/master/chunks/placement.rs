@@ -1,9 +1,9 @@
 //! Which servers get a replica: a pure choice, weighted by free space and load, over distinct servers and spread racks.
 
-use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use super::racks::Spread;
 use crate::id::{ServerId, VolumeId};
 use crate::rng::Rng;
 
@@ -30,24 +30,20 @@ pub(in crate::master) struct Candidate {
 pub(in crate::master) fn choose(
     candidates: &[Candidate],
     want: usize,
-    taken: &[&str],
+    taken: &[String],
     rng: &mut Rng,
 ) -> Vec<Candidate> {
-    let mut racks: BTreeMap<&str, usize> = BTreeMap::new();
-    for rack in taken {
-        *racks.entry(rack).or_default() += 1;
-    }
+    let mut spread: Spread<'_> = taken.iter().map(String::as_str).collect();
     let mut left: Vec<&Candidate> = candidates.iter().collect();
     let any_slow = left.iter().any(|candidate| candidate.slow);
     let mut chosen: Vec<Candidate> = Vec::new();
     while chosen.len() < want && !left.is_empty() {
-        let crowd = |c: &Candidate| racks.get(c.rack.as_str()).copied().unwrap_or(0);
         // Who writes through a slow server has trouble with its neighbours, too.
-        let rank = |c: &Candidate| (c.avoid && !any_slow, crowd(c), c.tier, c.slow, c.avoid);
+        let rank = |c: &Candidate| (c.avoid && !any_slow, spread.crowd(&c.rack), c.tier, c.slow, c.avoid);
         let best = left.iter().map(|c| rank(c)).min().unwrap_or_default();
         let pool: Vec<usize> = (0..left.len()).filter(|&i| rank(left[i]) == best).collect();
         let picked = left.remove(pool[weighted(&pool, |&i| weight(left[i]), rng)]);
-        *racks.entry(picked.rack.as_str()).or_default() += 1;
+        spread.add(&picked.rack);
         left.retain(|c| c.server != picked.server);
         chosen.push(picked.clone());
     }
@@ -77,7 +73,7 @@ pub(in crate::master) fn weighted<T>(items: &[T], weight: impl Fn(&T) -> u64, rn
 mod tests {
     use super::*;
     use crate::rng::Rng;
-    use alloc::collections::BTreeSet;
+    use alloc::collections::{BTreeMap, BTreeSet};
     use alloc::format;
     use proptest::prelude::{any, prop_assert_eq, proptest};
 
@@ -102,11 +98,11 @@ mod tests {
 
     /// How often each server was chosen in 1,000 draws, and the distinct sets of racks.
     fn draw(table: &str, want: usize, taken: &[&str]) -> String {
-        let candidates = parse(table);
+        let (candidates, taken) = (parse(table), taken.iter().copied().map(String::from).collect::<Vec<_>>());
         let (mut counts, mut racks) = (BTreeMap::new(), BTreeSet::new());
         let mut rng = Rng::new(1);
         for _ in 0..1000 {
-            let chosen = choose(&candidates, want, taken, &mut rng);
+            let chosen = choose(&candidates, want, &taken, &mut rng);
             let mut set: Vec<String> = chosen.iter().map(|c| c.rack.clone()).collect();
             set.sort();
             racks.insert(set.join("+"));

@@ -197,13 +197,7 @@ impl Master {
         let Some(first) = sources.first().map(|s| s.2) else { return };
         let avoid: Vec<ServerId> = self.chunks.repair.failed_for(chunk).collect();
         let candidates = self.candidates(sealed.length, goal.class, &avoid, |id| takers.contains(&id));
-        let racks: Vec<String> = holders
-            .iter()
-            .chain(&targets)
-            .filter_map(|id| self.servers.by_id(*id))
-            .map(|server| server.rack.clone())
-            .collect();
-        let racks: Vec<&str> = racks.iter().map(String::as_str).collect();
+        let racks = self.racks_of(holders.iter().chain(&targets).copied());
         let chosen = placement::choose(&candidates, wanted, &racks, &mut self.rng);
         let tokens = self.access.read_tokens((chunk, sealed.version), sources.iter().map(|source| source.2));
         let addresses: Vec<Address> = sources.into_iter().map(|s| s.3).collect();

@@ -1,7 +1,7 @@
 //! A slow walk through all files finds those that are not kept as their storage class says. It begins with the tree of which something was said
 //! last, and goes on for good: files move between directories, too. So there is no list of work that a new leader would need.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -10,9 +10,9 @@ use core::mem::take;
 use crate::error::MasterError;
 use crate::id::{ChunkId, FileId};
 use crate::master::Master;
-use crate::master::catalog::{Catalog, Chunk};
-use crate::master::command::{Change, ChunkGoal, MAX_GOALS};
-use crate::message::{Keeping, MasterRequest, StorageClass};
+use crate::master::catalog::{Catalog, Chunk, Holders, as_root};
+use crate::master::command::{Change, ChunkGoal, MAX_DELETED, MAX_GOALS};
+use crate::message::{FileToDelete, Keeping, MasterRequest, StorageClass};
 use crate::reached;
 use crate::requests::Source;
 use crate::time::{Span, Time};
@@ -22,6 +22,34 @@ const MAX_DUE: usize = 1_000;
 
 /// The pause between steps, as long as there is anything to find. Later it goes on with the other background steps.
 const BREATH: Span = Span::from_ms(20);
+
+/// Chunks that are looked for in snapshots at once.
+const MAX_DOUBTFUL: usize = 100_000;
+
+/// A file that was lost with the memory that it was in keeps its name for so long, so that its owner can find out.
+const LOST_FOR: Span = Span::from_ms(24 * 60 * 60 * 1000);
+
+/// Chunks that are kept better than their files need, and are older than a snapshot.
+#[derive(Clone, Debug, Default, Hash)]
+struct Older {
+    /// Nobody has looked yet whether a snapshot has these.
+    doubtful: BTreeMap<ChunkId, ChunkGoal>,
+    /// One has these,
+    held: BTreeSet<ChunkId>,
+    /// as long as no more snapshots than so many were given up.
+    dropped: u64,
+}
+
+impl Older {
+    /// Whether something may come of it.
+    fn note(&mut self, goal: ChunkGoal) -> bool {
+        let is_open = !self.held.contains(&goal.chunk);
+        if is_open && self.doubtful.len() < MAX_DOUBTFUL {
+            self.doubtful.insert(goal.chunk, goal);
+        }
+        is_open
+    }
+}
 
 /// Where it is, and what it has seen.
 #[derive(Clone, Debug, Default, Hash)]
@@ -34,6 +62,9 @@ pub(in crate::master) struct Walk {
     demands: BTreeMap<ChunkId, Keeping>,
     /// Shared chunks that were kept better than anybody demanded in the last round, and how many bytes of them files had.
     spare: BTreeMap<ChunkId, (Keeping, u64)>,
+    older: Older,
+    /// Files that were lost with their memory, and since when that is known.
+    lost: BTreeMap<FileId, Time>,
     next_step: Time,
     /// What was found is on its way into the log.
     ordering: bool,
@@ -46,17 +77,46 @@ pub(in crate::master) struct Walk {
 }
 
 impl Walk {
-    pub(in crate::master) fn table_sizes(&self) -> [(&'static str, usize); 2] {
-        [("demands on shared chunks", self.demands.len()), ("directories to walk through", self.due.len())]
+    pub(in crate::master) fn table_sizes(&self) -> [(&'static str, usize); 4] {
+        [
+            ("demands on shared chunks", self.demands.len()),
+            ("directories to walk through", self.due.len()),
+            ("chunks that snapshots hold", self.older.held.len()),
+            ("chunks to look for in snapshots", self.older.doubtful.len()),
+        ]
     }
 
     /// Something was said of a file or directory.
     pub(in crate::master) fn begin_at(&mut self, id: FileId) {
+        self.hurry(id);
+        self.is_spoilt = true;
+    }
+
+    /// Somebody waits for a file or directory.
+    pub(in crate::master) fn hurry(&mut self, id: FileId) {
         // The rest is found in the next round.
         if self.due.len() < MAX_DUE && !self.due.iter().any(|(due, from)| *due == id && from.is_empty()) {
             self.due.push((id, String::new()));
         }
-        (self.is_over, self.found, self.is_spoilt) = (false, true, true);
+        (self.is_over, self.found) = (false, true);
+    }
+
+    /// Chunks that would be kept less well, if no snapshot has them.
+    pub(in crate::master) fn doubtful(&self) -> &BTreeMap<ChunkId, ChunkGoal> {
+        &self.older.doubtful
+    }
+
+    /// Those were looked for.
+    pub(in crate::master) fn on_searched(&mut self, Holders { free, held, dropped, .. }: Holders) {
+        self.older.doubtful.retain(|chunk, _| !free.contains_key(chunk) && !held.contains(chunk));
+        if dropped == self.older.dropped {
+            self.older.held.extend(held);
+        }
+    }
+
+    /// Whether a snapshot is known to keep a chunk better than its files need.
+    pub(in crate::master) fn is_held(&self, chunk: ChunkId) -> bool {
+        self.older.held.contains(&chunk)
     }
 
     /// A step is made now.
@@ -73,8 +133,12 @@ impl Walk {
         &mut self,
         catalog: &Catalog,
         budget: usize,
-        is_lost: impl Fn(ChunkId) -> bool,
+        (now, is_lost): (Time, Option<impl Fn(ChunkId) -> bool>),
     ) -> (Vec<FileId>, Vec<ChunkGoal>) {
+        let (dropped, _) = catalog.kept_state();
+        if core::mem::replace(&mut self.older.dropped, dropped) != dropped {
+            self.older.held.clear();
+        }
         let (mut files, mut looks) = (Vec::new(), 0);
         while looks < budget && files.len() < MAX_GOALS {
             let id = match self.next_due(catalog) {
@@ -92,10 +156,13 @@ impl Walk {
                     id
                 }
             };
-            let (is_right, parts) = catalog.is_kept_right(id, &mut self.demands);
+            let (is_right, parts) =
+                catalog.is_kept_right(id, &mut self.demands, |goal| self.found |= self.older.note(goal));
             looks += parts;
             // What is lost stays known as what it was: nobody can bring it back.
-            if !is_right && !catalog.has_chunk(id, &is_lost) {
+            if is_lost.as_ref().is_some_and(|is_lost| catalog.has_chunk(id, is_lost)) {
+                self.lost.entry(id).or_insert(now);
+            } else if !is_right {
                 files.push(id);
             }
         }
@@ -121,6 +188,7 @@ impl Walk {
     fn end_round(&mut self, catalog: &Catalog) -> Vec<ChunkGoal> {
         (self.next, self.is_over) = (FileId(0), !take(&mut self.found));
         let (before, is_spoilt) = (take(&mut self.spare), take(&mut self.is_spoilt));
+        self.lost.retain(|file, _| !catalog.is_discarded(*file));
         let mut goals = Vec::new();
         if is_spoilt {
             self.demands.clear();
@@ -136,10 +204,13 @@ impl Walk {
             if less == chunk.keeping() {
                 continue;
             }
-            if before.get(&id) == Some(&(less, chunk.refs)) && goals.len() < MAX_GOALS {
-                goals.push(ChunkGoal { chunk: id, refs: chunk.refs, keeping: less });
-            } else {
+            let goal = ChunkGoal { chunk: id, refs: chunk.refs, keeping: less };
+            if before.get(&id) != Some(&(less, chunk.refs)) || goals.len() >= MAX_GOALS {
                 self.spare.insert(id, (less, chunk.refs));
+            } else if catalog.may_be_held(id) {
+                self.is_over &= !self.older.note(goal);
+            } else {
+                goals.push(goal);
             }
         }
         goals
@@ -200,13 +271,35 @@ impl Master {
         }
         let mut walk = take(&mut self.chunks.walk);
         let budget = self.config.step_budget as usize;
-        let (files, chunks) = walk.step(&self.catalog, budget, |chunk| self.is_lost_scratch(chunk));
+        let (.., lost) = self.class_counts();
+        let is_lost = (lost > 0).then_some(|chunk| self.is_lost_scratch(chunk));
+        let (files, chunks) = walk.step(&self.catalog, budget, (now, is_lost));
         self.chunks.walk = walk;
+        self.delete_lost(now);
         if files.is_empty() && chunks.is_empty() {
             return;
         }
         reached!("walk.goals");
         (self.chunks.walk.ordering, self.chunks.walk.found) = (true, true);
         self.propose(now, Change::SetGoals { files, chunks });
+    }
+
+    /// Has `scratch` files deleted that were lost a day ago. They are looked for only while the walk is at rest: there may be many.
+    fn delete_lost(&mut self, now: Time) {
+        let walk = &mut self.chunks.walk;
+        if !walk.is_over || walk.lost.is_empty() {
+            return;
+        }
+        let old: Vec<_> =
+            walk.lost.extract_if(.., |_, since| now >= *since + LOST_FOR).take(MAX_DELETED).collect();
+        let is_lost = |file: &FileId| self.catalog.has_chunk(*file, |chunk| self.is_lost_scratch(chunk));
+        let old = old.into_iter().map(|(file, _)| file).filter(is_lost);
+        let files: Vec<FileToDelete> = old.filter_map(|file| self.catalog.scratch_to_delete(file)).collect();
+        if !files.is_empty() {
+            self.propose(
+                now,
+                Change::DeleteFiles { identity: as_root(), files, undelete_ms: self.config.undelete_ms },
+            );
+        }
     }
 }

@@ -11,6 +11,7 @@ use crate::master::catalog::{Chunk, Owner, Place};
 use crate::master::chunks::locations::is_base;
 use crate::master::command::Change;
 use crate::master::expected;
+use crate::master::levels;
 use crate::master::machine::{Fx, Phase, audit};
 use crate::message::{
     CONFIRMS_RUNS, DropReason, FromServer, ReplicaReport, ReplicaState, ToServer, VolumeStatus,
@@ -386,15 +387,30 @@ impl Master {
         }
     }
 
-    /// If the cluster has nothing but memory, that has to do for durable files. Who is away may have disks.
+    /// If the cluster has nothing but memory, that has to do for durable files. Who is away may have disks, unless the log
+    /// says that nobody has.
     pub(in crate::master) fn compare_media(&mut self) {
         let has_disk = self.servers.iter().any(|(_, server)| server.has_disk());
         let is_replaced =
             |place: &Place| self.servers.iter().any(|(_, known)| known.address == place.address);
         let must_do = !has_disk
             && self.servers.iter().next().is_some()
-            && self.absent().all(|(_, place)| is_replaced(place));
+            && (self.catalog.is_memory_only() || self.absent().all(|(_, place)| is_replaced(place)));
         self.chunks.locations.set_memory_must_do(must_do);
+    }
+
+    /// Has that logged when it changes: the next leader may not meet all chunkservers.
+    pub(in crate::master) fn note_media(&mut self, now: Time) {
+        let is_so = self.chunks.locations.memory_must_do();
+        let has_disk = self.servers.iter().any(|(_, server)| server.has_disk());
+        if is_so != self.catalog.is_memory_only()
+            && (is_so || has_disk)
+            && self.catalog.rules().level >= levels::JOINED
+            && !self.log.is_full()
+            && !self.group.proposes(|change| matches!(change, Change::SetMemoryOnly { .. }))
+        {
+            self.propose(now, Change::SetMemoryOnly { is_so });
+        }
     }
 
     /// Chunkservers of the cluster that have not been heard of since the master's start.

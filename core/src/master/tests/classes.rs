@@ -120,7 +120,66 @@ fn a_class_says_how_many_replicas_there_are() {
     rig.register(1, 1);
     assert_eq!(shown(&mut rig, "/d/f"), ("/d".into(), two));
     set_class(&mut rig, "/d", None, 0);
-    assert_eq!(shown(&mut rig, "/d/f"), (String::new(), two));
+    assert_eq!(shown(&mut rig, "/d/f"), (String::new(), Keeping { replicas: 3, ..two }));
+    rig.pass(4_000, &[1]);
+    assert_eq!((replication(&mut rig), rig.master.catalog().chunk(sealed.chunk).unwrap().goal), (3, 3));
+}
+
+#[test]
+fn a_class_with_more_replicas_than_servers_is_refused() {
+    let mut rig = Rig::with_servers(4);
+    let set = |rig: &mut Rig, replicas| {
+        rig.call(MasterRequest::SetClass { path: "/".into(), class: Some(StorageClass::Hot), replicas })
+    };
+    assert!(alloc::format!("{:?}", set(&mut rig, 5)).contains("at most 4 are possible"));
+    set(&mut rig, 4).unwrap();
+    rig.call(MasterRequest::Drain { server: ServerId(4), draining: true }).unwrap();
+    assert!(alloc::format!("{:?}", set(&mut rig, 4)).contains("at most 3 are possible"));
+}
+
+#[test]
+fn a_cluster_of_memory_goes_on_without_a_server_that_the_next_master_never_meets() {
+    let mut rig = Rig::with_servers(3);
+    let ram = [1, 2, 3].map(|n| [on(n, false, Medium::Ram, 1)]);
+    let servers: Vec<(u64, &[VolumeStatus])> = (1..).zip(ram.iter().map(|ram| &ram[..])).collect();
+    pass(&mut rig, 4, &servers);
+    rig.restart();
+    (1..=2).for_each(|n| rig.register(n, n));
+    pass(&mut rig, 4, &servers[..2]);
+    assert_eq!(rig.open_chunk("/f", 2).1.members.len(), 2);
+    pass(&mut rig, 2, &[servers[0], (2, &[on(2, false, Medium::Hdd, 1)])]);
+    assert!(!rig.master.catalog().is_memory_only());
+}
+
+#[test]
+fn chunks_go_to_racks_that_were_added() {
+    let mut rig = Rig::with_servers(3);
+    let sealed = file(&mut rig, "/f");
+    let lacks = |rig: &mut Rig| match rig.call(MasterRequest::Fsck { after: None, limit: 10 }) {
+        Ok(MasterReply::Findings { findings, .. }) => {
+            findings.iter().map(|f| f.lacks_racks).collect::<Vec<_>>()
+        }
+        other => panic!("{other:?}"),
+    };
+    let told = |rig: &mut Rig| match rig.call(MasterRequest::ClusterStatus) {
+        Ok(MasterReply::Cluster(status)) => status.few_racks,
+        other => panic!("{other:?}"),
+    };
+    assert_eq!(lacks(&mut rig), []);
+    rig.register_in("b", 4, 4, 4, None);
+    rig.register_in("c", 5, 5, 5, None);
+    let all = [1, 2, 3, 4, 5];
+    for left in [2, 1] {
+        rig.pass(3_000, &all);
+        assert_eq!((lacks(&mut rig), told(&mut rig)), (Vec::from([left]), 1));
+        let asked: Vec<u64> = all.into_iter().filter(|n| !copies(&mut rig, *n, sealed).is_empty()).collect();
+        assert!(matches!(asked[..], [4 | 5]), "{asked:?}");
+        made(&mut rig, asked[0], sealed);
+    }
+    rig.pass(3_000, &all);
+    let racks: Vec<&str> = rig.master.good_places(sealed.chunk).into_iter().map(|(_, rack)| rack).collect();
+    assert_eq!(racks, ["r", "b", "c"]);
+    assert_eq!((lacks(&mut rig), told(&mut rig)), (Vec::new(), 0));
 }
 
 #[test]
@@ -225,6 +284,49 @@ fn files_in_memory_alone_are_nobodys_loss() {
     set_class(&mut rig, "/scratch", Some(StorageClass::Standard), 0);
     pass(&mut rig, 2, &servers);
     assert_eq!(status(&mut rig), (1, 1, 0), "what was to last by then is missing");
+}
+
+#[test]
+fn what_was_lost_with_its_memory_goes_after_a_day() {
+    let mut rig = Rig::with_servers(4);
+    let both = disks_and_memory();
+    let servers: Vec<(u64, &[VolumeStatus])> = (1..).zip(both.iter().map(|both| &both[..])).collect();
+    let (sealed, holders) = scratch_file(&mut rig, &servers);
+    for (n, _) in &servers {
+        rig.message(conn(*n), FromServer::BlockReport { report: 1, replicas: Vec::new(), last: true });
+    }
+    for n in &holders {
+        let gone = super::rig::replica(*n, sealed, crate::message::ReplicaState::Gone);
+        rig.message(conn(*n), FromServer::ReplicaChanged(gone));
+    }
+    pass(&mut rig, 23 * 60 * 60, &servers);
+    assert!(rig.exists("/scratch/f"));
+    pass(&mut rig, 60 * 60 + 10, &servers);
+    assert!(!rig.exists("/scratch/f"));
+}
+
+#[test]
+fn what_has_left_scratch_is_safe_once_most_replicas_are_on_disks() {
+    let mut rig = Rig::with_servers(4);
+    let both = disks_and_memory();
+    let servers: Vec<(u64, &[VolumeStatus])> = (1..).zip(both.iter().map(|both| &both[..])).collect();
+    let (sealed, holders) = scratch_file(&mut rig, &servers);
+    for (n, _) in &servers {
+        rig.message(conn(*n), FromServer::BlockReport { report: 1, replicas: Vec::new(), last: true });
+    }
+    let progress = |rig: &mut Rig| match rig.call(MasterRequest::CheckClass { path: "/".into(), after: None })
+    {
+        Ok(MasterReply::ClassProgress(progress)) => (progress.in_memory, progress.pending),
+        other => panic!("{other:?}"),
+    };
+    assert_eq!(progress(&mut rig), (0, 0));
+    rig.call(MasterRequest::Rename { from: "/scratch/f".into(), to: "/f".into(), replace: false }).unwrap();
+    for server in (1..=4).filter(|server| !holders.contains(server)) {
+        assert_eq!(progress(&mut rig), (1, 1));
+        pass(&mut rig, 1, &servers);
+        made(&mut rig, server, sealed);
+    }
+    assert_eq!(progress(&mut rig), (0, 1));
 }
 
 #[test]

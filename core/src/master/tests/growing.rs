@@ -8,7 +8,7 @@ use crate::id::*;
 use crate::message::*;
 
 /// A file and its open tail.
-fn open_tail(rig: &mut Rig, path: &str, quorum: u8) -> (FileId, Grant) {
+pub(super) fn open_tail(rig: &mut Rig, path: &str, quorum: u8) -> (FileId, Grant) {
     let options = StorageOptions { replication: 3, quorum, ..StorageOptions::default() };
     let create = MasterRequest::CreateFile { path: path.into(), mode: 0o644, options };
     let Ok(MasterReply::Status(status)) = rig.call(create) else { panic!("a file") };

@@ -5,12 +5,13 @@ use crate::access::{Proof, Role, TokenKey};
 use crate::error::MasterError;
 use crate::id::{Durability, Incarnation};
 use crate::message::{
-    AccessStatus, ChunkUser, ChunkUsers, ClassStatus, ClusterStatus, Deletion, DropReason, Edit, Edited,
-    ExtentPlan, FileKind, FilePlan, FileStatus, FileToDelete, Finding, Grant, Invitation, Keeping, LivePart,
-    Lock, LockKind, LockPlace, LogPosition, MasterStatus, Medium, Member, MemberStatus, Pace, Pack,
-    PartPlace, Piece, Problem, Replaces, ReplicaPlace, ReplicaReport, ReplicaState, Schedule, ScheduleStatus,
-    SealedChunk, ServerStatus, SnapshotStatus, StorageClass, StorageOptions, Stranger, Stray, Traffic,
-    TrashEntry, UserKind, VolumeCondition, VolumeStatus, Vote, WriterMark, Xattr,
+    AccessStatus, ChunkUser, ChunkUsers, ClassProgress, ClassStatus, ClusterStatus, Deletion, DiffPlace,
+    Difference, DifferenceKind, DropReason, Edit, Edited, ExtentPlan, FileKind, FilePlan, FileStatus,
+    FileToDelete, Finding, Grant, Invitation, Keeping, LivePart, Lock, LockKind, LockPlace, LogPosition,
+    MasterStatus, Medium, Member, MemberStatus, Pace, Pack, PartPlace, Period, PeriodKind, Piece, Problem,
+    Replaces, ReplicaPlace, ReplicaReport, ReplicaState, Schedule, ScheduleStatus, SealedChunk, ServerStatus,
+    SnapshotStatus, StorageClass, StorageOptions, Stranger, Stray, Traffic, TrashEntry, UserKind,
+    VolumeCondition, VolumeStatus, Vote, WriterMark, Xattr,
 };
 use crate::wire::{proto, shape};
 
@@ -27,6 +28,8 @@ plain_enum!(DropReason = proto::DropReason { Reclaimed, Stale, Excess, Unknown, 
 plain_enum!(FileKind = proto::FileKind { Regular, Link, Fifo, Socket, CharDevice, BlockDevice });
 plain_enum!(LockKind = proto::LockKind { Free, Shared, Exclusive });
 plain_enum!(UserKind = proto::UserKind { File, Trash, Snapshot, Upload, Pack, Backup });
+plain_enum!(PeriodKind = proto::PeriodKind { Hourly, Daily, Weekly });
+plain_enum!(DifferenceKind = proto::DifferenceKind { Made, Changed, Moved, Deleted });
 plain_enum!(Role = proto::MemberRole { User, Server, Master });
 
 record!(StorageOptions = proto::StorageOptions { replication, quorum, chunk_bytes, durability });
@@ -43,7 +46,11 @@ record!(Pack = proto::Pack { file, chunk_bytes, alone });
 record!(Xattr = proto::Xattr { name, value } max 1_000);
 record!(Schedule = proto::Schedule { hourly, daily, weekly });
 record!(ScheduleStatus = proto::ScheduleStatus { path, schedule } max 100_000);
-record!(SnapshotStatus = proto::SnapshotStatus { path, name, at, by_schedule, frees } max 100_000);
+record!(SnapshotStatus = proto::SnapshotStatus { path, name, at, by_schedule, frees, period } max 100_000);
+record!(Period = proto::Period { kind, number });
+record!(Difference = proto::Difference { kind, path, from });
+record!(DiffPlace = proto::DiffPlace { diff, line });
+record!(ClassProgress = proto::ClassProgress { pending, in_memory, missing, held, next });
 record!(Keeping = proto::Keeping { class, replicas });
 record!(ClassStatus = proto::ClassStatus { from, keeping } max 100_000);
 record!(Lock = proto::Lock { owner, process, kind, place });
@@ -100,7 +107,9 @@ record!(
         classes_pending,
         snapshots,
         snapshot_bytes,
-        snapshot_trouble
+        snapshot_trouble,
+        snapshot_trouble_since,
+        few_racks
     }
 );
 record!(ServerStatus = proto::ServerStatus {
@@ -126,7 +135,7 @@ record!(
         medium
     }
 );
-record!(Finding = proto::Finding { chunk, path, problem, good, goal, class } max 10_000);
+record!(Finding = proto::Finding { chunk, path, problem, good, goal, class, lacks_racks } max 10_000);
 record!(LogPosition = proto::LogPosition { run, began, index });
 record!(Incarnation = proto::Incarnation { volume, boot, process });
 record!(ReplicaReport = proto::ReplicaReport { chunk, volume, version, length, crc, state } max 100_000);

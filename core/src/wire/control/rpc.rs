@@ -204,13 +204,24 @@ rpcs! { $
     FindUsers = FindUsers { chunk }, FindUsersRequest -> FindUsersReply: find_users_reply { Users };
     WeighSnapshots = WeighSnapshots { path, names },
         WeighSnapshotsRequest -> WeighSnapshotsReply: weigh_snapshots_reply { Weight };
+    RestoreSnapshot = RestoreSnapshot { path, name, keep_as },
+        RestoreSnapshotRequest -> RestoreSnapshotReply: restore_snapshot_reply { Done };
+    RenameSnapshot = RenameSnapshot { path, from, to },
+        RenameSnapshotRequest -> RenameSnapshotReply: rename_snapshot_reply { Done };
+    DiffSnapshots = DiffSnapshots { path, from, to, after },
+        DiffSnapshotsRequest -> DiffSnapshotsReply: diff_snapshots_reply { Differences };
+    DeleteWithSnapshots = DeleteWithSnapshots { path, recursive, dry_run },
+        DeleteWithSnapshotsRequest -> DeleteWithSnapshotsReply: delete_with_snapshots_reply { Trashed };
+    BorrowSnapshot = BorrowSnapshot { path, name, pack, copy },
+        BorrowSnapshotRequest -> BorrowSnapshotReply: borrow_snapshot_reply { Done };
+    CheckClass = CheckClass { path, after }, CheckClassRequest -> CheckClassReply: check_class_reply { ClassProgress };
     GetMasters = Masters {}, GetMastersRequest -> GetMastersReply: get_masters_reply { Masters };
 }
 
 variants! {
     MasterReply = proto::MasterReply, proto::master_reply::Body;
     unit Done;
-    value Status, Trashed, Restored, Grant, Sealed, Located, Taken, Cluster, Pack, Lock, Users;
+    value Status, Trashed, Restored, Grant, Sealed, Located, Taken, Cluster, Pack, Lock, Users, ClassProgress;
     Entries(proto::Entries) { entries, more }
     Deleted(proto::Deletions) { files }
     Edited(proto::AllEdited) { edits }
@@ -223,6 +234,7 @@ variants! {
     Findings(proto::Findings) { findings, next }
     Strays(proto::Strays) { strays, next }
     Weight(proto::Weight) { bytes }
+    Differences(proto::Differences) { differences, next }
     Tail(proto::Tail) { grant, offset }
     TailEnd(proto::TailEnd) { sealed, offset, mark }
     Joined(proto::Joined) { proof, groups, certificate, authority }

@@ -106,6 +106,7 @@ function renderFacts(state) {
     ["Without a live replica", count(state.missing), odd(state.missing, "bad")],
     ["Below their replication factor", count(state.under_replicated), odd(state.under_replicated, "odd")],
     ["Above it", count(state.over_replicated)],
+    ["In fewer racks than they could be", count(state.few_racks), odd(state.few_racks, "odd")],
     ["Lost with the memory that they were in", count(state.lost_scratch), odd(state.lost_scratch, "odd")],
     ["To move to emptier disks", size(state.bytes_to_move)],
     ["Repairs under way", count(state.repairs)], ["Copied between chunkservers", rate(state.copied_bytes_per_second)],

@@ -6,7 +6,7 @@ use cairn_core::client::{AppendMode, ClientRequest, ClientResponse, FileEdit};
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::message::{FileKind, FileStatus, MasterReply, MasterRequest};
 
-use super::compare::{Tried, Trouble, broken, compare, must, or_later, read_file, told};
+use super::compare::{Tried, Trouble, broken, compare, compare_names, must, or_later, read_file, told};
 use super::state::{SNAPSHOTS, State};
 use super::{Blank, Deed, Stroke};
 use crate::content::Content;
@@ -137,6 +137,7 @@ impl Editor {
 
     async fn carry_out<C: Caller>(&mut self, client: &C, deed: &Deed) -> Tried<Outcome> {
         match deed {
+            deed if !self.state.foresees(deed) => Ok(Outcome::Done),
             Deed::Edit { file, strokes } => self.edit(client, file, strokes).await,
             Deed::Append { file, content, mistaken } => self.append(client, file, *content, *mistaken).await,
             Deed::Clean { keep } => {
@@ -388,7 +389,13 @@ impl Editor {
             | Deed::Move { to, .. }
             | Deed::Rename { to, .. } => to,
             // Others read as before.
-            Deed::DropSnapshot { .. } => return self.look(client, true).await.map(|()| outcome),
+            Deed::DropSnapshot { .. } | Deed::RenameSnapshot { .. } | Deed::DeleteWithSnapshots { .. } => {
+                return self.look(client, true).await.map(|()| outcome);
+            }
+            Deed::RestoreSnapshot { directory, name, .. } => {
+                or_later(compare_names(client, &format!("{desk}{directory}"), name).await)?;
+                return self.look(client, true).await.map(|()| outcome);
+            }
             _ => return Ok(outcome),
         };
         if status.as_ref().is_some_and(|status| status.growing) {
@@ -479,6 +486,17 @@ impl Editor {
             }
             Deed::DropSnapshot { directory, name } => {
                 MasterRequest::DeleteSnapshot { path: at(directory), name: name.clone() }
+            }
+            Deed::RenameSnapshot { directory, name, to } => {
+                MasterRequest::RenameSnapshot { path: at(directory), from: name.clone(), to: to.clone() }
+            }
+            Deed::RestoreSnapshot { directory, name, keep_as } => MasterRequest::RestoreSnapshot {
+                path: at(directory),
+                name: name.clone(),
+                keep_as: keep_as.clone(),
+            },
+            Deed::DeleteWithSnapshots { path, recursive } => {
+                MasterRequest::DeleteWithSnapshots { path: at(path), recursive: *recursive, dry_run: false }
             }
             Deed::Edit { .. } | Deed::Append { .. } | Deed::Open { .. } | Deed::Clean { .. } | Deed::Look => {
                 return Ok((Outcome::Done, None));

@@ -25,7 +25,20 @@ struct Author<'a> {
 impl Author<'_> {
     fn deed(&mut self) -> Deed {
         match self.rng.below(100) {
-            0..92 => self.plain(),
+            0..86 => self.plain(),
+            86..90 => {
+                let keep_as = format!("before{}", self.rng.below(3));
+                Deed::RestoreSnapshot { directory: self.directory(), name: self.snapshot(), keep_as }
+            }
+            90 => Deed::RenameSnapshot {
+                directory: self.directory(),
+                name: self.snapshot(),
+                to: self.snapshot(),
+            },
+            91 => Deed::DeleteWithSnapshots {
+                path: format!("/d{}", self.rng.below(2)),
+                recursive: self.rng.chance(1, 2),
+            },
             92..98 => {
                 let file = self.file();
                 let first = self.meanwhile(&file);

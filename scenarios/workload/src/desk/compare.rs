@@ -1,7 +1,7 @@
 //! Compares what is on a desk with what must be there, by listings and by bytes.
 
 use cairn_core::error::ClientError;
-use cairn_core::message::{FileStatus, MasterReply, MasterRequest};
+use cairn_core::message::{DifferenceKind, FileStatus, MasterReply, MasterRequest};
 
 use super::state::{Kind, SNAPSHOTS, State};
 use crate::appending::all;
@@ -99,6 +99,26 @@ async fn compare_tree<C: Caller>(client: &C, root: &str, state: &State, top: &st
         directories.extend(below.map(|status| format!("{directory}/{}", status.path)));
     }
     Ok(())
+}
+
+/// The master finds the names of a snapshot in a directory that is as it was. What somebody cleans meanwhile may be called changed.
+pub(super) async fn compare_names<C: Caller>(client: &C, path: &str, snapshot: &str) -> Tried<()> {
+    let mut after = None;
+    loop {
+        let request =
+            MasterRequest::DiffSnapshots { path: path.into(), from: snapshot.into(), to: None, after };
+        let (differences, next) = match master(client, request).await.map_err(Trouble::Failed)? {
+            MasterReply::Differences { differences, next } => (differences, next),
+            other => return Err(Trouble::Failed(unexpected("DiffSnapshots", &other))),
+        };
+        if let Some(told) = differences.iter().find(|told| told.kind != DifferenceKind::Changed) {
+            return broken(path, format!("it is as in {snapshot}, but: {told:?}"));
+        }
+        if next.is_none() {
+            return Ok(());
+        }
+        after = next;
+    }
 }
 
 /// Waits for all of them. A broken promise counts more than what can't be read.

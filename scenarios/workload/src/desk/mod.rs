@@ -146,6 +146,31 @@ pub enum Deed {
         /// Which one.
         name: String,
     },
+    /// Gives one another name.
+    RenameSnapshot {
+        /// Of this directory.
+        directory: String,
+        /// Which one.
+        name: String,
+        /// Its new name.
+        to: String,
+    },
+    /// Makes a directory what it was.
+    RestoreSnapshot {
+        /// Which.
+        directory: String,
+        /// In this snapshot.
+        name: String,
+        /// What it is now gets this name.
+        keep_as: String,
+    },
+    /// Deletes a tree into the trash, and its snapshots for good.
+    DeleteWithSnapshots {
+        /// Which.
+        path: String,
+        /// Also a directory with entries.
+        recursive: bool,
+    },
     /// Does something while a file is open, and reads that one then.
     Open {
         /// Which.

@@ -1,5 +1,7 @@
 //! What is on a desk: a plain tree of names, several of which can lead to one file, a trash, and snapshots that are frozen copies of everything.
 
+mod snapshots;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -54,6 +56,8 @@ pub struct State {
     nodes: BTreeMap<u32, Node>,
     /// Oldest first: where it was, and what was at and below it by relative paths.
     trash: Vec<(String, BTreeMap<String, u32>)>,
+    /// A snapshot was restored: the trash has more than is known here.
+    was_restored: bool,
     last: u32,
 }
 
@@ -93,7 +97,7 @@ impl Default for State {
     fn default() -> Self {
         let desk = Node::new(Kind::Directory(BTreeMap::new()));
         let (names, nodes) = (BTreeMap::from([(String::new(), 0)]), BTreeMap::from([(0, desk)]));
-        State { names, nodes, trash: Vec::new(), last: 0 }
+        State { names, nodes, trash: Vec::new(), was_restored: false, last: 0 }
     }
 }
 
@@ -284,14 +288,14 @@ impl State {
                 };
                 Ok(())
             }
-            Deed::Snapshot { directory, name } => {
-                let past = Past { directory: directory.clone(), state: Arc::new(self.frozen()) };
-                let snapshots = self.snapshots_of(directory)?;
-                if snapshots.contains_key(name) {
-                    return Err("there is one of this name");
-                }
-                snapshots.insert(name.clone(), past);
-                Ok(())
+            Deed::Snapshot { directory, name } => self.snapshot(directory, name),
+            Deed::RenameSnapshot { directory, name, to } => self.rename_snapshot(directory, name, to),
+            Deed::RestoreSnapshot { directory, name, keep_as } => {
+                self.restore_snapshot(directory, name, keep_as)
+            }
+            Deed::DeleteWithSnapshots { path, recursive } => {
+                self.drop_snapshots_below(path);
+                self.apply(&Deed::Delete { path: path.clone(), recursive: *recursive })
             }
             Deed::DropSnapshot { directory, name } => {
                 self.snapshots_of(directory)?.remove(name).map(drop).ok_or("there is no such snapshot")
@@ -300,21 +304,6 @@ impl State {
                 Ok(())
             }
         }
-    }
-
-    fn snapshots_of(&mut self, directory: &str) -> Result<&mut BTreeMap<String, Past>, Why> {
-        match &mut self.node_mut(directory).ok_or("there is no such directory")?.kind {
-            Kind::Directory(snapshots) => Ok(snapshots),
-            _ => Err("only directories have snapshots"),
-        }
-    }
-
-    fn frozen(&self) -> State {
-        let mut then = self.clone();
-        then.trash.clear();
-        let named: BTreeSet<u32> = then.names.values().copied().collect();
-        then.nodes.retain(|id, _| named.contains(id));
-        then
     }
 
     fn check_parent(&self, path: &str) -> Result<(), Why> {
@@ -410,6 +399,7 @@ impl State {
             }
             Deed::Unlink { path, .. }
             | Deed::Delete { path, .. }
+            | Deed::DeleteWithSnapshots { path, .. }
             | Deed::Mode { path, .. }
             | Deed::Xattr { path, .. } => self.near(path, |_| true),
             Deed::Move { from, to, .. } | Deed::Rename { from, to, .. } => {
@@ -438,7 +428,9 @@ impl State {
                     self.near(directory, Node::is_directory);
                 }
             }
-            Deed::DropSnapshot { directory, name } => {
+            Deed::DropSnapshot { directory, name }
+            | Deed::RenameSnapshot { directory, name, .. }
+            | Deed::RestoreSnapshot { directory, name, .. } => {
                 let all: Vec<(&str, &String)> = self
                     .snapshots()
                     .flat_map(|(path, all)| all.keys().map(move |name| (path, name)))

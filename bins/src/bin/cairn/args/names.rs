@@ -334,7 +334,7 @@ pub(crate) enum ClassCommand {
         /// How many there are [default: the cluster's, and 2 of `scratch`].
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=MAX_REPLICAS))]
         replicas: Option<u8>,
-        /// Wait until all files are kept so.
+        /// Wait until these files are kept so.
         #[arg(long)]
         wait: bool,
         #[command(flatten)]
@@ -374,6 +374,27 @@ pub(crate) enum SnapshotCommand {
         /// Delete nothing, but say what that would give back.
         #[arg(short = 'n', long)]
         dry_run: bool,
+    },
+    /// Make a directory what it was, in one step. What it is now becomes a snapshot, too.
+    Restore {
+        /// A directory in Cairn.
+        #[arg(value_parser = remote_path, add = remote_completer())]
+        path: String,
+        /// The snapshot.
+        name: String,
+        /// What the snapshot of how it is now is called [default: before-restore- and the time].
+        #[arg(long, value_name = "NAME")]
+        keep_as: Option<String>,
+    },
+    /// Give a snapshot another name. One that was made by itself stays from then on.
+    Rename {
+        /// A directory in Cairn.
+        #[arg(value_parser = remote_path, add = remote_completer())]
+        path: String,
+        /// Its name,
+        from: String,
+        /// and the new one.
+        to: String,
     },
     /// Show what was made, changed, moved and deleted since a snapshot.
     Diff {

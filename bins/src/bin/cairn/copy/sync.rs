@@ -26,8 +26,10 @@ use super::tally::Tally;
 use super::walk::walk;
 use crate::args::SyncArgs;
 use crate::interrupt::Stop;
+use crate::names::class::Scratch;
 use crate::names::join;
 use crate::names::pattern::Excluded;
+use crate::names::snapshot;
 use crate::output::{self, Output};
 
 /// What was done, or would be.
@@ -71,7 +73,14 @@ pub(crate) async fn sync(cluster: &Cluster, out: Output, args: SyncArgs, stop: S
         && let (Place::Stored(source), Place::Stored(target)) = (&from, &to)
         && source.starts_with(&join(target, ""))
     {
-        let text = format!("{source}: is in {target}, where --delete would take it away");
+        let text = match source[join(target, "").len()..].split_once('/') {
+            Some((snapshot::DIRECTORY, name)) if !name.contains('/') => {
+                format!(
+                    "{source}: is a snapshot of {target}; `cairn snapshot restore {target} {name}` goes back to it"
+                )
+            }
+            _ => format!("{source}: is in {target}, where --delete would take it away"),
+        };
         return Err(Failure::usage(text).into());
     }
     // The copying tells of what could go wrong, `sync` itself of what is done.
@@ -96,6 +105,9 @@ pub(crate) async fn sync(cluster: &Cluster, out: Output, args: SyncArgs, stop: S
         Place::Local(_) => done.and_then(|()| sync.copier.keep.tell(out))?,
     }
     sync.tell()?;
+    if let (Place::Stored(source), Place::Stored(target), false) = (&sync.from, &sync.to, args.dry_run) {
+        Scratch::find(cluster).await?.secure(source, target).await?;
+    }
     tally.end("synced", None)
 }
 

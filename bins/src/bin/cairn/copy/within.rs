@@ -17,12 +17,17 @@ use super::place::Place;
 use super::tally::{Claims, Tally};
 use super::walk::walk;
 use crate::args::{ConcatArgs, CpArgs, without_slash};
+use crate::names::class::Scratch;
 use crate::names::{base_name, check_target, contents_of, into_directory, join, snapshot};
 use crate::output::{Output, status_json};
 
 pub(crate) async fn concat(cluster: &Cluster, out: Output, args: ConcatArgs) -> Result<()> {
-    let made = cluster.concat(args.sources, &args.target, args.force, masked(0o644)).await;
+    let scratch = Scratch::find(cluster).await?;
+    let made = cluster.concat(args.sources.clone(), &args.target, args.force, masked(0o644)).await;
     let status = made.map_err(|error| unless_forced(args.force, error))?;
+    for source in &args.sources {
+        scratch.secure(source, &args.target).await?;
+    }
     out.done(&status_json(&status))
 }
 
@@ -81,17 +86,22 @@ pub(crate) async fn cp(cluster: &Cluster, out: Output, args: CpArgs) -> Result<(
     let options = Options { force: args.force, preserve: args.preserve, ..Options::default() };
     let mut copier = Copier::new(cluster, out, &tally, options, None);
     copier.claims = Claims::of(&args.sources);
-    let copied = sources(&copier, &args).await;
+    let copied = sources(&copier, &args, &Scratch::find(cluster).await?).await;
     copier.end(copied).await?;
     tally.end("copied", None)
 }
 
-async fn sources(copier: &Copier<'_>, args: &CpArgs) -> Result<()> {
+async fn sources(copier: &Copier<'_>, args: &CpArgs, scratch: &Scratch<'_>) -> Result<()> {
+    let safely = async |found: Found| {
+        let (from, to) = (found.0.clone(), found.2.clone());
+        source(copier, args, found).await?;
+        scratch.secure(&from, &to).await
+    };
     let explain = |error, source: &str| or_local(error, source, &args.target);
     if let [only] = &args.sources[..] {
         let copied = async {
             match claim(copier, args, only).await? {
-                Some(found) => source(copier, args, found).await,
+                Some(found) => safely(found).await,
                 None => Ok(()),
             }
         };
@@ -107,7 +117,7 @@ async fn sources(copier: &Copier<'_>, args: &CpArgs) -> Result<()> {
     }
     let copy = async |found: Found| {
         let from = found.0.clone();
-        let copied = source(copier, args, found).await;
+        let copied = safely(found).await;
         copied.map_err(|error| explain(error, &from)).map(|()| Vec::new())
     };
     walk(found, copy, |ended| copier.count(ended)).await
@@ -181,7 +191,7 @@ async fn at_once(copier: &Copier<'_>, from: &str, to: &str) -> Result<()> {
     }
     let (above, name) = to.rsplit_once('/').unwrap_or(("", to));
     let hidden = format!("{above}/.{name}.copying-{}", std::process::id());
-    snapshot::frozen(cluster, from, async |frozen| {
+    snapshot::frozen(cluster, from, &hidden, async |frozen| {
         let named = match whole(copier, &frozen, &hidden).await {
             Ok(()) => cluster.rename(&hidden, to, false).await.map_err(Into::into),
             Err(error) => Err(error),

@@ -1,18 +1,23 @@
 //! `class`: on what files are kept, and with how many replicas.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use bins::exit::{Exit, Failure};
-use cairn_core::message::{ClusterStatus, Medium};
-use runtime_real::client::{ClassStatus, Cluster, StorageClass};
+use bins::text::escaped;
+use cairn_core::error::{ClientError, MasterError};
+use cairn_core::message::{ClusterStatus, Medium, VolumeStatus};
+use runtime_real::client::{ClassProgress, ClassStatus, Cluster, StorageClass};
 use runtime_real::status::{Health, health};
 use serde_json::{Value, json};
 
+use super::join;
 use crate::args::{ClassArg, ClassCommand};
 use crate::copy::tally::each;
-use crate::operate::health::wait_until;
 use crate::output::{self, Output};
+
+/// Between two looks at how far files are.
+const PAUSE: Duration = Duration::from_millis(100);
 
 impl From<ClassArg> for StorageClass {
     fn from(class: ClassArg) -> StorageClass {
@@ -37,7 +42,15 @@ pub(crate) async fn class(
                 out.done(&json!({ "path": path, "class": StorageClass::from(class).name() }))
             };
             each(out, &paths.all, "set", set).await?;
-            if wait { settled(cluster, timeout).await } else { Ok(()) }
+            let class = StorageClass::from(class);
+            if let Some(medium) = medium_of(class) {
+                out.note(&format!("`{}` is {}", class.name(), about(&cluster.status().await?, medium)))?;
+            }
+            let until = timeout.map(|timeout| Instant::now() + timeout);
+            for path in paths.all.iter().filter(|_| wait) {
+                settle(cluster, out, path, until).await?;
+            }
+            Ok(())
         }
         ClassCommand::Unset(paths) => {
             let unset = async |path: &String| {
@@ -52,9 +65,9 @@ pub(crate) async fn class(
                 let from = match &status.from {
                     from if from.is_empty() => "as it was stored".to_owned(),
                     from if from == path => "its own".to_owned(),
-                    from => format!("from {}", bins::text::escaped(from)),
+                    from => format!("from {}", escaped(from)),
                 };
-                let text = format!("{}: {}, {from}", bins::text::escaped(path), kept(&status));
+                let text = format!("{}: {}, {from}", escaped(path), kept(&status));
                 out.result(&text, &class_json(path, &status))
             };
             each(out, &paths.all, "shown", show).await
@@ -82,56 +95,158 @@ pub(super) fn class_json(path: &str, status: &ClassStatus) -> Value {
     })
 }
 
-/// Waits until no file is known that is kept otherwise than its class says.
-async fn settled(cluster: &Cluster, timeout: Option<Duration>) -> Result<()> {
-    let is_over = |status: &ClusterStatus| {
-        if let Health::Degraded { goal } = health(status) {
-            let text = format!(
-                "the class is set, but {} chunks of the cluster need {goal} chunkservers with room for them; start more",
-                status.under_replicated
-            );
-            return Err(Failure::new(Exit::Unavailable, text).into());
+/// Goes through the files at and below a path, and stays with each page of them until `is_over` says so. Returns how many chunks are missing, and how
+/// many snapshots hold.
+async fn follow(
+    cluster: &Cluster,
+    path: &str,
+    mut is_over: impl AsyncFnMut(&ClassProgress) -> Result<bool>,
+) -> Result<(u64, u64)> {
+    let (mut after, mut missing, mut held) = (None, 0, 0);
+    loop {
+        let page = cluster.class_progress(path, after).await?;
+        if !is_over(&page).await? {
+            tokio::time::sleep(PAUSE).await;
+            continue;
         }
-        let copies = status.under_replicated + status.over_replicated + status.moves;
-        Ok(copies == 0 && !status.classes_pending && !status.starting)
-    };
-    let (status, in_time) = wait_until(cluster, timeout, is_over).await?;
-    if in_time {
-        return Ok(());
+        (after, missing, held) = (page.next, missing + page.missing, held + page.held);
+        if after.is_none() {
+            return Ok((missing, held));
+        }
     }
-    let text = format!(
-        "the class is set, and data still moves: {} chunks have too few replicas, {} too many",
-        status.under_replicated, status.over_replicated
-    );
-    Err(Failure::new(Exit::Unavailable, text).into())
+}
+
+fn unavailable(text: String) -> anyhow::Error {
+    Failure::new(Exit::Unavailable, text).into()
+}
+
+/// Waits until the files at and below a path are kept as their class says.
+async fn settle(cluster: &Cluster, out: Output, path: &str, until: Option<Instant>) -> Result<()> {
+    let is_over = async |page: &ClassProgress| {
+        if page.pending == 0 {
+            return Ok(true);
+        }
+        let status = cluster.status().await?;
+        if let Health::Degraded { goal } = health(&status)
+            && cluster.class_of(path).await?.keeping.replicas >= goal
+        {
+            return Err(unavailable(format!(
+                "the class is set, but {path} needs {goal} chunkservers with room; start more"
+            )));
+        }
+        if until.is_some_and(|until| Instant::now() >= until) {
+            return Err(unavailable(format!(
+                "the class is set, and data of {path} still moves: at least {} chunks",
+                page.pending
+            )));
+        }
+        Ok(false)
+    };
+    let (missing, held) = follow(cluster, path, is_over).await?;
+    if held > 0 {
+        out.note(&format!(
+            "{}: what snapshots have of it stays as well kept as it was, until they are deleted",
+            escaped(path)
+        ))?;
+    }
+    match missing {
+        0 => Ok(()),
+        _ => Err(unavailable(format!(
+            "the class is set, but {missing} chunks of {path} are on no chunkserver that is here; see `cairn fsck`"
+        ))),
+    }
+}
+
+/// Where files are in memory alone. What comes from there to another place has to be on disks before anybody is told that it is there.
+pub(crate) struct Scratch<'a> {
+    cluster: &'a Cluster,
+    /// With slashes at their ends.
+    paths: Vec<String>,
+}
+
+impl Scratch<'_> {
+    /// As it is before anything is moved.
+    pub(crate) async fn find(cluster: &Cluster) -> Result<Scratch<'_>> {
+        let classes = match cluster.classes().await {
+            // A master that knows no classes.
+            Err(ClientError::Master(MasterError::Protocol(_))) => Vec::new(),
+            classes => classes?,
+        };
+        let scratch = classes.iter().filter(|said| said.keeping.class == StorageClass::Scratch);
+        Ok(Scratch { cluster, paths: scratch.map(|said| join(&said.from, "")).collect() })
+    }
+
+    /// Waits until no power cut takes what came from one path to another, for as long as that gets on.
+    pub(crate) async fn secure(&self, from: &str, to: &str) -> Result<()> {
+        let from = join(from, "");
+        if !self.paths.iter().any(|path| path.starts_with(&from) || from.starts_with(path)) {
+            return Ok(());
+        }
+        let patience = Duration::from_millis(self.cluster.tuning().operation_deadline_ms);
+        let mut last = (0, Instant::now());
+        let is_over = async |page: &ClassProgress| {
+            if last.0 != page.in_memory {
+                last = (page.in_memory, Instant::now());
+            }
+            if page.in_memory > 0 && last.1.elapsed() >= patience {
+                return Err(unavailable(
+                    "it is still in memory alone; `cairn status` says why nothing is copied".into(),
+                ));
+            }
+            Ok(page.in_memory == 0)
+        };
+        let followed = follow(self.cluster, to, is_over).await;
+        match followed
+            .map_err(|error| error.context(format!("{to}: is there, but not safe from a power cut yet")))?
+        {
+            (0, _) => Ok(()),
+            (missing, _) => Err(unavailable(format!(
+                "{to}: is there, but {missing} chunks of it are on no chunkserver that is here; see `cairn fsck`"
+            ))),
+        }
+    }
+}
+
+/// What a class wants its replicas on, if not any disk will do.
+fn medium_of(class: StorageClass) -> Option<Medium> {
+    match class {
+        StorageClass::Hot => Some(Medium::Ssd),
+        StorageClass::Scratch => Some(Medium::Ram),
+        _ => None,
+    }
+}
+
+fn servers_with(status: &ClusterStatus, medium: Medium) -> usize {
+    let has = |volume: &VolumeStatus| volume.medium == Some(medium);
+    status.servers.iter().filter(|server| server.live && server.volumes.iter().any(has)).count()
+}
+
+/// What the class of a medium means in this cluster.
+fn about(status: &ClusterStatus, medium: Medium) -> String {
+    let (place, what) = match medium {
+        Medium::Ram => ("in memory, until all machines that have it lose power", "any for it"),
+        _ => ("on SSDs", "any"),
+    };
+    match servers_with(status, medium) {
+        0 => format!("{place}: no chunkserver has {what}, so it is kept as `standard`"),
+        1 => format!("{place}: 1 chunkserver has {what}"),
+        count => format!("{place}: {count} chunkservers have {what}"),
+    }
 }
 
 async fn list(cluster: &Cluster, out: Output) -> Result<()> {
     let (status, classes) = (cluster.status().await?, cluster.classes().await?);
-    let servers = |medium: Medium| {
-        let has = |volume: &cairn_core::message::VolumeStatus| volume.medium == Some(medium);
-        status.servers.iter().filter(|server| server.live && server.volumes.iter().any(has)).count()
-    };
-    let (memory, ssds) = (servers(Medium::Ram), servers(Medium::Ssd));
-    let of = |count: usize, what: &str| match count {
-        0 => format!("no chunkserver has {what}, so it is kept as `standard`"),
-        1 => format!("1 chunkserver has {what}"),
-        _ => format!("{count} chunkservers have {what}"),
-    };
+    let (memory, ssds) = (servers_with(&status, Medium::Ram), servers_with(&status, Medium::Ssd));
     let about = [
         ("standard", "on disks".to_owned()),
-        ("hot", format!("on SSDs: {}", of(ssds, "any"))),
-        (
-            "scratch",
-            format!("in memory, until all machines that have it lose power: {}", of(memory, "any for it")),
-        ),
+        ("hot", about(&status, Medium::Ssd)),
+        ("scratch", about(&status, Medium::Ram)),
     ];
     let mut text: String = about.iter().map(|(name, about)| format!("{name:<9} {about}\n")).collect();
     if classes.is_empty() {
         text.push_str("Nothing has a class: files are kept as they were stored.");
     } else {
-        let rows =
-            classes.iter().map(|class| vec![bins::text::escaped(&class.from).into_owned(), kept(class)]);
+        let rows = classes.iter().map(|class| vec![escaped(&class.from).into_owned(), kept(class)]);
         text.push_str(&output::table(&["PATH", "IS KEPT"], rows.collect(), &[]));
     }
     let said: Vec<Value> = classes.iter().map(|class| class_json(&class.from, class)).collect();

@@ -20,6 +20,7 @@ use cairn_core::message::FileStatus;
 use runtime_real::client::Cluster;
 use serde_json::{Value, json};
 
+use self::class::Scratch;
 use crate::args::{MkdirArgs, MvArgs, RestoreArgs, RmArgs, without_slash};
 use crate::copy::local::masked;
 use crate::copy::tally::each;
@@ -89,6 +90,7 @@ pub(crate) async fn mv(cluster: &Cluster, out: Output, args: MvArgs) -> Result<(
     check_target(cluster, args.from.len(), &args.to, args.no_target_directory).await?;
     // `-f` replaces what was there before, not what this command has put there.
     let mut moved = HashMap::new();
+    let scratch = Scratch::find(cluster).await?;
     let rename = async |from: &String| {
         let to = if args.no_target_directory {
             without_slash(&args.to).to_owned()
@@ -105,7 +107,11 @@ pub(crate) async fn mv(cluster: &Cluster, out: Output, args: MvArgs) -> Result<(
         moved.insert(to, from.clone());
         told
     };
-    each(out, &args.from, "moved", rename).await
+    let done = each(out, &args.from, "moved", rename).await;
+    // All go to disks at the same time.
+    let moved: Vec<(String, String)> = moved.into_iter().collect();
+    each(out, &moved, "made safe", async |(to, from)| scratch.secure(from, to).await).await?;
+    done
 }
 
 /// Refuses several sources for a target that is no directory, or is not to be taken for one.
@@ -138,21 +144,21 @@ pub(crate) async fn is_directory(cluster: &Cluster, path: &str) -> Result<bool> 
 
 pub(crate) async fn rm(cluster: &Cluster, out: Output, args: RmArgs) -> Result<()> {
     if args.snapshots {
-        for path in &args.paths.all {
-            snapshot::delete_below(cluster, out, path).await?;
-        }
+        return snapshot::rm(cluster, out, args).await;
     }
     let remove = async |path: &String| match cluster.delete(path, args.recursive).await {
-        Ok(trash) => {
-            if args.matched.contains(path) {
-                out.say(&format!("deleted {path}"))?;
-            }
-            out.done(&json!({ "path": path, "trash": trash.0 }))
-        }
+        Ok(trash) => tell_deleted(out, &args, path, trash),
         Err(ClientError::Master(MasterError::NotFound(_))) if args.force => Ok(()),
         Err(error) => Err(error.into()),
     };
     each(out, &args.paths.all, "deleted", remove).await
+}
+
+fn tell_deleted(out: Output, args: &RmArgs, path: &str, trash: TrashId) -> Result<()> {
+    if args.matched.contains(path) {
+        out.say(&format!("deleted {path}"))?;
+    }
+    out.done(&json!({ "path": path, "trash": trash.0 }))
 }
 
 pub(crate) async fn restore(cluster: &Cluster, out: Output, args: RestoreArgs) -> Result<()> {
@@ -170,7 +176,9 @@ pub(crate) async fn restore(cluster: &Cluster, out: Output, args: RestoreArgs) -
         Err(error) => return Err(unrestored(cluster, &path, is_elsewhere, error).await),
         Ok(restored) => restored,
     };
-    out.result(&restored, &json!({ "path": restored }))
+    out.result(&restored, &json!({ "path": restored }))?;
+    // Who names an entry by its number does not say where it was.
+    Scratch::find(cluster).await?.secure(if path.is_empty() { "/" } else { &path }, &restored).await
 }
 
 /// What to do about something that can't be brought back. `path` is empty if its number was given.

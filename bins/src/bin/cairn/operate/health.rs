@@ -105,7 +105,22 @@ fn status_text(status: &ClusterStatus) -> String {
         text.push_str(&format!("\nscratch       {lost} chunks were in memory alone, and are gone with it"));
     }
     if let Some(trouble) = &status.snapshot_trouble {
-        text.push_str(&format!("\nsnapshots     one that is due can't be made: {}", escaped(trouble)));
+        let since = status
+            .snapshot_trouble_since
+            .map(|at| format!(" since {}", output::time(at)))
+            .unwrap_or_default();
+        text.push_str(&format!("\nsnapshots     one that is due can't be made{since}: {}", escaped(trouble)));
+    }
+    if status.few_racks > 0 {
+        let moves = if status.move_rate > 0 {
+            "they are being moved"
+        } else {
+            "`background_bytes_per_second: 0` keeps them there"
+        };
+        text.push_str(&format!(
+            "\nracks         {} chunks are in fewer racks than they could be; {moves}",
+            status.few_racks
+        ));
     }
     if let Some(access) = &status.access {
         text.push_str(match access.closed {
@@ -364,6 +379,7 @@ pub(crate) async fn fsck(cluster: &Cluster, out: Output) -> Result<()> {
                     missing += 1;
                     "missing"
                 }
+                Problem::UnderReplicated if finding.lacks_racks > 0 => "few-racks",
                 Problem::UnderReplicated => "under-replicated",
                 Problem::OverReplicated => "over-replicated",
                 Problem::Unsettled => "unsettled",

@@ -25,6 +25,10 @@ impl Catalog {
         undelete_ms: u64,
     ) -> Result<Discard<'a>, MasterError> {
         let path = Path::parse(&file.path)?;
+        if self.joins_parts() {
+            // Else it would be said not to be there, which passes for deleted.
+            self.check_present([&file.path, ""])?;
+        }
         let (id, node) = self.removable(identity, &path)?;
         if node.directory().is_some() {
             return Err(MasterError::IsADirectory(file.path.clone()));

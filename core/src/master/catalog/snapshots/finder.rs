@@ -8,7 +8,7 @@ use core::hash::{Hash, Hasher};
 
 use super::NAME;
 use super::past::marked;
-use super::places::{Place, Places, Ranges};
+use super::places::{ASKING, Place, Places, Ranges};
 use crate::error::MasterError;
 use crate::id::{ChunkId, FileId};
 use crate::master::catalog::Catalog;
@@ -19,9 +19,6 @@ use crate::master::catalog::names::node::Node;
 use crate::master::catalog::names::permission;
 use crate::message::{ChunkUser, ChunkUsers, Identity, LivePart, MasterReply, PartPlace, UserKind};
 use crate::payload::MAX_BATCH;
-
-/// What it takes to ask one snapshot about one part of a file, in entries gone through.
-const ASKING: usize = 16;
 
 /// Users of a chunk that are named.
 const NAMED: usize = 100;

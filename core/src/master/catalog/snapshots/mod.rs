@@ -3,10 +3,15 @@
 //! What only snapshots refer to stays in the chunk table without references ([`super::files::kept`]), until the leader has gone through all of
 //! them and found nobody who needs it.
 
+mod compare;
+mod diff;
 mod finder;
+mod holders;
+mod loans;
 pub(super) mod moves;
 pub(super) mod past;
 mod places;
+mod restore;
 mod schedule;
 mod survey;
 
@@ -26,10 +31,14 @@ use super::names::permission;
 use super::{Catalog, Event};
 use crate::error::MasterError;
 use crate::id::{ChunkId, FileId};
-use crate::message::{Identity, Schedule, ScheduleStatus, SnapshotStatus};
+use crate::message::{Identity, Period, PeriodKind, Schedule, ScheduleStatus, SnapshotStatus};
 use crate::time::UnixMs;
 use crate::tree::Tree;
+pub(in crate::master) use diff::Diff;
 pub(in crate::master) use finder::Finder;
+pub(in crate::master) use holders::Holders;
+pub(super) use loans::Loan;
+pub(super) use restore::Restoration;
 pub(in crate::master) use survey::{Survey, Uses};
 
 /// Where the snapshots of a directory are, below it.
@@ -71,8 +80,29 @@ impl Hash for Snapshot {
     }
 }
 
+/// When a snapshot was made, whatever the wall clock showed.
+#[derive(Clone, Copy, Debug, PartialEq, Hash, Serialize, Deserialize)]
+struct Stamp {
+    /// By which record.
+    record: u64,
+    /// In the time of the trash, which nobody sets.
+    steady: UnixMs,
+    /// For which a schedule made it.
+    period: Option<Period>,
+}
+
+/// What is known of snapshots from [`levels::JOINED`](crate::master::levels::JOINED) on.
+#[derive(Clone, Debug, Default, PartialEq, Hash, Serialize, Deserialize)]
+pub(super) struct Ledger {
+    stamps: BTreeMap<u16, Stamp>,
+    /// The last one that each schedule made of each kind: it may be gone, and is not made again.
+    made: BTreeMap<(FileId, PeriodKind), Stamp>,
+    /// By the packs with which they end.
+    loans: BTreeMap<FileId, Loan>,
+}
+
 /// All of them, by number.
-#[derive(Clone, Debug, Default, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Snapshots {
     all: BTreeMap<u16, Snapshot>,
     last: u16,
@@ -80,6 +110,18 @@ pub(super) struct Snapshots {
     schedules: BTreeMap<FileId, Schedule>,
     /// How many were given up.
     dropped: u64,
+    #[serde(skip)]
+    pub(super) ledger: Ledger,
+}
+
+/// Logs of earlier levels have the digests that they had.
+impl Hash for Snapshots {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        (&self.all, self.last, &self.schedules, self.dropped).hash(state);
+        if self.ledger != Ledger::default() {
+            self.ledger.hash(state);
+        }
+    }
 }
 
 impl Snapshots {
@@ -87,9 +129,11 @@ impl Snapshots {
         self.all.is_empty() && self.schedules.is_empty()
     }
 
-    /// A file or directory is erased.
+    /// A file or directory is erased, or has no schedule any more.
     pub(super) fn erase(&mut self, id: FileId) {
-        self.schedules.remove(&id);
+        if self.schedules.remove(&id).is_some() {
+            self.ledger.made.retain(|(directory, _), _| *directory != id);
+        }
     }
 
     /// Chunks from this one on are in none of them.
@@ -186,10 +230,14 @@ impl Catalog {
         name: &'a str,
         by_schedule: bool,
     ) -> Result<Plan<'a>, MasterError> {
-        let (parsed, of_name) = (Path::parse(path)?, format!("/{name}"));
-        if Path::parse(&of_name)?.parts().len() != 1 {
-            return Err(MasterError::InvalidArgument(format!("{name:?} is no name for a snapshot")));
-        }
+        let id = self.place_of_snapshot(identity, path, name)?;
+        Ok(Plan::Snapshot(id, name, by_schedule))
+    }
+
+    /// The directory of which `identity` may make a snapshot with this name.
+    fn place_of_snapshot(&self, identity: &Identity, path: &str, name: &str) -> Result<FileId, MasterError> {
+        let parsed = Path::parse(path)?;
+        check_name(name)?;
         let (id, node) = self.namespace.find(identity, &parsed)?;
         if node.directory().is_none() {
             return Err(MasterError::NotADirectory(path.into()));
@@ -210,10 +258,17 @@ impl Catalog {
             );
             return Err(MasterError::InvalidArgument(text));
         }
-        Ok(Plan::Snapshot(id, name, by_schedule))
+        Ok(id)
     }
 
-    pub(super) fn commit_snapshot(&mut self, directory: FileId, name: &str, by_schedule: bool, at: UnixMs) {
+    /// Returns its number.
+    pub(super) fn commit_snapshot(
+        &mut self,
+        directory: FileId,
+        name: &str,
+        by_schedule: bool,
+        at: UnixMs,
+    ) -> u16 {
         let mut number = self.snapshots.last;
         // Numbers come again as late as possible: somebody may have a file of an old one open.
         loop {
@@ -226,8 +281,89 @@ impl Catalog {
         let names = Some(Arc::new(self.namespace.clone()));
         let next_chunk = self.chunks.next();
         let snapshot = Snapshot { directory, name: name.into(), at, next_chunk, by_schedule, names };
+        if self.joins_parts() {
+            let stamp = Stamp { record: self.applied, ..self.stamp(number, &snapshot) };
+            self.snapshots.ledger.stamps.insert(number, stamp);
+        }
         self.snapshots.all.insert(number, snapshot);
         self.chunks.kept.before = next_chunk;
+        number
+    }
+
+    /// Of one that was made at an earlier level only its name and the wall clock tell.
+    fn stamp(&self, number: u16, snapshot: &Snapshot) -> Stamp {
+        self.snapshots.ledger.stamps.get(&number).copied().unwrap_or_else(|| {
+            let is_it = |kind: &PeriodKind| snapshot.by_schedule && snapshot.name.starts_with(kind.name());
+            let period = schedule::KINDS.into_iter().find(is_it).map(|kind| Period::of(kind, snapshot.at));
+            Stamp { record: 0, steady: self.trash.time(snapshot.at), period }
+        })
+    }
+
+    /// The level was raised: what the clock does from now on changes nothing about those that there are.
+    pub(super) fn stamp_snapshots(&mut self) {
+        if self.joins_parts() {
+            let stamps = self.snapshots.all.iter().map(|(number, one)| (*number, self.stamp(*number, one)));
+            self.snapshots.ledger.stamps = stamps.collect();
+        }
+    }
+
+    /// The number of a snapshot of a directory that `identity` owns.
+    fn own_snapshot(&self, identity: &Identity, path: &str, name: &str) -> Result<u16, MasterError> {
+        let (id, node) = self.namespace.find(identity, &Path::parse(path)?)?;
+        self.require_owner(identity, &node, path)?;
+        self.snapshots.named(id, name).ok_or_else(|| MasterError::NotFound(format!("{path}/{NAME}/{name}")))
+    }
+
+    pub(super) fn prepare_rename_snapshot<'a>(
+        &self,
+        identity: &Identity,
+        path: &str,
+        from: &str,
+        to: &'a str,
+    ) -> Result<Plan<'a>, MasterError> {
+        check_name(to)?;
+        let number = self.own_snapshot(identity, path, from)?;
+        if self
+            .snapshots
+            .named(self.snapshots.all[&number].directory, to)
+            .is_some_and(|other| other != number)
+        {
+            return Err(MasterError::AlreadyExists(format!("{path}/{NAME}/{to}")));
+        }
+        Ok(Plan::RenameSnapshot(number, to))
+    }
+
+    /// Whoever gives one a name wants to keep it.
+    pub(super) fn commit_rename_snapshot(&mut self, number: u16, name: &str) {
+        if let Some(snapshot) = self.snapshots.all.get_mut(&number) {
+            (snapshot.name, snapshot.by_schedule) = (name.into(), false);
+        }
+        self.snapshots.ledger.stamps.entry(number).and_modify(|stamp| stamp.period = None);
+        self.snapshots.ledger.unlend(number);
+    }
+
+    pub(super) fn prepare_delete_with_snapshots<'a>(
+        &self,
+        identity: &'a Identity,
+        path: &str,
+        recursive: bool,
+        undelete_ms: u64,
+    ) -> Result<Plan<'a>, MasterError> {
+        let parsed = Path::parse(path)?;
+        let (id, node) = self.removable(identity, &parsed)?;
+        let discard = self.discard_of(identity, (id, &node), &parsed, recursive, undelete_ms)?;
+        let below = self.snapshots.all.iter().filter(|(_, snapshot)| self.is_below(snapshot.directory, id));
+        let own = |(number, Snapshot { directory, .. }): (&u16, &Snapshot)| match self
+            .namespace
+            .owns(identity, &self.namespace.known(*directory))
+        {
+            true => Ok(*number),
+            false => Err(permission::denied(
+                &self.name_for(identity, *directory),
+                "ownership, to delete its snapshots",
+            )),
+        };
+        Ok(Plan::DeleteWithSnapshots(discard, below.map(own).collect::<Result<_, _>>()?))
     }
 
     pub(super) fn prepare_drop_snapshot<'a>(
@@ -236,11 +372,7 @@ impl Catalog {
         path: &str,
         name: &str,
     ) -> Result<Plan<'a>, MasterError> {
-        let parsed = Path::parse(path)?;
-        let (id, node) = self.namespace.find(identity, &parsed)?;
-        self.require_owner(identity, &node, path)?;
-        let missing = || MasterError::NotFound(format!("{path}/{NAME}/{name}"));
-        self.snapshots.named(id, name).map(Plan::DropSnapshot).ok_or_else(missing)
+        self.own_snapshot(identity, path, name).map(Plan::DropSnapshot)
     }
 
     /// The numbers of some snapshots that `identity` could drop.
@@ -250,15 +382,13 @@ impl Catalog {
         path: &str,
         names: &[String],
     ) -> Result<Vec<u16>, MasterError> {
-        let number = |name: &String| match self.prepare_drop_snapshot(identity, path, name)? {
-            Plan::DropSnapshot(number) => Ok(number),
-            _ => Err(MasterError::NotFound(path.into())),
-        };
-        names.iter().map(number).collect()
+        names.iter().map(|name| self.own_snapshot(identity, path, name)).collect()
     }
 
     pub(super) fn commit_drop_snapshot(&mut self, number: u16) {
         self.snapshots.all.remove(&number);
+        self.snapshots.ledger.stamps.remove(&number);
+        self.snapshots.ledger.unlend(number);
         self.snapshots.dropped += 1;
         self.chunks.kept.before = self.snapshots.next_chunk();
     }
@@ -281,16 +411,20 @@ impl Catalog {
         };
         let status = |(number, snapshot): (&u16, &Snapshot)| {
             let Snapshot { name, at, by_schedule, .. } = snapshot;
-            Some(SnapshotStatus {
+            let Stamp { record, period, .. } = self.stamp(*number, snapshot);
+            let status = SnapshotStatus {
                 path: shown(snapshot.directory)?,
                 name: name.clone(),
                 at: *at,
                 by_schedule: *by_schedule,
                 frees: frees.get(number).copied().unwrap_or(0),
-            })
+                period,
+            };
+            Some((record, status))
         };
-        let mut all: Vec<SnapshotStatus> = self.snapshots.all.iter().filter_map(status).collect();
-        all.sort_by_key(|snapshot| snapshot.at);
+        let mut all: Vec<(u64, SnapshotStatus)> = self.snapshots.all.iter().filter_map(status).collect();
+        all.sort_by_key(|(record, snapshot)| (*record, snapshot.at));
+        let all = all.into_iter().map(|(_, snapshot)| snapshot).collect();
         let schedule = |(id, schedule): (&FileId, &Schedule)| {
             Some(ScheduleStatus { path: shown(*id)?, schedule: *schedule })
         };
@@ -333,6 +467,11 @@ impl Catalog {
         chunk >= self.chunks.kept.before
     }
 
+    /// Whether a snapshot was made after a record.
+    pub(super) fn has_snapshot_after(&self, record: u64) -> bool {
+        self.snapshots.ledger.stamps.values().any(|stamp| stamp.record > record)
+    }
+
     /// What they take on disks.
     pub fn kept_bytes(&self) -> u64 {
         self.chunks.kept.bytes
@@ -346,4 +485,11 @@ impl Catalog {
             events.push(Event::ChunksRemoved { chunks: gone, at_once: false });
         }
     }
+}
+
+fn check_name(name: &str) -> Result<(), MasterError> {
+    if Path::parse(&format!("/{name}"))?.parts().len() != 1 {
+        return Err(MasterError::InvalidArgument(format!("{name:?} is no name for a snapshot")));
+    }
+    Ok(())
 }

@@ -8,11 +8,11 @@ use alloc::vec::Vec;
 use super::places::Place;
 use crate::error::MasterError;
 use crate::id::{ChunkId, FileId};
-use crate::master::catalog::Catalog;
 use crate::master::catalog::files::file::{self, Extent};
 use crate::master::catalog::files::packs::EditFiles;
 use crate::master::catalog::names::node::{Kind, Node};
 use crate::master::catalog::names::permission;
+use crate::master::catalog::{Catalog, Event};
 use crate::message::{Edit, Edited};
 use crate::tree::Changed;
 use crate::tree::number;
@@ -60,6 +60,25 @@ impl Catalog {
             kept.push(old);
         }
         Ok(done)
+    }
+
+    /// What a snapshot has is kept as well as it was, also where these edits have moved it.
+    pub(in crate::master::catalog) fn raise_moved(
+        &mut self,
+        pack: FileId,
+        edits: &[Edit],
+        done: &[Edited],
+        events: &mut Vec<Event>,
+    ) {
+        for (edit, done) in edits.iter().zip(done) {
+            if let (Edit::Move { file, chunk, piece, .. }, Edited::Done { .. }) = (edit, done)
+                && file.of_present() != *file
+                && let (Some(old), Ok(new)) = (self.chunk(*chunk), self.extent_of(pack, piece))
+                && self.raise_goal(new.chunk, old.keeping())
+            {
+                events.push(Event::GoalsSet(Vec::from([new.chunk])));
+            }
+        }
     }
 
     /// Moves the parts. What snapshots have in common stays so.

@@ -14,6 +14,9 @@ use crate::master::catalog::names::node::Node;
 use crate::tree::Walk;
 use crate::tree::number::take_key;
 
+/// What it takes to ask one snapshot about one part of a file, in entries gone through.
+pub(super) const ASKING: usize = 16;
+
 /// All files as they are, or those below a directory as a snapshot has them.
 #[derive(Clone, Debug)]
 pub(super) struct Past {

@@ -1,10 +1,13 @@
 //! Snapshots that the master makes by itself, and removes: so many for each hour, day and week.
+//!
+//! The wall clock says which period it is, and may be wrong. So nothing goes early because of it: what is from the future, or from before a leap of the
+//! clock, stays for as long as it would have by the time of the trash, which nobody sets.
 
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::{MOST, Snapshot};
+use super::{MOST, Snapshot, Stamp};
 use crate::error::MasterError;
 use crate::id::FileId;
 use crate::master::catalog::Catalog;
@@ -12,11 +15,31 @@ use crate::master::catalog::apply::Plan;
 use crate::master::catalog::names::path::Path;
 use crate::master::catalog::names::permission;
 use crate::master::command::Change;
-use crate::message::{Identity, Schedule};
+use crate::message::{Identity, MasterReply, Period, PeriodKind, Schedule};
 use crate::time::UnixMs;
 
 /// There are so many more of a directory before the oldest ones go.
 const MORE: usize = 3;
+/// A clock that was set back by less was only corrected.
+const SLACK_MS: u64 = 30 * 60 * 1000;
+
+/// All kinds, the shortest first.
+pub(super) const KINDS: [PeriodKind; 3] = [PeriodKind::Hourly, PeriodKind::Daily, PeriodKind::Weekly];
+
+/// How many of each kind are kept.
+fn counts(schedule: Schedule) -> impl Iterator<Item = (PeriodKind, u8)> {
+    KINDS.into_iter().zip([schedule.hourly, schedule.daily, schedule.weekly])
+}
+
+/// A clock leaps that is set forward by more than two days, and than two of the longest periods that are kept.
+fn leap_ms(schedule: Schedule) -> u64 {
+    2 * if schedule.weekly > 0 { PeriodKind::Weekly } else { PeriodKind::Daily }.ms()
+}
+
+fn name_of(period: Period) -> String {
+    let hours = period.begins().0 / PeriodKind::Hourly.ms();
+    format!("{}-{}", period.kind.name(), day_and_hour(hours, period.kind == PeriodKind::Hourly))
+}
 
 impl Catalog {
     pub(in crate::master::catalog) fn prepare_schedule<'a>(
@@ -43,59 +66,142 @@ impl Catalog {
 
     pub(in crate::master::catalog) fn commit_schedule(&mut self, directory: FileId, schedule: Schedule) {
         match schedule == Schedule::default() {
-            true => drop(self.snapshots.schedules.remove(&directory)),
+            true => self.snapshots.erase(directory),
             false => drop(self.snapshots.schedules.insert(directory, schedule)),
         }
     }
 
+    pub(in crate::master::catalog) fn prepare_scheduled<'a>(
+        &self,
+        directory: FileId,
+        period: Period,
+    ) -> Result<Plan<'a>, MasterError> {
+        let path = self.scheduled_path(directory).filter(|_| !self.has_had(directory, period));
+        let Some(path) = path else { return Ok(Plan::Answered(MasterReply::Done)) };
+        let mut name = name_of(period);
+        // A user may have taken the name, or a clock that was ahead.
+        for number in 2..=MOST {
+            if self.snapshots.named(directory, &name).is_some() {
+                name = format!("{}-{number}", name_of(period));
+            }
+        }
+        self.place_of_snapshot(&permission::as_root(), &path, &name)?;
+        Ok(Plan::ScheduledSnapshot(directory, name, period))
+    }
+
+    pub(in crate::master::catalog) fn commit_scheduled(
+        &mut self,
+        directory: FileId,
+        name: &str,
+        period: Period,
+        at: UnixMs,
+    ) {
+        let number = self.commit_snapshot(directory, name, true, at);
+        let stamp = Stamp { record: self.applied, steady: self.trash.time(at), period: Some(period) };
+        self.snapshots.ledger.stamps.insert(number, stamp);
+        self.snapshots.ledger.made.insert((directory, period.kind), stamp);
+    }
+
+    /// Where a directory is that has a schedule, unless it lies in the trash.
+    fn scheduled_path(&self, directory: FileId) -> Option<String> {
+        let is_there = self.check_way(&permission::as_root(), directory) == Ok(false);
+        self.path_of(directory).filter(|_| is_there && self.snapshots.schedules.contains_key(&directory))
+    }
+
+    /// What a schedule made of a directory, of one kind, each with the number of its period.
+    fn scheduled(
+        &self,
+        directory: FileId,
+        kind: PeriodKind,
+    ) -> impl Iterator<Item = (u64, Stamp, &Snapshot)> {
+        let own = self.snapshots.all.iter().filter(move |(_, snapshot)| snapshot.directory == directory);
+        own.filter_map(move |(number, snapshot)| {
+            let stamp = self.stamp(*number, snapshot);
+            Some((stamp.period.filter(|period| period.kind == kind)?.number, stamp, snapshot))
+        })
+    }
+
+    /// Whether one was made by a clock that was ahead: its period has not begun, or had not by the clock as it is now.
+    fn is_from_future(&self, stamp: &Stamp, present: Period) -> bool {
+        let made = self.trash.wall(stamp.steady).0.saturating_add(SLACK_MS);
+        stamp.period.is_some_and(|period| period.number > present.number || made < period.begins().0)
+    }
+
+    /// Whether a period has had its snapshot, even if somebody has deleted that.
+    fn has_had(&self, directory: FileId, period: Period) -> bool {
+        let last = self.snapshots.ledger.made.get(&(directory, period.kind)).copied();
+        let mut stamps = self.scheduled(directory, period.kind).map(|(_, stamp, _)| stamp).chain(last);
+        stamps.any(|stamp| stamp.period == Some(period) && !self.is_from_future(&stamp, period))
+    }
+
+    /// Those of one kind that are not needed any more: there are `keep` later periods with one.
+    fn surplus(
+        &self,
+        directory: FileId,
+        (kind, keep): (PeriodKind, u8),
+        leap_ms: u64,
+        now: UnixMs,
+    ) -> Vec<&Snapshot> {
+        let present = Period::of(kind, now);
+        let has_room =
+            self.snapshots.all.values().filter(|one| one.directory == directory).count() + MORE <= MOST;
+        let lasts = u64::from(keep) * kind.ms();
+        let is_young = |stamp: &Stamp| {
+            keep > 0 && has_room && self.trash.time(now).0 < stamp.steady.0.saturating_add(lasts)
+        };
+        let mut own: Vec<_> = self.scheduled(directory, kind).collect();
+        own.sort_by_key(|(period, stamp, _)| (*period, stamp.record));
+        let (mut surplus, mut later, mut has_leapt) = (Vec::new(), 0, false);
+        // The period of the next later one, and how far the clock had been set forward when that was made.
+        let mut next: Option<(u64, i128)> = None;
+        for (period, stamp, snapshot) in own.into_iter().rev() {
+            if self.is_from_future(&stamp, present) {
+                surplus.extend((!is_young(&stamp)).then_some(snapshot));
+                continue;
+            }
+            let set = i128::from(snapshot.at.0) - i128::from(stamp.steady.0);
+            if let Some((next_period, next_set)) = next.replace((period, set)) {
+                later += usize::from(next_period != period);
+                has_leapt |= next_set - set > leap_ms.into();
+            }
+            if later >= keep.into() && !(has_leapt && is_young(&stamp)) {
+                surplus.push(snapshot);
+            }
+        }
+        surplus
+    }
+
     /// The master's snapshots that are due: what the schedules of directories ask for at this time, and what they want no more.
-    pub(in crate::master) fn due_snapshots(&self, now: UnixMs, limit: usize) -> Vec<Change> {
+    pub(in crate::master) fn due_snapshots(&self, now: UnixMs) -> Vec<Change> {
         let identity = permission::as_root;
         let mut due = Vec::new();
-        for (directory, schedule) in &self.snapshots.schedules {
-            let Some(path) =
-                self.path_of(*directory).filter(|_| self.check_way(&identity(), *directory) == Ok(false))
-            else {
-                continue;
-            };
-            for (kind, keep, hours) in [
-                ("hourly", schedule.hourly, 1),
-                ("daily", schedule.daily, 24),
-                ("weekly", schedule.weekly, 168),
-            ] {
-                // Weeks begin on Monday; the first day of all was a Thursday.
-                let shift = if hours == 168 { 72 } else { 0 };
-                let number = (now.0 / 3_600_000 + shift) / hours;
-                let name =
-                    format!("{kind}-{}", day_and_hour((number * hours).saturating_sub(shift), hours == 1));
-                let is_own = |snapshot: &&Snapshot| {
-                    snapshot.directory == *directory
-                        && snapshot.by_schedule
-                        && snapshot.name.starts_with(kind)
-                };
-                let mut own: Vec<&Snapshot> = self.snapshots.all.values().filter(is_own).collect();
-                // What was made by a clock that was ahead goes first: else it would take the place of the present ones for as long.
-                own.sort_by_key(|snapshot| (snapshot.at <= now, snapshot.at));
-                if keep > 0 && self.snapshots.named(*directory, &name).is_none() {
-                    let path = path.clone();
-                    due.push(Change::Snapshot { identity: identity(), path, name, by_schedule: true });
+        for (&directory, &schedule) in &self.snapshots.schedules {
+            let Some(path) = self.scheduled_path(directory) else { continue };
+            for (kind, keep) in counts(schedule) {
+                let period = Period::of(kind, now);
+                if keep > 0 && !self.has_had(directory, period) {
+                    let (path, name) = (path.clone(), name_of(period));
+                    if self.joins_parts() {
+                        due.push(Change::ScheduledSnapshot { directory, period });
+                    } else if self.snapshots.named(directory, &name).is_none() {
+                        due.push(Change::Snapshot { identity: identity(), path, name, by_schedule: true });
+                    }
                 }
-                let surplus = own.len().saturating_sub(keep.into());
-                due.extend(own[..surplus].iter().map(|old| Change::DropSnapshot {
+                let surplus = self.surplus(directory, (kind, keep), leap_ms(schedule), now);
+                due.extend(surplus.into_iter().map(|old| Change::DropSnapshot {
                     identity: identity(),
                     path: path.clone(),
                     name: old.name.clone(),
                 }));
             }
         }
-        due.truncate(limit);
         due
     }
 
     /// The oldest snapshot that a schedule made: it gives way when space is needed.
     pub(in crate::master) fn oldest_scheduled(&self) -> Option<Change> {
-        let scheduled = self.snapshots.all.values().filter(|snapshot| snapshot.by_schedule);
-        let oldest = scheduled.min_by_key(|snapshot| snapshot.at)?;
+        let scheduled = self.snapshots.all.iter().filter(|(_, snapshot)| snapshot.by_schedule);
+        let (_, oldest) = scheduled.min_by_key(|(number, one)| (self.stamp(**number, one).record, one.at))?;
         let identity = permission::as_root();
         let (path, name) = (self.path_of(oldest.directory)?, oldest.name.clone());
         Some(Change::DropSnapshot { identity, path, name })

@@ -5,15 +5,12 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
 
-use super::places::{Place, Places, Ranges};
+use super::places::{ASKING, Place, Places, Ranges};
 use crate::id::ChunkId;
 use crate::master::catalog::Catalog;
 use crate::master::catalog::files::chunks::Parts;
 use crate::master::catalog::files::file::Extent;
 use crate::tree::Tree;
-
-/// What it takes to ask one snapshot about one part of a file, in entries gone through.
-const ASKING: usize = 16;
 
 /// Which snapshots need a chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -13,14 +13,14 @@ const KINDS: [(&str, u64, u64); 3] = [("hourly", 1, 0), ("daily", 24, 0), ("week
 impl Story {
     /// Carries out what is due, until nothing is.
     fn keep_schedules(&mut self) {
-        for _ in 0..4 {
-            let due = self.catalog.due_snapshots(UnixMs(self.now), 100);
+        for _ in 0..8 {
+            let due = self.catalog.due_snapshots(UnixMs(self.now));
             if due.is_empty() {
                 return;
             }
             due.into_iter().for_each(|change| drop(self.ok(change)));
         }
-        panic!("snapshots come and go for ever: {:?}", self.catalog.due_snapshots(UnixMs(self.now), 100));
+        panic!("snapshots come and go for ever: {:?}", self.catalog.due_snapshots(UnixMs(self.now)));
     }
 }
 
@@ -37,12 +37,12 @@ fn schedules_keep_the_newest_of_each_kind_for_years() {
         // What began since the clock is right: the last so many must be there.
         let mut begun: [BTreeSet<u64>; 3] = Default::default();
         let (mut hours, mut ahead) = (24 * 20_810_u64, 0_i64);
+        // For so many hours nobody has set the clock.
+        let mut steady = 0;
         for step in 0..2 * 365 * 24 {
-            hours += match rng.below(400) {
-                // No master runs for days.
-                0 => rng.below(24 * 20),
-                _ => 1,
-            };
+            // No master runs for days.
+            let down = if rng.chance(1, 400) { rng.below(24 * 20) } else { 0 };
+            hours += 1 + down;
             let was_ahead = ahead;
             ahead = match rng.below(200) {
                 0 => {
@@ -55,6 +55,9 @@ fn schedules_keep_the_newest_of_each_kind_for_years() {
                 begun = Default::default();
             }
             story.now = (hours as i64 + ahead) as u64 * HOUR;
+            let set = down as i64 + ahead - was_ahead;
+            steady = if set == 0 { steady + 1 } else { 0 };
+            story.ok(Change::StepClock { forward: set > 0, by_ms: set.unsigned_abs() * HOUR });
             if step % 3_000 == 1 {
                 let name = format!("hourly-{step}");
                 let (identity, path) = (who("ann"), "/d".into());
@@ -79,11 +82,112 @@ fn schedules_keep_the_newest_of_each_kind_for_years() {
                 let newer = |than: u64| there.range(than + 1..=now).count();
                 let is_kept = |one: &u64| there.contains(one) || newer(*one) >= usize::from(keep[kind]);
                 assert!(
-                    begun[kind].iter().all(is_kept) && there.len() <= usize::from(keep[kind]),
+                    begun[kind].iter().all(is_kept)
+                        && (there.len() <= usize::from(keep[kind])
+                            || steady <= u64::from(keep[kind]) * lasts),
                     "seed {seed}, hour {hours}, {ahead} ahead: {name} of {there:?}, and {:?} began",
                     begun[kind]
                 );
             }
         }
     }
+}
+
+impl Story {
+    fn scheduled(schedule: Schedule) -> Story {
+        let mut story = Story::raised();
+        story.ok(mkdir("ann", "/d"));
+        story.ok(Change::KeepSnapshots { identity: who("ann"), path: "/d".into(), schedule });
+        // A Wednesday.
+        story.now = 24 * 20_810 * HOUR;
+        story.keep_schedules();
+        story
+    }
+
+    fn set_clock(&mut self, by_hours: i64) {
+        self.now = self.now.saturating_add_signed(by_hours * HOUR as i64);
+        self.ok(Change::StepClock { forward: by_hours > 0, by_ms: by_hours.unsigned_abs() * HOUR });
+        self.keep_schedules();
+    }
+
+    fn wait(&mut self, hours: u64) {
+        for _ in 0..hours {
+            self.now += HOUR;
+            self.keep_schedules();
+        }
+    }
+
+    fn made(&self) -> Vec<(String, UnixMs)> {
+        let (all, _) = self.catalog.list_snapshots(&who("ann"), None, &BTreeMap::new()).unwrap();
+        all.into_iter().map(|snapshot| (snapshot.name, snapshot.at)).collect()
+    }
+
+    fn made_names(&self) -> Vec<String> {
+        self.made().into_iter().map(|(name, _)| name).collect()
+    }
+}
+
+#[test]
+fn a_clock_that_is_wrong_by_a_year_pushes_nothing_out() {
+    for year in [24 * 365, -24 * 365] {
+        let mut story = Story::scheduled(Schedule { hourly: 2, daily: 1, weekly: 1 });
+        story.wait(1);
+        let before = story.made();
+        [year, 1, 1, 1, -3 - year].into_iter().for_each(|hours| story.set_clock(hours));
+        assert_eq!(story.made()[..4], before, "{year}");
+        // What it made goes by itself.
+        story.wait(24 * 7);
+        assert_eq!(
+            story.made_names(),
+            ["weekly-2026-12-28", "hourly-2026-12-30T00Z", "daily-2026-12-30", "hourly-2026-12-30T01Z"]
+        );
+    }
+}
+
+#[test]
+fn what_was_made_too_early_does_not_stand_for_its_period() {
+    let mut story = Story::scheduled(Schedule { hourly: 5, ..Schedule::default() });
+    [2, -2].into_iter().for_each(|hours| story.set_clock(hours));
+    story.wait(2);
+    assert_eq!(story.made_names().last().unwrap(), "hourly-2026-12-23T02Z-2");
+}
+
+#[test]
+fn what_somebody_deleted_or_renamed_is_the_schedules_no_more() {
+    let mut story = Story::scheduled(Schedule { hourly: 1, daily: 1, weekly: 0 });
+    let (identity, path) = (|| who("ann"), || String::from("/d"));
+    let renamed = |from: &str, to: &str| Change::RenameSnapshot {
+        identity: identity(),
+        path: path(),
+        from: from.into(),
+        to: to.into(),
+    };
+    assert!(story.refused(renamed("hourly-2026-12-23T00Z", "daily-2026-12-23")).contains("already exists"));
+    assert!(story.refused(renamed("hourly-2026-12-23T00Z", "a/b")).contains("no name"));
+    story.ok(Change::DropSnapshot { identity: identity(), path: path(), name: "daily-2026-12-23".into() });
+    story.ok(renamed("hourly-2026-12-23T00Z", "hourly-2026-12-23T01Z"));
+    story.catalog = Catalog::from_image(story.catalog.image(), story.catalog.image_version()).unwrap();
+    story.keep_schedules();
+    assert_eq!(story.made_names(), ["hourly-2026-12-23T01Z"]);
+    story.wait(2);
+    assert_eq!(story.made_names(), ["hourly-2026-12-23T01Z", "hourly-2026-12-23T02Z"]);
+}
+
+#[test]
+fn those_of_an_earlier_level_are_counted_on() {
+    let mut story = Story::new();
+    story.ok(Change::Raise { level: crate::master::levels::MOUNTS, clients: 10 });
+    story.ok(mkdir("ann", "/d"));
+    let schedule = Schedule { hourly: 2, ..Schedule::default() };
+    story.ok(Change::KeepSnapshots { identity: who("ann"), path: "/d".into(), schedule });
+    story.now = 24 * 20_810 * HOUR;
+    story.wait(3);
+    assert_eq!(story.catalog.image_version(), 6);
+    let again = Catalog::from_image(story.catalog.image(), 6).unwrap();
+    assert_eq!(again.digest(), story.catalog.digest());
+    story.catalog = again;
+    story.ok(Change::Raise { level: crate::master::levels::LATEST, clients: 10 });
+    story.keep_schedules();
+    story.wait(1);
+    assert_eq!(story.made_names(), ["hourly-2026-12-23T03Z", "hourly-2026-12-23T04Z"]);
 }

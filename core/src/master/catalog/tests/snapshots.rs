@@ -7,15 +7,15 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use proptest::prelude::*;
 
-fn snapshot(user: &str, path: &str, name: &str) -> Change {
+pub(super) fn snapshot(user: &str, path: &str, name: &str) -> Change {
     Change::Snapshot { identity: who(user), path: path.into(), name: name.into(), by_schedule: false }
 }
 
-fn drop_snapshot(user: &str, path: &str, name: &str) -> Change {
+pub(super) fn drop_snapshot(user: &str, path: &str, name: &str) -> Change {
     Change::DropSnapshot { identity: who(user), path: path.into(), name: name.into() }
 }
 
-fn concat(from: &str, to: &str) -> Change {
+pub(super) fn concat(from: &str, to: &str) -> Change {
     let (sources, to) = (vec![from.to_string()], to.into());
     Change::Concat { identity: who("ann"), sources, to, replace: true, mode: 0o640, undelete_ms: DAY }
 }
@@ -97,10 +97,10 @@ fn schedules_keep_so_many() {
     for n in 0..5 {
         story.now = 24 * 20_810 * hour + n * hour;
         for _ in 0..2 {
-            let due = story.catalog.due_snapshots(UnixMs(story.now), 100);
+            let due = story.catalog.due_snapshots(UnixMs(story.now));
             due.into_iter().for_each(|change| drop(story.ok(change)));
         }
-        assert_eq!(story.catalog.due_snapshots(UnixMs(story.now), 100), []);
+        assert_eq!(story.catalog.due_snapshots(UnixMs(story.now)), []);
     }
     assert_eq!(names(&story), ["daily-2026-12-23", "hourly-2026-12-23T03Z", "hourly-2026-12-23T04Z"]);
     assert!(
@@ -121,6 +121,7 @@ enum Step {
     Pack,
     Snapshot(usize),
     Drop(usize),
+    Back(usize, usize),
     Search,
     Clean(bool),
 }
@@ -139,6 +140,7 @@ fn step() -> impl Strategy<Value = Step> {
         1 => Just(Step::Pack),
         3 => name().prop_map(Step::Snapshot),
         2 => name().prop_map(Step::Drop),
+        3 => (name(), name()).prop_map(|(name, keep_as)| Step::Back(name, keep_as)),
         6 => Just(Step::Search),
         2 => any::<bool>().prop_map(Step::Clean),
     ]
@@ -356,6 +358,17 @@ proptest! {
                     let name = name.to_string();
                     let is_there = past.remove(&name).is_some();
                     prop_assert_eq!(story.apply(drop_snapshot("ann", "/d", &name)).reply.is_ok(), is_there);
+                }
+                Step::Back(name, keep_as) => {
+                    let (name, keep_as) = (name.to_string(), keep_as.to_string());
+                    let now = |story: &Story| moved.all(&NAMES.map(|file| story.parts(file)));
+                    let before = now(&story);
+                    let is_done = story.apply(super::restores::back("ann", "/d", &name, &keep_as)).reply.is_ok();
+                    prop_assert_eq!(is_done, past.contains_key(&name) && !past.contains_key(&keep_as));
+                    if is_done {
+                        prop_assert_eq!(now(&story), [&past[&name][..], &before[3..]].concat());
+                        past.insert(keep_as, before[..3].to_vec());
+                    }
                 }
                 Step::Search => story.search(&mut search),
                 Step::Clean(keep) => {

@@ -8,7 +8,6 @@ mod settled;
 mod since;
 
 use alloc::collections::BTreeMap;
-use alloc::string::String;
 use alloc::vec::Vec;
 
 use self::ballot::{Ballot, Decision, Patience, decide};
@@ -189,6 +188,13 @@ impl Master {
         if !core::mem::replace(&mut task.is_wanted, true) {
             self.advance_seal(now, chunk, fx);
         }
+    }
+
+    /// Whether a member of an open chunk is away, or its seal has been under way for longer than `quick`.
+    pub(in crate::master) fn is_slow_to_seal(&self, now: Time, chunk: ChunkId, quick: Span) -> bool {
+        let mut members = self.catalog.open_chunk(chunk).into_iter().flat_map(|open| &open.members);
+        members.any(|member| self.servers.peer(member.server).is_none())
+            || self.chunks.seals.get(&chunk).is_some_and(|task| now >= task.started + quick)
     }
 
     /// Carries a request out once a file's tail is sealed.
@@ -520,8 +526,7 @@ impl Master {
         let known: Vec<ServerId> = task.grant.members.iter().map(|member| member.server).collect();
         let class = self.catalog.chunk(chunk).map_or(StorageClass::Standard, |entry| entry.class);
         let candidates = self.candidates(length, class, &known, |id| !known.contains(&id));
-        let racks: Vec<String> = known.iter().filter_map(|id| self.rack_of(*id)).map(String::from).collect();
-        let racks: Vec<&str> = racks.iter().map(String::as_str).collect();
+        let racks = self.racks_of(known.iter().copied());
         let chosen = placement::choose(&candidates, 1, &racks, &mut self.rng);
         let Some(member) = chosen.first().and_then(|candidate| self.member(candidate)) else { return };
         reached!("seal.stand_in");

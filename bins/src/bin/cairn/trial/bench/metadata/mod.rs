@@ -216,10 +216,11 @@ async fn look_at_all(calls: &Calls, report: &mut Report, snapshots: u64) -> Resu
     if snapshots == 0 {
         return Ok(());
     }
+    go_back(calls, report).await?;
     let started = Instant::now();
     let forget = async {
-        for number in 0..snapshots {
-            calls.ask(MasterRequest::DeleteSnapshot { path: TREE.into(), name: number.to_string() }).await?;
+        for name in (0..snapshots).map(|number| number.to_string()).chain(BEFORE.map(String::from)) {
+            calls.ask(MasterRequest::DeleteSnapshot { path: TREE.into(), name }).await?;
         }
         until(calls, |status| status.snapshot_bytes == 0).await
     };
@@ -231,6 +232,52 @@ async fn look_at_all(calls: &Calls, report: &mut Report, snapshots: u64) -> Resu
         &format!("{seconds:8.2} s     until all snapshots are deleted, and what they kept"),
     )?;
     report.wait("wait_forget", waited, "that was done")
+}
+
+/// The snapshots that [`go_back`] leaves.
+const BEFORE: [&str; 2] = ["deleted", "tenth"];
+
+/// Compares with the first snapshot and restores it; then again without a tenth of all files.
+async fn go_back(calls: &Calls, report: &mut Report) -> Result<()> {
+    let (started, mut lines) = (Instant::now(), 0);
+    let diff = async {
+        let mut after = None;
+        loop {
+            let request =
+                MasterRequest::DiffSnapshots { path: TREE.into(), from: "0".into(), to: None, after };
+            let MasterReply::Differences { differences, next } = calls.ask(request).await? else { break };
+            (lines, after) = (lines + differences.len(), next);
+            if next.is_none() {
+                break;
+            }
+        }
+        Ok(())
+    };
+    let ((), waited) = calls.longest_wait(diff).await?;
+    let seconds = started.elapsed().as_secs_f64();
+    report.say(
+        "diff_seconds",
+        seconds,
+        &format!("{seconds:8.2} s     to tell {lines} differences from the first snapshot"),
+    )?;
+    report.wait("wait_diff", waited, "they were looked for")?;
+    for (keep_as, what) in BEFORE.into_iter().zip(["these are", "a tenth of all files is"]) {
+        if keep_as == BEFORE[1] {
+            calls.ask(MasterRequest::Delete { path: LARGE.into(), recursive: true }).await?;
+        }
+        let request =
+            MasterRequest::RestoreSnapshot { path: TREE.into(), name: "0".into(), keep_as: keep_as.into() };
+        let started = Instant::now();
+        let (_, waited) = calls.longest_wait(calls.ask(request)).await?;
+        let seconds = started.elapsed().as_secs_f64();
+        report.say(
+            &format!("restore_{keep_as}_seconds"),
+            seconds,
+            &format!("{seconds:8.2} s     until {what} restored"),
+        )?;
+        report.wait(&format!("wait_restore_{keep_as}"), waited, "that was done")?;
+    }
+    Ok(())
 }
 
 /// Waits for a state of the cluster.

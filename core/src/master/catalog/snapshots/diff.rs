@@ -1,0 +1,279 @@
+//! What became of a directory since a snapshot: two frozen states are compared, in steps.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::String;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use core::hash::{Hash, Hasher};
+
+use super::NAME;
+use super::compare::{Seen, Touched};
+use crate::error::MasterError;
+use crate::id::FileId;
+use crate::master::catalog::Catalog;
+use crate::master::catalog::names::namespace::Namespace;
+use crate::master::catalog::names::node::Node;
+use crate::master::catalog::names::path::Path;
+use crate::master::catalog::names::permission::{self, EXECUTE, READ};
+use crate::message::{Difference, DifferenceKind, Identity};
+
+/// What it takes to tell what became of one name, in entries gone through.
+const JUDGING: usize = 8;
+/// Names that are taken up at once.
+const BATCH: usize = 100;
+
+const OLD: usize = 0;
+const NEW: usize = 1;
+
+/// A directory that is compared, or is below it.
+#[derive(Clone, Debug)]
+struct Inside {
+    /// From the top on, with a slash at its end.
+    path: Arc<str>,
+    /// The first directory on the way that whoever asks may not list.
+    closed: Option<Arc<str>>,
+}
+
+/// One of the two states.
+#[derive(Clone, Debug)]
+struct Side {
+    names: Arc<Namespace>,
+    /// The directories that were asked about; `None` of those that are elsewhere.
+    directories: BTreeMap<FileId, Option<Inside>>,
+}
+
+/// A difference in the order in which they are told: what was there by its old path, then what was made.
+type Line = (bool, String, DifferenceKind, Option<String>);
+
+/// A comparison under way.
+#[derive(Clone, Debug)]
+pub(in crate::master) struct Diff {
+    identity: Identity,
+    /// The directory, and where it is.
+    top: (FileId, String),
+    sides: [Side; 2],
+    touched: Touched,
+    /// Files that somebody appends to: the catalog does not have their last bytes.
+    growing: BTreeSet<FileId>,
+    /// Names that are still to be judged.
+    due: Vec<FileId>,
+    /// Directories in whose place another one is: all that they have is due, from a name on.
+    replaced: Vec<(usize, FileId, String)>,
+    /// Those that were taken up so.
+    opened: BTreeSet<FileId>,
+    lines: BTreeSet<Line>,
+}
+
+/// What it has found, which is all that later steps follow from.
+impl Hash for Diff {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        (&self.touched, &self.due, &self.replaced, &self.lines).hash(state);
+    }
+}
+
+impl Catalog {
+    /// Begins to compare a snapshot with a later one, or with the present.
+    pub(in crate::master) fn diff(
+        &self,
+        identity: &Identity,
+        path: &str,
+        from: &str,
+        to: Option<&str>,
+    ) -> Result<Diff, MasterError> {
+        let (top, node) = self.namespace.find(identity, &Path::parse(path)?)?;
+        if node.directory().is_none() {
+            return Err(MasterError::NotADirectory(path.into()));
+        }
+        self.namespace.require(identity, &node, READ | EXECUTE, path)?;
+        let base = path.trim_end_matches('/');
+        let side = |name: Option<&str>| {
+            let names = match name {
+                None => Arc::new(self.namespace.clone()),
+                Some(name) => {
+                    let names =
+                        self.snapshots.named(top, name).and_then(|n| self.snapshots.all[&n].names.clone());
+                    names.ok_or_else(|| MasterError::NotFound(format!("{base}/{NAME}/{name}")))?
+                }
+            };
+            names.require(identity, &names.known(top), READ | EXECUTE, path)?;
+            let directories = BTreeMap::from([(top, Some(Inside { path: "".into(), closed: None }))]);
+            Ok::<_, MasterError>(Side { names, directories })
+        };
+        let tails = self.tails_after(FileId(0)).filter(|_| to.is_none());
+        let mut diff = Diff {
+            identity: identity.clone(),
+            top: (top, base.into()),
+            sides: [side(Some(from))?, side(to)?],
+            touched: Touched::default(),
+            growing: tails.map(|(file, _)| file).collect(),
+            due: Vec::new(),
+            replaced: Vec::new(),
+            opened: BTreeSet::new(),
+            lines: BTreeSet::new(),
+        };
+        diff.growing.iter().for_each(|file| take_up(&mut diff.due, &diff.sides, *file));
+        Ok(diff)
+    }
+}
+
+/// Has all names of a file judged.
+fn take_up(due: &mut Vec<FileId>, sides: &[Side; 2], file: FileId) {
+    due.push(file);
+    due.extend(sides.iter().flat_map(|side| side.names.names_of(file)));
+}
+
+/// What the other state has where a name is that only one of them has.
+enum Counterpart {
+    Is(FileId),
+    Nothing,
+    /// Not even its directory.
+    NoPlace,
+}
+
+impl Diff {
+    /// Goes on for about `budget` entries. Whether it is over.
+    pub(in crate::master) fn step(&mut self, budget: usize) -> Result<bool, MasterError> {
+        for _ in 0..budget.div_ceil(JUDGING) {
+            if let Some(name) = self.due.pop() {
+                self.judge(name)?;
+            } else if let Some((side, directory, from)) = self.replaced.pop() {
+                let entries: Vec<_> =
+                    self.sides[side].names.named_entries(directory, &from).take(BATCH).collect();
+                self.replaced.extend(entries.last().map(|(last, _)| (side, directory, format!("{last}\0"))));
+                self.due.extend(entries.into_iter().map(|(_, name)| name));
+            } else {
+                let Diff { sides, touched, due, .. } = self;
+                let both = [&*sides[OLD].names, &*sides[NEW].names];
+                if touched.step(both, BATCH, |file| take_up(due, sides, file)) && due.is_empty() {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
+    }
+
+    /// How many differences it has found.
+    pub(in crate::master) fn len(&self) -> usize {
+        self.lines.len()
+    }
+
+    /// All of them, once it is over.
+    pub(in crate::master) fn finish(self) -> Vec<Difference> {
+        let told = |(_, first, kind, second): Line| match second {
+            Some(path) => Difference { kind, path, from: (kind == DifferenceKind::Moved).then_some(first) },
+            None => Difference { kind, path: first, from: None },
+        };
+        self.lines.into_iter().map(told).collect()
+    }
+
+    /// Where a directory is in one state, if that is inside.
+    fn directory(&mut self, side: usize, mut at: FileId) -> Option<Inside> {
+        let Side { names, directories } = &mut self.sides[side];
+        let mut way = Vec::new();
+        while !directories.contains_key(&at) {
+            let Some(node) = names.node(at) else { break };
+            let parent = node.parent;
+            way.push((at, node));
+            at = parent;
+        }
+        let mut inside = directories.get(&at).cloned().flatten();
+        for (id, node) in way.into_iter().rev() {
+            inside = inside.map(|above| {
+                let path: Arc<str> = format!("{}{}/", above.path, node.name).into();
+                let is_closed = names.require(&self.identity, &node, READ | EXECUTE, "").is_err();
+                Inside { closed: above.closed.or_else(|| is_closed.then(|| path.clone())), path }
+            });
+            directories.insert(id, inside.clone());
+        }
+        inside
+    }
+
+    /// The same of any name, with its directory.
+    fn place(&mut self, side: usize, name: FileId) -> Option<(Node, Inside)> {
+        let node = self.sides[side].names.node(name)?;
+        let directory = self.directory(side, node.parent)?;
+        Some((node, directory))
+    }
+
+    /// The path of a name that is inside, if whoever asks may be told of it.
+    fn path(&self, (node, directory): &(Node, Inside)) -> Result<String, MasterError> {
+        match &directory.closed {
+            None => Ok(format!("{}{}", directory.path, node.name)),
+            Some(closed) => Err(permission::lacks(
+                &format!("{}/{}", self.top.1, closed.trim_end_matches('/')),
+                READ | EXECUTE,
+            )),
+        }
+    }
+
+    /// What has taken the place of a name that is inside in one state alone, or whose place it has taken.
+    fn counterpart(&mut self, side: usize, node: &Node) -> Counterpart {
+        let other = 1 - side;
+        let (mut way, mut at) = (Vec::from([node.clone()]), node.parent);
+        while self.directory(other, at).is_none() {
+            let above = self.sides[side].names.known(at);
+            at = above.parent;
+            way.push(above);
+        }
+        while let Some(node) = way.pop() {
+            let is_directory = |side: &Side, id| side.names.known(id).directory().is_some();
+            let found = self.sides[other].names.entry(at, &node.name);
+            let found =
+                found.filter(|id| is_directory(&self.sides[other], *id) == node.directory().is_some());
+            // What was moved there has a past of its own.
+            match found.filter(|id| self.place(side, *id).is_none()) {
+                Some(id) => at = id,
+                None if way.is_empty() => return Counterpart::Nothing,
+                None => return Counterpart::NoPlace,
+            }
+        }
+        Counterpart::Is(at)
+    }
+
+    /// Notes what became of a name. What is below something that was made, moved or deleted is told only if more has happened to it.
+    fn judge(&mut self, name: FileId) -> Result<(), MasterError> {
+        let (old, new, now) = match (self.place(OLD, name), self.place(NEW, name)) {
+            (None, None) => return Ok(()),
+            (None, Some(new)) => {
+                if matches!(self.counterpart(NEW, &new.0), Counterpart::Nothing) {
+                    self.lines.insert((true, self.path(&new)?, DifferenceKind::Made, None));
+                }
+                return Ok(());
+            }
+            (Some(old), None) => match self.counterpart(OLD, &old.0) {
+                Counterpart::NoPlace => return Ok(()),
+                Counterpart::Nothing => {
+                    self.lines.insert((false, self.path(&old)?, DifferenceKind::Deleted, None));
+                    return Ok(());
+                }
+                Counterpart::Is(now) => {
+                    let Some(new) = self.place(NEW, now) else { return Ok(()) };
+                    if old.0.directory().is_some() && self.opened.insert(name) {
+                        self.replaced.extend([(OLD, name, String::new()), (NEW, now, String::new())]);
+                    }
+                    (old, new, now)
+                }
+            },
+            (Some(old), Some(new)) => {
+                if old.0.name != new.0.name || old.0.parent != new.0.parent && old.1.path != new.1.path {
+                    self.lines.insert((
+                        false,
+                        self.path(&old)?,
+                        DifferenceKind::Moved,
+                        Some(self.path(&new)?),
+                    ));
+                }
+                (old, new, name)
+            }
+        };
+        let (was, is) =
+            (Seen::behind(&self.sides[OLD].names, name), Seen::behind(&self.sides[NEW].names, now));
+        if !was.looks_same(&is) || self.growing.contains(&is.id) {
+            let (from, to) = (self.path(&old)?, self.path(&new)?);
+            let to = (to != from).then_some(to);
+            self.lines.insert((false, from, DifferenceKind::Changed, to));
+        }
+        Ok(())
+    }
+}

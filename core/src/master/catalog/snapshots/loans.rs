@@ -1,0 +1,81 @@
+//! Snapshots to copy from. Each ends with a pack, which ends when its client falls silent: so nothing is left of a copy that was killed.
+
+use alloc::format;
+use alloc::string::String;
+use serde::{Deserialize, Serialize};
+
+use super::Ledger;
+use crate::error::MasterError;
+use crate::id::FileId;
+use crate::master::catalog::Catalog;
+use crate::master::catalog::apply::Plan;
+use crate::master::catalog::changes::Discard;
+use crate::master::catalog::names::path::Path;
+use crate::message::Identity;
+use crate::time::UnixMs;
+
+/// What goes with a pack.
+#[derive(Clone, Debug, PartialEq, Hash, Serialize, Deserialize)]
+pub(in crate::master::catalog) struct Loan {
+    snapshot: Option<u16>,
+    by: Identity,
+    /// Where the copy is until it is whole.
+    copy: String,
+}
+
+impl Ledger {
+    /// A snapshot goes with no pack any more.
+    pub(super) fn unlend(&mut self, number: u16) {
+        for loan in self.loans.values_mut() {
+            loan.snapshot.take_if(|lent| *lent == number);
+        }
+    }
+}
+
+impl Catalog {
+    pub(in crate::master::catalog) fn prepare_borrow<'a>(
+        &self,
+        identity: &Identity,
+        (path, name): (&str, &'a str),
+        pack: FileId,
+        copy: &str,
+    ) -> Result<Plan<'a>, MasterError> {
+        Path::parse(copy)?;
+        let directory = self.place_of_snapshot(identity, path, name)?;
+        self.pack_of(identity, pack)?;
+        if self.snapshots.ledger.loans.contains_key(&pack) {
+            return Err(MasterError::InvalidArgument(format!(
+                "{pack} has had a snapshot; begin another pack"
+            )));
+        }
+        Ok(Plan::BorrowSnapshot(
+            directory,
+            name,
+            pack,
+            Loan { snapshot: None, by: identity.clone(), copy: copy.into() },
+        ))
+    }
+
+    pub(in crate::master::catalog) fn commit_borrow(
+        &mut self,
+        directory: FileId,
+        name: &str,
+        (pack, loan): (FileId, Loan),
+        at: UnixMs,
+    ) {
+        let snapshot = Some(self.commit_snapshot(directory, name, false, at));
+        self.snapshots.ledger.loans.insert(pack, Loan { snapshot, ..loan });
+    }
+
+    /// A pack ends.
+    pub(in crate::master::catalog) fn end_loan(&mut self, pack: FileId, at: UnixMs) {
+        let Some(Loan { snapshot, by, copy }) = self.snapshots.ledger.loans.remove(&pack) else { return };
+        snapshot.into_iter().for_each(|number| self.commit_drop_snapshot(number));
+        // What is older than the pack is no copy of its writer.
+        if let Ok(Plan::Delete(discard)) = self.prepare_delete(&by, &copy, true, 0)
+            && discard.node > pack
+        {
+            self.commit_discard(&Discard { for_good: true, ..discard }, at);
+        }
+    }
+}

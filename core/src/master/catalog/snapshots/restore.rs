@@ -1,0 +1,311 @@
+//! Back to a snapshot, in place and in one record. Only what differs is touched: what was not there goes to the trash, and what is missing or was changed
+//! is made anew of the chunks that the snapshot has. So it is the same as if somebody had deleted and copied, and a survey or a cleaner that is under way
+//! meets nothing that it does not know.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::String;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+use super::compare::{Seen, Touched};
+use crate::config::MAX_PATH_BYTES;
+use crate::error::MasterError;
+use crate::id::FileId;
+use crate::master::catalog::apply::Plan;
+use crate::master::catalog::changes::{Discard, REACH_STEPS};
+use crate::master::catalog::files::file::{Extent, File};
+use crate::master::catalog::names::namespace::{Attributes, NOWHERE, Namespace, Place};
+use crate::master::catalog::names::node::{Directory, Kind, Node};
+use crate::master::catalog::names::permission::{self, EXECUTE};
+use crate::master::catalog::{Catalog, Event};
+use crate::message::Identity;
+use crate::time::UnixMs;
+use crate::tree::number::key;
+
+/// Names that one record makes or discards at the most: masters do nothing else meanwhile.
+const MOST_NAMES: u64 = 1_200_000;
+
+/// A directory of the snapshot, and the one that is in its place.
+type Pair = (FileId, FileId);
+
+/// Names by their directories.
+type Marks = BTreeSet<(FileId, Arc<str>)>;
+
+/// All that is to be done.
+pub(in crate::master::catalog) struct Restoration<'a> {
+    identity: &'a Identity,
+    top: FileId,
+    path: &'a str,
+    then: Arc<Namespace>,
+    keep_as: &'a str,
+    undelete_ms: u64,
+    discards: Vec<(FileId, String)>,
+    /// Entries of the snapshot that are made anew, with all below them.
+    makes: Vec<(FileId, Place)>,
+    /// Directories that get their attributes back.
+    resets: Vec<Pair>,
+    /// How many names that concerns.
+    names: u64,
+}
+
+impl Restoration<'_> {
+    /// It names nothing below the directory: whoever asks may not be allowed to see it.
+    fn require(&self, is_own: bool) -> Result<(), MasterError> {
+        let needs = "root, since what belongs to other users would change";
+        if is_own { Ok(()) } else { Err(permission::denied(self.path, needs)) }
+    }
+
+    /// Has an entry of the snapshot made in the directory at `above`.
+    fn make(&mut self, like: FileId, place: Place, above: &str) -> Result<(), MasterError> {
+        let limit = MAX_PATH_BYTES.saturating_sub(above.len()) as u32;
+        if self.then.reach(like, limit, REACH_STEPS) > limit {
+            return Err(MasterError::InvalidArgument(format!(
+                "below {} there would be paths of more than {MAX_PATH_BYTES} bytes; move it to a shorter one first",
+                self.path
+            )));
+        }
+        let weight = self.then.known(like).weight();
+        self.names += weight.files + weight.directories;
+        let mut due = Vec::from_iter((!permission::is_root(self.identity)).then_some(like));
+        while let Some(entry) = due.pop() {
+            let seen = Seen::behind(&self.then, entry);
+            self.require(self.then.owns(self.identity, &seen.node))?;
+            if seen.is_directory() {
+                due.extend(self.then.named_entries(entry, "").map(|(_, below)| below));
+            }
+        }
+        self.makes.push((like, place));
+        Ok(())
+    }
+}
+
+impl Catalog {
+    pub(in crate::master::catalog) fn prepare_restore_snapshot<'a>(
+        &self,
+        identity: &'a Identity,
+        path: &'a str,
+        (name, keep_as): (&str, &'a str),
+        undelete_ms: u64,
+    ) -> Result<Plan<'a>, MasterError> {
+        let number = self.own_snapshot(identity, path, name)?;
+        let top = self.place_of_snapshot(identity, path, keep_as)?;
+        let then =
+            self.snapshots.all[&number].names.clone().ok_or_else(|| MasterError::NotFound(name.into()))?;
+        let (marks, guarded) = (self.marks(&then, top), self.above_snapshots());
+        let (discards, makes, resets) = Default::default();
+        let mut plan = Restoration {
+            identity,
+            top,
+            path,
+            then,
+            keep_as,
+            undelete_ms,
+            discards,
+            makes,
+            resets,
+            names: 0,
+        };
+        let mut due = Vec::from([((top, top), String::from(path.trim_end_matches('/')))]);
+        while let Some((pair, path)) = due.pop() {
+            due.extend(self.plan_directory(&mut plan, pair, &path, (&marks, &guarded))?);
+            if plan.names > MOST_NAMES {
+                return Err(MasterError::InvalidArgument(format!(
+                    "more than {MOST_NAMES} files and directories of {} would have to be made or deleted in one step; copy some of them back first, \
+                     with `cairn cp -r -p`",
+                    plan.path
+                )));
+            }
+        }
+        Ok(Plan::RestoreSnapshot(plan))
+    }
+
+    /// The names below `top`, then or now, at or below which anything differs.
+    fn marks(&self, then: &Namespace, top: FileId) -> Marks {
+        let (both, mut marks) = ([then, &self.namespace], Marks::new());
+        let mut inside = [BTreeMap::new(), BTreeMap::new()];
+        let mut mark = |file: FileId| {
+            for (names, inside) in both.into_iter().zip(&mut inside) {
+                for name in names.names_of(file).chain([file]) {
+                    let is_inside = |node: &Node| {
+                        node.parent != NOWHERE
+                            && *inside.entry(node.parent).or_insert_with(|| names.is_below(node.parent, top))
+                    };
+                    let mut next = names.node(name).filter(is_inside);
+                    while let Some(Node { parent, name, .. }) = next {
+                        next = (marks.insert((parent, name)) && parent != top).then(|| names.known(parent));
+                    }
+                }
+            }
+        };
+        self.tails_after(FileId(0)).for_each(|(file, _)| mark(file));
+        Touched::default().step(both, usize::MAX, mark);
+        marks
+    }
+
+    /// Directories that have snapshots, and all above them.
+    fn above_snapshots(&self) -> BTreeSet<FileId> {
+        let mut all = BTreeSet::new();
+        for snapshot in self.snapshots.all.values() {
+            let mut at = snapshot.directory;
+            while at != NOWHERE && all.insert(at) {
+                at = self.namespace.known(at).parent;
+            }
+        }
+        all
+    }
+
+    /// Plans what is done in one directory. Returns those in it that stay, and in which something may differ.
+    fn plan_directory(
+        &self,
+        plan: &mut Restoration<'_>,
+        (was, is): Pair,
+        path: &str,
+        (marks, guarded): (&Marks, &BTreeSet<FileId>),
+    ) -> Result<Vec<(Pair, String)>, MasterError> {
+        let (then, now, identity) = (plan.then.clone(), &self.namespace, plan.identity);
+        let (old, new) = (Seen::behind(&then, was), Seen::behind(now, is));
+        let is_own = now.owns(identity, &new.node) && then.owns(identity, &old.node);
+        plan.require(is_own || now.require(identity, &new.node, EXECUTE, "").is_ok())?;
+        let names: BTreeSet<Arc<str>> = match was == is {
+            true => marks
+                .range((is, "".into())..(FileId(is.0 + 1), "".into()))
+                .map(|(_, name)| name.clone())
+                .collect(),
+            false => then
+                .named_entries(was, "")
+                .chain(now.named_entries(is, ""))
+                .map(|(name, _)| name.into())
+                .collect(),
+        };
+        let (mut below, before) = (Vec::new(), plan.names);
+        for name in names {
+            let (like, existing) = (then.entry(was, &name), now.entry(is, &name));
+            let path_below = || format!("{path}/{name}");
+            if let Some(pair) = like.zip(existing) {
+                let (old, new) = (Seen::behind(&then, pair.0), Seen::behind(now, pair.1));
+                if old.is_directory() && new.is_directory() {
+                    below.push((pair, path_below()));
+                    continue;
+                }
+                // Which names belong together has to be as it was, too.
+                let may_stay = old.id == new.id || !old.is_linked() && !new.is_linked();
+                if may_stay && self.tails.chunk(new.id).is_none() && old.is_same(&new) {
+                    continue;
+                }
+            }
+            if let Some(gone) = existing {
+                plan.require(is_own && now.require_emptiable(identity, gone, "").is_ok())?;
+                if guarded.contains(&gone) {
+                    return Err(MasterError::InvalidArgument(format!(
+                        "{} would have to go, and there are snapshots of it or below it; move it elsewhere first",
+                        self.name_for(identity, gone)
+                    )));
+                }
+                plan.discards.push((gone, path_below()));
+                plan.names += u64::from(like.is_none());
+            }
+            if let Some(like) = like {
+                plan.make(like, Place { parent: is, name, existing }, path)?;
+            }
+        }
+        plan.require(is_own || plan.names == before && old.is_same(&new))?;
+        if is_own && (plan.names > before || old.node.modified != new.node.modified || !old.is_same(&new)) {
+            plan.resets.push((was, is));
+        }
+        Ok(below)
+    }
+
+    pub(in crate::master::catalog) fn commit_restore_snapshot(
+        &mut self,
+        plan: Restoration<'_>,
+        at: UnixMs,
+        events: &mut Vec<Event>,
+    ) {
+        let Restoration { identity: by, top, then, undelete_ms, mut makes, mut resets, .. } = plan;
+        self.commit_snapshot(top, plan.keep_as, false, at);
+        for (node, path) in plan.discards {
+            self.commit_discard(&Discard { node, path, by, undelete_ms, for_good: false }, at);
+        }
+        // Files of several names, and what each is now.
+        let mut linked = BTreeMap::new();
+        // Those are listed quickest whose numbers are in the order of their names.
+        makes.reverse();
+        while let Some((like, place)) = makes.pop() {
+            let old = Seen::behind(&then, like);
+            if old.id != like {
+                // What is still there has stayed since it is the same.
+                let stayed = || self.namespace.is_below(old.id, top).then_some(old.id);
+                if let Some(file) = linked.get(&old.id).copied().or_else(stayed) {
+                    self.namespace.add_name(file, place, at);
+                    continue;
+                }
+            }
+            let id = self.make_like(&then, &old, &place, events);
+            if old.is_directory() {
+                resets.push((like, id));
+                let first = makes.len();
+                let entries = then.named_entries(like, "");
+                makes.extend(
+                    entries
+                        .map(|(name, like)| (like, Place { parent: id, name: name.into(), existing: None })),
+                );
+                makes[first..].reverse();
+            } else if old.id != like {
+                linked.insert(old.id, id);
+            }
+        }
+        for (was, is) in resets {
+            let old = Seen::behind(&then, was);
+            let Node { modified, owner, group, mode, .. } = old.node;
+            let node = Node { modified, owner, group, mode, changed: Some(at), ..self.namespace.known(is) };
+            self.namespace.put(is, &node);
+            self.erase_xattrs(is);
+            self.namespace.notes.remove(&key(is.0));
+            self.note_like(&old, is);
+        }
+        if self.has_classes() {
+            events.push(Event::ClassSet(top));
+        }
+    }
+
+    /// Makes one file or directory. Its directory has the wrong time afterwards.
+    fn make_like(
+        &mut self,
+        then: &Namespace,
+        old: &Seen<'_>,
+        place: &Place,
+        events: &mut Vec<Event>,
+    ) -> FileId {
+        let Node { modified, owner, group, mode, ref kind, .. } = old.node;
+        let (attributes, mut extents) = (Attributes { owner, group, mode }, Vec::<Extent>::new());
+        let id = match kind {
+            Kind::File(file) => {
+                extents.extend(then.extents.from(old.id, file, 0).map(|(.., extent)| extent));
+                let empty = File { crc: file.crc, is_unsummed: file.is_unsummed, ..File::new(file.options) };
+                self.namespace.create_file(place, attributes, (empty, extents.clone()), modified)
+            }
+            kind => {
+                let kind =
+                    if old.is_directory() { Kind::Directory(Directory::default()) } else { kind.clone() };
+                self.namespace.create(place.parent, place.name.clone(), attributes, kind, modified)
+            }
+        };
+        for extent in &extents {
+            self.chunks.share(extent.chunk, id, extent.length);
+        }
+        self.note_like(old, id);
+        // A class is of the place, not of the snapshot.
+        let replaced = place.existing.map(|entry| self.namespace.file_at(entry));
+        replaced.into_iter().chain([old.id]).for_each(|from| self.inherit_class(from, id));
+        self.classes.inherit_stored(old.id, id);
+        self.raise_goals(id, &extents, events);
+        id
+    }
+
+    fn note_like(&mut self, old: &Seen<'_>, id: FileId) {
+        for (name, value) in old.notes() {
+            self.namespace.notes.insert(&[key(id.0), name].concat(), value);
+        }
+    }
+}

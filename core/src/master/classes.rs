@@ -1,0 +1,104 @@
+//! What the leader tells of storage classes: whether one can be, and how far files are from theirs.
+
+use alloc::format;
+
+use super::Master;
+use super::catalog::Wish;
+use super::chunks::grants::tier;
+use crate::error::MasterError;
+use crate::id::FileId;
+use crate::message::{ClassProgress, Identity, MasterReply, MasterRequest, Medium, StorageClass};
+use crate::time::Time;
+
+/// Replicas of what is in memory alone: it need not last.
+pub(super) const SCRATCH_REPLICAS: u8 = 2;
+
+/// Names and chunks that are looked at for one page.
+const LOOKS: usize = 2_000;
+
+impl Master {
+    /// Refuses a class with more replicas than there are chunkservers. The cluster's own default is its operator's affair.
+    pub(super) fn check_replicas(&self, now: Time, body: &MasterRequest) -> Result<(), MasterError> {
+        let replicas = match body {
+            MasterRequest::SetClass { class: Some(StorageClass::Scratch), replicas: 0, .. } => {
+                SCRATCH_REPLICAS
+            }
+            MasterRequest::SetClass { class: Some(_), replicas, .. } => *replicas,
+            _ => return Ok(()),
+        };
+        let possible =
+            self.server_statuses(now).iter().filter(|server| server.live && !server.draining).count();
+        if usize::from(replicas) <= possible {
+            return Ok(());
+        }
+        Err(MasterError::InvalidArgument(format!(
+            "{replicas} replicas need as many chunkservers; at most {possible} are possible now: choose fewer, or start more chunkservers"
+        )))
+    }
+
+    /// [`MasterRequest::CheckClass`].
+    pub(super) fn class_progress(
+        &mut self,
+        now: Time,
+        identity: &Identity,
+        path: &str,
+        after: Option<FileId>,
+    ) -> Result<MasterReply, MasterError> {
+        let top = self.catalog.found_at(identity, path)?;
+        if self.awaits_reports(now) {
+            return Err(self.awaiting_reports());
+        }
+        // If the last one has gone meanwhile, nobody knows what came after it.
+        let mut next = match after.filter(|after| self.catalog.is_below(*after, top)) {
+            Some(after) => self.catalog.next_below(top, after),
+            None => Some(top),
+        };
+        let (mut progress, mut looks) = (ClassProgress::default(), 0);
+        while let Some(name) = next {
+            looks += 1 + self.count_file(self.catalog.file_behind(name), &mut progress);
+            next = self.catalog.next_below(top, name);
+            if looks >= LOOKS {
+                progress.next = next.map(|_| name);
+                break;
+            }
+        }
+        Ok(MasterReply::ClassProgress(progress))
+    }
+
+    /// Returns how many chunks it has.
+    fn count_file(&mut self, file: FileId, progress: &mut ClassProgress) -> usize {
+        if self.catalog.tail(file).is_some_and(|(chunk, ..)| self.must_leave_memory(file, chunk)) {
+            progress.pending += 1;
+            progress.in_memory += 1;
+        }
+        let wishes = self.catalog.wishes_of(file);
+        let mut is_due = false;
+        for Wish { id, chunk, asked, goal } in wishes.iter().filter(|wish| wish.chunk.open().is_none()) {
+            let (locations, expected) = (&self.chunks.locations, self.expected(*id));
+            if !locations.is_readable(*id, expected) {
+                progress.missing += 1;
+                continue;
+            }
+            let is_held = asked != goal && self.chunks.walk.is_held(*id);
+            // Of one that is used in parts nobody knows yet what other files need.
+            let changes = *goal != chunk.keeping() || asked != goal && !is_held && !chunk.in_parts;
+            let (good, replicas) = (locations.good(*id, expected), locations.replicas(*id, expected));
+            let mut media = replicas.iter().map(|(_, replica)| locations.medium(replica));
+            let is_fleeting = chunk.class == StorageClass::Scratch
+                || good <= goal.replicas / 2
+                    && !locations.memory_must_do()
+                    && media.clone().any(|m| m == Some(Medium::Ram));
+            let in_memory = is_fleeting && goal.class != StorageClass::Scratch;
+            let moves = self.moves_to_media() && media.any(|m| tier(m, goal.class, false) != Some(0));
+            is_due |= changes;
+            progress.pending +=
+                u64::from(changes || moves || good < goal.replicas || locations.standing().is_crowded(*id));
+            progress.in_memory += u64::from(in_memory);
+            progress.held += u64::from(is_held);
+        }
+        if is_due {
+            self.chunks.walk.hurry(file);
+        }
+        wishes.len()
+    }
+}
