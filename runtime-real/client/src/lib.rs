@@ -36,6 +36,7 @@ mod namespace;
 #[cfg(feature = "object_store")]
 pub mod object_store;
 mod reader;
+mod snapshots;
 mod whole;
 mod writer;
 
@@ -50,9 +51,10 @@ pub use cairn_core::error::{ClientError, MasterError};
 pub use cairn_core::id::Durability;
 pub use cairn_core::id::{Address, ChunkId, FileId, ServerId, TrashId, UploadId};
 pub use cairn_core::message::{
-    Backlog, Chore, ChunkUser, ChunkUsers, ClassStatus, ClusterStatus, FileKind, FileStatus, Finding,
-    Identity, Keeping, MasterReply, MasterRequest, MemberStatus, Replaces, Schedule, ScheduleStatus,
-    SnapshotStatus, StorageClass, Stray, TrashEntry, UserKind,
+    Backlog, Chore, ChunkUser, ChunkUsers, ClassProgress, ClassStatus, ClusterStatus, Difference,
+    DifferenceKind, FileKind, FileStatus, Finding, Identity, Keeping, MasterReply, MasterRequest,
+    MemberStatus, Period, PeriodKind, Replaces, Schedule, ScheduleStatus, SnapshotStatus, StorageClass,
+    Stray, TrashEntry, UserKind,
 };
 pub use cairn_core::time::UnixMs;
 pub use cairn_settings::{ClientOptions, ConfigError};
@@ -62,6 +64,7 @@ pub use follower::FileFollower;
 pub use identity::current as current_identity;
 pub use namespace::{FsckScan, Listing, TrashListing};
 pub use reader::FileReader;
+pub use snapshots::{BorrowedSnapshot, Differences};
 pub use writer::{CreateFile, FileWriter};
 
 /// What client operations return.

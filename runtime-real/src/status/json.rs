@@ -57,6 +57,7 @@ pub fn cluster_json(status: &ClusterStatus) -> Value {
         "snapshots": status.snapshots, "snapshot_bytes": status.snapshot_bytes,
         "snapshot_trouble": status.snapshot_trouble,
         "backlog": status.backlog.iter().map(backlog_json).collect::<Vec<_>>(),
+        "snapshot_trouble_since_ms": status.snapshot_trouble_since.map(|at| at.0), "few_racks": status.few_racks,
     })
 }
 
