@@ -454,6 +454,17 @@ pub struct SnapshotStatus {
     /// Bytes on disks that would be free without it.
     #[prost(uint64, tag = "5")]
     pub frees: u64,
+    /// For which a schedule made it.
+    #[prost(message, optional, tag = "6")]
+    pub period: ::core::option::Option<Period>,
+}
+/// An hour, day or week, counted from 1970 on.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Period {
+    #[prost(enumeration = "PeriodKind", tag = "1")]
+    pub kind: i32,
+    #[prost(uint64, tag = "2")]
+    pub number: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Snapshots {
@@ -562,6 +573,121 @@ pub struct WeighSnapshotsRequest {
     pub path: ::prost::alloc::string::String,
     #[prost(string, repeated, tag = "3")]
     pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// The directory becomes what it was, in one step.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoreSnapshotRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+    #[prost(string, tag = "2")]
+    pub path: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub name: ::prost::alloc::string::String,
+    /// What it is now becomes a snapshot of this name.
+    #[prost(string, tag = "4")]
+    pub keep_as: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RenameSnapshotRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+    #[prost(string, tag = "2")]
+    pub path: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub from: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub to: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DiffSnapshotsRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+    #[prost(string, tag = "2")]
+    pub path: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub from: ::prost::alloc::string::String,
+    /// Without it: how the directory is when the first page is asked for.
+    #[prost(string, optional, tag = "4")]
+    pub to: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(message, optional, tag = "5")]
+    pub after: ::core::option::Option<DiffPlace>,
+}
+/// How far somebody has read a comparison.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DiffPlace {
+    #[prost(uint64, tag = "1")]
+    pub diff: u64,
+    #[prost(uint64, tag = "2")]
+    pub line: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Difference {
+    #[prost(enumeration = "DifferenceKind", tag = "1")]
+    pub kind: i32,
+    /// From the directory on.
+    #[prost(string, tag = "2")]
+    pub path: ::prost::alloc::string::String,
+    /// Of what was moved.
+    #[prost(string, optional, tag = "3")]
+    pub from: ::core::option::Option<::prost::alloc::string::String>,
+}
+/// A page may be empty although more follow.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Differences {
+    #[prost(message, repeated, tag = "1")]
+    pub differences: ::prost::alloc::vec::Vec<Difference>,
+    #[prost(message, optional, tag = "2")]
+    pub next: ::core::option::Option<DiffPlace>,
+}
+/// A directory goes to the trash, and the snapshots of it and below it for good: all or nothing.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteWithSnapshotsRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+    #[prost(string, tag = "2")]
+    pub path: ::prost::alloc::string::String,
+    #[prost(bool, tag = "3")]
+    pub recursive: bool,
+    /// Only refuse what would be refused.
+    #[prost(bool, tag = "4")]
+    pub dry_run: bool,
+}
+/// A snapshot that goes when a pack ends, and with it what is at `copy` then.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BorrowSnapshotRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+    #[prost(string, tag = "2")]
+    pub path: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "4")]
+    pub pack: u64,
+    #[prost(string, tag = "5")]
+    pub copy: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckClassRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+    #[prost(string, tag = "2")]
+    pub path: ::prost::alloc::string::String,
+    #[prost(uint64, optional, tag = "3")]
+    pub after: ::core::option::Option<u64>,
+}
+/// Chunks of some files, by how they stand against their class.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ClassProgress {
+    #[prost(uint64, tag = "1")]
+    pub pending: u64,
+    #[prost(uint64, tag = "2")]
+    pub in_memory: u64,
+    #[prost(uint64, tag = "3")]
+    pub missing: u64,
+    #[prost(uint64, tag = "4")]
+    pub held: u64,
+    #[prost(uint64, optional, tag = "5")]
+    pub next: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListPartsRequest {
@@ -1389,6 +1515,96 @@ pub mod weigh_snapshots_reply {
     pub enum Outcome {
         #[prost(message, tag = "1")]
         Weight(super::Weight),
+        #[prost(message, tag = "15")]
+        Error(super::MasterError),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoreSnapshotReply {
+    #[prost(oneof = "restore_snapshot_reply::Outcome", tags = "1, 15")]
+    pub outcome: ::core::option::Option<restore_snapshot_reply::Outcome>,
+}
+/// Nested message and enum types in `RestoreSnapshotReply`.
+pub mod restore_snapshot_reply {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Outcome {
+        #[prost(message, tag = "1")]
+        Done(super::Empty),
+        #[prost(message, tag = "15")]
+        Error(super::MasterError),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RenameSnapshotReply {
+    #[prost(oneof = "rename_snapshot_reply::Outcome", tags = "1, 15")]
+    pub outcome: ::core::option::Option<rename_snapshot_reply::Outcome>,
+}
+/// Nested message and enum types in `RenameSnapshotReply`.
+pub mod rename_snapshot_reply {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Outcome {
+        #[prost(message, tag = "1")]
+        Done(super::Empty),
+        #[prost(message, tag = "15")]
+        Error(super::MasterError),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DiffSnapshotsReply {
+    #[prost(oneof = "diff_snapshots_reply::Outcome", tags = "1, 15")]
+    pub outcome: ::core::option::Option<diff_snapshots_reply::Outcome>,
+}
+/// Nested message and enum types in `DiffSnapshotsReply`.
+pub mod diff_snapshots_reply {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Outcome {
+        #[prost(message, tag = "1")]
+        Differences(super::Differences),
+        #[prost(message, tag = "15")]
+        Error(super::MasterError),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteWithSnapshotsReply {
+    #[prost(oneof = "delete_with_snapshots_reply::Outcome", tags = "1, 15")]
+    pub outcome: ::core::option::Option<delete_with_snapshots_reply::Outcome>,
+}
+/// Nested message and enum types in `DeleteWithSnapshotsReply`.
+pub mod delete_with_snapshots_reply {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Outcome {
+        #[prost(uint64, tag = "1")]
+        Trashed(u64),
+        #[prost(message, tag = "15")]
+        Error(super::MasterError),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BorrowSnapshotReply {
+    #[prost(oneof = "borrow_snapshot_reply::Outcome", tags = "1, 15")]
+    pub outcome: ::core::option::Option<borrow_snapshot_reply::Outcome>,
+}
+/// Nested message and enum types in `BorrowSnapshotReply`.
+pub mod borrow_snapshot_reply {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Outcome {
+        #[prost(message, tag = "1")]
+        Done(super::Empty),
+        #[prost(message, tag = "15")]
+        Error(super::MasterError),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckClassReply {
+    #[prost(oneof = "check_class_reply::Outcome", tags = "1, 15")]
+    pub outcome: ::core::option::Option<check_class_reply::Outcome>,
+}
+/// Nested message and enum types in `CheckClassReply`.
+pub mod check_class_reply {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Outcome {
+        #[prost(message, tag = "1")]
+        ClassProgress(super::ClassProgress),
         #[prost(message, tag = "15")]
         Error(super::MasterError),
     }
@@ -2371,6 +2587,11 @@ pub struct ClusterStatus {
     /// Why one that is due by itself can't be made.
     #[prost(string, optional, tag = "37")]
     pub snapshot_trouble: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(uint64, optional, tag = "38")]
+    pub snapshot_trouble_since: ::core::option::Option<u64>,
+    /// Chunks that are in fewer racks than they could be.
+    #[prost(uint64, tag = "39")]
+    pub few_racks: u64,
 }
 /// Who is let in.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2628,6 +2849,9 @@ pub struct Finding {
     pub goal: u32,
     #[prost(enumeration = "StorageClass", optional, tag = "6")]
     pub class: ::core::option::Option<i32>,
+    /// Of a chunk that has all its replicas, in too few racks: in how many more it could be.
+    #[prost(uint32, tag = "7")]
+    pub lacks_racks: u32,
 }
 /// What a replica's promises hang on.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3036,7 +3260,7 @@ pub struct TokenKey {
 pub struct MasterRequest {
     #[prost(
         oneof = "master_request::Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 80, 81, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 55, 56, 54, 61, 62, 63, 60, 66, 70"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 80, 81, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 55, 56, 54, 61, 62, 63, 60, 66, 70, 71, 72, 73, 74, 75, 76"
     )]
     pub body: ::core::option::Option<master_request::Body>,
 }
@@ -3172,6 +3396,18 @@ pub mod master_request {
         FindUsers(super::FindUsersRequest),
         #[prost(message, tag = "70")]
         WeighSnapshots(super::WeighSnapshotsRequest),
+        #[prost(message, tag = "71")]
+        RestoreSnapshot(super::RestoreSnapshotRequest),
+        #[prost(message, tag = "72")]
+        RenameSnapshot(super::RenameSnapshotRequest),
+        #[prost(message, tag = "73")]
+        DiffSnapshots(super::DiffSnapshotsRequest),
+        #[prost(message, tag = "74")]
+        DeleteWithSnapshots(super::DeleteWithSnapshotsRequest),
+        #[prost(message, tag = "75")]
+        BorrowSnapshot(super::BorrowSnapshotRequest),
+        #[prost(message, tag = "76")]
+        CheckClass(super::CheckClassRequest),
     }
 }
 /// Any reply without an error.
@@ -3179,7 +3415,7 @@ pub mod master_request {
 pub struct MasterReply {
     #[prost(
         oneof = "master_reply::Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 30, 32"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 30, 32, 33, 34"
     )]
     pub body: ::core::option::Option<master_reply::Body>,
 }
@@ -3245,6 +3481,10 @@ pub mod master_reply {
         Users(super::Users),
         #[prost(message, tag = "32")]
         Weight(super::Weight),
+        #[prost(message, tag = "33")]
+        Differences(super::Differences),
+        #[prost(message, tag = "34")]
+        ClassProgress(super::ClassProgress),
     }
 }
 /// Any message of the control plane, as one value.
@@ -3284,6 +3524,38 @@ pub mod envelope {
         ToServer(super::ToServer),
         #[prost(bytes, tag = "5")]
         Masters(::prost::alloc::vec::Vec<u8>),
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum PeriodKind {
+    Unspecified = 0,
+    Hourly = 1,
+    Daily = 2,
+    Weekly = 3,
+}
+impl PeriodKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "PERIOD_KIND_UNSPECIFIED",
+            Self::Hourly => "PERIOD_KIND_HOURLY",
+            Self::Daily => "PERIOD_KIND_DAILY",
+            Self::Weekly => "PERIOD_KIND_WEEKLY",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "PERIOD_KIND_UNSPECIFIED" => Some(Self::Unspecified),
+            "PERIOD_KIND_HOURLY" => Some(Self::Hourly),
+            "PERIOD_KIND_DAILY" => Some(Self::Daily),
+            "PERIOD_KIND_WEEKLY" => Some(Self::Weekly),
+            _ => None,
+        }
     }
 }
 /// What the replicas of files are on.
@@ -3345,6 +3617,41 @@ impl LockKind {
             "LOCK_KIND_FREE" => Some(Self::Free),
             "LOCK_KIND_SHARED" => Some(Self::Shared),
             "LOCK_KIND_EXCLUSIVE" => Some(Self::Exclusive),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum DifferenceKind {
+    Unspecified = 0,
+    Made = 1,
+    Changed = 2,
+    Moved = 3,
+    Deleted = 4,
+}
+impl DifferenceKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "DIFFERENCE_KIND_UNSPECIFIED",
+            Self::Made => "DIFFERENCE_KIND_MADE",
+            Self::Changed => "DIFFERENCE_KIND_CHANGED",
+            Self::Moved => "DIFFERENCE_KIND_MOVED",
+            Self::Deleted => "DIFFERENCE_KIND_DELETED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "DIFFERENCE_KIND_UNSPECIFIED" => Some(Self::Unspecified),
+            "DIFFERENCE_KIND_MADE" => Some(Self::Made),
+            "DIFFERENCE_KIND_CHANGED" => Some(Self::Changed),
+            "DIFFERENCE_KIND_MOVED" => Some(Self::Moved),
+            "DIFFERENCE_KIND_DELETED" => Some(Self::Deleted),
             _ => None,
         }
     }

@@ -19,7 +19,7 @@ pub const MAX_REPLICATION: u8 = 8;
 pub const MAX_NAME_BYTES: usize = 255;
 /// The longest path in bytes.
 pub const MAX_PATH_BYTES: usize = 4096;
-/// The most parts of a file that is changed: a record of the log may have to go through all of them.
+/// The parts that a file which is changed may have however short it is: a record of the log may have to go through all of them.
 pub const MAX_PARTS: u64 = 1_000_000;
 /// The most that a program can note with a file, in bytes.
 pub const MAX_NOTES_BYTES: usize = 8 * 1024;

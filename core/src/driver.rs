@@ -23,7 +23,6 @@ pub trait Environment<M: Machine> {
 
 /// What the mailbox yields.
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "nearly all are inputs")]
 pub enum Next<Q> {
     /// An input.
     Input(Input<Q>),

@@ -6,7 +6,7 @@ use anyhow::Result;
 use runtime_real::client::Cluster;
 
 use super::join;
-use crate::args::{CLUSTER, ClassCommand, Command, without_slash};
+use crate::args::{CLUSTER, ClassCommand, Command, SnapshotCommand, without_slash};
 
 /// Whether the last name of a path is followed, too.
 #[derive(Clone, Copy, PartialEq)]
@@ -49,6 +49,15 @@ fn named(command: &mut Command) -> Vec<(&mut String, Last)> {
         Command::Tail(args) => vec![(&mut args.path, Kept)],
         Command::Mkdir(args) => all(&mut args.paths.all, if args.parents { Followed } else { Kept }),
         Command::Touch(args) => all(&mut args.paths.all, Followed),
+        Command::Snapshot(command) => match command {
+            SnapshotCommand::List { path } => all(path.as_mut_slice(), Followed),
+            SnapshotCommand::Create { path, .. }
+            | SnapshotCommand::Delete { path, .. }
+            | SnapshotCommand::Restore { path, .. }
+            | SnapshotCommand::Rename { path, .. }
+            | SnapshotCommand::Diff { path, .. }
+            | SnapshotCommand::Keep { path, .. } => vec![(path, Followed)],
+        },
         command => {
             let is_followed = matches!(
                 command,

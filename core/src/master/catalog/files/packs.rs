@@ -30,8 +30,7 @@ use crate::time::UnixMs;
 
 /// Extents that one command adds at the most. Before [`levels::JOINED`] no changed file had more.
 const MAX_EXTENTS: u64 = 200_000;
-/// Extents of a file that is changed: so many, and one for each so many bytes. That is twice as many as gathering leaves.
-const MOST_EXTENTS: u64 = 1_000_000;
+/// A file that is changed may have [`MAX_PARTS`] extents, and one for each so many bytes. That is twice as many as gathering leaves.
 const BYTES_AN_EXTENT: u64 = 4_096;
 /// A writer's time that is further from the master's is not believed: whoever may write could hide a change behind it.
 const SKEW_MS: u64 = 3_600_000;
@@ -210,7 +209,7 @@ impl Catalog {
                 Edit::Move { .. } => self.move_part(plan, edit, &mut moved, events),
                 Edit::Stamp { file, modified } => {
                     let modified = if modified.0.abs_diff(at.0) <= SKEW_MS { *modified } else { at };
-                    self.stamp(plan.identity, *file, modified, changed.get(file).copied())
+                    self.set_written(plan.identity, *file, modified, changed.get(file).copied())
                 }
                 _ => self.edit_file(plan, edit, at, &mut room, events),
             };
@@ -425,7 +424,7 @@ impl Catalog {
     }
 
     /// A file was written at this time. `changed`: when anything about it was changed before this record, which may be later.
-    fn stamp(
+    fn set_written(
         &mut self,
         identity: &Identity,
         id: FileId,
@@ -449,7 +448,7 @@ impl Catalog {
         more: u64,
     ) -> Result<(), MasterError> {
         let extents = u64::from(file.extents) + more;
-        let by_length = (MOST_EXTENTS + file.length / BYTES_AN_EXTENT).min(u64::from(u32::MAX / 2));
+        let by_length = (MAX_PARTS + file.length / BYTES_AN_EXTENT).min(u64::from(u32::MAX / 2));
         let most = if self.joins_parts() { by_length } else { MAX_EXTENTS };
         if extents <= most {
             return Ok(());
