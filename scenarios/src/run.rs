@@ -240,6 +240,10 @@ async fn story(world: World, plan: Plan, violations: Violations, watch: impl FnO
         drop_snapshots(&cluster, &mut all_files, &violations).await;
     }
     snapshots::check(&cluster, &plan, &made, are_dropped, &violations).await;
+    if cluster.master(|master| master.catalog().has_classes()) == Some(true) {
+        // What those had follows its class only now.
+        convergence::check(&cluster, &violations).await;
+    }
     cleaned::check(&cluster, &violations).await;
     figures.records = logs::check(&cluster, &ledger, &violations).await;
     identical::check(&cluster, &violations);

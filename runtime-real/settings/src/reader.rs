@@ -236,7 +236,9 @@ impl<'de> Deserializer<'de> for Value<'_> {
     }
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Fault> {
-        visitor.visit_seq(SeqDeserializer::new(self.list()?.into_iter()))
+        // Entries are read as plain words, which know neither their key nor their line.
+        let entries = SeqDeserializer::new(self.list()?.into_iter());
+        visitor.visit_seq(entries).map_err(|fault: Fault| self.refuse(fault))
     }
 
     fn deserialize_enum<V: Visitor<'de>>(

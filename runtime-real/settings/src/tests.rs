@@ -191,6 +191,14 @@ fn durability_is_written_as_the_flag_is_and_as_it_was() {
 
 /// All that is refused, with what is said: no word of the parser's or of Rust's.
 #[test]
+fn a_wrong_word_in_a_list_is_told_with_its_line() {
+    for media in ["nvme", "[hdd, nvme]"] {
+        let said = read::<ChunkserverOptions>(&format!("rack: r\nmedia: {media}\n")).unwrap_err();
+        assert!(said.starts_with("f.yaml: line 2: media: ") && said.contains("`ssd`"), "{said}");
+    }
+}
+
+#[test]
 fn refusals() {
     let mut all = String::new();
     for text in [

@@ -55,6 +55,8 @@ pub(super) async fn check(cluster: &Cluster, plan: &Plan, violations: &Violation
 async fn follow(cluster: &Cluster) -> Result<(), String> {
     let client = &cluster.clients[0];
     let old = list(client).await?;
+    // The same one may have been there, and have given up what it made in a full cluster.
+    keep(client, Schedule::default()).await?;
     keep(client, KEPT).await?;
     for hour in 0..HOURS {
         set_clocks(cluster, hour as i64);

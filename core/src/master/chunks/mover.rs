@@ -172,9 +172,10 @@ impl Master {
             (self.rack_of(r.server).map(|rack| spread.crowd(rack)), !self.is_resting(now, r.server))
         };
         let Some(from) = holders.iter().max_by_key(crowd) else { return };
-        if let Some(to) = placement::choose(&candidates, 1, &racks, &mut self.rng).first() {
+        if let Some(to) = placement::choose(&candidates, 1, &racks, &mut self.rng).first()
+            && self.begin_move(now, sealed, from, (to.server, to.volume), fx)
+        {
             reached!("mover.rack");
-            self.begin_move(now, sealed, from, (to.server, to.volume), fx);
         }
     }
 

@@ -65,9 +65,12 @@ impl Catalog {
     }
 
     pub(in crate::master::catalog) fn commit_schedule(&mut self, directory: FileId, schedule: Schedule) {
-        match schedule == Schedule::default() {
-            true => self.snapshots.erase(directory),
-            false => drop(self.snapshots.schedules.insert(directory, schedule)),
+        // Another schedule begins anew: it makes what the last one has deleted.
+        if self.snapshots.schedules.get(&directory) != Some(&schedule) {
+            self.snapshots.erase(directory);
+        }
+        if schedule != Schedule::default() {
+            self.snapshots.schedules.insert(directory, schedule);
         }
     }
 

@@ -174,6 +174,17 @@ fn what_somebody_deleted_or_renamed_is_the_schedules_no_more() {
 }
 
 #[test]
+fn a_kind_that_is_kept_again_is_made_again() {
+    let mut story = Story::scheduled(Schedule { hourly: 1, daily: 1, weekly: 0 });
+    for (daily, count) in [(0, 1), (1, 2)] {
+        let schedule = Schedule { hourly: 1, daily, weekly: 0 };
+        story.ok(Change::KeepSnapshots { identity: who("ann"), path: "/d".into(), schedule });
+        story.keep_schedules();
+        assert_eq!(story.made().len(), count);
+    }
+}
+
+#[test]
 fn those_of_an_earlier_level_are_counted_on() {
     let mut story = Story::new();
     story.ok(Change::Raise { level: crate::master::levels::MOUNTS, clients: 10 });
