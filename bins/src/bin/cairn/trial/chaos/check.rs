@@ -18,7 +18,7 @@ use workload::violation::Violations;
 
 use super::cluster::Processes;
 use super::damage::files_below;
-use super::users::User;
+use super::people::users::User;
 
 /// How long a cluster may take to become whole: expiry of uploads, death, repair, and scrubbing of everything.
 pub(super) const WHOLE_WITHIN: Duration = Duration::from_secs(120);

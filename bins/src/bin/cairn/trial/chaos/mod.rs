@@ -8,24 +8,19 @@ mod check;
 mod cluster;
 mod copies;
 mod damage;
-mod editors;
 mod enclosure;
 mod histories;
-mod hoard;
 mod log;
-mod meeting;
-mod mounts;
 mod network;
 mod party;
+mod people;
 mod plan;
 mod report;
 mod sockets;
 mod strike;
 mod switch;
-mod users;
 mod volume;
 mod wires;
-mod writers;
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -41,22 +36,22 @@ use workload::violation::Violations;
 use self::arena::Arena;
 use self::cluster::Processes;
 use self::copies::Copies;
-use self::editors::{Desk, EDITORS, Editors};
 use self::enclosure::Enclosure;
 pub(crate) use self::enclosure::{NetworkArg, Told};
-use self::hoard::Hoard;
 use self::log::Log;
-use self::meeting::{Meeting, Record};
-use self::mounts::{Hosts, Work};
 use self::party::Party;
+use self::people::editors::{Desk, EDITORS, Editors};
+use self::people::hoard::Hoard;
+use self::people::meeting::{Meeting, Record};
+use self::people::mounts::{Hosts, Work};
+use self::people::users::{Crowd, USERS, User};
+use self::people::writers::{Logs, WRITERS, Writers};
 pub(crate) use self::plan::Kind;
 use self::plan::Stage;
 use self::report::Report;
 use self::strike::Striker;
 use self::switch::Switch;
-use self::users::{Crowd, USERS, User};
 use self::wires::Wires;
-use self::writers::{Logs, WRITERS, Writers};
 use crate::args::ChaosArgs;
 use crate::output::Output;
 
@@ -186,7 +181,7 @@ async fn story(
     let mut storm = Storm {
         args,
         stage,
-        habits: users::habits(args.seed, args.chunkservers, restores),
+        habits: people::users::habits(args.seed, args.chunkservers, restores),
         striker: Striker::new(args.seed, small.as_deref(), &disks, copies),
         hoard: if args.fill_up { Some(Hoard::new(cluster.entry(), args.seed).await?) } else { None },
         users: Vec::new(),

@@ -6,10 +6,10 @@ use serde_json::{Value, json};
 use workload::violation::Violation;
 
 use super::check::Checked;
-use super::editors::Edits;
 use super::log::Log;
-use super::users::Figures;
-use super::writers::Records;
+use super::people::editors::Edits;
+use super::people::users::Figures;
+use super::people::writers::Records;
 use crate::output;
 
 /// Bytes shown of one violation: those of the model list everything that might be.

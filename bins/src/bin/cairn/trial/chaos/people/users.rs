@@ -14,23 +14,23 @@ use workload::operation::{Operation, Outcome, Storage};
 use workload::perform::perform;
 use workload::violation::Violations;
 
-use super::cluster::client;
+use crate::trial::chaos::cluster::client;
 use crate::trial::closed::Entry;
 
 /// Users at once.
-pub(super) const USERS: usize = 4;
+pub(in crate::trial::chaos) const USERS: usize = 4;
 /// How long an operation may go on after everything is well again.
 const END_WITHIN: Duration = Duration::from_secs(60);
 
 /// How operations ended.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Figures {
-    pub(super) done: u64,
-    pub(super) refused: u64,
-    pub(super) failed: u64,
-    pub(super) unknown: u64,
-    pub(super) stored_bytes: u64,
-    pub(super) read_bytes: u64,
+pub(in crate::trial::chaos) struct Figures {
+    pub(in crate::trial::chaos) done: u64,
+    pub(in crate::trial::chaos) refused: u64,
+    pub(in crate::trial::chaos) failed: u64,
+    pub(in crate::trial::chaos) unknown: u64,
+    pub(in crate::trial::chaos) stored_bytes: u64,
+    pub(in crate::trial::chaos) read_bytes: u64,
 }
 
 impl Figures {
@@ -51,7 +51,7 @@ impl Figures {
         }
     }
 
-    pub(super) fn add(&mut self, other: Figures) {
+    pub(in crate::trial::chaos) fn add(&mut self, other: Figures) {
         self.done += other.done;
         self.refused += other.refused;
         self.failed += other.failed;
@@ -62,14 +62,14 @@ impl Figures {
 }
 
 /// What a user may have, and what is known of it.
-pub(super) struct User {
+pub(in crate::trial::chaos) struct User {
     /// Unique in a run: names the user's directory.
-    pub(super) number: usize,
-    pub(super) model: Model,
+    pub(in crate::trial::chaos) number: usize,
+    pub(in crate::trial::chaos) model: Model,
 }
 
 /// How users behave in a run, drawn from its seed.
-pub(super) fn habits(seed: u64, servers: u16, restores: bool) -> Habits {
+pub(in crate::trial::chaos) fn habits(seed: u64, servers: u16, restores: bool) -> Habits {
     let mut rng = Rng::stream(seed, "habits");
     let storages = (0..3)
         .map(|_| {
@@ -91,7 +91,7 @@ pub(super) fn habits(seed: u64, servers: u16, restores: bool) -> Habits {
 }
 
 /// Users at work. Dropped, they end in the middle of what they do.
-pub(super) struct Crowd {
+pub(in crate::trial::chaos) struct Crowd {
     tasks: JoinSet<(User, Figures)>,
     killed: Vec<Arc<Notify>>,
     stop: watch::Sender<bool>,
@@ -99,7 +99,7 @@ pub(super) struct Crowd {
 
 impl Crowd {
     /// Sends the users of round number `round` to the master at `address`.
-    pub(super) fn start(
+    pub(in crate::trial::chaos) fn start(
         entry: &Entry,
         seed: u64,
         round: usize,
@@ -125,12 +125,12 @@ impl Crowd {
     }
 
     /// The client process of each user ends when this is notified; the user then takes a new one.
-    pub(super) fn killers(&self) -> &[Arc<Notify>] {
+    pub(in crate::trial::chaos) fn killers(&self) -> &[Arc<Notify>] {
         &self.killed
     }
 
     /// Lets everybody end what they are doing. Their clients go with them, so that nothing is asked for any more.
-    pub(super) async fn stop(mut self, violations: &Violations) -> (Vec<User>, Figures) {
+    pub(in crate::trial::chaos) async fn stop(mut self, violations: &Violations) -> (Vec<User>, Figures) {
         // Nobody may be left to listen.
         let _ = self.stop.send(true);
         let mut figures = Figures::default();
@@ -145,7 +145,10 @@ impl Crowd {
 }
 
 /// What users come back with who were told to end, and must be able to.
-pub(super) async fn all_ended<T: 'static>(users: &mut JoinSet<T>, violations: &Violations) -> Vec<T> {
+pub(in crate::trial::chaos) async fn all_ended<T: 'static>(
+    users: &mut JoinSet<T>,
+    violations: &Violations,
+) -> Vec<T> {
     let mut results = Vec::new();
     let all = async {
         while let Some(ended) = users.join_next().await {
@@ -163,7 +166,7 @@ pub(super) async fn all_ended<T: 'static>(users: &mut JoinSet<T>, violations: &V
 }
 
 /// Waits before a step. Whether the storm, or its task, is over meanwhile.
-pub(super) async fn is_over(stopped: &mut watch::Receiver<bool>, pause_ms: u64) -> bool {
+pub(in crate::trial::chaos) async fn is_over(stopped: &mut watch::Receiver<bool>, pause_ms: u64) -> bool {
     let pause = Duration::from_millis(pause_ms);
     tokio::time::timeout(pause, stopped.wait_for(|stop| *stop)).await.is_ok()
 }
@@ -208,7 +211,11 @@ impl Life {
 }
 
 /// `None` if the client's process ended first.
-pub(super) async fn attempt(client: &Cluster, operation: &Operation, killed: &Notify) -> Option<Outcome> {
+pub(in crate::trial::chaos) async fn attempt(
+    client: &Cluster,
+    operation: &Operation,
+    killed: &Notify,
+) -> Option<Outcome> {
     tokio::select! {
         biased;
         () = killed.notified() => None,

@@ -17,15 +17,15 @@ use workload::perform::perform;
 use workload::shared::{ROOT, Sharing, looks, names, steps};
 use workload::violation::Violations;
 
-use super::cluster::client;
 use super::users::{USERS, all_ended, is_over};
+use crate::trial::chaos::cluster::client;
 use crate::trial::closed::Entry;
 
 /// How many meet.
 const GUESTS: usize = 3;
 
 /// Users at work on the same names.
-pub(super) struct Meeting {
+pub(in crate::trial::chaos) struct Meeting {
     guests: JoinSet<()>,
     stop: watch::Sender<bool>,
     record: Record,
@@ -33,7 +33,7 @@ pub(super) struct Meeting {
 
 /// What was asked and answered, to be judged when all is well again.
 #[derive(Clone)]
-pub(super) struct Record {
+pub(in crate::trial::chaos) struct Record {
     recorder: Recorder,
     names: Vec<String>,
     began: Instant,
@@ -49,7 +49,7 @@ impl Record {
     }
 
     /// Looks at every name as a last guest would, and judges all that was seen; leaves nothing behind. How many calls were put in order.
-    pub(super) async fn judge(self, client: &Cluster, violations: &Violations) -> usize {
+    pub(in crate::trial::chaos) async fn judge(self, client: &Cluster, violations: &Violations) -> usize {
         for look in looks(&self.names) {
             self.note(client, "judge", &look).await;
         }
@@ -68,7 +68,7 @@ impl Record {
 
 impl Meeting {
     /// Makes the directory, which must not be there, and sends the guests of round number `round` to the master at `address`.
-    pub(super) async fn start(
+    pub(in crate::trial::chaos) async fn start(
         entry: &Entry,
         seed: u64,
         round: usize,
@@ -112,7 +112,7 @@ impl Meeting {
     }
 
     /// Lets everybody end what they are doing.
-    pub(super) async fn stop(mut self, violations: &Violations) -> Record {
+    pub(in crate::trial::chaos) async fn stop(mut self, violations: &Violations) -> Record {
         // Nobody may be left to listen.
         let _ = self.stop.send(true);
         all_ended(&mut self.guests, violations).await;

@@ -15,13 +15,13 @@ use workload::operation::{Operation, Outcome, Storage, is_definite};
 use workload::perform::perform;
 use workload::violation::Violations;
 
-use super::check::{self, Checked};
-use super::cluster::{Processes, client};
 use super::users::{all_ended, is_over};
+use crate::trial::chaos::check::{self, Checked};
+use crate::trial::chaos::cluster::{Processes, client};
 use crate::trial::closed::Entry;
 
 /// How many edit.
-pub(super) const EDITORS: usize = 2;
+pub(in crate::trial::chaos) const EDITORS: usize = 2;
 /// What its violations are called.
 const NAME: &str = "edits";
 /// A user goes on to another file after so many steps.
@@ -35,17 +35,17 @@ const MOST_ASKED: usize = 16;
 
 /// What became of changes.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Edits {
+pub(in crate::trial::chaos) struct Edits {
     /// Those that were synced.
-    pub(super) synced: u64,
+    pub(in crate::trial::chaos) synced: u64,
     /// Those that may be there, or not.
-    pub(super) doubtful: u64,
+    pub(in crate::trial::chaos) doubtful: u64,
     /// Files that were compared afterwards, over all checks.
-    pub(super) checked: u64,
+    pub(in crate::trial::chaos) checked: u64,
 }
 
 impl Edits {
-    pub(super) fn add(&mut self, other: Edits) {
+    pub(in crate::trial::chaos) fn add(&mut self, other: Edits) {
         self.synced += other.synced;
         self.doubtful += other.doubtful;
         self.checked += other.checked;
@@ -53,7 +53,7 @@ impl Edits {
 }
 
 /// Editors at work.
-pub(super) struct Editors {
+pub(in crate::trial::chaos) struct Editors {
     tasks: JoinSet<(Vec<Owned>, Edits)>,
     killed: Vec<Arc<Notify>>,
     stop: watch::Sender<bool>,
@@ -62,7 +62,7 @@ pub(super) struct Editors {
 
 impl Editors {
     /// Makes a directory for the editors of round number `round`, and sends them there.
-    pub(super) async fn start(
+    pub(in crate::trial::chaos) async fn start(
         entry: &Entry,
         seed: u64,
         round: usize,
@@ -100,12 +100,12 @@ impl Editors {
     }
 
     /// As of [`Crowd::killers`](super::users::Crowd::killers).
-    pub(super) fn killers(&self) -> &[Arc<Notify>] {
+    pub(in crate::trial::chaos) fn killers(&self) -> &[Arc<Notify>] {
         &self.killed
     }
 
     /// Lets everybody sync what they have written, and end.
-    pub(super) async fn stop(mut self, violations: &Violations) -> (Desk, Edits) {
+    pub(in crate::trial::chaos) async fn stop(mut self, violations: &Violations) -> (Desk, Edits) {
         // Nobody may be left to listen.
         let _ = self.stop.send(true);
         let (mut files, mut edits) = (Vec::new(), Edits::default());
@@ -356,14 +356,14 @@ impl Life {
 }
 
 /// The files of one round, and what is known of them.
-pub(super) struct Desk {
+pub(in crate::trial::chaos) struct Desk {
     dir: String,
     files: Vec<Owned>,
 }
 
 impl Desk {
     /// Reads all files, and compares every replica with them. To be called when everything else is whole.
-    pub(super) async fn check(
+    pub(in crate::trial::chaos) async fn check(
         &mut self,
         cluster: &Processes,
         start: Instant,
@@ -388,7 +388,7 @@ impl Desk {
     }
 
     /// Deletes them.
-    pub(super) async fn delete(self, client: &Cluster, violations: &Violations) {
+    pub(in crate::trial::chaos) async fn delete(self, client: &Cluster, violations: &Violations) {
         let outcome = perform(client, &Operation::Delete { path: self.dir, recursive: true }).await;
         if let Outcome::Failed(error) | Outcome::Unknown(error) = outcome {
             violations.add("progress", format!("changed files can't be deleted in peace: {error}"));

@@ -17,13 +17,13 @@ use workload::operation::{Operation, Outcome};
 use workload::perform::perform;
 use workload::violation::Violations;
 
-use super::check::{self, Checked};
-use super::cluster::{Processes, client};
 use super::users::{all_ended, attempt, is_over};
+use crate::trial::chaos::check::{self, Checked};
+use crate::trial::chaos::cluster::{Processes, client};
 use crate::trial::closed::Entry;
 
 /// How many append.
-pub(super) const WRITERS: usize = 3;
+pub(in crate::trial::chaos) const WRITERS: usize = 3;
 /// Within this time after healing a follower has read all that was acknowledged: it asks anew after 30 s at a server that tells nothing.
 const FOLLOWED_WITHIN: Duration = Duration::from_secs(40);
 /// How often a follower looks for a file that is not there yet, and how often it is asked how far it is.
@@ -31,15 +31,15 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// What became of records.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Records {
+pub(in crate::trial::chaos) struct Records {
     /// Those whose writers were told where they are.
-    pub(super) acknowledged: u64,
+    pub(in crate::trial::chaos) acknowledged: u64,
     /// Those that may be there once, or not at all.
-    pub(super) doubtful: u64,
+    pub(in crate::trial::chaos) doubtful: u64,
     /// Bytes that followers read.
-    pub(super) followed_bytes: u64,
+    pub(in crate::trial::chaos) followed_bytes: u64,
     /// Those that were found in the files afterwards, over all checks.
-    pub(super) found: u64,
+    pub(in crate::trial::chaos) found: u64,
 }
 
 impl Records {
@@ -51,7 +51,7 @@ impl Records {
         }
     }
 
-    pub(super) fn add(&mut self, other: Records) {
+    pub(in crate::trial::chaos) fn add(&mut self, other: Records) {
         self.acknowledged += other.acknowledged;
         self.doubtful += other.doubtful;
         self.followed_bytes += other.followed_bytes;
@@ -60,7 +60,7 @@ impl Records {
 }
 
 /// Writers and followers at work.
-pub(super) struct Writers {
+pub(in crate::trial::chaos) struct Writers {
     tasks: JoinSet<Records>,
     killed: Vec<Arc<Notify>>,
     followers: JoinSet<()>,
@@ -70,7 +70,7 @@ pub(super) struct Writers {
 
 impl Writers {
     /// Sends the writers of round number `round` to the master at `address`, and a follower for each of their files.
-    pub(super) fn start(
+    pub(in crate::trial::chaos) fn start(
         entry: &Entry,
         seed: u64,
         round: usize,
@@ -115,12 +115,12 @@ impl Writers {
     }
 
     /// As of [`Crowd::killers`](super::users::Crowd::killers).
-    pub(super) fn killers(&self) -> &[Arc<Notify>] {
+    pub(in crate::trial::chaos) fn killers(&self) -> &[Arc<Notify>] {
         &self.killed
     }
 
     /// Lets the writers end what they are doing, and the followers read all of it.
-    pub(super) async fn stop(mut self, violations: &Violations) -> (Logs, Records) {
+    pub(in crate::trial::chaos) async fn stop(mut self, violations: &Violations) -> (Logs, Records) {
         // Nobody may be left to listen.
         let _ = self.stop.send(true);
         let mut records = Records::default();
@@ -178,14 +178,14 @@ impl Life {
 }
 
 /// The files of one round, and what is known of them.
-pub(super) struct Logs {
+pub(in crate::trial::chaos) struct Logs {
     ledger: Ledger,
 }
 
 impl Logs {
     /// Judges whole files, and compares every replica with them. To be called when everything else is whole. Returns what was checked and
     /// how many records there are.
-    pub(super) async fn check(
+    pub(in crate::trial::chaos) async fn check(
         &self,
         cluster: &Processes,
         start: Instant,
@@ -213,7 +213,7 @@ impl Logs {
     }
 
     /// Deletes the files.
-    pub(super) async fn delete(self, client: &Cluster, violations: &Violations) {
+    pub(in crate::trial::chaos) async fn delete(self, client: &Cluster, violations: &Violations) {
         for path in self.ledger.paths() {
             let outcome = perform(client, &Operation::Delete { path, recursive: false }).await;
             if let Outcome::Failed(error) | Outcome::Unknown(error) = outcome {

@@ -9,9 +9,9 @@ use runtime_real::client::Cluster;
 use workload::content::Content;
 use workload::violation::Violations;
 
-use super::arena::MIN_FREE_BYTES;
-use super::check::{self, Checked};
-use super::cluster::{Processes, client_within};
+use crate::trial::chaos::arena::MIN_FREE_BYTES;
+use crate::trial::chaos::check::{self, Checked};
+use crate::trial::chaos::cluster::{Processes, client_within};
 use crate::trial::closed::Entry;
 
 /// Of the promise that is checked here.
@@ -34,7 +34,7 @@ const PAUSE: Duration = Duration::from_millis(300);
 type Files = Vec<(String, Content)>;
 
 /// All that this user has.
-pub(super) struct Hoard {
+pub(in crate::trial::chaos) struct Hoard {
     client: Cluster,
     rng: Rng,
     names: u32,
@@ -46,7 +46,7 @@ pub(super) struct Hoard {
 }
 
 impl Hoard {
-    pub(super) async fn new(entry: Entry, seed: u64) -> Result<Hoard, ClientError> {
+    pub(in crate::trial::chaos) async fn new(entry: Entry, seed: u64) -> Result<Hoard, ClientError> {
         let client = client_within(&entry, GIVES_UP_MS);
         client.create_dir_all(HOME).await?;
         let (rng, unwanted) = (Rng::stream(seed, "hoard"), Default::default());
@@ -54,7 +54,7 @@ impl Hoard {
     }
 
     /// Fills and deletes in turns until `end`, whatever fails.
-    pub(super) async fn in_a_storm(mut self, end: Instant) -> Hoard {
+    pub(in crate::trial::chaos) async fn in_a_storm(mut self, end: Instant) -> Hoard {
         while Instant::now() < end {
             if self.is_refused().await {
                 // What can't be deleted now is deleted later.
@@ -65,7 +65,7 @@ impl Hoard {
     }
 
     /// Fills the cluster once more, deletes, and waits for room. Says what came of it.
-    pub(super) async fn in_peace(&mut self, violations: &Violations) -> String {
+    pub(in crate::trial::chaos) async fn in_peace(&mut self, violations: &Violations) -> String {
         // What is on its way back comes back first, or a cluster is "full" of what was deleted in the storm.
         let mut full = 0;
         for _ in 0..2 {
@@ -93,7 +93,7 @@ impl Hoard {
     }
 
     /// Compares every replica of the files, and what the snapshots have.
-    pub(super) async fn check(
+    pub(in crate::trial::chaos) async fn check(
         &self,
         cluster: &Processes,
         start: Instant,
@@ -108,7 +108,7 @@ impl Hoard {
     }
 
     /// Leaves nothing.
-    pub(super) async fn delete(mut self, violations: &Violations) {
+    pub(in crate::trial::chaos) async fn delete(mut self, violations: &Violations) {
         self.unwanted.1.extend(self.snapshots.drain(..).map(|(name, _)| name));
         let deleted = async { self.throw_away().await.and(self.client.delete(HOME, true).await) };
         if let Err(error) = deleted.await {

@@ -18,8 +18,8 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use workload::violation::Violations;
 
-use super::cluster::client;
 use super::users::{all_ended, is_over};
+use crate::trial::chaos::cluster::client;
 use crate::trial::closed::Entry;
 
 /// What its violations are called.
@@ -77,7 +77,7 @@ impl Told {
 
 /// What the hosts of one round have done.
 #[derive(Clone)]
-pub(super) struct Work {
+pub(in crate::trial::chaos) struct Work {
     dir: String,
     told: Arc<Mutex<Told>>,
     violations: Violations,
@@ -93,7 +93,7 @@ impl Drop for Place {
 }
 
 /// Hosts at work.
-pub(super) struct Hosts {
+pub(in crate::trial::chaos) struct Hosts {
     programs: JoinSet<()>,
     stop: watch::Sender<bool>,
     mounts: Vec<(Mounted, Place)>,
@@ -102,7 +102,7 @@ pub(super) struct Hosts {
 
 impl Hosts {
     /// Mounts a directory for round number `round` below `places`, and starts programs there.
-    pub(super) async fn start(
+    pub(in crate::trial::chaos) async fn start(
         entry: &Entry,
         places: &Path,
         (seed, round): (u64, usize),
@@ -141,7 +141,7 @@ impl Hosts {
     }
 
     /// Lets the programs end, and unmounts.
-    pub(super) async fn stop(mut self) -> Work {
+    pub(in crate::trial::chaos) async fn stop(mut self) -> Work {
         // Nobody may be left to listen.
         let _ = self.stop.send(true);
         all_ended(&mut self.programs, &self.work.violations).await;
@@ -199,7 +199,7 @@ impl Work {
     }
 
     /// Reads what is there when all is whole, and deletes it. Returns what to say of it.
-    pub(super) async fn judge(self, client: &Cluster) -> String {
+    pub(in crate::trial::chaos) async fn judge(self, client: &Cluster) -> String {
         let told = self.told().clone();
         let read = async |name: &str| {
             client.read(format!("{}/{name}", self.dir)).await.map_err(|error| format!("{name}: {error}"))
