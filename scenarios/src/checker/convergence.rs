@@ -26,7 +26,7 @@ const LOOK_EVERY: Span = Span::from_ms(500);
 pub async fn check(cluster: &Cluster, violations: &Violations) {
     let world = &cluster.world;
     let start = world.now();
-    let (mut until, mut left) = (start + WITHIN, u64::MAX);
+    let (mut until, mut left) = (start + WITHIN + rounds(cluster), u64::MAX);
     let mut last;
     loop {
         last = cluster.world.within(ANSWER_WITHIN, whole(cluster)).await.unwrap_or_else(|| {
@@ -54,6 +54,13 @@ pub async fn check(cluster: &Cluster, violations: &Violations) {
         let seconds = world.now().since(start).as_ms() / 1000;
         violations.add(checker, format!("{seconds} s after healing: {text}"));
     }
+}
+
+/// How long the master takes for three looks at all chunks: one finds what is in the wrong place, the last one that nothing is any more.
+fn rounds(cluster: &Cluster) -> Span {
+    let config = &cluster.shape.master;
+    let chunks = cluster.master(|master| master.catalog().counts().chunks).unwrap_or(0);
+    Span::from_ms(3 * chunks / u64::from(config.step_budget) * config.heartbeat_ms / 4)
 }
 
 /// How many chunks are short of replicas, as far as can be learned.

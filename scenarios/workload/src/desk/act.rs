@@ -393,7 +393,10 @@ impl Editor {
                 return self.look(client, true).await.map(|()| outcome);
             }
             Deed::RestoreSnapshot { directory, name, .. } => {
-                or_later(compare_names(client, &format!("{desk}{directory}"), name).await)?;
+                // A directory with snapshots of its own stays, even if it was moved there.
+                if !self.state.snapshots().any(|(path, _)| path.starts_with(&format!("{directory}/"))) {
+                    or_later(compare_names(client, &format!("{desk}{directory}"), name).await)?;
+                }
                 return self.look(client, true).await.map(|()| outcome);
             }
             _ => return Ok(outcome),

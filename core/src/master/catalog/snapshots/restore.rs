@@ -184,12 +184,14 @@ impl Catalog {
             let path_below = || format!("{path}/{name}");
             if let Some(pair) = like.zip(existing) {
                 let (old, new) = (Seen::behind(&then, pair.0), Seen::behind(now, pair.1));
-                if old.is_directory() && new.is_directory() {
+                // What was elsewhere in the snapshot would be told as moved from there.
+                let is_moved = old.id != new.id && then.is_below(new.id, plan.top);
+                if old.is_directory() && new.is_directory() && (!is_moved || guarded.contains(&new.id)) {
                     below.push((pair, path_below()));
                     continue;
                 }
                 // Which names belong together has to be as it was, too.
-                let may_stay = old.id == new.id || !old.is_linked() && !new.is_linked();
+                let may_stay = old.id == new.id || !is_moved && !old.is_linked() && !new.is_linked();
                 if may_stay && self.tails.chunk(new.id).is_none() && old.is_same(&new) {
                     continue;
                 }

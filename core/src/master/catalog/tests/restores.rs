@@ -153,6 +153,18 @@ fn what_is_the_same_stays_and_what_is_not_ones_own_is_left_to_root() {
 }
 
 #[test]
+fn directories_that_have_changed_places_are_not_told_as_moved_after_a_restore() {
+    let mut story = Story::with_directories(&["/d", "/d/a", "/d/b"]);
+    story.ok(snapshot("ann", "/d", "s"));
+    for (from, to) in [("/d/a", "/d/c"), ("/d/b", "/d/a"), ("/d/c", "/d/b")] {
+        story.ok(rename("ann", from, to, false));
+    }
+    assert_eq!(story.told("ann", "s", None).unwrap(), ["R a -> b", "R b -> a"]);
+    story.ok(back("ann", "/d", "s", "t"));
+    assert_eq!(story.told("ann", "s", None), Ok(Vec::new()));
+}
+
+#[test]
 fn snapshots_go_with_their_directory_or_not_at_all() {
     let mut story = Story::with_directories(&["/d", "/d/sub"]);
     story.put("ann", "/d/f", 10, false);
