@@ -18,6 +18,8 @@ impl Kernel {
         size: usize,
     ) -> Result<ReadResponse> {
         let (handle, files, thread) = (self.handle(handle)?, self.files.clone(), context.pid());
+        let _busy =
+            (!handle.how.is_direct).then(|| self.pages.busy(handle.file.number, context.request_id().0));
         // The kernel takes a short answer for the file's end, or fills it up with zeros.
         self.known(handle.file.number);
         let reading = async move { files.read(thread, &handle.file, offset, size).await };
@@ -43,6 +45,7 @@ impl Kernel {
         let is_direct = handle.how.is_direct && flags.is_some();
         // What goes through the kernel's pages it syncs by itself, after all parts of the write.
         let is_sync = is_direct && has(libc::O_DSYNC);
+        let _busy = (!is_direct).then(|| self.pages.busy(number, context.request_id().0));
         let writing = async move { files.write((thread, &handle), place, &data, is_sync).await };
         let written = self.on_file(context, writing).await;
         if written.is_err() {

@@ -1,7 +1,7 @@
 //! A file's length has one memory: what the kernel is told, what reads return and what the kernel keeps are brought together here. See
 //! [`Cached`](cairn_core::mount::Cached).
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
@@ -17,12 +17,43 @@ use crate::turns::Turns;
 const LAST_BYTE: Duration = Duration::from_secs(1);
 /// For so long an answer that the kernel has ignored is good for its next question.
 const FRESH: Duration = Duration::from_millis(100);
+/// For so long it is waited for a moment in which nobody reads a file.
+const IDLE: Duration = Duration::from_millis(100);
 
 #[derive(Default)]
 pub(super) struct Pages {
     turns: Turns,
     /// When the kernel has last dropped bytes of files. It ignores the answer that made it, and asks again.
     dropped: Mutex<HashMap<u64, Instant>>,
+    /// The reads and writes for whose answers the kernel holds pages: file and request.
+    busy: Mutex<BTreeSet<(u64, u64)>>,
+}
+
+/// One of those.
+pub(super) struct Busy<'a>(&'a Pages, (u64, u64));
+
+impl Drop for Busy<'_> {
+    fn drop(&mut self) {
+        locked(&self.0.busy).remove(&self.1);
+    }
+}
+
+impl Pages {
+    pub(super) fn busy(&self, number: u64, request: u64) -> Busy<'_> {
+        locked(&self.busy).insert((number, request));
+        Busy(self, (number, request))
+    }
+
+    /// Waits until the kernel holds no pages of a file, or at least none of those that it holds now. In the kernel nothing ends such a wait but the
+    /// answer, so a mount that is killed in it never ends.
+    async fn await_idle(&self, number: u64) {
+        let busy =
+            |up_to| locked(&self.busy).range((number, 0)..=(number, up_to)).next_back().map(|busy| busy.1);
+        let (Some(last), began) = (busy(u64::MAX), Instant::now()) else { return };
+        while busy(if began.elapsed() < IDLE { u64::MAX } else { last }).is_some() {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    }
 }
 
 impl Kernel {
@@ -87,6 +118,7 @@ impl Kernel {
         let _turn = self.pages.turns.take(number).await;
         let known = self.with_written(number, seen);
         let Some((from, is_awaited)) = outdated(&known) else { return known };
+        self.pages.await_idle(number).await;
         self.notify(move |kernel| kernel.inval_inode(INodeNo(number), from as i64, 0)).await;
         if is_awaited {
             self.extend(number, known.version()).await;
@@ -118,9 +150,9 @@ impl Kernel {
             return;
         }
         let reading = tokio::spawn(async move { file.read_through(length - 1, 1).await });
-        if let Ok(Ok(Ok(last))) = tokio::time::timeout(LAST_BYTE, reading).await
-            && is_stored()
-        {
+        let Ok(Ok(Ok(last))) = tokio::time::timeout(LAST_BYTE, reading).await else { return };
+        self.pages.await_idle(number).await;
+        if is_stored() {
             self.notify(move |kernel| kernel.store(INodeNo(number), length - 1, &last)).await;
         }
     }
