@@ -239,3 +239,24 @@ fn attributes_of_a_new_file_wait_for_close_unless_they_take_rights_away() {
     let (mode, _, modified, _) = look(fs::metadata(there.path("open")).unwrap());
     assert!(mode == 0o640 && modified > 1_000_000, "{mode:o} {modified}");
 }
+
+#[test]
+fn a_log_is_read_to_its_end_though_another_machine_got_there_first() {
+    if !may_mount() {
+        return;
+    }
+    let dev = Dev::start();
+    let (here, there) = (Mount::at(&dev, "here", &[]), Mount::at(&dev, "there", &[]));
+    let (mut mine, mut theirs) =
+        (appending(&here, "log", OFlags::empty()), appending(&there, "log", OFlags::SYNC));
+    let mut reader = File::open(here.path("log")).unwrap();
+    mine.write_all(b"mine\n").unwrap();
+    for _ in 0..2 {
+        assert_eq!(reader.metadata().unwrap().len(), 5);
+    }
+    theirs.write_all(b"a longer one\n").unwrap();
+    let mut text = String::new();
+    reader.read_to_string(&mut text).unwrap();
+    // A program that another test starts meanwhile closes the descriptor, which sends.
+    assert!(["a longer one\nmine\n", "mine\n", "mine\na longer one\n"].contains(&&*text), "{text:?}");
+}

@@ -1,7 +1,7 @@
 //! Attributes, extended ones too, and who may do what.
 
 use std::ffi::OsStr;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use cairn_client::{ClientError, FileStatus, MasterError, MasterReply, MasterRequest, UnixMs, account};
 use cairn_core::message::Xattr;
@@ -70,7 +70,8 @@ impl Kernel {
         };
         let known = self.tell(number.0, seen, false).await;
         let shown = locked(&self.nodes).shown(number.0, &known);
-        Ok(AttrResponse::new(BELIEVED, attributes(shown, &known)))
+        let believed = if self.is_guess(number.0, &known) { Duration::ZERO } else { BELIEVED };
+        Ok(AttrResponse::new(believed, attributes(shown, &known)))
     }
 
     pub(super) async fn change_attributes(

@@ -125,9 +125,10 @@ impl Kernel {
                         let (name, found) = (&*status.path, status.node.0);
                         let seen = Known::of(status, self.owners.of(status).await);
                         let known = if is_plus { self.tell(found, seen, false).await } else { seen };
-                        let is_old = as_of.is_none_or(|(at, changes)| {
-                            at.elapsed() >= BELIEVED || changes != self.changes.load(Ordering::Relaxed)
-                        });
+                        let is_old = self.is_guess(found, &known)
+                            || as_of.is_none_or(|(at, changes)| {
+                                at.elapsed() >= BELIEVED || changes != self.changes.load(Ordering::Relaxed)
+                            });
                         if !add(Listed { offset: place + 1, name, number: found, known, is_old }) {
                             return Ok(());
                         }

@@ -60,7 +60,8 @@ impl Kernel {
     pub(super) async fn found(&self, (parent, name): Name<'_>, status: &FileStatus) -> EntryResponse {
         let seen = Known::of(status, self.owners.of(status).await);
         let known = locked(&self.nodes).found(status.node.0, parent.0, name, seen);
-        entry(status.node.0, &self.tell(status.node.0, known, false).await, false)
+        let known = self.tell(status.node.0, known, false).await;
+        entry(status.node.0, &known, self.is_guess(status.node.0, &known))
     }
 
     /// What has a name.

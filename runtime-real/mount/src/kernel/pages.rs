@@ -103,6 +103,21 @@ impl Kernel {
     ///
     /// This waits for pages. So it is not for questions during which the kernel holds some: reads, writes through them, and changes of the length.
     pub(super) async fn tell(&self, number: u64, seen: Known, is_strict: bool) -> Known {
+        self.prepare(number, seen, is_strict, true).await
+    }
+
+    /// Whether a length has bytes that go to the end and are not sent. Others may get there first, and then it ends within a record of theirs.
+    pub(super) fn is_guess(&self, number: u64, told: &Known) -> bool {
+        let stored = locked(&self.nodes).known(number);
+        stored.is_some_and(|stored| stored.length != told.length) && self.is_appended_to(number)
+    }
+
+    fn is_appended_to(&self, number: u64) -> bool {
+        self.files.find(number, |handle| handle.how.writes && handle.how.is_direct).is_some()
+    }
+
+    /// `may_send`: somebody is about to read, which sends what goes to the end anyway.
+    async fn prepare(&self, number: u64, seen: Known, is_strict: bool, may_send: bool) -> Known {
         let outdated = |known: &Known| {
             let mut nodes = locked(&self.nodes);
             // Whoever is the first to open it comes by here.
@@ -121,7 +136,7 @@ impl Kernel {
         self.pages.await_idle(number).await;
         self.notify(move |kernel| kernel.inval_inode(INodeNo(number), from as i64, 0)).await;
         if is_awaited {
-            self.extend(number, known.version()).await;
+            self.extend(number, known.version(), may_send && self.is_appended_to(number)).await;
         }
         self.cached(number, |cached| cached.dropped(from, known.version()));
         let mut dropped = locked(&self.pages.dropped);
@@ -133,26 +148,26 @@ impl Kernel {
     /// The same when the master was not asked: so the kernel's next question is for the master.
     pub(super) async fn tell_known(&self, number: u64) {
         let Some(known) = locked(&self.nodes).known(number) else { return };
-        self.tell(number, known, false).await;
+        self.prepare(number, known, false, false).await;
         locked(&self.pages.dropped).remove(&number);
     }
 
     /// Gives the kernel a file's last byte, and with it the length. Programs hear the answer that it ignores, and their reads would end before.
-    async fn extend(&self, number: u64, (content, length): (FileId, u64)) {
+    async fn extend(&self, number: u64, (content, length): (FileId, u64), sends: bool) {
         let Some(handle) = self.files.find(number, |handle| handle.how.reads) else { return };
         let file = handle.file.clone();
-        // What is written here the kernel knows of.
-        let is_stored = || {
-            let sight = handle.file.sight((content, length));
-            sight.held.is_none() && sight.stored.0 == content && sight.stored.1 >= length
+        // What is written at a place here the kernel knows of.
+        let is_same = || {
+            let sight = handle.file.sight(Default::default());
+            (sends || sight.held.is_none()) && sight.stored.0 == content
         };
-        if !is_stored() {
+        if !is_same() {
             return;
         }
         let reading = tokio::spawn(async move { file.read_through(length - 1, 1).await });
         let Ok(Ok(Ok(last))) = tokio::time::timeout(LAST_BYTE, reading).await else { return };
         self.pages.await_idle(number).await;
-        if is_stored() {
+        if is_same() && !last.is_empty() {
             self.notify(move |kernel| kernel.store(INodeNo(number), length - 1, &last)).await;
         }
     }

@@ -40,6 +40,14 @@ fn number_of(line: &str) -> Option<u64> {
     (line == text(number)).then_some(number)
 }
 
+/// A log without the line that is being added: as on a disk, a read may end within that.
+fn without_begun(log: &[u8]) -> &[u8] {
+    let (whole, begun) = log.split_at(log.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1));
+    let number =
+        String::from_utf8_lossy(begun).split(' ').next().and_then(|number| number.parse::<u32>().ok());
+    if number.is_some_and(|number| text(number.into()).as_bytes().starts_with(begun)) { whole } else { log }
+}
+
 /// What programs have written, by numbers that count up, and what they were told.
 #[derive(Clone, Debug, Default)]
 struct Told {
@@ -56,7 +64,10 @@ impl Told {
     fn judge_log(&self, bytes: &[u8]) -> Result<(), String> {
         let mut found = BTreeSet::new();
         for line in String::from_utf8_lossy(bytes).split_inclusive('\n') {
-            let number = number_of(line).ok_or_else(|| format!("nobody wrote the line {line:.40?}…"))?;
+            let number = number_of(line).ok_or_else(|| {
+                let zeros = line.matches('\0').count();
+                format!("nobody wrote a line of {} bytes, {zeros} of them NUL: {line:?}", line.len())
+            })?;
             if !found.insert(number) {
                 return Err(format!("line {number} is in the log twice"));
             }
@@ -194,7 +205,11 @@ impl Work {
         let before = self.told().clone();
         let name = if is_document { "document" } else { "log" };
         let Some(bytes) = run(&format!(r#"exec cat "$0/{name}""#), at, "").await else { return };
-        self.note(if is_document { before.judge_document(&bytes) } else { before.judge_log(&bytes) });
+        self.note(if is_document {
+            before.judge_document(&bytes)
+        } else {
+            before.judge_log(without_begun(&bytes))
+        });
         self.told().reads += 1;
     }
 
