@@ -97,7 +97,11 @@ async fn clean(cluster: Cluster, address: &str, reserve: u64) {
             pause = SOON;
         }
         // The files of others are moved, too: their old places stay, for backups of the master.
-        let is_asked = std::mem::replace(&mut asked, status.cleanings_asked) < status.cleanings_asked;
+        // That takes room and time, which nobody's wish gets while either is short: it waits.
+        let is_calm = !is_nearly_full(&status, reserve)
+            && (status.repairs, status.under_replicated, status.missing) == (0, 0, 0);
+        let is_asked =
+            is_calm && std::mem::replace(&mut asked, status.cleanings_asked) < status.cleanings_asked;
         let Some((percents, keep)) = due(&status, reserve).or(is_asked.then_some((ASKED, true))) else {
             continue;
         };

@@ -41,3 +41,31 @@ fn every_command_follows_the_links_that_it_is_given() {
     assert_eq!(dev.cairn(&["ls", "/t"]).ok().split_whitespace().count(), 4);
     dev.cairn(&["stat", "/t/v1/f"]).ok();
 }
+
+#[test]
+fn no_link_leads_a_change_to_what_nobody_meant() {
+    let dev = Dev::start();
+    dev.cairn(&["mkdir", "-p", "/data1/x", "/r/v2", "/r/old", "/a/old"]).ok();
+    let tree = dev.home().join("tree");
+    std::fs::create_dir(&tree).unwrap();
+    for (target, name) in [("/data*", "star"), ("/r/v2", "current"), ("current/../old", "before")] {
+        std::os::unix::fs::symlink(target, tree.join(name)).unwrap();
+    }
+    dev.cairn(&["put", "-r", "-T", tree.to_str().unwrap(), "/a"]).ok();
+
+    assert!(dev.cairn(&["rm", "-r", "/a/star/x"]).failed(2).contains("--literal"));
+    dev.cairn(&["stat", "/data1/x"]).ok();
+
+    dev.cairn(&["mkdir", "/a/before/new"]).ok();
+    assert_eq!(dev.cairn(&["ls", "/r/old"]).ok(), "new/\n");
+
+    let mode = || dev.cairn(&["stat", "--json", "/r/v2"]).json()[0]["mode"].clone();
+    let before = mode();
+    dev.cairn(&["chmod", "711", "/a/cur*"]);
+    assert_eq!(mode(), before);
+
+    dev.cairn(&["mv", "/a/current", "/planted"]).ok();
+    dev.cairn(&["--user", "root", "chown", "eve", "/plant*"]).ok();
+    assert!(dev.cairn(&["chmod", "711", "/planted"]).failed(2).contains("eve"));
+    assert_eq!(mode(), before);
+}

@@ -91,6 +91,8 @@ impl Chunkserver {
                 }
             }
             Message::Read(ReadMessage::Next { read, chunk, version, offset, length, token }) => {
+                // What is served is what is judged.
+                let length = length.max(1);
                 match self.admit_reader(&from, token, (chunk, version), (offset, length)) {
                     Ok(()) => self.on_next(from, read, (chunk, version), offset, length),
                     Err(error) => self.out.send(from, ReadMessage::Reply { read, result: Err(error) }),

@@ -5,6 +5,7 @@
 //! cleaned another time. This is done by a client, so the bytes go the way on which all others go, with the same checks.
 
 use alloc::boxed::Box;
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use core::future::{Future, poll_fn};
@@ -47,13 +48,15 @@ pub async fn clean<C: Caller>(
     most_bytes: u64,
     keep: bool,
 ) -> Result<Cleaned, ClientError> {
-    let (mut cleaned, mut after, mut read) = (Cleaned::default(), None, 0);
+    let (mut cleaned, mut after) = (Cleaned::default(), None);
+    // A chunk of which a part can't be moved stays anyway, and must not hold up those behind it.
+    let mut stuck = BTreeSet::new();
     let mut before = cleaned;
     loop {
         let (parts, next) =
             page(caller, MasterRequest::ListParts { after, limit: PAGE, dead_percent }).await?;
         let mut rest = &parts[..];
-        while !rest.is_empty() && read < most_bytes {
+        while !rest.is_empty() && cleaned.bytes < most_bytes {
             let mut bytes = 0;
             let fits = |part: &&LivePart| {
                 bytes += u64::from(part.length);
@@ -62,7 +65,6 @@ pub async fn clean<C: Caller>(
             let count = rest.iter().take(AT_ONCE).take_while(fits).count().max(1);
             let (now, later) = rest.split_at(count);
             rest = later;
-            read += now.iter().map(|part| u64::from(part.length)).sum::<u64>();
             // What files have in common is moved for one of them first, so that the others can share it there, too.
             let mut moves = (ChunkId(0), 0);
             let (first, others): (Vec<&LivePart>, Vec<&LivePart>) = now.iter().partition(|part| {
@@ -71,7 +73,8 @@ pub async fn clean<C: Caller>(
                 moves = if is_first { (of, end) } else { moves };
                 is_first
             });
-            for parts in [first, others] {
+            for mut parts in [first, others] {
+                cleaned.left += parts.extract_if(.., |part| stuck.contains(&part.chunk)).count() as u64;
                 let moved = all(parts.iter().map(|part| move_part(caller, part, keep))).await;
                 for (part, moved) in parts.into_iter().zip(moved) {
                     match moved {
@@ -80,7 +83,13 @@ pub async fn clean<C: Caller>(
                             cleaned.bytes += u64::from(part.length);
                         }
                         Err(ClientError::Closed) => return Err(ClientError::Closed),
-                        Err(_) => cleaned.left += 1,
+                        Err(ClientError::Master(MasterError::Changed(_) | MasterError::NotFound(_))) => {
+                            cleaned.left += 1
+                        }
+                        Err(_) => {
+                            cleaned.left += 1;
+                            stuck.insert(part.chunk);
+                        }
                     }
                 }
             }
@@ -88,7 +97,7 @@ pub async fn clean<C: Caller>(
         match next {
             // There are more than were listed: whoever finds nothing that moves ends.
             Some(place) if place.offset == u64::MAX && cleaned.parts == before.parts => return Ok(cleaned),
-            Some(place) if read < most_bytes => {
+            Some(place) if cleaned.bytes < most_bytes => {
                 before = if place.offset == u64::MAX { cleaned } else { before };
                 after = next;
             }

@@ -26,7 +26,8 @@ pub const MOUNTS: u32 = 5;
 
 /// Parts of a file that follow each other there and in their chunk are one, and a changed file can have more of them. Who changes names or attributes
 /// of a file to which somebody appends is told that its length has to be asked for. Snapshots are restored and renamed, know their period, and keep
-/// the class that their chunks had; files remember how they were stored.
+/// the class that their chunks had; files remember how they were stored. Paths may begin with a directory's number, writes bring their time, and tokens have
+/// windows.
 pub const JOINED: u32 = 6;
 
 /// The level of this release.

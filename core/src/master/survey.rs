@@ -302,7 +302,10 @@ impl Master {
 
     /// What no snapshot has is kept no better than its files need.
     fn end_holders(&mut self, now: Time, holders: Holders) {
-        let free: Vec<ChunkGoal> = holders.free.values().copied().collect();
+        // Classes may have changed while it was searched.
+        let doubtful = self.chunks.walk.doubtful();
+        let is_wanted = |goal: &ChunkGoal| doubtful.get(&goal.chunk) == Some(goal);
+        let free: Vec<ChunkGoal> = holders.free.values().copied().filter(is_wanted).collect();
         for chunks in free.chunks(MAX_GOALS) {
             self.propose(now, Change::LowerGoals { chunks: chunks.to_vec(), since: holders.since });
         }

@@ -6,6 +6,22 @@ use cairn_core::mount::{MAX_LINKS, target_of};
 
 use super::{Cluster, Result};
 
+/// The permission bits of a directory in which everybody makes names of their own.
+const OPEN_AND_STICKY: u16 = 0o1002;
+
+/// A way up to the first `..` that follows a name, and from there on.
+fn split_at_return(way: &str) -> (&str, Option<&str>) {
+    let (mut at, mut has_name) = (0, false);
+    for name in way.split('/') {
+        if name == ".." && has_name {
+            return (&way[..at], Some(&way[at..]));
+        }
+        has_name |= !matches!(name, "" | "." | "..");
+        at += name.len() + 1;
+    }
+    (way, None)
+}
+
 impl Cluster {
     /// The attributes of what a path leads to, if it ends with a symbolic link.
     pub async fn stat_target(&self, path: impl Into<String>) -> Result<FileStatus> {
@@ -19,25 +35,61 @@ impl Cluster {
     /// The path without symbolic links to which a path leads, as `realpath` has it. What is not there, or may not be looked at, stays as it is
     /// written. A link that begins with a slash begins at the cluster's root.
     pub async fn real_path(&self, path: impl Into<String>) -> Result<String> {
-        let named = path.into();
-        let mut path = named.clone();
+        self.resolve(path.into(), false).await
+    }
+
+    /// The same for who is about to change something there. Refused is a link that somebody else has made where everybody can, such as in `/`:
+    /// it may lead to what only this user can harm. Linux does the same (`fs.protected_symlinks`).
+    pub async fn trusted_path(&self, path: impl Into<String>) -> Result<String> {
+        self.resolve(path.into(), true).await
+    }
+
+    async fn resolve(&self, named: String, is_wary: bool) -> Result<String> {
+        // What begins with `..` waits until it is known where the names before it lead.
+        let (mut path, mut waiting) = (named.clone(), Vec::new());
         for _ in 0..=MAX_LINKS {
-            let Some((end, target)) = self.first_link(&path).await? else { return Ok(path) };
-            let missing = || ClientError::Master(MasterError::NotFound(target.clone()));
-            let there = target_of(&path[..end], &target).ok_or_else(missing)?;
-            path =
-                if there == "/" && end < path.len() { path[end..].to_owned() } else { there + &path[end..] };
+            let (from, way) = match self.first_link(&path).await? {
+                Some((end, link)) => {
+                    if is_wary {
+                        self.check_trusted(&path[..end], &link).await?;
+                    }
+                    (path[..end].to_owned(), link.notes + &path[end..])
+                }
+                None => match waiting.pop() {
+                    Some(way) => (format!("{path}/."), way),
+                    None => return Ok(path),
+                },
+            };
+            let (now, later) = split_at_return(&way);
+            waiting.extend(later.map(String::from));
+            path = target_of(&from, now)
+                .ok_or_else(|| ClientError::Master(MasterError::NotFound(way.clone())))?;
         }
         let text = format!("{named} leads through too many links, or in a circle");
         Err(ClientError::Master(MasterError::InvalidArgument(text)))
     }
 
-    /// How long the beginning of a path is that is a link, and where that leads.
-    async fn first_link(&self, path: &str) -> Result<Option<(usize, String)>> {
+    async fn check_trusted(&self, path: &str, link: &FileStatus) -> Result<()> {
+        if link.owner == self.identity().user {
+            return Ok(());
+        }
+        let directory = self.stat(&path[..path.rfind('/').unwrap_or(0).max(1)]).await?;
+        if directory.mode & OPEN_AND_STICKY != OPEN_AND_STICKY || directory.owner == link.owner {
+            return Ok(());
+        }
+        let text = format!(
+            "{path} is a link that {} has made where everybody can: name {} itself, if you mean that",
+            link.owner, link.notes
+        );
+        Err(ClientError::Master(MasterError::InvalidArgument(text)))
+    }
+
+    /// How long the beginning of a path is that is a link, and that link.
+    async fn first_link(&self, path: &str) -> Result<Option<(usize, FileStatus)>> {
         let mut end = path.len();
         loop {
             end = match self.stat(&path[..end]).await {
-                Ok(status) => return Ok((status.kind == FileKind::Link).then_some((end, status.notes))),
+                Ok(status) => return Ok((status.kind == FileKind::Link).then_some((end, status))),
                 Err(ClientError::Master(MasterError::NotADirectory(_))) => {
                     path[..end].rfind('/').unwrap_or(0)
                 }

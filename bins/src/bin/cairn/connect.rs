@@ -97,7 +97,7 @@ pub(crate) async fn connect(global: &Global, command: &Command) -> Result<Connec
 }
 
 /// Whether an answer of some age can lead to no change of the cluster, and to no deletion anywhere.
-fn only_reads(command: &Command) -> bool {
+pub(crate) fn only_reads(command: &Command) -> bool {
     matches!(
         command,
         Command::Ls(_)

@@ -32,7 +32,7 @@ use crate::args::{
 use crate::connect::Connection;
 use crate::copy::{get, put, sync, transfer, within};
 use crate::logs::{append, tail};
-use crate::names::{attributes, class, edit, find, links, list, pattern, show, snapshot, trash};
+use crate::names::{attributes, class, edit, find, links, list, show, snapshot, trash};
 use crate::operate::{doctor, drain, health, keys, masters, members, stats};
 use crate::output::Output;
 use crate::trial::{bench, chaos, dev};
@@ -137,21 +137,7 @@ async fn perform(global: Global, mut command: Command) -> Result<()> {
     interrupt::outlive_size_limit()?;
     let stores = matches!(command, Command::Put(_) | Command::Sync(_) | Command::Append(_));
     let work = async {
-        interrupt::dropped(links::follow(&cluster, &mut command, false)).await?;
-        if !global.literal
-            && let Some(paths) = command.patterns()
-        {
-            let mut matched = BTreeSet::new();
-            let expand = async {
-                matched = pattern::expand(&cluster, paths).await?;
-                Ok(())
-            };
-            interrupt::dropped(expand).await?;
-            if let Command::Rm(args) = &mut command {
-                args.matched = matched;
-            }
-        }
-        interrupt::dropped(links::follow(&cluster, &mut command, true)).await?;
+        interrupt::dropped(links::resolve(&cluster, &mut command, global.literal)).await?;
         match command {
             Command::Put(args) => interrupt::told(|stop| put::put(&cluster, out, args, stop)).await,
             Command::Append(args) => interrupt::told(|stop| append::append(&cluster, out, args, stop)).await,

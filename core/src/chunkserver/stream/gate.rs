@@ -322,7 +322,7 @@ impl Chunkserver {
         let is_leased = self.is_leased();
         let error = match self.gate(chunk, version).filter(|_| is_leased) {
             Some(gate) if gate.followers.len() < FOLLOWERS_MAX => {
-                gate.followers.push(Follower { peer, read, offset, length: length.clamp(1, MAX_PAYLOAD) });
+                gate.followers.push(Follower { peer, read, offset, length: length.min(MAX_PAYLOAD) });
                 return self.answer_gate(chunk, version);
             }
             Some(_) => ChunkError::Busy(format!("too many follow {chunk}")),

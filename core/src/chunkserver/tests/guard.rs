@@ -172,6 +172,22 @@ fn a_blank_server_is_who_its_certificate_says_and_no_other_goes_on_with_it() {
     assert_eq!((world.nodes[0].halted.take(), world.nodes[0].server), (None, ServerId(9)));
 }
 
+#[test]
+fn who_asks_for_no_bytes_behind_a_window_is_not_given_one() {
+    let mut world = written();
+    let token = Some(sign(&world, 0, 1, false, &Right::read_within(ChunkId(5), V1, 0..2)));
+    world.to_client.clear();
+    world.client(
+        0,
+        ReadMessage::Next { read: 1, chunk: ChunkId(5), version: V1, offset: 2, length: 0, token },
+    );
+    world.run();
+    let Some(Message::Read(ReadMessage::Reply { result: Err(error), .. })) = world.to_client.pop() else {
+        panic!("no refusal")
+    };
+    assert!(alloc::format!("{error}").contains("token"), "{error}");
+}
+
 proptest::proptest! {
     #[test]
     fn no_byte_outside_of_a_window_is_told(first in 0_u32..5, end in 0_u32..6, offset in 0_u32..6, length in 1_u32..6, key in 1_u64..4) {

@@ -91,8 +91,8 @@ pub(super) enum Plan<'a> {
     Move(changes::Rename<'a>),
     Lock(FileId, FileId, &'a Lock),
     SetXattr(FileId, &'a str, Option<&'a [u8]>),
-    Link(FileId, namespace::Place, &'a str),
-    SetAttributes(changes::NewAttributes<'a>),
+    Link(FileId, namespace::Place, &'a str, &'a Identity),
+    SetAttributes(&'a Identity, changes::NewAttributes<'a>),
     SetClass(FileId, Option<Keeping>),
     Snapshot(FileId, &'a str, bool),
     DropSnapshot(u16),
@@ -542,10 +542,10 @@ impl Catalog {
             Plan::Schedule(id, schedule) => self.commit_schedule(id, schedule),
             Plan::FreeKept(chunks, since) => self.commit_free_kept(chunks, since, events),
             Plan::SetGoals(files, chunks) => self.commit_set_goals(files, chunks, events),
-            Plan::Link(file, to, path) => return self.commit_link(file, to, path, at),
+            Plan::Link(file, to, path, identity) => return self.commit_link(identity, file, to, path, at),
             Plan::SetXattr(file, name, value) => self.commit_set_xattr(file, name, value, at),
             Plan::Lock(holder, file, lock) => return self.commit_lock(holder, file, lock),
-            Plan::SetAttributes(plan) => return self.commit_set_attributes(&plan, at),
+            Plan::SetAttributes(identity, plan) => return self.commit_set_attributes(identity, &plan, at),
             Plan::Rename(plan) => drop(self.commit_rename(plan, at)),
             Plan::Move(plan) => {
                 return MasterReply::Trashed(self.commit_rename(plan, at).unwrap_or(NO_ENTRY));

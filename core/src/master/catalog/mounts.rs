@@ -208,7 +208,7 @@ impl Catalog {
 
     pub(super) fn prepare_link<'a>(
         &self,
-        identity: &Identity,
+        identity: &'a Identity,
         file: FileId,
         to: &'a str,
     ) -> Result<Plan<'a>, MasterError> {
@@ -225,17 +225,24 @@ impl Catalog {
             return Err(MasterError::InvalidArgument(text));
         }
         let place = self.change_by_path(identity, to, |to| self.free_place(identity, to))?;
-        Ok(Plan::Link(file, place, to))
+        Ok(Plan::Link(file, place, to, identity))
     }
 
-    pub(super) fn commit_link(&mut self, file: FileId, to: Place, path: &str, at: UnixMs) -> MasterReply {
+    pub(super) fn commit_link(
+        &mut self,
+        identity: &Identity,
+        file: FileId,
+        to: Place,
+        path: &str,
+        at: UnixMs,
+    ) -> MasterReply {
         self.namespace.add_name(file, to, at);
-        MasterReply::Status(self.status_told(file, path))
+        MasterReply::Status(self.status_told(identity, file, path))
     }
 
     pub(super) fn prepare_set_attributes<'a>(
         &self,
-        identity: &Identity,
+        identity: &'a Identity,
         id: FileId,
         mode: Option<u16>,
         (owner, group): (Option<&'a str>, Option<&'a str>),
@@ -266,24 +273,34 @@ impl Catalog {
         if owner.is_some() || group.is_some() {
             self.check_new_owner(identity, &node, (owner, group), &self.name_for(identity, id))?;
         }
-        Ok(Plan::SetAttributes(NewAttributes { mode, owner, group, modified, ..NewAttributes::of(id) }))
+        Ok(Plan::SetAttributes(
+            identity,
+            NewAttributes { mode, owner, group, modified, ..NewAttributes::of(id) },
+        ))
     }
 
-    pub(super) fn commit_set_attributes(&mut self, plan: &NewAttributes<'_>, at: UnixMs) -> MasterReply {
+    pub(super) fn commit_set_attributes(
+        &mut self,
+        identity: &Identity,
+        plan: &NewAttributes<'_>,
+        at: UnixMs,
+    ) -> MasterReply {
         let is_now = plan.modified == Some(NOW) && self.rules.level >= levels::JOINED;
         let modified = if is_now { Some(at) } else { plan.modified };
         self.commit_attributes(&NewAttributes { modified, ..*plan }, at);
-        MasterReply::Status(self.status_told(plan.node, ""))
+        MasterReply::Status(self.status_told(identity, plan.node, ""))
     }
 
     /// What is told of something that was changed. How long a file is to which somebody appends is not known here: whoever needs it asks.
-    fn status_told(&self, id: FileId, path: &str) -> FileStatus {
+    fn status_told(&self, identity: &Identity, id: FileId, path: &str) -> FileStatus {
         let node = self.namespace.known(id);
         // Answers are remembered, and so the same on all masters.
-        match self.rules.level >= levels::JOINED {
-            true => self.status(id, &node, path),
-            false => self.namespace.status(id, &node, path),
+        if self.rules.level < levels::JOINED {
+            return self.namespace.status(id, &node, path);
         }
+        let mut status = self.status(id, &node, path);
+        conceal(identity, &mut status);
+        status
     }
 
     /// Whether a file has no name, and is kept for who has it open.

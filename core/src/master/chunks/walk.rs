@@ -90,6 +90,7 @@ impl Walk {
     pub(in crate::master) fn begin_at(&mut self, id: FileId) {
         self.hurry(id);
         self.is_spoilt = true;
+        self.older.doubtful.clear();
     }
 
     /// Somebody waits for a file or directory.

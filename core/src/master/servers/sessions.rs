@@ -146,11 +146,8 @@ impl Master {
             self.early.push(asked);
             return;
         }
-        let has_windows =
-            self.catalog.has_windows() || self.group.proposes(|change| *change == Change::Windows {});
-        if has_windows && !asked.checks_windows {
-            let reason = "files of different members share chunks here, and a chunkserver of this release would let each read all: upgrade it";
-            return fx.send(asked.peer, ToServer::Declined { reason: reason.into() });
+        if let Some(reason) = self.lacks_windows(&asked) {
+            return fx.send(asked.peer, ToServer::Declined { reason });
         }
         if asked.cluster == Some(self.log.cluster())
             && let Some(reason) = self.hear_witness(now, (asked.server, &asked.address), asked.obeyed, fx)
@@ -235,13 +232,21 @@ impl Master {
         }
     }
 
+    /// Why a chunkserver that can't keep readers apart is of no use here, if it is such a one.
+    fn lacks_windows(&self, asked: &Registration) -> Option<alloc::string::String> {
+        let has_windows =
+            self.catalog.has_windows() || self.group.proposes(|change| *change == Change::Windows {});
+        let reason = "files of different members share chunks here, and a chunkserver of this release would let each read all: upgrade it";
+        (has_windows && !asked.checks_windows).then(|| reason.into())
+    }
+
     /// Admits servers that were restarted: their old process was not heard of again.
     pub(in crate::master) fn admit_contenders(&mut self, now: Time, fx: &mut Fx) {
         if !self.servers.has_contenders() {
             return;
         }
         for asked in self.servers.ripe_contenders(now, ms(self.config.heartbeat_ms * 2)) {
-            if let Some(reason) = self.turns_away(now, &asked, fx) {
+            if let Some(reason) = self.turns_away(now, &asked, fx).or_else(|| self.lacks_windows(&asked)) {
                 fx.send(asked.peer, ToServer::Declined { reason });
                 continue;
             }

@@ -1,12 +1,14 @@
 //! One rule for symbolic links: those that are named are followed, those in trees are kept (docs/cli.md#symbolic-links).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
+use bins::exit::Failure;
 use runtime_real::client::Cluster;
 
-use super::join;
+use super::{join, pattern};
 use crate::args::{CLUSTER, ClassCommand, Command, SnapshotCommand, without_slash};
+use crate::connect::only_reads;
 
 /// Whether the last name of a path is followed, too.
 #[derive(Clone, Copy, PartialEq)]
@@ -76,32 +78,57 @@ fn named(command: &mut Command) -> Vec<(&mut String, Last)> {
     }
 }
 
-/// Puts in the place of each path where its links lead. With `ends` the last names are looked at, else the directories before them: patterns are
-/// expanded in between.
-pub(crate) async fn follow(cluster: &Cluster, command: &mut Command, ends: bool) -> Result<()> {
+/// Puts in the place of each path where its links lead, and of each pattern what it matches, unless paths are `literal`.
+pub(crate) async fn resolve(cluster: &Cluster, command: &mut Command, literal: bool) -> Result<()> {
+    let changes = !only_reads(command);
+    let real = async |path: &str| match changes {
+        true => cluster.trusted_path(path).await,
+        false => cluster.real_path(path).await,
+    };
+    let expands = !literal && command.patterns().is_some();
     let mut known: BTreeMap<String, String> = BTreeMap::new();
-    for (named, last) in named(command) {
-        let (prefix, path) = named.split_at(if named.starts_with(CLUSTER) { CLUSTER.len() } else { 0 });
-        let (path, slashes) = path.split_at(without_slash(path).len());
-        let Some((directory, name)) = path.rsplit_once('/').filter(|_| path.starts_with('/')) else {
+    for (named, _) in named(command) {
+        let Some((prefix, path, slashes)) = parts(named) else { continue };
+        let Some((directory, name)) = path.rsplit_once('/').filter(|(directory, _)| !directory.is_empty())
+        else {
             continue;
         };
-        let real = match ends {
-            true if last == Last::Followed => cluster.real_path(path).await?,
-            false if !directory.is_empty() => {
-                if !known.contains_key(directory) {
-                    known.insert(directory.to_owned(), cluster.real_path(directory).await?);
-                }
-                if known[directory] == directory {
-                    continue;
-                }
-                join(&known[directory], name)
-            }
-            _ => continue,
-        };
-        if real != path {
-            *named = format!("{prefix}{real}{slashes}");
+        if !known.contains_key(directory) {
+            known.insert(directory.to_owned(), real(directory).await?);
+        }
+        let there = &known[directory];
+        if there == directory {
+            continue;
+        }
+        let own =
+            there.rsplit('/').zip(directory.rsplit('/')).take_while(|(one, other)| one == other).count();
+        if expands && there.rsplit('/').skip(own).any(pattern::is_pattern) {
+            let text =
+                format!("{directory} leads to {there}, which would be taken for a pattern: give --literal");
+            return Err(Failure::usage(text).into());
+        }
+        *named = format!("{prefix}{}{slashes}", join(there, name));
+    }
+    let matched = match command.patterns().filter(|_| expands) {
+        Some(paths) => pattern::expand(cluster, paths).await?,
+        None => BTreeSet::new(),
+    };
+    for (named, last) in named(command) {
+        // Nobody has named what a pattern matched: it may be a link that somebody has put there.
+        let is_followed = last == Last::Followed && !(changes && matched.contains(named.as_str()));
+        if let Some((prefix, path, slashes)) = parts(named).filter(|_| is_followed) {
+            *named = format!("{prefix}{}{slashes}", real(path).await?);
         }
     }
+    if let Command::Rm(args) = command {
+        args.matched = matched;
+    }
     Ok(())
+}
+
+/// What stands before a path in the cluster, it, and the slashes behind it.
+fn parts(named: &str) -> Option<(&str, &str, &str)> {
+    let (prefix, path) = named.split_at(if named.starts_with(CLUSTER) { CLUSTER.len() } else { 0 });
+    let (path, slashes) = path.split_at(without_slash(path).len());
+    path.starts_with('/').then_some((prefix, path, slashes))
 }

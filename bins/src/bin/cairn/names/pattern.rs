@@ -19,7 +19,7 @@ pub(crate) fn parse(text: &str) -> Result<Pattern> {
     Pattern::new(text).map_err(|error| Failure::usage(format!("{text:?} is no pattern: {error}")).into())
 }
 
-fn is_pattern(text: &str) -> bool {
+pub(super) fn is_pattern(text: &str) -> bool {
     text.contains(['*', '?', '['])
 }
 

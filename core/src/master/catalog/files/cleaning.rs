@@ -45,9 +45,15 @@ impl Catalog {
         let new = self.extent_of(plan.pack, piece)?;
         let (length, content, at) = (file.length, file.content.unwrap_or(*id), node.modified);
         let joins = self.joins_parts();
+        let touched = node.changed.filter(|_| joins);
         self.namespace.change(*id, node, at, |extents, file| {
             extents.replace(*id, file, (*offset, to), &[new], joins);
         });
+        if touched.is_some() {
+            let mut node = self.namespace.known(*id);
+            node.changed = touched;
+            self.namespace.put(*id, &node);
+        }
         self.chunks.use_in_parts(old.chunk);
         self.chunks.share(new.chunk, *id, new.length);
         self.raise_goals(*id, &[new], events);

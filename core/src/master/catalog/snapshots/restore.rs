@@ -299,7 +299,9 @@ impl Catalog {
         self.note_like(old, id);
         // A class is of the place, not of the snapshot.
         let replaced = place.existing.map(|entry| self.namespace.file_at(entry));
-        replaced.into_iter().chain([old.id]).for_each(|from| self.inherit_class(from, id));
+        // What was moved elsewhere may have been given a class for that place.
+        let deleted = Some(old.id).filter(|old| self.is_discarded(*old));
+        replaced.into_iter().chain(deleted).for_each(|from| self.inherit_class(from, id));
         self.classes.inherit_stored(old.id, id);
         self.raise_goals(id, &extents, events);
         id

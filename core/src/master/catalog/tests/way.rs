@@ -194,4 +194,12 @@ fn who_may_only_append_is_not_told_the_checksum_of_what_others_did() {
             other => panic!("{other:?}"),
         }
     }
+    // Nor by giving it another name.
+    story.ok(mkdir("ann", "/open"));
+    story.ok(chmod("ann", "/open", 0o777));
+    for (user, expected) in [("ann", 77), ("eve", 0)] {
+        let link = Change::Link { identity: who(user), file, to: alloc::format!("/open/{user}") };
+        let MasterReply::Status(status) = story.ok(link) else { panic!("a status") };
+        assert_eq!(status.crc, expected, "{user}");
+    }
 }
