@@ -112,7 +112,7 @@ impl MasterRequest {
             Self::ListParts { .. } | Self::ListScattered { .. } | Self::FindUsers { .. } => {
                 Rules { who: Who::Root, ..READ }
             }
-            Self::ListMembers { .. } => Rules { early: Early::UnlessOutdated, ..READ },
+            Self::ListMembers { .. } => Rules { early: Early::UnlessOutdated, stale: Stale::Yes, ..READ },
             Self::TestLock { holder: pack, .. } => Rules { pack: Some(*pack), ..READ },
             // A pack's writer whose bytes take long says so in the same way as an upload's.
             Self::KeepUpload { upload } => {

@@ -9,7 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::id::{ClientId, RequestId};
 
 pub use token::{Right, TOKEN_BYTES, Token, TokenKey, Tokens, part_of_key};
-pub(crate) use token::{part_of, whole_key};
+pub(crate) use token::{SigningKey, part_of, whole_key};
 
 /// What a member does in its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -203,6 +203,9 @@ pub fn part_of_key(master: &Secret, number: u64, server: ServerId) -> Secret {
     part_of(&whole_key(master, number), server)
 }
 
+/// A key's number, and it.
+pub(crate) type SigningKey = (u64, Secret);
+
 /// The key `number`, from which the parts of all chunkservers follow.
 pub(crate) fn whole_key(master: &Secret, number: u64) -> Secret {
     Secret(mac(master, &[&number.to_le_bytes()]).finalize().into_bytes().into())

@@ -119,8 +119,11 @@ impl Gateway {
         let (keys, counts) = (store.keys.clone(), Arc::new(Counts::default()));
         tokio::spawn(sweep(store.clone(), stop.clone()));
         let to = |store| Door::new(store, hosts.clone(), origins.clone(), counts.clone());
-        let mut door = to(store);
-        door.lagging = lagging.map(|cluster| Box::new(to(Store::new(cluster, &root, bucket_mode))));
+        let mut door = to(store.clone());
+        if let Some(cluster) = lagging {
+            let keys = Arc::new(Keys::lagging(cluster.clone(), &root, store.cluster.is_closed().await?));
+            door.lagging = Some(Box::new(to(Store { cluster, keys, ..store })));
+        }
         let door = Arc::new(door);
         let (ended, serving) = (CancellationToken::new(), serve(listener, door, stop.clone()));
         let guard = ended.clone().drop_guard();

@@ -183,7 +183,7 @@ impl Chunkserver {
             return Err(match keys.count() {
                 0 => "a token that has run out",
                 _ if token.key().is_some() => "a token for something else",
-                _ => "a token for other bytes, or one that has run out",
+                _ => "a token for something else, or one that has run out",
             });
         }
         if token.is_private() && !self.master.guard.proven.contains(from) {

@@ -9,14 +9,13 @@ use alloc::string::ToString;
 use alloc::vec::Vec;
 
 use super::Access;
-use crate::access::{Right, Role, Secret, Token, TokenKey, Tokens, part_of, part_of_key, whole_key};
+use crate::access::{
+    Right, Role, Secret, SigningKey, Token, TokenKey, Tokens, part_of, part_of_key, whole_key,
+};
 use crate::id::{ChunkId, ChunkVersion, Peer, ServerId};
 use crate::message::{FilePlan, Grant, SealedChunk, ToServer};
 use crate::reached;
 use crate::time::{Span, Time};
-
-/// A key's number, and it.
-pub(in crate::master) type SigningKey = (u64, Secret);
 
 /// Keys of this master.
 #[derive(Clone, Debug, Default, Hash)]

@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use super::able::Able;
 use super::stand::Stand;
+use crate::access::SigningKey;
 use crate::codec;
 use crate::id::{Address, ClusterId};
-use crate::master::access::tokens::SigningKey;
 use crate::message::LogPosition;
 use crate::wire::control::MAX_CONTROL_BYTES;
 

@@ -225,6 +225,7 @@ impl Master {
             && self.catalog.rules().level >= levels::JOINED;
         if is_due
             && self.absent().next().is_none()
+            && self.servers.iter().next().is_some()
             && self.servers.iter().all(|(_, server)| server.checks_windows)
             && !self.group.proposes(|change| *change == Change::Windows {})
         {

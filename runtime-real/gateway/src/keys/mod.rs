@@ -6,6 +6,8 @@
 mod kept;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use cairn_client::{ClientError, Cluster, FileStatus, Identity, MasterError, MemberStatus};
@@ -52,6 +54,8 @@ pub struct Keys {
     root: Root,
     known: Fresh<Option<AccessKey>>,
     closed: Fresh<bool>,
+    /// What a leader said last, where that will do while there is none.
+    was_closed: Option<AtomicBool>,
 }
 
 impl std::fmt::Debug for Keys {
@@ -59,6 +63,9 @@ impl std::fmt::Debug for Keys {
         write!(f, "Keys below {}", self.root.path())
     }
 }
+
+/// Who can do without a leader waits so long for one.
+const LEADER_WITHIN: Duration = Duration::from_millis(1_500);
 
 fn invalid(text: String) -> ClientError {
     ClientError::Master(MasterError::InvalidArgument(text))
@@ -71,7 +78,18 @@ fn is_id(id: &str) -> bool {
 impl Keys {
     /// Those of the gateways whose buckets are below `root`. `cluster` must be root's.
     pub fn new(cluster: Cluster, root: &str) -> Keys {
-        Keys { cluster, root: Root::new(root), known: Fresh::default(), closed: Fresh::default() }
+        Keys {
+            cluster,
+            root: Root::new(root),
+            known: Fresh::default(),
+            closed: Fresh::default(),
+            was_closed: None,
+        }
+    }
+
+    /// The same by a client that takes answers of some age. Only a master that leads says whether the cluster is closed.
+    pub(crate) fn lagging(cluster: Cluster, root: &str, is_closed: bool) -> Keys {
+        Keys { was_closed: Some(AtomicBool::new(is_closed)), ..Keys::new(cluster, root) }
     }
 
     /// Makes a key for a user. On a closed cluster they must be a member, and `groups` are not asked for: it has the member's.
@@ -145,7 +163,15 @@ impl Keys {
         if let Some(known) = self.closed.get("") {
             return Ok(known);
         }
-        let is_closed = self.cluster.is_closed().await?;
+        let is_closed = match &self.was_closed {
+            None => self.cluster.is_closed().await?,
+            Some(last) => {
+                if let Ok(told) = tokio::time::timeout(LEADER_WITHIN, self.cluster.is_closed()).await {
+                    last.store(told?, Ordering::Relaxed);
+                }
+                last.load(Ordering::Relaxed)
+            }
+        };
         self.closed.put("", is_closed);
         Ok(is_closed)
     }

@@ -80,6 +80,9 @@ fn named(command: &mut Command) -> Vec<(&mut String, Last)> {
 
 /// Puts in the place of each path where its links lead, and of each pattern what it matches, unless paths are `literal`.
 pub(crate) async fn resolve(cluster: &Cluster, command: &mut Command, literal: bool) -> Result<()> {
+    if is_refused_anyway(command) {
+        return Ok(());
+    }
     let changes = !only_reads(command);
     let real = async |path: &str| match changes {
         true => cluster.trusted_path(path).await,
@@ -124,6 +127,17 @@ pub(crate) async fn resolve(cluster: &Cluster, command: &mut Command, literal: b
         args.matched = matched;
     }
     Ok(())
+}
+
+/// Whether a command ends before it asks a master: nobody is to wait for one to hear of a typing error.
+fn is_refused_anyway(command: &Command) -> bool {
+    let is_missing = |local: &String| local != "-" && std::fs::symlink_metadata(local).is_err();
+    match command {
+        Command::Chown(args) => matches!(&*args.owner, "" | ":"),
+        Command::Put(args) => args.sources.iter().all(is_missing),
+        Command::Sync(args) => !args.source.starts_with(CLUSTER) && is_missing(&args.source),
+        _ => false,
+    }
 }
 
 /// What stands before a path in the cluster, it, and the slashes behind it.
