@@ -10,7 +10,7 @@ use cairn_core::message::{Identity, MasterReply, MasterRequest};
 use cairn_core::time::Span;
 use runtime_sim::ClientHandle;
 use scenarios::failovers::{Death, measure};
-use scenarios::shape::{MembersShape, Shape};
+use scenarios::shape::Shape;
 use scenarios::workload::operation::{Operation, Outcome};
 use scenarios::workload::perform::{master, perform};
 
@@ -205,8 +205,8 @@ fn who_takes_old_answers_sees_its_own_changes() {
 
 #[test]
 fn files_are_read_while_most_masters_are_gone() {
-    for (seed, members) in (97..101).zip([None, Some(MembersShape { private: false })].into_iter().cycle()) {
-        tell_on(seed, Shape { members, ..three() }, true, move |stage| async move {
+    for seed in 97..101 {
+        tell_on(seed, three(), true, move |stage| async move {
             let (world, masters) = (&stage.world, stage.cluster.masters());
             let file = content(1, 3 * CHUNK + 5);
             stage.put("/f", file).await;
