@@ -273,6 +273,7 @@ async fn story(world: World, plan: Plan, violations: Violations, watch: impl FnO
         if !everybody_down(&cluster, plan.shape.is_relaxed()).await {
             violations.add(progress::NAME, "not everybody is ready again after all went down at once");
         }
+        let restarted = cluster.world.now();
         halts::check(&cluster, &violations);
         settle(&cluster, &mut all_files, &violations).await;
         logs::check(&cluster, &ledger, &violations).await;
@@ -280,7 +281,7 @@ async fn story(world: World, plan: Plan, violations: Violations, watch: impl FnO
             permissions::check(&cluster.clients[0], &stranger, &guarded, &violations).await;
         }
         if let Some(trashed) = trashed {
-            trash::check(&cluster, &stranger, &trashed, &violations).await;
+            trash::check(&cluster, &stranger, &trashed, restarted, &violations).await;
         }
         if !alone {
             one_log::check(&cluster, &violations).await;

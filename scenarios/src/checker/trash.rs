@@ -83,11 +83,20 @@ pub async fn prepare(cluster: &Cluster, violations: &Violations) -> Option<Trash
     Some(trashed)
 }
 
-/// Looks again once the time in the trash is over, if that is soon; else gives up what is there, after a stranger has tried to.
-pub async fn check(cluster: &Cluster, stranger: &ClientHandle, trashed: &Trashed, violations: &Violations) {
+/// Looks again once the time in the trash is over, if that is soon; else gives up what is there, after a stranger has tried to. `restarted`: when
+/// the cluster was ready again.
+pub async fn check(
+    cluster: &Cluster,
+    stranger: &ClientHandle,
+    trashed: &Trashed,
+    restarted: Time,
+    violations: &Violations,
+) {
     let (world, client) = (&cluster.world, &cluster.clients[0]);
     let soon = is_soon_over(cluster);
-    let over = trashed.over(cluster) + SLACK + SLACK;
+    // All were down a moment ago, and a master that has just started frees nothing.
+    let grace = Span::from_ms(cluster.shape.master.startup_grace_ms);
+    let over = trashed.over(cluster).max(restarted + grace) + SLACK + SLACK;
     while soon && world.now() < over {
         world.sleep(SLACK).await;
     }

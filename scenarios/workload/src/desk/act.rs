@@ -6,7 +6,7 @@ use cairn_core::client::{AppendMode, ClientRequest, ClientResponse, FileEdit};
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::message::{FileKind, FileStatus, MasterReply, MasterRequest};
 
-use super::compare::{Tried, Trouble, broken, compare, compare_names, must, or_later, read_file, told};
+use super::compare::{Tried, Trouble, broken, compare, compare_names, in_peace, must, or_later, read_file};
 use super::state::{SNAPSHOTS, State};
 use super::{Blank, Deed, Stroke};
 use crate::content::Content;
@@ -546,13 +546,13 @@ impl Editor {
     /// Compares all desks with what may be there. Nothing may be under way.
     pub async fn settle<C: Caller>(&mut self, client: &C) -> Result<(), String> {
         if self.is_made {
-            told(compare(client, &self.desk(), &self.state, None).await)?;
+            in_peace(client, &self.desk(), &self.state).await?;
         }
         for (desk, states) in &mut self.left {
             let mut first = Ok(());
             let mut found = None;
             for (number, state) in states.iter().enumerate() {
-                match told(compare(client, desk, state, None).await) {
+                match in_peace(client, desk, state).await {
                     Ok(()) => {
                         found = Some(number);
                         break;
