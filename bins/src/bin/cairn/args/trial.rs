@@ -78,8 +78,8 @@ pub(crate) struct BenchArgs {
     /// Measure the S3 gateway beside the native client instead: the same large and small files through both.
     #[arg(long, conflicts_with_all = ["entries", "records", "writes"])]
     pub(crate) s3: bool,
-    /// Measure a closed cluster, which encrypts everything, beside an open one instead: the same large and small files in both.
-    #[arg(long, conflicts_with_all = ["entries", "records", "writes", "s3"])]
+    /// Measure a closed cluster, which encrypts everything, beside an open one instead: the same files, records and changes in both.
+    #[arg(long, conflicts_with_all = ["entries", "s3"])]
     pub(crate) tls: bool,
     /// Where to keep the temporary cluster.
     #[arg(long, value_name = "DIR")]
