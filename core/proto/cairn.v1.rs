@@ -375,6 +375,19 @@ pub struct XattrsRequest {
     #[prost(uint64, tag = "2")]
     pub file: u64,
 }
+/// As SetClass with the class `cold`, for data of another age than the cluster's.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetColdAfterRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+    #[prost(string, tag = "2")]
+    pub path: ::prost::alloc::string::String,
+    /// Until then; 0: the cluster's default.
+    #[prost(uint32, tag = "3")]
+    pub replicas: u32,
+    #[prost(uint64, tag = "4")]
+    pub after_ms: u64,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetClassRequest {
     #[prost(message, optional, tag = "1")]
@@ -495,6 +508,9 @@ pub struct ClassStatus {
     pub from: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "2")]
     pub keeping: ::core::option::Option<Keeping>,
+    /// The class is `cold`: chunks of this age are coded.
+    #[prost(uint64, optional, tag = "3")]
+    pub cold_after_ms: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Classes {
@@ -688,6 +704,10 @@ pub struct ClassProgress {
     pub held: u64,
     #[prost(uint64, optional, tag = "5")]
     pub next: ::core::option::Option<u64>,
+    #[prost(uint64, tag = "6")]
+    pub bytes: u64,
+    #[prost(uint64, tag = "7")]
+    pub coded_bytes: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListPartsRequest {
@@ -2466,6 +2486,85 @@ pub struct ExtentPlan {
     pub chunk: ::core::option::Option<SealedChunk>,
     #[prost(message, repeated, tag = "6")]
     pub replicas: ::prost::alloc::vec::Vec<ReplicaPlace>,
+    /// Of a chunk that is coded.
+    #[prost(message, optional, tag = "7")]
+    pub group: ::core::option::Option<GroupPlan>,
+}
+/// How many data and parity chunks a group has.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Code {
+    #[prost(uint32, tag = "1")]
+    pub data: u32,
+    #[prost(uint32, tag = "2")]
+    pub parity: u32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GroupPlan {
+    #[prost(message, optional, tag = "1")]
+    pub code: ::core::option::Option<Code>,
+    /// Which member the chunk is.
+    #[prost(uint32, tag = "2")]
+    pub place: u32,
+    /// How many members can be reached.
+    #[prost(uint32, tag = "3")]
+    pub there: u32,
+    /// The data chunks, then the parity; none for who may not read the files of others.
+    #[prost(message, repeated, tag = "4")]
+    pub members: ::prost::alloc::vec::Vec<GroupMember>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GroupMember {
+    #[prost(message, optional, tag = "1")]
+    pub chunk: ::core::option::Option<SealedChunk>,
+    #[prost(message, repeated, tag = "2")]
+    pub replicas: ::prost::alloc::vec::Vec<ReplicaPlace>,
+}
+/// One of the chunks that a chunkserver adds up.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Term {
+    #[prost(uint32, tag = "1")]
+    pub factor: u32,
+    #[prost(message, optional, tag = "2")]
+    pub chunk: ::core::option::Option<SealedChunk>,
+    #[prost(string, repeated, tag = "3")]
+    pub sources: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// What opens the chunk at each source.
+    #[prost(bytes = "vec", tag = "4")]
+    pub tokens: ::prost::alloc::vec::Vec<u8>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ColdStatus {
+    /// Of new groups; without one, why there are none.
+    #[prost(message, optional, tag = "1")]
+    pub code: ::core::option::Option<Code>,
+    #[prost(string, tag = "2")]
+    pub why_not: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub groups: u64,
+    /// Those that lack a member, or have two on one chunkserver.
+    #[prost(uint64, tag = "4")]
+    pub hurt: u64,
+    /// Those that the loss of a rack would break, and that can't be spread.
+    #[prost(uint64, tag = "5")]
+    pub too_wide: u64,
+    #[prost(uint64, tag = "6")]
+    pub making: u64,
+    /// Members of the widest group.
+    #[prost(uint32, tag = "7")]
+    pub widest: u32,
+    /// The lengths of chunks with one replica and parity, and what their other replicas would take.
+    #[prost(uint64, tag = "8")]
+    pub coded_bytes: u64,
+    #[prost(uint64, tag = "9")]
+    pub saved_bytes: u64,
+    #[prost(uint64, tag = "10")]
+    pub parity_bytes: u64,
+    /// Of chunks that nobody needs but their groups.
+    #[prost(uint64, tag = "11")]
+    pub dead_bytes: u64,
+    /// Lost members that were made again since this master leads.
+    #[prost(uint64, tag = "12")]
+    pub derived: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplicaPlace {
@@ -2592,6 +2691,8 @@ pub struct ClusterStatus {
     /// Chunks that are in fewer racks than they could be.
     #[prost(uint64, tag = "39")]
     pub few_racks: u64,
+    #[prost(message, optional, tag = "50")]
+    pub cold: ::core::option::Option<ColdStatus>,
 }
 /// Who is let in.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2744,6 +2845,8 @@ pub struct Users {
     pub users: ::prost::alloc::vec::Vec<ChunkUser>,
     #[prost(uint64, tag = "5")]
     pub count: u64,
+    #[prost(message, optional, tag = "6")]
+    pub group: ::core::option::Option<GroupPlan>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Weight {
@@ -2852,6 +2955,9 @@ pub struct Finding {
     /// Of a chunk that has all its replicas, in too few racks: in how many more it could be.
     #[prost(uint32, tag = "7")]
     pub lacks_racks: u32,
+    /// What is wrong with it as a member of a group.
+    #[prost(enumeration = "GroupProblem", optional, tag = "8")]
+    pub in_group: ::core::option::Option<i32>,
 }
 /// What a replica's promises hang on.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2927,7 +3033,7 @@ pub struct LogPosition {
 /// What a chunkserver tells the master.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FromServer {
-    #[prost(oneof = "from_server::Body", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
+    #[prost(oneof = "from_server::Body", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 12")]
     pub body: ::core::option::Option<from_server::Body>,
 }
 /// Nested message and enum types in `FromServer`.
@@ -2951,7 +3057,7 @@ pub mod from_server {
         /// How far the log was of the master that the server obeyed last.
         #[prost(message, optional, tag = "8")]
         pub obeyed: ::core::option::Option<super::LogPosition>,
-        /// Bits: 1 confirms the run that it obeys, in its heartbeats.
+        /// Bits: 1 confirms the run that it obeys, in its heartbeats; 4 checks windows of tokens; 16 takes Derive, Try and Confirm.
         #[prost(uint32, tag = "9")]
         pub knows: u32,
         /// Where its volumes are, for people.
@@ -3036,6 +3142,16 @@ pub mod from_server {
         #[prost(bool, tag = "3")]
         pub dropped: bool,
     }
+    /// Answer to Try and Confirm.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Checked {
+        #[prost(uint64, tag = "1")]
+        pub group: u64,
+        #[prost(uint64, tag = "2")]
+        pub chunk: u64,
+        #[prost(string, optional, tag = "3")]
+        pub error: ::core::option::Option<::prost::alloc::string::String>,
+    }
     /// Somebody had no right to a chunk.
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct TurnedAway {
@@ -3071,6 +3187,8 @@ pub mod from_server {
         Retire(Retire),
         #[prost(message, tag = "10")]
         TurnedAway(TurnedAway),
+        #[prost(message, tag = "12")]
+        Checked(Checked),
     }
 }
 /// What the master tells a chunkserver.
@@ -3078,7 +3196,7 @@ pub mod from_server {
 pub struct ToServer {
     #[prost(
         oneof = "to_server::Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 16, 17, 18"
     )]
     pub body: ::core::option::Option<to_server::Body>,
 }
@@ -3194,6 +3312,39 @@ pub mod to_server {
         #[prost(bool, tag = "5")]
         pub moves: bool,
     }
+    /// As Copy, but the bytes are the sum of other chunks, and a trailer.
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct Derive {
+        #[prost(message, optional, tag = "1")]
+        pub sealed: ::core::option::Option<super::SealedChunk>,
+        /// Nobody knows its checksum yet.
+        #[prost(bool, tag = "2")]
+        pub is_new: bool,
+        #[prost(message, repeated, tag = "3")]
+        pub terms: ::prost::alloc::vec::Vec<super::Term>,
+        #[prost(bytes = "vec", tag = "4")]
+        pub trailer: ::prost::alloc::vec::Vec<u8>,
+        #[prost(fixed64, tag = "5")]
+        pub volume: u64,
+    }
+    /// Whether a sum has a chunk's checksum; nothing is stored.
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct Try {
+        #[prost(uint64, tag = "1")]
+        pub group: u64,
+        #[prost(message, optional, tag = "2")]
+        pub sealed: ::core::option::Option<super::SealedChunk>,
+        #[prost(message, repeated, tag = "3")]
+        pub terms: ::prost::alloc::vec::Vec<super::Term>,
+    }
+    /// Whether the replica would outlast a power cut.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Confirm {
+        #[prost(uint64, tag = "1")]
+        pub group: u64,
+        #[prost(message, optional, tag = "2")]
+        pub sealed: ::core::option::Option<super::SealedChunk>,
+    }
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Verify {
         #[prost(uint64, tag = "1")]
@@ -3242,6 +3393,12 @@ pub mod to_server {
         Measure(Measure),
         #[prost(message, tag = "14")]
         Keys(Keys),
+        #[prost(message, tag = "16")]
+        Derive(Derive),
+        #[prost(message, tag = "17")]
+        Try(Try),
+        #[prost(message, tag = "18")]
+        Confirm(Confirm),
     }
 }
 /// A chunkserver's part of a key.
@@ -3260,7 +3417,7 @@ pub struct TokenKey {
 pub struct MasterRequest {
     #[prost(
         oneof = "master_request::Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 80, 81, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 55, 56, 54, 61, 62, 63, 60, 66, 70, 71, 72, 73, 74, 75, 76"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 80, 81, 67, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 55, 56, 54, 61, 62, 63, 60, 66, 70, 71, 72, 73, 74, 75, 76"
     )]
     pub body: ::core::option::Option<master_request::Body>,
 }
@@ -3358,6 +3515,8 @@ pub mod master_request {
         ListScattered(super::ListScatteredRequest),
         #[prost(message, tag = "81")]
         AskCleaning(super::AskCleaningRequest),
+        #[prost(message, tag = "67")]
+        SetColdAfter(super::SetColdAfterRequest),
         #[prost(message, tag = "44")]
         CheckCreate(super::CheckCreateRequest),
         #[prost(message, tag = "45")]
@@ -3567,6 +3726,8 @@ pub enum StorageClass {
     Scratch = 1,
     Standard = 2,
     Hot = 3,
+    /// Only in requests: answers say `standard`, and how old data is when it is coded.
+    Cold = 4,
 }
 impl StorageClass {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -3579,6 +3740,7 @@ impl StorageClass {
             Self::Scratch => "STORAGE_CLASS_SCRATCH",
             Self::Standard => "STORAGE_CLASS_STANDARD",
             Self::Hot => "STORAGE_CLASS_HOT",
+            Self::Cold => "STORAGE_CLASS_COLD",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -3588,6 +3750,7 @@ impl StorageClass {
             "STORAGE_CLASS_SCRATCH" => Some(Self::Scratch),
             "STORAGE_CLASS_STANDARD" => Some(Self::Standard),
             "STORAGE_CLASS_HOT" => Some(Self::Hot),
+            "STORAGE_CLASS_COLD" => Some(Self::Cold),
             _ => None,
         }
     }
@@ -3756,6 +3919,35 @@ impl FileKind {
             "FILE_KIND_SOCKET" => Some(Self::Socket),
             "FILE_KIND_CHAR_DEVICE" => Some(Self::CharDevice),
             "FILE_KIND_BLOCK_DEVICE" => Some(Self::BlockDevice),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum GroupProblem {
+    Unspecified = 0,
+    Lost = 1,
+    SharedServer = 2,
+}
+impl GroupProblem {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "GROUP_PROBLEM_UNSPECIFIED",
+            Self::Lost => "GROUP_PROBLEM_LOST",
+            Self::SharedServer => "GROUP_PROBLEM_SHARED_SERVER",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "GROUP_PROBLEM_UNSPECIFIED" => Some(Self::Unspecified),
+            "GROUP_PROBLEM_LOST" => Some(Self::Lost),
+            "GROUP_PROBLEM_SHARED_SERVER" => Some(Self::SharedServer),
             _ => None,
         }
     }

@@ -60,6 +60,14 @@ pub struct MasterConfig {
     pub repair_timeout_ms: u64,
     /// How many bytes a second each chunkserver reads or writes so that data moves to other disks; 0: none moves.
     pub background_bytes_per_second: u64,
+    /// How old chunks of the class `cold` are when they are coded, unless something else is said.
+    pub cold_after_ms: u64,
+    /// Shorter chunks keep their replicas.
+    pub cold_least_bytes: u64,
+    /// How long a group keeps a chunk that was deleted, if less than a third of it is.
+    pub cold_dead_ms: u64,
+    /// How long a group that survives two more losses waits for a chunkserver that is away.
+    pub cold_repair_delay_ms: u64,
     /// A log segment is closed beyond this size.
     pub log_segment_bytes: u64,
     /// The whole catalog is written to a checkpoint after so many bytes of the operation log, and the log before it removed. 0: never.
@@ -99,6 +107,10 @@ impl Default for MasterConfig {
             repair_streams_per_server: 4,
             repair_timeout_ms: 120_000,
             background_bytes_per_second: 64 * 1024 * 1024,
+            cold_after_ms: 24 * 60 * 60 * 1000,
+            cold_least_bytes: 1024 * 1024,
+            cold_dead_ms: 7 * 24 * 60 * 60 * 1000,
+            cold_repair_delay_ms: 15 * 60 * 1000,
             log_segment_bytes: 64 * 1024 * 1024,
             checkpoint_bytes: 64 * 1024 * 1024,
             remembered_clients: 4_096,

@@ -12,6 +12,7 @@ extern crate std;
 pub mod access;
 pub mod chunkserver;
 pub mod client;
+pub mod code;
 pub mod codec;
 pub mod config;
 pub mod consensus;

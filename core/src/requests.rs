@@ -143,6 +143,7 @@ impl MasterRequest {
             | Self::BeginPack { .. }
             | Self::EndPack { .. }
             | Self::SetClass { .. }
+            | Self::SetColdAfter { .. }
             | Self::CreateSnapshot { .. }
             | Self::DeleteSnapshot { .. }
             | Self::KeepSnapshots { .. }

@@ -14,7 +14,7 @@ use crate::profile::Profile;
 
 /// The storms of CI: which, from which seed on, and how many.
 pub const CI: &[(Profile, u64, u64)] =
-    &[(Profile::All, 1_000, 24), (Profile::Short, 1, 100), (Profile::Kept, 1, 100)];
+    &[(Profile::All, 1_000, 24), (Profile::Short, 1, 100), (Profile::Kept, 1, 100), (Profile::Cold, 1, 12)];
 
 /// Requests and records that no storm of CI has, and why that may be.
 pub const UNREACHED: &[(&str, &str)] = &[

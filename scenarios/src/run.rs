@@ -11,7 +11,7 @@ use serde::Serialize;
 use crate::checker::progress::{self, Progress};
 use crate::checker::{
     ack_durability, alarms, beliefs, bounds, claims, cleaned, comeback, commits, convergence, decided, drops,
-    full, group_ends, half_freed, halts, identical, journals, known_damage, linearizability, locks,
+    full, group_ends, groups, half_freed, halts, identical, journals, known_damage, linearizability, locks,
     log_agreement, logs, marked_log, namespace, old_news, older_log, once, one_leader, one_log, one_primary,
     open_files, permissions, placement, primaries, promises, purges, quarantine, quick, removed, room,
     seal_basis, serves_all, sessions, slow_writer, snapshots, taken_away, tokens, trash, versions, votes,
@@ -140,6 +140,7 @@ async fn story(world: World, plan: Plan, violations: Violations, watch: impl FnO
     decided::watch(&cluster, &violations);
     drops::watch(&cluster, &violations);
     group_ends::watch(&cluster, &violations);
+    groups::watch(&cluster, &violations);
     halts::watch(&cluster, &violations);
     journals::watch(&cluster, &violations);
     let known_damage = known_damage::watch(&cluster, &violations);
@@ -245,6 +246,9 @@ async fn story(world: World, plan: Plan, violations: Violations, watch: impl FnO
         convergence::check(&cluster, &violations).await;
     }
     cleaned::check(&cluster, &violations).await;
+    if groups::losses::check(&cluster, &plan, &violations).await {
+        settle(&cluster, &mut all_files, &violations).await;
+    }
     figures.records = logs::check(&cluster, &ledger, &violations).await;
     identical::check(&cluster, &violations);
     // Several masters answer for their log together: what is older or ends early on one disk the others have, and a single one that is

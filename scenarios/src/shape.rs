@@ -174,12 +174,12 @@ fn master(rng: &mut Rng, chunk_bytes: u64) -> MasterConfig {
         log_segment_bytes: 2048 << rng.below(6),
         checkpoint_bytes: 0,
         remembered_clients: REMEMBERED_CLIENTS,
-        token_key_ms: MasterConfig::default().token_key_ms,
         replication: 3,
         quorum: 0,
         chunk_bytes,
         min_free_bytes: 1 << 20,
         step_budget: 8 + rng.below(60) as u32,
+        ..MasterConfig::default()
     };
     // Not drawn, so that the rest of a plan stays what it was.
     MasterConfig { checkpoint_bytes: config.log_segment_bytes * 2, ..config }

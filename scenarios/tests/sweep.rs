@@ -114,3 +114,8 @@ fn kept() {
 fn everything() {
     storm(Profile::All, 4);
 }
+
+#[test]
+fn cold() {
+    storm(Profile::Cold, 2);
+}

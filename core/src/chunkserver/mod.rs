@@ -29,6 +29,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use self::replica::{read, replicas, tables};
+use crate::code::Adder;
 use crate::config::ChunkserverConfig;
 use crate::id::{
     Address, BootId, ChunkId, ChunkVersion, ClusterId, Durability, ProcessId, ServerId, VolumeId,
@@ -93,6 +94,7 @@ pub enum ChunkserverCallReply {
 pub struct Chunkserver {
     setup: ChunkserverSetup,
     rng: Rng,
+    adder: Adder,
     /// The time of the input being handled.
     now: Time,
     started: bool,
@@ -169,6 +171,7 @@ impl Chunkserver {
         let rng = Rng::stream(setup.seed ^ setup.process.0.rotate_left(17), "chunkserver");
         Chunkserver {
             rng,
+            adder: Adder::PLAIN,
             now: Time::ZERO,
             started: false,
             stopping: false,
@@ -189,6 +192,11 @@ impl Chunkserver {
             next_key: 0,
             setup,
         }
+    }
+
+    /// The same, with a quicker way to add chunks up.
+    pub fn with_adder(self, adder: Adder) -> Chunkserver {
+        Chunkserver { adder, ..self }
     }
 
     /// Whether it recovered and is registered with a master.

@@ -102,6 +102,7 @@ mod tests {
                     crc: 0,
                 },
                 replicas: Vec::new(),
+                group: None,
             })
             .collect();
         FilePlan { file: FileId(file), length: 1_000, extents, tail: None }

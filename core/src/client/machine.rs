@@ -84,6 +84,12 @@ impl Client {
         }
     }
 
+    /// The same, with a quicker way to add chunks up.
+    pub fn with_adder(mut self, adder: crate::code::Adder) -> Client {
+        self.sources.adder = adder;
+        self
+    }
+
     /// Figures for metrics and for the simulator's bounds.
     pub fn metrics(&self) -> Metrics {
         use MetricKind::{Counter, Gauge};

@@ -16,6 +16,7 @@ mod retry;
 mod sources;
 mod stale;
 mod stream;
+mod sum;
 #[cfg(test)]
 mod tests;
 mod timers;

@@ -10,12 +10,13 @@ use bytes::Bytes;
 use super::ClientResponse;
 use super::action::{Context, Origin};
 use super::retry::pause;
-use super::sources::Sources;
+use super::sources::{Flight, Sources};
+use super::sum::Sum;
 use crate::config::ms;
 use crate::error::{ChunkError, ClientError, MasterError};
 use crate::id::{CallId, FileId, Peer, ServerId};
 use crate::machine::Level;
-use crate::message::{ExtentPlan, Identity, MasterReply, MasterRequest, ReadMessage, ReplicaPlace};
+use crate::message::{ExtentPlan, Identity, MasterReply, MasterRequest, ReplicaPlace};
 use crate::payload::{MAX_PAYLOAD, Payload};
 use crate::reached;
 use crate::time::Time;
@@ -60,25 +61,36 @@ struct Piece {
     flight: Option<Flight>,
     /// Another replica, asked because the first one is late.
     second: Option<Flight>,
-}
-
-#[derive(Debug)]
-struct Flight {
-    read: u64,
-    replica: ReplicaPlace,
-    began: Time,
-    expires: Time,
-    /// When it is late.
-    late_at: Option<Time>,
+    /// The other members of its group, asked because its replica is late or fails.
+    sum: Option<Sum>,
+    /// Its last replica had too much to do: others are not given k times as much at once.
+    was_refused: bool,
 }
 
 impl Piece {
+    fn new(at: u64, length: u32, extent: Arc<ExtentPlan>) -> Piece {
+        Piece {
+            at,
+            length,
+            extent,
+            tried: Vec::new(),
+            flight: None,
+            second: None,
+            sum: None,
+            was_refused: false,
+        }
+    }
+
+    fn waits(&self) -> bool {
+        self.flights().next().is_none()
+    }
+
     fn chunk_offset(&self) -> u64 {
         self.extent.chunk_offset + (self.at - self.extent.file_offset)
     }
 
     fn flights(&self) -> impl Iterator<Item = &Flight> {
-        self.flight.iter().chain(&self.second)
+        self.flight.iter().chain(&self.second).chain(self.sum.iter().flat_map(Sum::flights))
     }
 
     /// The read under way of which this holds.
@@ -135,7 +147,7 @@ impl ReadCall {
         // All that can go does, also past one that can't: each fresh location may serve only some of the pieces.
         let mut stuck = None;
         for index in 0..self.pieces.len() {
-            if self.pieces[index].flight.is_none() && !self.dispatch(cx, sources, index) {
+            if self.pieces[index].waits() && !self.dispatch(cx, sources, index) {
                 stuck = stuck.or(Some(index));
             }
         }
@@ -209,7 +221,7 @@ impl ReadCall {
         // What is split off is looked at in its turn.
         while let Some(piece) = self.pieces.get_mut(index) {
             index += 1;
-            if piece.flight.is_some() {
+            if !piece.waits() {
                 continue;
             }
             if let Some(extent) = sources.cache.lookup(self.file, piece.at)
@@ -217,6 +229,7 @@ impl ReadCall {
             {
                 piece.extent = extent;
                 piece.tried.clear();
+                piece.sum.iter_mut().for_each(|sum| sum.failed.clear());
             }
             let end = piece.extent.file_offset + piece.extent.length;
             let room = end.saturating_sub(piece.at).min(u32::MAX.into()) as u32;
@@ -224,16 +237,10 @@ impl ReadCall {
                 continue;
             }
             // Until its place is known nobody has the rest.
-            let extent = Arc::new(ExtentPlan { replicas: Vec::new(), ..(*piece.extent).clone() });
+            let extent =
+                Arc::new(ExtentPlan { replicas: Vec::new(), group: None, ..(*piece.extent).clone() });
             let length = core::mem::replace(&mut piece.length, room) - room;
-            self.pieces.push(Piece {
-                at: end,
-                length,
-                extent,
-                tried: Vec::new(),
-                flight: None,
-                second: None,
-            });
+            self.pieces.push(Piece::new(end, length, extent));
         }
     }
 
@@ -248,11 +255,18 @@ impl ReadCall {
         let flies = |p: &Piece| p.find(|flight| flight.read == read).is_some();
         let Some(index) = self.pieces.iter().position(flies) else { return };
         let piece = &self.pieces[index];
+        let is_term = piece.sum.iter().flat_map(Sum::flights).any(|flight| flight.read == read);
         match result {
+            Ok(payload) if is_term => self.on_term(cx, sources, (index, read), Some(payload), true),
             Ok(payload)
                 if payload.offset == piece.chunk_offset() && payload.len() == u64::from(piece.length) =>
             {
                 let mut piece = self.pieces.swap_remove(index);
+                piece
+                    .sum
+                    .iter()
+                    .flat_map(Sum::flights)
+                    .for_each(|term| sources.landed(term.read, &term.replica));
                 if let Some(flight) = piece.end(read) {
                     sources.landed(read, &flight.replica);
                     sources.trust(flight.replica.server);
@@ -275,9 +289,10 @@ impl ReadCall {
             }
             Err(error) => {
                 let corrupt = matches!(error, ChunkError::DataCorrupt { .. });
-                if corrupt {
+                if corrupt && !is_term {
                     self.report(cx, index, read);
                 }
+                self.pieces[index].was_refused = !is_term && matches!(error, ChunkError::Busy(_));
                 let suspect = !matches!(error, ChunkError::Busy(_)) && !corrupt;
                 self.fail_over(cx, sources, (index, read), error.to_string(), suspect);
             }
@@ -290,7 +305,7 @@ impl ReadCall {
         let Peer::Dial(address) = peer else { return };
         let mut lost = false;
         for index in 0..self.pieces.len() {
-            if let Some(read) = self.pieces[index].find(|flight| flight.replica.address == *address) {
+            while let Some(read) = self.pieces[index].find(|flight| flight.replica.address == *address) {
                 reached!("client.read_peer_lost");
                 let text = format!("connection to {address} was lost");
                 self.fail_over(cx, sources, (index, read), text, true);
@@ -328,7 +343,7 @@ impl ReadCall {
 
     /// The lowest byte for which a location is needed.
     fn wanted(&self) -> u64 {
-        self.pieces.iter().filter(|p| p.flight.is_none()).map(|p| p.at).min().unwrap_or(self.cursor)
+        self.pieces.iter().filter(|p| p.waits()).map(|p| p.at).min().unwrap_or(self.cursor)
     }
 
     fn locate(&mut self, cx: &mut Context<'_>) {
@@ -351,25 +366,25 @@ impl ReadCall {
         let aligned = most - chunk_offset % most;
         let end = (extent.file_offset + extent.length).min(self.end);
         let length = aligned.min(end - self.cursor);
-        self.pieces.push(Piece {
-            at: self.cursor,
-            length: length as u32,
-            extent,
-            tried: Vec::new(),
-            flight: None,
-            second: None,
-        });
+        self.pieces.push(Piece::new(self.cursor, length as u32, extent));
         self.cursor += length;
     }
 
-    /// Sends a piece to the next replica. False if none is left.
+    /// Sends a piece to the next replica, or to the other members of its group. False if nobody is left.
     fn dispatch(&mut self, cx: &mut Context<'_>, sources: &mut Sources, index: usize) -> bool {
         let piece = &self.pieces[index];
-        let Some(replica) = sources.choose(cx, &piece.extent.replicas, &piece.tried) else {
-            return false;
+        let replica = sources.choose(cx, &piece.extent.replicas, &piece.tried);
+        let is_doubtful = replica.as_ref().is_none_or(|replica| sources.is_suspect(cx.now, replica.server));
+        if is_doubtful && (!piece.was_refused || self.attempt > 1) && self.add_up(cx, sources, index) {
+            return true;
+        }
+        let (piece, Some(replica)) = (&self.pieces[index], replica) else { return false };
+        let late_after = match piece.extent.replicas.len() > piece.tried.len() + 1 {
+            true => Some(sources.late_after(cx.config)),
+            // A sum takes k reads.
+            false => piece.extent.group.as_ref().map(|_| ms(cx.config.read_timeout_ms / 20)),
         };
-        let has_others = piece.extent.replicas.len() > piece.tried.len() + 1;
-        let late_at = has_others.then(|| cx.now + sources.late_after(cx.config));
+        let late_at = late_after.map(|after| cx.now + after);
         let flight = self.take_off(cx, sources, index, replica, late_at);
         self.pieces[index].flight = Some(flight);
         true
@@ -380,12 +395,61 @@ impl ReadCall {
         let piece = &self.pieces[index];
         let asked = piece.flights().map(|flight| flight.replica.server);
         let tried: Vec<ServerId> = piece.tried.iter().copied().chain(asked).collect();
-        let Some(replica) = sources.choose(cx, &piece.extent.replicas, &tried) else { return };
+        let Some(replica) = sources.choose(cx, &piece.extent.replicas, &tried) else {
+            if piece.extent.group.is_some() && sources.spend() {
+                self.add_up(cx, sources, index);
+            }
+            return;
+        };
         if piece.second.is_none() && sources.spend() {
             reached!("client.read_asked_twice");
             let flight = self.take_off(cx, sources, index, replica, None);
             self.pieces[index].second = Some(flight);
         }
+    }
+
+    /// Asks the other members of a piece's group, as many as are lacking. Whether an answer is due.
+    fn add_up(&mut self, cx: &mut Context<'_>, sources: &mut Sources, index: usize) -> bool {
+        let piece = &mut self.pieces[index];
+        let Some(group) = &piece.extent.group else { return false };
+        let of = (piece.extent.chunk.chunk, (piece.chunk_offset(), piece.length));
+        // The file's bytes may have moved to another chunk while the piece waited.
+        piece.sum.take_if(|sum| sum.of != of);
+        piece.sum.get_or_insert_with(|| Sum::new(of)).ask(cx, sources, self.call, group)
+    }
+
+    /// A member of a piece's group sent its bytes, or won't.
+    fn on_term(
+        &mut self,
+        cx: &mut Context<'_>,
+        sources: &mut Sources,
+        (index, read): (usize, u64),
+        payload: Option<Payload>,
+        suspect: bool,
+    ) {
+        let Piece { extent, sum: Some(sum), .. } = &mut self.pieces[index] else { return };
+        let Some(((replica, has_come), group)) = sum.land(sources, read, payload).zip(extent.group.as_ref())
+        else {
+            return;
+        };
+        if has_come {
+            sources.trust(replica.server);
+            self.progress = cx.now;
+        } else if suspect {
+            sources.suspect(replica.server, cx.now + ms(2 * cx.config.read_timeout_ms));
+        }
+        let Some(bytes) = has_come.then(|| sum.bytes(sources, group)).flatten() else {
+            sum.ask(cx, sources, self.call, group);
+            return;
+        };
+        reached!("client.read_added_up");
+        let piece = self.pieces.swap_remove(index);
+        piece.flights().for_each(|flight| sources.landed(flight.read, &flight.replica));
+        if let Some(late) = &piece.flight {
+            sources.suspect(late.replica.server, cx.now + ms(cx.config.read_timeout_ms));
+        }
+        self.attempt = 0;
+        self.done.insert(piece.at, bytes);
     }
 
     fn take_off(
@@ -397,18 +461,8 @@ impl ReadCall {
         late_at: Option<Time>,
     ) -> Flight {
         let piece = &self.pieces[index];
-        let read = sources.take_off(self.call, &replica);
-        let request = ReadMessage::Request {
-            read,
-            chunk: piece.extent.chunk.chunk,
-            version: piece.extent.chunk.version,
-            offset: piece.chunk_offset(),
-            length: piece.length,
-            token: replica.token,
-        };
-        cx.send(Peer::Dial(replica.address.clone()), request);
-        let expires = cx.now + ms(cx.config.read_timeout_ms.max(1));
-        Flight { read, replica, began: cx.now, expires, late_at }
+        let range = (piece.chunk_offset(), piece.length);
+        Flight { late_at, ..sources.fly(cx, self.call, replica, piece.extent.chunk, range) }
     }
 
     /// Notes that a piece's replica failed; [`ReadCall::pump`] then sends it to another one.
@@ -421,7 +475,9 @@ impl ReadCall {
         suspect: bool,
     ) {
         let piece = &mut self.pieces[index];
-        let Some(flight) = piece.end(read) else { return };
+        let Some(flight) = piece.end(read) else {
+            return self.on_term(cx, sources, (index, read), None, suspect);
+        };
         reached!("client.read_failed_over");
         sources.landed(flight.read, &flight.replica);
         sources.failovers += 1;

@@ -5,15 +5,17 @@ use alloc::vec::Vec;
 
 use super::action::Context;
 use super::cache::LocationCache;
+use crate::code::Adder;
 use crate::config::{ClientConfig, ms};
-use crate::id::{CallId, ServerId};
-use crate::message::ReplicaPlace;
+use crate::id::{CallId, Peer, ServerId};
+use crate::message::{ReadMessage, ReplicaPlace, SealedChunk};
 use crate::time::{Span, Time};
 
 /// Where bytes can be had.
 #[derive(Debug)]
 pub(super) struct Sources {
     pub(super) cache: LocationCache,
+    pub(super) adder: Adder,
     last_read: u64,
     /// The call that waits for each read under way.
     owners: BTreeMap<u64, CallId>,
@@ -29,6 +31,17 @@ pub(super) struct Sources {
     spare: u32,
 }
 
+/// A read of a replica under way.
+#[derive(Debug)]
+pub(super) struct Flight {
+    pub(super) read: u64,
+    pub(super) replica: ReplicaPlace,
+    pub(super) began: Time,
+    pub(super) expires: Time,
+    /// When it is late.
+    pub(super) late_at: Option<Time>,
+}
+
 /// How many reads may be asked for twice in a row. In the long run it is one in ten, so that a cluster that is busy does not get busier.
 const SPARE: u32 = 8;
 
@@ -36,6 +49,7 @@ impl Sources {
     pub(super) fn new(cache_entries: u32) -> Sources {
         Sources {
             cache: LocationCache::new(cache_entries),
+            adder: Adder::PLAIN,
             last_read: 0,
             owners: BTreeMap::new(),
             load: BTreeMap::new(),
@@ -58,14 +72,24 @@ impl Sources {
         replicas: &[ReplicaPlace],
         tried: &[ServerId],
     ) -> Option<ReplicaPlace> {
-        let rank = |replica: &ReplicaPlace| {
-            let suspect = self.suspects.get(&replica.server).is_some_and(|until| *until > cx.now);
-            (suspect || replica.slow, self.load.get(&replica.server).copied().unwrap_or(0))
-        };
+        let now = cx.now;
+        let rank = |replica: &ReplicaPlace| self.rank(now, replica);
         let open = || replicas.iter().filter(|r| !tried.contains(&r.server));
         let best = open().map(rank).min()?;
         let equal: Vec<&ReplicaPlace> = open().filter(|r| rank(r) == best).collect();
         cx.rng.pick(&equal).map(|replica| (*replica).clone())
+    }
+
+    /// The better, the less.
+    pub(super) fn rank(&self, now: Time, replica: &ReplicaPlace) -> (bool, u32) {
+        (
+            self.is_suspect(now, replica.server) || replica.slow,
+            self.load.get(&replica.server).copied().unwrap_or(0),
+        )
+    }
+
+    pub(super) fn is_suspect(&self, now: Time, server: ServerId) -> bool {
+        self.suspects.get(&server).is_some_and(|until| *until > now)
     }
 
     /// When a read that is still not answered is late: another replica is asked beside the first one.
@@ -97,6 +121,25 @@ impl Sources {
         self.owners.insert(self.last_read, call);
         *self.load.entry(replica.server).or_default() += 1;
         self.last_read
+    }
+
+    /// Asks a replica for so many bytes at an offset.
+    pub(super) fn fly(
+        &mut self,
+        cx: &mut Context<'_>,
+        call: CallId,
+        replica: ReplicaPlace,
+        of: SealedChunk,
+        (offset, length): (u64, u32),
+    ) -> Flight {
+        let read = self.take_off(call, &replica);
+        let (chunk, version, token) = (of.chunk, of.version, replica.token);
+        cx.send(
+            Peer::Dial(replica.address.clone()),
+            ReadMessage::Request { read, chunk, version, offset, length, token },
+        );
+        let expires = cx.now + ms(cx.config.read_timeout_ms.max(1));
+        Flight { read, replica, began: cx.now, expires, late_at: None }
     }
 
     /// A read was answered or given up.

@@ -119,6 +119,8 @@ impl MasterConfig {
         within("repair_streams", self.repair_streams, 1..=u64::from(u32::MAX))?;
         within("repair_streams_per_server", self.repair_streams_per_server, 1..=u64::from(u32::MAX))?;
         within("repair_timeout_ms", self.repair_timeout_ms, 1..=DAY_MS)?;
+        within("cold_least_bytes", self.cold_least_bytes, CHUNK_UNIT..=MAX_CHUNK_BYTES)?;
+        within("cold_repair_delay_ms", self.cold_repair_delay_ms, 0..=DAY_MS)?;
         within("log_segment_bytes", self.log_segment_bytes, LEAST_LOG_BYTES..=u64::MAX)?;
         within("remembered_clients", self.remembered_clients, 1..=1_000_000)?;
         within("token_key_ms", self.token_key_ms, 1_000..=30 * DAY_MS)?;

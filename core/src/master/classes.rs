@@ -23,7 +23,8 @@ impl Master {
             MasterRequest::SetClass { class: Some(StorageClass::Scratch), replicas: 0, .. } => {
                 SCRATCH_REPLICAS
             }
-            MasterRequest::SetClass { class: Some(_), replicas, .. } => *replicas,
+            MasterRequest::SetClass { class: Some(_), replicas, .. }
+            | MasterRequest::SetColdAfter { replicas, .. } => *replicas,
             _ => return Ok(()),
         };
         let possible =
@@ -55,7 +56,7 @@ impl Master {
         };
         let (mut progress, mut looks) = (ClassProgress::default(), 0);
         while let Some(name) = next {
-            looks += 1 + self.count_file(self.catalog.file_behind(name), &mut progress);
+            looks += 1 + self.count_file(now, self.catalog.file_behind(name), &mut progress);
             next = self.catalog.next_below(top, name);
             if looks >= LOOKS {
                 progress.next = next.map(|_| name);
@@ -66,17 +67,20 @@ impl Master {
     }
 
     /// Returns how many chunks it has.
-    fn count_file(&mut self, file: FileId, progress: &mut ClassProgress) -> usize {
+    fn count_file(&mut self, now: Time, file: FileId, progress: &mut ClassProgress) -> usize {
         if self.catalog.tail(file).is_some_and(|(chunk, ..)| self.must_leave_memory(file, chunk)) {
             progress.pending += 1;
             progress.in_memory += 1;
         }
-        let wishes = self.catalog.wishes_of(file);
+        let wishes = self.catalog.wishes_of(file, self.wall.at(now));
+        let (bytes, coded) = self.catalog.coded_share(file);
+        (progress.bytes, progress.coded_bytes) =
+            (progress.bytes.saturating_add(bytes), progress.coded_bytes.saturating_add(coded));
         let mut is_due = false;
         for Wish { id, chunk, asked, goal } in wishes.iter().filter(|wish| wish.chunk.open().is_none()) {
             let (locations, expected) = (&self.chunks.locations, self.expected(*id));
             if !locations.is_readable(*id, expected) {
-                progress.missing += 1;
+                *if self.is_spared(*id) { &mut progress.pending } else { &mut progress.missing } += 1;
                 continue;
             }
             let is_held = asked != goal && self.chunks.walk.is_held(*id);
@@ -90,9 +94,16 @@ impl Master {
                     && media.clone().any(|m| m == Some(Medium::Ram));
             let in_memory = is_fleeting && goal.class != StorageClass::Scratch;
             let moves = self.moves_to_media() && media.any(|m| tier(m, goal.class, false) != Some(0));
+            let cools = asked.class == StorageClass::Cold
+                && !chunk.is_coded()
+                && match chunk.class {
+                    StorageClass::Cold => !self.chunks.coder.round.is_at_rest(),
+                    _ => chunk.in_parts && self.chunks.walk.may_lower(*id),
+                };
+            let lacks = good < if chunk.is_coded() { 1 } else { goal.replicas };
             is_due |= changes;
             progress.pending +=
-                u64::from(changes || moves || good < goal.replicas || locations.standing().is_crowded(*id));
+                u64::from(changes || moves || cools || lacks || locations.standing().is_crowded(*id));
             progress.in_memory += u64::from(in_memory);
             progress.held += u64::from(is_held);
         }

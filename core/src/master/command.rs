@@ -700,6 +700,25 @@ changes! {
         /// Chunks that files share, which have better replicas than any of these needs. As many.
         chunks: Vec<ChunkGoal>,
     }
+    /// Allots ids to the parity of a group that is to be made. The first of them names it.
+    56 = BeginGroup {
+        /// Its data chunks. Those of another group bring all that is coded there.
+        data: Vec<ChunkId>,
+        /// How many parity chunks it gets.
+        parity: u8,
+    }
+    /// The parity is made and tried: from here on the goal of the data chunks is one replica. Groups that they were in end.
+    57 = SealGroup {
+        /// The group.
+        group: ChunkId,
+        /// CRC32 of each parity chunk.
+        crcs: Vec<u32>,
+    }
+    /// Gives a group up that was only begun, or on which no chunk depends any more.
+    58 = EndGroup {
+        /// The group.
+        group: ChunkId,
+    }
     /// An operator has this log go on, though chunkservers obeyed a longer one: a backup was restored.
     59 = Accept {
         /// Drawn by the master, so that no other log of the same backup gives out the same ids.
@@ -787,6 +806,24 @@ changes! {
     }
     /// All chunkservers know tokens for windows of chunks, and no other is let in any more.
     75 = Windows {}
+    /// As [`Change::SetClass`], of the class `cold`.
+    76 = SetCold {
+        /// As whom.
+        identity: Identity,
+        /// A directory or file.
+        path: String,
+        /// How many replicas chunks have that are not coded.
+        replicas: u8,
+        /// How old they are when they are coded.
+        after_ms: u64,
+        /// Whether those that are there now count as so old.
+        at_once: bool,
+    }
+    /// The chunks of a group get their replicas back. It protects them until they have.
+    77 = DissolveGroup {
+        /// The group.
+        group: ChunkId,
+    }
 }
 
 #[cfg(test)]
@@ -994,7 +1031,7 @@ mod tests {
                 },
             },
             Change::DeleteFiles {
-                identity,
+                identity: identity.clone(),
                 files: vec![
                     FileToDelete { path: "/a".into(), only: Some(FileId(8)) },
                     FileToDelete { path: "/b".into(), only: None },
@@ -1019,6 +1056,9 @@ mod tests {
                     keeping: Keeping { class: StorageClass::Scratch, replicas: 2 },
                 }],
             },
+            Change::BeginGroup { data: vec![ChunkId(7), ChunkId(8)], parity: 2 },
+            Change::SealGroup { group: ChunkId(9), crcs: vec![10, 11] },
+            Change::EndGroup { group: ChunkId(9) },
             Change::Accept { drawn: 9 },
             Change::SetXattr {
                 identity: user(),
@@ -1057,6 +1097,8 @@ mod tests {
             },
             Change::SetMemoryOnly { is_so: true },
             Change::Windows {},
+            Change::SetCold { identity, path: "/d".into(), replicas: 3, after_ms: 9, at_once: true },
+            Change::DissolveGroup { group: ChunkId(9) },
         ]
     }
 
@@ -1128,6 +1170,9 @@ mod tests {
         53 00cc00000000000000010000000000000075000000000000000002000000000000002f64050607
         54 00cc00000000000000010000000000000075000000000000000002000000000000002f64010200000004
         55 00cc0000000000000001000000000000000800000000000000010000000000000009000000000000000a000000000000000000000002
+        56 00cc0000000000000002000000000000000700000000000000080000000000000002
+        57 00cc00000000000000090000000000000002000000000000000a0000000b000000
+        58 00cc000000000000000900000000000000
         59 00cc000000000000000900000000000000
         60 00cc00000000000000010000000000000075000000000000000008000000000000000600000000000000757365722e6e010100000000000000090101
         64 00cc000000000000000800000000000000010000000900000000000000
@@ -1138,6 +1183,8 @@ mod tests {
         69 00cc00000000000000010000000000000009000000000000000a0000000000000000000000020b00000000000000
         70 00cc0000000000000001
         75 00cc00000000000000
+        76 00cc00000000000000010000000000000075010000000000000001000000000000006702000000000000002f6403090000000000000001
+        77 00cc000000000000000900000000000000
         ");
     }
 

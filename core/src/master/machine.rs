@@ -93,6 +93,9 @@ impl Machine for Master {
             let outcome = self.log.advance(now);
             self.take_log_outcome(now, outcome, fx);
         }
+        if self.chunks.locations.has_touched_groups() {
+            self.judge_replicas(now);
+        }
     }
 
     fn next_wake(&self) -> Option<(Time, WakeReason)> {
@@ -112,6 +115,8 @@ impl Machine for Master {
             self.servers.next_death(dead_after).map(|at| (at, "server silent")),
             ready.then_some((self.next_tick, "background")),
             self.next_walk_step().filter(|_| ready).map(|at| (at, "classes")),
+            self.next_coding_step().filter(|_| ready).map(|at| (at, "cold data")),
+            self.chunks.next_groups.map(|at| (at, "groups")),
             self.next_survey_step().filter(|_| ready).map(|at| (at, "what is needed")),
             (!self.chunks.locations.is_judged())
                 .then_some((self.chunks.next_judging, "replicas of a server")),
@@ -168,6 +173,9 @@ impl Master {
         if self.is_ready() && self.next_survey_step().is_some_and(|at| now >= at) {
             self.survey(now, fx);
         }
+        if self.is_ready() && self.next_coding_step().is_some() {
+            self.step_coding(now, fx);
+        }
         if self.is_ready() && now >= self.next_tick {
             self.next_tick = now + self.tick();
             self.admit_contenders(now, fx);
@@ -194,6 +202,9 @@ impl Master {
             if self.grace_is_over(now) && is_trusted {
                 self.step_repairs(now, fx);
                 self.step_moves(now, fx);
+                self.tend_makings(now, fx);
+                self.touch_some_groups();
+                self.step_coding(now, fx);
                 self.note_media(now);
                 self.step_walk(now);
                 self.step_snapshots(now, fx);
@@ -378,6 +389,9 @@ impl Master {
             }
             Change::ReclaimTrash { .. } => self.on_trash_reclaimed(now),
             Change::SetGoals { .. } => self.chunks.walk.on_ordered(),
+            Change::BeginGroup { data, .. } => self.on_group_begun(now, &data, applied.reply.is_ok(), fx),
+            Change::SealGroup { group, .. } => self.chunks.coder.on_sealed(group),
+            Change::EndGroup { group } | Change::DissolveGroup { group } => self.chunks.coder.on_ended(group),
             Change::StepClock { .. } => self.wall.on_stepped(),
             _ => {}
         }
@@ -406,7 +420,9 @@ impl Master {
                 self.chunks.walk.begin_at(id);
                 self.chunks.mover.begin();
             }
+            Event::GroupEnded(group) => self.chunks.locations.touch_group(group),
             Event::GoalsSet(chunks) => {
+                self.chunks.coder.round.on_change();
                 for chunk in chunks {
                     let expected = self.expected(chunk);
                     self.chunks.locations.refresh(chunk, expected);

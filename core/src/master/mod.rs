@@ -215,6 +215,8 @@ impl Master {
         sizes.extend(self.chunks.collect.table_sizes());
         sizes.extend(self.chunks.mover.table_sizes());
         sizes.extend(self.chunks.walk.table_sizes());
+        sizes.extend(self.chunks.coder.table_sizes());
+        sizes.extend(self.chunks.health.table_sizes());
         sizes.extend(self.surveyor.table_sizes());
         sizes.extend(self.catalog.outcomes().table_sizes());
         sizes.extend(self.clients.refused.table_sizes());
@@ -234,5 +236,5 @@ impl Master {
 /// What the catalog says of a sealed chunk.
 fn expected(catalog: &Catalog, chunk: ChunkId) -> Expected {
     let entry = catalog.chunk(chunk)?;
-    Some((entry.sealed(chunk)?, Goal { replicas: entry.goal, class: entry.class }))
+    Some((entry.sealed(chunk)?, Goal::of(&entry)))
 }

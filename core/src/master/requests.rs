@@ -21,8 +21,8 @@ use crate::config::{MasterConfig, ms};
 use crate::error::MasterError;
 use crate::id::{ChunkId, ChunkVersion, ClientId, FileId, Peer, RequestId, ServerId, TrashId, UploadId};
 use crate::message::{
-    ClassStatus, Edit, FilePlan, Identity, Keeping, Lock, LockKind, MasterReply, MasterRequest, Medium,
-    PACK_SILENCE, ReplicaPlace, StorageClass, StorageOptions, ToServer,
+    ClassStatus, Edit, ExtentPlan, FilePlan, Identity, Keeping, Lock, LockKind, MasterReply, MasterRequest,
+    Medium, PACK_SILENCE, ReplicaPlace, StorageClass, StorageOptions, ToServer,
 };
 use crate::reached;
 use crate::requests::{Rules, Source};
@@ -429,11 +429,11 @@ impl Master {
             }
             MasterRequest::Locate { path, offset, length } => {
                 let plan = self.catalog.plan(identity, &path, offset, length, MAX_EXTENTS)?;
-                self.located(now, plan, offset)
+                self.located(now, identity, plan, offset)
             }
             MasterRequest::LocateFile { file, offset, length } => {
                 let plan = self.catalog.plan_of(identity, file, offset, length, MAX_EXTENTS)?;
-                self.located(now, plan, offset)
+                self.located(now, identity, plan, offset)
             }
             MasterRequest::CheckCreate { path, replace, mode } => {
                 self.catalog.check_create(identity, &path, replace, mode)?;
@@ -442,7 +442,10 @@ impl Master {
                     keeping.class == StorageClass::Scratch || keeping.replicas > self.config.replication
                 });
                 let Some(keeping) = apart else { return Ok(MasterReply::Done) };
-                Ok(MasterReply::Classes { classes: Vec::from([ClassStatus { from: path, keeping }]) })
+                let keeping = Keeping { class: keeping.class.while_young(), ..keeping };
+                Ok(MasterReply::Classes {
+                    classes: Vec::from([ClassStatus { from: path, keeping, cold_after_ms: None }]),
+                })
             }
             MasterRequest::ListClasses { path } => {
                 let classes = match path {
@@ -489,13 +492,30 @@ impl Master {
     }
 
     /// A plan with who can serve each extent, of a file that is wanted from `offset` on.
-    fn located(&mut self, now: Time, mut plan: FilePlan, offset: u64) -> Result<MasterReply, MasterError> {
+    fn located(
+        &mut self,
+        now: Time,
+        identity: &Identity,
+        mut plan: FilePlan,
+        offset: u64,
+    ) -> Result<MasterReply, MasterError> {
         for extent in &mut plan.extents {
             // Who still takes more of it may not have told of it.
             extent.replicas = match self.catalog.open_chunk(extent.chunk.chunk) {
                 Some(_) => self.members_of(extent.chunk.chunk),
                 None => self.places(extent.chunk.chunk),
             };
+            if self.catalog.has_cold() {
+                // The other members are other people's files.
+                let reads_all = !self.access.has_members() || self.catalog.require_root(identity).is_ok();
+                extent.group = self.group_plan(extent.chunk.chunk, reads_all);
+            }
+        }
+        let is_away =
+            |first: &&ExtentPlan| first.replicas.iter().all(|at| self.servers.peer(at.server).is_none());
+        if let Some(first) = plan.extents.first().filter(|first| first.group.is_some()).filter(is_away) {
+            // Not every reader can add the others up.
+            self.chunks.health.ask_for(first.chunk.chunk);
         }
         let first = plan.extents.first().filter(|first| first.replicas.is_empty());
         if let Some(first) = first
@@ -513,7 +533,7 @@ impl Master {
     }
 
     /// Who can serve a chunk: good replicas in a random order, so that readers spread, then those not yet sealed.
-    fn places(&mut self, chunk: ChunkId) -> Vec<ReplicaPlace> {
+    pub(super) fn places(&mut self, chunk: ChunkId) -> Vec<ReplicaPlace> {
         let mut replicas = self.chunks.locations.replicas(chunk, self.expected(chunk));
         self.rng.shuffle(&mut replicas);
         let is_in_memory = |replica: &Replica| self.chunks.locations.medium(replica) == Some(Medium::Ram);
@@ -616,6 +636,7 @@ pub(super) fn to_change(
 ) -> Result<Change, MasterRequest> {
     let identity = identity.clone();
     let undelete_ms = config.undelete_ms;
+    let or_default = |replicas| if replicas == 0 { config.replication } else { replicas };
     Ok(match body {
         MasterRequest::Mkdir { path, parents, mode } => Change::Mkdir { identity, path, parents, mode },
         MasterRequest::Chmod { path, mode } => Change::Chmod { identity, path, mode },
@@ -678,11 +699,17 @@ pub(super) fn to_change(
         MasterRequest::SetXattr { file, name, value, exists } => {
             Change::SetXattr { identity, file, name, value, exists }
         }
+        MasterRequest::SetClass { path, class: Some(StorageClass::Cold), replicas } => {
+            let (replicas, after_ms) = (or_default(replicas), config.cold_after_ms);
+            Change::SetCold { identity, path, replicas, after_ms, at_once: true }
+        }
+        MasterRequest::SetColdAfter { path, replicas, after_ms } => {
+            Change::SetCold { identity, path, replicas: or_default(replicas), after_ms, at_once: false }
+        }
         MasterRequest::SetClass { path, class, replicas } => {
             let replicas = match (replicas, class) {
                 (0, Some(StorageClass::Scratch)) => SCRATCH_REPLICAS,
-                (0, _) => config.replication,
-                _ => replicas,
+                _ => or_default(replicas),
             };
             Change::SetClass { identity, path, keeping: class.map(|class| Keeping { class, replicas }) }
         }

@@ -12,8 +12,8 @@ use crate::config::ms;
 use crate::error::MasterError;
 use crate::id::{Address, ChunkId, FileId, ServerId};
 use crate::message::{
-    ClusterStatus, Finding, Keeping, MasterReply, Medium, Member, Problem, ReplicaReport, ServerStatus,
-    StorageOptions, Stray, VolumeCondition, VolumeStatus,
+    ClusterStatus, Finding, GroupProblem, Keeping, MasterReply, Medium, Member, Problem, ReplicaReport,
+    ServerStatus, StorageOptions, Stray, VolumeCondition, VolumeStatus,
 };
 use crate::stats::{MetricKind, Metrics, put};
 use crate::time::{Span, Time};
@@ -38,7 +38,10 @@ impl Master {
     /// Sealed chunks below their goal, the missing ones included; missing; above their goal; lost with the memory that they were in.
     pub(super) fn class_counts(&self) -> (u64, u64, u64, u64) {
         let counts = self.catalog.counts();
-        self.chunks.locations.class_counts(counts.chunks - counts.open_chunks, counts.scratch_chunks)
+        let (under, missing, over, lost) =
+            self.chunks.locations.class_counts(counts.chunks - counts.open_chunks, counts.scratch_chunks);
+        let harm = self.chunks.health.harm;
+        (under + harm.shared, missing.saturating_sub(harm.spared), over, lost)
     }
 
     /// Where all masters are; nowhere if there never were several.
@@ -77,7 +80,7 @@ impl Master {
             let (_, goal) = expected?;
             (self.chunks.locations.good(chunk, expected) < goal.replicas).then_some(goal.replicas)
         });
-        below.max()
+        below.max().max(self.wanted_by_groups())
     }
 
     pub(super) fn cluster_status(&self, now: Time) -> ClusterStatus {
@@ -110,7 +113,7 @@ impl Master {
             log_index: self.catalog.applied(),
             log_bytes: self.log.stats().bytes,
             log_full: self.log.is_full(),
-            starting: !self.grace_is_over(now) && !self.has_heard_all(),
+            starting: !self.grace_is_over(now) && !self.has_heard_all() || !self.knows_groups(),
             uptime_ms: self.uptime(now).as_ms(),
             dead_after_ms: self.config.dead_after_ms,
             file_bytes: space.files,
@@ -131,12 +134,13 @@ impl Master {
             move_rate: self.config.background_bytes_per_second,
             lost_scratch,
             classes_pending: self.catalog.has_classes()
-                && (!self.chunks.walk.is_over || self.moves_to_media()),
+                && (!self.chunks.walk.is_over || self.moves_to_media() || self.next_coding_step().is_some()),
             snapshots: self.catalog.snapshot_count(),
             snapshot_bytes: space.snapshots,
             snapshot_trouble,
             snapshot_trouble_since,
-            few_racks: self.chunks.racks.len(),
+            few_racks: self.chunks.racks.len() + self.chunks.health.harm.few_racks,
+            cold: Some(self.cold_status()),
         }
     }
 
@@ -223,8 +227,9 @@ impl Master {
                 problem: Problem::Missing,
                 good: 0,
                 goal,
-                class: Some(class),
+                class: Some(class.while_young()),
                 lacks_racks: 0,
+                in_group: None,
             })
         }));
         MasterReply::Findings { findings, next: next.map(|file| ChunkId(OF_FILES + file.0)) }
@@ -264,6 +269,7 @@ impl Master {
                 let expected = self.expected(chunk);
                 self.chunks.locations.good(chunk, expected) > 0
                     || self.chunks.locations.is_readable(chunk, expected)
+                    || entry.group.is_some() && self.is_spared(chunk)
             }
         }
     }
@@ -271,8 +277,15 @@ impl Master {
     fn finding(&self, now: Time, chunk: ChunkId) -> Option<Finding> {
         let entry = self.catalog.chunk(chunk)?;
         let expected = self.expected(chunk);
-        let (mut good, goal) = (self.chunks.locations.good(chunk, expected), entry.goal);
+        let (mut good, goal) = (self.chunks.locations.good(chunk, expected), entry.replicas());
         let mut lacks_racks = 0;
+        let (in_group, crowds_rack) = match entry.group {
+            Some((group, _)) if self.chunks.locations.is_readable(chunk, expected) => {
+                self.member_problem(group, chunk)
+            }
+            Some(_) => (self.is_spared(chunk).then_some(GroupProblem::Lost), false),
+            None => (None, false),
+        };
         let problem = match entry.open() {
             Some(open) => match entry.owner {
                 Owner::Upload(upload) => {
@@ -292,15 +305,16 @@ impl Master {
                 }
             },
             None if !self.is_there(now, chunk, &entry) => Problem::Missing,
-            None if good < goal => Problem::UnderReplicated,
+            None if good < goal || in_group.is_some() => Problem::UnderReplicated,
             None if self.chunks.locations.standing().is_crowded(chunk) => Problem::OverReplicated,
             None => {
-                lacks_racks = self.lacks_racks(chunk);
+                lacks_racks = self.lacks_racks(chunk).max(crowds_rack.into());
                 (lacks_racks > 0).then_some(Problem::UnderReplicated)?
             }
         };
-        let (path, class) = (self.catalog.chunk_path(chunk), Some(entry.class));
-        Some(Finding { chunk, path, problem, good, goal, class, lacks_racks })
+        // Earlier releases know no class `cold`.
+        let (path, class) = (self.catalog.chunk_path(chunk), Some(entry.class.while_young()));
+        Some(Finding { chunk, path, problem, good, goal, class, lacks_racks, in_group })
     }
 
     pub(super) fn metrics(&self, now: Time) -> Metrics {
@@ -319,6 +333,7 @@ impl Master {
                 (total.saturating_add(v.total_bytes), free.saturating_add(v.free_bytes))
             })
         });
+        let cold = status.cold.clone().unwrap_or_default();
         let figures = [
             (Gauge, "cairn_master_uptime_ms", "Milliseconds since the start.", status.uptime_ms),
             (Counter, "cairn_master_requests_total", "Requests from clients.", self.clients.requests),
@@ -393,6 +408,44 @@ impl Master {
                 "cairn_master_bytes_to_move",
                 "Bytes to move from disks that are much fuller than others.",
                 status.bytes_to_move,
+            ),
+            (Gauge, "cairn_master_groups", "Groups of cold chunks and their parity.", cold.groups),
+            (
+                Gauge,
+                "cairn_master_hurt_groups",
+                "Groups that lack a member, or have two on one chunkserver.",
+                cold.hurt,
+            ),
+            (
+                Gauge,
+                "cairn_master_coded_bytes",
+                "Bytes of chunks that have one replica, and parity.",
+                cold.coded_bytes,
+            ),
+            (
+                Gauge,
+                "cairn_master_saved_bytes",
+                "Bytes that their other replicas would take.",
+                cold.saved_bytes,
+            ),
+            (Gauge, "cairn_master_parity_bytes", "Bytes of parity.", cold.parity_bytes),
+            (
+                Gauge,
+                "cairn_master_dead_member_bytes",
+                "Bytes of deleted chunks that their groups still need.",
+                cold.dead_bytes,
+            ),
+            (
+                Counter,
+                "cairn_master_derived_total",
+                "Lost members of groups that were made again.",
+                cold.derived,
+            ),
+            (
+                Counter,
+                "cairn_master_derive_errors_total",
+                "Sums and trials of chunks that failed.",
+                self.chunks.coder.errors,
             ),
             (Gauge, "cairn_master_snapshots", "Snapshots of directories.", status.snapshots),
             (

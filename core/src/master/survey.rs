@@ -11,7 +11,7 @@ use super::requests::MAX_PAGE;
 use crate::config::ms;
 use crate::error::MasterError;
 use crate::id::{ChunkId, ClientId, FileId, Peer, RequestId};
-use crate::message::{Identity, LivePart, MasterReply, PartPlace};
+use crate::message::{ChunkUsers, Identity, LivePart, MasterReply, PartPlace};
 use crate::reached;
 use crate::time::{Span, Time};
 
@@ -321,7 +321,10 @@ impl Master {
                 self.surveyor.list = List { since, left: bytes_of(&parts), parts, is_cut };
                 self.next_parts(PartPlace { file: FileId(since), offset: 0 }, *limit)
             }
-            About::Users(chunk) => self.catalog.users_of(*chunk, finder),
+            About::Users(chunk) => {
+                let group = self.group_plan(*chunk, false);
+                MasterReply::Users(ChunkUsers { group, ..self.catalog.users_of(*chunk, finder) })
+            }
             About::Snapshots(_) => MasterReply::Done,
         }
     }

@@ -1,5 +1,6 @@
 //! Client ↔ master: the namespace, uploads, locations, and what operators ask.
 
+use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
@@ -11,8 +12,8 @@ use crate::id::{
     ProcessId, ServerId, SessionId, TrashId, UploadId, VolumeId,
 };
 use crate::message::{
-    ChunkUsers, ClassProgress, ClusterStatus, DiffPlace, Difference, Edited, Finding, Invitation, LivePart,
-    Lock, Medium, MemberStatus, Pack, PartPlace, Period, Stray, WriterMark, Xattr,
+    ChunkUsers, ClassProgress, ClusterStatus, DiffPlace, Difference, Edited, Finding, GroupPlan, Invitation,
+    LivePart, Lock, Medium, MemberStatus, Pack, PartPlace, Period, Stray, WriterMark, Xattr,
 };
 use crate::time::UnixMs;
 
@@ -39,7 +40,7 @@ pub struct StorageOptions {
 }
 
 /// What the replicas of files are on. Of several that share bytes, the greatest counts.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum StorageClass {
     /// Memory alone: they last until all machines that have them are without power.
@@ -49,15 +50,38 @@ pub enum StorageClass {
     Standard,
     /// SSDs, as far as there is room; else other disks.
     Hot,
+    /// Disks; once it is old enough one replica, and parity that is computed together with other chunks.
+    Cold,
+}
+
+/// By what they demand; records have them in the order of their coming.
+impl Ord for StorageClass {
+    fn cmp(&self, other: &Self) -> core::cmp::Ordering {
+        use StorageClass::{Cold, Hot, Scratch, Standard};
+        let rank = |class| [Scratch, Cold, Standard, Hot].iter().position(|known| known == class);
+        rank(self).cmp(&rank(other))
+    }
+}
+
+impl PartialOrd for StorageClass {
+    fn partial_cmp(&self, other: &Self) -> Option<core::cmp::Ordering> {
+        Some(self.cmp(other))
+    }
 }
 
 impl StorageClass {
+    /// How chunks of this class are kept that are not old yet.
+    pub(crate) fn while_young(self) -> StorageClass {
+        if self == StorageClass::Cold { StorageClass::Standard } else { self }
+    }
+
     /// Its name.
     pub fn name(self) -> &'static str {
         match self {
             StorageClass::Scratch => "scratch",
             StorageClass::Standard => "standard",
             StorageClass::Hot => "hot",
+            StorageClass::Cold => "cold",
         }
     }
 }
@@ -118,6 +142,9 @@ pub struct ClassStatus {
     pub from: String,
     /// How it and what is below it are kept.
     pub keeping: Keeping,
+    /// Of [`StorageClass::Cold`]: how old chunks are when they are coded.
+    #[serde(skip)]
+    pub cold_after_ms: Option<u64>,
 }
 
 /// What the master answers.
@@ -536,6 +563,8 @@ pub struct ExtentPlan {
     pub chunk: SealedChunk,
     /// Live replicas, best first.
     pub replicas: Vec<ReplicaPlace>,
+    /// Of a chunk that is coded.
+    pub group: Option<Box<GroupPlan>>,
 }
 
 /// A replica and how to reach it.

@@ -177,6 +177,9 @@ impl Display for FromServer {
             }
             FromServer::Retire { chunk, version } => write!(f, "Retire {}", At(*chunk, *version)),
             FromServer::CopyDone { target, error } => write!(f, "CopyDone {target} error={error:?}"),
+            FromServer::Checked { group, chunk, error } => {
+                write!(f, "Checked {chunk} for={group} error={error:?}")
+            }
             FromServer::DropDone { chunk, version, dropped } => {
                 write!(f, "DropDone {} dropped={dropped}", At(*chunk, *version))
             }
@@ -216,6 +219,13 @@ impl Display for ToServer {
                 let verb = if *moves { "Move" } else { "Copy" };
                 write!(f, "{verb} {sealed} sources={} to={volume}", sources.len())
             }
+            ToServer::Derive { sealed, is_new, terms, volume, .. } => {
+                write!(f, "Derive {sealed} new={is_new} terms={} to={volume}", terms.len())
+            }
+            ToServer::Try { group, sealed, terms } => {
+                write!(f, "Try {sealed} for={group} terms={}", terms.len())
+            }
+            ToServer::Confirm { group, sealed } => write!(f, "Confirm {sealed} for={group}"),
             ToServer::Verify { chunk, version } => write!(f, "Verify {}", At(*chunk, *version)),
             ToServer::Drop { chunk, version, volume, reason } => {
                 write!(f, "Drop {} on={volume} {reason:?}", At(*chunk, *version))

@@ -573,6 +573,15 @@ pub enum MasterRequest {
         /// Where the last page ended.
         after: Option<FileId>,
     },
+    /// As `SetClass` with [`StorageClass::Cold`], for data of another age than the cluster's. → [`MasterReply::Done`]
+    SetColdAfter {
+        /// Which file or directory.
+        path: String,
+        /// How many replicas there are until then; 0: the cluster's default.
+        replicas: u8,
+        /// How old chunks are when they are coded.
+        after_ms: u64,
+    },
 }
 
 /// The impl of [`Display`] from a line for each request: its name in it, and after the line the values that have no name.
@@ -677,6 +686,7 @@ lines! {
         "DeleteWithSnapshots path={path:?} recursive={recursive} dry_run={dry_run}";
     BorrowSnapshot { path, name, pack, copy } "BorrowSnapshot path={path:?} name={name:?} pack={} copy={copy:?}", pack.0;
     CheckClass { path, after } "CheckClass path={path:?} after={}", after.map_or(0, |file| file.0);
+    SetColdAfter { path, replicas, after_ms } "SetColdAfter path={path:?} replicas={replicas} after={after_ms}ms";
 }
 
 /// The first of a list that has any.

@@ -4,7 +4,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-use super::{Pace, SealedChunk, Traffic, VolumeStatus, WriterMark};
+use super::{Pace, SealedChunk, Term, Traffic, VolumeStatus, WriterMark};
 use crate::access::{TokenKey, Tokens};
 use crate::id::{
     Address, BootId, ChunkId, ChunkVersion, ClusterId, Incarnation, ProcessId, ServerId, SessionId, VolumeId,
@@ -27,6 +27,8 @@ pub struct LogPosition {
 pub const CONFIRMS_RUNS: u32 = 1;
 /// Another one: it knows tokens for windows of chunks.
 pub const CHECKS_WINDOWS: u32 = 4;
+/// Another one: it takes [`ToServer::Derive`], [`ToServer::Try`] and [`ToServer::Confirm`].
+pub const DERIVES: u32 = 16;
 
 /// Heartbeats come at least so often: a silent master is noticed by them, and a slow chunkserver.
 pub(crate) const BEAT: Span = Span::from_ms(1_000);
@@ -54,7 +56,7 @@ pub enum FromServer {
         volumes: Vec<VolumeStatus>,
         /// How far the log was of the master that it obeyed last.
         obeyed: Option<LogPosition>,
-        /// What it can do that not every release can: [`CONFIRMS_RUNS`], [`CHECKS_WINDOWS`].
+        /// What it can do that not every release can: [`CONFIRMS_RUNS`], [`CHECKS_WINDOWS`], [`DERIVES`].
         knows: u32,
         /// Where its volumes are, for people; none from one that does not tell.
         paths: Vec<String>,
@@ -120,9 +122,9 @@ pub enum FromServer {
         /// The version.
         version: ChunkVersion,
     },
-    /// Answer to [`ToServer::Copy`]. What the copy became was told before, as [`FromServer::ReplicaChanged`].
+    /// Answer to [`ToServer::Copy`] and [`ToServer::Derive`]. What the copy became was told before, as [`FromServer::ReplicaChanged`].
     CopyDone {
-        /// The chunk as asked for.
+        /// The chunk as asked for; new parity with the checksum that it turned out to have.
         target: SealedChunk,
         /// Why not, if it failed. A success was synced, read back and compared with the checksum.
         error: Option<String>,
@@ -146,6 +148,15 @@ pub enum FromServer {
         reason: String,
         /// How many others were turned away since this was told last.
         others: u64,
+    },
+    /// Answer to [`ToServer::Try`] and [`ToServer::Confirm`].
+    Checked {
+        /// As asked.
+        group: ChunkId,
+        /// The chunk.
+        chunk: ChunkId,
+        /// Why it is not so, if it is not.
+        error: Option<String>,
     },
 }
 
@@ -330,6 +341,35 @@ pub enum ToServer {
         volume: VolumeId,
         /// Why, for the server's log.
         reason: DropReason,
+    },
+    /// As `Copy`, but the bytes are the sum of other chunks: new parity, or a member of a group that is lost.
+    Derive {
+        /// What to make.
+        sealed: SealedChunk,
+        /// Nobody knows its checksum yet.
+        is_new: bool,
+        /// What to add up.
+        terms: Vec<Term>,
+        /// Its last bytes, which are no part of the sum.
+        trailer: Vec<u8>,
+        /// The volume to put it on; any if it is gone.
+        volume: VolumeId,
+    },
+    /// Add chunks up, store nothing, and tell whether the sum has this one's checksum.
+    Try {
+        /// For which group; repeated in the answer.
+        group: ChunkId,
+        /// What is to come out.
+        sealed: SealedChunk,
+        /// What to add up.
+        terms: Vec<Term>,
+    },
+    /// Tell whether the replica would outlast a power cut: it may soon be the only one.
+    Confirm {
+        /// For which group; repeated in the answer.
+        group: ChunkId,
+        /// The chunk.
+        sealed: SealedChunk,
     },
 }
 

@@ -112,6 +112,10 @@ pub struct ClassProgress {
     pub missing: u64,
     /// These stay better kept than their class says, since snapshots have them.
     pub held: u64,
+    /// What the files have of all chunks, in bytes.
+    pub bytes: u64,
+    /// The same of those that are coded.
+    pub coded_bytes: u64,
     /// Continue after this; `None` at the end.
     pub next: Option<FileId>,
 }

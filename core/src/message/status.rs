@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::Role;
 use crate::id::{Address, ChunkId, ClusterId, ServerId, VolumeId};
-use crate::message::StorageClass;
+use crate::message::{ColdStatus, GroupPlan, GroupProblem, StorageClass};
 use crate::time::UnixMs;
 
 /// The cluster's state, in figures.
@@ -97,6 +97,8 @@ pub struct ClusterStatus {
     pub snapshot_trouble_since: Option<UnixMs>,
     /// Chunks that were found to have all their replicas, in fewer racks than they could.
     pub few_racks: u64,
+    /// Cold data; `None` from a master that knows of none.
+    pub cold: Option<Box<ColdStatus>>,
 }
 
 impl ClusterStatus {
@@ -381,6 +383,8 @@ pub struct Finding {
     /// In how many more racks it could be, if nothing else is lacking. To earlier releases that is [`Problem::UnderReplicated`]: they can't read
     /// another problem.
     pub lacks_racks: u8,
+    /// What is wrong with it as a member of a group: [`Problem::UnderReplicated`], too.
+    pub in_group: Option<GroupProblem>,
 }
 
 /// What can be wrong with a chunk.
@@ -439,6 +443,8 @@ pub struct ChunkUsers {
     pub users: Vec<ChunkUser>,
     /// How many there are.
     pub count: u64,
+    /// Of which it is a member; its parity if it comes behind the data.
+    pub group: Option<Box<GroupPlan>>,
 }
 
 /// A replica of a chunk that the master's log does not know.

@@ -2,6 +2,7 @@
 
 use alloc::boxed::Box;
 use alloc::string::String;
+use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use proptest::collection::vec;
@@ -9,6 +10,7 @@ use proptest::option::of;
 use proptest::prelude::*;
 
 use crate::access::{Proof, Right, Role, Secret, Token, TokenKey, Tokens};
+use crate::code::Code;
 use crate::error::{ChunkError, MasterError};
 use crate::id::{
     Address, BootId, ChunkId, ChunkVersion, ClientId, ClusterId, Durability, ExclusiveWriter, FileId,
@@ -16,13 +18,13 @@ use crate::id::{
 };
 use crate::message::{
     AccessStatus, AppendMessage, Backlog, Chore, ChunkUser, ChunkUsers, ClassProgress, ClusterStatus,
-    Deletion, DiffPlace, Difference, DifferenceKind, DropReason, Edit, Edited, ExtentPlan, FileKind,
-    FilePlan, FileStatus, FileToDelete, Finding, FromServer, Grant, Identity, Invitation, LivePart, Lock,
-    LockKind, LockPlace, LogPosition, MasterReply, MasterRequest, MasterStatus, Medium, Member, MemberStatus,
-    Message, Pace, Pack, PartPlace, Period, PeriodKind, Piece, Problem, ReadMessage, Replaces, ReplicaPlace,
-    ReplicaReport, ReplicaState, Schedule, SealedChunk, ServerStatus, SnapshotStatus, StorageClass,
-    StorageOptions, Stranger, Stray, ToServer, Traffic, TrashEntry, UserKind, VolumeCondition, VolumeStatus,
-    Vote, WriterMark,
+    ColdStatus, Deletion, DiffPlace, Difference, DifferenceKind, DropReason, Edit, Edited, ExtentPlan,
+    FileKind, FilePlan, FileStatus, FileToDelete, Finding, FromServer, Grant, GroupMember, GroupPlan,
+    GroupProblem, Identity, Invitation, LivePart, Lock, LockKind, LockPlace, LogPosition, MasterReply,
+    MasterRequest, MasterStatus, Medium, Member, MemberStatus, Message, Pace, Pack, PartPlace, Period,
+    PeriodKind, Piece, Problem, ReadMessage, Replaces, ReplicaPlace, ReplicaReport, ReplicaState, Schedule,
+    SealedChunk, ServerStatus, SnapshotStatus, StorageClass, StorageOptions, Stranger, Stray, Term, ToServer,
+    Traffic, TrashEntry, UserKind, VolumeCondition, VolumeStatus, Vote, WriterMark,
 };
 use crate::payload::Payload;
 use crate::time::UnixMs;
@@ -262,9 +264,27 @@ fn extent() -> impl Strategy<Value = ExtentPlan> {
         |(index, file_offset, chunk_offset, length, mut chunk, replicas)| {
             let (chunk_offset, length) = (u64::from(chunk_offset), u64::from(length));
             chunk.length = chunk_offset + length;
-            ExtentPlan { index, file_offset: file_offset.into(), chunk_offset, length, chunk, replicas }
+            let members = vec![GroupMember { chunk, replicas: Vec::clone(&replicas) }; CODE.width()];
+            let group =
+                (index % 4 == 0).then(|| Box::new(GroupPlan { code: CODE, place: 1, there: 3, members }));
+            ExtentPlan {
+                index,
+                file_offset: file_offset.into(),
+                chunk_offset,
+                length,
+                chunk,
+                replicas,
+                group,
+            }
         },
     )
+}
+
+const CODE: Code = Code { data: 2, parity: 2 };
+
+fn terms() -> impl Strategy<Value = Vec<Term>> {
+    let (sources, tokens) = (vec(address(), 0..3), Just(Tokens::default()));
+    vec(build!(Term { factor: any::<u8>(), chunk: sealed(), sources: sources, tokens: tokens }), 0..3)
 }
 
 fn position() -> impl Strategy<Value = LogPosition> {
@@ -272,7 +292,12 @@ fn position() -> impl Strategy<Value = LogPosition> {
 }
 
 fn class() -> impl Strategy<Value = StorageClass> + Clone {
-    prop_oneof![Just(StorageClass::Scratch), Just(StorageClass::Standard), Just(StorageClass::Hot)]
+    prop_oneof![
+        Just(StorageClass::Scratch),
+        Just(StorageClass::Standard),
+        Just(StorageClass::Hot),
+        Just(StorageClass::Cold)
+    ]
 }
 
 fn medium() -> impl Strategy<Value = Medium> + Clone {
@@ -444,6 +469,10 @@ fn cluster_status() -> impl Strategy<Value = ClusterStatus> {
                 snapshot_trouble: (n[20] % 2 == 0).then(|| "full".into()),
                 snapshot_trouble_since: trash_until,
                 few_racks: n[19],
+                cold: (n[1] % 2 == 0).then(|| {
+                    let (code, groups, saved_bytes) = (Some(CODE), n[2], n[3]);
+                    Box::new(ColdStatus { code, groups, saved_bytes, ..ColdStatus::default() })
+                }),
             }
         },
     )
@@ -463,6 +492,7 @@ fn user() -> impl Strategy<Value = ChunkUser> {
 
 fn users() -> impl Strategy<Value = ChunkUsers> {
     build!(ChunkUsers {
+        group: of(Just(Box::new(GroupPlan { code: CODE, place: 3, there: 4, members: Vec::new() }))),
         length: any::<u64>(),
         replicas: any::<u8>(),
         needed: any::<u64>(),
@@ -489,7 +519,8 @@ fn finding() -> impl Strategy<Value = Finding> {
         good: any::<u8>(),
         goal: any::<u8>(),
         class: of(class()),
-        lacks_racks: any::<u8>()
+        lacks_racks: any::<u8>(),
+        in_group: of(prop_oneof![Just(GroupProblem::Lost), Just(GroupProblem::SharedServer)])
     })
 }
 
@@ -516,6 +547,8 @@ fn kept() -> impl Strategy<Value = MasterReply> {
         in_memory: any::<u64>(),
         missing: any::<u64>(),
         held: any::<u64>(),
+        bytes: any::<u64>(),
+        coded_bytes: any::<u64>(),
         next: of(file())
     });
     prop_oneof![
@@ -611,7 +644,10 @@ fn master_request() -> impl Strategy<Value = MasterRequest> {
         build!(R::EndPack { pack: file() }),
         build!(R::StatFile { file: file() }),
         build!(R::CheckCreate { path: text(), replace: any::<bool>(), mode: any::<u16>() }),
-        build!(R::SetClass { path: text(), class: of(class()), replicas: any::<u8>() }),
+        prop_oneof![
+            build!(R::SetClass { path: text(), class: of(class()), replicas: any::<u8>() }),
+            build!(R::SetColdAfter { path: text(), replicas: any::<u8>(), after_ms: any::<u64>() }),
+        ],
         build!(R::ListClasses { path: of(text()) }),
         build!(R::ListSnapshots { path: of(text()) }),
     ];
@@ -837,6 +873,7 @@ fn from_server() -> impl Strategy<Value = FromServer> {
         build!(F::Retire { chunk: chunk(), version: version() }),
         build!(F::CopyDone { target: sealed(), error: of(text()) }),
         build!(F::TurnedAway { peer: text(), chunk: chunk(), reason: text(), others: any::<u64>() }),
+        build!(F::Checked { group: chunk(), chunk: chunk(), error: of(text()) }),
         build!(F::DropDone { chunk: chunk(), version: version(), dropped: any::<bool>() }),
     ]
 }
@@ -902,6 +939,15 @@ fn to_server() -> impl Strategy<Value = ToServer> {
             volume: volume(),
             moves: any::<bool>(),
         }),
+        build!(T::Derive {
+            sealed: sealed(),
+            is_new: any::<bool>(),
+            terms: terms(),
+            trailer: vec(any::<u8>(), 0..9),
+            volume: volume(),
+        }),
+        build!(T::Try { group: chunk(), sealed: sealed(), terms: terms() }),
+        build!(T::Confirm { group: chunk(), sealed: sealed() }),
         build!(T::Verify { chunk: chunk(), version: version() }),
         build!(T::Drop { chunk: chunk(), version: version(), volume: volume(), reason: reason }),
     ]

@@ -13,8 +13,8 @@ use cairn_core::message::{
     DropReason, FromServer, Message, ReplicaReport, ReplicaState, SealedChunk, ToServer,
 };
 
-use super::placement;
 use super::registered::Registered;
+use super::{groups, placement};
 use crate::cluster::{Cluster, lock};
 use crate::masters::is_master;
 use crate::per_node::PerNode;
@@ -136,12 +136,16 @@ impl Memory {
     }
 
     /// Servers but `without` that vouch for a good replica of a chunk.
-    fn vouching(&self, sealed: &SealedChunk, without: Option<ServerId>, presently: bool) -> usize {
+    fn vouching(&self, sealed: &SealedChunk, without: Option<ServerId>, presently: bool) -> Vec<ServerId> {
         let range = (sealed.chunk, VolumeId(0))..=(sealed.chunk, VolumeId(u64::MAX));
         let vouches = |said: &Said| {
             said.words.range(range.clone()).any(|(_, w)| w.is_good(sealed) && (w.present || !presently))
         };
-        self.said.iter().filter(|(server, said)| Some(**server) != without && vouches(said)).count()
+        self.said
+            .iter()
+            .filter(|(server, said)| Some(**server) != without && vouches(said))
+            .map(|(server, _)| *server)
+            .collect()
     }
 
     /// Takes an order of the master. Says what is wrong with it, and which checker's promise it breaks.
@@ -168,10 +172,28 @@ impl Memory {
     ) -> Option<(&'static str, String)> {
         let wanted = cluster.master_called(master, |master| {
             let entry = master.catalog().chunk(chunk)?;
-            Some((entry.sealed(chunk)?, entry.goal))
+            let catalog = master.catalog();
+            let group = entry
+                .group
+                .and_then(|(name, _)| Some(catalog.group(name)?.members(name).collect::<Vec<_>>()));
+            let is_needed = |members: &Vec<ChunkId>| {
+                members.iter().filter_map(|id| catalog.chunk(*id)).any(|member| member.is_coded())
+            };
+            let members = group.filter(is_needed).into_iter().flatten().filter_map(|id| catalog.sealed(id));
+            Some((entry.sealed(chunk)?, entry.replicas(), members.collect::<Vec<_>>()))
         });
-        let (sealed, goal) = wanted??;
-        let others = self.vouching(&sealed, Some(server), true);
+        let (sealed, goal, members) = wanted??;
+        let places = |member: &SealedChunk| {
+            self.vouching(member, Some(server).filter(|_| member.chunk == chunk), true)
+        };
+        let places: Vec<Vec<ServerId>> = members.iter().map(places).collect();
+        if !groups::is_whole(&places, &[]) {
+            return Some((
+                groups::NAME,
+                format!("{server} is told to drop {chunk}; then its group is on {places:?}"),
+            ));
+        }
+        let others = self.vouching(&sealed, Some(server), true).len();
         if others < usize::from(goal) {
             let text = format!(
                 "{server} is told to drop {chunk}, {others} others of {goal} have said since they came that they have it"
@@ -179,7 +201,9 @@ impl Memory {
             return Some((NAME, text));
         }
         // What was chosen as stale may be good by now.
-        if reason == DropReason::Stale && self.vouching(&sealed, None, true) == others {
+        if reason == DropReason::Stale && self.vouching(&sealed, None, true).len() == others
+            || goal == 1 && !members.is_empty()
+        {
             return None;
         }
         let wrong = cluster.master_called(master, |master| placement::bared(master, chunk, server))??;
@@ -239,7 +263,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
 
 fn compare(memory: &Memory, master: &Master, chunk: ChunkId) -> Option<String> {
     let sealed = master.catalog().sealed(chunk)?;
-    let (counted, vouching) = (master.good_replicas(chunk), memory.vouching(&sealed, None, false));
+    let (counted, vouching) = (master.good_replicas(chunk), memory.vouching(&sealed, None, false).len());
     (usize::from(counted) > vouching).then(|| {
         format!("the master counts {counted} good replicas of {chunk}, {vouching} servers vouch for one")
     })

@@ -54,7 +54,7 @@ struct Word {
 }
 
 /// Says how a directory or file is to be kept.
-pub(crate) fn say(cluster: &Cluster, path: &str, keeping: Option<Keeping>) {
+pub(crate) fn say(cluster: &Cluster, path: &str, keeping: Option<Keeping>, cold_after_ms: Option<u64>) {
     let Some(client) = cluster.clients.first().cloned() else { return };
     let (said, world, path) = (cluster.said.clone(), cluster.world.clone(), path.to_owned());
     let word = Word { path: path.clone(), keeping, asked: world.now(), heard: None, refused: false };
@@ -68,7 +68,11 @@ pub(crate) fn say(cluster: &Cluster, path: &str, keeping: Option<Keeping>) {
     };
     let (class, replicas) = (keeping.map(|keeping| keeping.class), keeping.map_or(0, |k| k.replicas));
     cluster.world.spawn(async move {
-        let answer = master(&client, MasterRequest::SetClass { path, class, replicas }).await;
+        let request = match cold_after_ms {
+            Some(after_ms) => MasterRequest::SetColdAfter { path, replicas, after_ms },
+            None => MasterRequest::SetClass { path, class, replicas },
+        };
+        let answer = master(&client, request).await;
         let word = &mut lock(&said.0)[number];
         match answer {
             Ok(_) => word.heard = Some(world.now()),
@@ -127,8 +131,14 @@ pub fn check(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
     }
     let kept = if paths.is_empty() { Held::new() } else { cluster.master(in_snapshots).unwrap_or_default() };
     for (key @ (chunk, snapshot, _), now) in &kept {
+        // Every code survives what three replicas do.
+        let class = if now.class == StorageClass::Cold && now.replicas <= 3 {
+            StorageClass::Standard
+        } else {
+            now.class
+        };
         if let Some(was) =
-            lock(&cluster.said.1).get(key).filter(|was| now.class < was.class || now.replicas < was.replicas)
+            lock(&cluster.said.1).get(key).filter(|was| class < was.class || now.replicas < was.replicas)
         {
             return Err(format!("{chunk} of {snapshot} was kept as {was:?}, and is as {now:?}"));
         }
@@ -159,6 +169,8 @@ struct Wanted {
     path: String,
     /// Nobody else has a part of it: nothing in the trash and no snapshot.
     is_all: bool,
+    /// It has parity.
+    is_coded: bool,
 }
 
 impl Wanted {
@@ -175,7 +187,7 @@ impl Wanted {
             let stored = Keeping { class: StorageClass::Standard, replicas: status.replication };
             let keeping = nearest(&held, &path).unwrap_or(stored);
             for part in parts {
-                let new = || (Wanted { keeping, path: path.clone(), is_all: false }, 0, 0);
+                let new = || (Wanted { keeping, path: path.clone(), is_all: false, is_coded: false }, 0, 0);
                 let (known, parts, bytes) = wanted.entry(part.chunk.chunk).or_insert_with(new);
                 if keeping.replicas > known.keeping.replicas {
                     known.path = path.clone();
@@ -188,6 +200,7 @@ impl Wanted {
         let judged = wanted.into_iter().filter_map(|(id, (mut wanted, parts, bytes))| {
             let chunk = catalog.chunk(id)?;
             wanted.is_all = chunk.refs == if chunk.in_parts { bytes } else { parts };
+            wanted.is_coded = chunk.is_coded();
             Some((id, wanted))
         });
         (held, judged.collect())
@@ -197,7 +210,8 @@ impl Wanted {
         let servers: BTreeSet<&String> = places.iter().map(|(server, _)| server).collect();
         let (have, path) = (servers.len(), &self.path);
         let Keeping { class, replicas } = self.keeping;
-        let most = usize::from(replicas).min(cluster.server_count());
+        let is_coded = self.is_coded && class == StorageClass::Cold;
+        let most = if is_coded { 1 } else { usize::from(replicas).min(cluster.server_count()) };
         if have < most || have > most && self.is_all {
             return Err(format!(
                 "{path} is to be kept {replicas} times, and of {chunk} in it there are {have} copies"

@@ -80,7 +80,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             }
             Message::ToServer(ToServer::Drop { chunk, volume, .. }) => {
                 let mut order = memory.sent.remove(&(*chunk, *volume)).unwrap_or_default();
-                order.goal = seen.master(|master| Some(master.catalog().chunk(*chunk)?.goal)).flatten();
+                order.goal = seen.master(|master| Some(master.catalog().chunk(*chunk)?.replicas())).flatten();
                 memory.given.insert((to.to_owned(), *chunk), order);
             }
             Message::FromServer(FromServer::DropDone { chunk, dropped, .. }) => {
@@ -97,7 +97,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
 fn check(cluster: &Cluster, dropper: &str, chunk: ChunkId, order: &Order) -> Result<(), String> {
     let sealed = cluster.master(|master| {
         let entry = master.catalog().chunk(chunk)?;
-        Some((entry.sealed(chunk)?, entry.goal, master.catalog().cluster()))
+        Some((entry.sealed(chunk)?, entry.replicas(), master.catalog().cluster()))
     });
     // An order may have been on its way when the goal was raised.
     if cluster.said.is_fresh(cluster.world.now()) {

@@ -15,6 +15,7 @@ pub mod decided;
 pub mod drops;
 pub mod full;
 pub mod group_ends;
+pub mod groups;
 pub mod half_freed;
 pub mod halts;
 pub mod identical;

@@ -68,7 +68,15 @@ fn watch_orders(cluster: &Cluster, violations: Violations) {
         if let Some(Some(text)) = seen.master_called(from, |master: &Master| hasty(master, sealed.chunk)) {
             violations.add(classes::NAME, format!("{} is to move to {target}: {text}", sealed.chunk));
         }
-        let places = |master: &Master| crowded(&master.copy_places(sealed.chunk), target);
+        // Where a member of a group goes depends on the others.
+        let is_member = |master: &Master| {
+            let catalog = master.catalog();
+            catalog.chunk(sealed.chunk).is_some_and(|chunk| chunk.group.is_some())
+                || catalog.begun_groups().values().any(|group| group.data.contains(&sealed.chunk))
+        };
+        let places = |master: &Master| {
+            crowded(&master.copy_places(sealed.chunk), target).filter(|_| !is_member(master))
+        };
         if let Some(Some(text)) = seen.master_called(from, places) {
             violations.add(NAME, format!("a copy of {} is to go to {target}: {text}", sealed.chunk));
         }
@@ -83,7 +91,7 @@ fn hasty(master: &Master, chunk: ChunkId) -> Option<String> {
         (1..goal).contains(&good) && !master.copy_places(id).free.is_empty()
     };
     let mut sealed = master.catalog().chunks_after(None).filter(|(_, other)| other.open().is_none());
-    let (other, _) = sealed.find(|(id, other)| *id != chunk && lacks(*id, other.goal))?;
+    let (other, _) = sealed.find(|(id, other)| *id != chunk && lacks(*id, other.replicas()))?;
     Some(format!("{other} is below its goal, and could be copied"))
 }
 

@@ -80,7 +80,9 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     world.observe_messages(move |_, _, to, message| {
         let chunk = match message {
             Message::ToServer(ToServer::Drop { chunk, .. }) => *chunk,
-            Message::ToServer(ToServer::Copy { sealed, .. }) => sealed.chunk,
+            Message::ToServer(ToServer::Copy { sealed, .. } | ToServer::Derive { sealed, .. }) => {
+                sealed.chunk
+            }
             _ => return,
         };
         *lock(&orders).of(to).ordered.entry(chunk).or_default() += 1;

@@ -114,7 +114,7 @@ fn wanted(master: &Master) -> (BTreeMap<ChunkId, Wanted>, Option<ChunkId>) {
         let claimed = master.good_replicas(id);
         // An empty chunk has no bytes that could be lost, and no extent refers to it.
         if sealed.length > 0 {
-            chunks.insert(id, Wanted { sealed, goal: chunk.goal, claimed });
+            chunks.insert(id, Wanted { sealed, goal: chunk.replicas(), claimed });
         }
     }
     (chunks, open)

@@ -221,12 +221,25 @@ fn gifts(message: &Message, windows: bool) -> Vec<(Token, Right, Address)> {
                         .iter()
                         .filter_map(|at| Some((at.token?, right.clone(), at.address.clone()))),
                 );
+                for member in extent.group.iter().flat_map(|group| &group.members) {
+                    let right = Right::whole(member.chunk.chunk);
+                    gifts.extend(
+                        member
+                            .replicas
+                            .iter()
+                            .filter_map(|at| Some((at.token?, right.clone(), at.address.clone()))),
+                    );
+                }
             }
             gifts
         }
         Message::ToServer(ToServer::Copy { sealed, sources, tokens, .. }) => {
             each(tokens, Right::whole(sealed.chunk), sources)
         }
+        Message::ToServer(ToServer::Derive { terms, .. } | ToServer::Try { terms, .. }) => terms
+            .iter()
+            .flat_map(|term| -> Vec<_> { each(&term.tokens, Right::whole(term.chunk.chunk), &term.sources) })
+            .collect(),
         Message::ToServer(ToServer::Complete { chunk, sources, tokens, .. }) => {
             each(tokens, Right::whole(*chunk), sources)
         }

@@ -162,7 +162,7 @@ impl Chronicle {
                 quorum: 0,
                 durability: Durability::Sync,
                 good: 0,
-                goal: chunk.goal,
+                goal: chunk.replicas(),
                 file: self.files.get(&id).cloned(),
             };
             match &chunk.state {

@@ -397,6 +397,9 @@ impl<'a> Teller<'a> {
                     &format!(" to copy the chunk ({} bytes).", sealed.length),
                 );
             }
+            ToServer::Derive { .. } => {
+                self.item(id, Tone::Plain, "The master asks ", other, " to make the chunk out of its group.")
+            }
             ToServer::Verify { .. } => {
                 self.item(id, Tone::Plain, "The master asks ", other, " to check its replica.")
             }

@@ -322,7 +322,12 @@ fn chunk_of_message(message: &Message) -> Option<ChunkId> {
             | ToServer::Measure { chunk, .. }
             | ToServer::Drop { chunk, .. },
         ) => *chunk,
-        Message::ToServer(ToServer::Seal { sealed, .. } | ToServer::Copy { sealed, .. }) => sealed.chunk,
+        Message::ToServer(
+            ToServer::Seal { sealed, .. }
+            | ToServer::Copy { sealed, .. }
+            | ToServer::Derive { sealed, .. }
+            | ToServer::Try { sealed, .. },
+        ) => sealed.chunk,
         _ => return None,
     })
 }
@@ -359,6 +364,7 @@ fn paths(request: &MasterRequest) -> Vec<&str> {
         | MasterRequest::BeginUpload { path, .. }
         | MasterRequest::CreateFile { path, .. }
         | MasterRequest::SetClass { path, .. }
+        | MasterRequest::SetColdAfter { path, .. }
         | MasterRequest::ListClasses { path: Some(path) }
         | MasterRequest::CreateSnapshot { path, .. }
         | MasterRequest::DeleteSnapshot { path, .. }

@@ -59,6 +59,14 @@ pub enum Cue {
     Damage,
     /// A master hears another one.
     Letter,
+    /// A chunkserver is asked whether a chunk that is to be coded is synced.
+    Confirm,
+    /// A chunkserver is told to make parity, or a lost member.
+    Derive,
+    /// A chunkserver is told to try parity.
+    Try,
+    /// The master is told how a trial or that question came out.
+    Checked,
 }
 
 impl Cue {
@@ -88,9 +96,13 @@ impl Cue {
     pub(crate) const ORDERS: [Cue; 7] =
         [Cue::Fence, Cue::Seal, Cue::Copy, Cue::CopyOver, Cue::Drop, Cue::Complete, Cue::Complete];
 
+    /// The steps of a group's life.
+    pub(crate) const OF_GROUPS: [Cue; 6] =
+        [Cue::Confirm, Cue::Derive, Cue::Derive, Cue::Try, Cue::Checked, Cue::Drop];
+
     /// Whether it comes to masters alone.
     pub(crate) fn is_for_masters(self) -> bool {
-        matches!(self, Cue::Letter | Cue::Vote | Cue::Change)
+        matches!(self, Cue::Letter | Cue::Vote | Cue::Change | Cue::Checked)
     }
 
     /// How long a strike waits for it.
@@ -98,6 +110,7 @@ impl Cue {
         match self {
             // It is waited for from the moment that its cause is struck.
             Cue::CopyOver | Cue::Damage | Cue::Registered | Cue::DropLast => Span::from_ms(8_000),
+            Cue::Confirm | Cue::Derive | Cue::Try | Cue::Checked => Span::from_ms(2_000),
             Cue::Reclaim | Cue::Finish | Cue::Complete => Span::from_ms(4_000),
             _ => Span::from_ms(1_000),
         }
@@ -137,8 +150,12 @@ impl Cue {
                 Message::ToServer(ToServer::Drop { chunk, reason: DropReason::Reclaimed, .. }),
             )
             | (Cue::DropLast, Message::ToServer(ToServer::Drop { chunk, .. }))
+            | (Cue::Checked, Message::FromServer(FromServer::Checked { chunk, .. }))
             | (Cue::Vote, Message::FromServer(FromServer::Vote { chunk, .. })) => Some(Some(*chunk)),
             (Cue::Seal, Message::ToServer(ToServer::Seal { sealed, .. }))
+            | (Cue::Confirm, Message::ToServer(ToServer::Confirm { sealed, .. }))
+            | (Cue::Derive, Message::ToServer(ToServer::Derive { sealed, .. }))
+            | (Cue::Try, Message::ToServer(ToServer::Try { sealed, .. }))
             | (Cue::Copy | Cue::CopyOver, Message::ToServer(ToServer::Copy { sealed, .. })) => {
                 Some(Some(sealed.chunk))
             }

@@ -329,6 +329,12 @@ pub enum Fault {
         /// Whether they are to be on SSDs.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         hot: bool,
+        /// Whether they are to be coded.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        cold: bool,
+        /// At what age, if not at the cluster's.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        after_ms: Option<u64>,
         /// Takes back what was said of them instead.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         back: bool,

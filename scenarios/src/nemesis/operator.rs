@@ -14,10 +14,14 @@ pub(super) fn strike(fault: &Fault, cluster: &Cluster) -> Undo {
             cluster.add_server(rack);
             Undo::Nothing
         }
-        Fault::SetClass { path, replicas, hot, back } => {
-            let class = if *hot { StorageClass::Hot } else { StorageClass::Standard };
+        Fault::SetClass { path, replicas, hot, cold, after_ms, back } => {
+            let class = match (hot, cold) {
+                (true, _) => StorageClass::Hot,
+                (_, true) => StorageClass::Cold,
+                _ => StorageClass::Standard,
+            };
             let keeping = (!back).then_some(Keeping { class, replicas: *replicas });
-            classes::say(cluster, path.as_deref().unwrap_or("/"), keeping);
+            classes::say(cluster, path.as_deref().unwrap_or("/"), keeping, *after_ms);
             Undo::Nothing
         }
         Fault::KeepSnapshots { hourly, daily, weekly } => {

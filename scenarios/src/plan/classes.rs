@@ -33,7 +33,7 @@ pub(super) fn draw(rng: &mut Rng, shape: &mut Shape, strikes: &mut Vec<Strike>, 
             path = Some(if rng.chance(1, 2) { user } else { format!("{user}/f{}", rng.below(8)) });
             back = rng.chance(1, 4);
         }
-        let fault = Fault::SetClass { path, replicas, hot, back };
+        let fault = Fault::SetClass { path, replicas, hot, cold: false, after_ms: None, back };
         insert(strikes, Strike { at_ms: rng.below(chaos_ms.max(1)), cue: None, for_ms: 1, fault });
     }
 }

@@ -18,6 +18,7 @@ pub(super) fn draw(
     let mut rng = Rng::stream(seed, "desks");
     let (editors, operations, pause_ms) = match profile {
         Profile::All | Profile::Masters if rng.chance(4, 5) => (2, 80 + rng.below(40), 50 + rng.below(250)),
+        Profile::Cold if rng.chance(1, 2) => (1, 30 + rng.below(30), 100),
         Profile::Short if rng.chance(1, 4) => (1, 5 + rng.below(20), 20),
         _ => return,
     };

@@ -2,6 +2,7 @@
 //! streams, so that taking a step away changes no other.
 
 mod classes;
+mod cold;
 mod desks;
 mod file;
 mod kept;
@@ -126,6 +127,9 @@ impl Plan {
         {
             shape.masters = masters(&mut rng);
         }
+        if profile == Profile::Cold {
+            cold::widen(&mut Rng::stream(seed, "servers"), &mut shape);
+        }
         let mut rng = Rng::stream(seed, "habits");
         let habits = Habits {
             operations: 80 + rng.below(40) as u32,
@@ -154,6 +158,10 @@ impl Plan {
         if profile == Profile::Short {
             chaos_ms = short::keep_few(&mut users, &mut Rng::stream(seed, "short")).min(CHAOS_MS);
         }
+        if profile == Profile::Cold {
+            chaos_ms = cold::CHAOS_MS;
+            cold::shorten(&mut users);
+        }
         let mut strikes = profile.strikes(&mut Rng::stream(seed, "faults"), &shape, chaos_ms);
         suit_old_disks(&strikes, &mut shape, &mut users);
         // Where nothing rots the scrubber has nothing to find: if it hardly comes round, others must find what is gone.
@@ -172,6 +180,11 @@ impl Plan {
                 chaos_ms,
             );
             locks::draw(&mut Rng::stream(seed, "locks"), &mut strikes, chaos_ms);
+        }
+        let mut rng = Rng::stream(seed, "cold");
+        if profile == Profile::Cold || profile == Profile::All && shape.servers.len() >= 5 && rng.chance(1, 4)
+        {
+            cold::draw(&mut rng, &mut shape, &mut strikes, chaos_ms);
         }
         desks::draw(seed, profile, &sessions, &strikes, &mut users);
         let mut plan = Plan { seed, profile, shape, users, strikes, chaos_ms };

@@ -48,6 +48,8 @@ pub enum Profile {
     OldDisks,
     /// Chunkservers crawl, hang and fail to sync while writers come back to them.
     Tired,
+    /// Files are coded on five to eleven servers, of which as many as a code survives are lost for good at the end.
+    Cold,
     /// Two or three things of any kind, while users take a few steps.
     Short,
     /// What once broke a promise, with changes.
@@ -65,7 +67,7 @@ const JOINING_MAX: usize = 2;
 
 impl Profile {
     /// All kinds.
-    pub const EACH: [Profile; 14] = [
+    pub const EACH: [Profile; 15] = [
         Profile::Calm,
         Profile::Crashes,
         Profile::Power,
@@ -77,6 +79,7 @@ impl Profile {
         Profile::Masters,
         Profile::OldDisks,
         Profile::Tired,
+        Profile::Cold,
         Profile::Short,
         Profile::Kept,
         Profile::All,
@@ -96,6 +99,7 @@ impl Profile {
             Profile::Masters => "masters",
             Profile::OldDisks => "old-disks",
             Profile::Tired => "tired",
+            Profile::Cold => "cold",
             Profile::Short => "short",
             Profile::Kept => "kept",
             Profile::All => "all",
@@ -124,6 +128,7 @@ impl Profile {
             }
             return few(&kinds, rng, shape, victim.as_ref(), chaos_ms);
         }
+        kinds.retain(|kind| self != Profile::Cold || shape.masters == 1 || !kind.needs_master_alone());
         let mean_ms = 400 + rng.below(2_000);
         let mut strikes = Vec::new();
         let mut at_ms = rng.below(2_000);
@@ -246,6 +251,11 @@ impl Profile {
             ],
             Profile::Masters => masters::kinds(rng),
             Profile::Short => (0..2 + rng.below(2)).filter_map(|_| rng.pick(&Kind::EACH).copied()).collect(),
+            Profile::Cold => {
+                let mut kinds = vec![Kind::Wipe, Kind::Flip, Kind::Drain];
+                kinds.extend((0..4).filter_map(|_| rng.pick(&Kind::EACH).copied()));
+                kinds
+            }
             Profile::All => {
                 // Many kinds at once hide each other's traces; a few, again and again, reach what is deep.
                 let (some, of) = [(2, 3), (2, 3), (1, 4), (1, 12)][rng.below(4) as usize];

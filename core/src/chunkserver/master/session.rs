@@ -18,7 +18,7 @@ use crate::disk::{DiskError, DiskResult};
 use crate::id::{Address, ChunkId, ClusterId, Peer, SessionId};
 use crate::machine::{Effect, Level};
 use crate::masters::Masters;
-use crate::message::{BEAT, CHECKS_WINDOWS, CONFIRMS_RUNS, FromServer, LEAST_SYNC, ToServer};
+use crate::message::{BEAT, CHECKS_WINDOWS, CONFIRMS_RUNS, DERIVES, FromServer, LEAST_SYNC, ToServer};
 use crate::reached;
 use crate::time::{Span, Time};
 
@@ -230,7 +230,7 @@ impl Chunkserver {
             rack: self.setup.rack.clone(),
             volumes: self.volume_statuses(),
             obeyed: self.master.obeyed.position(),
-            knows: CONFIRMS_RUNS | CHECKS_WINDOWS,
+            knows: CONFIRMS_RUNS | CHECKS_WINDOWS | DERIVES,
             paths: self.setup.paths.clone(),
         };
         self.out.send(master, register);
@@ -363,6 +363,7 @@ impl Chunkserver {
             ToServer::RequestReport => self.start_report(),
             ToServer::EmptyQuarantine => self.empty_quarantine(),
             ToServer::Verify { chunk, version } => self.on_verify(chunk, version),
+            ToServer::Confirm { group, sealed } => self.on_confirm(group, sealed),
             ToServer::Keys { keys, closed } => self.on_keys(keys, closed),
             ToServer::Measure { chunk, version, question } => self.on_measure(chunk, version, question),
             order => self.on_order(order),

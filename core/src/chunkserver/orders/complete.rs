@@ -68,7 +68,7 @@ impl Work for Completing {
                         }
                     }
                 }
-                server.drive_pull(pull);
+                server.drive_pull(self.job.chunk, pull);
                 if pull.is_over() {
                     reached!("complete.given_up");
                     return server.vote_as_it_is(self.granted, self.job.volume);
@@ -94,8 +94,8 @@ impl Work for Completing {
         }
     }
 
-    fn pull(&mut self) -> Option<&mut Pull> {
-        if let Phase::Pulling(pull) = &mut self.phase { Some(pull) } else { None }
+    fn pulls(&mut self) -> &mut [Pull] {
+        if let Phase::Pulling(pull) = &mut self.phase { core::slice::from_mut(pull) } else { &mut [] }
     }
 }
 

@@ -10,6 +10,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use super::derive::Sum;
 use super::job::{Event, Job, Waits, Work};
 use super::pull::{Pull, read_step};
 use crate::access::Tokens;
@@ -30,7 +31,7 @@ use crate::reached;
 pub(in crate::chunkserver) struct Copying {
     pub(in crate::chunkserver) job: Job,
     sealed: SealedChunk,
-    sources: (Vec<Address>, Tokens),
+    origin: Origin,
     /// Block checksums of what has arrived.
     table: Vec<u32>,
     phase: Phase,
@@ -40,12 +41,23 @@ pub(in crate::chunkserver) struct Copying {
     keeps_old: bool,
 }
 
+/// Where its bytes come from.
+#[derive(Clone, Debug, Hash)]
+pub(super) enum Origin {
+    /// Who has them, and what opens them there.
+    Replicas(Vec<Address>, Tokens),
+    /// Other chunks; of a new one the checksum is what it turns out to be.
+    Sum { sum: Sum, is_new: bool },
+}
+
 #[derive(Clone, Debug, Hash)]
 enum Phase {
     /// Staging is being prepared.
     Preparing,
     /// The bytes come from another server.
     Pulling(Pull),
+    /// Or they are added up.
+    Summing,
     /// They are being synced,
     Syncing,
     /// and read again.
@@ -78,7 +90,7 @@ impl Work for Copying {
                         server.note_job_error(&self.job, "can't be copied", &error);
                     }
                 }
-                server.drive_pull(pull);
+                server.drive_pull(self.job.chunk, pull);
                 if pull.is_done() {
                     self.table = pull.join(Vec::new());
                     server.copy_pulled(self)
@@ -88,6 +100,7 @@ impl Work for Copying {
                     Some(Waits)
                 }
             }
+            (Phase::Summing, event) => server.sum_copy(self, event),
             (Phase::ReadingBack { offset }, Event::Disk { result }) => {
                 let offset = *offset;
                 server.read_back(self, offset, result)
@@ -105,8 +118,12 @@ impl Work for Copying {
         matches!(self.phase, Phase::Quieting)
     }
 
-    fn pull(&mut self) -> Option<&mut Pull> {
-        if let Phase::Pulling(pull) = &mut self.phase { Some(pull) } else { None }
+    fn pulls(&mut self) -> &mut [Pull] {
+        match (&mut self.phase, &mut self.origin) {
+            (Phase::Pulling(pull), _) => core::slice::from_mut(pull),
+            (Phase::Summing, Origin::Sum { sum, .. }) => &mut sum.pulls,
+            _ => &mut [],
+        }
     }
 
     fn copied_bytes(&self) -> u64 {
@@ -136,7 +153,7 @@ impl Chunkserver {
         &mut self,
         mut job: Job,
         sealed: SealedChunk,
-        sources: (Vec<Address>, Tokens),
+        origin: Origin,
         (volume, moves): (VolumeId, bool),
     ) -> Option<Copying> {
         let here =
@@ -183,12 +200,12 @@ impl Chunkserver {
         job.script.attempt(DiskRequest::Remove(path.clone()));
         job.script.step(DiskRequest::Write { path, offset: 0, data: Vec::new(), create: true });
         let (table, phase, keeps_old) = (Vec::new(), Phase::Preparing, false);
-        let mut copy = Copying { job, sealed, sources, table, phase, moves, keeps_old };
+        let mut copy = Copying { job, sealed, origin, table, phase, moves, keeps_old };
         self.copy_script(&mut copy, None)?;
         Some(copy)
     }
 
-    fn has_good(&self, sealed: &SealedChunk) -> bool {
+    pub(super) fn has_good(&self, sealed: &SealedChunk) -> bool {
         self.replicas.get(&sealed.chunk).is_some_and(|r| {
             r.state == ReplicaState::Sealed
                 && r.version == sealed.version
@@ -229,9 +246,30 @@ impl Chunkserver {
         let sealed = copy.sealed;
         let path = names::staged_data(copy.job.volume, self.cluster, sealed.chunk);
         let (what, range) = ((sealed.chunk, sealed.version), (0, sealed.length));
-        let sources = core::mem::take(&mut copy.sources);
-        copy.phase = Phase::Pulling(Pull::new(&self.setup.config, path, what, range, sources));
+        copy.phase = match &mut copy.origin {
+            Origin::Replicas(sources, tokens) => {
+                let sources = (core::mem::take(sources), core::mem::take(tokens));
+                Phase::Pulling(Pull::new(&self.setup.config, path, what, range, sources))
+            }
+            Origin::Sum { .. } => Phase::Summing,
+        };
         copy.on_event(self, Event::Pull)
+    }
+
+    fn sum_copy(&mut self, copy: &mut Copying, event: Event) -> Option<Waits> {
+        let Origin::Sum { sum, is_new } = &mut copy.origin else { return Some(Waits) };
+        let path = names::staged_data(copy.job.volume, self.cluster, copy.job.chunk);
+        match sum.on_event(self, (&copy.job, Some(&path)), event) {
+            None => Some(Waits),
+            Some(Err(error)) => self.copy_failed(copy, error),
+            Some(Ok(table)) => {
+                if *is_new {
+                    copy.sealed.crc = whole_crc(&table, copy.sealed.length).unwrap_or(0);
+                }
+                copy.table = table;
+                self.copy_pulled(copy)
+            }
+        }
     }
 
     /// Everything has arrived and is written.

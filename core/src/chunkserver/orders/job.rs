@@ -10,7 +10,8 @@ use core::hash::{Hash, Hasher};
 use core::ops::{Deref, DerefMut};
 
 use super::complete::Completing;
-use super::copy::Copying;
+use super::copy::{Copying, Origin};
+use super::derive::{Sum, Trying};
 use super::fence::{Fencing, Granted};
 use super::flush::Flushing;
 use super::pull::Pull;
@@ -79,9 +80,9 @@ pub(in crate::chunkserver) trait Work {
         None
     }
 
-    /// The bytes that come from another server now.
-    fn pull(&mut self) -> Option<&mut Pull> {
-        None
+    /// The bytes that come from other servers now.
+    fn pulls(&mut self) -> &mut [Pull] {
+        &mut []
     }
 
     /// Bytes of a copy that is on its way to the job's volume.
@@ -146,7 +147,7 @@ macro_rules! tasks {
     };
 }
 
-tasks!(Fencing, Completing, Sealing, Copying, Dropping, Flushing);
+tasks!(Fencing, Completing, Sealing, Copying, Dropping, Flushing, Trying);
 
 /// All jobs.
 #[derive(Clone, Debug, Default)]
@@ -222,7 +223,10 @@ fn subject(order: &ToServer) -> Option<ChunkId> {
         ToServer::Fence { chunk, .. } | ToServer::Complete { chunk, .. } | ToServer::Drop { chunk, .. } => {
             Some(*chunk)
         }
-        ToServer::Seal { sealed, .. } | ToServer::Copy { sealed, .. } => Some(sealed.chunk),
+        ToServer::Seal { sealed, .. }
+        | ToServer::Copy { sealed, .. }
+        | ToServer::Derive { sealed, .. }
+        | ToServer::Try { sealed, .. } => Some(sealed.chunk),
         _ => None,
     }
 }
@@ -261,8 +265,17 @@ impl Chunkserver {
                     .map(Task::Completing)
             }
             ToServer::Seal { base, sealed } => server.start_seal(job, base, sealed).map(Task::Sealing),
-            ToServer::Copy { sealed, sources, tokens, volume, moves } => {
-                server.start_copy(job, sealed, (sources, tokens), (volume, moves)).map(Task::Copying)
+            ToServer::Copy { sealed, sources, tokens, volume, moves } => server
+                .start_copy(job, sealed, Origin::Replicas(sources, tokens), (volume, moves))
+                .map(Task::Copying),
+            ToServer::Derive { sealed, is_new, terms, trailer, volume } => {
+                let sum = Sum::new(&server.setup.config, terms, sealed.length, trailer);
+                server
+                    .start_copy(job, sealed, Origin::Sum { sum, is_new }, (volume, false))
+                    .map(Task::Copying)
+            }
+            ToServer::Try { group, sealed, terms } => {
+                server.start_trial(job, group, sealed, terms).map(Task::Trying)
             }
             ToServer::Drop { version, volume, reason, .. } => {
                 server.start_drop(job, version, volume, reason).map(Task::Dropping)

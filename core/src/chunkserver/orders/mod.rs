@@ -2,6 +2,7 @@
 
 pub(super) mod complete;
 pub(super) mod copy;
+pub(super) mod derive;
 pub(super) mod fence;
 pub(super) mod flush;
 pub(super) mod job;

@@ -2,9 +2,10 @@
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
+use bytes::Bytes;
 use core::hash::{Hash, Hasher};
 
-use super::job::Event;
+use super::job::{Event, Task};
 use crate::access::{Token, Tokens};
 use crate::chunkserver::Chunkserver;
 use crate::chunkserver::out::Then;
@@ -19,10 +20,18 @@ use crate::time::{Span, Time};
 /// Failures for each source before the whole pull fails.
 const FAILURES_EACH: u32 = 4;
 
-/// A range on its way from other servers to a file.
+/// Where pulled bytes go.
+#[derive(Clone, Debug, Hash)]
+enum Sink {
+    File(DiskPath),
+    /// A piece waits here until it is taken; the next one is asked for then.
+    Memory(Option<Bytes>),
+}
+
+/// A range on its way from other servers.
 #[derive(Clone, Debug, Hash)]
 pub(in crate::chunkserver) struct Pull {
-    pub(in crate::chunkserver) path: DiskPath,
+    sink: Sink,
     chunk: ChunkId,
     version: ChunkVersion,
     end: u64,
@@ -38,7 +47,7 @@ pub(in crate::chunkserver) struct Pull {
     again: Vec<(u64, u64)>,
     /// No source has room: nothing is asked until the next housekeeping.
     waits: bool,
-    /// Writes of pulled bytes under way.
+    /// Writes of pulled bytes under way, or the piece that waits.
     pub(in crate::chunkserver) writing: u32,
     /// CRC32 and length of each piece, by its offset.
     pieces: BTreeMap<u64, (u64, u32)>,
@@ -57,13 +66,33 @@ impl Pull {
     pub(in crate::chunkserver) fn new(
         config: &crate::config::ChunkserverConfig,
         path: DiskPath,
+        what: (ChunkId, ChunkVersion),
+        range: (u64, u64),
+        sources: (Vec<Address>, Tokens),
+    ) -> Pull {
+        Pull::to(config, Sink::File(path), what, range, sources)
+    }
+
+    /// Pulls the first `end` bytes of a chunk for somebody who takes one piece after the other.
+    pub(super) fn one_by_one(
+        config: &crate::config::ChunkserverConfig,
+        what: (ChunkId, ChunkVersion),
+        end: u64,
+        sources: (Vec<Address>, Tokens),
+    ) -> Pull {
+        Pull { width: 1, ..Pull::to(config, Sink::Memory(None), what, (0, end), sources) }
+    }
+
+    fn to(
+        config: &crate::config::ChunkserverConfig,
+        sink: Sink,
         (chunk, version): (ChunkId, ChunkVersion),
         (from, end): (u64, u64),
         (sources, tokens): (Vec<Address>, Tokens),
     ) -> Pull {
         let sources = sources.into_iter().enumerate().map(|(i, source)| (source, tokens.at(i)));
         Pull {
-            path,
+            sink,
             chunk,
             version,
             end,
@@ -82,6 +111,24 @@ impl Pull {
         }
     }
 
+    pub(super) fn chunk(&self) -> ChunkId {
+        self.chunk
+    }
+
+    pub(super) fn end(&self) -> u64 {
+        self.end
+    }
+
+    pub(super) fn has_piece(&self) -> bool {
+        matches!(self.sink, Sink::Memory(Some(_)))
+    }
+
+    /// The piece that waits; no bytes if none does.
+    pub(super) fn take_piece(&mut self) -> Bytes {
+        self.writing = 0;
+        if let Sink::Memory(piece) = &mut self.sink { piece.take().unwrap_or_default() } else { Bytes::new() }
+    }
+
     /// Everything has arrived and is written.
     pub(super) fn is_done(&self) -> bool {
         self.next == self.end && self.asked.is_empty() && self.again.is_empty() && self.writing == 0
@@ -98,7 +145,7 @@ impl Pull {
         self.asked.clear();
     }
 
-    fn has_failed(&self) -> bool {
+    pub(super) fn has_failed(&self) -> bool {
         self.sources.is_empty() || self.failures > FAILURES_EACH * self.sources.len() as u32
     }
 
@@ -246,10 +293,9 @@ impl Hash for Pulls {
 }
 
 impl Chunkserver {
-    /// Sends what a job's pull wants to read next.
-    pub(super) fn drive_pull(&mut self, pull: &mut Pull) {
+    /// Sends what a pull of a chunk's job wants to read next.
+    pub(super) fn drive_pull(&mut self, chunk: ChunkId, pull: &mut Pull) {
         let now = self.now;
-        let chunk = pull.chunk;
         for (to, message) in pull.requests(now, &mut self.orders.pulls.last) {
             if let ReadMessage::Request { read, .. } = message {
                 self.orders.pulls.under_way.insert(read, chunk);
@@ -268,7 +314,7 @@ impl Chunkserver {
         let Some(chunk) = self.orders.pulls.under_way.get(&read).copied() else { return };
         let Some(task) = self.orders.jobs.get_mut(chunk) else { return };
         let id = task.job().id;
-        let Some(pull) = task.pull() else { return };
+        let Some(pull) = task.pulls().iter_mut().find(|pull| pull.asked.contains_key(&read)) else { return };
         let asked_there = pull
             .asked
             .get(&read)
@@ -281,10 +327,15 @@ impl Chunkserver {
             pull.on_busy(read);
         } else if let Some(payload) = pull.on_reply(read, result) {
             self.upkeep.traffic.copied_bytes += payload.len();
-            let (path, offset, data) = (pull.path.clone(), payload.offset, alloc::vec![payload.bytes]);
-            // The file is there; a new one would have a hole where the rest was.
-            let request = crate::disk::DiskRequest::Write { path, offset, data, create: false };
-            self.out.disk(request, Then::Job { chunk, job: id });
+            match &mut pull.sink {
+                Sink::Memory(piece) => *piece = Some(payload.bytes),
+                Sink::File(path) => {
+                    let (path, offset, data) = (path.clone(), payload.offset, alloc::vec![payload.bytes]);
+                    // The file is there; a new one would have a hole where the rest was.
+                    let request = crate::disk::DiskRequest::Write { path, offset, data, create: false };
+                    self.out.disk(request, Then::Job { chunk, job: id });
+                }
+            }
         }
         self.on_job_event(chunk, id, Event::Pull);
     }
@@ -293,13 +344,16 @@ impl Chunkserver {
     pub(in crate::chunkserver) fn expire_pulls(&mut self) {
         let now = self.now;
         self.fail_pulls(|asked, _| now >= asked.deadline);
-        let waited: Vec<(ChunkId, u64)> = self
-            .orders
-            .jobs
-            .iter_mut()
-            .filter_map(|task| task.pull()?.resume().then(|| (task.job().chunk, task.job().id)))
-            .collect();
-        for (chunk, id) in waited {
+        self.change_pulls(Pull::resume);
+    }
+
+    /// Jobs go on of whose pulls one is changed.
+    fn change_pulls(&mut self, change: impl Fn(&mut Pull) -> bool) {
+        let changed = |task: &mut Task| {
+            let any = task.pulls().iter_mut().fold(false, |any, pull| change(pull) | any);
+            any.then(|| (task.job().chunk, task.job().id))
+        };
+        for (chunk, id) in self.orders.jobs.iter_mut().filter_map(changed).collect::<Vec<_>>() {
             self.on_job_event(chunk, id, Event::Pull);
         }
     }
@@ -311,16 +365,8 @@ impl Chunkserver {
     }
 
     fn fail_pulls(&mut self, which: impl Fn(&Asked, &Address) -> bool) {
-        let hit: Vec<(ChunkId, u64)> = self
-            .orders
-            .jobs
-            .iter_mut()
-            .filter_map(|task| task.pull()?.fail_all(&which).then(|| (task.job().chunk, task.job().id)))
-            .collect();
-        for (chunk, id) in hit {
-            self.on_job_event(chunk, id, Event::Pull);
-        }
-        let pulls = self.orders.jobs.iter_mut().filter_map(|task| task.pull());
+        self.change_pulls(|pull| pull.fail_all(&which));
+        let pulls = self.orders.jobs.iter_mut().flat_map(|task| task.pulls());
         let asked: BTreeSet<u64> = pulls.flat_map(|pull| pull.asked.keys().copied()).collect();
         self.orders.pulls.under_way.retain(|read, _| asked.contains(read));
     }

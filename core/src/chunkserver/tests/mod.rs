@@ -1,5 +1,6 @@
 //! Stories of three chunkservers, with a scripted master and writer.
 
+mod derive;
 mod disk;
 mod disks;
 mod faults;

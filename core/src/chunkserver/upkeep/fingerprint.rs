@@ -10,6 +10,7 @@ impl Hash for Chunkserver {
         let Chunkserver {
             setup,
             rng: _,
+            adder: _,
             now,
             started,
             stopping,

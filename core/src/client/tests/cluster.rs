@@ -550,6 +550,7 @@ impl Cluster {
                     length: sealed.length,
                     chunk: sealed,
                     replicas: (1..=SERVERS).map(place).collect(),
+                    group: None,
                 });
             }
             at += sealed.length;

@@ -186,5 +186,9 @@ fn sign(plan: &mut FilePlan, windows: bool, token: impl Fn(ServerId, &Right) -> 
         for place in &mut extent.replicas {
             place.token = token(place.server, &right);
         }
+        for member in extent.group.iter_mut().flat_map(|group| &mut group.members) {
+            let right = Right::read(member.chunk.chunk, member.chunk.version);
+            member.replicas.iter_mut().for_each(|place| place.token = token(place.server, &right));
+        }
     }
 }

@@ -6,9 +6,11 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use super::files::ages::ColdAge;
 use super::files::chunks::{OpenChunk, Owner};
 use super::files::concat::Concat;
 use super::files::deletes::DeleteFiles;
+use super::files::groups::Group;
 use super::files::packs::EditFiles;
 use super::files::publish::Publish;
 use super::files::tails;
@@ -23,6 +25,7 @@ use super::names::permission;
 use super::snapshots::{Loan, Restoration};
 use super::{Applied, Catalog, Event, Place, Rules, Seat, Upload, changes};
 use crate::access::Sum;
+use crate::code::Code;
 use crate::config::MAX_REPLICATION;
 use crate::error::MasterError;
 use crate::id::{ChunkId, ClusterId, ExclusiveWriter, FileId, ServerId, TrashId, UploadId};
@@ -93,7 +96,11 @@ pub(super) enum Plan<'a> {
     SetXattr(FileId, &'a str, Option<&'a [u8]>),
     Link(FileId, namespace::Place, &'a str, &'a Identity),
     SetAttributes(&'a Identity, changes::NewAttributes<'a>),
-    SetClass(FileId, Option<Keeping>),
+    SetClass(FileId, Option<Keeping>, Option<ColdAge>),
+    BeginGroup(Group),
+    SealGroup(ChunkId, &'a [u32]),
+    EndGroup(ChunkId),
+    DissolveGroup(ChunkId),
     Snapshot(FileId, &'a str, bool),
     DropSnapshot(u16),
     FreeKept(&'a [ChunkId], u64),
@@ -139,6 +146,7 @@ impl Catalog {
             }
             Err(error) => Err(error),
         };
+        self.note_age(command.at);
         if let Some((client, request)) = command.origin {
             self.dedup.remember(client, request, reply.clone(), self.applied);
         }
@@ -285,7 +293,16 @@ impl Catalog {
             Change::SetXattr { identity, file, name, value, exists } => {
                 self.prepare_set_xattr(identity, *file, name, value.as_deref(), *exists)
             }
-            Change::SetClass { identity, path, keeping } => self.prepare_set_class(identity, path, *keeping),
+            Change::SetClass { identity, path, keeping } => {
+                self.prepare_set_class(identity, path, *keeping, None)
+            }
+            Change::SetCold { identity, path, replicas, after_ms, at_once } => {
+                self.prepare_set_cold(identity, path, *replicas, *after_ms, *at_once)
+            }
+            Change::BeginGroup { data, parity } => self.prepare_begin_group(data, *parity),
+            Change::SealGroup { group, crcs } => self.prepare_seal_group(*group, crcs),
+            Change::EndGroup { group } => self.prepare_end_group(*group),
+            Change::DissolveGroup { group } => Ok(Plan::DissolveGroup(*group)),
             Change::Snapshot { identity, path, name, by_schedule } => {
                 self.prepare_snapshot(identity, path, name, *by_schedule)
             }
@@ -337,9 +354,9 @@ impl Catalog {
             | Change::DeleteWithSnapshots { identity, path, .. }
             | Change::CreateFile { identity, path, .. }
             | Change::BeginUpload { identity, path, .. } => (Some(identity), [path, ""]),
-            Change::SetClass { identity, path, .. } | Change::KeepSnapshots { identity, path, .. } => {
-                (Some(identity), [path, ""])
-            }
+            Change::SetClass { identity, path, .. }
+            | Change::SetCold { identity, path, .. }
+            | Change::KeepSnapshots { identity, path, .. } => (Some(identity), [path, ""]),
             Change::Snapshot { identity, path, name, .. } | Change::DropSnapshot { identity, path, name } => {
                 check_length(name)?;
                 (Some(identity), [path, ""])
@@ -368,6 +385,9 @@ impl Catalog {
                     files.len(),
                     chunks.len()
                 )));
+            }
+            Change::BeginGroup { data, .. } if data.len() > Code::MOST.data.into() => {
+                return Err(MasterError::InvalidArgument(format!("a group of {} chunks", data.len())));
             }
             Change::MakeNode { identity, path, target, .. } => (Some(identity), [path, target]),
             Change::Unlink { identity, path, .. } => (Some(identity), [path, ""]),
@@ -478,6 +498,10 @@ impl Catalog {
             | Change::LowerGoals { .. }
             | Change::ScheduledSnapshot { .. }
             | Change::SetMemoryOnly { .. }
+            | Change::BeginGroup { .. }
+            | Change::SealGroup { .. }
+            | Change::EndGroup { .. }
+            | Change::DissolveGroup { .. }
             | Change::FreeKept { .. }
             | Change::GrantChunk { .. }
             | Change::SealChunk { .. }
@@ -505,6 +529,7 @@ impl Catalog {
             Plan::Start => {
                 self.epoch += 1;
                 self.history.begin(self.applied, at);
+                self.end_begun_groups(events);
             }
             Plan::Adopt(drawn) => {
                 // The longer log gave out ids that this one does not know of: none of them may be given out again.
@@ -526,7 +551,11 @@ impl Catalog {
             }
             Plan::Mkdir(plan) => self.commit_mkdir(&plan, at),
             Plan::Attributes(plan) => self.commit_attributes(&plan, at),
-            Plan::SetClass(id, keeping) => self.commit_set_class(id, keeping, events),
+            Plan::SetClass(id, keeping, age) => self.commit_set_class(id, keeping, age, events),
+            Plan::BeginGroup(group) => self.commit_begin_group(group),
+            Plan::SealGroup(group, crcs) => self.commit_seal_group(group, crcs, events),
+            Plan::EndGroup(group) => self.end_group(group, false, events),
+            Plan::DissolveGroup(group) => self.commit_dissolve_group(group, events),
             Plan::Snapshot(id, name, by_schedule) => drop(self.commit_snapshot(id, name, by_schedule, at)),
             Plan::ScheduledSnapshot(id, name, period) => self.commit_scheduled(id, &name, period, at),
             Plan::RenameSnapshot(number, name) => self.commit_rename_snapshot(number, name),
@@ -667,8 +696,6 @@ impl Catalog {
         let gone =
             references.into_iter().filter(|(chunk, by, length)| self.chunks.release(*chunk, *by, *length));
         let chunks: Vec<ChunkId> = gone.map(|(chunk, ..)| chunk).collect();
-        if !chunks.is_empty() {
-            events.push(Event::ChunksRemoved { chunks, at_once });
-        }
+        self.bury(chunks, at_once, events);
     }
 }

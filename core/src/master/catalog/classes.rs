@@ -10,6 +10,7 @@ use core::hash::{Hash, Hasher};
 use serde::{Deserialize, Serialize};
 
 use super::apply::Plan;
+use super::files::ages::{Ages, ColdAge};
 use super::files::chunks::{Chunk, Owner};
 use super::files::file::{Extent, File};
 use super::names::namespace::{NOWHERE, ROOT};
@@ -22,6 +23,7 @@ use crate::error::MasterError;
 use crate::id::{ChunkId, Durability, FileId};
 use crate::master::command::ChunkGoal;
 use crate::message::{ClassStatus, FileToDelete, Identity, Keeping, StorageClass, StorageOptions};
+use crate::time::UnixMs;
 use crate::tree::Tree;
 use crate::tree::number::key;
 
@@ -34,6 +36,8 @@ pub(super) struct Classes {
     /// Of files to which a class has given another number of replicas: with how many they were stored, and with what quorum.
     #[serde(skip)]
     pub(super) stored: Tree,
+    #[serde(skip)]
+    pub(super) ages: Ages,
 }
 
 /// Logs of earlier levels have the digests that they had.
@@ -43,6 +47,9 @@ impl Hash for Classes {
         if !self.stored.is_empty() {
             self.stored.hash(state);
         }
+        if self.ages.is_used() {
+            self.ages.hash(state);
+        }
     }
 }
 
@@ -50,6 +57,7 @@ impl Classes {
     /// A file or directory is erased.
     pub(super) fn erase(&mut self, id: FileId) {
         self.said.remove(&id);
+        self.ages.said.remove(&id);
         self.stored.remove(&key(id.0));
     }
 
@@ -74,7 +82,38 @@ impl Classes {
 }
 
 /// What files want of their chunks: `None` of what is no file, `Some(None)` of what stays as it is.
-type Demands = BTreeMap<FileId, Option<Option<Keeping>>>;
+type Demands = BTreeMap<FileId, Option<Option<Demand>>>;
+
+/// What a file wants of its chunks.
+#[derive(Clone, Copy)]
+struct Demand {
+    keeping: Keeping,
+    /// From this one on they are too young to be coded.
+    young: ChunkId,
+}
+
+impl Demand {
+    /// Of one of them. What has become cold stays so, whatever clocks say later.
+    fn of(self, id: ChunkId, chunk: &Chunk) -> Keeping {
+        let is_old = chunk.class == StorageClass::Cold || id < self.young && chunk.open().is_none();
+        let class = if is_old { self.keeping.class } else { self.keeping.class.while_young() };
+        chunk.may_be(Keeping { class, ..self.keeping })
+    }
+}
+
+/// Every code survives as many losses as so many replicas do.
+const AS_SAFE_AS_CODED: u8 = 3;
+
+/// How a chunk is kept that a snapshot may have, if its files ask for something: no less well than it `is`.
+pub(in crate::master) fn if_held(asked: Keeping, is: Keeping) -> Keeping {
+    let goal = best(asked, is);
+    let is_as_safe = goal.class == StorageClass::Standard && goal.replicas <= AS_SAFE_AS_CODED;
+    if asked.class == StorageClass::Cold && is_as_safe {
+        Keeping { class: asked.class, ..goal }
+    } else {
+        goal
+    }
+}
 
 /// The better of two in each respect.
 fn best(a: Keeping, b: Keeping) -> Keeping {
@@ -121,6 +160,18 @@ impl Catalog {
     /// Whether any file may have to be kept otherwise than it was stored.
     pub fn has_classes(&self) -> bool {
         self.classes.is_used
+    }
+
+    /// Whether anything was ever to be cold.
+    pub fn has_cold(&self) -> bool {
+        self.classes.ages.is_used()
+    }
+
+    /// A record was applied, which may have allotted chunks.
+    pub(super) fn note_age(&mut self, now: UnixMs) {
+        if self.has_cold() {
+            self.classes.ages.note(now, self.chunks.next());
+        }
     }
 
     /// What is said of a file or directory or, if that is nothing, of the nearest directory above it; and whether it can be found by a path at
@@ -198,9 +249,33 @@ impl Catalog {
 
     /// A file took the place of another one: what was said of that holds for it.
     pub(super) fn inherit_class(&mut self, from: FileId, to: FileId) {
-        if let Some(keeping) = self.classes.said.get(&from).copied() {
-            self.classes.said.entry(to).or_insert(keeping);
+        let Classes { said, ages, .. } = &mut self.classes;
+        if let Some(keeping) = said.get(&from).copied().filter(|_| !said.contains_key(&to)) {
+            said.insert(to, keeping);
+            let age = ages.said.get(&from).copied();
+            ages.said.extend(age.map(|age| (to, age)));
         }
+    }
+
+    pub(super) fn prepare_set_cold<'a>(
+        &self,
+        identity: &Identity,
+        path: &str,
+        replicas: u8,
+        after_ms: u64,
+        at_once: bool,
+    ) -> Result<Plan<'a>, MasterError> {
+        if replicas == 1 {
+            let why = "one replica takes less space than any code: `cold` needs at least 2";
+            return Err(MasterError::InvalidArgument(why.into()));
+        }
+        let age = ColdAge { after_ms, before: if at_once { self.next_chunk() } else { ChunkId(0) } };
+        self.prepare_set_class(
+            identity,
+            path,
+            Some(Keeping { class: StorageClass::Cold, replicas }),
+            Some(age),
+        )
     }
 
     pub(super) fn prepare_set_class<'a>(
@@ -208,6 +283,7 @@ impl Catalog {
         identity: &Identity,
         path: &str,
         keeping: Option<Keeping>,
+        age: Option<ColdAge>,
     ) -> Result<Plan<'a>, MasterError> {
         if let Some(Keeping { replicas, .. }) = keeping
             && (replicas == 0 || replicas > MAX_REPLICATION)
@@ -224,10 +300,21 @@ impl Catalog {
         if matches!(node.kind, Kind::Special(..)) {
             return Err(MasterError::InvalidArgument(format!("{path} has no bytes that could be kept")));
         }
-        Ok(Plan::SetClass(id, keeping))
+        Ok(Plan::SetClass(id, keeping, age))
     }
 
-    pub(super) fn commit_set_class(&mut self, id: FileId, keeping: Option<Keeping>, events: &mut Vec<Event>) {
+    pub(super) fn commit_set_class(
+        &mut self,
+        id: FileId,
+        keeping: Option<Keeping>,
+        age: Option<ColdAge>,
+        events: &mut Vec<Event>,
+    ) {
+        self.classes.ages.said.remove(&id);
+        if let Some(age) = age {
+            self.classes.ages.said.insert(id, age);
+            self.classes.ages.note(self.latest, self.chunks.next());
+        }
         match keeping {
             Some(keeping) => drop(self.classes.said.insert(id, keeping)),
             None => drop(self.classes.said.remove(&id)),
@@ -241,19 +328,21 @@ impl Catalog {
         let (id, node) = self.namespace.find(identity, &Path::parse(path)?)?;
         let own = node.file().map_or(0, |file| self.classes.as_stored(id, file.options).replication);
         let none = Keeping { class: StorageClass::Standard, replicas: own };
-        let (from, keeping) = match self.said_of(id).0 {
-            Some((from, keeping)) => (self.path_of(from), keeping),
-            None => (None, none),
-        };
-        Ok(ClassStatus { from: from.unwrap_or_default(), keeping })
+        Ok(match self.said_of(id).0 {
+            Some((from, keeping)) => self.said_at_path(from, keeping, self.path_of(from).unwrap_or_default()),
+            None => ClassStatus { from: String::new(), keeping: none, cold_after_ms: None },
+        })
+    }
+
+    fn said_at_path(&self, id: FileId, keeping: Keeping, from: String) -> ClassStatus {
+        ClassStatus { from, keeping, cold_after_ms: self.classes.ages.said.get(&id).map(|age| age.after_ms) }
     }
 
     /// All that was said, as far as `identity` may see what it was said of.
     pub fn all_classes(&self, identity: &Identity) -> Vec<ClassStatus> {
         let visible = self.classes.said.iter().filter(|(id, _)| self.check_way(identity, **id) == Ok(false));
-        let status = |(id, keeping): (&FileId, &Keeping)| {
-            Some(ClassStatus { from: self.path_of(*id)?, keeping: *keeping })
-        };
+        let status =
+            |(id, keeping): (&FileId, &Keeping)| Some(self.said_at_path(*id, *keeping, self.path_of(*id)?));
         visible.filter_map(status).collect()
     }
 
@@ -265,18 +354,28 @@ impl Catalog {
         is_there.then(|| said.map_or(own, |(_, keeping)| keeping))
     }
 
+    /// What a file that is to be kept so wants of its chunks at a time.
+    fn demand_of(&self, id: FileId, keeping: Keeping, now: UnixMs) -> Demand {
+        let young = || {
+            let (said, modified) = (self.said_of(id).0?.0, self.namespace.node(id)?.modified);
+            Some(self.classes.ages.first_young(said, modified, now))
+        };
+        let young = if keeping.class == StorageClass::Cold { young() } else { None };
+        Demand { keeping, young: young.unwrap_or_default() }
+    }
+
     /// How a chunk is to be kept that belongs to whole files: as the most demanding of them. What is in the trash demands what it had. Copies share
     /// all of their chunks, so what each file demands is kept in `known`.
-    fn goal_of(&self, id: ChunkId, chunk: &Chunk, known: &mut Demands) -> Keeping {
+    fn goal_of(&self, id: ChunkId, chunk: &Chunk, now: UnixMs, known: &mut Demands) -> Keeping {
         let Owner::File(owner) = chunk.owner else { return chunk.keeping() };
         let (mut class, mut replicas) = (StorageClass::Scratch, 0);
         for file in self.chunks.sharers_of(id).chain([owner]) {
             let demand = known.entry(file).or_insert_with(|| {
                 let node = self.namespace.node(file)?;
-                Some(self.keeping_of(file, node.file()?))
+                Some(self.keeping_of(file, node.file()?).map(|keeping| self.demand_of(file, keeping, now)))
             });
             let Some(demand) = demand else { continue };
-            let keeping = demand.unwrap_or_else(|| chunk.keeping());
+            let keeping = demand.map_or_else(|| chunk.keeping(), |demand| demand.of(id, chunk));
             (class, replicas) = (class.max(keeping.class), replicas.max(keeping.replicas));
         }
         if replicas == 0 { chunk.keeping() } else { Keeping { class, replicas } }
@@ -288,25 +387,33 @@ impl Catalog {
     }
 
     /// The chunks of a file that is to be kept as `wanted`.
-    fn wishes(&self, id: FileId, file: &File, wanted: Keeping) -> Vec<Wish> {
+    fn wishes(&self, id: FileId, file: &File, wanted: Keeping, now: UnixMs) -> Vec<Wish> {
+        let wanted = self.demand_of(id, wanted, now);
         let chunks: BTreeSet<ChunkId> =
             self.namespace.extents.from(id, file, 0).map(|(_, _, extent)| extent.chunk).collect();
         let mut known = Demands::new();
         let wish = |id: ChunkId| {
             let chunk = self.chunk(id)?;
-            let asked = if chunk.in_parts { wanted } else { self.goal_of(id, &chunk, &mut known) };
-            let goal =
-                if chunk.in_parts || self.may_be_held(id) { best(asked, chunk.keeping()) } else { asked };
+            let asked = if chunk.in_parts {
+                wanted.of(id, &chunk)
+            } else {
+                self.goal_of(id, &chunk, now, &mut known)
+            };
+            let goal = match chunk.in_parts {
+                true => best(asked, chunk.keeping()),
+                false if self.may_be_held(id) => if_held(asked, chunk.keeping()),
+                false => asked,
+            };
             Some(Wish { id, chunk, asked, goal })
         };
         chunks.into_iter().filter_map(wish).collect()
     }
 
     /// The same of any file that is there.
-    pub(in crate::master) fn wishes_of(&self, id: FileId) -> Vec<Wish> {
+    pub(in crate::master) fn wishes_of(&self, id: FileId, now: UnixMs) -> Vec<Wish> {
         let node = self.namespace.node(id);
         let Some(file) = node.as_ref().and_then(Node::file) else { return Vec::new() };
-        self.keeping_of(id, file).map_or_else(Vec::new, |wanted| self.wishes(id, file, wanted))
+        self.keeping_of(id, file).map_or_else(Vec::new, |wanted| self.wishes(id, file, wanted, now))
     }
 
     /// How a file is stored from now on that is to be kept as `wanted`.
@@ -325,6 +432,7 @@ impl Catalog {
     pub(in crate::master) fn is_kept_right(
         &self,
         id: FileId,
+        now: UnixMs,
         shared: &mut BTreeMap<ChunkId, Keeping>,
         mut spare: impl FnMut(ChunkGoal),
     ) -> (bool, usize) {
@@ -340,7 +448,7 @@ impl Catalog {
             return (true, 1 + file.extents as usize);
         };
         let mut is_right = self.options_for(id, file, wanted) == file.options;
-        for Wish { id, chunk, asked, goal } in self.wishes(id, file, wanted) {
+        for Wish { id, chunk, asked, goal } in self.wishes(id, file, wanted, now) {
             is_right &= goal == chunk.keeping();
             if chunk.in_parts {
                 demand(shared, id, asked);
@@ -422,7 +530,9 @@ impl Catalog {
 
     /// Has a chunk kept at least so well. Whether it was not.
     pub(super) fn raise_goal(&mut self, id: ChunkId, least: Keeping) -> bool {
-        self.chunk(id).is_some_and(|chunk| self.chunks.set_goal(id, best(chunk.keeping(), least)))
+        let least = Demand { keeping: least, young: ChunkId(0) };
+        self.chunk(id)
+            .is_some_and(|chunk| self.chunks.set_goal(id, best(chunk.keeping(), least.of(id, &chunk))))
     }
 
     /// [`Change::SetGoals`](crate::master::command::Change::SetGoals).
@@ -445,12 +555,17 @@ impl Catalog {
                 self.classes.stored.insert(&key(id.0), &[stored.replication, stored.quorum]);
             }
             self.namespace.adapt(*id, node, options);
-            for Wish { id, goal, .. } in self.wishes(*id, &file, wanted) {
+            for Wish { id, goal, .. } in self.wishes(*id, &file, wanted, self.latest) {
                 changed.extend(self.chunks.set_goal(id, goal).then_some(id));
             }
         }
         for goal in chunks {
-            changed.extend((!self.may_be_held(goal.chunk) && self.lower_shared(goal)).then_some(goal.chunk));
+            let only_cools = |chunk: Chunk| {
+                goal.keeping.class == StorageClass::Cold
+                    && if_held(goal.keeping, chunk.keeping()) == goal.keeping
+            };
+            let may = !self.may_be_held(goal.chunk) || self.chunk(goal.chunk).is_some_and(only_cools);
+            changed.extend((may && self.lower_shared(goal)).then_some(goal.chunk));
         }
         tell(changed, events);
     }
@@ -469,7 +584,7 @@ impl Catalog {
         let mut known = Demands::new();
         let lowered = chunks.iter().filter(|goal| match self.chunk(goal.chunk) {
             Some(chunk) if !chunk.in_parts => {
-                let keeping = self.goal_of(goal.chunk, &chunk, &mut known);
+                let keeping = self.goal_of(goal.chunk, &chunk, self.latest, &mut known);
                 self.chunks.set_goal(goal.chunk, keeping)
             }
             _ => self.lower_shared(goal),

@@ -5,7 +5,9 @@ use alloc::vec::Vec;
 
 use super::classes::Classes;
 use super::dedup::Dedup;
+use super::files::ages::Ages;
 use super::files::chunks::ChunkTable;
+use super::files::groups::Groups;
 use super::files::kept::Kept;
 use super::files::packs::Packs;
 use super::files::tails::Tails;
@@ -29,7 +31,8 @@ use crate::tree::image::Image;
 /// What checkpoints of version 1 begin with. Those of version 2 have the term after it, later ones the masters too. Version 4
 /// has the members as well, and is only written if there are any. Version 5 has packs and the numbers of contents, and is written from
 /// level 4 of the log on, which earlier releases don't read either; version 6 has locks, classes, snapshots and the names of files that have several, from
-/// level 5 on. Version 7, from level 6 on, has [`Latest`] and a tree of how files were stored.
+/// level 5 on. Version 7, from level 6 on, has [`Latest`] and a tree of how files were stored. Version 8 has ages and groups, with a tree, and is only
+/// written once something was cold.
 type Head = (ClusterId, u32, u64, UnixMs, Rules);
 
 /// Everything but the trees, in this order.
@@ -42,7 +45,7 @@ type Later = (Classes, u64, Snapshots, Kept);
 type Latest = (Ledger, bool, bool);
 
 /// Trees of the present; those of snapshots follow.
-const TREES: usize = 8;
+const TREES: usize = 9;
 
 /// More than any record is: what a file claims is bounded by its size.
 const MOST_BYTES: usize = 1 << 40;
@@ -80,10 +83,15 @@ impl Catalog {
         if self.image_version() >= 7 {
             rest.extend(codec::encode(&(&self.snapshots.ledger, self.memory_only, self.windows)));
         }
+        if self.image_version() >= 8 {
+            rest.extend(codec::encode(&(&self.classes.ages, &self.chunks.groups)));
+        }
         let Namespace { nodes, entries, extents, notes, contents, links, .. } = &self.namespace;
-        let stored = &self.classes.stored;
-        let trees = [nodes, entries, &extents.rows, &self.chunks.chunks, notes, contents, links, stored];
+        let (stored, groups) = (&self.classes.stored, &self.chunks.groups.rows);
+        let trees =
+            [nodes, entries, &extents.rows, &self.chunks.chunks, notes, contents, links, stored, groups];
         let count = match self.image_version() {
+            8 => 9,
             7 => 8,
             6 => 7,
             5 => 6,
@@ -98,6 +106,7 @@ impl Catalog {
     /// The format version of [`Catalog::image`].
     pub(in crate::master) fn image_version(&self) -> u32 {
         match self.has_members() {
+            _ if self.has_cold() => 8,
             _ if self.joins_parts() => 7,
             _ if self.knows_mounts() => 6,
             _ if self.knows_packs() => 5,
@@ -123,13 +132,18 @@ impl Catalog {
         }
         if version < 7 {
             // No file remembered how it was stored.
+            trees.insert(trees.len().min(TREES - 2), Tree::default());
+        }
+        if version < 8 {
+            // Nothing was coded.
             trees.insert(trees.len().min(TREES - 1), Tree::default());
         }
         let of_snapshots = if trees.len() > TREES { trees.split_off(TREES) } else { Vec::new() };
-        let [nodes, entries, extents, table, notes, contents, links, stored] =
+        let [nodes, entries, extents, table, notes, contents, links, stored, groups] =
             <[_; TREES]>::try_from(trees).ok()?;
         let mut changed = (Packs::new(), 0, Locks::default(), Later::default());
         let mut latest_part = Latest::default();
+        let mut cold = <(Ages, Groups)>::default();
         let rest = match version {
             1 => {
                 let (head, a, b, c, d, e, f, g, h, i) =
@@ -159,10 +173,17 @@ impl Catalog {
                 changed = of_packs;
                 rest
             }
-            _ => {
+            7 => {
                 type All = (Rest<(Head, u64, Masters, Members)>, (Packs, u64, Locks, Later), Latest);
                 let rest;
                 (rest, changed, latest_part) = codec::decode::<All, MOST_BYTES>(&image.rest).ok()?;
+                rest
+            }
+            _ => {
+                type All =
+                    (Rest<(Head, u64, Masters, Members)>, (Packs, u64, Locks, Later), Latest, (Ages, Groups));
+                let rest;
+                (rest, changed, latest_part, cold) = codec::decode::<All, MOST_BYTES>(&image.rest).ok()?;
                 rest
             }
         };
@@ -174,6 +195,8 @@ impl Catalog {
         let (mut classes, mut snapshots);
         (packs, chunks.dead_bytes, locks, (classes, chunks.scratch, snapshots, chunks.kept)) = changed;
         (classes.stored, (snapshots.ledger, memory_only, windows)) = (stored, latest_part);
+        (classes.ages, chunks.groups) = cold;
+        chunks.groups.rows = groups;
         snapshots.take_trees(of_snapshots, &namespace)?;
         let ((cluster, epoch, applied, latest, rules), term, masters, members) = head;
         chunks.kept.now = applied;

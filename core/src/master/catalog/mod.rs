@@ -21,8 +21,10 @@ mod servers;
 mod snapshots;
 mod xattrs;
 
-pub(super) use classes::Wish;
+pub(super) use classes::{Wish, if_held};
 pub use files::chunks::{Chunk, ChunkState, OpenChunk, Owner};
+pub(super) use files::groups::parity_of;
+pub use files::groups::{Group, GroupBytes, GroupRole};
 pub use files::uploads::{Upload, resolve_options};
 pub use masters::Seat;
 pub use members::{MAX_INVITATIONS, MAX_MEMBERS, MAX_VALID_MS, UserAccount};
@@ -90,6 +92,8 @@ pub enum Event {
     ClassSet(FileId),
     /// Chunks are to be kept in another way.
     GoalsSet(Vec<ChunkId>),
+    /// A group is no more.
+    GroupEnded(ChunkId),
     /// A server is to go, or to stay after all.
     Drain(ServerId, bool),
     /// A member is one no more; of root, all its keys but the newest are void.

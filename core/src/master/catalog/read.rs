@@ -4,7 +4,6 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use super::Catalog;
 use super::files::chunks::{Chunk, OpenChunk, Owner};
 use super::files::file::{Extent, File};
 use super::names::namespace::{Namespace, ROOT};
@@ -13,6 +12,7 @@ use super::names::path::Path;
 use super::names::permission::{self, READ};
 use super::names::way::conceal;
 use super::snapshots::past::{Past, marked};
+use super::{Catalog, GroupRole};
 use crate::access::Tokens;
 use crate::error::MasterError;
 use crate::id::{ChunkId, FileId, TrashId};
@@ -263,6 +263,7 @@ impl Catalog {
                 length: u64::from(extent.length),
                 chunk: self.whole(&extent).or_else(|| self.unsealed(&extent))?,
                 replicas: Vec::new(),
+                group: None,
             })
         });
         let number = marked(snapshot, file.content.unwrap_or(id));
@@ -366,7 +367,13 @@ impl Catalog {
         if self.is_kept(chunk) {
             return Some("only snapshots".into());
         }
-        match self.chunks.chunk(chunk)?.owner {
+        let entry = self.chunks.chunk(chunk)?;
+        match entry.group {
+            Some((_, GroupRole::Parity)) => return Some("parity of cold data".into()),
+            Some((_, GroupRole::Dead)) => return Some("deleted; only its group needs it".into()),
+            _ => {}
+        }
+        match entry.owner {
             Owner::File(file) if self.packs.contains(&file) => {
                 Some(format!("a pack of {}", self.owner_of(file)))
             }

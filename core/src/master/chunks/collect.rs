@@ -142,20 +142,31 @@ impl Master {
         for chunk in crowded {
             let first = *self.chunks.collect.crowded.entry(chunk).or_insert(now);
             let replaced = self.chunks.mover.source(chunk);
-            if now < first + patience && replaced.is_none()
+            let expected = self.expected(chunk);
+            let Some((_, goal)) = expected else { continue };
+            if now < first + patience && replaced.is_none() && goal.only_group().is_none()
                 || self.chunks.repair.targets(chunk).next().is_some()
+                || self.chunks.coder.has(chunk)
             {
                 continue;
             }
-            let expected = self.expected(chunk);
-            let Some((_, goal)) = expected else { continue };
+            let home = goal.group.and_then(|group| self.home_of(group, chunk));
             let replicas = self.chunks.locations.replicas(chunk, expected);
             let good: Vec<_> = replicas
                 .iter()
                 .filter(|(quality, r)| *quality == Quality::Good && self.stays_with(r, goal))
                 .filter_map(|(_, r)| Some((r, self.servers.by_id(r.server)?)))
                 .collect();
-            let spread: Spread<'_> = good.iter().map(|(_, server)| server.rack.as_str()).collect();
+            let good: Vec<_> = good.into_iter().filter(|(r, _)| Some(r.server) != home).collect();
+            if goal.only_group().is_some() {
+                // All go at once, if the group is whole.
+                for (replica, _) in good.iter().filter(|_| home.is_some()) {
+                    self.chunks.collect.queue(replica.server, &replica.report, DropReason::Excess);
+                }
+                continue;
+            }
+            let racks = good.iter().map(|(_, server)| server.rack.as_str());
+            let spread: Spread<'_> = racks.chain(home.and_then(|home| self.rack_of(home))).collect();
             let crowd = |rack: &str| spread.crowd(rack);
             let was_replaced = |(r, _): &&(&Replica, &Server)| Some((r.server, r.report.volume)) == replaced;
             let victim = good.iter().find(was_replaced).or_else(|| {
@@ -211,11 +222,19 @@ impl Master {
         match drop.reason {
             DropReason::Unknown => false,
             DropReason::Reclaimed | DropReason::SpaceNeeded => {
-                self.catalog.gave_out(chunk) && self.catalog.chunk(chunk).is_none()
+                self.catalog.gave_out(chunk)
+                    && self.catalog.chunk(chunk).is_none()
+                    && !self.catalog.is_begun_parity(chunk)
             }
             DropReason::Stale | DropReason::Excess => {
                 let expected = self.expected(chunk);
                 let Some((_, goal)) = expected else { return false };
+                if let Some(group) = goal.group {
+                    let is_spare = self.group_spares(group, chunk, drop.server);
+                    if !is_spare || goal.replicas == 1 {
+                        return is_spare;
+                    }
+                }
                 let replicas = self.chunks.locations.replicas(chunk, expected);
                 let good: Vec<_> = replicas.iter().filter(|(quality, _)| *quality == Quality::Good).collect();
                 let others: BTreeSet<ServerId> = good

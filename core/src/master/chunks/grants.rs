@@ -219,7 +219,7 @@ impl Master {
     }
 
     /// The same, on volumes with `floor` bytes free.
-    fn candidates_with(
+    pub(super) fn candidates_with(
         &mut self,
         floor: u64,
         class: StorageClass,
@@ -294,7 +294,7 @@ pub(in crate::master) fn tier(
         (StorageClass::Scratch, Some(Medium::Ram)) => Some(0),
         (StorageClass::Scratch, _) => Some(1),
         (_, Some(Medium::Ram)) => memory_must_do.then_some(2),
-        (StorageClass::Hot, Some(Medium::Ssd)) | (StorageClass::Standard, _) => Some(0),
+        (StorageClass::Hot, Some(Medium::Ssd)) | (StorageClass::Standard | StorageClass::Cold, _) => Some(0),
         (StorageClass::Hot, _) => Some(1),
     }
 }

@@ -277,6 +277,7 @@ impl Master {
             length,
             chunk: SealedChunk { chunk, version, length, crc: 0 },
             replicas: self.members_of(chunk),
+            group: None,
         };
         plan.length = file_offset + length;
         let reaches = plan

@@ -3,6 +3,7 @@
 mod backlog;
 pub(super) mod collect;
 pub(super) mod grants;
+pub(super) mod groups;
 pub(super) mod growing;
 pub(super) mod locations;
 pub(super) mod mover;
@@ -17,6 +18,8 @@ use alloc::collections::BTreeMap;
 
 use self::backlog::Meter;
 use self::collect::Collect;
+use self::groups::health::Health;
+use self::groups::making::Coder;
 use self::growing::Growing;
 use self::locations::Locations;
 use self::mover::Mover;
@@ -35,6 +38,8 @@ pub(super) struct Chunks {
     pub(super) locations: Locations,
     /// When more of what happened to whole servers is looked at.
     pub(super) next_judging: Time,
+    /// The same for groups, if any are left.
+    pub(super) next_groups: Option<Time>,
     /// Chunks being sealed.
     pub(super) seals: BTreeMap<ChunkId, SealTask>,
     pub(super) growing: Growing,
@@ -43,6 +48,8 @@ pub(super) struct Chunks {
     pub(super) mover: Mover,
     pub(super) racks: FewRacks,
     pub(super) walk: Walk,
+    pub(super) coder: Coder,
+    pub(super) health: Health,
     room: Room,
     meters: [Meter; 4],
 }

@@ -153,7 +153,7 @@ impl Master {
     }
 
     /// Whether a chunk below its goal is being copied, or could be.
-    fn could_repair(&self) -> bool {
+    pub(super) fn could_repair(&self) -> bool {
         let budget = self.config.step_budget as usize;
         let endangered: Vec<ChunkId> = self.chunks.locations.standing().endangered().take(budget).collect();
         self.chunks.repair.under_way() > 0
@@ -200,7 +200,8 @@ impl Master {
             .collect();
         let is_end = page.len() < budget;
         self.chunks.mover.cursor = page.last().filter(|_| !is_end).map_or(ChunkId(0), |(last, _)| *last);
-        for (chunk, _) in page.into_iter().filter(|(_, class)| *class != StorageClass::Standard) {
+        for (chunk, _) in page.into_iter().filter(|(_, class)| class.while_young() != StorageClass::Standard)
+        {
             self.move_to_its_medium(now, chunk, fx);
         }
         if is_end {
@@ -246,7 +247,8 @@ impl Master {
         let expected = self.expected(chunk);
         let (sealed, goal) = expected?;
         let is_busy = self.chunks.mover.moves.contains_key(&chunk)
-            || self.chunks.repair.targets(chunk).next().is_some();
+            || self.chunks.repair.targets(chunk).next().is_some()
+            || self.chunks.coder.has(chunk);
         let replicas = self.chunks.locations.replicas(chunk, expected);
         let good =
             replicas.iter().filter(|(quality, r)| *quality == Quality::Good && self.stays_with(r, goal));
@@ -275,13 +277,8 @@ impl Master {
             return false;
         }
         // Both ends pay for the bytes.
-        let rate = self.config.background_bytes_per_second.max(1);
-        let cost = Span(sealed.length.saturating_mul(1_000_000) / rate * 1_000);
+        [from.server, to].into_iter().for_each(|end| self.pay(now, end, sealed.length));
         let mover = &mut self.chunks.mover;
-        for end in [from.server, to] {
-            let until = mover.busy.entry(end).or_insert(now);
-            *until = *until + cost;
-        }
         mover.moved = mover.moved.saturating_add(sealed.length);
         let patience = self.config.repair_timeout_ms.saturating_add(self.config.dead_after_ms);
         let (volume, bytes, until) = (from.report.volume, sealed.length, now + Span::from_ms(patience));
@@ -289,8 +286,16 @@ impl Master {
         true
     }
 
+    /// A server reads or writes so much in the background, which takes its time.
+    pub(super) fn pay(&mut self, now: Time, server: ServerId, bytes: u64) {
+        let rate = self.config.background_bytes_per_second;
+        let cost = Span(bytes.saturating_mul(1_000_000).checked_div(rate).unwrap_or(0).saturating_mul(1_000));
+        let until = self.chunks.mover.busy.entry(server).or_insert(now);
+        *until = now.max(*until) + cost;
+    }
+
     /// Whether a server has enough to do with its last moves until the next ones are looked for.
-    fn is_resting(&self, now: Time, server: ServerId) -> bool {
+    pub(super) fn is_resting(&self, now: Time, server: ServerId) -> bool {
         self.chunks.mover.busy.get(&server).is_some_and(|until| *until > now + self.tick())
     }
 
@@ -383,13 +388,15 @@ impl Master {
         let (mut found, mut last) = (None, ChunkId(0));
         for chunk in page.iter().copied() {
             last = chunk;
-            let Some((sealed, _, holders)) = self.movable(chunk) else { continue };
+            let Some((sealed, goal, holders)) = self.movable(chunk) else { continue };
             let here = |r: &&Replica| (r.server, r.report.volume) == (full.server, full.volume);
             let Some(from) = holders.iter().find(here).copied() else { continue };
+            let is_barred = self.barred_for(chunk, goal);
             let takes = |disk: &&&Disk| {
                 let is_elsewhere =
                     disk.server == full.server || holders.iter().all(|r| r.server != disk.server);
                 is_elsewhere
+                    && (disk.server == full.server || !is_barred(disk.server))
                     && disk.use_with(sealed.length) < full.rest()
                     && disk.total.saturating_sub(disk.used) >= floor.saturating_add(sealed.length)
                     && self.racks_allow(&holders, full.server, disk.server)

@@ -29,8 +29,8 @@ const AVOID: Span = Span::from_ms(30_000);
 
 #[derive(Clone, Debug, Hash)]
 struct Copy {
-    /// The replica that is read first.
-    source: ServerId,
+    /// The replica that is read first; of a member of a group that is derived, k others.
+    sources: Servers,
     deadline: Time,
     /// Nothing is lacking: another replica is to go.
     moves: bool,
@@ -108,12 +108,24 @@ impl Repair {
     }
 
     /// Servers that failed to make a copy of a chunk a short while ago.
-    fn failed_for(&self, chunk: ChunkId) -> impl Iterator<Item = ServerId> {
+    pub(super) fn failed_for(&self, chunk: ChunkId) -> impl Iterator<Item = ServerId> {
         self.failed.range((chunk, ServerId(0))..=(chunk, ServerId(u64::MAX))).map(|((_, server), _)| *server)
     }
 
-    fn streams(&self, server: ServerId) -> usize {
-        self.copies.iter().filter(|((_, target), copy)| *target == server || copy.source == server).count()
+    pub(super) fn is_delayed(&self, chunk: ChunkId) -> bool {
+        self.delayed.contains_key(&chunk)
+    }
+
+    /// A server derives a member of a group.
+    pub(super) fn begin_sum(&mut self, of: (ChunkId, ServerId), sources: Vec<ServerId>, deadline: Time) {
+        self.copies.insert(of, Copy { sources: sources.into(), deadline, moves: false });
+    }
+
+    pub(super) fn streams(&self, server: ServerId) -> usize {
+        self.copies
+            .iter()
+            .filter(|((_, target), copy)| *target == server || copy.sources.contains(&server))
+            .count()
     }
 
     fn fail(&mut self, now: Time, chunk: ChunkId, target: ServerId) {
@@ -141,17 +153,29 @@ impl Master {
         }
         let limit = self.config.repair_streams as usize;
         let budget = self.config.step_budget as usize;
+        self.derive_asked(now, fx);
+        let mut groups = self.chunks.health.round();
         for chunk in self.chunks.repair.round(&self.chunks.locations, budget.max(limit)) {
+            // Whatever survives fewer losses goes first, be it by replicas or by parity.
+            while let Some((_, group)) = groups.pop_if(|(survives, _)| *survives < self.good_replicas(chunk))
+            {
+                self.mend_group(now, group, fx);
+            }
             if self.chunks.repair.under_way() >= limit {
                 break;
             }
             self.repair_chunk(now, chunk, fx);
         }
+        groups.into_iter().rev().for_each(|(_, group)| self.mend_group(now, group, fx));
     }
 
     fn repair_chunk(&mut self, now: Time, chunk: ChunkId, fx: &mut Fx) {
         let expected = self.expected(chunk);
         let Some((sealed, goal)) = expected else { return };
+        if goal.only_group().is_some_and(|group| self.is_needed_group(group)) {
+            // Where it may go depends on the other members.
+            return;
+        }
         let replicas = self.chunks.locations.replicas(chunk, expected);
         let mut holders = Servers::default();
         for (_, replica) in replicas.iter().filter(|(quality, _)| *quality != Quality::Bad) {
@@ -208,8 +232,8 @@ impl Master {
             }
             reached!("repair.copy");
             self.chunks.mover.forget(chunk);
-            let copy =
-                Copy { source: first, deadline: now + ms(self.config.repair_timeout_ms), moves: false };
+            let deadline = now + ms(self.config.repair_timeout_ms);
+            let copy = Copy { sources: [first].into_iter().collect(), deadline, moves: false };
             self.chunks.repair.copies.insert((chunk, target.server), copy);
             self.servers.reserve(target.server, target.volume, sealed.length);
             let (sources, tokens) = (addresses.clone(), tokens.clone());
@@ -240,7 +264,10 @@ impl Master {
         let address = |id: &ServerId| Some(self.servers.by_id(*id)?.address.clone());
         let sources: Vec<Address> = holders.iter().filter_map(address).collect();
         let deadline = now + ms(self.config.repair_timeout_ms);
-        self.chunks.repair.copies.insert((chunk, target), Copy { source, deadline, moves: true });
+        self.chunks
+            .repair
+            .copies
+            .insert((chunk, target), Copy { sources: [source].into_iter().collect(), deadline, moves: true });
         self.servers.reserve(target, volume, sealed.length);
         let moves = holders.contains(&target);
         fx.send(peer, ToServer::Copy { sealed, sources, tokens, volume, moves });
@@ -248,7 +275,7 @@ impl Master {
     }
 
     /// Whether a server has as many copies under way as it may.
-    fn is_busy(&self, id: ServerId) -> bool {
+    pub(super) fn is_busy(&self, id: ServerId) -> bool {
         self.chunks.repair.streams(id) >= self.config.repair_streams_per_server as usize
     }
 
@@ -267,8 +294,9 @@ impl Master {
             holders.chain(self.chunks.repair.targets(chunk)).filter(|id| self.stays(*id)).collect();
         let failed: BTreeSet<ServerId> = self.chunks.repair.failed_for(chunk).collect();
         let rack = |id: &ServerId| Some((*id, self.rack_of(*id)?));
+        let is_barred = self.barred_for(chunk, goal);
         let could = |(id, server): &(ServerId, &Server)| {
-            let here = taken.contains(id) || failed.contains(id) || self.is_busy(*id);
+            let here = taken.contains(id) || failed.contains(id) || self.is_busy(*id) || is_barred(*id);
             !here && self.stays(*id) && self.fitting_volumes(server, goal.class, bytes).next().is_some()
         };
         let free =
@@ -300,9 +328,12 @@ impl Master {
         error: Option<String>,
         fx: &mut Fx,
     ) {
+        let was_derived =
+            self.chunks.repair.copies.get(&(chunk, server)).is_some_and(|copy| copy.sources.len() > 1);
         if let Some(error) = error {
             reached!("repair.copy_failed");
             fx.note(Level::Warn, format!("copy of {chunk} to {server} failed: {error}"));
+            self.chunks.coder.errors += u64::from(was_derived);
             self.chunks.repair.fail(now, chunk, server);
             return;
         }
@@ -310,6 +341,7 @@ impl Master {
             return;
         }
         self.chunks.repair.done += 1;
+        self.chunks.coder.derived += u64::from(was_derived);
         // It counts by what the server says it is, and where: one that was there already may be on another volume.
         if self.grace_is_over(now) {
             self.step_repairs(now, fx);
@@ -347,7 +379,7 @@ mod tests {
                 crc: sealed.crc,
                 state: ReplicaState::Sealed,
             };
-            let goal = Goal { replicas: 3, class: StorageClass::Standard };
+            let goal = Goal { replicas: 3, class: StorageClass::Standard, group: None };
             locations.set(ServerId(1), replica, Some((sealed, goal)));
         }
         let mut repair = Repair::default();

@@ -67,6 +67,11 @@ impl Master {
         }
     }
 
+    /// Whether somebody waits for room.
+    pub(super) fn is_room_wanted(&self) -> bool {
+        self.chunks.room.wanted.is_some()
+    }
+
     /// One step, if room is wanted.
     pub(in crate::master) fn make_room(&mut self, now: Time, fx: &mut Fx) {
         let Some(Wanted { until, bytes, replicas, refused }) = self.chunks.room.wanted else { return };
@@ -78,7 +83,10 @@ impl Master {
             return;
         }
         self.chunks.room.next = now + ms(self.config.heartbeat_ms * 2);
-        if self.empty_quarantines(fx) || !refused {
+        if self.empty_quarantines(fx)
+            || !refused
+            || self.may_free_dead_members(bytes.saturating_mul(replicas.into()))
+        {
             return;
         }
         let until = UnixMs(self.wall.at(now).0.saturating_sub(ELSEWHERE.as_ms()));

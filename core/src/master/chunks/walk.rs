@@ -10,12 +10,12 @@ use core::mem::take;
 use crate::error::{GONE_WITH_MEMORY, MasterError};
 use crate::id::{ChunkId, FileId};
 use crate::master::Master;
-use crate::master::catalog::{Catalog, Chunk, Holders, as_root};
+use crate::master::catalog::{Catalog, Chunk, Holders, as_root, if_held};
 use crate::master::command::{Change, ChunkGoal, MAX_DELETED, MAX_GOALS};
 use crate::message::{FileToDelete, Keeping, MasterRequest, StorageClass};
 use crate::reached;
 use crate::requests::Source;
-use crate::time::{Span, Time};
+use crate::time::{Span, Time, UnixMs};
 
 /// Trees that are gone through before all the others.
 const MAX_DUE: usize = 1_000;
@@ -120,6 +120,11 @@ impl Walk {
         self.older.held.contains(&chunk)
     }
 
+    /// Whether a chunk that is used in parts may soon be found to be kept better than anybody needs.
+    pub(in crate::master) fn may_lower(&self, chunk: ChunkId) -> bool {
+        !self.is_over || self.ordering || self.spare.contains_key(&chunk)
+    }
+
     /// A step is made now.
     pub(in crate::master) fn rest(&mut self, now: Time) {
         self.next_step = now + BREATH;
@@ -134,7 +139,7 @@ impl Walk {
         &mut self,
         catalog: &Catalog,
         budget: usize,
-        (now, is_lost): (Time, Option<impl Fn(ChunkId) -> bool>),
+        (now, at, is_lost): (Time, UnixMs, Option<impl Fn(ChunkId) -> bool>),
     ) -> (Vec<FileId>, Vec<ChunkGoal>) {
         let (dropped, _) = catalog.kept_state();
         if core::mem::replace(&mut self.older.dropped, dropped) != dropped {
@@ -158,7 +163,7 @@ impl Walk {
                 }
             };
             let (is_right, parts) =
-                catalog.is_kept_right(id, &mut self.demands, |goal| self.found |= self.older.note(goal));
+                catalog.is_kept_right(id, at, &mut self.demands, |goal| self.found |= self.older.note(goal));
             looks += parts;
             // What is lost stays known as what it was: nobody can bring it back.
             if is_lost.as_ref().is_some_and(|is_lost| catalog.has_chunk(id, is_lost)) {
@@ -209,7 +214,10 @@ impl Walk {
             if before.get(&id) != Some(&(less, chunk.refs)) || goals.len() >= MAX_GOALS {
                 self.spare.insert(id, (less, chunk.refs));
             } else if catalog.may_be_held(id) {
-                self.is_over &= !self.older.note(goal);
+                match if_held(less, chunk.keeping()) {
+                    keeping if keeping != chunk.keeping() => goals.push(ChunkGoal { keeping, ..goal }),
+                    _ => self.is_over &= !self.older.note(goal),
+                }
             } else {
                 goals.push(goal);
             }
@@ -274,7 +282,7 @@ impl Master {
         let budget = self.config.step_budget as usize;
         let (.., lost) = self.class_counts();
         let is_lost = (lost > 0).then_some(|chunk| self.is_lost_scratch(chunk));
-        let (files, chunks) = walk.step(&self.catalog, budget, (now, is_lost));
+        let (files, chunks) = walk.step(&self.catalog, budget, (now, self.wall.at(now), is_lost));
         self.chunks.walk = walk;
         self.delete_lost(now);
         if files.is_empty() && chunks.is_empty() {

@@ -67,7 +67,8 @@ impl Master {
         let is_known = |id| self.servers.vouches(id) && self.chunks.locations.has_told_all(id);
         let mut others = self.servers.iter().filter(|(id, other)| *id != server && other.live);
         // While chunks are looked at again, the index may not know yet what a dead server had.
-        let all_told = self.chunks.locations.is_judged()
+        let all_told = !self.chunks.locations.has_touched_groups()
+            && self.chunks.locations.is_judged()
             && self.chunks.locations.has_told_all(server)
             && others.all(|(id, _)| is_known(id));
         if !all_told {
@@ -79,6 +80,8 @@ impl Master {
         let (below, missing, ..) = self.class_counts();
         let unseen =
             if self.servers.by_id(server).is_some_and(Server::has_disk_out) { below } else { missing };
+        // A member may have a replica that stays, and be of no use to its group there.
+        let unseen = unseen + self.chunks.health.harm.homeless.saturating_sub(standing.needed_for(server));
         Some(standing.needed_for(server) + unseen + self.catalog.open_on(server))
     }
 }

@@ -37,6 +37,8 @@ pub(super) struct Registration {
     /// Whether it says when it has written down whom it obeys.
     pub(super) confirms: bool,
     pub(super) checks_windows: bool,
+    /// Whether it can add chunks up.
+    pub(super) derives: bool,
     /// Where its volumes are.
     pub(super) paths: Vec<String>,
 }
@@ -55,6 +57,8 @@ pub(super) struct Server {
     /// Whether it says when it has written down whom it obeys.
     pub(super) confirms: bool,
     pub(super) checks_windows: bool,
+    /// Whether it can add chunks up.
+    pub(super) derives: bool,
     /// Where they are.
     pub(super) paths: Vec<String>,
     /// What was taken off their free bytes since they were told.
@@ -250,6 +254,7 @@ impl Servers {
             volumes: asked.volumes,
             confirms: asked.confirms,
             checks_windows: asked.checks_windows,
+            derives: asked.derives,
             paths: asked.paths,
             reserved: BTreeMap::new(),
             told_before: ChunkId(0),
@@ -461,6 +466,7 @@ pub(super) mod tests {
             obeyed: None,
             confirms: true,
             checks_windows: true,
+            derives: true,
             paths: Vec::new(),
         };
         let admission = servers.register(Time(at), ClusterId(1), asked);
@@ -485,6 +491,7 @@ pub(super) mod tests {
             obeyed: None,
             confirms: true,
             checks_windows: true,
+            derives: true,
             paths: Vec::new(),
         };
         let beat = |servers: &mut Servers, at, sequence, acked| {

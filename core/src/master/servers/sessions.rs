@@ -14,7 +14,7 @@ use crate::master::expected;
 use crate::master::levels;
 use crate::master::machine::{Fx, Phase, audit};
 use crate::message::{
-    CHECKS_WINDOWS, CONFIRMS_RUNS, DropReason, FromServer, ReplicaReport, ReplicaState, ToServer,
+    CHECKS_WINDOWS, CONFIRMS_RUNS, DERIVES, DropReason, FromServer, ReplicaReport, ReplicaState, ToServer,
     VolumeStatus,
 };
 use crate::reached;
@@ -61,6 +61,7 @@ impl Master {
                 obeyed,
                 confirms,
                 checks_windows: knows & CHECKS_WINDOWS != 0,
+                derives: knows & DERIVES != 0,
                 paths: paths.into_iter().take(MAX_PATHS).collect(),
             };
             return self.on_register(now, asked, fx);
@@ -105,7 +106,13 @@ impl Master {
                     self.want_seal(now, chunk, fx);
                 }
             }
-            FromServer::CopyDone { target, error } => self.on_copy_done(now, server, target.chunk, error, fx),
+            FromServer::CopyDone { target, error } => {
+                self.on_member_made(now, server, target, error.as_deref(), fx);
+                self.on_copy_done(now, server, target.chunk, error, fx);
+            }
+            FromServer::Checked { group, chunk, error } => {
+                self.on_checked(now, group, (server, chunk), error.as_deref(), fx)
+            }
             FromServer::TurnedAway { peer, chunk, reason, others } => {
                 let text =
                     format!("{server} turned {peer:?} away from {chunk}: {reason:?}; {others} others since");
@@ -207,6 +214,7 @@ impl Master {
                     fx.send(asked.peer.clone(), keys);
                 }
                 self.copies_lost_with(now, server);
+                self.makings_lost_with(now, server, fx);
                 self.fence_again(now, server, fx);
                 self.ask_lengths_of(server, fx);
                 let place = Place { address: asked.address.clone(), rack: asked.rack.clone() };
@@ -336,6 +344,9 @@ impl Master {
             }
             return;
         }
+        if self.catalog.is_begun_parity(chunk) {
+            return;
+        }
         let Some(entry) = self.catalog.chunk(chunk) else {
             return self.chunks.collect.queue(server, replica, DropReason::Reclaimed);
         };
@@ -369,6 +380,7 @@ impl Master {
         let Some(server) = self.servers.lose(peer) else { return };
         fx.note(Level::Info, format!("connection to {server} lost"));
         self.copies_lost_with(now, server);
+        self.makings_lost_with(now, server, fx);
         if self.is_ready() {
             self.admit_contenders(now, fx);
             self.advance_seals_of(now, server, fx);
@@ -397,6 +409,7 @@ impl Master {
             self.chunks.next_judging = now;
             self.judge_replicas(now);
             self.copies_lost_with(now, server);
+            self.makings_lost_with(now, server, fx);
             self.advance_seals_of(now, server, fx);
         }
         if !dead.is_empty() {
@@ -406,13 +419,20 @@ impl Master {
 
     /// Looks again at some of the chunks to whose servers something happened. Others are answered between these steps.
     pub(in crate::master) fn judge_replicas(&mut self, now: Time) {
+        if self.chunks.next_groups.is_some_and(|at| now < at) {
+            self.chunks.next_judging = self.chunks.next_judging.max(self.chunks.next_groups.unwrap_or(now));
+            return;
+        }
         if !self.chunks.locations.is_judged() && now >= self.chunks.next_judging {
+            // A lost member counts as missing until its group was looked at, so that has to keep up.
+            let has_groups = !self.catalog.group_codes().is_empty();
+            let budget = if has_groups { self.groups_a_step() } else { self.config.step_budget as usize };
             let catalog = &self.catalog;
-            self.chunks
-                .locations
-                .judge_some(self.config.step_budget as usize, |chunk| expected(catalog, chunk));
+            self.chunks.locations.judge_some(budget, |chunk| expected(catalog, chunk));
             self.chunks.next_judging = now + JUDGING_PAUSE;
         }
+        self.judge_groups(now);
+        self.chunks.next_groups = self.has_groups_to_judge(now).then(|| now + JUDGING_PAUSE);
     }
 
     /// If the cluster has nothing but memory, that has to do for durable files. Who is away may have disks, unless the log

@@ -1,5 +1,7 @@
 //! What replicas are on, how many a class wants, and disks of which some are full.
 
+mod groups;
+
 use alloc::string::String;
 use alloc::vec::Vec;
 

@@ -37,6 +37,8 @@ pub(super) struct Rig {
     pub(super) audit: Vec<String>,
     /// Whether a new cluster waits for its first chunkserver, as everywhere else.
     pub(super) awaits_first: bool,
+    /// What chunkservers that register say they can do.
+    pub(super) knows: u32,
 }
 
 pub(super) fn conn(n: u64) -> Peer {
@@ -92,6 +94,7 @@ impl Rig {
             access: None,
             audit: Vec::new(),
             awaits_first: false,
+            knows: 0,
         }
     }
 
@@ -352,7 +355,7 @@ impl Rig {
             rack: rack.to_string(),
             volumes: volumes(n),
             obeyed,
-            knows: 0,
+            knows: self.knows,
             paths: alloc::vec::Vec::new(),
         };
         self.message(conn(peer), register);

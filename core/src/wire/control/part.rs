@@ -2,16 +2,18 @@
 
 use super::{ConvertError, Wire, plain_enum, record, required, variants};
 use crate::access::{Proof, Role, TokenKey};
+use crate::code::Code;
 use crate::error::MasterError;
 use crate::id::{Durability, Incarnation};
 use crate::message::{
-    AccessStatus, Backlog, Chore, ChunkUser, ChunkUsers, ClassProgress, ClassStatus, ClusterStatus, Deletion,
-    DiffPlace, Difference, DifferenceKind, DropReason, Edit, Edited, ExtentPlan, FileKind, FilePlan,
-    FileStatus, FileToDelete, Finding, Grant, Invitation, Keeping, LivePart, Lock, LockKind, LockPlace,
-    LogPosition, MasterStatus, Medium, Member, MemberStatus, Pace, Pack, PartPlace, Period, PeriodKind,
-    Piece, Problem, Replaces, ReplicaPlace, ReplicaReport, ReplicaState, Schedule, ScheduleStatus,
-    SealedChunk, ServerStatus, SnapshotStatus, StorageClass, StorageOptions, Stranger, Stray, Traffic,
-    TrashEntry, UserKind, VolumeCondition, VolumeStatus, Vote, WriterMark, Xattr,
+    AccessStatus, Backlog, Chore, ChunkUser, ChunkUsers, ClassProgress, ClassStatus, ClusterStatus,
+    ColdStatus, Deletion, DiffPlace, Difference, DifferenceKind, DropReason, Edit, Edited, ExtentPlan,
+    FileKind, FilePlan, FileStatus, FileToDelete, Finding, Grant, GroupMember, GroupPlan, GroupProblem,
+    Invitation, Keeping, LivePart, Lock, LockKind, LockPlace, LogPosition, MasterStatus, Medium, Member,
+    MemberStatus, Pace, Pack, PartPlace, Period, PeriodKind, Piece, Problem, Replaces, ReplicaPlace,
+    ReplicaReport, ReplicaState, Schedule, ScheduleStatus, SealedChunk, ServerStatus, SnapshotStatus,
+    StorageClass, StorageOptions, Stranger, Stray, Term, Traffic, TrashEntry, UserKind, VolumeCondition,
+    VolumeStatus, Vote, WriterMark, Xattr,
 };
 use crate::wire::{proto, shape};
 
@@ -24,7 +26,7 @@ plain_enum!(
 plain_enum!(Chore = proto::Chore { Repairs, Drops, Cleaning, Balance });
 record!(Backlog = proto::Backlog { chore, left, per_minute });
 plain_enum!(Medium = proto::Medium { Ram, Ssd, Hdd });
-plain_enum!(StorageClass = proto::StorageClass { Scratch, Standard, Hot });
+plain_enum!(StorageClass = proto::StorageClass { Scratch, Standard, Hot, Cold });
 plain_enum!(DropReason = proto::DropReason { Reclaimed, Stale, Excess, Unknown, SpaceNeeded });
 
 plain_enum!(FileKind = proto::FileKind { Regular, Link, Fifo, Socket, CharDevice, BlockDevice });
@@ -62,9 +64,47 @@ record!(SnapshotStatus = proto::SnapshotStatus { path, name, at, by_schedule, fr
 record!(Period = proto::Period { kind, number });
 record!(Difference = proto::Difference { kind, path, from });
 record!(DiffPlace = proto::DiffPlace { diff, line });
-record!(ClassProgress = proto::ClassProgress { pending, in_memory, missing, held, next });
+record!(ClassProgress = proto::ClassProgress { pending, in_memory, missing, held, bytes, coded_bytes, next });
 record!(Keeping = proto::Keeping { class, replicas });
-record!(ClassStatus = proto::ClassStatus { from, keeping } max 100_000);
+record!(ClassStatus = proto::ClassStatus { from, keeping, cold_after_ms } max 100_000 as without_cold, with_cold);
+
+/// Earlier releases can't read a list that has a class which they don't know.
+fn without_cold(status: proto::ClassStatus) -> proto::ClassStatus {
+    class_if_cold(status, proto::StorageClass::Standard)
+}
+
+fn with_cold(status: proto::ClassStatus) -> proto::ClassStatus {
+    class_if_cold(status, proto::StorageClass::Cold)
+}
+
+fn class_if_cold(mut status: proto::ClassStatus, class: proto::StorageClass) -> proto::ClassStatus {
+    if let Some(keeping) = status.keeping.as_mut().filter(|_| status.cold_after_ms.is_some()) {
+        keeping.class = class as i32;
+    }
+    status
+}
+
+record!(Code = proto::Code { data, parity } if Code::is_valid);
+record!(Term = proto::Term { factor, chunk, sources, tokens } max 16);
+record!(GroupMember = proto::GroupMember { chunk, replicas } max 16);
+record!(GroupPlan = proto::GroupPlan { code, place, there, members } if shape::group);
+plain_enum!(GroupProblem = proto::GroupProblem { Lost, SharedServer });
+record!(
+    ColdStatus = proto::ColdStatus {
+        code,
+        why_not,
+        groups,
+        hurt,
+        too_wide,
+        making,
+        derived,
+        widest,
+        coded_bytes,
+        saved_bytes,
+        parity_bytes,
+        dead_bytes
+    }
+);
 record!(Lock = proto::Lock { owner, process, kind, place });
 record!(LockPlace = proto::LockPlace { whole, from, to });
 record!(Member = proto::Member { server, session, volume, boot, process });
@@ -73,11 +113,11 @@ record!(Grant = proto::Grant {
 } if shape::grant);
 record!(SealedChunk = proto::SealedChunk { chunk, version, length, crc });
 record!(ChunkUser = proto::ChunkUser { kind, path, bytes } max 1_000);
-record!(ChunkUsers = proto::Users { length, replicas, needed, users, count });
+record!(ChunkUsers = proto::Users { length, replicas, needed, users, count, group });
 record!(Stray = proto::Stray { chunk, server, volume, length } max 100_000);
 record!(FilePlan = proto::FilePlan { file, length, extents, tail });
 record!(WriterMark = proto::WriterMark { writer, number, end } max 10_000);
-record!(ExtentPlan = proto::ExtentPlan { index, file_offset, chunk_offset, length, chunk, replicas }
+record!(ExtentPlan = proto::ExtentPlan { index, file_offset, chunk_offset, length, chunk, replicas, group }
     max 10_000 if shape::extent);
 record!(ReplicaPlace = proto::ReplicaPlace { server, address, rack, token, slow, medium });
 record!(TokenKey = proto::TokenKey { number, secret, left_ms } max 64);
@@ -123,7 +163,8 @@ record!(
         snapshot_bytes,
         snapshot_trouble,
         snapshot_trouble_since,
-        few_racks
+        few_racks,
+        cold
     }
 );
 record!(ServerStatus = proto::ServerStatus {
@@ -149,7 +190,7 @@ record!(
         medium
     }
 );
-record!(Finding = proto::Finding { chunk, path, problem, good, goal, class, lacks_racks } max 10_000);
+record!(Finding = proto::Finding { chunk, path, problem, good, goal, class, lacks_racks, in_group } max 10_000);
 record!(LogPosition = proto::LogPosition { run, began, index });
 record!(Incarnation = proto::Incarnation { volume, boot, process });
 record!(ReplicaReport = proto::ReplicaReport { chunk, volume, version, length, crc, state } max 100_000);

@@ -194,6 +194,7 @@ rpcs! { $
     SetXattr = SetXattr { file, name, value, exists },
         SetXattrRequest -> SetXattrReply: set_xattr_reply { Done };
     Xattrs = Xattrs { file }, XattrsRequest -> XattrsReply: xattrs_reply { Xattrs };
+    SetColdAfter = SetColdAfter { path, replicas, after_ms }, SetColdAfterRequest -> SetClassReply: set_class_reply { Done };
     SetClass = SetClass { path, class, replicas }, SetClassRequest -> SetClassReply: set_class_reply { Done };
     CreateSnapshot = CreateSnapshot { path, name },
         CreateSnapshotRequest -> CreateSnapshotReply: create_snapshot_reply { Done };

@@ -16,6 +16,7 @@ variants! {
     Retire(proto::from_server::Retire) { chunk, version }
     CopyDone(proto::from_server::CopyDone) { target, error }
     DropDone(proto::from_server::DropDone) { chunk, version, dropped }
+    Checked(proto::from_server::Checked) { group, chunk, error }
     TurnedAway(proto::from_server::TurnedAway) { peer, chunk, reason, others }
 }
 
@@ -33,6 +34,9 @@ variants! {
     Measure(proto::to_server::Measure) { chunk, version, question }
     Seal(proto::to_server::Seal) { base, sealed }
     Copy(proto::to_server::Copy) { sealed, sources, volume, tokens, moves }
+    Derive(proto::to_server::Derive) { sealed, is_new, terms, trailer, volume }
+    Try(proto::to_server::Try) { group, sealed, terms }
+    Confirm(proto::to_server::Confirm) { group, sealed }
     Verify(proto::to_server::Verify) { chunk, version }
     Drop(proto::to_server::Drop) { chunk, version, volume, reason }
 }

@@ -296,7 +296,9 @@ impl Server {
                 self.sealing = Some((sealed.chunk, sealed.length));
                 self.told_to_seal.insert(sealed.chunk);
             }
-            ToServer::Copy { sealed, .. } => drop(self.copies.was_sound.insert(sealed.chunk, false)),
+            ToServer::Copy { sealed, .. } | ToServer::Derive { sealed, .. } => {
+                self.copies.was_sound.insert(sealed.chunk, false);
+            }
             _ => {}
         }
     }

@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use crate::id::{ChunkId, ChunkVersion, Durability, ExclusiveWriter, FileId, UploadId};
+use crate::master::catalog::files::groups::{GroupRole, Groups, unowned};
 use crate::master::catalog::files::kept::Kept;
 use crate::master::catalog::leap::Leap;
 use crate::message::{Keeping, Member, SealedChunk, StorageClass};
@@ -24,12 +25,14 @@ pub struct Chunk {
     pub version: ChunkVersion,
     /// References from extents and uploads; of a chunk that is used in parts, the bytes that they refer to.
     pub refs: u64,
-    /// Replicas wanted.
+    /// Replicas wanted, unless it is coded.
     pub goal: u8,
     /// Whether files may have parts of it.
     pub in_parts: bool,
     /// Where the replicas are to be.
     pub class: StorageClass,
+    /// Of which group it is a member, and as what.
+    pub group: Option<(ChunkId, GroupRole)>,
 }
 
 /// Whether a chunk can still grow.
@@ -74,6 +77,27 @@ impl Chunk {
     /// How it is to be kept.
     pub fn keeping(&self) -> Keeping {
         Keeping { class: self.class, replicas: self.goal }
+    }
+
+    /// Whether it is a data chunk that has parity in place of its other replicas.
+    pub fn is_coded(&self) -> bool {
+        self.class == StorageClass::Cold && matches!(self.group, Some((_, GroupRole::Data)))
+    }
+
+    /// Whether it is more than a member of a group: files or snapshots may refer to it.
+    pub fn is_living(&self) -> bool {
+        self.group.is_none_or(|(_, role)| role.is_living())
+    }
+
+    /// As much of this as it may be given: what other members rely on stays on disks.
+    pub(in crate::master::catalog) fn may_be(&self, keeping: Keeping) -> Keeping {
+        let must_last = self.group.is_some() && keeping.class == StorageClass::Scratch;
+        if must_last { Keeping { class: StorageClass::Standard, ..keeping } } else { keeping }
+    }
+
+    /// Replicas wanted now.
+    pub fn replicas(&self) -> u8 {
+        if self.is_coded() { 1 } else { self.goal }
     }
 
     /// The chunk's identity, if it is sealed.
@@ -129,6 +153,9 @@ const OF_UPLOAD: u64 = 2;
 const IN_PARTS: u64 = 4;
 const HOT: u64 = 8;
 const SCRATCH: u64 = 16;
+const COLD: u64 = 32;
+/// From this bit on stands what it is to its group, if it has one; that is named at the row's end.
+const ROLE: u32 = 6;
 
 /// What a table says of a sealed chunk that files may have parts of.
 pub(in crate::master::catalog) struct Parts {
@@ -174,6 +201,8 @@ pub(in crate::master::catalog) struct ChunkTable {
     pub(in crate::master::catalog) scratch: u64,
     #[serde(skip)]
     pub(in crate::master::catalog) kept: Kept,
+    #[serde(skip)]
+    pub(in crate::master::catalog) groups: Groups,
 }
 
 impl ChunkTable {
@@ -189,6 +218,7 @@ impl ChunkTable {
             dead_bytes: 0,
             scratch: 0,
             kept: Kept::default(),
+            groups: Groups::default(),
         }
     }
 
@@ -220,15 +250,26 @@ impl ChunkTable {
             let length = take(row)?;
             ChunkState::Sealed { length, crc: u32::from_le_bytes(*row.first_chunk()?) }
         };
-        let class = match flags & (HOT | SCRATCH) {
+        let group = match (flags >> ROLE).checked_sub(1) {
+            Some(role) => Some((ChunkId(take(&mut row.get(4..)?)?), *GroupRole::ALL.get(role as usize)?)),
+            None => None,
+        };
+        let class = match flags & (HOT | SCRATCH | COLD) {
             0 => StorageClass::Standard,
             HOT => StorageClass::Hot,
+            COLD => StorageClass::Cold,
             _ => StorageClass::Scratch,
         };
-        Some(Chunk { state, owner, version, refs, goal, in_parts: flags & IN_PARTS != 0, class })
+        Some(Chunk { state, owner, version, refs, goal, in_parts: flags & IN_PARTS != 0, class, group })
     }
 
-    fn put(&mut self, id: ChunkId, chunk: &Chunk) {
+    pub(super) fn put(&mut self, id: ChunkId, chunk: &Chunk) {
+        if chunk.group.is_some() {
+            if let Some(before) = self.chunk(id) {
+                self.groups.bytes.count(&before, u64::saturating_sub);
+            }
+            self.groups.bytes.count(chunk, u64::saturating_add);
+        }
         if chunk.in_parts {
             self.kept.changes += 1;
             self.dead_bytes -= self.chunk(id).map_or(0, |before| before.dead_bytes());
@@ -244,14 +285,17 @@ impl ChunkTable {
             StorageClass::Standard => 0,
             StorageClass::Hot => HOT,
             StorageClass::Scratch => SCRATCH,
+            StorageClass::Cold => COLD,
         };
+        let role = chunk.group.map_or(0, |(_, role)| role as u64 + 1);
         let mut row = Vec::with_capacity(32);
-        let flags = of_upload | is_open | in_parts | class;
+        let flags = of_upload | is_open | in_parts | class | role << ROLE;
         let numbers = [flags, chunk.version.0.into(), owner, chunk.refs, chunk.goal.into()];
         put_each(&mut row, numbers);
         if let ChunkState::Sealed { length, crc } = &chunk.state {
             put(&mut row, *length);
             row.extend_from_slice(&crc.to_le_bytes());
+            put_each(&mut row, chunk.group.map(|(group, _)| group.0));
         }
         self.chunks.insert(&key(id.0), &row);
     }
@@ -316,14 +360,33 @@ impl ChunkTable {
         owner: Owner,
         in_parts: bool,
     ) -> ChunkId {
-        let id = self.next;
-        self.next = ChunkId(id.0 + 1);
+        let id = self.allot(1);
+        let (class, group) = (class.while_young(), None);
         let open = Arc::new(open);
         self.open.insert(id, open.clone());
         let state = ChunkState::Open(open);
         let refs = u64::from(!in_parts);
-        self.put(id, &Chunk { state, owner, version: ChunkVersion(1), refs, goal, in_parts, class });
+        self.put(id, &Chunk { state, owner, version: ChunkVersion(1), refs, goal, in_parts, class, group });
         id
+    }
+
+    /// The first of so many new ids.
+    pub(super) fn allot(&mut self, count: u64) -> ChunkId {
+        let id = self.next;
+        self.next = ChunkId(id.0 + count);
+        id
+    }
+
+    /// Makes a chunk a member of a group, or of none. What was there for its group alone goes with that.
+    pub(super) fn set_group(&mut self, id: ChunkId, group: Option<(ChunkId, GroupRole)>) {
+        let Some(chunk) = self.chunk(id) else { return };
+        if group.is_none() {
+            self.groups.bytes.count(&chunk, u64::saturating_sub);
+        }
+        match chunk.is_living() {
+            true => self.put(id, &Chunk { group, ..chunk }),
+            false => drop(self.chunks.remove(&key(id.0))),
+        }
     }
 
     /// Files that refer to a chunk besides its owner, if it belongs to whole files.
@@ -333,7 +396,11 @@ impl ChunkTable {
 
     /// Has a chunk kept in another way. Returns whether it was kept in another one.
     pub(in crate::master::catalog) fn set_goal(&mut self, id: ChunkId, to: Keeping) -> bool {
-        let Some(mut chunk) = self.chunk(id).filter(|chunk| chunk.keeping() != to) else { return false };
+        let Some(mut chunk) = self.chunk(id).filter(Chunk::is_living) else { return false };
+        let to = chunk.may_be(to);
+        if chunk.keeping() == to {
+            return false;
+        }
         let others = if chunk.in_parts { 0 } else { chunk.refs.saturating_sub(1) };
         self.upload_bytes -= chunk.upload_bytes();
         self.shared_bytes -= chunk.bytes() * others;
@@ -456,12 +523,15 @@ impl ChunkTable {
         true
     }
 
-    /// Nothing refers to a chunk any more.
+    /// Nothing refers to a chunk any more. The others of its group still need its bytes.
     fn forget(&mut self, id: ChunkId, chunk: &Chunk) {
         self.dead_bytes -= chunk.dead_bytes();
         self.scratch -= chunk.scratch();
         self.open.remove(&id);
-        self.chunks.remove(&key(id.0));
+        match chunk.group.zip(chunk.sealed(id)) {
+            Some(((group, _), sealed)) => self.put(id, &unowned(sealed, (group, GroupRole::Dead))),
+            None => drop(self.chunks.remove(&key(id.0))),
+        }
     }
 
     /// Keeps a chunk without references if a snapshot may need it.

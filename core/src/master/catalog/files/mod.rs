@@ -1,11 +1,13 @@
 //! What files consist of: their extents, the chunks behind them, and how bytes become part of a file or leave it.
 
+pub(super) mod ages;
 pub(super) mod chunks;
 pub(super) mod cleaning;
 pub(super) mod concat;
 pub(super) mod cut;
 pub(super) mod deletes;
 pub(super) mod file;
+pub(super) mod groups;
 pub(super) mod kept;
 pub(super) mod packs;
 pub(super) mod publish;

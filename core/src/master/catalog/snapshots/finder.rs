@@ -17,7 +17,7 @@ use crate::master::catalog::files::file::Extent;
 use crate::master::catalog::names::namespace::ROOT;
 use crate::master::catalog::names::node::Node;
 use crate::master::catalog::names::permission;
-use crate::message::{ChunkUser, ChunkUsers, Identity, LivePart, MasterReply, PartPlace, UserKind};
+use crate::message::{ChunkUser, ChunkUsers, Identity, LivePart, PartPlace, UserKind};
 use crate::payload::MAX_BATCH;
 
 /// Users of a chunk that are named.
@@ -157,8 +157,8 @@ impl Catalog {
     }
 
     /// Who has parts of the only chunk that was searched for.
-    pub(in crate::master) fn users_of(&self, chunk: ChunkId, finder: Finder) -> MasterReply {
-        let Some(entry) = self.chunk(chunk) else { return MasterReply::Users(ChunkUsers::default()) };
+    pub(in crate::master) fn users_of(&self, chunk: ChunkId, finder: Finder) -> ChunkUsers {
+        let Some(entry) = self.chunk(chunk) else { return ChunkUsers::default() };
         let (mut ranges, mut needed) = (Ranges::default(), 0);
         let mut users: BTreeMap<(u16, FileId), u64> = BTreeMap::new();
         for (.., number, place) in finder.found {
@@ -180,7 +180,7 @@ impl Catalog {
             named.push(ChunkUser { kind: UserKind::Upload, path, bytes: length });
             (count, needed) = (count + 1, length);
         }
-        MasterReply::Users(ChunkUsers { length, replicas: entry.goal, needed, users: named, count })
+        ChunkUsers { length, replicas: entry.replicas(), needed, users: named, count, group: None }
     }
 
     fn user(&self, number: u16, file: FileId) -> (UserKind, String) {

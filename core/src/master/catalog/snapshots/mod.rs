@@ -481,9 +481,7 @@ impl Catalog {
     pub(super) fn commit_free_kept(&mut self, chunks: &[ChunkId], since: u64, events: &mut Vec<Event>) {
         let gone: Vec<ChunkId> =
             chunks.iter().copied().filter(|chunk| self.chunks.free_kept(*chunk, since)).collect();
-        if !gone.is_empty() {
-            events.push(Event::ChunksRemoved { chunks: gone, at_once: false });
-        }
+        self.bury(gone, false, events);
     }
 }
 

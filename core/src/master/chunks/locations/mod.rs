@@ -23,6 +23,7 @@ use self::rows::{Replicas, Row, Rows};
 use self::set::ChunkSet;
 use self::standing::{Class, Standing};
 use crate::id::{ChunkId, ChunkVersion, ServerId, VolumeId};
+use crate::master::catalog::Chunk;
 use crate::message::{
     Medium, ReplicaReport, ReplicaState, SealedChunk, StorageClass, VolumeCondition, VolumeStatus,
 };
@@ -36,6 +37,19 @@ pub(in crate::master) type Expected = Option<(SealedChunk, Goal)>;
 pub(in crate::master) struct Goal {
     pub(in crate::master) replicas: u8,
     pub(in crate::master) class: StorageClass,
+    /// Of which it is a member. With one replica it depends on that.
+    pub(in crate::master) group: Option<ChunkId>,
+}
+
+impl Goal {
+    pub(in crate::master) fn of(chunk: &Chunk) -> Goal {
+        Goal { replicas: chunk.replicas(), class: chunk.class, group: chunk.group.map(|(name, _)| name) }
+    }
+
+    /// Its group, if it has no other replica to rely on.
+    pub(in crate::master) fn only_group(self) -> Option<ChunkId> {
+        self.group.filter(|_| self.replicas == 1)
+    }
 }
 
 /// Whether `version` is the one under which a chunk was open before it was sealed.
@@ -108,6 +122,8 @@ pub(in crate::master) struct Locations {
     media: BTreeMap<VolumeId, Medium>,
     /// What is in memory counts as if it were on a disk, since the cluster has nothing else.
     memory_must_do: bool,
+    /// Groups of whose members something was heard.
+    touched: ChunkSet,
 }
 
 /// How `replica` relates to what is expected.
@@ -411,11 +427,30 @@ impl Locations {
         let twice =
             judged.iter().filter(|(quality, _)| *quality == Quality::Good).count() > usize::from(good);
         self.standing.file(chunk, old, class);
+        if let Some(group) = expected.and_then(|(_, goal)| goal.group) {
+            self.touch_group(group);
+        }
         let is_scratch = expected.is_some_and(|(_, goal)| goal.class == StorageClass::Scratch);
         self.standing.set_scratch(chunk, is_scratch && class.is_readable());
         self.standing.set_untidy(chunk, (bad || twice) && class != Class::Unindexed);
         self.standing.set_needed(chunk, class, |server| judged.iter().any(|(_, r)| r.server == server));
         self.rows.set(chunk, &Row { class, replicas });
+    }
+
+    /// A group is to be looked at.
+    pub(in crate::master) fn touch_group(&mut self, group: ChunkId) {
+        self.touched.insert(group);
+    }
+
+    pub(in crate::master) fn has_touched_groups(&self) -> bool {
+        !self.touched.is_empty()
+    }
+
+    /// So many of them are, now.
+    pub(in crate::master) fn take_touched_groups(&mut self, most: usize) -> Vec<ChunkId> {
+        let groups: Vec<ChunkId> = self.touched.from(ChunkId(0)).take(most).collect();
+        groups.iter().for_each(|group| self.touched.remove(*group));
+        groups
     }
 
     fn counts(&self, replica: &Replica) -> bool {

@@ -7,7 +7,8 @@ use super::*;
 const SEALED: SealedChunk = SealedChunk { chunk: ChunkId(5), version: ChunkVersion(2), length: 10, crc: 7 };
 
 fn expected(chunk: ChunkId) -> Expected {
-    (chunk == SEALED.chunk).then_some((SEALED, Goal { replicas: 2, class: StorageClass::Standard }))
+    (chunk == SEALED.chunk)
+        .then_some((SEALED, Goal { replicas: 2, class: StorageClass::Standard, group: None }))
 }
 
 fn replica(chunk: u64, volume: u64, version: u32, state: ReplicaState) -> ReplicaReport {

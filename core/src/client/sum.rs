@@ -1,0 +1,108 @@
+//! A range of a coded chunk whose server does not answer: the same range of any k other members of its group adds up to it.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use bytes::Bytes;
+
+use super::action::Context;
+use super::sources::{Flight, Sources};
+use crate::id::{CallId, ChunkId, ServerId};
+use crate::message::{GroupPlan, ReplicaPlace};
+use crate::payload::Payload;
+
+/// Bytes of a chunk: where they begin, and how many.
+pub(super) type Range = (u64, u32);
+
+/// One under way. Members never change, so what has arrived stays good when the master is asked again.
+#[derive(Debug)]
+pub(super) struct Sum {
+    pub(super) of: (ChunkId, Range),
+    arrived: BTreeMap<ChunkId, Bytes>,
+    /// For which member, and how many bytes.
+    flights: Vec<(ChunkId, u32, Flight)>,
+    pub(super) failed: Vec<(ChunkId, ServerId)>,
+}
+
+impl Sum {
+    pub(super) fn new(of: (ChunkId, Range)) -> Sum {
+        Sum { of, arrived: BTreeMap::new(), flights: Vec::new(), failed: Vec::new() }
+    }
+
+    pub(super) fn flights(&self) -> impl Iterator<Item = &Flight> {
+        self.flights.iter().map(|(.., flight)| flight)
+    }
+
+    /// Members whose bytes are here, each with its number.
+    fn terms<'a>(&'a self, group: &'a GroupPlan) -> impl Iterator<Item = (usize, &'a [u8])> {
+        let (offset, _) = self.of.1;
+        group.members.iter().enumerate().filter_map(move |(number, member)| {
+            match member.chunk.length <= offset {
+                // A shorter one counts as if zeros followed.
+                true => Some((number, &[][..])),
+                false => Some((number, &self.arrived.get(&member.chunk.chunk)?[..])),
+            }
+        })
+    }
+
+    /// Asks as many members as it takes for k, if there are so many. Whether an answer is due.
+    pub(super) fn ask(
+        &mut self,
+        cx: &mut Context<'_>,
+        sources: &mut Sources,
+        call: CallId,
+        group: &GroupPlan,
+    ) -> bool {
+        let (chunk, (offset, length)) = self.of;
+        let mut open = Vec::new();
+        for member in group.members.iter().filter(|member| member.chunk.length > offset) {
+            let id = member.chunk.chunk;
+            if id != chunk && !self.arrived.contains_key(&id) && self.flights.iter().all(|(of, ..)| *of != id)
+            {
+                let tried: Vec<ServerId> =
+                    self.failed.iter().filter(|(of, _)| *of == id).map(|(_, at)| *at).collect();
+                open.extend(
+                    sources.choose(cx, &member.replicas, &tried).map(|replica| (member.chunk, replica)),
+                );
+            }
+        }
+        cx.rng.shuffle(&mut open);
+        open.sort_by_key(|(_, replica)| sources.rank(cx.now, replica));
+        let lacking =
+            usize::from(group.code.data).saturating_sub(self.terms(group).count() + self.flights.len());
+        let enough = if open.len() >= lacking { lacking } else { 0 };
+        for (member, replica) in open.into_iter().take(enough) {
+            let length = length.min((member.length - offset).min(u32::MAX.into()) as u32);
+            let flight = sources.fly(cx, call, replica, member, (offset, length));
+            self.flights.push((member.chunk, length, flight));
+        }
+        !self.flights.is_empty()
+    }
+
+    /// A member's server answered, or won't. Returns who that is, and whether it sent the bytes.
+    pub(super) fn land(
+        &mut self,
+        sources: &mut Sources,
+        read: u64,
+        payload: Option<Payload>,
+    ) -> Option<(ReplicaPlace, bool)> {
+        let at = self.flights.iter().position(|(.., flight)| flight.read == read)?;
+        let (member, length, flight) = self.flights.swap_remove(at);
+        sources.landed(read, &flight.replica);
+        let payload =
+            payload.filter(|payload| (payload.offset, payload.len()) == (self.of.1.0, length.into()));
+        let has_come = payload.is_some();
+        match payload {
+            Some(payload) => drop(self.arrived.insert(member, payload.bytes)),
+            None => self.failed.push((member, flight.replica.server)),
+        }
+        Some((flight.replica, has_come))
+    }
+
+    /// The bytes, once k members have sent theirs.
+    pub(super) fn bytes(&self, sources: &Sources, group: &GroupPlan) -> Option<Bytes> {
+        let (from, bytes): (Vec<usize>, Vec<&[u8]>) = self.terms(group).take(group.code.data.into()).unzip();
+        let terms: Vec<(u8, &[u8])> =
+            group.code.factors(group.place.into(), &from)?.into_iter().zip(bytes).collect();
+        Some(sources.adder.sum(&terms, self.of.1.1 as usize).into())
+    }
+}

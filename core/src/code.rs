@@ -1,0 +1,220 @@
+//! The erasure code of cold data: parity chunk j of a group is the sum of (2^j)^i · data chunk i, byte by byte in GF(2⁸) modulo x⁸+x⁴+x³+x²+1. With up
+//! to three parity chunks any k members give each of the others. Design: `docs/design/groups.md`.
+
+use alloc::vec::Vec;
+use core::fmt;
+use serde::{Deserialize, Serialize};
+
+use crate::id::ChunkId;
+use crate::message::SealedChunk;
+
+/// Bytes of a sum that are finished before the next ones are begun: they stay in the processor's first cache meanwhile.
+const STRIDE: usize = 8 * 1024;
+
+/// What a parity chunk's trailer begins with.
+const MAGIC: &[u8; 8] = b"CAIRNSUM";
+const TRAILER_VERSION: u8 = 1;
+
+/// How many data and parity chunks a group has. Its members are numbered from 0, the data first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Code {
+    /// k.
+    pub data: u8,
+    /// m: so many members may be lost.
+    pub parity: u8,
+}
+
+impl Code {
+    /// The widest one.
+    pub const MOST: Code = Code { data: 6, parity: 3 };
+
+    /// Whether groups may have it. With fewer data than parity chunks no trial could use all of the parity.
+    pub fn is_valid(&self) -> bool {
+        (2..=Code::MOST.parity).contains(&self.parity) && (self.parity..=Code::MOST.data).contains(&self.data)
+    }
+
+    /// k + m.
+    pub fn width(self) -> usize {
+        usize::from(self.data) + usize::from(self.parity)
+    }
+
+    /// How often a member has a data chunk in it.
+    fn weight(self, member: usize, data: usize) -> u8 {
+        match member.checked_sub(self.data.into()) {
+            Some(parity) => (0..parity * data).fold(1, |power, _| times(power, 2)),
+            None => u8::from(member == data),
+        }
+    }
+
+    /// With what each of k different members is multiplied so that their sum is the member `wanted`.
+    pub fn factors(self, wanted: usize, from: &[usize]) -> Option<Vec<u8>> {
+        let k = usize::from(self.data);
+        if from.len() != k {
+            return None;
+        }
+        // An equation for each data chunk, solved by elimination.
+        let equation = |data| from.iter().chain([&wanted]).map(|member| self.weight(*member, data)).collect();
+        let mut rows: Vec<Vec<u8>> = (0..k).map(equation).collect();
+        for column in 0..k {
+            let pivot = (column..k).find(|row| rows[*row][column] != 0)?;
+            rows.swap(column, pivot);
+            let inverse = inverse(rows[column][column]);
+            let unit: Vec<u8> = rows[column].iter().map(|value| times(*value, inverse)).collect();
+            for row in &mut rows {
+                let factor = row[column];
+                row.iter_mut().zip(&unit).for_each(|(value, unit)| *value ^= times(*unit, factor));
+            }
+            rows[column] = unit;
+        }
+        Some(rows.iter().map(|row| row[k]).collect())
+    }
+
+    /// What stands behind the sum in parity chunk number `parity` of a group: all that it takes to use it without a master (`docs/on-disk.md`).
+    pub fn trailer(self, group: ChunkId, parity: u8, data: &[SealedChunk]) -> Vec<u8> {
+        let mut bytes = Vec::from(*MAGIC);
+        bytes.extend([TRAILER_VERSION, self.data, self.parity, parity]);
+        bytes.extend(group.0.to_le_bytes());
+        for SealedChunk { chunk, version, length, crc } in data {
+            bytes.extend(chunk.0.to_le_bytes());
+            bytes.extend(version.0.to_le_bytes());
+            bytes.extend(length.to_le_bytes());
+            bytes.extend(crc.to_le_bytes());
+        }
+        bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
+        bytes.extend((bytes.len() as u32 + 4).to_le_bytes());
+        bytes
+    }
+}
+
+impl fmt::Display for Code {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}+{}", self.data, self.parity)
+    }
+}
+
+/// The product of two bytes.
+pub const fn times(mut a: u8, mut b: u8) -> u8 {
+    let mut product = 0;
+    while b != 0 {
+        product ^= a * (b & 1);
+        a = (a << 1) ^ ((a >> 7) * 0x1d);
+        b >>= 1;
+    }
+    product
+}
+
+/// a^254, since a^255 is 1.
+fn inverse(a: u8) -> u8 {
+    (0..7).fold((1, a), |(product, power), _| (times(product, times(power, power)), times(power, power))).0
+}
+
+/// How bytes are added up. A runtime may know a quicker way than the plain one; all give the same bytes.
+#[derive(Clone, Copy, Debug)]
+pub struct Adder {
+    /// Adds `bytes`, each multiplied by `factor`, to as many of `sum`.
+    pub add: fn(sum: &mut [u8], bytes: &[u8], factor: u8),
+}
+
+impl Adder {
+    /// For any processor.
+    pub const PLAIN: Adder = Adder { add: add_plainly };
+
+    /// The sum of `length` bytes of each term, multiplied by its factor. A shorter one counts as if zeros followed.
+    pub fn sum(self, terms: &[(u8, &[u8])], length: usize) -> Vec<u8> {
+        let mut sum = Vec::with_capacity(length);
+        for from in (0..length).step_by(STRIDE) {
+            sum.resize(length.min(from + STRIDE), 0);
+            for (factor, bytes) in terms.iter().filter(|(factor, bytes)| *factor != 0 && bytes.len() > from) {
+                let end = sum.len().min(bytes.len());
+                (self.add)(&mut sum[from..end], &bytes[from..end], *factor);
+            }
+        }
+        sum
+    }
+}
+
+fn add_plainly(sum: &mut [u8], bytes: &[u8], factor: u8) {
+    if factor == 1 {
+        return sum.iter_mut().zip(bytes).for_each(|(sum, byte)| *sum ^= byte);
+    }
+    let mut products = [0; 256];
+    for byte in 1..256_usize {
+        let lowest = byte & byte.wrapping_neg();
+        products[byte] = match byte == lowest {
+            true => times(factor, byte as u8),
+            false => products[lowest] ^ products[byte ^ lowest],
+        };
+    }
+    sum.iter_mut().zip(bytes).for_each(|(sum, byte)| *sum ^= products[usize::from(*byte)]);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::id::ChunkVersion;
+    use crate::rng::Rng;
+
+    fn codes() -> impl Iterator<Item = Code> {
+        (0..=8).flat_map(|data| (0..=4).map(move |parity| Code { data, parity })).filter(Code::is_valid)
+    }
+
+    fn derive(code: Code, members: &[Vec<u8>], wanted: usize, from: &[usize], length: usize) -> Vec<u8> {
+        let factors = code.factors(wanted, from).expect("factors");
+        let terms: Vec<(u8, &[u8])> =
+            factors.into_iter().zip(from.iter().map(|i| &members[*i][..])).collect();
+        Adder::PLAIN.sum(&terms, length)
+    }
+
+    #[test]
+    fn any_k_members_give_each_of_the_others() {
+        let mut rng = Rng::new(1);
+        for code in codes() {
+            let k = usize::from(code.data);
+            let mut members: Vec<Vec<u8>> =
+                (0..k).map(|i| (0..40 - i).map(|_| rng.u64() as u8).collect()).collect();
+            for parity in k..code.width() {
+                members.push(derive(code, &members, parity, &Vec::from_iter(0..k), 40));
+            }
+            for there in (0_u32..1 << code.width()).filter(|set| set.count_ones() as usize == k) {
+                let (from, lost): (Vec<usize>, Vec<usize>) =
+                    (0..code.width()).partition(|i| there >> i & 1 == 1);
+                for wanted in lost {
+                    let length = members[wanted].len();
+                    assert_eq!(
+                        derive(code, &members, wanted, &from, length),
+                        members[wanted],
+                        "{code} {from:?}"
+                    );
+                    let factors = code.factors(wanted, &from).unwrap();
+                    assert!(!factors.contains(&0), "a trial would not see all of its sources");
+                }
+            }
+            assert_eq!(code.factors(0, &alloc::vec![1; k]), None, "one member twice");
+        }
+    }
+
+    #[test]
+    fn a_sum_is_that_of_its_bytes_across_strides() {
+        let mut rng = Rng::new(2);
+        let [long, short] =
+            [3 * STRIDE + 5, STRIDE + 1].map(|n| Vec::from_iter((0..n).map(|_| rng.u64() as u8)));
+        let sum = Adder::PLAIN.sum(&[(1, &short), (0x8e, &long), (0, &long)], 3 * STRIDE + 9);
+        let at = |bytes: &[u8], i: usize| bytes.get(i).copied().unwrap_or(0);
+        assert!(sum.len() == 3 * STRIDE + 9);
+        assert!(sum.iter().enumerate().all(|(i, byte)| *byte == at(&short, i) ^ times(at(&long, i), 0x8e)));
+    }
+
+    #[test]
+    fn parity_and_its_trailer_are_the_documented_bytes() {
+        let code = Code { data: 3, parity: 3 };
+        let data = [[1, 0x80], [1, 0x80], [1, 0x80]].map(Vec::from);
+        let parity = [3, 4, 5].map(|j| derive(code, &data, j, &[0, 1, 2], 2));
+        assert_eq!(parity, [[1, 0x80], [7, 0xa7], [21, 0x52]].map(Vec::from));
+        let chunk = |id| SealedChunk { chunk: ChunkId(id), version: ChunkVersion(2), length: 5, crc: 0xaabb };
+        let trailer = Code { data: 2, parity: 2 }.trailer(ChunkId(9), 1, &[chunk(3), chunk(4)]);
+        assert_eq!(trailer[..20], *b"CAIRNSUM\x01\x02\x02\x01\x09\0\0\0\0\0\0\0");
+        assert_eq!(trailer[20..44], *b"\x03\0\0\0\0\0\0\0\x02\0\0\0\x05\0\0\0\0\0\0\0\xbb\xaa\0\0");
+        assert_eq!(trailer[68..72], crc32fast::hash(&trailer[..68]).to_le_bytes());
+        assert_eq!(trailer[72..], 76_u32.to_le_bytes());
+    }
+}

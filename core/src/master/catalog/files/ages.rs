@@ -1,0 +1,113 @@
+//! When chunks of the class `cold` are old enough to be coded. Ids count up, so a chunk's age follows from a few notes of which id came next at what time.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use serde::{Deserialize, Serialize};
+
+use crate::id::{ChunkId, FileId};
+use crate::time::UnixMs;
+
+/// Notes are at least so far apart,
+const LEAST_MS: u64 = 1_000;
+/// and the older ones so many times less than their age: a few hundred are enough for decades, and a chunk is coded late by a sixteenth at the most.
+const FINENESS: u64 = 16;
+
+/// What was said of a file or directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(in crate::master::catalog) struct ColdAge {
+    pub(in crate::master::catalog) after_ms: u64,
+    /// Chunks before this one count as so old.
+    pub(in crate::master::catalog) before: ChunkId,
+}
+
+/// All of it. Notes are made from the first time on that something is cold.
+#[derive(Clone, Debug, Default, Hash, Serialize, Deserialize)]
+pub(in crate::master::catalog) struct Ages {
+    pub(in crate::master::catalog) said: BTreeMap<FileId, ColdAge>,
+    /// At this time all chunks before that one were there.
+    notes: Vec<(UnixMs, ChunkId)>,
+}
+
+impl Ages {
+    pub(in crate::master::catalog) fn is_used(&self) -> bool {
+        !self.notes.is_empty()
+    }
+
+    /// No chunk from `next` on is there yet.
+    pub(in crate::master::catalog) fn note(&mut self, now: UnixMs, next: ChunkId) {
+        // A clock that was ahead must not keep chunks young.
+        self.notes.iter_mut().rev().take_while(|(at, _)| *at > now).for_each(|(at, _)| *at = now);
+        match self.notes.last_mut() {
+            Some((_, last)) if *last == next => {}
+            Some(last) if last.0.0 / LEAST_MS == now.0 / LEAST_MS => *last = (now, next),
+            _ => {
+                self.thin_out(now);
+                self.notes.push((now, next));
+            }
+        }
+    }
+
+    /// Without a note its chunks count as being of the next one's time.
+    fn thin_out(&mut self, now: UnixMs) {
+        let mut kept: Vec<(UnixMs, ChunkId)> = Vec::with_capacity(self.notes.len() + 1);
+        for note in self.notes.drain(..) {
+            if let [.., before, _] = kept[..]
+                && note.0.0 - before.0.0 <= (now.0 - note.0.0) / FINENESS
+            {
+                kept.pop();
+            }
+            kept.push(note);
+        }
+        self.notes = kept;
+    }
+
+    /// The first chunk that is too young of a file which was last changed at `modified`, and of whose directory `said` it was said.
+    pub(in crate::master::catalog) fn first_young(
+        &self,
+        said: FileId,
+        modified: UnixMs,
+        now: UnixMs,
+    ) -> ChunkId {
+        let Some(ColdAge { after_ms, before }) = self.said.get(&said).copied() else { return ChunkId(0) };
+        let is_old = |at: UnixMs| now.0.saturating_sub(at.0) >= after_ms;
+        if is_old(modified) {
+            return ChunkId(u64::MAX);
+        }
+        let old = &self.notes[..self.notes.partition_point(|(at, _)| is_old(*at))];
+        old.last().map_or(before, |(_, next)| before.max(*next))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOUR: u64 = 3_600_000;
+    const YEAR: u64 = 365 * 24;
+
+    fn first_young(ages: &mut Ages, after_hours: u64, hour: u64) -> u64 {
+        ages.said.insert(FileId(1), ColdAge { after_ms: after_hours * HOUR, before: ChunkId(0) });
+        ages.first_young(FileId(1), UnixMs(hour * HOUR), UnixMs(hour * HOUR)).0
+    }
+
+    #[test]
+    fn a_year_takes_few_notes_and_no_chunk_is_old_too_soon_or_much_too_late() {
+        let mut ages = Ages::default();
+        // Chunk n comes in hour n.
+        (1..=YEAR).for_each(|hour| ages.note(UnixMs(hour * HOUR), ChunkId(hour + 1)));
+        assert!(ages.notes.len() < 300, "{}", ages.notes.len());
+        for after in [1, 24, 30 * 24, 300 * 24] {
+            let youngest_old = first_young(&mut ages, after, YEAR) - 1;
+            assert!((after..=after + after / 14).contains(&(YEAR - youngest_old)), "{after}: {youngest_old}");
+        }
+    }
+
+    #[test]
+    fn chunks_age_that_came_while_the_clock_was_ahead() {
+        let mut ages = Ages::default();
+        ages.note(UnixMs(HOUR), ChunkId(1));
+        ages.note(UnixMs(YEAR * HOUR), ChunkId(9));
+        ages.note(UnixMs(2 * HOUR), ChunkId(9));
+        assert_eq!([25, 26].map(|hour| first_young(&mut ages, 24, hour)), [1, 9]);
+    }
+}

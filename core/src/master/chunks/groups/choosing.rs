@@ -1,0 +1,382 @@
+//! Which chunks become a group. The leader goes through the chunk table in rounds, so neighbours come together, which are deleted together. What it
+//! meets waits in a pool until there are k of similar length: cold chunks, and the living members of groups that are to be replaced.
+
+use alloc::collections::VecDeque;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use super::homes::{LEAST_SERVERS, Place, code_for, homes, is_whole};
+use super::{Counting, Part};
+use crate::code::Code;
+use crate::config::{MAX_CHUNK_BYTES, ms};
+use crate::id::{ChunkId, ServerId, VolumeId};
+use crate::master::Master;
+use crate::master::catalog::Chunk;
+use crate::master::chunks::placement;
+use crate::master::levels;
+use crate::master::machine::Fx;
+use crate::message::StorageClass;
+use crate::reached;
+use crate::time::{Span, Time};
+
+/// Parity is a little longer than the longest member, and a chunk too.
+const LONGEST: u64 = MAX_CHUNK_BYTES / 2;
+/// The code of a cluster that has none: nothing fits it.
+const NONE: Code = Code { data: 0, parity: 0 };
+/// Enough for all lengths that don't fit each other.
+const POOL: usize = 256;
+/// So many of them are tried as partners of one.
+const TRIES: usize = 24;
+/// Looking for partners takes as long as looking at so many rows.
+const LOOKS_FOR_PARTNERS: usize = 16;
+/// The pause between steps, as long as there may be something to find.
+const BREATH: Span = Span::from_ms(20);
+
+/// Chunks that go into a group together or not at all.
+#[derive(Clone, Debug)]
+struct Unit {
+    /// The chunk, or the group that they are in now.
+    name: ChunkId,
+    parts: Vec<Part>,
+    /// That group keeps too much that nobody needs: a narrow one is better.
+    is_due: bool,
+    /// So are replicas: they take no more space, or what was deleted has been there for too long.
+    may_dissolve: bool,
+}
+
+/// What was met, as far as it tells who fits whom.
+#[derive(Clone, Copy, Debug, Hash)]
+struct Met {
+    name: ChunkId,
+    count: usize,
+    shortest: u64,
+    longest: u64,
+}
+
+impl Met {
+    fn of(unit: &Unit) -> Met {
+        let lengths = || unit.parts.iter().map(|part| part.sealed.length);
+        let (shortest, longest) = (lengths().min().unwrap_or(0), lengths().max().unwrap_or(0));
+        Met { name: unit.name, count: unit.parts.len(), shortest, longest }
+    }
+
+    /// Both together, if a group can have them: the shortest has three quarters of the longest one's length.
+    fn with(self, other: Met, code: Code) -> Option<Met> {
+        let (shortest, longest) = (self.shortest.min(other.shortest), self.longest.max(other.longest));
+        let both = Met { name: self.name, count: self.count + other.count, shortest, longest };
+        (both.count <= code.data.into() && shortest * 4 >= longest * 3).then_some(both)
+    }
+}
+
+/// Where a round is.
+#[derive(Clone, Debug, Default, Hash)]
+pub(in crate::master) struct Round {
+    /// The last row that was looked at.
+    cursor: ChunkId,
+    pool: VecDeque<Met>,
+    /// The table is at its end, and the pool is being emptied.
+    is_ending: bool,
+    /// The last round began no group, and nothing has changed since it began.
+    is_at_rest: bool,
+    /// In this one something did.
+    found: bool,
+    /// This round began while room was wanted, and no chunk has died or changed its goal since.
+    is_last_hope: bool,
+    /// The last one ended so: no room comes of groups.
+    was_in_vain: bool,
+    next_step: Time,
+}
+
+impl Round {
+    /// There may be something to do.
+    pub(super) fn stir(&mut self) {
+        (self.is_at_rest, self.found) = (false, true);
+    }
+
+    /// Chunks have died, or have other goals.
+    pub(in crate::master) fn on_change(&mut self) {
+        self.stir();
+        (self.is_last_hope, self.was_in_vain) = (false, false);
+    }
+
+    /// Whether all is coded that can be.
+    pub(in crate::master) fn is_at_rest(&self) -> bool {
+        self.is_at_rest
+    }
+}
+
+/// A group that could be made.
+pub(super) struct Choice {
+    pub(super) code: Code,
+    pub(super) data: Vec<Part>,
+    /// Where each member is to be, and on which volume if it is not there yet.
+    pub(super) homes: Vec<(ServerId, Option<VolumeId>)>,
+}
+
+impl Master {
+    /// The code that new groups get, or why there are none.
+    pub(super) fn code(&self) -> Result<Code, String> {
+        let (racks, old) = (self.hosts_by_rack(), self.hosts().filter(|server| !server.derives).count());
+        let servers: usize = racks.iter().sum();
+        match code_for(&racks) {
+            _ if self.catalog.rules().level < levels::JOINED => {
+                Err("not all masters are of this release".into())
+            }
+            None if servers < LEAST_SERVERS => {
+                Err(format!("a code takes {LEAST_SERVERS} chunkservers with disks, and there are {servers}"))
+            }
+            None => Err(
+                "no code would survive the loss of the largest rack: the others have too few chunkservers"
+                    .into(),
+            ),
+            Some(_) if old > 0 => Err(format!("{old} chunkservers are of a release that knows no codes")),
+            Some(_) if self.config.background_bytes_per_second == 0 => {
+                Err("`background_bytes_per_second` is 0".into())
+            }
+            Some(code) => Ok(code),
+        }
+    }
+
+    /// When the round goes on that may have something to find.
+    pub(in crate::master) fn next_coding_step(&self) -> Option<Time> {
+        let round = &self.chunks.coder.round;
+        (self.catalog.has_cold() && !round.is_at_rest).then_some(round.next_step)
+    }
+
+    /// Whether so many bytes may soon be free without anything being given up for them.
+    pub(in crate::master) fn may_free_dead_members(&self, bytes: u64) -> bool {
+        let coder = &self.chunks.coder;
+        coder.replaces_any() || self.catalog.group_bytes().dead >= bytes && !coder.round.was_in_vain
+    }
+
+    /// Begins as many groups as may be under way.
+    pub(in crate::master) fn step_coding(&mut self, now: Time, fx: &mut Fx) {
+        if !self.catalog.has_cold() || now < self.chunks.coder.round.next_step {
+            return;
+        }
+        self.chunks.coder.round.next_step = now + self.tick();
+        if !self.grace_is_over(now) || !self.is_trusted(now) || self.log.is_full() {
+            return;
+        }
+        if self.config.background_bytes_per_second == 0 {
+            self.chunks.coder.round = Round { is_at_rest: true, was_in_vain: true, ..Round::default() };
+            return;
+        }
+        // Without one, groups can still be dissolved.
+        let code = self.code().unwrap_or(NONE);
+        if self.is_room_wanted() && self.catalog.group_bytes().dead > 0 {
+            self.chunks.coder.round.is_at_rest = false;
+        }
+        // Without a server that is just away, groups would be narrower for good.
+        if self.hosts().any(|server| !server.is_usable())
+            || !self.chunks.locations.is_judged()
+            || self.could_repair()
+        {
+            return;
+        }
+        let mut looks = 0;
+        while looks < self.config.step_budget as usize {
+            let Some(took) = self.look_on(now, code, fx) else { return };
+            looks += took;
+        }
+        self.chunks.coder.round.next_step = now + BREATH;
+    }
+
+    /// Looks at the next row, or gives the oldest of the pool its last chance. How long that took; `None`: this is enough for now.
+    fn look_on(&mut self, now: Time, code: Code, fx: &mut Fx) -> Option<usize> {
+        let round = &mut self.chunks.coder.round;
+        if round.is_ending || round.pool.len() > POOL {
+            let Some(oldest) = round.pool.pop_front() else {
+                let (found, was_in_vain) = (round.found, round.is_last_hope);
+                let (is_at_rest, is_last_hope) =
+                    (!found && self.chunks.coder.making.is_empty(), self.is_room_wanted());
+                self.chunks.coder.round = Round {
+                    is_at_rest,
+                    is_last_hope,
+                    was_in_vain,
+                    next_step: now + self.tick(),
+                    ..Round::default()
+                };
+                return None;
+            };
+            let Some(unit) = self.unit_now(now, code, oldest.name) else { return Some(1) };
+            match self.choose(now, code, &unit, true) {
+                Some(choice) if !self.has_time_for(now, &choice) => {
+                    self.chunks.coder.round.pool.push_front(oldest);
+                    return None;
+                }
+                Some(choice) => self.begin_chosen(now, choice),
+                None if unit.may_dissolve && !self.is_room_wanted() => {
+                    self.dissolve(now, unit.name, &unit.parts, fx)
+                }
+                None => {}
+            }
+            return Some(LOOKS_FOR_PARTNERS);
+        }
+        let Some((id, chunk)) = self.catalog.chunks_after(Some(round.cursor)).next() else {
+            round.is_ending = true;
+            return Some(1);
+        };
+        let Some(unit) = self.unit(now, code, id, &chunk) else {
+            self.chunks.coder.round.cursor = id;
+            return Some(if chunk.group.is_some_and(|(name, _)| name == id) {
+                Code::MOST.width()
+            } else {
+                1
+            });
+        };
+        match self.choose(now, code, &unit, false) {
+            Some(choice) if !self.has_time_for(now, &choice) => return None,
+            Some(choice) => self.begin_chosen(now, choice),
+            None => self.chunks.coder.round.pool.push_back(Met::of(&unit)),
+        }
+        self.chunks.coder.round.cursor = id;
+        Some(LOOKS_FOR_PARTNERS)
+    }
+
+    fn has_time_for(&self, now: Time, choice: &Choice) -> bool {
+        self.chunks.coder.under_way() < self.config.repair_streams as usize
+            && !choice.homes.iter().any(|(server, _)| self.is_resting(now, *server))
+    }
+
+    fn begin_chosen(&mut self, now: Time, choice: Choice) {
+        let is_taken =
+            |name: ChunkId| choice.data.iter().any(|part| part.goal.group.unwrap_or(part.id()) == name);
+        self.chunks.coder.round.pool.retain(|met| !is_taken(met.name));
+        self.chunks.coder.round.stir();
+        self.begin_group(now, choice);
+    }
+
+    fn unit_now(&self, now: Time, code: Code, name: ChunkId) -> Option<Unit> {
+        self.unit(now, code, name, &self.catalog.chunk(name)?)
+    }
+
+    /// What a row brings for a new group: a cold chunk itself, the first parity chunk what is coded in its group.
+    fn unit(&self, now: Time, code: Code, id: ChunkId, chunk: &Chunk) -> Option<Unit> {
+        let unit = match chunk.group {
+            None if chunk.class == StorageClass::Cold && chunk.goal > 1 && code != NONE => {
+                let fits =
+                    |part: &Part| (self.config.cold_least_bytes..=LONGEST).contains(&part.sealed.length);
+                let part = Part::of(id, chunk).filter(|part| fits(part) && self.stands_alone(part))?;
+                Unit { name: id, parts: Vec::from([part]), is_due: false, may_dissolve: false }
+            }
+            Some((name, _)) if name == id => self.replaceable(now, code, name)?,
+            _ => return None,
+        };
+        let is_free = |part: &Part| {
+            !self.chunks.coder.has(part.id()) && self.chunks.repair.targets(part.id()).next().is_none()
+        };
+        unit.parts.iter().all(is_free).then_some(unit)
+    }
+
+    /// What is coded in a group that had better be replaced: a third of it is not needed any more, or some of it for long or in a full cluster. Or it is
+    /// so narrow that two of its kind make one.
+    fn replaceable(&self, now: Time, code: Code, name: ChunkId) -> Option<Unit> {
+        let (dead_since, (old, parts)) = (self.catalog.group(name)?.dead_since, self.parts(name)?);
+        let (coded, others): (Vec<Part>, Vec<Part>) =
+            parts[..old.data.into()].iter().copied().partition(|part| part.is_coded);
+        // A clock that was ahead must not keep it for ever.
+        let dead_for = dead_since.map(|since| self.wall.at(now).0.abs_diff(since.0));
+        // Who deletes a directory is not done yet.
+        let has_settled = dead_for.is_none_or(|time| ms(time) >= ms(self.config.heartbeat_ms));
+        let is_overdue = dead_for.is_some_and(|time| time >= self.config.cold_dead_ms);
+        let is_due = is_overdue
+            || others.len() * 3 >= old.data.into() && has_settled
+            || dead_for.is_some() && self.is_room_wanted();
+        let replicas: usize = coded
+            .iter()
+            .filter_map(|part| self.catalog.chunk(part.id()))
+            .map(|chunk| usize::from(chunk.goal))
+            .sum();
+        let may_dissolve = is_overdue || is_due && replicas <= old.width();
+        let can = !coded.is_empty()
+            && !self.chunks.coder.ending.contains(&name)
+            && coded.iter().all(|part| !self.sources(part).is_empty())
+            && others.iter().all(|part| !part.is_living || self.stands_alone(part));
+        (can && (is_due || coded.len() * 2 <= code.data.into() && others.is_empty())).then_some(Unit {
+            name,
+            parts: coded,
+            is_due,
+            may_dissolve,
+        })
+    }
+
+    /// A group with a unit, and partners from the pool. At its last chance chunks may be copied to other servers for it, and one that is due gets a
+    /// narrower code.
+    fn choose(&mut self, now: Time, code: Code, unit: &Unit, is_last: bool) -> Option<Choice> {
+        let least = if is_last && unit.is_due { 2 } else { code.data.into() };
+        let mut all = Met::of(unit);
+        let mut fitting: Vec<Met> = self
+            .chunks
+            .coder
+            .round
+            .pool
+            .iter()
+            .copied()
+            .filter(|met| all.with(*met, code).is_some())
+            .collect();
+        if all.count > code.data.into()
+            || all.count + fitting.iter().map(|met| met.count).sum::<usize>() < least
+        {
+            return None;
+        }
+        if !is_last {
+            fitting.reverse();
+        }
+        // What frees space may use what others must leave.
+        let floor = if self.is_room_wanted() { 0 } else { self.config.min_free_bytes };
+        let longest = fitting.iter().take(TRIES).map(|met| met.longest).fold(all.longest, u64::max);
+        let candidates =
+            self.candidates_with(floor.saturating_add(longest * 2), StorageClass::Standard, &[], |_| true);
+        let takers = placement::choose(&candidates, 2 * code.width(), &[], &mut self.rng);
+        let places: Vec<Place<'_>> = takers.iter().map(|taker| (taker.server, taker.rack.as_str())).collect();
+        let mut data = unit.parts.clone();
+        for met in fitting.into_iter().take(TRIES) {
+            let Some((both, other)) =
+                all.with(met, code).and_then(|both| Some((both, self.unit_now(now, code, met.name)?)))
+            else {
+                continue;
+            };
+            let more = [&data[..], &other.parts[..]].concat();
+            if other.parts.len() == met.count && self.place_group(code, &more, &places, is_last).is_some() {
+                (all, data) = (both, more);
+            }
+        }
+        let code = Code { data: data.len() as u8, parity: code.parity.min(data.len() as u8) };
+        data.sort_by_key(Part::id);
+        let homes = self.place_group(code, &data, &places, is_last).filter(|_| data.len() >= least)?;
+        if data.iter().any(|part| part.goal.group.is_some()) {
+            reached!("groups.replaced");
+        }
+        let home = |(member, server): (usize, ServerId)| {
+            let is_there = data.get(member).is_some_and(|part| self.sources(part).contains(&server));
+            (
+                server,
+                takers.iter().find(|taker| taker.server == server && !is_there).map(|taker| taker.volume),
+            )
+        };
+        let homes = homes.into_iter().enumerate().map(home).collect();
+        Some(Choice { code, data, homes })
+    }
+
+    /// A server for each of some data chunks, then for each parity chunk. Data stays where it is, unless it `may_move` and has to.
+    fn place_group(
+        &self,
+        code: Code,
+        data: &[Part],
+        takers: &[Place<'_>],
+        may_move: bool,
+    ) -> Option<Vec<ServerId>> {
+        let per_rack = self.per_rack(code);
+        let mut places = self.places_of(data, Counting::Sure);
+        if may_move {
+            for (member, home) in homes(&places, per_rack).into_iter().enumerate() {
+                places[member].extend(takers.iter().filter(|_| home.is_none()));
+            }
+        }
+        places.extend((0..code.parity).map(|_| takers.to_vec()));
+        let homes = homes(&places, per_rack);
+        is_whole(&homes).then(|| homes.into_iter().flatten().map(|(server, _)| server).collect())
+    }
+}

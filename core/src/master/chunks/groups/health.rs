@@ -1,0 +1,246 @@
+//! Which groups need something: an index, brought up to date whenever anything is heard of a member. A lost member that can be derived is not missing.
+
+use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+use core::ops::Bound;
+
+use super::homes::{fits_racks, homes, is_whole};
+use super::{Counting, Part};
+use crate::code::Code;
+use crate::id::ChunkId;
+use crate::master::Master;
+use crate::message::{ColdStatus, GroupProblem};
+use crate::time::Time;
+
+/// The turn of groups for which nothing can be derived, and that share no server.
+pub(super) const LATER: u8 = u8::MAX;
+/// Groups that are seen to in one step: so many of the most endangered, and as many others in turn.
+const ROUND: usize = 32;
+/// Somebody waits for so many chunks at the most.
+const MOST_ASKED: usize = 256;
+
+/// What is wrong with groups, in members; of one, or of all.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(in crate::master) struct Harm {
+    /// Nobody has them.
+    pub(super) lost: u64,
+    /// Those of them by which no file has lost anything.
+    pub(in crate::master) spared: u64,
+    /// They are on the server of another one.
+    pub(in crate::master) shared: u64,
+    /// The same if what is to go were gone.
+    pub(in crate::master) homeless: u64,
+    /// Groups that have too many in one rack, and could be spread.
+    pub(in crate::master) few_racks: u64,
+    /// Groups that have lost some, or share a server.
+    hurt: u64,
+    /// Groups that only wait for replicas to end.
+    ending: u64,
+    /// Those of them that were dissolved, and of which something is still to be copied.
+    pub(super) dissolving: u64,
+}
+
+impl Harm {
+    fn with(self, other: Harm, how: fn(u64, u64) -> u64) -> Harm {
+        Harm {
+            lost: how(self.lost, other.lost),
+            spared: how(self.spared, other.spared),
+            shared: how(self.shared, other.shared),
+            homeless: how(self.homeless, other.homeless),
+            few_racks: how(self.few_racks, other.few_racks),
+            hurt: how(self.hurt, other.hurt),
+            ending: how(self.ending, other.ending),
+            dissolving: how(self.dissolving, other.dissolving),
+        }
+    }
+}
+
+/// A group that needs something.
+#[derive(Clone, Copy, Debug, Hash)]
+pub(super) struct Needy {
+    pub(super) harm: Harm,
+    /// How many more losses it survives, or [`LATER`].
+    pub(super) turn: u8,
+    /// Since when.
+    pub(super) since: Time,
+}
+
+/// The index.
+#[derive(Clone, Debug, Default, Hash)]
+pub(in crate::master) struct Health {
+    pub(super) needy: BTreeMap<ChunkId, Needy>,
+    order: BTreeSet<(u8, ChunkId)>,
+    pub(in crate::master) harm: Harm,
+    /// Where the next look at the less endangered ones begins, and the slow one at all groups.
+    cursor: (u8, ChunkId),
+    slow_cursor: ChunkId,
+    /// Members that somebody wants to read, and can't.
+    pub(super) asked: BTreeSet<ChunkId>,
+    /// All groups were looked at once since this master leads.
+    was_judged: bool,
+}
+
+impl Health {
+    pub(in crate::master) fn table_sizes(&self) -> [(&'static str, usize); 2] {
+        [("groups that need something", self.needy.len()), ("members that are asked for", self.asked.len())]
+    }
+
+    /// Somebody wants to read a member whose server is away.
+    pub(in crate::master) fn ask_for(&mut self, chunk: ChunkId) {
+        if self.asked.len() < MOST_ASKED {
+            self.asked.insert(chunk);
+        }
+    }
+
+    fn set(&mut self, now: Time, name: ChunkId, found: Option<(Harm, u8)>) {
+        let before = self.needy.remove(&name);
+        if let Some(before) = before {
+            self.order.remove(&(before.turn, name));
+            self.harm = self.harm.with(before.harm, u64::saturating_sub);
+        }
+        let Some((harm, turn)) = found.filter(|(harm, _)| *harm != Harm::default()) else { return };
+        let since = before.filter(|before| before.harm.lost > 0).map_or(now, |before| before.since);
+        self.needy.insert(name, Needy { harm, turn, since });
+        self.order.insert((turn, name));
+        self.harm = self.harm.with(harm, u64::saturating_add);
+    }
+
+    /// Groups to see to, each with its turn, the most endangered last.
+    pub(in crate::master) fn round(&mut self) -> Vec<(u8, ChunkId)> {
+        let later: Vec<_> =
+            self.order.range((Bound::Excluded(self.cursor), Bound::Unbounded)).take(ROUND).collect();
+        self.cursor = if later.len() < ROUND { <_>::default() } else { *later[ROUND - 1] };
+        let all: BTreeSet<_> = self.order.iter().take(ROUND).chain(later).copied().collect();
+        all.into_iter().rev().collect()
+    }
+}
+
+impl Master {
+    /// Whether there are groups to look at. While chunkservers are still arriving, each would be looked at for each of them.
+    pub(in crate::master) fn has_groups_to_judge(&self, now: Time) -> bool {
+        self.chunks.locations.has_touched_groups()
+            && (self.chunks.health.was_judged || self.grace_is_over(now) || self.has_heard_all())
+    }
+
+    /// Whether it is known which lost chunks are missing.
+    pub(in crate::master) fn knows_groups(&self) -> bool {
+        self.chunks.health.was_judged || !self.chunks.locations.has_touched_groups()
+    }
+
+    /// How many groups are looked at in one step.
+    pub(in crate::master) fn groups_a_step(&self) -> usize {
+        self.config.step_budget as usize / Code::MOST.width() + 1
+    }
+
+    /// Looks at some groups of whose members something was heard.
+    pub(in crate::master) fn judge_groups(&mut self, now: Time) {
+        if !self.has_groups_to_judge(now) {
+            return;
+        }
+        for name in self.chunks.locations.take_touched_groups(self.groups_a_step()) {
+            let found = self.parts(name).map(|(code, parts)| self.harm_of(code, &parts));
+            self.chunks.health.set(now, name, found);
+        }
+        self.chunks.health.was_judged |= !self.chunks.locations.has_touched_groups();
+    }
+
+    /// Has some groups looked at of which nothing was heard: all their members may be away, or the racks be others.
+    pub(in crate::master) fn touch_some_groups(&mut self) {
+        let count = self.groups_a_step();
+        let page: Vec<ChunkId> =
+            self.catalog.groups_after(self.chunks.health.slow_cursor).take(count).collect();
+        self.chunks.health.slow_cursor = page.get(count - 1).copied().unwrap_or_default();
+        page.into_iter().for_each(|name| self.chunks.locations.touch_group(name));
+    }
+
+    pub(super) fn is_lost_part(&self, part: &Part) -> bool {
+        self.readable(part).next().is_none()
+    }
+
+    fn harm_of(&self, code: Code, parts: &[Part]) -> (Harm, u8) {
+        let is_needed = parts.iter().any(|part| part.is_coded);
+        let (staying, is_spread) = self.best_homes(code, &self.places_of(parts, Counting::Staying));
+        let is_copied =
+            |part: &Part| part.is_leaving && (1..part.goal.replicas).contains(&self.good_replicas(part.id()));
+        let (ending, dissolving) = ((!is_needed).into(), parts.iter().any(is_copied).into());
+        if is_spread {
+            return (Harm { ending, dissolving, ..Harm::default() }, LATER);
+        }
+        let count = |is: &dyn Fn(&Part) -> bool| parts.iter().filter(|part| is(part)).count() as u64;
+        let lost = count(&|part| self.is_lost_part(part));
+        let is_broken = lost > code.parity.into();
+        let unhoused = |homes: &[Option<_>]| homes.iter().filter(|home| home.is_none()).count() as u64 - lost;
+        let shared = unhoused(&homes(&self.places_of(parts, Counting::There), usize::MAX));
+        let harm = Harm {
+            lost,
+            spared: count(&|part| self.is_lost_part(part) && !(is_broken && part.is_living)),
+            shared: if is_needed { shared } else { 0 },
+            homeless: if is_needed { unhoused(&staying) } else { 0 },
+            few_racks: (is_needed && is_whole(&staying) && fits_racks(code, &self.hosts_by_rack())).into(),
+            hurt: (lost > 0 || is_needed && shared > 0).into(),
+            ending,
+            dissolving,
+        };
+        let survives = u64::from(code.parity).saturating_sub(lost + harm.shared) as u8;
+        (harm, if harm.hurt > 0 && !is_broken { survives } else { LATER })
+    }
+
+    /// Whether a chunk that nobody has can be derived, or is needed by no file.
+    pub(in crate::master) fn is_spared(&self, chunk: ChunkId) -> bool {
+        let Some(entry) = self.catalog.chunk(chunk) else { return false };
+        let Some((code, parts)) = entry.group.and_then(|(name, _)| self.parts(name)) else { return false };
+        !entry.is_living()
+            || parts.iter().filter(|part| self.is_lost_part(part)).count() <= code.parity.into()
+    }
+
+    /// What is wrong with a member that is there, and whether it is one too many in its rack.
+    pub(in crate::master) fn member_problem(
+        &self,
+        name: ChunkId,
+        chunk: ChunkId,
+    ) -> (Option<GroupProblem>, bool) {
+        let Some((needy, (code, parts))) = self.chunks.health.needy.get(&name).zip(self.parts(name)) else {
+            return (None, false);
+        };
+        let is_left_out = |counting, per_rack| {
+            let homes = homes(&self.places_of(&parts, counting), per_rack);
+            parts.iter().zip(homes).any(|(part, home)| part.id() == chunk && home.is_none())
+        };
+        let shares = needy.harm.shared > 0 && is_left_out(Counting::There, usize::MAX);
+        let crowds = needy.harm.few_racks > 0 && is_left_out(Counting::Staying, self.per_rack(code));
+        (shares.then_some(GroupProblem::SharedServer), crowds)
+    }
+
+    /// How many servers it takes for the most endangered groups that share one.
+    pub(in crate::master) fn wanted_by_groups(&self) -> Option<u8> {
+        let Health { order, needy, .. } = &self.chunks.health;
+        let shares =
+            order.iter().take(ROUND).filter(|(_, name)| needy.get(name).is_some_and(|it| it.harm.shared > 0));
+        shares.filter_map(|(_, name)| Some(self.catalog.group(*name)?.code().width() as u8)).max()
+    }
+
+    pub(in crate::master) fn cold_status(&self) -> Box<ColdStatus> {
+        let (codes, bytes, racks) =
+            (self.catalog.group_codes(), self.catalog.group_bytes(), self.hosts_by_rack());
+        let code = self.code();
+        Box::new(ColdStatus {
+            code: code.as_ref().ok().copied(),
+            why_not: code.err().unwrap_or_default(),
+            groups: codes.values().sum(),
+            hurt: self.chunks.health.harm.hurt,
+            too_wide: codes
+                .iter()
+                .filter(|(code, _)| !fits_racks(**code, &racks))
+                .map(|(_, count)| count)
+                .sum(),
+            making: self.chunks.coder.under_way() as u64,
+            derived: self.chunks.coder.derived,
+            widest: codes.keys().map(|code| code.width() as u8).max().unwrap_or(0),
+            coded_bytes: bytes.coded,
+            saved_bytes: bytes.saved,
+            parity_bytes: bytes.parity,
+            dead_bytes: bytes.dead,
+        })
+    }
+}

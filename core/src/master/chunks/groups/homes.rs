@@ -1,0 +1,150 @@
+//! Which code a cluster has, and on which server each member of a group counts: pure choices.
+
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+
+use crate::code::Code;
+use crate::id::ServerId;
+
+/// The cheapest first. Each survives what three replicas do.
+const CODES: [Code; 4] = [
+    Code { data: 6, parity: 3 },
+    Code { data: 4, parity: 2 },
+    Code { data: 3, parity: 2 },
+    Code { data: 2, parity: 2 },
+];
+
+/// Servers that the narrowest code takes.
+pub(super) const LEAST_SERVERS: usize = 5;
+
+/// A server, and its rack.
+pub(super) type Place<'a> = (ServerId, &'a str);
+
+/// The code for racks with so many servers each. One server is to spare, for repairs.
+pub(super) fn code_for(racks: &[usize]) -> Option<Code> {
+    CODES.into_iter().find(|code| racks.iter().sum::<usize>() > code.width() && fits_racks(*code, racks))
+}
+
+/// Whether a group can be spread so that the loss of a rack does not break it. In a single rack nothing survives that.
+pub(super) fn fits_racks(code: Code, racks: &[usize]) -> bool {
+    racks.len() < 2
+        || racks.iter().map(|servers| *servers.min(&code.parity.into())).sum::<usize>() >= code.width()
+}
+
+/// A place of its own for as many members as can have one, among those that each has, with at most `per_rack` in a rack. Earlier ones are preferred.
+pub(super) fn homes<'a>(places: &[Vec<Place<'a>>], per_rack: usize) -> Vec<Option<Place<'a>>> {
+    let mut search =
+        Search { places, per_rack, homes: alloc::vec![None; places.len()], seen: BTreeSet::new() };
+    for member in 0..places.len() {
+        search.seen.clear();
+        search.settle(member);
+    }
+    search.homes
+}
+
+/// Whether each member has one.
+pub(super) fn is_whole(homes: &[Option<Place<'_>>]) -> bool {
+    homes.iter().all(Option::is_some)
+}
+
+struct Search<'p, 'a> {
+    places: &'p [Vec<Place<'a>>],
+    per_rack: usize,
+    homes: Vec<Option<Place<'a>>>,
+    /// Servers that were tried for the member that is being added.
+    seen: BTreeSet<ServerId>,
+}
+
+impl<'a> Search<'_, 'a> {
+    /// Who would have to go for somebody to be at a place: whoever is there, or any one of a full rack.
+    fn in_the_way(&self, (server, rack): Place<'a>) -> Vec<usize> {
+        let at = |is: &dyn Fn(Place<'a>) -> bool| -> Vec<usize> {
+            (0..self.homes.len()).filter(|member| self.homes[*member].is_some_and(is)).collect()
+        };
+        let (there, near) = (at(&|home| home.0 == server), at(&|home| home.1 == rack));
+        if there.is_empty() && near.len() >= self.per_rack { near } else { there }
+    }
+
+    /// Finds a member a home, if need be that of another one which can have a different one. After each step all homes are lawful.
+    fn settle(&mut self, member: usize) -> bool {
+        let places = self.places;
+        if let Some(free) = places[member].iter().find(|place| self.in_the_way(**place).is_empty()) {
+            self.homes[member] = Some(*free);
+            return true;
+        }
+        for place in &places[member] {
+            if !self.seen.insert(place.0) {
+                continue;
+            }
+            for other in self.in_the_way(*place) {
+                let was = self.homes[other].take();
+                self.homes[member] = Some(*place);
+                if self.settle(other) {
+                    return true;
+                }
+                (self.homes[member], self.homes[other]) = (None, was);
+            }
+        }
+        false
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use alloc::string::ToString;
+    use proptest::collection::vec;
+    use proptest::prelude::{prop_assert, prop_assert_eq, proptest};
+
+    #[test]
+    fn the_code_follows_the_cluster() {
+        let table: [(&[usize], &str); 11] = [
+            (&[4], ""),
+            (&[5], "2+2"),
+            (&[6], "3+2"),
+            (&[9], "4+2"),
+            (&[10], "6+3"),
+            (&[5, 5], "2+2"),
+            (&[6, 1], ""),
+            (&[3, 3, 1], "3+2"),
+            (&[3, 2, 2], "4+2"),
+            (&[6, 2, 2], "4+2"),
+            (&[4, 3, 3], "6+3"),
+        ];
+        for (racks, code) in table {
+            assert_eq!(code_for(racks).map(|code| code.to_string()).unwrap_or_default(), code, "{racks:?}");
+        }
+    }
+
+    fn is_lawful(homes: &[Place<'_>], per_rack: usize) -> bool {
+        let count = |is: &dyn Fn(&Place<'_>) -> bool| homes.iter().filter(|home| is(home)).count();
+        homes
+            .iter()
+            .all(|one| count(&|home| home.0 == one.0) == 1 && count(&|home| home.1 == one.1) <= per_rack)
+    }
+
+    /// By trying everything.
+    fn most<'a>(places: &[Vec<Place<'a>>], taken: &[Place<'a>], per_rack: usize) -> usize {
+        let Some((first, rest)) = places.split_first() else { return taken.len() };
+        let with =
+            first.iter().map(|place| [taken, &[*place]].concat()).filter(|all| is_lawful(all, per_rack));
+        with.map(|all| most(rest, &all, per_rack)).fold(most(rest, taken, per_rack), usize::max)
+    }
+
+    proptest! {
+        #[test]
+        fn as_many_members_as_can_have_a_home_of_their_own(
+            servers in vec(vec(0_u64..9, 0..4), 1..8),
+            racks in vec(0_usize..3, 9),
+            per_rack in 2_usize..5,
+        ) {
+            let place = |server: &u64| (ServerId(*server), ["a", "b", "c"][racks[*server as usize]]);
+            let places: Vec<Vec<Place<'_>>> = servers.iter().map(|of| of.iter().map(place).collect()).collect();
+            let found = homes(&places, per_rack);
+            prop_assert!(found.iter().zip(&places).all(|(home, of)| home.is_none_or(|home| of.contains(&home))));
+            let found: Vec<Place<'_>> = found.into_iter().flatten().collect();
+            prop_assert!(is_lawful(&found, per_rack));
+            prop_assert_eq!(found.len(), most(&places, &[], per_rack));
+        }
+    }
+}

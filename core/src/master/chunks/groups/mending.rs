@@ -1,0 +1,193 @@
+//! Making groups whole again: a lost member is derived, one that is on the wrong server is copied to a better one, and the collection of surplus replicas
+//! does the rest. A group that can't be whole again is dissolved: its chunks get their replicas, and only then its parity goes.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use super::health::Needy;
+use super::homes::homes;
+use super::{Counting, Part};
+use crate::code::Code;
+use crate::config::ms;
+use crate::id::{ChunkId, ServerId, VolumeId};
+use crate::machine::Level;
+use crate::master::Master;
+use crate::master::catalog::parity_of;
+use crate::master::chunks::placement;
+use crate::master::command::Change;
+use crate::master::machine::Fx;
+use crate::master::servers::Server;
+use crate::message::{SealedChunk, StorageClass, ToServer};
+use crate::reached;
+use crate::time::Time;
+
+/// A group that survives so many more losses waits for servers that are away: most come back.
+const AT_EASE: u8 = 2;
+
+/// What will do as a member's server.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Need {
+    /// Any: nobody has it.
+    Any,
+    /// One without another member.
+    Own,
+    /// That, in a rack that has room for one more.
+    Rack,
+}
+
+impl Master {
+    /// Has those members derived for which readers wait, though their servers are not dead yet.
+    pub(in crate::master) fn derive_asked(&mut self, now: Time, fx: &mut Fx) {
+        for chunk in core::mem::take(&mut self.chunks.health.asked) {
+            let group =
+                self.catalog.chunk(chunk).and_then(|entry| self.parts(entry.group?.0).zip(entry.group));
+            let Some(((code, parts), (name, _))) = group else { continue };
+            if let Some(member) =
+                parts.iter().position(|part| part.id() == chunk && self.sources(part).is_empty())
+            {
+                reached!("groups.asked_for");
+                self.derive_member(now, (name, code, &parts), member, fx);
+            }
+        }
+    }
+
+    /// Begins what a group needs, as far as servers have the time.
+    pub(in crate::master) fn mend_group(&mut self, now: Time, name: ChunkId, fx: &mut Fx) {
+        let needy = self.chunks.health.needy.get(&name).copied();
+        let Some((Needy { harm, turn, since }, (code, parts))) = needy.zip(self.parts(name)) else { return };
+        if parts.iter().all(|part| !part.is_living || self.stands_alone(part)) {
+            return self.end_group(now, name);
+        }
+        let is_away = !self.has_heard_all() || self.servers.iter().any(|(_, server)| !server.is_usable());
+        let waits = is_away && now < since + ms(self.config.cold_repair_delay_ms);
+        if harm.lost > code.parity.into() {
+            reached!("groups.broken");
+            // What is left has one replica, and nothing else. But a long outage must not fill the cluster.
+            let space = |of: fn(&Server) -> u64| self.hosts().map(of).fold(0, u64::saturating_add);
+            if !waits && space(Server::free_bytes) > space(Server::total_bytes) / 4 {
+                self.dissolve(now, name, &parts, fx);
+            }
+            return;
+        }
+        let lost: Vec<usize> = (0..parts.len()).filter(|member| self.is_lost_part(&parts[*member])).collect();
+        for member in lost.into_iter().filter(|_| turn < AT_EASE || !waits) {
+            self.derive_member(now, (name, code, &parts), member, fx);
+        }
+        if harm.homeless > harm.shared && self.hosts().count() < code.width() {
+            // Servers are to go, and too few stay.
+            return self.dissolve(now, name, &parts, fx);
+        }
+        let (need, per_rack) = match (harm.homeless, harm.few_racks) {
+            (1.., _) => (Need::Own, usize::MAX),
+            (0, 1..) if self.config.background_bytes_per_second > 0 => (Need::Rack, self.per_rack(code)),
+            _ => return,
+        };
+        let homes = homes(&self.places_of(&parts, Counting::Staying), per_rack);
+        let unhoused: Vec<Part> =
+            parts.iter().zip(homes).filter(|(_, home)| home.is_none()).map(|(part, _)| *part).collect();
+        for part in unhoused {
+            if !self.is_lost_part(&part)
+                && let Some(to) = self.taker(code, &parts, &part, need)
+                && (need == Need::Own || !self.is_resting(now, to.0))
+                && self.order_move(now, part.sealed, to, fx)
+            {
+                reached!("groups.member_moves");
+                self.pay(now, to.0, part.sealed.length);
+            }
+        }
+    }
+
+    /// Where a member is to go, unless it is on its way or has to wait.
+    fn taker(&mut self, code: Code, parts: &[Part], part: &Part, need: Need) -> Option<(ServerId, VolumeId)> {
+        let (chunk, repair) = (part.id(), &self.chunks.repair);
+        if repair.targets(chunk).next().is_some() || repair.is_delayed(chunk) {
+            return None;
+        }
+        let avoid: Vec<ServerId> = repair.failed_for(chunk).collect();
+        let has: Vec<ServerId> = self.readable(part).map(|(_, replica)| replica.server).collect();
+        let mut candidates =
+            self.candidates(part.sealed.length, StorageClass::Standard, &avoid, |id| !has.contains(&id));
+        let (taken, per_rack) = (self.others(code, parts, chunk), self.per_rack(code));
+        let members_on = |id: ServerId| taken.iter().filter(|(server, _)| *server == id).count();
+        candidates.retain(|to| match need {
+            Need::Any => self.servers.by_id(to.server).is_some_and(|server| server.derives),
+            Need::Own => members_on(to.server) == 0,
+            Need::Rack => {
+                members_on(to.server) == 0
+                    && taken.iter().filter(|(_, rack)| *rack == to.rack).count() < per_rack
+            }
+        });
+        // Where it has just failed it may fail for ever.
+        let rank = |to: &placement::Candidate| (to.avoid, members_on(to.server));
+        let best = candidates.iter().map(rank).min()?;
+        candidates.retain(|to| rank(to) == best);
+        let racks: Vec<String> = taken.iter().map(|(_, rack)| String::from(*rack)).collect();
+        let to = placement::choose(&candidates, 1, &racks, &mut self.rng).pop()?;
+        if best.1 > 0 {
+            reached!("groups.server_shared");
+        }
+        (!self.is_busy(to.server)).then_some((to.server, to.volume))
+    }
+
+    fn derive_member(
+        &mut self,
+        now: Time,
+        (name, code, parts): (ChunkId, Code, &[Part]),
+        member: usize,
+        fx: &mut Fx,
+    ) {
+        if self.chunks.repair.under_way() >= self.config.repair_streams as usize {
+            return;
+        }
+        let Some((to, volume)) = self.taker(code, parts, &parts[member], Need::Any) else { return };
+        let least_busy = |other: usize| {
+            let free = self.sources(&parts[other]).into_iter().filter(|id| !self.is_busy(*id));
+            Some((other, free.min_by_key(|id| self.chunks.repair.streams(*id))?))
+        };
+        let mut sources: Vec<(usize, ServerId)> =
+            (0..parts.len()).filter(|other| *other != member).filter_map(least_busy).collect();
+        // One may not answer, or be damaged without anybody knowing: the next try has others.
+        self.rng.shuffle(&mut sources);
+        sources.truncate(code.data.into());
+        let (from, servers): (Vec<usize>, Vec<ServerId>) = sources.into_iter().unzip();
+        let Some((terms, peer)) = self.terms((code, parts), member, &from, to).zip(self.servers.peer(to))
+        else {
+            return;
+        };
+        let data: Vec<SealedChunk> = parts[..code.data.into()].iter().map(|part| part.sealed).collect();
+        let trailer =
+            (member as u8).checked_sub(code.data).map(|place| parity_of(name, code, place, &data).1);
+        let sealed = parts[member].sealed;
+        reached!("groups.derive");
+        self.chunks.repair.begin_sum((sealed.chunk, to), servers, now + self.time_for_sum(code));
+        self.servers.reserve(to, volume, sealed.length);
+        fx.send(
+            peer,
+            ToServer::Derive { sealed, is_new: false, terms, trailer: trailer.unwrap_or_default(), volume },
+        );
+    }
+
+    /// Has the chunks of a group get their replicas back. Few groups at a time: they are repaired as if they had lost two.
+    pub(super) fn dissolve(&mut self, now: Time, name: ChunkId, parts: &[Part], fx: &mut Fx) {
+        let ending = self.chunks.health.harm.dissolving as usize + self.chunks.coder.ending.len();
+        if parts.iter().any(|part| part.is_coded)
+            && ending < self.config.repair_streams as usize
+            && !self.log.is_full()
+            && self.chunks.coder.ending.insert(name)
+        {
+            reached!("groups.dissolved");
+            fx.note(
+                Level::Info,
+                alloc::format!("the chunks that were coded with {name} get their replicas back"),
+            );
+            self.propose(now, Change::DissolveGroup { group: name });
+        }
+    }
+
+    /// Has a group ended on which nothing depends.
+    pub(super) fn end_group(&mut self, now: Time, name: ChunkId) {
+        if !self.log.is_full() && self.chunks.coder.ending.insert(name) {
+            self.propose(now, Change::EndGroup { group: name });
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! Cold data: what the master waits for before a replica goes, and whom it tells of other members.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use super::super::disk::Disk;
+use super::super::rig::{CLIENT, Rig, conn};
+use super::super::space::file;
+use super::set_class;
+use crate::config::MasterConfig;
+use crate::id::{ChunkId, ClientId, RequestId};
+use crate::message::*;
+
+const ALL: [u64; 5] = [1, 2, 3, 4, 5];
+
+/// Two cold files on the first three of five servers.
+fn cold(is_guarded: bool, knows: u32) -> (Rig, [SealedChunk; 2]) {
+    let config = MasterConfig { startup_grace_ms: 2_000, cold_least_bytes: 1, ..MasterConfig::default() };
+    let mut rig = if is_guarded {
+        Rig::guarded_with(Disk::default(), false, config)
+    } else {
+        Rig::on(Disk::default(), config)
+    };
+    rig.settle();
+    rig.knows = knows;
+    (1..=3).for_each(|n| rig.register(n, n));
+    let chunks = ["/a", "/b"].map(|path| file(&mut rig, path));
+    (4..=5).for_each(|n| rig.register(n, n));
+    set_class(&mut rig, "/", Some(StorageClass::Cold), 0);
+    (rig, chunks)
+}
+
+/// For some seconds servers do as they are told, but for what `fails`. Returns the orders.
+fn serve(rig: &mut Rig, seconds: u64, fails: impl Fn(&ToServer) -> bool) -> Vec<ToServer> {
+    let mut all = Vec::new();
+    for _ in 0..seconds {
+        rig.pass(1_000, &ALL);
+        for (server, order) in
+            ALL.map(|n| rig.orders(n).into_iter().map(move |order| (n, order))).into_iter().flatten()
+        {
+            let error: Option<String> = fails(&order).then(|| "no".into());
+            match order {
+                ToServer::Confirm { group, sealed } | ToServer::Try { group, sealed, .. } => {
+                    rig.message(conn(server), FromServer::Checked { group, chunk: sealed.chunk, error });
+                }
+                ToServer::Derive { sealed, .. } | ToServer::Copy { sealed, .. } => {
+                    if error.is_none() {
+                        rig.sealed_on(server, sealed);
+                    }
+                    rig.message(conn(server), FromServer::CopyDone { target: sealed, error });
+                }
+                ToServer::Drop { chunk, version, .. } => {
+                    rig.message(conn(server), FromServer::DropDone { chunk, version, dropped: true })
+                }
+                _ => {}
+            }
+            all.push(order);
+        }
+    }
+    all
+}
+
+fn status(rig: &mut Rig) -> (ClusterStatus, ColdStatus) {
+    let Ok(MasterReply::Cluster(status)) = rig.call(MasterRequest::ClusterStatus) else { panic!("a status") };
+    (status.clone(), *status.cold.expect("figures of cold data"))
+}
+
+fn dropped(orders: &[ToServer]) -> Vec<ChunkId> {
+    orders
+        .iter()
+        .filter_map(|order| if let ToServer::Drop { chunk, .. } = order { Some(*chunk) } else { None })
+        .collect()
+}
+
+#[test]
+fn no_replica_goes_before_all_are_synced_and_all_parity_was_tried() {
+    let steps: [fn(&ToServer) -> bool; 3] = [
+        |order| matches!(order, ToServer::Confirm { .. }),
+        |order| matches!(order, ToServer::Derive { .. }),
+        |order| matches!(order, ToServer::Try { .. }),
+    ];
+    for fails in steps {
+        let (mut rig, chunks) = cold(false, DERIVES);
+        let orders = serve(&mut rig, 30, fails);
+        assert!(orders.iter().any(fails), "{orders:?}");
+        assert_eq!(
+            (chunks.map(|chunk| rig.master.good_replicas(chunk.chunk)), status(&mut rig).1.groups),
+            ([3, 3], 0)
+        );
+        assert!(dropped(&orders).iter().all(|parity| *parity > chunks[1].chunk));
+
+        let orders = serve(&mut rig, 30, |_| false);
+        let Some(ToServer::Try { terms, group, .. }) = orders.iter().rfind(|order| steps[2](order)) else {
+            panic!("{orders:?}")
+        };
+        assert_eq!(Vec::from_iter(terms.iter().map(|term| term.chunk.chunk.0)), [group.0, group.0 + 1]);
+        assert_eq!(chunks.map(|chunk| rig.master.good_replicas(chunk.chunk)), [1, 1]);
+        let (all, cold) = status(&mut rig);
+        assert_eq!(
+            (all.chunks, all.over_replicated, cold.groups, cold.coded_bytes, cold.saved_bytes),
+            (4, 0, 1, 10, 20)
+        );
+    }
+}
+
+#[test]
+fn chunkservers_of_earlier_releases_get_no_new_order() {
+    let (mut rig, _) = cold(false, 0);
+    let orders = serve(&mut rig, 20, |_| false);
+    assert!(
+        orders.iter().all(|order| matches!(
+            order,
+            ToServer::Registered { .. } | ToServer::Fence { .. } | ToServer::Seal { .. }
+        )),
+        "{orders:?}"
+    );
+    assert_eq!(status(&mut rig).1.why_not, "5 chunkservers are of a release that knows no codes");
+}
+
+#[test]
+fn a_chunk_is_missing_only_when_fewer_than_k_members_are_left() {
+    let (mut rig, _) = cold(false, DERIVES);
+    serve(&mut rig, 30, |_| false);
+    let holders: Vec<u64> = status(&mut rig)
+        .0
+        .servers
+        .iter()
+        .filter(|server| server.replicas > 0)
+        .map(|server| server.server.0)
+        .collect();
+    // The data is on the first two of them.
+    for (lost, missing) in [(1, 0), (2, 0), (3, 2)] {
+        let alive: Vec<u64> = ALL.into_iter().filter(|n| !holders[..lost].contains(n)).collect();
+        rig.pass(20_000, &alive);
+        let (all, cold) = status(&mut rig);
+        let data = holders[..lost].iter().filter(|n| **n <= 3).count().min(missing) as u64;
+        assert_eq!((all.under_replicated, cold.hurt), (lost as u64, 1));
+        assert!(all.missing <= data && (all.missing > 0) == (missing > 0), "{lost}: {all:?}");
+    }
+}
+
+#[test]
+fn where_there_are_members_only_root_is_told_of_the_other_chunks_of_a_group() {
+    for (is_guarded, user, members) in [(false, "ann", 4), (true, "root", 4), (true, "ann", 0)] {
+        let (mut rig, _) = cold(is_guarded, DERIVES);
+        serve(&mut rig, 30, |_| false);
+        let body = MasterRequest::Locate { path: "/a".into(), offset: 0, length: 5 };
+        let identity = Identity { user: user.into(), groups: Vec::new() };
+        rig.message(
+            conn(CLIENT),
+            Message::MasterRequest {
+                client: ClientId(2),
+                stale_ms: 0,
+                request: RequestId(999),
+                identity,
+                body,
+            },
+        );
+        let Some(Ok(MasterReply::Located(plan))) = rig.answer(999) else { panic!("a plan") };
+        let group = plan.extents[0].group.as_ref().expect("a group");
+        assert_eq!((group.there, group.members.len()), (4, members), "{user}");
+    }
+}

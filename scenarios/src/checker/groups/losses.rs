@@ -1,0 +1,197 @@
+//! Any two servers can be lost for good at any moment of a group's life, and three where all groups have three parity chunks. Files are read while these
+//! servers are away, and the cluster becomes whole again with blank disks in their place (invariant 73).
+
+use std::collections::BTreeSet;
+
+use cairn_core::id::ChunkId;
+use cairn_core::master::Master;
+use cairn_core::message::{Keeping, MasterRequest, StorageClass};
+use cairn_core::rng::Rng;
+use cairn_core::time::Span;
+
+use super::NAME;
+use crate::checker::{classes, convergence};
+use crate::cluster::Cluster;
+use crate::nemesis::{Cue, Stagehand};
+use crate::plan::Plan;
+use crate::profile::Profile;
+use crate::violation::Violations;
+use crate::workload::checker::namespace::short;
+use crate::workload::content::Content;
+use crate::workload::operation::{Operation, Outcome};
+use crate::workload::perform::{master, perform, trash};
+
+const ROOT: &str = "/cold";
+const FILES: u32 = 7;
+/// A master that was struck, too, answers within this time.
+const READ_WITHIN: Span = Span::from_ms(20_000);
+const STEP: Span = Span::from_ms(200);
+
+/// What is going on when the servers are lost.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Deed {
+    Coding,
+    Nothing,
+    Deleting,
+    TakingBack,
+}
+
+/// In storms of cold data, twice. Whether it was done: users' files have to be looked at again.
+pub async fn check(cluster: &Cluster, plan: &Plan, violations: &Violations) -> bool {
+    if plan.profile != Profile::Cold || violations.any() {
+        return false;
+    }
+    let rng = &mut Rng::stream(plan.seed, NAME);
+    let mut files = store(cluster).await;
+    let second = [Deed::Nothing, Deed::Nothing, Deed::Deleting, Deed::TakingBack][rng.below(4) as usize];
+    let stagehand = Stagehand::watch(&cluster.world);
+    for deed in [Deed::Coding, second] {
+        convergence::check(cluster, violations).await;
+        if violations.any() {
+            return false;
+        }
+        let cue = begin(cluster, deed, &mut files, rng).await;
+        if let Some(cue) = cue {
+            cluster.world.within(Span::from_ms(5_000), stagehand.wait(cue, None)).await;
+            let within_us = 1 << rng.below(19);
+            cluster.world.sleep_exactly(Span(rng.below(within_us) * 1_000)).await;
+        }
+        if let Err(text) = lose(cluster, deed, &files, rng).await {
+            violations.add(NAME, text);
+        }
+    }
+    convergence::check(cluster, violations).await;
+    if let Err(text) = read(cluster, &files).await {
+        violations.add(NAME, text);
+    }
+    true
+}
+
+fn path(number: u32) -> String {
+    format!("{ROOT}/{number}")
+}
+
+/// Two chunks, of which the second is a little shorter in some files.
+fn content(cluster: &Cluster, number: u32) -> Content {
+    let chunk = cluster.shape.master.chunk_bytes as u32;
+    Content { number: u32::MAX - 2_047 + 8 * number, length: 2 * chunk - number % 3 * (chunk / 11) }
+}
+
+fn set_class(cluster: &Cluster, class: StorageClass) {
+    classes::say(cluster, ROOT, Some(Keeping { class, replicas: 3 }), None);
+}
+
+/// Returns the numbers of the files that are there.
+async fn store(cluster: &Cluster) -> Vec<u32> {
+    let (client, storage) = (&cluster.clients[0], cluster.shape.storages[0]);
+    perform(client, &Operation::Mkdir { path: ROOT.to_owned(), parents: true }).await;
+    set_class(cluster, StorageClass::Standard);
+    let mut stored = Vec::new();
+    for number in 0..FILES {
+        let put = Operation::Put {
+            path: path(number),
+            content: content(cluster, number),
+            replace: true,
+            piece: 65_536,
+            storage,
+        };
+        stored.extend(matches!(perform(client, &put).await, Outcome::Stored { .. }).then_some(number));
+    }
+    stored
+}
+
+/// Returns what to wait for then.
+async fn begin(cluster: &Cluster, deed: Deed, files: &mut Vec<u32>, rng: &mut Rng) -> Option<Cue> {
+    let client = &cluster.clients[0];
+    match deed {
+        Deed::Nothing => return None,
+        Deed::Coding => set_class(cluster, StorageClass::Cold),
+        Deed::TakingBack => {
+            set_class(cluster, StorageClass::Standard);
+            return rng.pick(&[Cue::Copy, Cue::Reclaim]).copied();
+        }
+        Deed::Deleting => {
+            for number in files.extract_if(.., |_| rng.chance(1, 2)).collect::<Vec<u32>>() {
+                perform(client, &Operation::Delete { path: path(number), recursive: false }).await;
+            }
+            let entries = trash(client)
+                .await
+                .unwrap_or_default()
+                .into_iter()
+                .filter(|entry| entry.path.starts_with(ROOT));
+            // Some may have gone by themselves.
+            let _ = master(
+                client,
+                MasterRequest::PurgeTrash { entries: entries.map(|entry| entry.id).collect() },
+            )
+            .await;
+        }
+    }
+    rng.pick(&Cue::OF_GROUPS).copied()
+}
+
+/// Whether all that there is was promised to survive the loss of these three.
+fn survives(cluster: &Cluster, lost: &[String]) -> bool {
+    let others = cluster.server_names().into_iter().filter(|server| !lost.contains(server));
+    let left: BTreeSet<ChunkId> =
+        others.flat_map(|server| cluster.chunk_files(&server)).map(|(.., chunk)| chunk).collect();
+    let all = |master: &Master| {
+        let catalog = master.catalog();
+        catalog.chunks_after(None).all(|(id, chunk)| {
+            match chunk.group.and_then(|(name, _)| catalog.group(name)) {
+                Some(group) if chunk.is_coded() && group.parity == 3 => true,
+                Some(group) => {
+                    group
+                        .members(chunk.group.map_or(id, |(name, _)| name))
+                        .filter(|id| !left.contains(id))
+                        .count()
+                        <= group.parity.into()
+                }
+                None => left.contains(&id),
+            }
+        })
+    };
+    cluster.master(all) == Some(true)
+}
+
+async fn lose(cluster: &Cluster, deed: Deed, files: &[u32], rng: &mut Rng) -> Result<(), String> {
+    let (world, mut servers) = (&cluster.world, cluster.server_names());
+    rng.shuffle(&mut servers);
+    let is_three = deed == Deed::Nothing && servers.len() >= 10 && survives(cluster, &servers[..3]);
+    servers.truncate(if is_three { 3 } else { 2 });
+    cluster.note_strike();
+    world.note(format_args!("{servers:?} are lost for good while {deed:?} goes on"));
+    for server in &servers {
+        match rng.chance(1, 2) {
+            true => world.kill(server),
+            // Nobody hears that it is gone.
+            false => world.power_cut(server),
+        }
+        (0..cluster.volumes(server)).for_each(|volume| world.wipe_volume(server, volume));
+    }
+    if rng.chance(1, 3) {
+        let leader = cluster.leader();
+        world.kill(&leader);
+        world.restart(&leader);
+    }
+    let read = read(cluster, files)
+        .await
+        .map_err(|text| format!("without {servers:?}, lost while {deed:?} went on, {text}"));
+    world.sleep(Span::from_ms(rng.below(3 * cluster.shape.master.dead_after_ms))).await;
+    servers.iter().for_each(|server| world.restart(server));
+    read
+}
+
+async fn read(cluster: &Cluster, files: &[u32]) -> Result<(), String> {
+    for number in files {
+        let until = cluster.world.now() + READ_WITHIN;
+        loop {
+            match perform(&cluster.clients[0], &Operation::Get { path: path(*number) }).await {
+                Outcome::Read { content: Some(read), .. } if read == content(cluster, *number) => break,
+                Outcome::Failed(_) if cluster.world.now() < until => cluster.world.sleep(STEP).await,
+                found => return Err(format!("{} was stored, and is now {}", path(*number), short(&found))),
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,192 @@
+//! Groups of cold chunks (invariants 70 to 72): parity is what its data adds up to, byte for byte; each member has a server of its own; nothing is kept that
+//! nobody needs; and no group ends before its chunks have replicas again. Whether a replica may be dropped is judged in `beliefs`.
+
+pub mod losses;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+
+use cairn_core::id::ChunkId;
+use cairn_core::master::Master;
+use cairn_core::master::catalog::{Catalog, Chunk, Group, GroupRole};
+use cairn_core::message::{ClusterStatus, FromServer, Message, ReplicaState, StorageClass};
+
+use crate::cluster::{Cluster, lock};
+use crate::violation::Violations;
+
+/// What its violations are called.
+pub const NAME: &str = "groups";
+
+/// Whether each member can have a server of its own among those that have it.
+pub(super) fn is_whole<T: PartialEq + Clone>(members: &[Vec<T>], taken: &[T]) -> bool {
+    let Some((last, others)) = members.split_last() else { return true };
+    let mut free = last.iter().filter(|server| !taken.contains(server));
+    free.any(|server| is_whole(others, &[taken, std::slice::from_ref(server)].concat()))
+}
+
+fn all(catalog: &Catalog) -> BTreeMap<ChunkId, Group> {
+    catalog.groups_after(ChunkId(0)).filter_map(|name| Some((name, catalog.group(name)?))).collect()
+}
+
+/// Looks at the chunks of each group that ends. What was lost counts as if it were there: the master may not know yet.
+pub fn watch(cluster: &Cluster, violations: &Violations) {
+    let holders: Arc<Mutex<BTreeMap<ChunkId, BTreeSet<String>>>> = Arc::default();
+    let told = holders.clone();
+    cluster.world.observe_sends(move |_, from, _, _, message| match message {
+        Message::FromServer(FromServer::ReplicaChanged(replica)) if replica.state == ReplicaState::Sealed => {
+            lock(&told).entry(replica.chunk).or_default().insert(from.to_owned());
+        }
+        Message::FromServer(FromServer::BlockReport { report: 1, replicas, .. }) => {
+            for replica in replicas {
+                lock(&told).entry(replica.chunk).or_default().insert(from.to_owned());
+            }
+        }
+        Message::FromServer(FromServer::DropDone { chunk, dropped: true, .. }) => {
+            lock(&told).entry(*chunk).or_default().remove(from);
+        }
+        _ => {}
+    });
+    let (violations, mut applied, mut before) = (violations.clone(), 0, BTreeMap::new());
+    cluster.world.observe_master(move |_, master: &Master| {
+        let catalog = master.catalog();
+        if !catalog.has_cold() || catalog.applied() <= applied || catalog.adopted().is_some() {
+            return;
+        }
+        applied = catalog.applied();
+        let ended = std::mem::replace(&mut before, all(catalog))
+            .into_iter()
+            .filter(|(name, _)| catalog.group(*name).is_none());
+        for (name, chunk) in
+            ended.flat_map(|(name, group): (_, Group)| group.data.into_iter().map(move |chunk| (name, chunk)))
+        {
+            let have = lock(&holders).get(&chunk).map_or(0, BTreeSet::len);
+            if catalog.chunk(chunk).is_some_and(|entry| entry.group.is_none()) && have < 2 {
+                violations.add(NAME, format!("the group {name} ends while {chunk} has {have} replicas"));
+            }
+        }
+    });
+}
+
+/// Says what is not as it must be in a cluster that has come to rest.
+pub fn check(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
+    let read = |master: &Master| {
+        let catalog = master.catalog();
+        catalog
+            .has_cold()
+            .then(|| (all(catalog), catalog.chunks_after(None).collect::<BTreeMap<ChunkId, Chunk>>()))
+    };
+    let Some((groups, chunks)) = cluster.master(read).flatten() else { return Ok(()) };
+    let cold = status.cold.clone().unwrap_or_default();
+    if cold.hurt > 0 || cold.making > 0 {
+        return Err(format!("{} groups are hurt, {} are being made", cold.hurt, cold.making));
+    }
+    let length =
+        |id: &ChunkId| chunks.get(id).and_then(|chunk| chunk.sealed(*id)).map_or(0, |sealed| sealed.length);
+    let those = |is: &dyn Fn(&Chunk) -> bool| {
+        Vec::from_iter(chunks.iter().filter(|(_, chunk)| is(chunk)).map(|(id, _)| *id))
+    };
+    let role = |role| those(&|chunk| chunk.group.is_some_and(|(_, its)| its == role));
+    if let Some(chunk) =
+        [role(GroupRole::Dead), role(GroupRole::Leaving)].concat().first().filter(|_| cold.code.is_some())
+    {
+        return Err(format!("{chunk} is still kept with its group: {:?}", chunks[chunk]));
+    }
+    let coded = those(&Chunk::is_coded);
+    let saved = coded.iter().map(|id| length(id) * u64::from(chunks[id].goal - 1)).sum();
+    let bytes = |ids: &[ChunkId]| ids.iter().map(length).sum::<u64>();
+    let counted = (
+        groups.len() as u64,
+        bytes(&coded),
+        saved,
+        bytes(&role(GroupRole::Parity)),
+        bytes(&role(GroupRole::Dead)),
+    );
+    let shown = (cold.groups, cold.coded_bytes, cold.saved_bytes, cold.parity_bytes, cold.dead_bytes);
+    if shown != counted {
+        return Err(format!(
+            "groups, coded, saved, parity and dead bytes are shown as {shown:?}, and are {counted:?}"
+        ));
+    }
+    let left = those(&|chunk| chunk.class == StorageClass::Cold && chunk.group.is_none() && chunk.goal > 1);
+    let longest =
+        left.iter().map(length).max().filter(|longest| *longest >= cluster.shape.master.cold_least_bytes);
+    let alike = left.iter().filter(|id| Some(length(id)) == longest).count();
+    if cold.code.is_some_and(|code| alike >= code.data.into()) {
+        return Err(format!("{alike} cold chunks of one length are not coded"));
+    }
+    let mut files: BTreeMap<ChunkId, Vec<(String, u16, String)>> = BTreeMap::new();
+    for server in cluster.server_names() {
+        for (volume, path, _, chunk) in cluster.chunk_files(&server) {
+            files.entry(chunk).or_default().push((server.clone(), volume, path));
+        }
+    }
+    for (name, group) in &groups {
+        let members: Vec<&[(String, u16, String)]> =
+            group.members(*name).map(|id| files.get(&id).map_or(&[][..], Vec::as_slice)).collect();
+        let warm = group.data.iter().filter(|id| !coded.contains(id)).count();
+        if warm == group.data.len() || cold.code.is_some() && warm * 3 >= group.data.len() {
+            return Err(format!("{warm} of the chunks of {name} need it no more"));
+        }
+        check_group(cluster, group, &members, cold.too_wide == 0)
+            .map_err(|text| format!("the group {name}: {text}"))?;
+    }
+    Ok(())
+}
+
+/// `members`: the files of each.
+fn check_group(
+    cluster: &Cluster,
+    group: &Group,
+    members: &[&[(String, u16, String)]],
+    fits_racks: bool,
+) -> Result<(), String> {
+    let servers: Vec<Vec<&str>> =
+        members.iter().map(|files| files.iter().map(|(server, ..)| &**server).collect()).collect();
+    if !is_whole(&servers, &[]) {
+        return Err(format!("its members are on {servers:?}"));
+    }
+    let racks: BTreeSet<&str> = cluster.shape.servers.iter().map(|server| &*server.rack).collect();
+    for rack in racks.iter().filter(|_| racks.len() > 1 && fits_racks) {
+        let here = cluster.servers_of_rack(rack);
+        let lost = servers
+            .iter()
+            .filter(|of| of.iter().all(|server| here.iter().any(|name| name == server)))
+            .count();
+        if lost > group.parity.into() {
+            return Err(format!("it would lose {lost} members with {rack}"));
+        }
+    }
+    let read = |files: &&[(String, u16, String)]| {
+        files
+            .first()
+            .and_then(|(server, volume, path)| cluster.world.read_file(server, *volume, path))
+            .unwrap_or_default()
+    };
+    let bytes: Vec<Vec<u8>> = members.iter().map(read).collect();
+    let (data, parity) = bytes.split_at(group.data.len());
+    for (j, parity) in parity.iter().enumerate() {
+        let sum = horner(data, j);
+        let (found, trailer) = parity.split_at(sum.len().min(parity.len()));
+        let names = |(i, chunk): (usize, &ChunkId)| {
+            trailer.get(20 + 24 * i..28 + 24 * i) == Some(&chunk.0.to_le_bytes())
+        };
+        if found != sum || trailer.get(11) != Some(&(j as u8)) || !group.data.iter().enumerate().all(names) {
+            return Err(format!("parity {j} is not what its data adds up to"));
+        }
+    }
+    Ok(())
+}
+
+/// Parity number `j` by doubling alone, as no daemon computes it.
+fn horner(data: &[Vec<u8>], j: usize) -> Vec<u8> {
+    let doubled: Vec<u8> = (0..=255)
+        .map(|byte| (0..j).fold(byte, |byte: u8, _| (byte << 1) ^ if byte > 127 { 0x1d } else { 0 }))
+        .collect();
+    let mut sum = vec![0_u8; data.iter().map(Vec::len).max().unwrap_or(0)];
+    for chunk in data.iter().rev() {
+        for (at, byte) in sum.iter_mut().enumerate() {
+            *byte = doubled[usize::from(*byte)] ^ chunk.get(at).copied().unwrap_or(0);
+        }
+    }
+    sum
+}

@@ -1,0 +1,66 @@
+//! Cold data: five to eleven servers, operators who have files coded and take that back, and trouble at each step of a group's life.
+
+use cairn_core::rng::Rng;
+
+use super::{Moment, Strike, insert};
+use crate::nemesis::{Cue, Fault, Target};
+use crate::shape::{ServerShape, Shape};
+use crate::workload::generate::{Step, home};
+
+/// Simulated milliseconds of a storm of cold data, and steps of a user in it: most of it comes when things have gone wrong (`checker/groups/losses.rs`).
+pub(super) const CHAOS_MS: u64 = 10_000;
+const STEPS: usize = 25;
+
+/// Servers for every code, and files that survive the loss of any two.
+pub(super) fn widen(rng: &mut Rng, shape: &mut Shape) {
+    let (servers, racks) =
+        ([5, 6, 7, 7, 8, 10, 11][rng.below(7) as usize], [1, 1, 2, 3, 4][rng.below(5) as usize]);
+    let server = |i: u64| ServerShape {
+        rack: format!("rack{}", i % racks),
+        volumes: 1 + rng.below(2) as u16,
+        media: Vec::new(),
+    };
+    shape.servers = (0..servers).map(server).collect();
+    shape.masters = if rng.chance(1, 4) { 3 } else { 1 };
+    (shape.users, shape.disk_slow_factor) = (2, shape.disk_slow_factor.min(8));
+    shape.storages.iter_mut().for_each(|storage| (storage.replication, storage.quorum) = (3, 2));
+}
+
+pub(super) fn shorten(users: &mut [Vec<Step>]) {
+    users.iter_mut().for_each(|steps| steps.truncate(STEPS));
+}
+
+/// Everything is to be cold from early on, and some of it is not later.
+pub(super) fn draw(rng: &mut Rng, shape: &mut Shape, strikes: &mut Vec<Strike>, chaos_ms: u64) {
+    let master = &mut shape.master;
+    (master.cold_after_ms, master.cold_least_bytes) = (rng.below(1_500), 4_096);
+    (master.cold_dead_ms, master.cold_repair_delay_ms) = (500 + rng.below(4_000), rng.below(3_000));
+    for number in 0..2 + rng.below(4) {
+        let at_ms = rng.below(if number == 0 { chaos_ms / 8 } else { chaos_ms });
+        let path = (number > 0 && rng.chance(2, 3)).then(|| home(rng.below(shape.users as u64) as usize));
+        let cold = number == 0 || rng.chance(1, 2);
+        let after_ms = (cold && rng.chance(1, 2)).then(|| rng.below(2) * rng.below(2_000));
+        let fault = Fault::SetClass { path, replicas: 3, hot: false, cold, after_ms, back: false };
+        insert(strikes, Strike { at_ms, cue: None, for_ms: 1, fault });
+    }
+    for _ in 0..3 + rng.below(5) {
+        let what = Cue::OF_GROUPS[rng.below(Cue::OF_GROUPS.len() as u64) as usize];
+        let cue = Some(Moment { what, at: None, after_us: rng.below(2_000) });
+        let target =
+            [Target::Cued, Target::Master, Target::Server(rng.below(shape.servers.len() as u64) as usize)];
+        let target = target[rng.below(3) as usize].clone();
+        let fault = match rng.below(5) {
+            0 if !shape.is_relaxed() => Fault::PowerCut { target },
+            1 => Fault::Pause { target },
+            2 => Fault::Isolate { target },
+            3 => Fault::CrashPoint {
+                target,
+                operation: 1 + rng.below(12),
+                power: !shape.is_relaxed(),
+                naming: false,
+            },
+            _ => Fault::Kill { target },
+        };
+        insert(strikes, Strike { at_ms: rng.below(chaos_ms), cue, for_ms: 20 + rng.below(2_500), fault });
+    }
+}
