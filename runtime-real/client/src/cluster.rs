@@ -140,7 +140,7 @@ impl ClusterBuilder {
             *told.lock().unwrap_or_else(PoisonError::into_inner) = Some(text.to_owned());
         });
         // Its end shows in the mailbox: a client machine that halted answers every later call with `Closed`.
-        drop(environment::run(Client::new(setup), node));
+        drop(environment::run(Client::new(setup).with_adder(cairn_node::sum::quickest()), node));
         Cluster {
             client: Arc::new(Handle { mailbox, config: options.tuning, refused, silence, waits, identity }),
             identity: None,

@@ -17,4 +17,5 @@ mod reach;
 mod repeats;
 pub mod silence;
 pub mod socket;
+pub mod sum;
 pub mod trouble;

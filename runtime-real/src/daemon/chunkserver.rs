@@ -140,7 +140,8 @@ async fn start(mut options: ChunkserverOptions) -> Result<Handle, StartError> {
         dialer(mailbox.clone(), budget.clone(), members.membership.clone()),
         Box::new(Outgoing::of(mailbox.clone(), members.membership)),
     );
-    let machine = environment::run(Chunkserver::new(setup), environment);
+    let machine =
+        environment::run(Chunkserver::new(setup).with_adder(cairn_node::sum::quickest()), environment);
     let hosted: Arc<dyn Hosted> = Arc::new(mailbox.clone());
     let share = Share::of_listener();
     let connections = options.connections.min(u32::try_from(share.size()).unwrap_or(u32::MAX));
