@@ -68,6 +68,13 @@
 # Data moves by itself from full disks to emptier ones, and to those that its class wants: so many bytes a second are read or written for
 # that by each chunkserver (0: none moves).
 #  background_bytes_per_second: 64MiB
+# Chunks of the class `cold` are coded at this age, unless `--cold-after` says another; shorter ones keep their replicas.
+#  cold_after_ms: 1d
+#  cold_least_bytes: 1MiB
+# A deleted chunk stays for so long, for the others of its group, unless a third of these is deleted or space is needed.
+#  cold_dead_ms: 7d
+# A group that survives two more losses waits so long for a chunkserver that is away.
+#  cold_repair_delay_ms: 15m
 # A segment of the log is closed beyond this size.
 #  log_segment_bytes: 64MiB
 # After so many bytes of the log all metadata is written to a checkpoint, and the log before it removed (0: never).

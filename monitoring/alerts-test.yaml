@@ -100,3 +100,16 @@ tests:
         eval_time: 30m
         exp_samples: [{labels: '{}', value: 1}]
       - {expr: 'count(ALERTS{alertstate="firing"})', eval_time: 120m, exp_samples: []}
+  - name: groups that are being repaired are no alert, nor is a sum that failed once
+    interval: 1m
+    input_series:
+      - {series: 'cairn_master_hurt_groups{job="cairn-master", instance="slow"}', values: '0x70 900-1x200'}
+      - {series: 'cairn_master_hurt_groups{job="cairn-master", instance="stuck"}', values: '0x70 9x200'}
+      - {series: 'cairn_master_derive_errors_total{job="cairn-master", instance="slow"}', values: '0x150 4x120'}
+      - {series: 'cairn_master_derive_errors_total{job="cairn-master", instance="stuck"}', values: '0+1x270'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertstate="firing"}'
+        eval_time: 160m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="CairnGroupsHurt", alertstate="firing", severity="warning", job="cairn-master", instance="stuck"}', value: 1}
+          - {labels: 'ALERTS{alertname="CairnCodingFails", alertstate="firing", severity="warning", job="cairn-master", instance="stuck"}', value: 1}

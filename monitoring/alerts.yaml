@@ -49,12 +49,32 @@ groups:
         expr: >-
           cairn_master_under_replicated_chunks > cairn_master_missing_chunks and cairn_master_copies == 0
           unless on (job, instance) cairn_master_leads == 0
-        for: 15m
+        # Longer than `cold_repair_delay_ms`.
+        for: 20m
         labels: {severity: warning}
         annotations:
           summary: >-
             {{ $value }} chunks lack replicas, and none is being copied. There are too few chunkservers, or these have no room:
             `cairn status` says which. Bring some back or add one.
+      - alert: CairnGroupsHurt
+        expr: >-
+          cairn_master_hurt_groups > 0 and cairn_master_hurt_groups >= cairn_master_hurt_groups offset 1h
+          unless on (job, instance) cairn_master_leads == 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            {{ $value }} groups of cold data survive fewer losses than they should, and they don't get fewer. `cairn fsck` says whether members are
+            lost or share a chunkserver; each needs one of its own, with room. Bring chunkservers back or add one.
+      - alert: CairnCodingFails
+        # Each chunkserver that dies ends a few.
+        expr: increase(cairn_master_derive_errors_total[15m]) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            Computing parity or lost chunks of cold data has failed again and again for an hour. The logs of the master and of the chunkservers say
+            where: look for a dying disk, bad memory, or chunkservers that can't reach each other.
       - alert: CairnChunkserverDown
         expr: up{job="cairn-chunkserver"} == 0
         for: 5m

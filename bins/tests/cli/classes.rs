@@ -44,7 +44,7 @@ fn a_class_gives_files_more_or_fewer_replicas() {
     let refused = cluster.cairn(&["class", "set", "standard", "--replicas", "5", "/d"]).failed(2);
     assert!(refused.contains("at most 4 are possible"), "{refused}");
     assert!(cluster.cairn(&["class", "set", "hot", "/none"]).failed(2).contains("no such file"));
-    assert!(cluster.cairn(&["class", "set", "cold", "/d"]).failed(2).contains("standard"));
+    assert!(cluster.cairn(&["class", "set", "warm", "/d"]).failed(2).contains("standard"));
     assert!(cluster.cairn(&["class", "set", "hot", "--replicas", "9", "/d"]).failed(2).contains("9"));
     let refused = cluster.cairn(&["--user", "somebody", "class", "set", "hot", "/d"]).failed(3);
     assert!(refused.contains("ownership"), "{refused}");

@@ -4,6 +4,7 @@ mod backups;
 mod bench;
 mod classes;
 mod cluster;
+mod cold;
 mod copies;
 mod crashes;
 mod dev;

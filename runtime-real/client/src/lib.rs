@@ -46,15 +46,16 @@ pub use cairn_node as node;
 
 pub use appender::{Appending, FileAppender, OpenAppend};
 pub use cairn_core::client::clean::Cleaned;
+pub use cairn_core::code::Code;
 pub use cairn_core::config::ClientConfig;
 pub use cairn_core::error::{ClientError, MasterError};
 pub use cairn_core::id::Durability;
 pub use cairn_core::id::{Address, ChunkId, FileId, ServerId, TrashId, UploadId};
 pub use cairn_core::message::{
-    Backlog, Chore, ChunkUser, ChunkUsers, ClassProgress, ClassStatus, ClusterStatus, Difference,
-    DifferenceKind, FileKind, FileStatus, Finding, Identity, Keeping, MasterReply, MasterRequest,
-    MemberStatus, Period, PeriodKind, Replaces, Schedule, ScheduleStatus, SnapshotStatus, StorageClass,
-    Stray, TrashEntry, UserKind,
+    Backlog, Chore, ChunkUser, ChunkUsers, ClassProgress, ClassStatus, ClusterStatus, ColdStatus, Difference,
+    DifferenceKind, FileKind, FileStatus, Finding, GroupMember, GroupPlan, GroupProblem, Identity, Keeping,
+    MasterReply, MasterRequest, MemberStatus, Period, PeriodKind, Replaces, Schedule, ScheduleStatus,
+    SnapshotStatus, StorageClass, Stray, TrashEntry, UserKind,
 };
 pub use cairn_core::time::UnixMs;
 pub use cairn_settings::{ClientOptions, ConfigError};

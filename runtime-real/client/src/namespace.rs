@@ -71,6 +71,18 @@ impl Cluster {
         self.done(MasterRequest::SetClass { path: path.into(), class, replicas }).await
     }
 
+    /// The class [`StorageClass::Cold`] for data of an age: each chunk has `replicas` (0: the cluster's default) until it is so old, and is coded
+    /// then. [`Cluster::set_class`] has all coded that is there, and what comes later at the cluster's own age.
+    pub async fn set_cold_after(
+        &self,
+        path: impl Into<String>,
+        age: std::time::Duration,
+        replicas: u8,
+    ) -> Result<()> {
+        let after_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
+        self.done(MasterRequest::SetColdAfter { path: path.into(), replicas, after_ms }).await
+    }
+
     /// How a file or directory is kept, and where that was said.
     pub async fn class_of(&self, path: impl Into<String>) -> Result<ClassStatus> {
         let path = path.into();

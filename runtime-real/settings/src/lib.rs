@@ -24,7 +24,7 @@ use cairn_core::payload::MAX_PAYLOAD;
 use serde::{Deserialize, Serialize};
 
 pub use address::{check as check_address, is_any, is_loopback};
-pub use values::milliseconds;
+pub use values::{as_time, milliseconds};
 
 /// How log lines look.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

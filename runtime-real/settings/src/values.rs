@@ -100,6 +100,11 @@ pub fn milliseconds(text: &str) -> Result<u64, String> {
     })
 }
 
+/// The other way round: `30d`.
+pub fn as_time(milliseconds: u64) -> String {
+    Kind::Time.show(milliseconds).to_string()
+}
+
 fn time_unit(unit: &str) -> Result<u128, Option<String>> {
     let lower = unit.to_lowercase();
     Ok(match lower.as_str() {

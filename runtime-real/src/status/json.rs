@@ -54,10 +54,22 @@ pub fn cluster_json(status: &ClusterStatus) -> Value {
         "uptime_ms": status.uptime_ms, "dead_after_ms": status.dead_after_ms, "outdated": status.outdated,
         "moves": status.moves, "bytes_to_move": status.bytes_to_move, "move_rate": status.move_rate,
         "lost_scratch": status.lost_scratch, "classes_pending": status.classes_pending,
+        "cold": cold_json(status),
         "snapshots": status.snapshots, "snapshot_bytes": status.snapshot_bytes,
         "snapshot_trouble": status.snapshot_trouble,
         "backlog": status.backlog.iter().map(backlog_json).collect::<Vec<_>>(),
         "snapshot_trouble_since_ms": status.snapshot_trouble_since.map(|at| at.0), "few_racks": status.few_racks,
+    })
+}
+
+/// How cold data is coded, and how much of it; null from a master that knows of none.
+pub fn cold_json(status: &ClusterStatus) -> Value {
+    let Some(cold) = &status.cold else { return Value::Null };
+    json!({
+        "code": cold.code.map(|code| code.to_string()), "why_not": cold.code.is_none().then_some(&cold.why_not),
+        "groups": cold.groups, "hurt": cold.hurt, "too_wide": cold.too_wide, "making": cold.making, "widest": cold.widest,
+        "derived": cold.derived, "coded_bytes": cold.coded_bytes, "saved_bytes": cold.saved_bytes,
+        "parity_bytes": cold.parity_bytes, "dead_member_bytes": cold.dead_bytes,
     })
 }
 

@@ -13,7 +13,7 @@ mod routes;
 mod words;
 
 pub use history::MINUTES;
-pub use json::{cluster_json, master_json};
+pub use json::{cluster_json, cold_json, master_json};
 pub use page::page;
 pub use remote::{Remote, RemoteError};
 pub use words::{Health, away, chunks, headline, health, server_state, usable};

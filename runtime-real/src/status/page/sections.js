@@ -10,6 +10,7 @@ function worries(state) {
   });
   if (!state.servers.length) found.push("No chunkserver has registered yet: start one with --master and this master's address");
   else if (state.free_bytes < state.total_bytes / 10) found.push(`Only ${size(state.free_bytes)} of ${size(state.total_bytes)} are free`);
+  if (state.cold?.too_wide) found.push(`The loss of a rack would break ${counted(state.cold.too_wide, "group", "groups")} of cold data: the other racks need more chunkservers`);
   return found;
 }
 const isWell = (server) => server.live && server.connected && server.volumes.every(isGood);
@@ -101,12 +102,15 @@ function facts(id, title, pairs) {
 function renderFacts(state) {
   const odd = (number, tone) => (number ? tone : "");
   const quarantine = state.servers.flatMap((server) => server.volumes).reduce((sum, volume) => sum + volume.quarantine_bytes, 0);
+  const { cold } = state, ifCold = (pairs) => (cold?.groups ? pairs() : []);
   facts("chunks", "Chunks and repairs", [
     ["Chunks", count(state.chunks)], ["Open for writing", count(state.open_chunks)],
     ["Without a live replica", count(state.missing), odd(state.missing, "bad")],
     ["Below their replication factor", count(state.under_replicated), odd(state.under_replicated, "odd")],
     ["Above it", count(state.over_replicated)],
     ["In fewer racks than they could be", count(state.few_racks), odd(state.few_racks, "odd")],
+    ...ifCold(() => [["Groups of cold chunks", `${count(cold.groups)}, ${cold.code ? `new ones are ${cold.code}` : "no new ones"}`],
+      ["Groups that are not whole", count(cold.hurt), odd(cold.hurt, "odd")]]),
     ["Lost with the memory that they were in", count(state.lost_scratch), odd(state.lost_scratch, "odd")],
     ["To move to emptier disks", size(state.bytes_to_move)],
     ["Repairs under way", count(state.repairs)], ["Copied between chunkservers", rate(state.copied_bytes_per_second)],
@@ -115,6 +119,8 @@ function renderFacts(state) {
   facts("files", "Files and their space on disks", [
     ["Files", `${count(state.files)}, ${size(state.file_bytes)}`], ["Directories", count(state.directories)],
     ["In the trash", `${count(state.trash)}, ${size(state.trash_bytes)}`], ["Uploads under way", `${count(state.uploads)}, ${size(state.upload_bytes)}`],
+    ...ifCold(() => [["Of these on no disk, since they are coded", size(cold.saved_bytes)], ["Parity", `${size(cold.parity_bytes)} for ${size(cold.coded_bytes)}`],
+      ["Deleted, and kept for their groups", size(cold.dead_member_bytes)]]),
     ["In quarantine", size(quarantine)], ["Free, on live chunkservers", `${size(state.free_bytes)} of ${size(state.total_bytes)}`],
   ]);
 }

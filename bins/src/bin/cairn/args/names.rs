@@ -337,6 +337,9 @@ pub(crate) enum ClassCommand {
         /// How many there are [default: the cluster's, and 2 of `scratch`].
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=MAX_REPLICAS))]
         replicas: Option<u8>,
+        /// Code each chunk once it is so old, such as `30d`; with `cold` or `standard`.
+        #[arg(long, value_name = "TIME", value_parser = age)]
+        cold_after: Option<u64>,
         /// Wait until these files are kept so.
         #[arg(long)]
         wait: bool,
@@ -437,6 +440,16 @@ pub(crate) enum ClassArg {
     Hot,
     /// In memory alone: gone when all machines that have it lose their power.
     Scratch,
+    /// One replica and parity, at about half the space; from five chunkservers on.
+    Cold,
+}
+
+/// In milliseconds. Who writes a number alone may well mean days.
+fn age(text: &str) -> Result<u64, String> {
+    match text.trim().parse::<f64>() {
+        Ok(number) if number > 0.0 => Err(format!("give a unit, such as {text}d or {text}h")),
+        _ => runtime_real::config::milliseconds(text),
+    }
 }
 
 #[derive(Debug, Args)]

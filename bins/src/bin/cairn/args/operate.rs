@@ -62,6 +62,9 @@ pub(crate) struct DrainArgs {
     /// Keep it after all.
     #[arg(long, conflicts_with = "wait")]
     pub(crate) cancel: bool,
+    /// Go on though too few chunkservers are left for the groups of cold data, which then takes more space.
+    #[arg(long, conflicts_with = "cancel")]
+    pub(crate) force: bool,
     /// Wait until it can be taken away; at the most `--timeout`.
     #[arg(long)]
     pub(crate) wait: bool,

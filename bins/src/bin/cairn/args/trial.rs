@@ -38,6 +38,12 @@ pub(crate) struct DevArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum BenchOf {
+    /// Cold data on seven chunkservers: coding, reading with a server away, a repair, and the sum alone.
+    Cold {
+        /// Bytes of the file.
+        #[arg(long, default_value = "1GiB")]
+        size: ByteSize,
+    },
     /// What files cost the master, without a cluster: memory, and time for the changes that make them.
     Metadata {
         /// Files to make, each with one chunk.

@@ -8,12 +8,14 @@ use bins::text::escaped;
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::message::{ClusterStatus, Medium, VolumeStatus};
 use runtime_real::client::{ClassProgress, ClassStatus, Cluster, StorageClass};
-use runtime_real::status::{Health, health};
+use runtime_real::config::as_time;
+use runtime_real::status::{Health, cold_json, health};
 use serde_json::{Value, json};
 
 use super::join;
 use crate::args::{ClassArg, ClassCommand};
 use crate::copy::tally::each;
+use crate::operate::cold;
 use crate::output::{self, Output};
 
 /// Between two looks at how far files are.
@@ -25,6 +27,7 @@ impl From<ClassArg> for StorageClass {
             ClassArg::Standard => StorageClass::Standard,
             ClassArg::Hot => StorageClass::Hot,
             ClassArg::Scratch => StorageClass::Scratch,
+            ClassArg::Cold => StorageClass::Cold,
         }
     }
 }
@@ -36,13 +39,28 @@ pub(crate) async fn class(
     timeout: Option<Duration>,
 ) -> Result<()> {
     match command {
-        ClassCommand::Set { class, replicas, wait, paths } => {
+        ClassCommand::Set { class, replicas, cold_after, wait, paths } => {
+            let class = match (StorageClass::from(class), cold_after) {
+                (class, None) => class,
+                (StorageClass::Standard | StorageClass::Cold, Some(_)) => StorageClass::Cold,
+                (class, Some(_)) => {
+                    let text =
+                        format!("--cold-after goes with `cold` or `standard`, not with `{}`", class.name());
+                    return Err(Failure::usage(text).into());
+                }
+            };
+            let replicas = replicas.unwrap_or(0);
             let set = async |path: &String| {
-                cluster.set_class(path, Some(class.into()), replicas.unwrap_or(0)).await?;
-                out.done(&json!({ "path": path, "class": StorageClass::from(class).name() }))
+                match cold_after {
+                    Some(ms) => cluster.set_cold_after(path, Duration::from_millis(ms), replicas).await?,
+                    None => cluster.set_class(path, Some(class), replicas).await?,
+                }
+                out.done(&json!({ "path": path, "class": class.name() }))
             };
             each(out, &paths.all, "set", set).await?;
-            let class = StorageClass::from(class);
+            if class == StorageClass::Cold {
+                out.note(&format!("`cold` is {}", cold::about(&cluster.status().await?)))?;
+            }
             if let Some(medium) = medium_of(class) {
                 out.note(&format!("`{}` is {}", class.name(), about(&cluster.status().await?, medium)))?;
             }
@@ -67,8 +85,14 @@ pub(crate) async fn class(
                     from if from == path => "its own".to_owned(),
                     from => format!("from {}", escaped(from)),
                 };
-                let text = format!("{}: {}, {from}", escaped(path), kept(&status));
-                out.result(&text, &class_json(path, &status))
+                let mut text = format!("{}: {}, {from}", escaped(path), kept(&status));
+                let mut value = class_json(path, &status);
+                if status.keeping.class == StorageClass::Cold {
+                    let all = follow(cluster, path, async |_| Ok(true)).await?;
+                    text.push_str(&format!(": {} coded", share(all.coded_bytes, all.bytes)));
+                    (value["bytes"], value["coded_bytes"]) = (all.bytes.into(), all.coded_bytes.into());
+                }
+                out.result(&text, &value)
             };
             each(out, &paths.all, "shown", show).await
         }
@@ -76,14 +100,25 @@ pub(crate) async fn class(
     }
 }
 
+/// `1.2 of 3.4 TiB`.
+fn share(part: u64, whole: u64) -> String {
+    let (part, whole) = (output::size(part), output::size(whole));
+    match part.split_once(' ') {
+        Some((number, unit)) if whole.split(' ').next_back() == Some(unit) => format!("{number} of {whole}"),
+        _ => format!("{part} of {whole}"),
+    }
+}
+
 /// `standard, 3 replicas`.
 pub(super) fn kept(status: &ClassStatus) -> String {
     let replicas = status.keeping.replicas;
     let name = status.keeping.class.name();
-    match replicas {
+    match (replicas, status.cold_after_ms) {
+        (_, Some(0)) => format!("{name} at once, {replicas} replicas before"),
+        (_, Some(ms)) => format!("{name} after {}, {replicas} replicas before", as_time(ms)),
         // A directory of which nothing was said.
-        0 => name.to_owned(),
-        1 => format!("{name}, 1 replica"),
+        (0, _) => name.to_owned(),
+        (1, _) => format!("{name}, 1 replica"),
         _ => format!("{name}, {replicas} replicas"),
     }
 }
@@ -91,27 +126,29 @@ pub(super) fn kept(status: &ClassStatus) -> String {
 pub(super) fn class_json(path: &str, status: &ClassStatus) -> Value {
     json!({
         "path": path, "class": status.keeping.class.name(), "replicas": status.keeping.replicas,
-        "from": Some(&status.from).filter(|from| !from.is_empty()),
+        "from": Some(&status.from).filter(|from| !from.is_empty()), "cold_after_ms": status.cold_after_ms,
     })
 }
 
-/// Goes through the files at and below a path, and stays with each page of them until `is_over` says so. Returns how many chunks are missing, and how
-/// many snapshots hold.
+/// Goes through the files at and below a path, and stays with each page of them until `is_over` says so. Returns the sums of what is missing,
+/// held and coded.
 async fn follow(
     cluster: &Cluster,
     path: &str,
     mut is_over: impl AsyncFnMut(&ClassProgress) -> Result<bool>,
-) -> Result<(u64, u64)> {
-    let (mut after, mut missing, mut held) = (None, 0, 0);
+) -> Result<ClassProgress> {
+    let (mut after, mut all) = (None, ClassProgress::default());
     loop {
         let page = cluster.class_progress(path, after).await?;
         if !is_over(&page).await? {
             tokio::time::sleep(PAUSE).await;
             continue;
         }
-        (after, missing, held) = (page.next, missing + page.missing, held + page.held);
+        (after, all.missing, all.held) = (page.next, all.missing + page.missing, all.held + page.held);
+        all.bytes = all.bytes.saturating_add(page.bytes);
+        all.coded_bytes = all.coded_bytes.saturating_add(page.coded_bytes);
         if after.is_none() {
-            return Ok((missing, held));
+            return Ok(all);
         }
     }
 }
@@ -142,7 +179,7 @@ async fn settle(cluster: &Cluster, out: Output, path: &str, until: Option<Instan
         }
         Ok(false)
     };
-    let (missing, held) = follow(cluster, path, is_over).await?;
+    let ClassProgress { missing, held, .. } = follow(cluster, path, is_over).await?;
     if held > 0 {
         out.note(&format!(
             "{}: what snapshots have of it stays as well kept as it was, until they are deleted",
@@ -198,9 +235,10 @@ impl Scratch<'_> {
         let followed = follow(self.cluster, to, is_over).await;
         match followed
             .map_err(|error| error.context(format!("{to}: is there, but not safe from a power cut yet")))?
+            .missing
         {
-            (0, _) => Ok(()),
-            (missing, _) => Err(unavailable(format!(
+            0 => Ok(()),
+            missing => Err(unavailable(format!(
                 "{to}: is there, but {missing} chunks of it are on no chunkserver that is here; see `cairn fsck`"
             ))),
         }
@@ -240,6 +278,7 @@ async fn list(cluster: &Cluster, out: Output) -> Result<()> {
     let about = [
         ("standard", "on disks".to_owned()),
         ("hot", about(&status, Medium::Ssd)),
+        ("cold", cold::about(&status)),
         ("scratch", about(&status, Medium::Ram)),
     ];
     let mut text: String = about.iter().map(|(name, about)| format!("{name:<9} {about}\n")).collect();
@@ -250,5 +289,9 @@ async fn list(cluster: &Cluster, out: Output) -> Result<()> {
         text.push_str(&output::table(&["PATH", "IS KEPT"], rows.collect(), &[]));
     }
     let said: Vec<Value> = classes.iter().map(|class| class_json(&class.from, class)).collect();
-    out.result(&text, &json!({ "memory_servers": memory, "ssd_servers": ssds, "classes": said }))
+    let cold = cold_json(&status);
+    out.result(
+        &text,
+        &json!({ "memory_servers": memory, "ssd_servers": ssds, "cold": cold, "classes": said }),
+    )
 }

@@ -16,6 +16,7 @@ use sha2::{Digest, Sha256};
 use crate::args::{ChecksumArgs, Paths};
 use crate::copy::tally::each;
 use crate::names::class;
+use crate::operate::cold;
 use crate::output::{self, Output, status_json};
 
 async fn locate(cluster: &Cluster, path: &str, offset: u64, length: u64) -> Result<FilePlan> {
@@ -74,7 +75,7 @@ fn extent_json(cluster: ClusterId, extent: &ExtentPlan) -> Value {
         "index": extent.index, "file_offset": extent.file_offset, "length": extent.length,
         "chunk": extent.chunk.chunk.0, "uuid": ChunkUuid::new(cluster, extent.chunk.chunk).to_string(),
         "version": extent.chunk.version.0, "crc32": format!("{:08x}", extent.chunk.crc),
-        "replicas": replicas,
+        "replicas": replicas, "group": extent.group.as_deref().map(cold::group_json),
     })
 }
 
@@ -125,10 +126,16 @@ fn stat_text(
                 extent.length.to_string(),
                 ChunkUuid::new(cluster, extent.chunk.chunk).to_string(),
                 extent.chunk.version.to_string(),
-                if places.is_empty() { "NONE LIVE".into() } else { places.join(" ") },
+                match &extent.group {
+                    _ if !places.is_empty() => places.join(" "),
+                    Some(group) if group.there >= group.code.data => "none, but its group".into(),
+                    _ => "NONE LIVE".into(),
+                },
+                extent.group.as_deref().map(cold::group_text).unwrap_or_default(),
             ]
         });
-        let header = ["  #", "OFFSET", "LENGTH", "CHUNK", "VERSION", "REPLICAS"];
+        let group = if extents.iter().any(|extent| extent.group.is_some()) { "GROUP" } else { "" };
+        let header = ["  #", "OFFSET", "LENGTH", "CHUNK", "VERSION", "REPLICAS", group];
         text.push('\n');
         text.push_str(&output::table(&header, rows.collect(), &[0, 1, 2]));
     }

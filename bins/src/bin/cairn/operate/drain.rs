@@ -11,7 +11,7 @@ use runtime_real::status::chunks;
 use serde_json::json;
 
 use crate::args::DrainArgs;
-use crate::operate::health;
+use crate::operate::{cold, health};
 use crate::output::Output;
 
 pub(crate) async fn drain(
@@ -20,7 +20,15 @@ pub(crate) async fn drain(
     args: DrainArgs,
     timeout: Option<Duration>,
 ) -> Result<()> {
-    let server = find(&cluster.status().await?, &args.server)?.server;
+    let status = cluster.status().await?;
+    let server = find(&status, &args.server)?.server;
+    if let Some(warning) = cold::without(&status, server).filter(|_| !args.cancel) {
+        if !args.force {
+            let text = format!("{warning}. Start another chunkserver first, or go on with --force");
+            return Err(Failure::new(Exit::Refused, text).into());
+        }
+        out.note(&warning)?;
+    }
     cluster.drain(server, !args.cancel).await?;
     let mut needed_for = None;
     let can_go = |status: &ClusterStatus| {

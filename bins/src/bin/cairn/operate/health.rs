@@ -7,14 +7,14 @@ use anyhow::Result;
 use bins::exit::{Exit, Failure};
 use bins::text::escaped;
 use cairn_core::chunkserver::chunk_path;
-use cairn_core::message::{ClusterStatus, Medium, Problem, ServerStatus, StorageClass};
+use cairn_core::message::{ClusterStatus, GroupProblem, Medium, Problem, ServerStatus, StorageClass};
 use runtime_real::client::{Backlog, Chore, Cleaned, ClientError, Cluster, MasterError, MasterRequest};
 use runtime_real::status::{Health, chunks, cluster_json, headline, health, server_state};
 pub(crate) use runtime_real::status::{away, usable};
 use serde_json::json;
 
 use crate::args::{CleanArgs, DfArgs, StatusArgs};
-use crate::operate::masters;
+use crate::operate::{cold, masters};
 use crate::output::{self, Output};
 
 /// Between two looks at a cluster that is waited for.
@@ -111,6 +111,7 @@ fn status_text(status: &ClusterStatus) -> String {
     if status.moves > 0 || status.bytes_to_move > 0 {
         text.push_str(&moves_text(status));
     }
+    text.push_str(&cold::lines(status));
     if status.lost_scratch > 0 {
         let lost = status.lost_scratch;
         text.push_str(&format!("\nscratch       {lost} chunks were in memory alone, and are gone with it"));
@@ -220,7 +221,9 @@ impl Space {
         let quarantine: u64 =
             live.flat_map(|server| &server.volumes).map(|volume| volume.quarantine_bytes).sum();
         let needed = status.file_bytes + status.trash_bytes + status.upload_bytes + status.snapshot_bytes;
-        let known = needed + status.dead_bytes + quarantine;
+        let cold = status.cold.clone().unwrap_or_default();
+        let known = (needed + status.dead_bytes + quarantine + cold.parity_bytes + cold.dead_bytes)
+            .saturating_sub(cold.saved_bytes);
         // While chunks are copied or collected the master's figures run ahead of the disks.
         let taken = known.saturating_sub(status.shared_bytes).min(total.saturating_sub(free));
         Space { total, free, quarantine, taken, others: total.saturating_sub(free).saturating_sub(taken) }
@@ -240,6 +243,7 @@ pub(crate) async fn df(cluster: &Cluster, out: Output, args: DfArgs) -> Result<(
     let until = until.map_or_else(String::new, |until| {
         format!("until {}; `cairn trash empty` gives it back now", output::time(until))
     });
+    let cold = status.cold.clone().unwrap_or_default();
     let rows = [
         ("files", status.file_bytes, String::new()),
         ("trash", status.trash_bytes, until),
@@ -247,12 +251,15 @@ pub(crate) async fn df(cluster: &Cluster, out: Output, args: DfArgs) -> Result<(
         ("shared", status.shared_bytes, "of these on disks once: copies share their data".to_owned()),
         ("dead", status.dead_bytes, "in chunks that files share; `cairn clean` gives it back".to_owned()),
         ("snapshots", status.snapshot_bytes, most_freed(cluster, &status).await?),
+        ("saved", cold.saved_bytes, "of these on no disk: coded chunks have one replica".to_owned()),
+        ("parity", cold.parity_bytes, format!("for {} of coded chunks", size(cold.coded_bytes))),
+        ("dead members", cold.dead_bytes, "deleted, and kept until their groups are replaced".to_owned()),
         ("quarantine", quarantine, "dropped replicas, kept for a while".to_owned()),
         ("others", others, "other programs, and what chunkservers keep free".to_owned()),
     ];
-    let rows = rows
-        .into_iter()
-        .filter(|(what, bytes, _)| !matches!(*what, "shared" | "dead" | "snapshots") || *bytes > 0);
+    let rows = rows.into_iter().filter(|(what, bytes, _)| {
+        matches!(*what, "files" | "trash" | "uploads" | "quarantine" | "others") || *bytes > 0
+    });
     let rows = rows.map(|(what, bytes, about)| vec![what.to_owned(), size(bytes), about]).collect();
     let media = space_by_medium(&status);
     let mut text = format!(
@@ -281,7 +288,8 @@ pub(crate) async fn df(cluster: &Cluster, out: Output, args: DfArgs) -> Result<(
             "trash_bytes": status.trash_bytes, "trash_until_ms": status.trash_until.map(|at| at.0),
             "upload_bytes": status.upload_bytes, "shared_bytes": status.shared_bytes,
             "quarantine_bytes": quarantine, "other_bytes": others, "dead_bytes": status.dead_bytes, "media": media,
-            "snapshot_bytes": status.snapshot_bytes,
+            "snapshot_bytes": status.snapshot_bytes, "coded_bytes": cold.coded_bytes, "saved_bytes": cold.saved_bytes,
+            "parity_bytes": cold.parity_bytes, "dead_member_bytes": cold.dead_bytes,
         }),
     )
 }
@@ -415,6 +423,8 @@ pub(crate) async fn fsck(cluster: &Cluster, out: Output) -> Result<()> {
                     missing += 1;
                     "missing"
                 }
+                _ if finding.in_group == Some(GroupProblem::Lost) => "group-hurt",
+                _ if finding.in_group == Some(GroupProblem::SharedServer) => "shared-server",
                 Problem::UnderReplicated if finding.lacks_racks > 0 => "few-racks",
                 Problem::UnderReplicated => "under-replicated",
                 Problem::OverReplicated => "over-replicated",

@@ -1,5 +1,6 @@
 //! Commands for operators.
 
+pub(crate) mod cold;
 pub(crate) mod doctor;
 pub(crate) mod drain;
 pub(crate) mod health;

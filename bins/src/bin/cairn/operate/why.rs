@@ -9,6 +9,7 @@ use runtime_real::client::{ChunkId, ChunkUser, ChunkUsers, Cluster, UserKind};
 use serde_json::json;
 
 use crate::names::show::extents;
+use crate::operate::cold;
 use crate::output::{self, Output};
 
 /// Chunks of one file that are explained.
@@ -26,6 +27,7 @@ pub(crate) async fn why(cluster: &Cluster, out: Output, what: &str, in_bytes: bo
         let value = json!({
             "chunk": chunk.0, "length": users.length, "replicas": users.replicas, "needed_bytes": users.needed,
             "users": users.users.iter().map(user).collect::<Vec<_>>(), "count": users.count,
+            "group": users.group.as_deref().map(cold::group_json),
         });
         out.result(&text(*chunk, &users, in_bytes), &value)?;
     }
@@ -50,18 +52,31 @@ async fn chunks(cluster: &Cluster, what: &str) -> Result<Vec<ChunkId>> {
 }
 
 fn text(chunk: ChunkId, users: &ChunkUsers, in_bytes: bool) -> String {
-    let ChunkUsers { length, replicas, needed, users, count, .. } = users;
+    let ChunkUsers { length, replicas, needed, users, count, group, .. } = users;
     let size = |bytes: u64| if in_bytes { bytes.to_string() } else { output::size(bytes) };
     if *length == 0 {
         return format!(
             "Nothing refers to {chunk}: what is left of it on disks is in quarantines, or about to go."
         );
     }
+    if let Some(group) = group.as_deref().filter(|_| *count == 0) {
+        let what = match group.place < group.code.data {
+            true => {
+                "that no file has any more; they stay for the other chunks of a group until that is replaced"
+            }
+            false => "of parity for a group of cold chunks",
+        };
+        return format!("{chunk}: {} {what} ({})", size(*length), cold::group_text(group));
+    }
+    let place = match (replicas, group) {
+        (1, Some(group)) => format!("on 1 server and in a group ({})", cold::group_text(group)),
+        _ => format!("on {replicas} servers each"),
+    };
     let rows = users.iter().map(|ChunkUser { kind, path, bytes }| {
         vec![reason(*kind).to_owned(), size(*bytes), escaped(path).into_owned()]
     });
     let mut text = format!(
-        "{chunk}: {} of {} are needed, on {replicas} servers each\n{}",
+        "{chunk}: {} of {} are needed, {place}\n{}",
         size(*needed),
         size(*length),
         output::table(&["BY", "BYTES", ""], rows.collect(), &[1])

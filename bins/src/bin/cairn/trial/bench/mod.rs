@@ -3,6 +3,7 @@
 
 mod appends;
 mod ceiling;
+mod cold;
 mod edits;
 mod log_ceiling;
 mod metadata;
@@ -52,6 +53,9 @@ pub(crate) async fn run(out: Output, args: BenchArgs) -> Result<()> {
         None => tempfile::Builder::new().prefix("cairn-bench-").tempdir()?,
     };
     let dir = temporary.path();
+    if let Some(BenchOf::Cold { size }) = args.of {
+        return cold::measure(out, dir, size.0).await;
+    }
     if let Some(BenchOf::Metadata { files, packed, snapshots, copies }) = args.of {
         let stock = metadata::Stock { files, packed, snapshots, copies };
         return metadata::measure(out, dir, stock).await;

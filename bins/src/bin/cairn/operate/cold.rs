@@ -1,0 +1,78 @@
+//! What commands say of cold data and its groups.
+
+use cairn_core::id::ServerId;
+use cairn_core::message::{ClusterStatus, GroupPlan, Medium, ServerStatus};
+use serde_json::{Value, json};
+
+use crate::output;
+
+/// What the class `cold` means in this cluster.
+pub(crate) fn about(status: &ClusterStatus) -> String {
+    let Some(cold) = &status.cold else { return "not known to this master".to_owned() };
+    let Some(code) = cold.code else {
+        return format!("not coded, so it is kept as `standard`: {}", cold.why_not);
+    };
+    let times = code.width() as f64 / f64::from(code.data);
+    format!(
+        "coded {code}: it takes {times:.1} times its length, and survives the loss of any {} chunkservers",
+        code.parity
+    )
+}
+
+/// `4+2, all 6 there`.
+pub(crate) fn group_text(GroupPlan { code, there, .. }: &GroupPlan) -> String {
+    match usize::from(*there) == code.width() {
+        true => format!("{code}, all {there} there"),
+        false => format!("{code}, {there} of {} there", code.width()),
+    }
+}
+
+pub(crate) fn group_json(GroupPlan { code, place, there, .. }: &GroupPlan) -> Value {
+    json!({ "code": code.to_string(), "members": code.width(), "there": there, "is_parity": *place >= code.data })
+}
+
+fn groups(count: u64) -> String {
+    if count == 1 { "1 group".to_owned() } else { format!("{count} groups") }
+}
+
+/// For `status`, each behind a line break; none while nothing is coded.
+pub(super) fn lines(status: &ClusterStatus) -> String {
+    let Some(cold) = status.cold.as_ref().filter(|cold| cold.groups + cold.making > 0) else {
+        return String::new();
+    };
+    let mut text = format!(
+        "\ncold          {} coded in {}, {} not whole, {} being made; {}",
+        output::size(cold.coded_bytes),
+        groups(cold.groups),
+        cold.hurt,
+        cold.making,
+        cold.code
+            .map_or_else(|| format!("no new ones: {}", cold.why_not), |code| format!("new ones are {code}")),
+    );
+    if cold.too_wide > 0 {
+        let groups = groups(cold.too_wide);
+        text.push_str(&format!(
+            "\n              the loss of a rack would break {groups}: the other racks need more chunkservers"
+        ));
+    }
+    text
+}
+
+/// What comes of emptying a chunkserver, if fewer are left then than a group has members.
+pub(super) fn without(status: &ClusterStatus, leaver: ServerId) -> Option<String> {
+    let has_disk =
+        |server: &ServerStatus| server.volumes.iter().any(|volume| volume.medium != Some(Medium::Ram));
+    let hosts = status.servers.iter().filter(|server| server.live && !server.draining && has_disk(server));
+    let (leaves, stay): (Vec<_>, Vec<_>) = hosts.partition(|server| server.server == leaver);
+    let cold = status.cold.as_ref().filter(|cold| stay.len() < cold.widest.into())?;
+    Some(format!(
+        "without {} there are {} chunkservers, and groups of cold data have up to {} members: their chunks get replicas again, which takes up to {} more, \
+         and {} are free there",
+        leaves.first()?.address,
+        stay.len(),
+        cold.widest,
+        // Parity goes only when the replicas are there.
+        output::size(cold.saved_bytes),
+        output::size(stay.iter().map(|server| server.free_bytes).fold(0, u64::saturating_add)),
+    ))
+}

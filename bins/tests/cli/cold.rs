@@ -1,0 +1,139 @@
+//! Cold data: one replica of each chunk, and parity.
+
+use serde_json::Value;
+
+use crate::cluster::{Daemons, Done, Target, command, eventually, noise};
+use crate::secure::{cairn, join_servers, line, secure};
+
+const MIB: usize = 1 << 20;
+
+/// MiB of chunks on the disks of these chunkservers, without what describes them.
+fn on_disks(cluster: &Daemons, servers: impl IntoIterator<Item = usize>) -> usize {
+    let list = |dir| std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    let volumes = servers.into_iter().map(|server| cluster.data(&format!("cs{}", server + 1)).join("chunks"));
+    let files = volumes.flat_map(list).flat_map(list).filter_map(|file| file.metadata().ok());
+    files.map(|file| file.len() as usize / MIB).sum()
+}
+
+fn chunks(cluster: &Daemons, path: &str) -> Vec<Value> {
+    cluster.cairn(&["stat", "--json", path]).json()[0]["chunks"].as_array().unwrap().clone()
+}
+
+fn holder(cluster: &Daemons, chunk: &Value) -> usize {
+    cluster.servers.iter().position(|server| chunk["replicas"][0]["address"] == server.address()).unwrap()
+}
+
+#[track_caller]
+fn says(text: &str, words: &str) {
+    assert!(text.contains(words), "no {words:?} in {text}");
+}
+
+#[test]
+fn cold_files_take_half_the_space_survive_two_servers_and_give_it_back() {
+    let mut cluster = Daemons::start(7);
+    let files = [("/d/kept", noise(1, 4 * MIB)), ("/d/gone", noise(2, 4 * MIB))];
+    cluster.cairn(&["mkdir", "/d"]).ok();
+    for (path, bytes) in &files {
+        cluster.cairn_with(&["put", "-", path], bytes).ok();
+    }
+    for (class, age, why) in
+        [("hot", "1d", "not with `hot`"), ("scratch", "0", "not with `scratch`"), ("cold", "30", "30d")]
+    {
+        says(&cluster.cairn(&["class", "set", class, "--cold-after", age, "/d"]).failed(2), why);
+    }
+    cluster.cairn(&["class", "set", "standard", "--cold-after", "30d", "--wait", "/d"]).ok();
+    assert_eq!(
+        cluster.cairn(&["class", "show", "/d"]).ok(),
+        "/d: cold after 30d, 3 replicas before, its own: 0 B of 8.0 MiB coded\n"
+    );
+
+    let set = cluster.cairn(&["class", "set", "cold", "--wait", "--timeout", "90", "/d"]);
+    says(&set.err, "coded 4+2: it takes 1.5 times its length");
+    set.ok();
+    says(&cluster.cairn(&["class", "show", "/d"]).ok(), "8.0 of 8.0 MiB coded");
+    eventually("half the space", || (on_disks(&cluster, 0..7) == 12).then_some(()));
+    says(&cluster.cairn(&["stat", "/d/kept"]).ok(), "4+2, all 6 there");
+    says(&cluster.cairn(&["status"]).ok(), "8.0 MiB coded in 2 groups, 0 not whole");
+    let df = cluster.cairn(&["df", "--json"]).json().remove(0);
+    let mib = ["file_bytes", "saved_bytes", "parity_bytes", "dead_member_bytes"]
+        .map(|key| df[key].as_u64().unwrap() >> 20);
+    assert_eq!(mib, [24, 16, 4, 0]);
+    says(&cluster.cairn(&["df", "--why", "/d/kept"]).ok(), "on 1 server and in a group (4+2");
+    let last = chunks(&cluster, "/d/gone")[3]["chunk"].as_u64().unwrap();
+    let is_parity = |id| cluster.cairn(&["df", "--why", &format!("chunk-{id}")]).ok().contains("of parity");
+    assert!((last + 1..last + 20).any(is_parity));
+
+    // Five are left for six members.
+    let lost = [0, 1].map(|chunk| holder(&cluster, &chunks(&cluster, "/d/kept")[chunk]));
+    lost.iter().for_each(|server| cluster.servers[*server].kill());
+    assert!(files.iter().all(|(path, bytes)| cluster.cairn(&["cat", path]).bytes() == *bytes));
+    let others = || (0..7).filter(|server| !lost.contains(server));
+    eventually("all is computed again", || (on_disks(&cluster, others()) >= 12).then_some(()));
+    eventually("members share a server", || {
+        String::from_utf8(cluster.cairn(&["fsck"]).out).ok()?.contains("shared-server").then_some(())
+    });
+    says(&cluster.cairn(&["status"]).ok(), "it takes 6 chunkservers, 5 are live");
+    lost.iter().for_each(|server| drop(cluster.servers[*server].start()));
+    eventually("all is as before", || {
+        (on_disks(&cluster, 0..7) == 12 && cluster.cairn(&["fsck"]).code == 0).then_some(())
+    });
+
+    cluster.cairn(&["rm", "/d/gone"]).ok();
+    cluster.cairn(&["trash", "empty"]).ok();
+    eventually("its space is back", || (on_disks(&cluster, 0..7) == 6).then_some(()));
+    cluster.cairn(&["class", "set", "standard", "--wait", "--timeout", "90", "/d"]).ok();
+    assert!(chunks(&cluster, "/d/kept").iter().all(|chunk| chunk["replicas"].as_array().unwrap().len() == 3));
+    eventually("parity goes", || {
+        (on_disks(&cluster, 0..7) == 12 && cluster.status()?["cold"]["groups"] == 0).then_some(())
+    });
+    assert!(cluster.cairn(&["cat", "/d/kept"]).bytes() == files[0].1);
+}
+
+#[test]
+fn members_read_cold_files_without_a_server_and_a_drain_says_what_it_takes() {
+    let mut cluster = Daemons::start_with(5, "dead_after_ms: 60000");
+    let said = secure(&cluster);
+    cluster.master_daemon.add_arguments(&["--closed"]);
+    cluster.master_daemon.kill();
+    cluster.master_daemon.start();
+    cluster.cairn(&["join", line(&said)]).ok();
+    join_servers(&mut cluster);
+    let ann = cluster.home().join("ann");
+    std::fs::create_dir(&ann).unwrap();
+    cairn(&ann, cluster.master(), &["join", line(&cluster.cairn(&["invite", "ann"]).ok())]).ok();
+    let bytes = noise(3, 2 * MIB);
+    cluster.cairn_with(&["put", "-", "/f"], &bytes).ok();
+    cluster.cairn(&["class", "set", "cold", "--wait", "--timeout", "90", "/f"]).ok();
+
+    // Long before a server is dead, root adds chunks up, and for others they are computed again.
+    let away = holder(&cluster, &chunks(&cluster, "/f")[1]);
+    cluster.servers[away].kill();
+    assert!(cluster.cairn(&["--timeout", "30", "cat", "/f"]).bytes() == bytes);
+    assert!(cairn(&ann, cluster.master(), &["--timeout", "30", "cat", "/f"]).bytes() == bytes);
+    cluster.servers[away].start();
+    eventually("it is back", || (cluster.status()?["health"] == "replicated").then_some(()));
+
+    let [first, second] = [0, 1].map(|server| cluster.servers[server].address());
+    cluster.cairn(&["drain", first]).ok();
+    says(&cluster.cairn(&["class", "list"]).ok(), "a code takes 5 chunkservers");
+    let refused = cluster.cairn(&["drain", second]).failed(3);
+    says(&refused, "there are 3 chunkservers, and groups of cold data have up to 4 members");
+    says(&refused, "up to 4.0 MiB more");
+    cluster.cairn(&["drain", second, "--force", "--wait", "--timeout", "90"]).ok();
+    cluster.servers[..2].iter_mut().for_each(|server| server.kill());
+    eventually("three replicas, and no parity", || (on_disks(&cluster, 2..5) == 6).then_some(()));
+    assert!(cluster.cairn(&["cat", "/f"]).bytes() == bytes);
+}
+
+#[test]
+fn coding_reading_and_a_repair_are_measured() {
+    let home = tempfile::tempdir().unwrap();
+    let mut bench = command(env!("CARGO_BIN_EXE_cairn"), home.path());
+    bench.env("TMPDIR", home.path()).args(["bench", "cold", "--json", "--size", "1MiB"]);
+    let told = Done::of(bench.output().unwrap()).json().remove(0);
+    let figures = told["figures"].as_array().unwrap();
+    assert!(
+        figures.len() >= 5 && figures.iter().all(|figure| figure["ratio"].as_f64() > Some(0.0)),
+        "{told}"
+    );
+}
