@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use bytes::Bytes;
 use cairn_core::id::{ChunkUuid, ClusterId};
-use cairn_core::message::ExtentPlan;
+use cairn_core::message::{ExtentPlan, GroupPlan};
 use runtime_real::client::Cluster;
 use workload::checker::{health, namespace};
 use workload::content::Content;
@@ -18,6 +18,7 @@ use workload::violation::Violations;
 
 use super::cluster::Processes;
 use super::damage::files_below;
+use super::groups;
 use super::people::users::User;
 
 /// How long a cluster may take to become whole: expiry of uploads, death, repair, and scrubbing of everything.
@@ -31,6 +32,9 @@ pub(super) struct Checked {
     pub(super) files: usize,
     pub(super) bytes: u64,
     pub(super) replicas: usize,
+    /// Groups whose parity was compared, and the bytes of files that had one replica because of them.
+    pub(super) groups: usize,
+    pub(super) coded_bytes: u64,
     /// Seconds until everything was whole.
     pub(super) after: f64,
 }
@@ -41,6 +45,8 @@ impl Checked {
         self.files += other.files;
         self.bytes += other.bytes;
         self.replicas += other.replicas;
+        self.groups += other.groups;
+        self.coded_bytes += other.coded_bytes;
         self.after = self.after.max(other.after);
     }
 }
@@ -100,11 +106,12 @@ pub(super) async fn on_disks<W: Written>(
     files: &[(String, W)],
     violations: &Violations,
 ) -> Checked {
-    let (client, volumes) = (cluster.client(), cluster.volumes());
+    // In a closed cluster nobody else is told the members of groups.
+    let (client, volumes) = (cluster.operator(), cluster.volumes());
     let bytes = files.iter().map(|(_, written)| written.length()).sum();
     let mut checked = Checked { files: files.len(), bytes, ..Checked::default() };
     match until(start, || replicas(&client, &volumes, files)).await {
-        Ok(replicas) => checked.replicas = replicas,
+        Ok(found) => checked.add(found),
         Err(text) => violations.add("replication", text),
     }
     checked.after = start.elapsed().as_secs_f64();
@@ -112,7 +119,7 @@ pub(super) async fn on_disks<W: Written>(
 }
 
 /// Repeats `check` until it succeeds or the time since `start` is over.
-async fn until<T, F: Future<Output = Result<T, String>>>(
+pub(super) async fn until<T, F: Future<Output = Result<T, String>>>(
     start: Instant,
     check: impl Fn() -> F,
 ) -> Result<T, String> {
@@ -139,25 +146,36 @@ async fn healthy(client: &Cluster, servers: usize) -> Result<(), String> {
     Ok(())
 }
 
-/// Reads every replica of `files` from the disks; says how many there are.
+/// Reads every replica of `files` from the disks, and the other members of their groups; says how many there are.
 async fn replicas<W: Written>(
     client: &Cluster,
     volumes: &[(String, PathBuf)],
     files: &[(String, W)],
-) -> Result<usize, String> {
+) -> Result<Checked, String> {
     let cluster = health::status(client).await?.cluster;
-    let mut found = 0;
+    let (mut found, mut groups) = (Checked::default(), BTreeSet::new());
     for (path, written) in files {
         let status = client.stat(path).await.map_err(|error| format!("{path}: {error}"))?;
         let goal = usize::from(status.replication).min(volumes.len());
         let extents = crate::names::show::extents(client, path, written.length());
         for extent in extents.await.map_err(|error| format!("{path}: {error:#}"))? {
-            let compare = || compare(cluster, volumes, written, &extent, goal);
+            // A member that needs its group no more has all of its replicas.
+            let is_coded = extent.group.is_some() && extent.replicas.len() == 1;
+            let compare = || {
+                // No two groups have the same parity, which comes last.
+                let is_new =
+                    |group: &&GroupPlan| groups.insert(group.members.last().map(|parity| parity.chunk.chunk));
+                if let Some(group) = extent.group.as_deref().filter(is_new) {
+                    groups::compare(cluster, volumes, group)?;
+                }
+                compare(cluster, volumes, written, &extent, if is_coded { 1 } else { goal })
+            };
             let good = tokio::task::block_in_place(compare);
-            found += good.map_err(|text| format!("{path}, {}: {text}", extent.chunk.chunk))?;
+            found.replicas += good.map_err(|text| format!("{path}, {}: {text}", extent.chunk.chunk))?;
+            found.coded_bytes += if is_coded { extent.length } else { 0 };
         }
     }
-    Ok(found)
+    Ok(Checked { groups: groups.len(), ..found })
 }
 
 /// Compares all replicas of a chunk, which must be on the very servers that the master names.

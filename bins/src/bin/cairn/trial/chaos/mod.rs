@@ -9,6 +9,7 @@ mod cluster;
 mod copies;
 mod damage;
 mod enclosure;
+mod groups;
 mod histories;
 mod log;
 mod network;
@@ -40,6 +41,7 @@ use self::enclosure::Enclosure;
 pub(crate) use self::enclosure::{NetworkArg, Told};
 use self::log::Log;
 use self::party::Party;
+use self::people::archive::Archive;
 use self::people::editors::{Desk, EDITORS, Editors};
 use self::people::hoard::Hoard;
 use self::people::meeting::{Meeting, Record};
@@ -184,6 +186,7 @@ async fn story(
         habits: people::users::habits(args.seed, args.chunkservers, restores),
         striker: Striker::new(args.seed, small.as_deref(), &disks, copies),
         hoard: if args.fill_up { Some(Hoard::new(cluster.entry(), args.seed).await?) } else { None },
+        archive: None,
         users: Vec::new(),
         logs: Vec::new(),
         desks: Vec::new(),
@@ -253,6 +256,8 @@ struct Storm<'a> {
     striker: Striker,
     /// With `--fill-up`, who is there in place of all others.
     hoard: Option<Hoard>,
+    /// Who has cold files, where the cluster has a code.
+    archive: Option<Archive>,
     users: Vec<User>,
     /// What was appended to, by rounds; kept for as long as the users of its round.
     logs: Vec<Logs>,
@@ -271,6 +276,9 @@ struct Storm<'a> {
 impl Storm<'_> {
     /// Round after round until the time is over, then everybody down at once.
     async fn rage(&mut self, cluster: &mut Processes) -> Result<()> {
+        if self.hoard.is_none() {
+            self.archive = Archive::new(cluster, self.args.seed).await?;
+        }
         let end = self.log.seconds() + self.args.minutes * 60.0;
         while self.log.seconds() < end && !self.violations.any() {
             match self.hoard.take() {
@@ -306,6 +314,8 @@ impl Storm<'_> {
         let meeting = Meeting::start(&cluster.entry(), seed, round, &self.habits, &self.violations).await;
         let writers = Writers::start(&cluster.entry(), seed, round, &self.habits, &self.violations);
         let editors = Editors::start(&cluster.entry(), seed, round, &self.habits, &self.violations).await;
+        let (end, violations) = (Instant::now() + self.stage.length, self.violations.clone());
+        let archiving = self.archive.take().map(|archive| tokio::spawn(archive.in_a_storm(end, violations)));
         self.report.rounds += 1;
         let clients = [crowd.killers(), writers.killers(), editors.killers()].concat();
         let struck = self.striker.storm(cluster, &strikes, self.stage.length, &clients, self.log).await;
@@ -322,6 +332,9 @@ impl Storm<'_> {
         let (desk, edits) = editors.stop(&self.violations).await;
         self.desks.push(desk);
         self.report.edits.add(edits);
+        if let Some(archiving) = archiving {
+            self.archive = Some(archiving.await?);
+        }
         if let Some(hosts) = hosts {
             self.worked = Some(hosts.stop().await);
         }
@@ -361,6 +374,9 @@ impl Storm<'_> {
         }
         if let Some(hoard) = &self.hoard {
             checked.add(hoard.check(cluster, start, &self.violations).await);
+        }
+        if let Some(archive) = self.archive.as_mut().filter(|_| !self.violations.any()) {
+            checked.add(archive.check(cluster, start, &self.violations).await);
         }
         self.report.checked.add(checked);
         if let Some(met) = self.met.take() {
@@ -408,6 +424,9 @@ impl Storm<'_> {
             if let Some(hoard) = self.hoard.take() {
                 hoard.delete(&self.violations).await;
             }
+            if let Some(archive) = &mut self.archive {
+                archive.delete(&cluster.client(), &self.violations).await;
+            }
             check::delete_parts(&cluster.client(), &self.violations).await;
             check::empty(cluster, undelete, self.striker.keepers(), &self.violations).await;
         }
@@ -417,6 +436,7 @@ impl Storm<'_> {
             self.violations.add("shutdown", text);
         }
         [self.report.failovers, self.report.vanished] = self.striker.failovers().await;
+        self.report.cold = self.archive.as_ref().map(|archive| archive.figures);
         self.report.violations = self.violations.take();
         for violation in &self.report.violations {
             self.log.note(&format!("VIOLATION {violation}"))?;

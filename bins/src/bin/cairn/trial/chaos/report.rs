@@ -7,6 +7,7 @@ use workload::violation::Violation;
 
 use super::check::Checked;
 use super::log::Log;
+use super::people::archive::Cold;
 use super::people::editors::Edits;
 use super::people::users::Figures;
 use super::people::writers::Records;
@@ -24,6 +25,7 @@ pub(super) struct Report {
     pub(super) figures: Figures,
     pub(super) records: Records,
     pub(super) edits: Edits,
+    pub(super) cold: Option<Cold>,
     /// Sums over all checks, and the longest time until everything was whole.
     pub(super) checked: Checked,
     /// Calls on shared names whose answers were put in order.
@@ -69,6 +71,15 @@ impl Report {
             self.edits.doubtful,
             self.edits.checked,
         );
+        if self.checked.groups > 0 {
+            let (coded, groups) = (output::size(self.checked.coded_bytes), self.checked.groups);
+            text.push_str(&format!(
+                "\n  cold files: {coded} found coded afterwards, and the parity of {groups} groups compared"
+            ));
+        }
+        if let Some(Cold { read_around, derived }) = self.cold {
+            text.push_str(&format!("\n  {read_around} cold files read with a member away; at least {derived} lost members computed again"));
+        }
         for (gaps, what) in [
             (&self.failovers, "deaths of the master that led"),
             (&self.vanished, "times its machine vanished"),
@@ -117,6 +128,8 @@ impl Report {
             "checked_replicas": self.checked.replicas, "whole_after_seconds": self.checked.after,
             "appended": acknowledged, "append_unknown": doubtful, "followed_bytes": followed_bytes, "checked_records": found,
             "edited": self.edits.synced, "edit_unknown": self.edits.doubtful, "checked_edited": self.edits.checked,
+            "checked_groups": self.checked.groups, "checked_coded_bytes": self.checked.coded_bytes,
+            "read_around": self.cold.map(|cold| cold.read_around), "derived": self.cold.map(|cold| cold.derived),
             "failover_ms": milliseconds(&self.failovers), "vanished_ms": milliseconds(&self.vanished),
             "violations": violations, "clean": self.is_clean(),
         })

@@ -49,6 +49,9 @@ impl Hoard {
     pub(in crate::trial::chaos) async fn new(entry: Entry, seed: u64) -> Result<Hoard, ClientError> {
         let client = client_within(&entry, GIVES_UP_MS);
         client.create_dir_all(HOME).await?;
+        if client.status().await?.cold.is_some_and(|cold| cold.code.is_some()) {
+            client.set_cold_after(HOME, Duration::ZERO, 0).await?;
+        }
         let (rng, unwanted) = (Rng::stream(seed, "hoard"), Default::default());
         Ok(Hoard { client, rng, names: 0, files: Vec::new(), snapshots: Vec::new(), unwanted })
     }
@@ -227,18 +230,27 @@ impl Hoard {
     }
 
     async fn throw_away(&mut self) -> Result<(), ClientError> {
-        let or_gone = |done: Result<(), ClientError>| match done {
-            Err(ClientError::Master(MasterError::NotFound(_))) => Ok(()),
-            done => done,
-        };
-        while let Some(name) = self.unwanted.1.last() {
-            or_gone(self.client.delete_snapshot(HOME, name).await)?;
-            self.unwanted.1.pop();
-        }
-        while let Some(path) = self.unwanted.0.last() {
-            or_gone(self.client.remove_file(path).await)?;
-            self.unwanted.0.pop();
-        }
-        Ok(())
+        throw_away(&self.client, HOME, &mut self.unwanted).await
     }
+}
+
+/// Deletes snapshots of `home`, then files, whether they are there or not. What can't be deleted now stays in its list.
+pub(super) async fn throw_away(
+    client: &Cluster,
+    home: &str,
+    (files, snapshots): &mut (Vec<String>, Vec<String>),
+) -> Result<(), ClientError> {
+    let or_gone = |done: Result<(), ClientError>| match done {
+        Err(ClientError::Master(MasterError::NotFound(_))) => Ok(()),
+        done => done,
+    };
+    while let Some(name) = snapshots.last() {
+        or_gone(client.delete_snapshot(home, name).await)?;
+        snapshots.pop();
+    }
+    while let Some(path) = files.last() {
+        or_gone(client.remove_file(path).await)?;
+        files.pop();
+    }
+    Ok(())
 }

@@ -1,5 +1,6 @@
 //! Who works on the cluster during a storm, and remembers what they were told.
 
+pub(super) mod archive;
 pub(super) mod editors;
 pub(super) mod hoard;
 pub(super) mod meeting;

@@ -1,0 +1,87 @@
+//! What must hold of a group of cold chunks on the disks. Parity is computed here in another way than the daemons do, so that a fault of theirs shows.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use cairn_core::chunkserver::chunk_path;
+use cairn_core::id::ClusterId;
+use cairn_core::message::{GroupMember, GroupPlan, ReplicaPlace, SealedChunk};
+
+/// Reads every member from the disks: each is what the master knows, has a server of its own, and the parity is that of the data.
+pub(super) fn compare(
+    cluster: ClusterId,
+    volumes: &[(String, PathBuf)],
+    group: &GroupPlan,
+) -> Result<(), String> {
+    let GroupPlan { code, members, .. } = group;
+    if members.len() != code.width() {
+        return Err(format!("the master names {} members of a group of {code}", members.len()));
+    }
+    if !can_spread(members, code.parity.into(), &mut Vec::new()) {
+        return Err(format!("members share a server, or too many of them a rack: {members:?}"));
+    }
+    let bytes = members.iter().map(|member| read(cluster, volumes, member)).collect::<Result<Vec<_>, _>>()?;
+    let (data, parity) = bytes.split_at(code.data.into());
+    let sealed: Vec<SealedChunk> = members.iter().map(|member| member.chunk).collect();
+    let (sealed, names) = sealed.split_at(data.len());
+    for (number, bytes) in parity.iter().enumerate() {
+        if *bytes != [parity_of(data, number), code.trailer(names[0].chunk, number as u8, sealed)].concat() {
+            return Err(format!("{} is not parity number {number} of its group", names[number].chunk));
+        }
+    }
+    Ok(())
+}
+
+/// A member, which must be on the very servers that the master names.
+fn read(cluster: ClusterId, volumes: &[(String, PathBuf)], member: &GroupMember) -> Result<Vec<u8>, String> {
+    let SealedChunk { chunk, length, crc, .. } = member.chunk;
+    let (mut holders, mut found) = (BTreeSet::new(), Vec::new());
+    for (address, volume) in volumes {
+        let Ok(bytes) = std::fs::read(volume.join(chunk_path(cluster, chunk))) else { continue };
+        if (bytes.len() as u64, crc32fast::hash(&bytes)) != (length, crc) {
+            return Err(format!("the member {chunk} in {} is not what was sealed", volume.display()));
+        }
+        holders.insert(address.as_str());
+        found = bytes;
+    }
+    let named: BTreeSet<&str> = member.replicas.iter().map(|replica| &*replica.address.0).collect();
+    match holders == named {
+        true => Ok(found),
+        false => {
+            Err(format!("the master names {named:?} for the member {chunk}, disks of {holders:?} have it"))
+        }
+    }
+}
+
+/// Whether each of these has a replica on a server that is not `taken`, with at most `per_rack` in a rack.
+fn can_spread<'a>(members: &'a [GroupMember], per_rack: usize, taken: &mut Vec<&'a ReplicaPlace>) -> bool {
+    let Some((first, others)) = members.split_first() else { return true };
+    first.replicas.iter().any(|place| {
+        let near = taken.iter().filter(|other| other.rack == place.rack).count();
+        if near >= per_rack || taken.iter().any(|other| other.server == place.server) {
+            return false;
+        }
+        taken.push(place);
+        let can = can_spread(others, per_rack, taken);
+        taken.pop();
+        can
+    })
+}
+
+/// The sum of (2^number)^i · chunk i by Horner's rule, eight bytes at a time.
+fn parity_of(data: &[Vec<u8>], number: usize) -> Vec<u8> {
+    const LOWEST: u64 = 0x0101_0101_0101_0101;
+    let double = |word: u64| ((word << 1) & !LOWEST) ^ (((word >> 7) & LOWEST) * 0x1d);
+    let length = data.iter().map(Vec::len).max().unwrap_or(0);
+    let mut sum = vec![0_u64; length.div_ceil(8)];
+    for chunk in data.iter().rev() {
+        let mut padded = chunk.clone();
+        padded.resize(sum.len() * 8, 0);
+        for (sum, word) in sum.iter_mut().zip(padded.as_chunks().0) {
+            *sum = (0..number).fold(*sum, |sum, _| double(sum)) ^ u64::from_le_bytes(*word);
+        }
+    }
+    let mut bytes = sum.into_iter().map(u64::to_le_bytes).collect::<Vec<_>>().into_flattened();
+    bytes.truncate(length);
+    bytes
+}

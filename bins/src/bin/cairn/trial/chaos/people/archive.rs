@@ -1,0 +1,264 @@
+//! The user who has cold files: stores, reads, copies and deletes them, keeps a snapshot, and has some get their replicas back and be coded again.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use cairn_core::error::ClientError;
+use cairn_core::message::{ExtentPlan, Identity, StorageClass};
+use cairn_core::rng::Rng;
+use runtime_real::client::Cluster;
+use workload::content::Content;
+use workload::violation::Violations;
+
+use super::hoard::throw_away;
+use crate::names::show::extents;
+use crate::trial::chaos::check::{self, Checked};
+use crate::trial::chaos::cluster::{Processes, client_within};
+use crate::trial::closed::Entry;
+
+/// Of the promises that are checked here.
+const NAME: &str = "cold";
+const HOME: &str = "/archive";
+/// Directories that are always cold, and by turns.
+const COLD: &str = "/archive/cold";
+const FICKLE: &str = "/archive/fickle";
+const CHUNK_BYTES: u64 = 256 * 1024;
+/// Shorter files would share their chunks.
+const LEAST_BYTES: u64 = 1 << 20;
+/// So many files are there before the first fault, and at the most.
+const FIRST_FILES: usize = 6;
+const MOST_FILES: usize = 16;
+/// An operation waits so long for progress.
+const GIVES_UP_MS: u64 = 4_000;
+/// Between two operations.
+const PAUSE: Duration = Duration::from_millis(150);
+
+type Files = Vec<(String, Content)>;
+
+/// What came of cold files.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::trial::chaos) struct Cold {
+    /// Reads that got the right bytes of a file though the server of one of its chunks was away.
+    pub(in crate::trial::chaos) read_around: u64,
+    /// Lost members that were computed again, as far as their master told before it died.
+    pub(in crate::trial::chaos) derived: u64,
+}
+
+/// All that this user has.
+pub(in crate::trial::chaos) struct Archive {
+    entry: Entry,
+    rng: Rng,
+    names: u32,
+    files: Files,
+    snapshot: Option<(String, Files)>,
+    /// Files and snapshots that are to go, or of which nobody knows whether they were made.
+    unwanted: (Vec<String>, Vec<String>),
+    /// What the master said last that it had derived.
+    derived: u64,
+    pub(in crate::trial::chaos) figures: Cold,
+}
+
+impl Archive {
+    /// With its first files, which are coded; `None` in a cluster that has no code.
+    pub(in crate::trial::chaos) async fn new(cluster: &Processes, seed: u64) -> Result<Option<Archive>> {
+        let client = cluster.client();
+        if client.status().await?.cold.is_none_or(|cold| cold.code.is_none()) {
+            return Ok(None);
+        }
+        client.create_dir_all(COLD).await?;
+        client.create_dir_all(FICKLE).await?;
+        client.set_cold_after(HOME, Duration::ZERO, 0).await?;
+        let mut archive = Archive {
+            entry: cluster.entry(),
+            rng: Rng::stream(seed, "archive"),
+            names: 0,
+            files: Vec::new(),
+            snapshot: None,
+            unwanted: Default::default(),
+            derived: 0,
+            figures: Cold::default(),
+        };
+        for _ in 0..FIRST_FILES {
+            archive.store(&client).await?;
+        }
+        check::until(Instant::now(), || archive.is_as_its_class_says(&client))
+            .await
+            .map_err(anyhow::Error::msg)?;
+        Ok(Some(archive))
+    }
+
+    /// Works until `end`, whatever fails.
+    pub(in crate::trial::chaos) async fn in_a_storm(
+        mut self,
+        end: Instant,
+        violations: Violations,
+    ) -> Archive {
+        // Its uploads that have failed end with it.
+        let client = client_within(&self.entry, GIVES_UP_MS);
+        // In a closed cluster nobody else may add chunks up.
+        let root = client.with_identity(Identity { user: "root".into(), groups: Vec::new() });
+        while Instant::now() < end {
+            // What fails is not counted on.
+            let _ = match self.rng.below(40) {
+                0 => self.turn_class(&client).await,
+                1 => self.keep_snapshot(&client).await,
+                2..4 if self.files.len() < MOST_FILES => self.copy(&client).await,
+                4..12 if self.files.len() < MOST_FILES => self.store(&client).await,
+                12..17 if self.files.len() > FIRST_FILES => self.delete_one(&client).await,
+                17..22 => self.read(&client, &violations).await,
+                _ => self.read(&root, &violations).await,
+            };
+            self.count_derived(&client).await;
+            tokio::time::sleep(PAUSE).await;
+        }
+        self
+    }
+
+    /// Waits until all is coded that can be, and compares every chunk and its group on the disks.
+    pub(in crate::trial::chaos) async fn check(
+        &mut self,
+        cluster: &Processes,
+        start: Instant,
+        violations: &Violations,
+    ) -> Checked {
+        let client = cluster.client();
+        if let Err(error) = self.throw_away(&client).await {
+            violations.add("progress", format!("cold files can't be deleted in peace: {error}"));
+        }
+        if let Err(text) = check::until(start, || self.is_as_its_class_says(&client)).await {
+            violations.add(NAME, text);
+        }
+        let kept = self.snapshot.iter().flat_map(|(_, files)| files);
+        let files: Files = self.files.iter().chain(kept).cloned().collect();
+        let checked = check::on_disks(cluster, start, &files, violations).await;
+        self.count_derived(&client).await;
+        checked
+    }
+
+    /// Leaves nothing.
+    pub(in crate::trial::chaos) async fn delete(&mut self, client: &Cluster, violations: &Violations) {
+        self.unwanted.1.extend(self.snapshot.take().map(|(name, _)| name));
+        if let Err(error) = self.throw_away(client).await.and(client.delete(HOME, true).await) {
+            violations.add("progress", format!("{HOME} can't be deleted in peace: {error}"));
+        }
+    }
+
+    async fn is_as_its_class_says(&self, client: &Cluster) -> Result<(), String> {
+        let look = async {
+            for directory in [COLD, FICKLE] {
+                let is_cold = client.class_of(directory).await?.keeping.class == StorageClass::Cold;
+                let mut after = None;
+                loop {
+                    let page = client.class_progress(directory, after).await?;
+                    anyhow::ensure!(
+                        page.pending == 0 && (is_cold || page.coded_bytes == 0),
+                        "{directory}: {page:?}"
+                    );
+                    after = page.next;
+                    if after.is_none() {
+                        break;
+                    }
+                }
+            }
+            let mut left = BTreeSet::new();
+            for (path, content) in self.files.iter().filter(|(path, _)| path.starts_with(COLD)) {
+                let all = extents(client, path, content.length.into()).await?;
+                let is_left =
+                    |extent: &&ExtentPlan| extent.length == CHUNK_BYTES && extent.replicas.len() > 1;
+                left.extend(all.iter().filter(is_left).map(|extent| extent.chunk.chunk));
+            }
+            let code = client.status().await?.cold.and_then(|cold| cold.code);
+            anyhow::ensure!(
+                code.is_some_and(|code| left.len() < code.data.into()),
+                "{left:?} are not coded, with the code {code:?}"
+            );
+            Ok(())
+        };
+        look.await.map_err(|error: anyhow::Error| format!("{error:#}"))
+    }
+
+    async fn count_derived(&mut self, client: &Cluster) {
+        let Some(cold) = client.status().await.ok().and_then(|status| status.cold) else { return };
+        // A new leader counts from 0.
+        self.figures.derived += cold.derived.checked_sub(self.derived).unwrap_or(cold.derived);
+        self.derived = cold.derived;
+    }
+
+    fn name(&mut self) -> u32 {
+        self.names += 1;
+        self.names
+    }
+
+    fn learn(&mut self, file: (String, Content), done: Result<(), ClientError>) -> Result<()> {
+        match done {
+            Ok(()) => self.files.push(file),
+            Err(_) => self.unwanted.0.push(file.0),
+        }
+        Ok(done?)
+    }
+
+    async fn store(&mut self, client: &Cluster) -> Result<()> {
+        let (number, length) = (self.name(), self.rng.between(LEAST_BYTES, 2 * LEAST_BYTES));
+        let path = format!("{}/{number}", if number % 3 == 0 { FICKLE } else { COLD });
+        let content = Content { number, length: length as u32 };
+        let done = async {
+            let mut writer = client.create(&path).chunk_bytes(CHUNK_BYTES).await?;
+            writer.write_bytes(content.bytes(0, length)).await?;
+            writer.close().await.map(drop)
+        };
+        let done = done.await;
+        self.learn((path, content), done)
+    }
+
+    /// Within its directory, so that what is always cold shares no chunk with what is not.
+    async fn copy(&mut self, client: &Cluster) -> Result<()> {
+        let Some((from, content)) = self.rng.pick(&self.files).cloned() else { return Ok(()) };
+        let path = format!("{}/{}", if from.starts_with(COLD) { COLD } else { FICKLE }, self.name());
+        let done = client.concat([from], &path, false, 0o644).await;
+        self.learn((path, content), done.map(drop))
+    }
+
+    async fn read(&mut self, client: &Cluster, violations: &Violations) -> Result<()> {
+        let Some((path, content)) = self.rng.pick(&self.files) else { return Ok(()) };
+        let is_away = |extent: &ExtentPlan| {
+            let own = extent.group.as_ref().and_then(|group| group.members.get(usize::from(group.place)));
+            own.is_some_and(|own| own.replicas.is_empty())
+        };
+        let lacks = extents(client, path, content.length.into()).await?.iter().any(is_away);
+        if client.read(path).await? == content.bytes(0, u64::MAX) {
+            self.figures.read_around += u64::from(lacks);
+        } else {
+            violations.add(NAME, format!("{path} was read with other bytes than were written"));
+        }
+        Ok(())
+    }
+
+    async fn turn_class(&mut self, client: &Cluster) -> Result<()> {
+        let is_cold = client.class_of(FICKLE).await?.keeping.class == StorageClass::Cold;
+        Ok(client.set_class(FICKLE, is_cold.then_some(StorageClass::Standard), 0).await?)
+    }
+
+    /// In place of the last one.
+    async fn keep_snapshot(&mut self, client: &Cluster) -> Result<()> {
+        self.unwanted.1.extend(self.snapshot.take().map(|(name, _)| name));
+        let name = format!("s{}", self.name());
+        let there = |path: &str| path.replace(HOME, &format!("{HOME}/.snapshot/{name}"));
+        let had = self.files.iter().map(|(path, content)| (there(path), *content)).collect();
+        match client.create_snapshot(HOME, &name).await {
+            Ok(()) => self.snapshot = Some((name, had)),
+            Err(_) => self.unwanted.1.push(name),
+        }
+        Ok(self.throw_away(client).await?)
+    }
+
+    async fn delete_one(&mut self, client: &Cluster) -> Result<()> {
+        let (path, _) = self.files.swap_remove(self.rng.below(self.files.len() as u64) as usize);
+        self.unwanted.0.push(path);
+        Ok(self.throw_away(client).await?)
+    }
+
+    async fn throw_away(&mut self, client: &Cluster) -> Result<(), ClientError> {
+        throw_away(client, HOME, &mut self.unwanted).await
+    }
+}
