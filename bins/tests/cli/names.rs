@@ -110,14 +110,15 @@ fn json_keys_are_the_documented_ones() {
     );
     let stat = dev.cairn(&["--json", "stat", "/dir/file"]).json();
     let chunk = &stat[0]["chunks"][0];
-    assert_eq!(keys(chunk), "chunk crc32 file_offset index length replicas uuid version");
+    assert_eq!(keys(chunk), "chunk crc32 file_offset group index length replicas uuid version");
     assert_eq!(keys(&chunk["replicas"][0]), "address medium rack server");
     assert_eq!(run(&["get", "/dir/file", target.to_str().unwrap()]), "length path target");
     assert_eq!(run(&["checksum", "/dir/file"]), "crc32 path verified");
     assert_eq!(run(&["du", "/dir"]), "bytes directories files path");
     assert_eq!(
         run(&["df"]),
-        "dead_bytes file_bytes free_bytes media other_bytes quarantine_bytes servers shared_bytes snapshot_bytes total_bytes trash_bytes \
+        "coded_bytes dead_bytes dead_member_bytes file_bytes free_bytes media other_bytes parity_bytes quarantine_bytes saved_bytes servers \
+         shared_bytes snapshot_bytes total_bytes trash_bytes \
          trash_until_ms upload_bytes"
     );
     assert_eq!(run(&["rm", "/dir/file"]), "path trash");
@@ -130,7 +131,7 @@ fn json_keys_are_the_documented_ones() {
     assert_eq!(run(&["trash", "empty"]), "bytes entries");
     assert_eq!(
         run(&["status"]),
-        "access backlog bytes_to_move chunks classes_pending cluster dead_after_ms directories few_racks files headline health log_bytes log_full log_index \
+        "access backlog bytes_to_move chunks classes_pending cluster cold dead_after_ms directories few_racks files headline health log_bytes log_full log_index \
          lost_scratch masters missing move_rate moves open_chunks outdated over_replicated repairs servers snapshot_bytes snapshot_trouble \
          snapshot_trouble_since_ms snapshots starting trash under_replicated uploads uptime_ms"
     );
@@ -142,7 +143,7 @@ fn json_keys_are_the_documented_ones() {
     );
     assert_eq!(
         run(&["stats"]),
-        "access at_ms backlog bytes_to_move chunks classes_pending cluster copied_bytes_per_second dead_after_ms directories few_racks file_bytes files \
+        "access at_ms backlog bytes_to_move chunks classes_pending cluster cold copied_bytes_per_second dead_after_ms directories few_racks file_bytes files \
          free_bytes headline health history log_bytes log_full log_index lost_scratch masters missing move_rate moves open_chunks outdated \
          over_replicated read_bytes_per_second repairs servers snapshot_bytes snapshot_trouble snapshot_trouble_since_ms snapshots starting total_bytes trash \
          trash_bytes under_replicated upload_bytes uploads uptime_ms written_bytes_per_second"

@@ -91,7 +91,10 @@ pub(super) async fn measure(out: Output, dir: &Path, size: u64) -> Result<()> {
     // That one is repaired by itself; the second loss is timed, in which nobody reads.
     victim.start().await?;
     let is_whole = |status: &ClusterStatus| {
-        status.under_replicated + status.missing + status.over_replicated + status.repairs == 0
+        let members: u64 =
+            status.servers.iter().filter(|server| server.live).map(|server| server.replicas).sum();
+        members == status.chunks
+            && status.under_replicated + status.missing + status.over_replicated + status.repairs == 0
     };
     until(&cluster, "its return", |status| usable(status) == usize::from(SERVERS) && is_whole(status))
         .await?;
