@@ -446,10 +446,9 @@ pub(crate) enum ClassArg {
 
 /// In milliseconds. Who writes a number alone may well mean days.
 fn age(text: &str) -> Result<u64, String> {
-    match text.trim().parse::<f64>() {
-        Ok(number) if number > 0.0 => Err(format!("give a unit, such as {text}d or {text}h")),
-        _ => runtime_real::config::milliseconds(text),
-    }
+    let has_unit = text.contains(char::is_alphabetic);
+    let age = runtime_real::config::milliseconds(text).ok().filter(|ms| has_unit || *ms == 0);
+    age.ok_or_else(|| "give a time with its unit, such as 12h or 30d".to_owned())
 }
 
 #[derive(Debug, Args)]
