@@ -73,6 +73,8 @@ struct Memory {
     struck: bool,
     /// Servers that joined later: their racks.
     joined: Vec<String>,
+    /// Clients that serve mounts.
+    hosts: Vec<String>,
     /// Records of the operation log that a master has removed, since it has a checkpoint of them.
     removed_log: Records,
     /// Masters without which an operator has had the cluster go on.
@@ -241,6 +243,12 @@ impl Cluster {
         self.world.start_client("follower", self.shape.client.clone(), identity, &self.masters())
     }
 
+    /// Starts a client for a mount. What strikes all nodes, or parts them, strikes it too.
+    pub(crate) fn start_host(&self, name: &str, identity: Identity) -> ClientHandle {
+        lock(&self.memory).hosts.push(name.to_owned());
+        self.world.start_client(name, self.shape.client.clone(), identity, &self.masters())
+    }
+
     /// Names of the chunkservers in a rack.
     pub fn servers_of_rack(&self, rack: &str) -> Vec<String> {
         let first = self.shape.servers.iter().map(|server| server.rack.clone());
@@ -257,7 +265,7 @@ impl Cluster {
 
     /// Names of all nodes: the masters, then chunkservers, then clients.
     pub fn node_names(&self) -> Vec<String> {
-        let clients = (0..self.shape.clients).map(client_name);
+        let clients = (0..self.shape.clients).map(client_name).chain(lock(&self.memory).hosts.clone());
         self.masters().into_iter().chain(self.server_names()).chain(clients).collect()
     }
 

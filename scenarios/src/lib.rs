@@ -10,6 +10,7 @@ pub mod defects;
 pub mod explain;
 pub mod explore;
 pub mod failovers;
+pub mod hosts;
 mod journaled;
 pub mod masters;
 mod memory;

@@ -29,7 +29,7 @@ use crate::workload::model::Model;
 use crate::workload::operation::{Operation, Outcome, Storage};
 use crate::workload::perform::perform;
 use crate::workload::shared;
-use crate::{census, masters, memory, nemesis};
+use crate::{census, hosts, masters, memory, nemesis};
 
 /// A blank cluster must serve within this time.
 const START_WITHIN: Span = Span::from_ms(30_000);
@@ -197,6 +197,7 @@ async fn story(world: World, plan: Plan, violations: Violations, watch: impl FnO
     let followers = logs::follow(&cluster, &plan, &ledger);
     let made = snapshots::follow(&cluster, &plan, &shared_names, &recorder);
     let programs = locks::follow(&cluster, &plan, &violations);
+    let hosts = hosts::follow(&cluster, &plan, &violations);
     nemesis::storm(&cluster, &plan.strikes, plan.chaos_ms).await;
     halts::check(&cluster, &violations);
     nemesis::heal(&cluster);
@@ -225,6 +226,8 @@ async fn story(world: World, plan: Plan, violations: Violations, watch: impl FnO
     // It only looks, and what it found is among the violations.
     let _ = watchdog.await;
     locks::check(&cluster, programs, &violations).await;
+    let mut hosts = hosts.await;
+    hosts::check(&mut hosts, &violations).await;
     logs::check_followers(&cluster, followers, &ledger, &violations).await;
     bounds::check_clients(&cluster, &violations);
     // Whoever walked away from a half-written file left its client running, which rightly keeps the upload alive.
@@ -276,6 +279,7 @@ async fn story(world: World, plan: Plan, violations: Violations, watch: impl FnO
         let restarted = cluster.world.now();
         halts::check(&cluster, &violations);
         settle(&cluster, &mut all_files, &violations).await;
+        hosts::check(&mut hosts, &violations).await;
         logs::check(&cluster, &ledger, &violations).await;
         if let Some(guarded) = guarded {
             permissions::check(&cluster.clients[0], &stranger, &guarded, &violations).await;

@@ -106,6 +106,11 @@ fn short() {
 }
 
 #[test]
+fn hosts() {
+    storm(Profile::Hosts, 2);
+}
+
+#[test]
 fn kept() {
     storm(Profile::Kept, 10);
 }

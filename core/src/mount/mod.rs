@@ -1,18 +1,24 @@
 //! What a mount remembers and decides, without the kernel that asks and the cluster that answers.
 
+mod asked;
 mod cached;
 mod held;
 mod links;
 mod listing;
+mod locks;
 mod nodes;
 mod numbered;
+mod sight;
 
+pub use asked::Naming;
 pub use cached::Cached;
 pub use held::Held;
 pub use links::{MAX_LINKS, target_of};
 pub use listing::{Listing, Step};
+pub use locks::{Locks, Owner};
 pub use nodes::{Known, Nodes, ROOT};
 pub use numbered::{numbered, split_numbered};
+pub use sight::Sight;
 
 use crate::time::UnixMs;
 

@@ -351,6 +351,8 @@ pub enum Fault {
     },
     /// A program locks files in turns with others: see [`crate::checker::locks`].
     Locks,
+    /// Programs work through mounts on several hosts: see [`crate::hosts`].
+    Hosts,
     /// An operator has a server emptied to take it away, and keeps it at the end.
     Drain {
         /// Which.
@@ -431,6 +433,7 @@ macro_rules! named {
             | Fault::SetClass { .. }
             | Fault::Snapshot
             | Fault::Locks
+            | Fault::Hosts
             | Fault::KeepSnapshots { .. }
             | Fault::WrongTime { .. }
             | Fault::AddServer { .. } => Vec::new(),
@@ -542,7 +545,7 @@ impl Fault {
             | Fault::CrashPoint { .. }
             | Fault::Outage { .. } => process::strike(self, cluster),
             // Whoever does it has their own time.
-            Fault::Snapshot | Fault::Locks => Undo::Nothing,
+            Fault::Snapshot | Fault::Locks | Fault::Hosts => Undo::Nothing,
             Fault::AddServer { .. }
             | Fault::SetClass { .. }
             | Fault::KeepSnapshots { .. }

@@ -4,6 +4,7 @@
 mod classes;
 mod desks;
 mod file;
+mod hosts;
 mod kept;
 mod locks;
 mod members;
@@ -122,7 +123,7 @@ impl Plan {
         let mut shape = Shape::draw(&mut Rng::stream(seed, "shape"));
         let mut rng = Rng::stream(seed, "masters");
         if matches!(profile, Profile::Masters | Profile::OldDisks)
-            || profile == Profile::Short && seed.is_multiple_of(3)
+            || matches!(profile, Profile::Short | Profile::Hosts) && seed.is_multiple_of(3)
         {
             shape.masters = masters(&mut rng);
         }
@@ -154,6 +155,9 @@ impl Plan {
         if profile == Profile::Short {
             chaos_ms = short::keep_few(&mut users, &mut Rng::stream(seed, "short")).min(CHAOS_MS);
         }
+        if profile == Profile::Hosts {
+            users.iter_mut().for_each(Vec::clear);
+        }
         let mut strikes = profile.strikes(&mut Rng::stream(seed, "faults"), &shape, chaos_ms);
         suit_old_disks(&strikes, &mut shape, &mut users);
         // Where nothing rots the scrubber has nothing to find: if it hardly comes round, others must find what is gone.
@@ -174,6 +178,7 @@ impl Plan {
             locks::draw(&mut Rng::stream(seed, "locks"), &mut strikes, chaos_ms);
         }
         desks::draw(seed, profile, &sessions, &strikes, &mut users);
+        hosts::draw(&mut Rng::stream(seed, "hosts"), profile, &mut strikes, chaos_ms);
         let mut plan = Plan { seed, profile, shape, users, strikes, chaos_ms };
         if profile == Profile::OldDisks {
             // What it leads to shows soon after it.

@@ -50,6 +50,8 @@ pub enum Profile {
     Tired,
     /// Two or three things of any kind, while users take a few steps.
     Short,
+    /// Programs on mounts are the only users, and some kinds of trouble come now and then.
+    Hosts,
     /// What once broke a promise, with changes.
     Kept,
     /// Everything, in a mixture of its own for each seed.
@@ -65,7 +67,7 @@ const JOINING_MAX: usize = 2;
 
 impl Profile {
     /// All kinds.
-    pub const EACH: [Profile; 14] = [
+    pub const EACH: [Profile; 15] = [
         Profile::Calm,
         Profile::Crashes,
         Profile::Power,
@@ -78,6 +80,7 @@ impl Profile {
         Profile::OldDisks,
         Profile::Tired,
         Profile::Short,
+        Profile::Hosts,
         Profile::Kept,
         Profile::All,
     ];
@@ -97,6 +100,7 @@ impl Profile {
             Profile::OldDisks => "old-disks",
             Profile::Tired => "tired",
             Profile::Short => "short",
+            Profile::Hosts => "hosts",
             Profile::Kept => "kept",
             Profile::All => "all",
         }
@@ -124,7 +128,11 @@ impl Profile {
             }
             return few(&kinds, rng, shape, victim.as_ref(), chaos_ms);
         }
-        let mean_ms = 400 + rng.below(2_000);
+        if self == Profile::Hosts && shape.masters > 1 {
+            kinds = masters::kinds(rng);
+        }
+        // Programs on mounts take turns, so all wait when one does.
+        let mean_ms = (400 + rng.below(2_000)) * if self == Profile::Hosts { 4 } else { 1 };
         let mut strikes = Vec::new();
         let mut at_ms = rng.below(2_000);
         while at_ms < chaos_ms && !kinds.is_empty() {
@@ -246,7 +254,7 @@ impl Profile {
             ],
             Profile::Masters => masters::kinds(rng),
             Profile::Short => (0..2 + rng.below(2)).filter_map(|_| rng.pick(&Kind::EACH).copied()).collect(),
-            Profile::All => {
+            Profile::All | Profile::Hosts => {
                 // Many kinds at once hide each other's traces; a few, again and again, reach what is deep.
                 let (some, of) = [(2, 3), (2, 3), (1, 4), (1, 12)][rng.below(4) as usize];
                 let mut kinds: Vec<Kind> = Kind::EACH.into_iter().filter(|_| rng.chance(some, of)).collect();

@@ -1,0 +1,260 @@
+//! Programs on several hosts work in one directory through mounts, and are told what one disk would tell them: an `open` sees all that was closed
+//! before (invariant 64).
+//!
+//! They take turns, so it is known what must come of each call, and keep files and directories open meanwhile. `mount` is the product's side of a
+//! host, `program` draws calls, `model` says what a disk would answer, and `judge` copes with what nobody has answered.
+
+mod judge;
+mod model;
+mod mount;
+mod pages;
+mod program;
+mod troubles;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cairn_core::error::{ClientError, MasterError};
+use cairn_core::message::{FileStatus, Identity, MasterReply, MasterRequest};
+use cairn_core::mount::ROOT;
+use cairn_core::rng::Rng;
+use cairn_core::time::{Span, Time};
+use runtime_sim::ClientHandle;
+
+use self::judge::Judge;
+use self::model::{Call, Heard, TOP, Tag};
+use self::mount::{Answer, Mount};
+use self::program::{Claim, Host, NAMES};
+use self::troubles::Lives;
+use crate::cluster::Cluster;
+use crate::nemesis::Fault;
+use crate::plan::Plan;
+use crate::violation::Violations;
+use crate::workload::perform::master;
+
+const NAME: &str = "hosts";
+const MOUNTED: &str = "/mounted";
+
+/// Calls of one run at the most.
+const CALLS: u64 = 250;
+
+/// Once all is healed, everything can be read within this time.
+const WITHIN: Span = Span::from_ms(35_000);
+
+/// The hosts of a run, and what their programs were told.
+pub struct Hosts {
+    cluster: Cluster,
+    rng: Rng,
+    root: FileStatus,
+    clients: Vec<ClientHandle>,
+    lives: Lives,
+    hosts: Vec<Host>,
+    judge: Judge,
+    /// What is deleted while it is open has to stay: no full disk ends that.
+    keeps: bool,
+    /// How many tags and handles were given out.
+    made: u16,
+    handles: u64,
+    numbers: BTreeMap<Tag, u64>,
+    /// Files that a change of unknown fate may reach at any time, and those of which only a part of one may be there.
+    unsettled: BTreeSet<Tag>,
+    torn: BTreeSet<Tag>,
+    claims: Vec<Claim>,
+}
+
+/// Starts the hosts of a plan. Ends when their programs have.
+pub fn follow(
+    cluster: &Cluster,
+    plan: &Plan,
+    violations: &Violations,
+) -> impl Future<Output = Option<Hosts>> + use<> {
+    let strike = plan.strikes.iter().find(|strike| strike.fault == Fault::Hosts);
+    let task = strike.map(|strike| {
+        let (cluster, violations, keeps) = (cluster.clone(), violations.clone(), plan.keeps_trash());
+        let (at, lasts) = (Span::from_ms(strike.at_ms), Span::from_ms(strike.for_ms));
+        let mut rng = Rng::stream(plan.seed, "programs of hosts");
+        let user = if rng.chance(1, 2) { "root" } else { "worker" };
+        let identity = Identity { user: user.into(), groups: vec![user.into()] };
+        let start = |host| cluster.start_host(&format!("host{host}"), identity.clone());
+        let clients: Vec<ClientHandle> = (0..2 + rng.below(2)).map(start).collect();
+        cluster.world.clone().spawn(async move {
+            cluster.world.sleep(at).await;
+            let until = cluster.world.now() + lasts;
+            let mut hosts = Hosts::begin(cluster, clients, rng, keeps, until).await?;
+            if let Err(text) = hosts.work(until).await {
+                violations.add(NAME, text);
+            }
+            Some(hosts)
+        })
+    });
+    async move { task?.await.ok()? }
+}
+
+/// Has a host that was started anew read everything.
+pub async fn check(hosts: &mut Option<Hosts>, violations: &Violations) {
+    if let Some(hosts) = hosts
+        && let Err(text) = hosts.read_all().await
+    {
+        violations.add(NAME, format!("in the end, {text}"));
+    }
+}
+
+/// What a program makes of an answer; `None` of an error that says nothing of the file.
+fn heard<T>(answer: &Answer<T>, good: impl FnOnce(&T) -> Heard) -> Option<Heard> {
+    use MasterError::{AlreadyExists, InvalidArgument, IsADirectory, NotADirectory, NotEmpty, NotFound};
+    match answer {
+        Ok(answer) => Some(good(answer)),
+        Err(ClientError::Master(
+            NotFound(_) | AlreadyExists(_) | NotEmpty(_) | IsADirectory(_) | NotADirectory(_)
+            | InvalidArgument(_),
+        )) => Some(Heard::Refused),
+        Err(_) => None,
+    }
+}
+
+impl Tag {
+    /// All have the owner's bits. The sticky bit makes for twice as many.
+    fn mode(self) -> u16 {
+        let (Tag::Directory(number) | Tag::File(number)) = self;
+        0o700 | number & 0o77 | (number & 0o100) << 3
+    }
+
+    fn of(status: &FileStatus) -> Tag {
+        let number = status.mode & 0o77 | (status.mode & 0o1000) >> 3;
+        if status.directory { Tag::Directory(number) } else { Tag::File(number) }
+    }
+}
+
+impl Hosts {
+    async fn begin(
+        cluster: Cluster,
+        clients: Vec<ClientHandle>,
+        rng: Rng,
+        keeps: bool,
+        until: Time,
+    ) -> Option<Hosts> {
+        let root = loop {
+            let (path, mode) = (MOUNTED.to_owned(), TOP.mode());
+            let _ =
+                master(&clients[0], MasterRequest::Mkdir { path: path.clone(), parents: true, mode }).await;
+            if let Ok(MasterReply::Status(root)) = master(&clients[0], MasterRequest::Stat { path }).await {
+                break root;
+            }
+            cluster.world.sleep(Span::from_ms(100)).await;
+            (cluster.world.now() < until).then_some(())?;
+        };
+        let mount =
+            |client: &ClientHandle| Host::new(Mount::new(cluster.world.clone(), client.clone(), &root));
+        let (hosts, lives) = (clients.iter().map(mount).collect(), Lives::watch(&cluster.world));
+        let (judge, made, handles, numbers, unsettled, torn, claims) = Default::default();
+        Some(Hosts {
+            cluster,
+            rng,
+            root,
+            clients,
+            lives,
+            hosts,
+            judge,
+            keeps,
+            made,
+            handles,
+            numbers,
+            unsettled,
+            torn,
+            claims,
+        })
+    }
+
+    /// One host after the other makes some calls in a row.
+    async fn work(&mut self, until: Time) -> Result<(), String> {
+        let world = self.cluster.world.clone();
+        let (pause_ms, mut calls) = (until.since(world.now()).as_ms() * 10 / CALLS, 0);
+        while world.now() < until && calls < CALLS && !self.judge.is_crowded() {
+            let host = self.rng.below(self.hosts.len() as u64) as usize;
+            for _ in 0..1 + self.rng.below(12) {
+                if !self.judge.is_crowded() && world.now() < until && self.is_there(host) {
+                    calls += 1;
+                    self.turn(host).await.map_err(|text| format!("on host{host}, {text}"))?;
+                }
+            }
+            self.trouble(host, until);
+            if self.rng.chance(1, 2) {
+                world.sleep(Span::from_ms(1 + self.rng.below(pause_ms + 1))).await;
+            }
+        }
+        Ok(())
+    }
+
+    fn learn(&mut self, host: usize, call: Call, heard: Option<Heard>) -> Result<(), String> {
+        self.cluster.world.note(format_args!("host{host}: {call:?} -> {heard:?}"));
+        if let Some(file) = call.file().filter(|_| call.is_change()) {
+            self.unsettled.extend(heard.is_none().then_some(file));
+            let others = self.hosts.iter_mut().enumerate().filter(|(other, _)| *other != host);
+            others.for_each(|(_, other)| other.changed_elsewhere(file));
+        }
+        if call.file().is_some_and(|file| self.torn.contains(&file)) {
+            return Ok(());
+        }
+        self.judge.learn(call, heard)
+    }
+
+    /// The tag of what was found. Its number is its own for good.
+    fn tag(&mut self, status: &FileStatus) -> Result<Tag, String> {
+        let (tag, number) = (Tag::of(status), status.node.0);
+        self.numbers.entry(tag).or_insert(number);
+        match self.numbers.iter().find(|(other, its)| (**other == tag) != (**its == number)) {
+            Some((other, its)) => Err(format!("{tag:?} has the number {number}, and {other:?} had {its}")),
+            None => Ok(tag),
+        }
+    }
+
+    async fn read_all(&mut self) -> Result<(), String> {
+        (0..self.hosts.len()).for_each(|host| self.reboot(host));
+        let world = self.cluster.world.clone();
+        let (until, mut due) = (world.now() + WITHIN, vec![(ROOT, TOP)]);
+        while let Some(directory) = due.pop() {
+            match self.read_directory(directory).await? {
+                Ok(below) => due.extend(below),
+                Err(error) if world.now() > until => {
+                    return Err(format!("{:?} can't be read: {error}", directory.1));
+                }
+                Err(_) => {
+                    due.push(directory);
+                    world.sleep(Span::from_ms(200)).await;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the files of a directory, and returns the directories in it.
+    async fn read_directory(&mut self, directory: (u64, Tag)) -> Result<Answer<Vec<(u64, Tag)>>, String> {
+        let entries = match self.list(0, directory).await? {
+            Ok(entries) => entries,
+            Err(error) => return Ok(Err(error)),
+        };
+        let mut below = Vec::new();
+        for entry in entries {
+            let name = NAMES.into_iter().find(|name| entry.path == *name).unwrap_or_default();
+            let status = match self.find(0, directory, name).await? {
+                Ok(status) => status,
+                Err(error) => return Ok(Err(error)),
+            };
+            let (number, tag) = (status.node.0, Tag::of(&status));
+            if status.directory {
+                below.push((number, tag));
+                continue;
+            }
+            let told = self.hosts[0].mount.open(&status);
+            self.learn(
+                0,
+                Call::Look(tag, Vec::new()),
+                Some(Heard::Attributes(told.length, Some(told.modified))),
+            )?;
+            match self.hosts[0].mount.read(number).await {
+                Ok(bytes) => self.learn(0, Call::Read(tag, Vec::new()), Some(Heard::Bytes(bytes)))?,
+                Err(error) => return Ok(Err(error)),
+            }
+        }
+        Ok(Ok(below))
+    }
+}

@@ -1,0 +1,194 @@
+//! One tree that all hosts share, as a disk would have it. It knows nothing of numbers, packs or caches.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cairn_core::time::UnixMs;
+
+/// What tells a file or directory from all others, whatever its name and number: no two are made with the same permission bits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Tag {
+    Directory(u16),
+    File(u16),
+}
+
+/// The directory that all hosts have mounted.
+pub(super) const TOP: Tag = Tag::Directory(0);
+
+/// A name in a directory.
+pub(super) type Place = (Tag, &'static str);
+
+/// Bytes at a place, or at the end, and when they were written.
+pub(super) type Write = (Option<u64>, Vec<u8>, UnixMs);
+
+/// A master whose clock is further off gives writes its own time.
+const SKEW_MS: u64 = 3_500_000;
+
+/// What a program does, as far as it concerns others.
+#[derive(Clone, Debug)]
+pub(super) enum Call {
+    Make(Place, Tag),
+    /// With whether it is a directory, and whether it has to stay for who has it open.
+    Unlink(Place, bool, bool),
+    /// With whether what is replaced has to stay.
+    Move(Place, Place, bool),
+    /// What was written is sent.
+    Store(Tag, Vec<Write>),
+    Resize(Tag, u64, UnixMs),
+    Touch(Tag, UnixMs),
+    Find(Place),
+    List(Tag),
+    /// These two with what the host has written and not sent.
+    Look(Tag, Vec<Write>),
+    Read(Tag, Vec<Write>),
+}
+
+/// What it is told.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum Heard {
+    Done,
+    Refused,
+    Found(Tag),
+    Names(Vec<(String, Tag)>),
+    /// A length, and a time if that is to be judged.
+    Attributes(u64, Option<UnixMs>),
+    Bytes(Vec<u8>),
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct File {
+    bytes: Vec<u8>,
+    written: Option<UnixMs>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Tree {
+    names: BTreeMap<Place, Tag>,
+    /// Also those without a name.
+    files: BTreeMap<Tag, File>,
+    /// Those of them that somebody needs.
+    kept: BTreeSet<Tag>,
+}
+
+impl Call {
+    pub(super) fn is_change(&self) -> bool {
+        !matches!(self, Call::Find(_) | Call::List(_) | Call::Look(..) | Call::Read(..))
+    }
+
+    /// The file that it names by itself.
+    pub(super) fn file(&self) -> Option<Tag> {
+        match self {
+            Call::Store(file, _)
+            | Call::Resize(file, ..)
+            | Call::Touch(file, _)
+            | Call::Look(file, _)
+            | Call::Read(file, _) => Some(*file),
+            _ => None,
+        }
+    }
+}
+
+impl File {
+    fn with(mut self, writes: &[Write]) -> File {
+        for (place, bytes, at) in writes {
+            let from = place.map_or(self.bytes.len(), |place| place as usize);
+            self.bytes.resize(self.bytes.len().max(from + bytes.len()), 0);
+            self.bytes[from..from + bytes.len()].copy_from_slice(bytes);
+            self.written = Some(*at);
+        }
+        self
+    }
+}
+
+impl Tree {
+    /// Carries a call out, if that can be its answer. Else says what it would be.
+    pub(super) fn hears(&mut self, call: &Call, heard: &Heard) -> Result<(), Heard> {
+        let may_be_gone = call.file().is_some_and(|file| !self.has(file) && !self.kept.contains(&file));
+        if may_be_gone && *heard == Heard::Refused {
+            return Ok(());
+        }
+        match (self.carry_out(call), heard) {
+            (Heard::Attributes(length, written), Heard::Attributes(told, at)) if length == *told => {
+                let off = written.zip(*at).map_or(0, |(written, at)| written.0.abs_diff(at.0));
+                if (1..SKEW_MS).contains(&off) { Err(Heard::Attributes(length, written)) } else { Ok(()) }
+            }
+            (right, _) if right == *heard => Ok(()),
+            (right, _) => Err(right),
+        }
+    }
+
+    pub(super) fn carry_out(&mut self, call: &Call) -> Heard {
+        self.try_to(call).unwrap_or(Heard::Refused)
+    }
+
+    fn try_to(&mut self, call: &Call) -> Option<Heard> {
+        match call {
+            Call::Make(place, tag) => {
+                (self.has(place.0) && !self.names.contains_key(place)).then_some(())?;
+                self.names.insert(*place, *tag);
+                self.files.insert(*tag, File::default());
+            }
+            Call::Unlink(place, directory, keeps) => {
+                let there = *self.names.get(place)?;
+                self.take(*place, matches!(there, Tag::Directory(_)) == *directory, *keeps)?;
+            }
+            Call::Move(from, to, keeps) => {
+                let moved = *self.names.get(from)?;
+                (self.has(to.0) && !self.way_up(to.0).any(|above| above == moved)).then_some(())?;
+                if let Some(there) = self.names.get(to).filter(|_| from != to) {
+                    let is_alike = matches!(moved, Tag::File(_)) == matches!(there, Tag::File(_));
+                    self.take(*to, is_alike, *keeps)?;
+                }
+                self.names.remove(from);
+                self.names.insert(*to, moved);
+            }
+            Call::Store(tag, writes) => {
+                let file = self.files.get_mut(tag)?;
+                *file = std::mem::take(file).with(writes);
+            }
+            Call::Resize(tag, length, at) => {
+                let file = self.files.get_mut(tag)?;
+                file.bytes.resize(*length as usize, 0);
+                file.written = Some(*at);
+            }
+            Call::Touch(tag, at) => self.files.get_mut(tag)?.written = Some(*at),
+            Call::Find(place) => return self.names.get(place).copied().map(Heard::Found),
+            Call::List(directory) => {
+                let names = self.inside(*directory).map(|(name, tag)| (name.to_owned(), tag));
+                return self.has(*directory).then(|| Heard::Names(names.collect()));
+            }
+            Call::Look(tag, held) => {
+                let file = self.files.get(tag)?.clone().with(held);
+                return Some(Heard::Attributes(file.bytes.len() as u64, file.written));
+            }
+            Call::Read(tag, held) => {
+                return Some(Heard::Bytes(self.files.get(tag)?.clone().with(held).bytes));
+            }
+        }
+        Some(Heard::Done)
+    }
+
+    /// Takes a name away, if it is of the right kind and nothing is below it.
+    fn take(&mut self, place: Place, is_right: bool, keeps: bool) -> Option<()> {
+        let there = *self.names.get(&place)?;
+        (is_right && self.inside(there).next().is_none()).then_some(())?;
+        self.names.remove(&place);
+        self.kept.extend(keeps.then_some(there));
+        Some(())
+    }
+
+    fn inside(&self, directory: Tag) -> impl Iterator<Item = (&'static str, Tag)> {
+        let all = self.names.range((directory, "")..);
+        all.take_while(move |(place, _)| place.0 == directory).map(|(place, tag)| (place.1, *tag))
+    }
+
+    /// It and the directories above it.
+    fn way_up(&self, tag: Tag) -> impl Iterator<Item = Tag> {
+        let above = |tag: &Tag| self.names.iter().find(|(_, there)| *there == tag).map(|(place, _)| place.0);
+        std::iter::successors(Some(tag), above)
+    }
+
+    /// Whether a name leads to it.
+    fn has(&self, tag: Tag) -> bool {
+        self.way_up(tag).last() == Some(TOP)
+    }
+}

@@ -1,0 +1,188 @@
+//! A host's mount: the calls of `runtime-real/mount` in their order, without threads and a kernel. What is remembered and decided is
+//! [`cairn_core::mount`] itself. This file has names and attributes.
+
+mod files;
+
+use std::collections::BTreeMap;
+
+use cairn_core::error::{ClientError, MasterError};
+use cairn_core::message::{FileKind, FileStatus, MasterReply, MasterRequest, StorageOptions};
+use cairn_core::mount::{Known, Listing, Locks, Naming, Nodes, Step};
+use cairn_core::time::UnixMs;
+use runtime_sim::{ClientHandle, World};
+
+use self::files::OpenFile;
+use super::pages::Pages;
+use crate::workload::perform::master;
+
+/// For so long stays what loses its name while it is open here, and what may be open elsewhere.
+const HERE_MS: u64 = 7 * 24 * 3_600_000;
+const ELSEWHERE_MS: u64 = 60_000;
+
+pub(super) type Answer<T> = Result<T, ClientError>;
+
+/// A name in a directory.
+pub(super) type Name = (u64, &'static str);
+
+pub(super) struct Mount {
+    world: World,
+    client: ClientHandle,
+    naming: Naming,
+    nodes: Nodes,
+    locks: Locks,
+    open: BTreeMap<u64, OpenFile>,
+    /// The kernel's.
+    pages: BTreeMap<u64, Pages>,
+}
+
+fn known(status: &FileStatus) -> Known {
+    Known::of(status, (0, 0))
+}
+
+fn unexpected<T>(what: impl std::fmt::Debug) -> T {
+    panic!("a mount was answered {what:?}")
+}
+
+impl Mount {
+    pub(super) fn new(world: World, client: ClientHandle, root: &FileStatus) -> Mount {
+        let (naming, nodes) =
+            (Naming { root: root.node, by_number: true }, Nodes::new(&root.path, known(root)));
+        let (locks, open, pages) = Default::default();
+        Mount { world, client, naming, nodes, locks, open, pages }
+    }
+
+    /// What this host's wall clock shows.
+    pub(super) fn wall(&self) -> UnixMs {
+        self.world.wall_clock(self.client.name()).at(self.world.clock(self.client.name()))
+    }
+
+    async fn status(&self, request: MasterRequest) -> Answer<FileStatus> {
+        match master(&self.client, request).await? {
+            MasterReply::Status(status) => Ok(status),
+            other => unexpected(other),
+        }
+    }
+
+    fn child(&self, (directory, name): Name) -> Answer<String> {
+        let path = self.naming.child(&self.nodes, directory, name);
+        path.ok_or_else(|| ClientError::Master(MasterError::NotFound(name.into())))
+    }
+
+    /// What the kernel is told of a file that was seen, when it has dropped what does not fit that.
+    fn tell(&mut self, number: u64, seen: Known, is_strict: bool) -> Known {
+        let known = self.with_written(number, seen);
+        let (pages, is_open) = (self.pages.entry(number).or_default(), self.nodes.handles(number) > 0);
+        if let Some(cached) = self.nodes.cached(number).filter(|_| is_open && !known.directory)
+            && let Some(from) = cached.outdated(known.version(), is_strict)
+        {
+            pages.drop_from(from);
+            cached.dropped(from, known.version());
+        }
+        pages.told(known.length);
+        known
+    }
+
+    /// Some time has passed for the kernel.
+    pub(super) fn catch_up(&mut self) {
+        self.pages.values_mut().for_each(Pages::catch_up);
+    }
+
+    /// The kernel needs its memory.
+    pub(super) fn forget(&mut self, number: u64) {
+        if self.nodes.handles(number) == 0 {
+            self.nodes.forget(number, u64::MAX);
+            self.pages.remove(&number);
+        }
+    }
+
+    fn found(&mut self, (directory, name): Name, status: FileStatus) -> FileStatus {
+        let seen = self.nodes.found(status.node.0, directory, name, known(&status));
+        self.tell(status.node.0, seen, false);
+        status
+    }
+
+    pub(super) async fn find(&mut self, name: Name) -> Answer<FileStatus> {
+        match self.status(MasterRequest::Stat { path: self.child(name)? }).await {
+            Ok(status) => Ok(self.found(name, status)),
+            Err(error) => {
+                if matches!(error, ClientError::Master(MasterError::NotFound(_))) {
+                    self.nodes.vanished(name.0, name.1);
+                }
+                Err(error)
+            }
+        }
+    }
+
+    pub(super) async fn make(&mut self, name: Name, mode: u16, is_directory: bool) -> Answer<FileStatus> {
+        let path = self.child(name)? + if is_directory { "/" } else { "" };
+        let (kind, target, options) = (FileKind::Regular, String::new(), StorageOptions::default());
+        let status = self.status(MasterRequest::MakeNode { path, mode, kind, target, options }).await?;
+        Ok(self.found(name, status))
+    }
+
+    /// Whether a name leads to something that is open here.
+    pub(super) fn is_open(&self, (directory, name): Name) -> bool {
+        self.nodes.at(directory, name).is_some_and(|number| self.open.contains_key(&number))
+    }
+
+    fn keep_ms(&self, name: Name) -> Option<u64> {
+        Some(if self.is_open(name) { HERE_MS } else { ELSEWHERE_MS })
+    }
+
+    pub(super) async fn unlink(&mut self, name: Name, directory: bool) -> Answer<()> {
+        let keep_ms = if directory { Some(0) } else { self.keep_ms(name) };
+        master(&self.client, MasterRequest::Unlink { path: self.child(name)?, directory, keep_ms }).await?;
+        self.nodes.unlinked(name.0, name.1);
+        Ok(())
+    }
+
+    pub(super) async fn rename(&mut self, old: Name, new: Name) -> Answer<()> {
+        let (from, to, keep_ms) = (self.child(old)?, self.child(new)?, self.keep_ms(new));
+        master(&self.client, MasterRequest::Move { from, to, replace: true, keep_ms }).await?;
+        if old != new {
+            self.nodes.moved(old, new);
+        }
+        Ok(())
+    }
+
+    /// Fetches all of a directory, in pages of so many names.
+    pub(super) async fn list(&mut self, number: u64, limit: u32) -> Answer<Vec<FileStatus>> {
+        let (mut listing, mut all) = (Listing::default(), Vec::new());
+        loop {
+            match listing.at(all.len() as u64) {
+                Step::End => return Ok(all),
+                Step::Entries(entries) => all.extend_from_slice(entries),
+                Step::Ask(after) => {
+                    let path = self.naming.directory(&self.nodes, number).unwrap_or_default();
+                    match master(&self.client, MasterRequest::List { path, after, limit }).await? {
+                        MasterReply::Entries { entries, more } => listing.take(entries, more),
+                        other => unexpected(other),
+                    }
+                }
+            }
+        }
+    }
+
+    /// The kernel is given an entry that was fetched some time ago. Returns what it hears of it.
+    pub(super) fn listed(&mut self, directory: u64, status: &FileStatus) -> Known {
+        let told = self.tell(status.node.0, known(status), false);
+        self.nodes.met(status.node.0, directory, &status.path, known(status));
+        told
+    }
+
+    /// `fstat`, or with `is_strict` what opening and locking do.
+    pub(super) async fn look(&mut self, number: u64, is_strict: bool) -> Answer<Known> {
+        let status = self.status(MasterRequest::StatFile { file: self.naming.file(number) }).await?;
+        let seen = self.nodes.seen(number, known(&status));
+        Ok(self.tell(number, seen, is_strict))
+    }
+
+    pub(super) async fn touch(&mut self, number: u64, at: UnixMs) -> Answer<()> {
+        let (file, modified) = (self.naming.file(number), Some(at));
+        let request = MasterRequest::SetAttributes { file, mode: None, owner: None, group: None, modified };
+        let status = self.status(request).await?;
+        let seen = self.nodes.seen(number, known(&status));
+        self.tell(number, seen, false);
+        Ok(())
+    }
+}

@@ -1,0 +1,239 @@
+//! A mount's open files and their locks.
+
+use std::cell::Cell;
+
+use cairn_core::client::{ClientRequest, ClientResponse, FileEdit};
+use cairn_core::error::{ClientError, MasterError};
+use cairn_core::id::FileId;
+use cairn_core::message::{FileStatus, Lock, LockKind, MasterReply, MasterRequest, StorageOptions};
+use cairn_core::mount::{Held, Known, Owner, Sight};
+use cairn_core::time::UnixMs;
+
+use super::{Answer, Mount, known, unexpected};
+use crate::workload::perform::master;
+
+/// What all handles of a file share.
+pub(super) struct OpenFile {
+    replicas: u8,
+    held: Held,
+    /// What is stored, and when it was written if that was here.
+    stored: ((FileId, u64), Option<UnixMs>),
+    /// When the last was written of what is held.
+    written: UnixMs,
+}
+
+impl Mount {
+    pub(super) fn with_written(&mut self, number: u64, seen: Known) -> Known {
+        let Some(file) = self.open.get_mut(&number) else { return self.nodes.newest(number, seen) };
+        let (stored, held, written) = (Cell::from_mut(&mut file.stored), &file.held, file.written);
+        self.nodes.with_written((number, seen), &[()], |(), told| {
+            if told > stored.get().0 {
+                stored.set((told, None));
+            }
+            let (stored, stamp) = stored.get();
+            Sight { stored, stamp, held: (!held.is_empty()).then(|| (written, held.end(stored.1))) }
+        })
+    }
+
+    fn file(&mut self, number: u64) -> &mut OpenFile {
+        self.open.get_mut(&number).expect("programs use only what they have opened")
+    }
+
+    /// Opens what was found or made just now. Returns what the kernel is told.
+    pub(in crate::hosts) fn open(&mut self, status: &FileStatus) -> Known {
+        let (number, stored) = (status.node.0, ((status.id, status.length), None));
+        let new =
+            OpenFile { replicas: status.replication, held: Held::default(), stored, written: UnixMs(0) };
+        self.open.entry(number).or_insert(new);
+        let seen = self.nodes.seen(number, known(status));
+        self.nodes.opened(number);
+        self.tell(number, seen, true)
+    }
+
+    /// What goes to the end passes the kernel's pages by.
+    pub(in crate::hosts) fn write(&mut self, number: u64, place: Option<u64>, bytes: &[u8], at: UnixMs) {
+        let file = self.file(number);
+        file.held.write(place, bytes);
+        file.written = at;
+        if let Some((offset, cached)) = place.zip(self.nodes.cached(number)) {
+            cached.written(offset..offset + bytes.len() as u64);
+            self.pages.entry(number).or_default().written(offset, bytes);
+        }
+    }
+
+    async fn change(&mut self, number: u64, mut edits: Vec<FileEdit>, modified: UnixMs) -> Answer<()> {
+        let (file, storage) = (FileId(number), (self.file(number).replicas, 0));
+        edits.splice(..0, self.locks.guard(file).map(|holder| FileEdit::Guard { holder }));
+        edits.push(FileEdit::Stamp { modified });
+        match self.client.call(ClientRequest::Edit { file, storage, edits }).await? {
+            ClientResponse::Edited { length, content, .. } => {
+                self.file(number).stored = ((content, length), Some(modified));
+                Ok(())
+            }
+            other => unexpected(other),
+        }
+    }
+
+    /// Asks what is stored, and tells the kernel nothing.
+    async fn refresh(&mut self, number: u64) -> Answer<(FileId, u64)> {
+        let status = self.status(MasterRequest::StatFile { file: FileId(number) }).await?;
+        let (stored, now) = (&mut self.file(number).stored, (status.id, status.length));
+        if stored.0 != now {
+            *stored = (now, None);
+        }
+        Ok(now)
+    }
+
+    /// Sends what is held, or gives it up. An error comes with whether a part of it may be there and the rest not.
+    pub(in crate::hosts) async fn send(&mut self, number: u64) -> Result<(), (ClientError, bool)> {
+        let mut is_again = false;
+        while self.file(number).held.due() > 0 {
+            let file = self.file(number);
+            let (edits, written) = (file.held.batch(file.stored.0.1), file.written);
+            let mut sent = self.change(number, edits, written).await;
+            match sent {
+                Ok(()) => drop(self.file(number).held.stored()),
+                // Somebody else has cut the file.
+                Err(ClientError::Master(MasterError::InvalidArgument(_))) if !is_again => {
+                    is_again = true;
+                    sent = self.refresh(number).await.map(drop);
+                }
+                Err(_) => {}
+            }
+            if let Err(error) = sent {
+                self.file(number).held = Held::default();
+                self.spoil(number);
+                return Err((error, is_again));
+            }
+        }
+        Ok(())
+    }
+
+    fn spoil(&mut self, number: u64) {
+        self.nodes.cached(number).into_iter().for_each(|cached| cached.spoil());
+    }
+
+    pub(in crate::hosts) async fn resize(&mut self, number: u64, length: u64, at: UnixMs) -> Answer<()> {
+        let (_, from) = self.refresh(number).await?;
+        let edit = if length <= from { FileEdit::Cut { length } } else { FileEdit::Grow { from, length } };
+        self.change(number, vec![edit], at).await?;
+        self.nodes.cached(number).into_iter().for_each(|cached| cached.resized(length));
+        let pages = self.pages.entry(number).or_default();
+        pages.drop_from(0);
+        pages.told(length);
+        Ok(())
+    }
+
+    /// All that a program reads of a file, up to the length that the kernel knows.
+    pub(in crate::hosts) async fn read(&mut self, number: u64) -> Answer<Vec<u8>> {
+        let (offset, length) = self.pages.entry(number).or_default().missing();
+        let mut bytes = Vec::new();
+        if length > 0 {
+            let (parts, reach) = self.file(number).held.within(offset, length);
+            bytes = match self.read_stored(number, offset, length as u32).await {
+                // Its content was changed meanwhile.
+                Err(ClientError::Master(_) | ClientError::Stale(_)) => {
+                    self.refresh(number).await?;
+                    self.read_stored(number, offset, length as u32).await?
+                }
+                read => read?,
+            };
+            bytes.resize(bytes.len().max(reach), 0);
+            for (at, part) in parts {
+                bytes[at..at + part.len()].copy_from_slice(&part);
+            }
+        }
+        Ok(self.pages.entry(number).or_default().fill(&bytes))
+    }
+
+    async fn read_stored(&mut self, number: u64, offset: u64, length: u32) -> Answer<Vec<u8>> {
+        let file = self.file(number).stored.0.0;
+        let handle = match self.client.call(ClientRequest::OpenFile { file }).await? {
+            ClientResponse::Opened { handle, .. } => handle,
+            other => unexpected(other),
+        };
+        let read = self.client.call(ClientRequest::Read { handle, offset, length }).await;
+        self.client.call(ClientRequest::Release { handle }).await?;
+        match read? {
+            ClientResponse::Data(parts) => Ok(parts.concat()),
+            other => unexpected(other),
+        }
+    }
+
+    /// Nobody has a handle any more. An error says that its locks may still be there.
+    pub(in crate::hosts) async fn release(&mut self, number: u64, handle: u64) -> Answer<()> {
+        let mut freed = Ok(());
+        for owner in self.locks.orphans(FileId(number), handle) {
+            freed = freed.and(self.set_lock(number, handle, owner.free()).await.map(drop));
+        }
+        if let Some(seen) = self.nodes.known(number) {
+            self.with_written(number, seen);
+        }
+        self.nodes.closed(number);
+        if self.nodes.handles(number) == 0 {
+            self.open.remove(&number);
+        }
+        freed
+    }
+
+    /// `flock`, or its end. Returns whether it was free.
+    pub(in crate::hosts) async fn flock(&mut self, number: u64, handle: u64, takes: bool) -> Answer<bool> {
+        let free = Owner { file: FileId(number), id: handle, whole: true }.free();
+        let kind = if takes { LockKind::Exclusive } else { LockKind::Free };
+        self.set_lock(number, handle, Lock { kind, ..free }).await
+    }
+
+    async fn set_lock(&mut self, number: u64, handle: u64, lock: Lock) -> Answer<bool> {
+        let (file, asked) = (FileId(number), self.world.clock(self.client.name()));
+        let holder = match self.locks.holder() {
+            Some(holder) => holder,
+            None => {
+                match master(&self.client, MasterRequest::BeginPack { options: StorageOptions::default() })
+                    .await?
+                {
+                    MasterReply::Pack(pack) => pack.file,
+                    other => unexpected(other),
+                }
+            }
+        };
+        if self.locks.holder().is_none() {
+            self.locks.heard(holder, asked);
+        }
+        let had_any = self.locks.asks(file, handle, &lock);
+        let was_free =
+            match master(&self.client, MasterRequest::SetLock { holder, file, lock: lock.clone() }).await {
+                Ok(_) => true,
+                Err(ClientError::Master(MasterError::Taken { .. })) => false,
+                Err(error) => return Err(error),
+            };
+        self.locks.answered(file, &lock, had_any, was_free);
+        Ok(was_free)
+    }
+
+    /// Tells the master that this mount lives. Returns the files whose locks have ended: what they hold is given up.
+    pub(in crate::hosts) async fn keep_locks(&mut self) -> Vec<u64> {
+        let Some((holder, (request, until))) = self.locks.holder().zip(self.locks.sign_of_life()) else {
+            return Vec::new();
+        };
+        let asked = self.world.clock(self.client.name());
+        match master(&self.client, request).await {
+            Ok(_) => self.locks.heard(holder, asked),
+            Err(ClientError::Master(MasterError::UploadGone(_))) => return self.end_locks(),
+            Err(_) if self.world.clock(self.client.name()) >= until => return self.end_locks(),
+            Err(_) => {}
+        }
+        Vec::new()
+    }
+
+    fn end_locks(&mut self) -> Vec<u64> {
+        let numbers: Vec<u64> = self.locks.end().into_iter().map(|file| file.0).collect();
+        numbers.iter().for_each(|number| self.give_up(*number));
+        numbers
+    }
+
+    /// What a file holds will never be sent.
+    fn give_up(&mut self, number: u64) {
+        self.open.entry(number).and_modify(|file| file.held = Held::default());
+        self.spoil(number);
+    }
+}

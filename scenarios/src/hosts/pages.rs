@@ -1,0 +1,53 @@
+//! What a kernel keeps of a file, at its worst: told of a greater length it takes that first, and drops its pages when the next read is over.
+
+/// Small, so that files of some hundred bytes have several.
+const PAGE: usize = 64;
+
+#[derive(Debug, Default)]
+pub(super) struct Pages {
+    /// The length that it was told.
+    pub(super) size: u64,
+    /// Whole pages from the beginning on. The last one is filled up with zeros.
+    bytes: Vec<u8>,
+    is_doomed: bool,
+}
+
+impl Pages {
+    pub(super) fn told(&mut self, size: u64) {
+        if size < self.size {
+            self.drop_from(0);
+        }
+        self.is_doomed |= size != self.size;
+        self.size = size;
+    }
+
+    /// Some time has passed.
+    pub(super) fn catch_up(&mut self) {
+        if std::mem::take(&mut self.is_doomed) {
+            self.drop_from(0);
+        }
+    }
+
+    pub(super) fn drop_from(&mut self, offset: u64) {
+        self.bytes.truncate(offset as usize / PAGE * PAGE);
+    }
+
+    pub(super) fn written(&mut self, offset: u64, bytes: &[u8]) {
+        self.bytes.iter_mut().skip(offset as usize).zip(bytes).for_each(|(kept, new)| *kept = *new);
+        self.size = self.size.max(offset + bytes.len() as u64);
+    }
+
+    /// From where on it has to ask for how many bytes, to have them all.
+    pub(super) fn missing(&self) -> (u64, usize) {
+        let end = (self.size as usize).next_multiple_of(PAGE);
+        (self.bytes.len() as u64, end.saturating_sub(self.bytes.len()))
+    }
+
+    /// Takes the answer, and returns what a program reads.
+    pub(super) fn fill(&mut self, bytes: &[u8]) -> Vec<u8> {
+        let end = self.bytes.len() + self.missing().1;
+        self.bytes.extend_from_slice(bytes);
+        self.bytes.resize(end, 0);
+        self.bytes[..self.size as usize].to_vec()
+    }
+}

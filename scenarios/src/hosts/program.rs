@@ -1,0 +1,381 @@
+//! What programs do, and what they may expect of it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cairn_core::error::{ClientError, MasterError};
+use cairn_core::message::FileStatus;
+use cairn_core::mount::ROOT;
+use cairn_core::time::{Time, UnixMs};
+
+use super::model::{Call, Heard, TOP, Tag, Write};
+use super::mount::{Answer, Mount};
+use super::{Hosts, heard};
+
+/// Few, so that hosts meet.
+pub(super) const NAMES: [&str; 3] = ["a", "b", "c"];
+
+/// Permission bits have no room for more.
+const MOST_TAGS: u16 = 127;
+
+/// A host has so many files open at the most, and so many directories.
+const MOST_OPEN: usize = 4;
+
+/// The number that a host has for something, and what it is.
+type Node = (u64, Tag);
+
+/// An open file.
+#[derive(Clone, Copy)]
+struct Handle {
+    id: u64,
+    number: u64,
+    tag: Tag,
+}
+
+/// A lock that the master may have.
+pub(super) struct Claim {
+    file: Tag,
+    handle: u64,
+    /// Its program was told that it has it, and has not let go.
+    is_granted: bool,
+    /// Somebody else has got it since.
+    is_ousted: bool,
+    /// Nobody answered, so the request may arrive after the one that lets go.
+    is_doubtful: bool,
+}
+
+pub(super) struct Host {
+    pub(super) mount: Mount,
+    pub(super) away_until: Time,
+    /// Where programs work, the latest last.
+    directories: Vec<Node>,
+    handles: Vec<Handle>,
+    /// What was written and not sent.
+    held: BTreeMap<Tag, Vec<Write>>,
+    /// Files that nobody else has changed since they were opened or locked here.
+    fresh: BTreeSet<Tag>,
+    /// A directory that was opened, and is read later.
+    listing: Option<(u64, Vec<FileStatus>)>,
+}
+
+impl Host {
+    pub(super) fn new(mount: Mount) -> Host {
+        let (away_until, directories, handles, held, fresh, listing) = Default::default();
+        Host { mount, away_until, directories, handles, held, fresh, listing }
+    }
+
+    pub(super) fn changed_elsewhere(&mut self, file: Tag) {
+        self.fresh.remove(&file);
+    }
+}
+
+/// A log is only appended to.
+fn is_log(tag: Tag) -> bool {
+    matches!(tag, Tag::File(number) if number % 3 == 0)
+}
+
+impl Hosts {
+    /// One call, with those that the kernel makes for it.
+    pub(super) async fn turn(&mut self, host: usize) -> Result<(), String> {
+        self.hosts[host].mount.catch_up();
+        if self.rng.chance(1, 6) {
+            let ended = self.hosts[host].mount.keep_locks().await;
+            self.abandon(host, &ended).await;
+            return Ok(());
+        }
+        let handles = &self.hosts[host].handles;
+        let handle = if self.rng.chance(1, 2) { handles.last() } else { self.rng.pick(handles) };
+        match handle.copied().filter(|_| self.rng.chance(3, 5)) {
+            Some(handle) => self.use_file(host, handle).await,
+            None => self.use_names(host).await,
+        }
+    }
+
+    fn place(&mut self, host: usize) -> (Node, &'static str) {
+        let open = &self.hosts[host].directories;
+        let directory = match self.rng.below(6) {
+            0 => None,
+            1 | 2 => self.rng.pick(open),
+            _ => open.last(),
+        };
+        (directory.copied().unwrap_or((ROOT, TOP)), NAMES[self.rng.below(3) as usize])
+    }
+
+    async fn use_names(&mut self, host: usize) -> Result<(), String> {
+        let (directory, name) = self.place(host);
+        if self.rng.chance(1, 6) {
+            return self.read_names(host, directory).await;
+        }
+        let (at, place) = ((directory.0, name), (directory.1, name));
+        let Ok(status) = self.find(host, directory, name).await? else {
+            return self.make(host, directory, name).await;
+        };
+        match self.rng.below(8) {
+            0 | 1 => {
+                let keeps = self.keeps && self.hosts[host].mount.is_open(at);
+                let done = self.hosts[host].mount.unlink(at, status.directory).await;
+                self.learn(host, Call::Unlink(place, status.directory, keeps), heard(&done, |()| Heard::Done))
+            }
+            2 | 3 => {
+                let (other, new) = self.place(host);
+                // The kernel looks both names up, and the mount sends what was written first.
+                let found = self.find(host, other, new).await?;
+                if heard(&found, |_| Heard::Done).is_none()
+                    || !self.send(host, (status.node.0, Tag::of(&status))).await?
+                {
+                    return Ok(());
+                }
+                let keeps = self.keeps && self.hosts[host].mount.is_open((other.0, new));
+                let done = self.hosts[host].mount.rename(at, (other.0, new)).await;
+                self.learn(host, Call::Move(place, (other.1, new), keeps), heard(&done, |()| Heard::Done))
+            }
+            _ => self.open(host, &status).await,
+        }
+    }
+
+    pub(super) async fn find(
+        &mut self,
+        host: usize,
+        directory: Node,
+        name: &'static str,
+    ) -> Result<Answer<FileStatus>, String> {
+        let found = self.hosts[host].mount.find((directory.0, name)).await;
+        self.learn(
+            host,
+            Call::Find((directory.1, name)),
+            heard(&found, |status| Heard::Found(Tag::of(status))),
+        )?;
+        found.iter().try_for_each(|status| self.tag(status).map(drop))?;
+        Ok(found)
+    }
+
+    async fn make(&mut self, host: usize, directory: Node, name: &'static str) -> Result<(), String> {
+        if self.made == MOST_TAGS {
+            return Ok(());
+        }
+        self.made += 1;
+        let is_directory = self.rng.chance(if directory.1 == TOP { 3 } else { 1 }, 4);
+        let tag = if is_directory { Tag::Directory(self.made) } else { Tag::File(self.made) };
+        let made = self.hosts[host].mount.make((directory.0, name), tag.mode(), is_directory).await;
+        self.learn(host, Call::Make((directory.1, name), tag), heard(&made, |_| Heard::Done))?;
+        let Ok(status) = made else { return Ok(()) };
+        self.tag(&status)?;
+        self.open(host, &status).await
+    }
+
+    /// Opens a file, or goes into a directory.
+    async fn open(&mut self, host: usize, status: &FileStatus) -> Result<(), String> {
+        let (number, tag, here) = (status.node.0, Tag::of(status), &mut self.hosts[host]);
+        if status.directory {
+            here.directories.push((number, tag));
+            here.directories.drain(..here.directories.len().saturating_sub(MOST_OPEN));
+            return Ok(());
+        }
+        let told = here.mount.open(status);
+        self.handles += 1;
+        here.handles.push(Handle { id: self.handles, number, tag });
+        here.fresh.insert(tag);
+        let oldest = here.handles.first().copied().filter(|_| here.handles.len() > MOST_OPEN);
+        let call = Call::Look(tag, self.held(host, tag));
+        self.learn(host, call, Some(Heard::Attributes(told.length, Some(told.modified))))?;
+        match oldest {
+            Some(oldest) => self.close(host, oldest).await,
+            None => Ok(()),
+        }
+    }
+
+    pub(super) async fn list(
+        &mut self,
+        host: usize,
+        directory: Node,
+    ) -> Result<Answer<Vec<FileStatus>>, String> {
+        // Between two pages a late change could show in one and not in the other.
+        let limit = if self.judge.is_certain() { 1 + self.rng.below(4) as u32 } else { 1_000 };
+        let listed = self.hosts[host].mount.list(directory.0, limit).await;
+        let names = |all: &Vec<FileStatus>| {
+            Heard::Names(all.iter().map(|one| (one.path.clone(), Tag::of(one))).collect())
+        };
+        self.learn(host, Call::List(directory.1), heard(&listed, names))?;
+        Ok(listed)
+    }
+
+    /// Reads the directory that was opened last, and opens this one. Old entries must not take back what the kernel knows of open files.
+    async fn read_names(&mut self, host: usize, directory: Node) -> Result<(), String> {
+        let (before, entries) = self.hosts[host].listing.take().unwrap_or_default();
+        for status in entries {
+            let (told, tag) = (self.hosts[host].mount.listed(before, &status), Tag::of(&status));
+            if self.is_fresh(host, tag) && self.hosts[host].handles.iter().any(|handle| handle.tag == tag) {
+                self.learn(
+                    host,
+                    Call::Look(tag, self.held(host, tag)),
+                    Some(Heard::Attributes(told.length, None)),
+                )?;
+            }
+        }
+        self.hosts[host].listing =
+            self.list(host, directory).await?.ok().map(|entries| (directory.0, entries));
+        Ok(())
+    }
+
+    fn held(&self, host: usize, file: Tag) -> Vec<Write> {
+        self.hosts[host].held.get(&file).cloned().unwrap_or_default()
+    }
+
+    fn is_fresh(&self, host: usize, file: Tag) -> bool {
+        self.hosts[host].fresh.contains(&file) && !self.unsettled.contains(&file)
+    }
+
+    async fn use_file(&mut self, host: usize, handle: Handle) -> Result<(), String> {
+        let (Handle { number, tag, .. }, now) = (handle, self.hosts[host].mount.wall());
+        match self.rng.below(20) {
+            0..=5 => {
+                let place = (!is_log(tag)).then(|| [0, self.rng.below(300)][self.rng.below(2) as usize]);
+                let bytes = vec![1 + self.rng.below(255) as u8; 1 + self.rng.below(100) as usize];
+                self.hosts[host].mount.write(number, place, &bytes, now);
+                self.hosts[host].held.entry(tag).or_default().push((place, bytes, now));
+                Ok(())
+            }
+            6..=9 => self.read(host, handle).await,
+            10 => self.look(host, handle, false).await.map(drop),
+            11 | 12 => self.send(host, (number, tag)).await.map(drop),
+            13 if !is_log(tag) && self.send(host, (number, tag)).await? => {
+                let length = [0, self.rng.below(300)][self.rng.below(2) as usize];
+                let done = self.hosts[host].mount.resize(number, length, now).await;
+                self.changed(host, (number, tag), Call::Resize(tag, length, now), done).await.map(drop)
+            }
+            14 if self.send(host, (number, tag)).await? => {
+                let at = UnixMs(now.0.saturating_sub(self.rng.below(100_000)));
+                let done = self.hosts[host].mount.touch(number, at).await;
+                self.learn(host, Call::Touch(tag, at), heard(&done, |()| Heard::Done))
+            }
+            13 | 14 => Ok(()),
+            15 | 16 => self.lock(host, handle).await,
+            _ => self.close(host, handle).await,
+        }
+    }
+
+    /// Returns whether there was an answer.
+    async fn look(&mut self, host: usize, handle: Handle, is_strict: bool) -> Result<bool, String> {
+        let told = self.hosts[host].mount.look(handle.number, is_strict).await;
+        let call = Call::Look(handle.tag, self.held(host, handle.tag));
+        self.learn(host, call, heard(&told, |told| Heard::Attributes(told.length, Some(told.modified))))?;
+        Ok(told.is_ok())
+    }
+
+    /// Who follows a log reads all that `fstat` tells of. Other files are known as of their opening.
+    async fn read(&mut self, host: usize, handle: Handle) -> Result<(), String> {
+        let Handle { number, tag, .. } = handle;
+        if is_log(tag) && !(self.send(host, (number, tag)).await? && self.look(host, handle, false).await?) {
+            return Ok(());
+        }
+        let read = self.hosts[host].mount.read(number).await;
+        if self.is_fresh(host, tag) || is_log(tag) && !self.unsettled.contains(&tag) {
+            let call = Call::Read(tag, self.held(host, tag));
+            self.learn(host, call, heard(&read, |bytes| Heard::Bytes(bytes.clone())))?;
+        }
+        Ok(())
+    }
+
+    /// Sends what was written to a file. Returns whether it can be used any further.
+    async fn send(&mut self, host: usize, (number, tag): Node) -> Result<bool, String> {
+        let Some(writes) = self.hosts[host].held.remove(&tag) else { return Ok(true) };
+        let sent = self.hosts[host].mount.send(number).await;
+        self.torn.extend(matches!(sent, Err((_, true))).then_some(tag));
+        self.changed(host, (number, tag), Call::Store(tag, writes), sent.map_err(|(error, _)| error)).await
+    }
+
+    /// A file's bytes were changed, or its programs get an error and close it.
+    async fn changed(
+        &mut self,
+        host: usize,
+        (number, tag): Node,
+        call: Call,
+        done: Answer<()>,
+    ) -> Result<bool, String> {
+        let is_here =
+            |claim: &&Claim| self.hosts[host].handles.iter().any(|handle| handle.id == claim.handle);
+        if done.is_ok()
+            && self.claims.iter().filter(is_here).any(|claim| claim.file == tag && claim.is_ousted)
+        {
+            return Err(format!("{tag:?} was changed under a lock that somebody else has got since"));
+        }
+        // What is refused since its locks have ended changes nothing.
+        if !matches!(done, Err(ClientError::Master(MasterError::Taken { .. }))) {
+            self.learn(host, call, heard(&done, |()| Heard::Done))?;
+        }
+        if done.is_err() {
+            self.abandon(host, &[number]).await;
+        }
+        Ok(done.is_ok())
+    }
+
+    /// Programs close files that have failed.
+    async fn abandon(&mut self, host: usize, numbers: &[u64]) {
+        let mut handles = self.hosts[host].handles.clone();
+        handles.retain(|handle| numbers.contains(&handle.number));
+        for handle in handles {
+            self.hosts[host].held.remove(&handle.tag);
+            self.release(host, handle, false).await;
+        }
+    }
+
+    async fn close(&mut self, host: usize, handle: Handle) -> Result<(), String> {
+        if self.send(host, (handle.number, handle.tag)).await? {
+            self.release(host, handle, true).await;
+        }
+        Ok(())
+    }
+
+    /// `is_sound`: the mount has not given its locks up, so they end with it.
+    async fn release(&mut self, host: usize, handle: Handle, is_sound: bool) {
+        self.hosts[host].handles.retain(|other| other.id != handle.id);
+        let is_freed = self.hosts[host].mount.release(handle.number, handle.id).await.is_ok();
+        self.let_go(handle, is_freed && is_sound);
+        if self.rng.chance(1, 4) {
+            self.hosts[host].mount.forget(handle.number);
+        }
+    }
+
+    fn let_go(&mut self, handle: Handle, is_certain: bool) {
+        self.claims.retain_mut(|claim| {
+            let is_its = claim.handle == handle.id;
+            claim.is_granted &= !is_its;
+            !(is_its && is_certain && !claim.is_doubtful)
+        });
+    }
+
+    /// Takes the lock of a file, or lets it go.
+    async fn lock(&mut self, host: usize, handle: Handle) -> Result<(), String> {
+        let Handle { id, number, tag } = handle;
+        if !self.send(host, (number, tag)).await? {
+            return Ok(());
+        }
+        if self.claims.iter().any(|claim| claim.handle == id) {
+            let freed = self.hosts[host].mount.flock(number, id, false).await;
+            self.let_go(handle, freed.is_ok());
+            return Ok(());
+        }
+        let taken = self.hosts[host].mount.flock(number, id, true).await;
+        let is_claimed = self.claims.iter().any(|claim| claim.file == tag);
+        match taken {
+            Ok(false) if is_claimed => return Ok(()),
+            Ok(false) => return Err(format!("{tag:?} is locked, and nobody has it")),
+            Ok(true) => self
+                .claims
+                .iter_mut()
+                .for_each(|other| other.is_ousted |= other.is_granted && other.file == tag),
+            Err(_) => {}
+        }
+        let is_granted = taken.is_ok();
+        self.claims.push(Claim {
+            file: tag,
+            handle: id,
+            is_granted,
+            is_ousted: false,
+            is_doubtful: !is_granted,
+        });
+        if is_granted && self.look(host, handle, true).await? {
+            self.hosts[host].fresh.insert(tag);
+        }
+        Ok(())
+    }
+}
