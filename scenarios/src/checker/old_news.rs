@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use cairn_core::error::MasterError;
-use cairn_core::id::{Peer, RequestId};
+use cairn_core::id::{ClientId, Peer, RequestId};
 use cairn_core::master::Master;
 use cairn_core::message::Message;
 
@@ -21,6 +21,9 @@ struct Memory {
     serves_in: u64,
     /// That term when each request came, by the master that was asked.
     asked: BTreeMap<(String, Peer, RequestId), u64>,
+    /// The same when a change came to a master for the first time. Its outcome is one and the same however often it is asked for, and is told over each
+    /// connection by which it came.
+    first: BTreeMap<(String, ClientId, RequestId), u64>,
 }
 
 /// Compares each answer with who served when the question came.
@@ -39,9 +42,13 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     });
     let noted = memory.clone();
     cluster.world.observe_arrivals(move |to, _, peer, message| {
-        if let Message::MasterRequest { request, .. } = message {
+        if let Message::MasterRequest { client, request, body, .. } = message {
             let memory = &mut *lock(&noted);
-            memory.asked.insert((to.to_owned(), peer.clone(), *request), memory.serves_in);
+            let term = match body.rules().changes {
+                true => *memory.first.entry((to.to_owned(), *client, *request)).or_insert(memory.serves_in),
+                false => memory.serves_in,
+            };
+            memory.asked.insert((to.to_owned(), peer.clone(), *request), term);
         }
     });
     let (seen, violations) = (cluster.clone(), violations.clone());
