@@ -44,6 +44,8 @@ const WITHIN: Span = Span::from_ms(35_000);
 pub struct Hosts {
     cluster: Cluster,
     rng: Rng,
+    /// Then programs end.
+    until: Time,
     root: FileStatus,
     clients: Vec<ClientHandle>,
     lives: Lives,
@@ -149,6 +151,7 @@ impl Hosts {
         Some(Hosts {
             cluster,
             rng,
+            until,
             root,
             clients,
             lives,

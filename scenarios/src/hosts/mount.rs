@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::message::{FileKind, FileStatus, MasterReply, MasterRequest, StorageOptions};
-use cairn_core::mount::{Known, Listing, Locks, Naming, Nodes, Step};
+use cairn_core::mount::{Known, Listing, Locks, Naming, Nodes, Step, split_numbered};
 use cairn_core::time::UnixMs;
 use runtime_sim::{ClientHandle, World};
 
@@ -114,7 +114,12 @@ impl Mount {
     }
 
     pub(super) async fn make(&mut self, name: Name, mode: u16, is_directory: bool) -> Answer<FileStatus> {
-        let path = self.child(name)? + if is_directory { "/" } else { "" };
+        let path = self.child(name)?;
+        if is_directory && split_numbered(&path).is_none() {
+            master(&self.client, MasterRequest::Mkdir { path, parents: false, mode }).await?;
+            return self.find(name).await;
+        }
+        let path = path + if is_directory { "/" } else { "" };
         let (kind, target, options) = (FileKind::Regular, String::new(), StorageOptions::default());
         let status = self.status(MasterRequest::MakeNode { path, mode, kind, target, options }).await?;
         Ok(self.found(name, status))
@@ -168,6 +173,13 @@ impl Mount {
         let told = self.tell(status.node.0, known(status), false);
         self.nodes.met(status.node.0, directory, &status.path, known(status));
         told
+    }
+
+    /// A file that the kernel knows by a listing.
+    pub(super) async fn find_listed(&mut self, number: u64) -> Answer<FileStatus> {
+        let status = self.status(MasterRequest::StatFile { file: self.naming.file(number) }).await?;
+        self.nodes.met(number, number, "", known(&status));
+        Ok(status)
     }
 
     /// `fstat`, or with `is_strict` what opening and locking do.

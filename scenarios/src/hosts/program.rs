@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::message::FileStatus;
 use cairn_core::mount::ROOT;
-use cairn_core::time::{Time, UnixMs};
+use cairn_core::time::{Span, Time, UnixMs};
 
 use super::model::{Call, Heard, TOP, Tag, Write};
 use super::mount::{Answer, Mount};
@@ -228,10 +228,7 @@ impl Hosts {
         let (Handle { number, tag, .. }, now) = (handle, self.hosts[host].mount.wall());
         match self.rng.below(20) {
             0..=5 => {
-                let place = (!is_log(tag)).then(|| [0, self.rng.below(300)][self.rng.below(2) as usize]);
-                let bytes = vec![1 + self.rng.below(255) as u8; 1 + self.rng.below(100) as usize];
-                self.hosts[host].mount.write(number, place, &bytes, now);
-                self.hosts[host].held.entry(tag).or_default().push((place, bytes, now));
+                self.write(host, handle);
                 Ok(())
             }
             6..=9 => self.read(host, handle).await,
@@ -248,9 +245,18 @@ impl Hosts {
                 self.learn(host, Call::Touch(tag, at), heard(&done, |()| Heard::Done))
             }
             13 | 14 => Ok(()),
+            15 if self.rng.chance(1, 4) => self.contend(host, handle).await,
             15 | 16 => self.lock(host, handle).await,
             _ => self.close(host, handle).await,
         }
+    }
+
+    fn write(&mut self, host: usize, Handle { number, tag, .. }: Handle) {
+        let place = (!is_log(tag)).then(|| [0, 0, self.rng.below(300)][self.rng.below(3) as usize]);
+        let bytes = vec![1 + self.rng.below(255) as u8; 1 + self.rng.below(100) as usize];
+        let now = self.hosts[host].mount.wall();
+        self.hosts[host].mount.write(number, place, &bytes, now);
+        self.hosts[host].held.entry(tag).or_default().push((place, bytes, now));
     }
 
     /// Returns whether there was an answer.
@@ -341,6 +347,34 @@ impl Hosts {
             claim.is_granted &= !is_its;
             !(is_its && is_certain && !claim.is_doubtful)
         });
+    }
+
+    /// A program writes under a lock for which one on another host has waited for a while, in which the first has not told of itself.
+    async fn contend(&mut self, host: usize, handle: Handle) -> Result<(), String> {
+        let is_granted = |all: &[Claim], id| all.iter().any(|claim| claim.handle == id && claim.is_granted);
+        let (other, world) = ((host + 1) % self.hosts.len(), self.cluster.world.clone());
+        self.lock(host, handle).await?;
+        let until = world.now() + Span::from_ms(self.cluster.shape.master.upload_expiry_ms + 1_000);
+        if !is_granted(&self.claims, handle.id) || until > self.until || !self.is_there(other) {
+            return Ok(());
+        }
+        let Ok(status) = self.hosts[other].mount.find_listed(handle.number).await else { return Ok(()) };
+        self.open(other, &status).await?;
+        let Some(theirs) = self.hosts[other].handles.last().copied() else { return Ok(()) };
+        world.sleep(until.since(world.now())).await;
+        if self.has(other, theirs) {
+            self.lock(other, theirs).await?;
+        }
+        if self.has(host, handle) {
+            self.write(host, handle);
+            self.send(host, (handle.number, handle.tag)).await?;
+        }
+        Ok(())
+    }
+
+    /// Whether a host runs, and has a file open.
+    fn has(&mut self, host: usize, handle: Handle) -> bool {
+        self.is_there(host) && self.hosts[host].handles.iter().any(|open| open.id == handle.id)
     }
 
     /// Takes the lock of a file, or lets it go.
