@@ -59,6 +59,8 @@ pub(super) enum Action {
     Send { to: Peer, message: Message },
     /// Ask the master until it answers or the deadline passes.
     Ask { identity: Arc<Identity>, body: MasterRequest, then: Origin, deadline: Time },
+    /// Give a connection up, with all that is under way there. What is sent next goes over a new one.
+    Close { peer: Peer },
     /// Answer the user.
     Reply { call: CallId, result: ClientResult },
     /// Tell the operator.

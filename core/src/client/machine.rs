@@ -156,6 +156,10 @@ impl Client {
         while let Some(action) = queue.pop_front() {
             match action {
                 Action::Send { to, message } => effects.send(to, message),
+                Action::Close { peer } => {
+                    effects.push(crate::machine::Effect::Close { peer: peer.clone() });
+                    self.on_peer_lost(now, &peer, effects);
+                }
                 Action::Reply { call, result } if Packs::is_own(call) => {
                     self.on_own_answer(now, call, result, effects);
                 }

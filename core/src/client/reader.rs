@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::ClientResponse;
-use super::action::{Context, Origin};
+use super::action::{Action, Context, Origin};
 use super::retry::pause;
 use super::sources::Sources;
 use crate::config::ms;
@@ -18,7 +18,7 @@ use crate::machine::Level;
 use crate::message::{ExtentPlan, Identity, MasterReply, MasterRequest, ReadMessage, ReplicaPlace};
 use crate::payload::{MAX_PAYLOAD, Payload};
 use crate::reached;
-use crate::time::Time;
+use crate::time::{Span, Time};
 
 /// How far ahead locations are asked for, in bytes.
 pub(super) const LOCATE_BYTES: u64 = 4 << 30;
@@ -311,6 +311,10 @@ impl ReadCall {
                 reached!("client.read_timed_out");
                 let text = format!("{address} did not answer for {} ms", cx.config.read_timeout_ms);
                 self.fail_over(cx, sources, (index, read), text, true);
+                if cx.now >= self.progress + Span(cx.patience().0 / 2) {
+                    // Nobody says that a connection is dead whose other end has lost power. The rest of the patience is for a new one.
+                    cx.out.push(Action::Close { peer: Peer::Dial(address) });
+                }
             }
             let flight = self.pieces[index].flight.as_mut();
             if flight.is_some_and(|flight| flight.late_at.take_if(|at| *at <= cx.now).is_some()) {

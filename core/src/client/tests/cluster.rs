@@ -75,6 +75,8 @@ pub(super) struct Cluster {
     pub(super) script: Script,
     /// Of the staged and uncommitted bytes, how many percent a seal keeps.
     pub(super) seal_keeps: usize,
+    /// Connections that carry nothing, and that nobody knows to be lost.
+    pub(super) dead: Vec<Address>,
     /// All that the client sent, for assertions.
     pub(super) sent: Vec<(Address, Message)>,
     pub(super) answers: BTreeMap<CallId, ClientResult>,
@@ -110,6 +112,7 @@ impl Cluster {
             now: Time::ZERO,
             script: Box::new(script),
             seal_keeps: 50,
+            dead: Vec::new(),
             sent: Vec::new(),
             answers: BTreeMap::new(),
             files: BTreeMap::new(),
@@ -264,6 +267,7 @@ impl Cluster {
                 Effect::Note { level, text } => {
                     assert_ne!(level, crate::machine::Level::Alarm, "{text}");
                 }
+                Effect::Close { peer } => self.dead.retain(|address| peer != Peer::Dial(address.clone())),
                 other => panic!("a client does not want {other:?}"),
             }
         }
@@ -271,7 +275,7 @@ impl Cluster {
 
     fn deliver(&mut self, to: Peer, message: Message) {
         let Peer::Dial(address) = &to else { panic!("a client dials") };
-        let fate = (self.script)(address, &message);
+        let fate = if self.dead.contains(address) { Fate::Lost } else { (self.script)(address, &message) };
         self.sent.push((address.clone(), message.clone()));
         if matches!(fate, Fate::Broken | Fate::BrokenAfter) {
             if fate == Fate::BrokenAfter {

@@ -4,7 +4,7 @@ use super::cluster::{Cluster, Fate};
 use super::{body, bytes, is_read};
 use crate::client::{ClientRequest, ClientResponse};
 use crate::error::{ChunkError, MasterError};
-use crate::id::{ChunkId, ServerId};
+use crate::id::{Address, ChunkId, ServerId};
 use crate::message::{Identity, MasterRequest, Message, StorageOptions};
 use std::vec::Vec;
 
@@ -87,6 +87,14 @@ fn an_unreadable_chunk_is_told_after_the_deadline() {
     let error = cluster.get("/a").unwrap_err();
     assert!(error.contains("replicas could be read"), "{error}");
     assert!((60..70).contains(&(cluster.now.0 / 1_000_000_000)), "gave up at {}", cluster.now);
+}
+
+#[test]
+fn connections_that_died_without_a_word_are_given_up_in_time() {
+    let mut cluster = stored(300);
+    cluster.dead = (0..=3).map(|server| Address::new(&std::format!("s{server}"))).collect();
+    assert_eq!(cluster.get("/a").unwrap(), bytes(300));
+    assert!((30..60).contains(&(cluster.now.0 / 1_000_000_000)), "read at {}", cluster.now);
 }
 
 #[test]

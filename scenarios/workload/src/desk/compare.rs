@@ -43,12 +43,7 @@ pub(super) fn or_later(seen: Tried<()>) -> Tried<()> {
 
 /// Compares everything, which must be possible.
 pub(super) async fn in_peace<C: Caller>(client: &C, desk: &str, state: &State) -> Result<(), String> {
-    let mut compared = compare(client, desk, state, None).await;
-    // Connections to machines that lost power are only known to be dead after a while, which may be longer than a read waits.
-    if matches!(compared, Err(Trouble::Failed(ClientError::Unreadable { .. }))) {
-        compared = compare(client, desk, state, None).await;
-    }
-    compared.map_err(|trouble| match trouble {
+    compare(client, desk, state, None).await.map_err(|trouble| match trouble {
         Trouble::Broken(text) => text,
         Trouble::Failed(error) => format!("a desk can't be read: {error}"),
     })
