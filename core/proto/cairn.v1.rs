@@ -536,6 +536,213 @@ pub struct TestLockRequest {
     #[prost(message, optional, tag = "4")]
     pub lock: ::core::option::Option<Lock>,
 }
+/// Steps are carried out in order, up to the first that is refused.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChangesRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+    /// The pack with which the loans end; 0 for the first one.
+    #[prost(uint64, tag = "2")]
+    pub holder: u64,
+    /// The pack that has the bytes, or 0.
+    #[prost(uint64, tag = "3")]
+    pub pack: u64,
+    /// How many steps of the holder's come before these. Those that were carried out are passed over.
+    #[prost(uint64, tag = "4")]
+    pub first: u64,
+    #[prost(message, repeated, tag = "5")]
+    pub steps: ::prost::alloc::vec::Vec<Step>,
+    #[prost(message, optional, tag = "6")]
+    pub options: ::core::option::Option<StorageOptions>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Step {
+    /// From this one on it takes the numbers of new files and contents.
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    /// By the master's clock.
+    #[prost(uint64, tag = "2")]
+    pub at: u64,
+    #[prost(message, optional, tag = "3")]
+    pub change: ::core::option::Option<LentChange>,
+}
+/// Fields are those of the requests that these stand for.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LentChange {
+    #[prost(oneof = "lent_change::Body", tags = "1, 2, 3, 4, 5, 6")]
+    pub body: ::core::option::Option<lent_change::Body>,
+}
+/// Nested message and enum types in `LentChange`.
+pub mod lent_change {
+    /// Makes a directory, and asks to have it on loan. The only step of its request.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Borrow {
+        #[prost(string, tag = "1")]
+        pub path: ::prost::alloc::string::String,
+        #[prost(uint32, tag = "2")]
+        pub mode: u32,
+        #[prost(string, tag = "3")]
+        pub host: ::prost::alloc::string::String,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Make {
+        #[prost(string, tag = "1")]
+        pub path: ::prost::alloc::string::String,
+        #[prost(uint32, tag = "2")]
+        pub mode: u32,
+        #[prost(enumeration = "super::FileKind", tag = "3")]
+        pub kind: i32,
+        #[prost(string, tag = "4")]
+        pub target: ::prost::alloc::string::String,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Unlink {
+        #[prost(string, tag = "1")]
+        pub path: ::prost::alloc::string::String,
+        #[prost(bool, tag = "2")]
+        pub directory: bool,
+        #[prost(uint64, optional, tag = "3")]
+        pub keep_ms: ::core::option::Option<u64>,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Move {
+        #[prost(string, tag = "1")]
+        pub from: ::prost::alloc::string::String,
+        #[prost(string, tag = "2")]
+        pub to: ::prost::alloc::string::String,
+        #[prost(uint64, optional, tag = "3")]
+        pub keep_ms: ::core::option::Option<u64>,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Attributes {
+        #[prost(uint64, tag = "1")]
+        pub file: u64,
+        #[prost(uint32, optional, tag = "2")]
+        pub mode: ::core::option::Option<u32>,
+        #[prost(string, optional, tag = "3")]
+        pub owner: ::core::option::Option<::prost::alloc::string::String>,
+        #[prost(string, optional, tag = "4")]
+        pub group: ::core::option::Option<::prost::alloc::string::String>,
+        #[prost(uint64, optional, tag = "5")]
+        pub modified: ::core::option::Option<u64>,
+    }
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct Edits {
+        #[prost(message, repeated, tag = "1")]
+        pub edits: ::prost::alloc::vec::Vec<super::Edit>,
+    }
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Body {
+        #[prost(message, tag = "1")]
+        Borrow(Borrow),
+        #[prost(message, tag = "2")]
+        Make(Make),
+        #[prost(message, tag = "3")]
+        Unlink(Unlink),
+        #[prost(message, tag = "4")]
+        Move(Move),
+        #[prost(message, tag = "5")]
+        Attributes(Attributes),
+        #[prost(message, tag = "6")]
+        Edits(Edits),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChangesReply {
+    #[prost(oneof = "changes_reply::Outcome", tags = "1, 2, 15")]
+    pub outcome: ::core::option::Option<changes_reply::Outcome>,
+}
+/// Nested message and enum types in `ChangesReply`.
+pub mod changes_reply {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Outcome {
+        #[prost(message, tag = "1")]
+        Changed(super::Changed),
+        /// The directory was made, and is not lent.
+        #[prost(message, tag = "2")]
+        Status(super::FileStatus),
+        #[prost(message, tag = "15")]
+        Error(super::MasterError),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Changed {
+    /// So many of all the holder's steps are in the log.
+    #[prost(uint64, tag = "1")]
+    pub done: u64,
+    #[prost(message, optional, tag = "2")]
+    pub refusal: ::core::option::Option<MasterError>,
+    #[prost(message, repeated, tag = "3")]
+    pub numbers: ::prost::alloc::vec::Vec<Numbers>,
+    #[prost(uint64, tag = "4")]
+    pub clock: u64,
+    #[prost(message, optional, tag = "5")]
+    pub loan: ::core::option::Option<Loan>,
+}
+/// Numbers for files and contents; `to` is behind the last.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Numbers {
+    #[prost(uint64, tag = "1")]
+    pub from: u64,
+    #[prost(uint64, tag = "2")]
+    pub to: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Loan {
+    #[prost(uint64, tag = "1")]
+    pub holder: u64,
+    #[prost(message, optional, tag = "2")]
+    pub status: ::core::option::Option<FileStatus>,
+    /// Of the holder's files, unless a directory hands its own down.
+    #[prost(string, tag = "3")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "4")]
+    pub options: ::core::option::Option<StorageOptions>,
+    /// By so many bytes paths below it may be longer than its own.
+    #[prost(uint32, tag = "5")]
+    pub room: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RenewRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+    #[prost(uint64, tag = "2")]
+    pub holder: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RenewReply {
+    #[prost(oneof = "renew_reply::Outcome", tags = "1, 15")]
+    pub outcome: ::core::option::Option<renew_reply::Outcome>,
+}
+/// Nested message and enum types in `RenewReply`.
+pub mod renew_reply {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Outcome {
+        #[prost(message, tag = "1")]
+        Renewed(super::Renewed),
+        #[prost(message, tag = "15")]
+        Error(super::MasterError),
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Renewed {
+    /// The holder is to answer no more from memory, and to give its loans back.
+    #[prost(bool, tag = "1")]
+    pub back: bool,
+    #[prost(uint64, tag = "2")]
+    pub clock: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Recall {
+    #[prost(string, tag = "1")]
+    pub host: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub user: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub waiter: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "4")]
+    pub waited_ms: u64,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Lock {
     #[prost(uint64, tag = "1")]
@@ -2592,6 +2799,9 @@ pub struct ClusterStatus {
     /// Chunks that are in fewer racks than they could be.
     #[prost(uint64, tag = "39")]
     pub few_racks: u64,
+    /// Who waits for directories that mounts have on loan.
+    #[prost(message, repeated, tag = "44")]
+    pub recalls: ::prost::alloc::vec::Vec<Recall>,
 }
 /// Who is let in.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3260,7 +3470,7 @@ pub struct TokenKey {
 pub struct MasterRequest {
     #[prost(
         oneof = "master_request::Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 80, 81, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 55, 56, 54, 61, 62, 63, 60, 66, 70, 71, 72, 73, 74, 75, 76"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 80, 81, 44, 45, 46, 47, 48, 49, 50, 64, 65, 51, 52, 53, 55, 56, 54, 61, 62, 63, 60, 66, 70, 71, 72, 73, 74, 75, 76"
     )]
     pub body: ::core::option::Option<master_request::Body>,
 }
@@ -3372,6 +3582,10 @@ pub mod master_request {
         SetLock(super::SetLockRequest),
         #[prost(message, tag = "50")]
         TestLock(super::TestLockRequest),
+        #[prost(message, tag = "64")]
+        Changes(super::ChangesRequest),
+        #[prost(message, tag = "65")]
+        Renew(super::RenewRequest),
         #[prost(message, tag = "51")]
         Link(super::LinkRequest),
         #[prost(message, tag = "52")]
@@ -3415,7 +3629,7 @@ pub mod master_request {
 pub struct MasterReply {
     #[prost(
         oneof = "master_reply::Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 30, 32, 33, 34"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 32, 33, 34"
     )]
     pub body: ::core::option::Option<master_reply::Body>,
 }
@@ -3477,6 +3691,10 @@ pub mod master_reply {
         Classes(super::Classes),
         #[prost(message, tag = "27")]
         Snapshots(super::Snapshots),
+        #[prost(message, tag = "28")]
+        Changed(super::Changed),
+        #[prost(message, tag = "29")]
+        Renewed(super::Renewed),
         #[prost(message, tag = "30")]
         Users(super::Users),
         #[prost(message, tag = "32")]

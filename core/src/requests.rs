@@ -102,7 +102,7 @@ impl MasterRequest {
             | Self::Masters => Rules { stale: Stale::Yes, ..READ },
             Self::Locate { .. } | Self::LocateFile { .. } => Rules { stale: Stale::WithoutLeader, ..READ },
             Self::CheckCreate { .. } | Self::ListSnapshots { .. } | Self::ReportBadReplica { .. } => READ,
-            Self::AskCleaning => READ,
+            Self::AskCleaning | Self::Renew { .. } => READ,
             Self::ClusterStatus => Rules { early: Early::Yes, ..READ },
             Self::Fsck { .. } | Self::ListStrays { .. } => {
                 Rules { who: Who::Root, early: Early::Yes, ..READ }
@@ -151,9 +151,9 @@ impl MasterRequest {
             | Self::Drain { .. } => CHANGE,
             Self::Concat { sources, .. } => Rules { source: Source::Files(sources), ..CHANGE },
             Self::Edit { pack, edits } => Rules { pack: Some(*pack), source: Source::Edits(edits), ..CHANGE },
-            Self::SetLock { holder: pack, .. } | Self::BorrowSnapshot { pack, .. } => {
-                Rules { pack: Some(*pack), ..CHANGE }
-            }
+            Self::SetLock { holder: pack, .. }
+            | Self::BorrowSnapshot { pack, .. }
+            | Self::Changes { pack, .. } => Rules { pack: Some(*pack), ..CHANGE },
             Self::CompleteUpload { upload, .. } => {
                 Rules { upload: Some(*upload), source: Source::Upload(*upload), ..CHANGE }
             }

@@ -131,7 +131,7 @@ fn json_keys_are_the_documented_ones() {
     assert_eq!(
         run(&["status"]),
         "access backlog bytes_to_move chunks classes_pending cluster dead_after_ms directories few_racks files headline health log_bytes log_full log_index \
-         lost_scratch masters missing move_rate moves open_chunks outdated over_replicated repairs servers snapshot_bytes snapshot_trouble \
+         lost_scratch masters missing move_rate moves open_chunks outdated over_replicated recalls repairs servers snapshot_bytes snapshot_trouble \
          snapshot_trouble_since_ms snapshots starting trash under_replicated uploads uptime_ms"
     );
     let status = dev.cairn(&["--json", "status"]).json();
@@ -144,7 +144,7 @@ fn json_keys_are_the_documented_ones() {
         run(&["stats"]),
         "access at_ms backlog bytes_to_move chunks classes_pending cluster copied_bytes_per_second dead_after_ms directories few_racks file_bytes files \
          free_bytes headline health history log_bytes log_full log_index lost_scratch masters missing move_rate moves open_chunks outdated \
-         over_replicated read_bytes_per_second repairs servers snapshot_bytes snapshot_trouble snapshot_trouble_since_ms snapshots starting total_bytes trash \
+         over_replicated read_bytes_per_second recalls repairs servers snapshot_bytes snapshot_trouble snapshot_trouble_since_ms snapshots starting total_bytes trash \
          trash_bytes under_replicated upload_bytes uploads uptime_ms written_bytes_per_second"
     );
     let stats = dev.cairn(&["--json", "stats"]).json();

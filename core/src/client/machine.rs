@@ -34,7 +34,9 @@ pub struct Client {
     pub(super) config: ClientConfig,
     pub(super) rng: Rng,
     /// As whom, where a call does not say it.
-    identity: Arc<Identity>,
+    pub(super) identity: Arc<Identity>,
+    /// Of a mount that borrows directories.
+    pub(super) lent: Option<alloc::boxed::Box<crate::mount::Lent>>,
     requests: Requests,
     pub(super) writers: BTreeMap<HandleId, Writer>,
     pub(super) drafts: BTreeMap<HandleId, Draft>,
@@ -67,6 +69,7 @@ impl Client {
         let client = ClientId(rng.u64());
         Client {
             identity: Arc::new(setup.identity),
+            lent: None,
             requests: Requests::new(client, setup.masters),
             sources: Sources::new(setup.config.cache_entries),
             config: setup.config,
@@ -238,7 +241,7 @@ impl Client {
         self.perform(now, Vec::from([Action::Ask { identity, body, then, deadline }]), effects);
     }
 
-    fn on_call(
+    pub(super) fn on_call(
         &mut self,
         now: Time,
         call: CallId,
@@ -336,6 +339,7 @@ impl Client {
                 self.sources.cache.insert(plan);
                 return self.with_read(now, call, effects, |read, cx, sources| read.pump(cx, sources));
             }
+            ClientRequest::Loans(asked) => return self.on_loan_call(call, asked, effects),
             ClientRequest::Age => {
                 return effects.reply(call, Ok(ClientResponse::Age(self.requests.stale.oldest_ms)));
             }
@@ -610,11 +614,13 @@ pub(super) fn unexpected(to: &str, reply: &MasterReply) -> ClientError {
     ClientError::Master(MasterError::Protocol(format!("unexpected answer to {to}: {reply:?}")))
 }
 
-impl Machine for Client {
-    type Request = ClientRequest;
-    type Response = ClientResult;
-
-    fn handle(&mut self, now: Time, input: Input<ClientRequest>, effects: &mut Effects<ClientResult>) {
+impl Client {
+    pub(super) fn serve(
+        &mut self,
+        now: Time,
+        input: Input<ClientRequest>,
+        effects: &mut Effects<ClientResult>,
+    ) {
         match input {
             Input::Wake => self.on_wake(now, effects),
             Input::Message { from, message } => self.on_message(now, &from, message, effects),
@@ -626,6 +632,17 @@ impl Machine for Client {
             Input::DiskDone { .. } | Input::Proven { .. } => {}
         }
     }
+}
+
+impl Machine for Client {
+    type Request = ClientRequest;
+    type Response = ClientResult;
+
+    fn handle(&mut self, now: Time, input: Input<ClientRequest>, effects: &mut Effects<ClientResult>) {
+        let Some(mut lent) = self.lent.take() else { return self.serve(now, input, effects) };
+        self.serve_through(&mut lent, now, input, effects);
+        self.lent = Some(lent);
+    }
 
     fn next_wake(&self) -> Option<(Time, WakeReason)> {
         let request = self.requests.next_wake().map(|at| (at, "a request is due"));
@@ -636,6 +653,7 @@ impl Machine for Client {
             Sleeper::Follower(_) => (at, "a follower is due"),
             Sleeper::Pack(_) => (at, "a pack is due"),
         });
-        request.into_iter().chain(sleeper).min()
+        let loans = self.lent.as_ref().and_then(|lent| lent.next_wake()).map(|at| (at, "loans are due"));
+        request.into_iter().chain(sleeper).chain(loans).min()
     }
 }

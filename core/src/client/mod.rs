@@ -8,6 +8,7 @@ pub mod clean;
 mod drafts;
 mod follower;
 mod growing;
+mod lending;
 mod machine;
 mod packs;
 mod reader;
@@ -160,6 +161,8 @@ pub enum ClientRequest {
     Fetch(FilePlan),
     /// Whether answers were taken while no master led, whatever `stale_ms` permits. → [`ClientResponse::Age`]
     Age,
+    /// What a mount asks about directories on loan.
+    Loans(crate::mount::LoanCall),
 }
 
 /// One change of a file.
@@ -302,6 +305,8 @@ pub enum ClientResponse {
     Data(Vec<Bytes>),
     /// How old the oldest of them was, in milliseconds.
     Age(Option<u64>),
+    /// See [`LoanCall::Losses`](crate::mount::LoanCall::Losses).
+    Lost(Vec<FileId>),
 }
 
 /// Whatever answers client calls: a simulated client, or one on a real network.

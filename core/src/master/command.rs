@@ -18,7 +18,7 @@ use crate::log::MAX_RECORD;
 use crate::master::levels;
 use crate::message::{
     DropReason, Edit, FileKind, FileToDelete, Identity, Keeping, Lock, Member, Period, Replaces, Schedule,
-    StorageOptions, WriterMark,
+    Step, StorageOptions, WriterMark,
 };
 use crate::time::UnixMs;
 
@@ -666,6 +666,25 @@ changes! {
         /// The lock.
         lock: Lock,
     }
+    /// See [`crate::message::MasterRequest::Changes`].
+    51 = Changes {
+        /// As whom.
+        identity: Identity,
+        /// Who asks.
+        client: ClientId,
+        /// With which pack the loans end.
+        holder: FileId,
+        /// Which one has the bytes.
+        pack: FileId,
+        /// How many steps come before these.
+        first: u64,
+        /// What programs did.
+        steps: Vec<Step>,
+        /// How new files are stored, the defaults filled in.
+        options: StorageOptions,
+        /// How long what goes can be restored.
+        undelete_ms: u64,
+    }
     /// See [`crate::message::MasterRequest::DeleteFiles`].
     52 = DeleteFiles {
         /// As whom.
@@ -793,7 +812,7 @@ changes! {
 mod tests {
     use super::*;
     use crate::id::{BootId, ProcessId, SessionId, WriterId};
-    use crate::message::{LockKind, LockPlace, PeriodKind, Piece, StorageClass};
+    use crate::message::{LentChange, LockKind, LockPlace, PeriodKind, Piece, StorageClass};
     use alloc::format;
     use alloc::vec;
     use proptest::prelude::*;
@@ -992,6 +1011,31 @@ mod tests {
                     kind: LockKind::Exclusive,
                     place: LockPlace { whole: false, from: 12, to: 13 },
                 },
+            },
+            Change::Changes {
+                identity: user(),
+                client: ClientId(7),
+                holder: FileId(8),
+                pack: FileId(9),
+                first: 10,
+                steps: [
+                    LentChange::Borrow { path: "a".into(), mode: 1, host: "h".into() },
+                    LentChange::Make { path: "b".into(), mode: 2, kind: FileKind::Link, target: "t".into() },
+                    LentChange::Unlink { path: "c".into(), directory: true, keep_ms: Some(3) },
+                    LentChange::Move { from: "d".into(), to: "e".into(), keep_ms: None },
+                    LentChange::Attributes {
+                        file: FileId(4),
+                        mode: Some(5),
+                        owner: None,
+                        group: Some("g".into()),
+                        modified: None,
+                    },
+                    LentChange::Edits { edits: vec![Edit::Cut { file: FileId(4), length: 6 }] },
+                ]
+                .map(|change| Step { number: FileId(11), at: UnixMs(12), change })
+                .into(),
+                options: StorageOptions::default(),
+                undelete_ms,
             },
             Change::DeleteFiles {
                 identity,

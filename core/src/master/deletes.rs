@@ -44,6 +44,7 @@ impl Master {
             return self.reply(from, asked.1, Err(MasterError::Busy(why.into())), fx);
         }
         if (is_settled || !is_raised)
+            && self.catalog.lent_against(Some(asked.0), &change).is_empty()
             && let Some(stay) = self.all_stay(identity, files)
         {
             // As with any change that is refused, the log need not hear of it.

@@ -27,9 +27,9 @@ impl Hash for Master {
             surveyor,
             next_tick,
         } = self;
-        let Clients { uploads, packs, waiters, refused, requests: _ } = clients;
+        let Clients { uploads, packs, recalls, waiters, refused, requests: _ } = clients;
         (wall, phase, log, checkpoints, group).hash(state);
-        (catalog, access, uploads, packs, waiters, refused).hash(state);
+        (catalog, access, uploads, packs, recalls, waiters, refused).hash(state);
         (servers, early, witnesses, chunks, keeper, surveyor, next_tick).hash(state);
     }
 }

@@ -27,7 +27,7 @@ pub const MOUNTS: u32 = 5;
 /// Parts of a file that follow each other there and in their chunk are one, and a changed file can have more of them. Who changes names or attributes
 /// of a file to which somebody appends is told that its length has to be asked for. Snapshots are restored and renamed, know their period, and keep
 /// the class that their chunks had; files remember how they were stored. Paths may begin with a directory's number, writes bring their time, and tokens have
-/// windows.
+/// windows. Mounts have directories on loan.
 pub const JOINED: u32 = 6;
 
 /// The level of this release.
@@ -40,7 +40,7 @@ pub const fn of(op: u8) -> Option<u32> {
         52 => Some(GROUPS),
         39..=41 => Some(PACKS),
         42..=50 | 53..=55 | 59..=60 => Some(MOUNTS),
-        64..=70 | 75 => Some(JOINED),
+        51 | 64..=70 | 75 => Some(JOINED),
         _ => None,
     }
 }

@@ -184,6 +184,7 @@ impl Master {
             let is_trusted = self.is_trusted(now);
             if !self.log.is_full() && is_trusted {
                 self.expire_uploads(now);
+                self.end_abandoned_loans(now, fx);
                 self.open_windows(now);
             }
             self.start_checkpoint(now, fx);
@@ -401,7 +402,11 @@ impl Master {
             Event::UploadBegun(upload) => drop(self.clients.uploads.insert(upload, now)),
             Event::UploadGone(upload) => drop(self.clients.uploads.remove(&upload)),
             Event::PackBegun(pack) => drop(self.clients.packs.insert(pack, now)),
-            Event::PackGone(pack) => drop(self.clients.packs.remove(&pack)),
+            Event::PackGone(pack) => {
+                self.clients.packs.remove(&pack);
+                self.clients.recalls.remove(&pack);
+            }
+            Event::LoansWanted(holders) => drop(self.recall_loans(now, holders, "somebody", fx)),
             Event::ClassSet(id) => {
                 self.chunks.walk.begin_at(id);
                 self.chunks.mover.begin();
@@ -458,6 +463,7 @@ impl Master {
         self.witnesses.begin(self.catalog.places().next().is_some(), self.catalog.voters() > 1);
         self.clients.uploads = self.catalog.uploads().map(|(upload, _)| (upload, now)).collect();
         self.clients.packs = self.catalog.packs().map(|pack| (pack, now)).collect();
+        self.clients.recalls.clear();
         fx.note(
             Level::Info,
             format!("serving {} from log record {} on", self.catalog.cluster(), self.catalog.applied()),

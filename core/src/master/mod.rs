@@ -13,6 +13,7 @@ mod deletes;
 mod diffs;
 mod fingerprint;
 pub mod levels;
+mod loans;
 mod log;
 mod machine;
 mod raft;

@@ -14,6 +14,7 @@ use super::chunks::walk::lost;
 use super::classes::SCRATCH_REPLICAS;
 use super::command::Change;
 use super::levels;
+use super::loans::Recalls;
 use super::machine::{Fx, Phase, audit};
 use super::survey::About;
 use crate::access::Sum;
@@ -45,6 +46,7 @@ pub(super) struct Clients {
     pub(super) uploads: BTreeMap<UploadId, Time>,
     /// The same of packs.
     pub(super) packs: BTreeMap<FileId, Time>,
+    pub(super) recalls: Recalls,
     /// Who waits for the outcome of a proposed change.
     pub(super) waiters: BTreeMap<(ClientId, RequestId), Vec<Peer>>,
     /// Refusals that did not go through the log.
@@ -58,6 +60,7 @@ impl Clients {
         Clients {
             uploads: BTreeMap::new(),
             packs: BTreeMap::new(),
+            recalls: Recalls::new(),
             waiters: BTreeMap::new(),
             refused: Dedup::new(remembered),
             requests: 0,
@@ -146,6 +149,10 @@ impl Master {
         before: ChunkId,
         fx: &mut Fx,
     ) {
+        let holders = self.catalog.lent_against_read(asked.0, &body);
+        if let Err(error) = self.recall_loans(now, holders, &identity.user, fx) {
+            return self.reply(from, asked.1, Err(error), fx);
+        }
         if let Some(chunk) = self.growing_source(identity, &body, before) {
             // What is appended and not sealed yet could not be shared.
             reached!("requests.copy_after_seal");
@@ -223,6 +230,13 @@ impl Master {
                 let answer =
                     self.with_group(now, |group, view| group.remove_master(view, asked, identity, &address));
                 self.reply_or_wait(from, asked, answer, fx);
+            }
+            MasterRequest::Changes { holder, pack, first, steps, options } => {
+                self.on_steps(now, (from, asked), identity, (holder, pack, first), (steps, options), fx);
+            }
+            MasterRequest::Renew { holder } => {
+                let renewed = self.renew(now, (identity, asked.0), holder);
+                self.reply(from, asked.1, renewed, fx);
             }
             MasterRequest::DeleteFiles { files } => {
                 self.on_delete_files(now, from, asked, identity, files, fx);
@@ -367,6 +381,12 @@ impl Master {
         change: Change,
         fx: &mut Fx,
     ) {
+        let holders = self.catalog.lent_against(Some(asked.0), &change);
+        if !holders.is_empty()
+            && let Err(error) = self.recall_loans(now, holders, Catalog::user_of(&change), fx)
+        {
+            return self.reply(from, asked.1, Err(error), fx);
+        }
         // With changes under way the refusal could rest on a state that is about to change: the log decides then.
         let settled = self.backlog() == 0;
         let checked = if settled { self.catalog.check(&change) } else { Catalog::check_bounds(&change) };
@@ -577,7 +597,11 @@ impl Master {
         }
         // Clients end packs that they don't use long before.
         let silence = expiry.min(PACK_SILENCE);
-        let packs = self.clients.packs.iter().filter(|(_, seen)| now >= **seen + silence);
+        let packs = self
+            .clients
+            .packs
+            .iter()
+            .filter(|(pack, seen)| now >= **seen + silence && !self.catalog.is_holder(**pack));
         for pack in packs.map(|(pack, _)| *pack).collect::<Vec<_>>() {
             reached!("requests.pack_expired");
             self.clients.packs.insert(pack, now);
@@ -740,6 +764,8 @@ pub(super) fn to_change(
         | MasterRequest::FindUsers { .. }
         | MasterRequest::WeighSnapshots { .. }
         | MasterRequest::DeleteFiles { .. }
+        | MasterRequest::Changes { .. }
+        | MasterRequest::Renew { .. }
         | MasterRequest::Join { .. }
         | MasterRequest::AddMaster { .. }
         | MasterRequest::RemoveMaster { .. }) => return Err(other),

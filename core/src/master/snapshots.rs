@@ -165,6 +165,11 @@ impl Master {
         for change in self.catalog.due_snapshots(self.wall.at(now)) {
             if let Err(error) = self.catalog.check(&change) {
                 refused.get_or_insert_with(|| error.to_string());
+            } else if self
+                .recall_loans(now, self.catalog.lent_against(None, &change), "a schedule of snapshots", fx)
+                .is_err()
+            {
+                self.keeper.next_due = now;
             } else if let Some(Wait::Seal(chunk) | Wait::Turn(chunk)) =
                 self.directory_of(&change).and_then(|directory| self.close_tails(now, directory, fx))
             {

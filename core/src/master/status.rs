@@ -137,6 +137,7 @@ impl Master {
             snapshot_trouble,
             snapshot_trouble_since,
             few_racks: self.chunks.racks.len(),
+            recalls: self.recalls(now),
         }
     }
 

@@ -272,6 +272,15 @@ pub enum MasterReply {
     },
     /// How far some files are from their class.
     ClassProgress(ClassProgress),
+    /// How far a holder's steps have come.
+    Changed(alloc::boxed::Box<super::Changed>),
+    /// A holder lives.
+    Renewed {
+        /// It is to answer no more from memory, and to give its loans back.
+        back: bool,
+        /// The master's clock.
+        clock: UnixMs,
+    },
 }
 
 /// Attributes of a file or directory.

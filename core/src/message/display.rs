@@ -123,6 +123,11 @@ impl Display for MasterReply {
             MasterReply::Differences { differences, next } => {
                 write!(f, "Differences count={} more={}", differences.len(), next.is_some())
             }
+            MasterReply::Changed(changed) => match &changed.loan {
+                Some(loan) => write!(f, "Changed lent={} holder={}", loan.status.node.0, loan.holder.0),
+                None => write!(f, "Changed done={} refusal={:?}", changed.done, changed.refusal),
+            },
+            MasterReply::Renewed { back, .. } => write!(f, "Renewed back={back}"),
             MasterReply::ClassProgress(progress) => {
                 write!(f, "ClassProgress pending={} more={}", progress.pending, progress.next.is_some())
             }

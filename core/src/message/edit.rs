@@ -12,6 +12,9 @@ use crate::time::{Span, UnixMs};
 /// A pack ends when the master has not heard of its writer for so long.
 pub(crate) const PACK_SILENCE: Span = Span::from_ms(30_000);
 
+/// A writer's time that is further from the master's is not believed: whoever may write could hide a change behind it.
+pub(crate) const SKEW_MS: u64 = 3_600_000;
+
 /// Bytes that a writer has appended to its pack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Piece {

@@ -573,6 +573,25 @@ pub enum MasterRequest {
         /// Where the last page ended.
         after: Option<FileId>,
     },
+    /// What programs have done in directories on loan, in order, up to the first step that is refused. → [`MasterReply::Changed`], or
+    /// [`MasterReply::Status`] of a directory that was made and not lent
+    Changes {
+        /// The pack with which the loans end; 0 for the first one. [`MasterRequest::EndPack`] gives all of them back.
+        holder: FileId,
+        /// The pack that has the bytes, if there are any.
+        pack: FileId,
+        /// How many steps of the holder's come before these. Those that were carried out are passed over.
+        first: u64,
+        /// At most 1,000.
+        steps: Vec<super::Step>,
+        /// How new files are stored.
+        options: StorageOptions,
+    },
+    /// Tells that a holder of loans lives, and asks whether somebody waits. → [`MasterReply::Renewed`]
+    Renew {
+        /// As above.
+        holder: FileId,
+    },
 }
 
 /// The impl of [`Display`] from a line for each request: its name in it, and after the line the values that have no name.
@@ -677,6 +696,9 @@ lines! {
         "DeleteWithSnapshots path={path:?} recursive={recursive} dry_run={dry_run}";
     BorrowSnapshot { path, name, pack, copy } "BorrowSnapshot path={path:?} name={name:?} pack={} copy={copy:?}", pack.0;
     CheckClass { path, after } "CheckClass path={path:?} after={}", after.map_or(0, |file| file.0);
+    Changes { holder, pack, first, steps }
+        "Changes holder={} pack={} after={first} count={}{}", holder.0, pack.0, steps.len(), First(steps.first());
+    Renew { holder } "Renew holder={}", holder.0;
 }
 
 /// The first of a list that has any.

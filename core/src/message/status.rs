@@ -97,6 +97,8 @@ pub struct ClusterStatus {
     pub snapshot_trouble_since: Option<UnixMs>,
     /// Chunks that were found to have all their replicas, in fewer racks than they could.
     pub few_racks: u64,
+    /// Who waits for directories that mounts have on loan.
+    pub recalls: Vec<super::Recall>,
 }
 
 impl ClusterStatus {

@@ -3,6 +3,7 @@
 mod asked;
 mod cached;
 mod held;
+mod lent;
 mod links;
 mod listing;
 mod locks;
@@ -13,6 +14,8 @@ mod sight;
 pub use asked::Naming;
 pub use cached::Cached;
 pub use held::Held;
+pub(crate) use lent::Out;
+pub use lent::{Lent, LoanCall};
 pub use links::{MAX_LINKS, target_of};
 pub use listing::{Listing, Step};
 pub use locks::{Locks, Owner};

@@ -311,6 +311,14 @@ impl Nodes {
         node.known
     }
 
+    /// Changes of the file were lost: whatever is seen of it next is the latest.
+    pub fn lost(&mut self, number: u64) {
+        if let Some(node) = self.nodes.get_mut(&number) {
+            (node.known.content, node.known.length) = (FileId(0), 0);
+            node.cached.spoil();
+        }
+    }
+
     /// No name leads to the file any more. Returns what it was.
     pub fn nameless(&mut self, number: u64) -> Option<Known> {
         let node = self.nodes.get_mut(&number)?;

@@ -15,14 +15,14 @@ use crate::id::{
     Incarnation, ProcessId, RequestId, ServerId, SessionId, TrashId, UploadId, VolumeId, WriterId,
 };
 use crate::message::{
-    AccessStatus, AppendMessage, Backlog, Chore, ChunkUser, ChunkUsers, ClassProgress, ClusterStatus,
-    Deletion, DiffPlace, Difference, DifferenceKind, DropReason, Edit, Edited, ExtentPlan, FileKind,
-    FilePlan, FileStatus, FileToDelete, Finding, FromServer, Grant, Identity, Invitation, LivePart, Lock,
-    LockKind, LockPlace, LogPosition, MasterReply, MasterRequest, MasterStatus, Medium, Member, MemberStatus,
-    Message, Pace, Pack, PartPlace, Period, PeriodKind, Piece, Problem, ReadMessage, Replaces, ReplicaPlace,
-    ReplicaReport, ReplicaState, Schedule, SealedChunk, ServerStatus, SnapshotStatus, StorageClass,
-    StorageOptions, Stranger, Stray, ToServer, Traffic, TrashEntry, UserKind, VolumeCondition, VolumeStatus,
-    Vote, WriterMark,
+    AccessStatus, AppendMessage, Backlog, Changed as Progress, Chore, ChunkUser, ChunkUsers, ClassProgress,
+    ClusterStatus, Deletion, DiffPlace, Difference, DifferenceKind, DropReason, Edit, Edited, ExtentPlan,
+    FileKind, FilePlan, FileStatus, FileToDelete, Finding, FromServer, Grant, Identity, Invitation,
+    LentChange, LivePart, Loan, Lock, LockKind, LockPlace, LogPosition, MasterReply, MasterRequest,
+    MasterStatus, Medium, Member, MemberStatus, Message, Numbers, Pace, Pack, PartPlace, Period, PeriodKind,
+    Piece, Problem, ReadMessage, Recall, Replaces, ReplicaPlace, ReplicaReport, ReplicaState, Schedule,
+    SealedChunk, ServerStatus, SnapshotStatus, Step, StorageClass, StorageOptions, Stranger, Stray, ToServer,
+    Traffic, TrashEntry, UserKind, VolumeCondition, VolumeStatus, Vote, WriterMark,
 };
 use crate::payload::Payload;
 use crate::time::UnixMs;
@@ -444,6 +444,12 @@ fn cluster_status() -> impl Strategy<Value = ClusterStatus> {
                 snapshot_trouble: (n[20] % 2 == 0).then(|| "full".into()),
                 snapshot_trouble_since: trash_until,
                 few_racks: n[19],
+                recalls: Vec::from([Recall {
+                    host: "h".into(),
+                    user: "u".into(),
+                    waiter: "w".into(),
+                    waited_ms: n[19],
+                }]),
             }
         },
     )
@@ -522,7 +528,50 @@ fn kept() -> impl Strategy<Value = MasterReply> {
         build!(MasterReply::Differences { differences: vec(difference, 0..3), next: of(diff_place()) }),
         build!(MasterReply::Snapshots { snapshots: vec(snapshot, 0..3), schedules: Just(Vec::new()) }),
         progress.prop_map(MasterReply::ClassProgress),
+        lent(),
     ]
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    let change = prop_oneof![
+        build!(LentChange::Borrow { path: text(), mode: any::<u16>(), host: text() }),
+        build!(LentChange::Make { path: text(), mode: any::<u16>(), kind: file_kind(), target: text() }),
+        build!(LentChange::Unlink { path: text(), directory: any::<bool>(), keep_ms: of(any::<u64>()) }),
+        build!(LentChange::Move { from: text(), to: text(), keep_ms: of(any::<u64>()) }),
+        build!(LentChange::Attributes {
+            file: file(),
+            mode: of(any::<u16>()),
+            owner: of(text()),
+            group: of(text()),
+            modified: of(unix())
+        }),
+        build!(LentChange::Edits { edits: vec(edit(), 0..3) }),
+    ];
+    build!(Step { number: file(), at: unix(), change: change }).boxed()
+}
+
+/// What a holder of loans is told.
+fn lent() -> impl Strategy<Value = MasterReply> {
+    let loan = build!(Loan {
+        holder: file(),
+        status: status(),
+        group: text(),
+        options: options(),
+        room: any::<u32>()
+    });
+    let numbers = vec(build!(Numbers { from: any::<u64>(), to: any::<u64>() }), 0..3);
+    let changed = build!(Progress {
+        done: any::<u64>(),
+        refusal: of(master_error()),
+        numbers: numbers,
+        clock: unix(),
+        loan: of(loan)
+    });
+    prop_oneof![
+        changed.prop_map(|changed| MasterReply::Changed(changed.into())),
+        build!(MasterReply::Renewed { back: any::<bool>(), clock: unix() }),
+    ]
+    .boxed()
 }
 
 fn master_request() -> impl Strategy<Value = MasterRequest> {
@@ -626,6 +675,16 @@ fn master_request() -> impl Strategy<Value = MasterRequest> {
         build!(R::DeleteWithSnapshots { path: text(), recursive: any::<bool>(), dry_run: any::<bool>() }),
         build!(R::BorrowSnapshot { path: text(), name: text(), pack: file(), copy: text() }),
         build!(R::CheckClass { path: text(), after: of(file()) }),
+        prop_oneof![
+            build!(R::Changes {
+                holder: file(),
+                pack: file(),
+                first: any::<u64>(),
+                steps: vec(step(), 0..4),
+                options: options()
+            }),
+            build!(R::Renew { holder: file() }),
+        ],
     ];
     let mounts = prop_oneof![
         build!(R::MakeNode {

@@ -58,6 +58,9 @@ pub fn cluster_json(status: &ClusterStatus) -> Value {
         "snapshot_trouble": status.snapshot_trouble,
         "backlog": status.backlog.iter().map(backlog_json).collect::<Vec<_>>(),
         "snapshot_trouble_since_ms": status.snapshot_trouble_since.map(|at| at.0), "few_racks": status.few_racks,
+        "recalls": status.recalls.iter().map(|recall| json!({
+            "host": recall.host, "user": recall.user, "waiter": recall.waiter, "waited_ms": recall.waited_ms,
+        })).collect::<Vec<_>>(),
     })
 }
 

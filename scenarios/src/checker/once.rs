@@ -1,10 +1,11 @@
 //! No change is carried out twice: each request of a client is in the master's log once at the most (invariant 37).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_core::id::{ClientId, RequestId};
 use cairn_core::master::Master;
-use cairn_core::master::command::Command;
+use cairn_core::master::command::{Change, Command};
+use cairn_core::message::{LentChange, Step};
 
 use crate::census;
 use crate::cluster::Cluster;
@@ -12,19 +13,31 @@ use crate::violation::Violations;
 
 const NAME: &str = "once";
 
+/// No more records are on their way into the log at once.
+const UNDER_WAY: u64 = 32;
+
 /// Reads the whole log, of which each master may have another part.
 pub fn check(cluster: &Cluster, violations: &Violations) {
     let mut carried_out: BTreeMap<(ClientId, RequestId), u64> = BTreeMap::new();
+    let mut borrowed = BTreeSet::new();
     let upto = cluster.master(Master::applied_index).unwrap_or(u64::MAX);
     for name in cluster.masters() {
         for (index, (op, payload)) in cluster.records(&name).range(..=upto) {
             census::record(*op);
-            let Some(origin) = Command::decode(*op, payload).ok().and_then(|command| command.origin) else {
+            let Ok(Command { origin: Some(origin), change, .. }) = Command::decode(*op, payload) else {
                 continue;
             };
+            if let Change::Changes { steps, .. } = &change
+                && matches!(steps[..], [Step { change: LentChange::Borrow { .. }, .. }])
+            {
+                borrowed.insert(*index);
+            }
             let (client, request) = origin;
             let first = carried_out.insert(origin, *index).filter(|first| first != index);
-            if let Some(first) = first {
+            // What was on its way when a directory was lent is turned away, and comes again.
+            let may_have_waited =
+                |first: &u64| borrowed.range(first.saturating_sub(UNDER_WAY)..*first).next().is_some();
+            if let Some(first) = first.filter(|first| !may_have_waited(first)) {
                 let text =
                     format!("{request} of {client} is in the log as record {first}, and again as {index}");
                 violations.add(NAME, text);

@@ -193,6 +193,7 @@ impl Walk {
             ClientRequest::Edit { .. }
             | ClientRequest::OpenFile { .. }
             | ClientRequest::Fetch(_)
+            | ClientRequest::Loans(_)
             | ClientRequest::Age => About::default(),
         }
     }

@@ -61,6 +61,7 @@ fn call(request: &ClientRequest) -> String {
         ClientRequest::Flush { handle } => format!("Flush {handle}"),
         ClientRequest::Follow { handle, offset, .. } => format!("Follow {handle} at={offset}"),
         ClientRequest::Fetch(plan) => format!("Fetch {} parts={}", plan.file, plan.extents.len()),
+        ClientRequest::Loans(asked) => format!("Loans {asked:?}"),
         ClientRequest::Age => "Age".into(),
         ClientRequest::OpenFile { file } => format!("OpenFile {file}"),
         ClientRequest::Edit { file, edits, .. } => format!("Edit {file} changes={}", edits.len()),
@@ -79,6 +80,7 @@ fn answer(response: &ClientResult) -> String {
             format!("Data len={}", pieces.iter().map(|piece| piece.len()).sum::<usize>())
         }
         Ok(ClientResponse::Appending { handle, length, .. }) => format!("Appending {handle} len={length}"),
+        Ok(ClientResponse::Lost(files)) => format!("Lost count={}", files.len()),
         Ok(ClientResponse::Age(ms)) => format!("Age ms={ms:?}"),
         Ok(ClientResponse::Appended { offset }) => format!("Appended at={offset}"),
         Ok(ClientResponse::Edited { offset, length, .. }) => format!("Edited at={offset} len={length}"),

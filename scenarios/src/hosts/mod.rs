@@ -5,6 +5,7 @@
 //! host, `program` draws calls, `model` says what a disk would answer, and `judge` copes with what nobody has answered.
 
 mod judge;
+mod loans;
 mod model;
 mod mount;
 mod pages;
@@ -26,7 +27,7 @@ use self::mount::{Answer, Mount};
 use self::program::{Claim, Host, NAMES};
 use self::troubles::Lives;
 use crate::cluster::Cluster;
-use crate::nemesis::Fault;
+use crate::nemesis::{Fault, Target};
 use crate::plan::Plan;
 use crate::violation::Violations;
 use crate::workload::perform::master;
@@ -53,6 +54,8 @@ pub struct Hosts {
     judge: Judge,
     /// What is deleted while it is open has to stay: no full disk ends that.
     keeps: bool,
+    /// Their mounts have directories on loan.
+    borrows: bool,
     /// How many tags and handles were given out.
     made: u16,
     handles: u64,
@@ -61,6 +64,8 @@ pub struct Hosts {
     unsettled: BTreeSet<Tag>,
     torn: BTreeSet<Tag>,
     claims: Vec<Claim>,
+    /// The host that has just unpacked something, and where, if others may know of that.
+    unpacked: Option<(usize, Option<(u64, Tag)>)>,
 }
 
 /// Starts the hosts of a plan. Ends when their programs have.
@@ -73,6 +78,10 @@ pub fn follow(
     let task = strike.map(|strike| {
         let (cluster, violations, keeps) = (cluster.clone(), violations.clone(), plan.keeps_trash());
         let (at, lasts) = (Span::from_ms(strike.at_ms), Span::from_ms(strike.for_ms));
+        // A master whose clock leaps ends holders that rightly believe in their loans.
+        let leaps = |fault: &Fault| matches!(fault, Fault::Jump { target, .. } if target.is_master() || *target == Target::Cued);
+        let jumps = plan.strikes.iter().any(|strike| leaps(&strike.fault));
+        loans::watch(&cluster, &violations);
         let mut rng = Rng::stream(plan.seed, "programs of hosts");
         let user = if rng.chance(1, 2) { "root" } else { "worker" };
         let identity = Identity { user: user.into(), groups: vec![user.into()] };
@@ -82,6 +91,7 @@ pub fn follow(
             cluster.world.sleep(at).await;
             let until = cluster.world.now() + lasts;
             let mut hosts = Hosts::begin(cluster, clients, rng, keeps, until).await?;
+            hosts.borrows = hosts.rng.chance(2, 3) && !jumps;
             if let Err(text) = hosts.work(until).await {
                 violations.add(NAME, text);
             }
@@ -158,6 +168,8 @@ impl Hosts {
             hosts,
             judge,
             keeps,
+            borrows: false,
+            unpacked: None,
             made,
             handles,
             numbers,
@@ -174,12 +186,16 @@ impl Hosts {
         while world.now() < until && calls < CALLS && !self.judge.is_crowded() {
             let host = self.rng.below(self.hosts.len() as u64) as usize;
             for _ in 0..1 + self.rng.below(12) {
-                if !self.judge.is_crowded() && world.now() < until && self.is_there(host) {
+                if !self.judge.is_crowded() && world.now() < until && self.is_there(host)? {
                     calls += 1;
                     self.turn(host).await.map_err(|text| format!("on host{host}, {text}"))?;
                 }
+                if self.unpacked.is_some() {
+                    break;
+                }
             }
-            self.trouble(host, until);
+            self.trouble(host, until)?;
+            self.follow_up(until).await?;
             if self.rng.chance(1, 2) {
                 world.sleep(Span::from_ms(1 + self.rng.below(pause_ms + 1))).await;
             }
@@ -197,7 +213,11 @@ impl Hosts {
         if call.file().is_some_and(|file| self.torn.contains(&file)) {
             return Ok(());
         }
-        self.judge.learn(call, heard)
+        let is_unsent = self.look_at_loans(host)?;
+        if matches!(call, Call::Look(..) | Call::Read(..)) && self.is_misled(host) {
+            return Ok(());
+        }
+        self.judge.learn(host, call, heard, is_unsent)
     }
 
     /// The tag of what was found. Its number is its own for good.
@@ -211,7 +231,9 @@ impl Hosts {
     }
 
     async fn read_all(&mut self) -> Result<(), String> {
-        (0..self.hosts.len()).for_each(|host| self.reboot(host));
+        for host in 0..self.hosts.len() {
+            self.reboot(host)?;
+        }
         let world = self.cluster.world.clone();
         let (until, mut due) = (world.now() + WITHIN, vec![(ROOT, TOP)]);
         while let Some(directory) = due.pop() {

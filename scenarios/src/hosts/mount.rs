@@ -31,6 +31,8 @@ pub(super) struct Mount {
     nodes: Nodes,
     locks: Locks,
     open: BTreeMap<u64, OpenFile>,
+    /// Of how many losses of loans it has heard.
+    pub(super) losses: u64,
     /// The kernel's.
     pages: BTreeMap<u64, Pages>,
 }
@@ -48,7 +50,7 @@ impl Mount {
         let (naming, nodes) =
             (Naming { root: root.node, by_number: true }, Nodes::new(&root.path, known(root)));
         let (locks, open, pages) = Default::default();
-        Mount { world, client, naming, nodes, locks, open, pages }
+        Mount { world, client, naming, nodes, locks, open, losses: 0, pages }
     }
 
     /// What this host's wall clock shows.

@@ -1,5 +1,7 @@
 //! What programs do, and what they may expect of it.
 
+mod trees;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_core::error::{ClientError, MasterError};
@@ -7,6 +9,7 @@ use cairn_core::message::FileStatus;
 use cairn_core::mount::ROOT;
 use cairn_core::time::{Span, Time, UnixMs};
 
+use super::loans::Changes;
 use super::model::{Call, Heard, TOP, Tag, Write};
 use super::mount::{Answer, Mount};
 use super::{Hosts, heard};
@@ -46,6 +49,7 @@ pub(super) struct Claim {
 pub(super) struct Host {
     pub(super) mount: Mount,
     pub(super) away_until: Time,
+    pub(super) changes: Changes,
     /// Where programs work, the latest last.
     directories: Vec<Node>,
     handles: Vec<Handle>,
@@ -59,8 +63,12 @@ pub(super) struct Host {
 
 impl Host {
     pub(super) fn new(mount: Mount) -> Host {
-        let (away_until, directories, handles, held, fresh, listing) = Default::default();
-        Host { mount, away_until, directories, handles, held, fresh, listing }
+        let (away_until, changes, directories, handles, held, fresh, listing) = Default::default();
+        Host { mount, away_until, changes, directories, handles, held, fresh, listing }
+    }
+
+    pub(super) fn changed_everywhere(&mut self) {
+        self.fresh.clear();
     }
 
     pub(super) fn changed_elsewhere(&mut self, file: Tag) {
@@ -77,10 +85,15 @@ impl Hosts {
     /// One call, with those that the kernel makes for it.
     pub(super) async fn turn(&mut self, host: usize) -> Result<(), String> {
         self.hosts[host].mount.catch_up();
-        if self.rng.chance(1, 6) {
+        let lost = self.tend_loans(host).await?;
+        self.abandon(host, &lost).await;
+        if self.rng.chance(1, 8) {
             let ended = self.hosts[host].mount.keep_locks().await;
             self.abandon(host, &ended).await;
             return Ok(());
+        }
+        if self.rng.chance(1, 12) {
+            return self.unpack(host).await;
         }
         let handles = &self.hosts[host].handles;
         let handle = if self.rng.chance(1, 2) { handles.last() } else { self.rng.pick(handles) };
@@ -107,7 +120,8 @@ impl Hosts {
         }
         let (at, place) = ((directory.0, name), (directory.1, name));
         let Ok(status) = self.find(host, directory, name).await? else {
-            return self.make(host, directory, name).await;
+            let is_directory = self.rng.chance(if directory.1 == TOP { 3 } else { 1 }, 4);
+            return self.make(host, (directory, name), is_directory).await.map(drop);
         };
         match self.rng.below(8) {
             0 | 1 => {
@@ -148,18 +162,23 @@ impl Hosts {
         Ok(found)
     }
 
-    async fn make(&mut self, host: usize, directory: Node, name: &'static str) -> Result<(), String> {
+    /// Makes a directory or a file, and opens it. Returns whether it is there.
+    async fn make(
+        &mut self,
+        host: usize,
+        (directory, name): (Node, &'static str),
+        is_directory: bool,
+    ) -> Result<bool, String> {
         if self.made == MOST_TAGS {
-            return Ok(());
+            return Ok(false);
         }
         self.made += 1;
-        let is_directory = self.rng.chance(if directory.1 == TOP { 3 } else { 1 }, 4);
         let tag = if is_directory { Tag::Directory(self.made) } else { Tag::File(self.made) };
         let made = self.hosts[host].mount.make((directory.0, name), tag.mode(), is_directory).await;
         self.learn(host, Call::Make((directory.1, name), tag), heard(&made, |_| Heard::Done))?;
-        let Ok(status) = made else { return Ok(()) };
+        let Ok(status) = made else { return Ok(false) };
         self.tag(&status)?;
-        self.open(host, &status).await
+        self.open(host, &status).await.map(|()| true)
     }
 
     /// Opens a file, or goes into a directory.
@@ -233,7 +252,8 @@ impl Hosts {
             }
             6..=9 => self.read(host, handle).await,
             10 => self.look(host, handle, false).await.map(drop),
-            11 | 12 => self.send(host, (number, tag)).await.map(drop),
+            11 => self.send(host, (number, tag)).await.map(drop),
+            12 if self.send(host, (number, tag)).await? => self.sync(host, (number, tag)).await,
             13 if !is_log(tag) && self.send(host, (number, tag)).await? => {
                 let length = [0, self.rng.below(300)][self.rng.below(2) as usize];
                 let done = self.hosts[host].mount.resize(number, length, now).await;
@@ -244,7 +264,7 @@ impl Hosts {
                 let done = self.hosts[host].mount.touch(number, at).await;
                 self.learn(host, Call::Touch(tag, at), heard(&done, |()| Heard::Done))
             }
-            13 | 14 => Ok(()),
+            12..=14 => Ok(()),
             15 if self.rng.chance(1, 4) => self.contend(host, handle).await,
             15 | 16 => self.lock(host, handle).await,
             _ => self.close(host, handle).await,
@@ -257,6 +277,14 @@ impl Hosts {
         let now = self.hosts[host].mount.wall();
         self.hosts[host].mount.write(number, place, &bytes, now);
         self.hosts[host].held.entry(tag).or_default().push((place, bytes, now));
+    }
+
+    /// Writes to a file if it is open, and sends that. Returns whether it is there.
+    pub(super) async fn write_on(&mut self, host: usize, file: Tag) -> Result<bool, String> {
+        let handle = self.hosts[host].handles.iter().copied().find(|handle| handle.tag == file);
+        let Some(handle) = handle else { return Ok(false) };
+        self.write(host, handle);
+        self.send(host, (handle.number, file)).await
     }
 
     /// Returns whether there was an answer.
@@ -306,6 +334,9 @@ impl Hosts {
         }
         // What is refused since its locks have ended changes nothing.
         if !matches!(done, Err(ClientError::Master(MasterError::Taken { .. }))) {
+            if done.is_ok() && !self.torn.contains(&tag) {
+                self.note_change(host, tag);
+            }
             self.learn(host, call, heard(&done, |()| Heard::Done))?;
         }
         if done.is_err() {
@@ -336,6 +367,9 @@ impl Hosts {
         self.hosts[host].handles.retain(|other| other.id != handle.id);
         let is_freed = self.hosts[host].mount.release(handle.number, handle.id).await.is_ok();
         self.let_go(handle, is_freed && is_sound);
+        if self.hosts[host].handles.iter().all(|other| other.tag != handle.tag) {
+            self.hosts[host].changes.closed(handle.tag);
+        }
         if self.rng.chance(1, 4) {
             self.hosts[host].mount.forget(handle.number);
         }
@@ -355,17 +389,17 @@ impl Hosts {
         let (other, world) = ((host + 1) % self.hosts.len(), self.cluster.world.clone());
         self.lock(host, handle).await?;
         let until = world.now() + Span::from_ms(self.cluster.shape.master.upload_expiry_ms + 1_000);
-        if !is_granted(&self.claims, handle.id) || until > self.until || !self.is_there(other) {
+        if !is_granted(&self.claims, handle.id) || until > self.until || !self.is_there(other)? {
             return Ok(());
         }
         let Ok(status) = self.hosts[other].mount.find_listed(handle.number).await else { return Ok(()) };
         self.open(other, &status).await?;
         let Some(theirs) = self.hosts[other].handles.last().copied() else { return Ok(()) };
         world.sleep(until.since(world.now())).await;
-        if self.has(other, theirs) {
+        if self.has(other, theirs)? {
             self.lock(other, theirs).await?;
         }
-        if self.has(host, handle) {
+        if self.has(host, handle)? {
             self.write(host, handle);
             self.send(host, (handle.number, handle.tag)).await?;
         }
@@ -373,8 +407,8 @@ impl Hosts {
     }
 
     /// Whether a host runs, and has a file open.
-    fn has(&mut self, host: usize, handle: Handle) -> bool {
-        self.is_there(host) && self.hosts[host].handles.iter().any(|open| open.id == handle.id)
+    fn has(&mut self, host: usize, handle: Handle) -> Result<bool, String> {
+        Ok(self.is_there(host)? && self.hosts[host].handles.iter().any(|open| open.id == handle.id))
     }
 
     /// Takes the lock of a file, or lets it go.

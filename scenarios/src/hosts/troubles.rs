@@ -28,33 +28,43 @@ impl Lives {
 
 impl Hosts {
     /// Whether programs of a host can run. If its mount has died, it has another one.
-    pub(super) fn is_there(&mut self, host: usize) -> bool {
+    pub(super) fn is_there(&mut self, host: usize) -> Result<bool, String> {
+        self.look_at_loans(host)?;
         let (world, client) = (self.cluster.world.clone(), self.clients[host].clone());
         if lock(&self.lives.0).remove(client.name()) {
             let away_until = self.hosts[host].away_until;
             self.hosts[host] = Host::new(Mount::new(world.clone(), client.clone(), &self.root));
             self.hosts[host].away_until = away_until;
         }
-        world.is_up(client.name()) && world.now() >= self.hosts[host].away_until
+        Ok(world.is_up(client.name()) && world.now() >= self.hosts[host].away_until)
     }
 
-    pub(super) fn reboot(&mut self, host: usize) {
+    /// Whether the process has ended that its programs know.
+    pub(super) fn has_died(&self, host: usize) -> bool {
+        lock(&self.lives.0).contains(self.clients[host].name())
+    }
+
+    pub(super) fn reboot(&mut self, host: usize) -> Result<(), String> {
         self.cluster.world.kill(self.clients[host].name());
         self.cluster.world.restart(self.clients[host].name());
-        self.is_there(host);
+        self.is_there(host).map(drop)
     }
 
     /// Now and then a host dies, freezes or is cut off. All is over at `until`.
-    pub(super) fn trouble(&mut self, host: usize, until: Time) {
-        if !self.rng.chance(1, 7) || !self.is_there(host) {
-            return;
+    pub(super) fn trouble(&mut self, host: usize, until: Time) -> Result<(), String> {
+        let is_unsent = self.look_at_loans(host)?;
+        if !self.rng.chance(1, if is_unsent { 2 } else { 12 }) || !self.is_there(host)? {
+            return Ok(());
         }
         let (world, name) = (self.cluster.world.clone(), self.clients[host].name().to_owned());
-        let longest_ms = if self.rng.chance(1, 2) { 20_000 } else { 500 };
-        let lasts = Span::from_ms(self.rng.below(longest_ms)).min(until.since(world.now()));
+        // Longer than loans and locks outlive silence, than requests are repeated, or hardly at all.
+        let (least_ms, most_ms) =
+            [(11_000, 14_000), (11_000, 14_000), (3_000, 9_000), (0, 500)][self.rng.below(4) as usize];
+        let lasts = Span::from_ms(self.rng.between(least_ms, most_ms)).min(until.since(world.now()));
         let others = self.cluster.node_names();
         match self.rng.below(4) {
             0 => return self.reboot(host),
+            1 if self.rng.chance(1, 2) => world.partition_one_way(&others, &[&name]),
             1 => world.partition(&[&name], &others),
             _ => world.pause(&name),
         }
@@ -65,5 +75,6 @@ impl Hosts {
             world.resume(&name);
             world.heal(&[&name], &others);
         });
+        Ok(())
     }
 }

@@ -14,6 +14,7 @@ use super::files::publish::Publish;
 use super::files::tails;
 use super::files::uploads::Completion;
 use super::leap::Leap;
+use super::loans::{Steps, check_steps, on_loan};
 use super::members::{Invited, Joining};
 use super::mounts::{MakeNode, NO_ENTRY};
 use super::names::namespace::{self, NOWHERE};
@@ -90,6 +91,7 @@ pub(super) enum Plan<'a> {
     Unlink(changes::Discard<'a>),
     Move(changes::Rename<'a>),
     Lock(FileId, FileId, &'a Lock),
+    Steps(Steps<'a>),
     SetXattr(FileId, &'a str, Option<&'a [u8]>),
     Link(FileId, namespace::Place, &'a str, &'a Identity),
     SetAttributes(&'a Identity, changes::NewAttributes<'a>),
@@ -120,29 +122,37 @@ impl Catalog {
             crate::reached!("catalog.retry_applied");
             return Applied { reply, events: Vec::new() };
         }
+        let holders = self.lent_against(command.origin.map(|(client, _)| client), &command.change);
+        if !holders.is_empty() {
+            crate::reached!("loans.turned_away_late");
+            return Applied { reply: Err(on_loan()), events: Vec::from([Event::LoansWanted(holders)]) };
+        }
         let mut events = Vec::new();
-        let reply = match self.prepare(&command.change) {
-            Ok(plan) => {
-                let moved = self.moved_by(&plan).map(|node| (node, self.said_of(node).0));
-                let reply = self.commit(plan, command.at, &mut events);
-                if let Some((node, said)) = moved
-                    && said != self.said_of(node).0
-                {
-                    events.push(Event::ClassSet(node));
-                }
-                if let (Change::Edit { pack, edits, .. }, MasterReply::Edited { edits: done }) =
-                    (&command.change, &reply)
-                {
-                    self.raise_moved(*pack, edits, done, &mut events);
-                }
-                Ok(reply)
-            }
-            Err(error) => Err(error),
-        };
+        let reply = self.carry_out(&command.change, command.at, &mut events);
         if let Some((client, request)) = command.origin {
             self.dedup.remember(client, request, reply.clone(), self.applied);
         }
         Applied { reply, events }
+    }
+
+    pub(super) fn carry_out(
+        &mut self,
+        change: &Change,
+        at: UnixMs,
+        events: &mut Vec<Event>,
+    ) -> Result<MasterReply, MasterError> {
+        let plan = self.prepare(change)?;
+        let moved = self.moved_by(&plan).map(|node| (node, self.said_of(node).0));
+        let reply = self.commit(plan, at, events);
+        if let Some((node, said)) = moved
+            && said != self.said_of(node).0
+        {
+            events.push(Event::ClassSet(node));
+        }
+        if let (Change::Edit { pack, edits, .. }, MasterReply::Edited { edits: done }) = (change, &reply) {
+            self.raise_moved(*pack, edits, done, events);
+        }
+        Ok(reply)
     }
 
     /// What gets another place, if that may be one with another storage class.
@@ -163,7 +173,7 @@ impl Catalog {
     }
 
     fn prepare<'a>(&self, change: &'a Change) -> Result<Plan<'a>, MasterError> {
-        self.check_present(Self::checked(change)?)?;
+        self.check_present(Self::checked(change)?.1)?;
         match change {
             Change::Format { cluster } => self.prepare_format(*cluster),
             Change::Start {} => Ok(Plan::Start),
@@ -310,6 +320,25 @@ impl Catalog {
             }
             Change::LowerGoals { chunks, since } => Ok(Plan::LowerGoals(chunks, *since)),
             Change::SetMemoryOnly { is_so } => Ok(Plan::SetMemoryOnly(*is_so)),
+            &Change::Changes {
+                ref identity,
+                client,
+                holder,
+                pack,
+                first,
+                ref steps,
+                options,
+                undelete_ms,
+            } => self.prepare_steps(Steps {
+                identity,
+                client,
+                holder,
+                pack,
+                first,
+                steps,
+                options,
+                undelete_ms,
+            }),
             Change::Link { identity, file, to } => self.prepare_link(identity, *file, to),
             Change::SetLock { identity, holder, file, lock } => {
                 self.prepare_lock(identity, *holder, *file, lock)
@@ -327,8 +356,16 @@ impl Catalog {
         Self::checked(change).map(drop)
     }
 
-    /// The same. Returns the paths of what is changed.
-    fn checked(change: &Change) -> Result<[&str; 2], MasterError> {
+    /// Who asks for a change.
+    pub(in crate::master) fn user_of(change: &Change) -> &str {
+        Self::checked(change)
+            .ok()
+            .and_then(|(identity, _)| identity)
+            .map_or("the master", |identity| &identity.user)
+    }
+
+    /// Checks its bounds. Returns who asks for it, and the paths of what is changed.
+    fn checked(change: &Change) -> Result<(Option<&Identity>, [&str; 2]), MasterError> {
         let (identity, paths): (Option<&Identity>, [&str; 2]) = match change {
             Change::Mkdir { identity, path, .. }
             | Change::Chmod { identity, path, .. }
@@ -372,6 +409,9 @@ impl Catalog {
             Change::MakeNode { identity, path, target, .. } => (Some(identity), [path, target]),
             Change::Unlink { identity, path, .. } => (Some(identity), [path, ""]),
             Change::SetLock { identity, .. } => (Some(identity), ["", ""]),
+            Change::Changes { identity, steps, .. } => {
+                check_steps(steps).map(|()| (Some(identity), ["", ""]))?
+            }
             Change::SetXattr { identity, name, .. } => (Some(identity), [name, ""]),
             Change::Link { identity, to, .. } => (Some(identity), [to, ""]),
             Change::SetAttributes { identity, owner, group, .. } => {
@@ -488,7 +528,7 @@ impl Catalog {
         };
         paths.into_iter().try_for_each(check_length)?;
         identity.map_or(Ok(()), permission::check_identity)?;
-        Ok(paths)
+        Ok((identity, paths))
     }
 
     fn prepare_format<'a>(&self, cluster: ClusterId) -> Result<Plan<'a>, MasterError> {
@@ -544,6 +584,7 @@ impl Catalog {
             Plan::SetGoals(files, chunks) => self.commit_set_goals(files, chunks, events),
             Plan::Link(file, to, path, identity) => return self.commit_link(identity, file, to, path, at),
             Plan::SetXattr(file, name, value) => self.commit_set_xattr(file, name, value, at),
+            Plan::Steps(plan) => return self.commit_steps(plan, at, events),
             Plan::Lock(holder, file, lock) => return self.commit_lock(holder, file, lock),
             Plan::SetAttributes(identity, plan) => return self.commit_set_attributes(identity, &plan, at),
             Plan::Rename(plan) => drop(self.commit_rename(plan, at)),

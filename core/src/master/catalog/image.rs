@@ -11,6 +11,7 @@ use super::files::packs::Packs;
 use super::files::tails::Tails;
 use super::files::uploads::Uploads;
 use super::history::History;
+use super::loans::Loans;
 use super::locks::Locks;
 use super::masters::Masters;
 use super::members::Members;
@@ -19,7 +20,7 @@ use super::names::trash::Trash;
 use super::servers::Places;
 use super::snapshots::{Ledger, Snapshots};
 use super::{Catalog, Rules};
-use crate::codec;
+use crate::codec::{self, DecodeError};
 use crate::id::{ClusterId, ServerId};
 use crate::master::levels;
 use crate::time::UnixMs;
@@ -29,7 +30,7 @@ use crate::tree::image::Image;
 /// What checkpoints of version 1 begin with. Those of version 2 have the term after it, later ones the masters too. Version 4
 /// has the members as well, and is only written if there are any. Version 5 has packs and the numbers of contents, and is written from
 /// level 4 of the log on, which earlier releases don't read either; version 6 has locks, classes, snapshots and the names of files that have several, from
-/// level 5 on. Version 7, from level 6 on, has [`Latest`] and a tree of how files were stored.
+/// level 5 on. Version 7, from level 6 on, has [`Latest`] and a tree of how files were stored, and [`Loans`] behind the rest while there are any.
 type Head = (ClusterId, u32, u64, UnixMs, Rules);
 
 /// Everything but the trees, in this order.
@@ -80,6 +81,9 @@ impl Catalog {
         if self.image_version() >= 7 {
             rest.extend(codec::encode(&(&self.snapshots.ledger, self.memory_only, self.windows)));
         }
+        if !self.loans.is_empty() {
+            rest.extend(codec::encode(&self.loans));
+        }
         let Namespace { nodes, entries, extents, notes, contents, links, .. } = &self.namespace;
         let stored = &self.classes.stored;
         let trees = [nodes, entries, &extents.rows, &self.chunks.chunks, notes, contents, links, stored];
@@ -129,7 +133,7 @@ impl Catalog {
         let [nodes, entries, extents, table, notes, contents, links, stored] =
             <[_; TREES]>::try_from(trees).ok()?;
         let mut changed = (Packs::new(), 0, Locks::default(), Later::default());
-        let mut latest_part = Latest::default();
+        let (mut latest_part, mut loans) = (Latest::default(), Loans::default());
         let rest = match version {
             1 => {
                 let (head, a, b, c, d, e, f, g, h, i) =
@@ -162,7 +166,12 @@ impl Catalog {
             _ => {
                 type All = (Rest<(Head, u64, Masters, Members)>, (Packs, u64, Locks, Later), Latest);
                 let rest;
-                (rest, changed, latest_part) = codec::decode::<All, MOST_BYTES>(&image.rest).ok()?;
+                ((rest, changed, latest_part), loans) = match codec::decode::<All, MOST_BYTES>(&image.rest) {
+                    Err(DecodeError::Trailing(_)) => {
+                        codec::decode::<(All, Loans), MOST_BYTES>(&image.rest).ok()?
+                    }
+                    all => (all.ok()?, loans),
+                };
                 rest
             }
         };
@@ -197,6 +206,7 @@ impl Catalog {
             members,
             packs,
             locks,
+            loans,
             classes,
             snapshots,
             memory_only,

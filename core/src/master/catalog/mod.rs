@@ -11,6 +11,7 @@ mod files;
 mod history;
 mod image;
 mod leap;
+mod loans;
 mod locks;
 mod masters;
 mod members;
@@ -24,6 +25,7 @@ mod xattrs;
 pub(super) use classes::Wish;
 pub use files::chunks::{Chunk, ChunkState, OpenChunk, Owner};
 pub use files::uploads::{Upload, resolve_options};
+pub use loans::on_loan;
 pub use masters::Seat;
 pub use members::{MAX_INVITATIONS, MAX_MEMBERS, MAX_VALID_MS, UserAccount};
 pub(super) use names::permission::{ROOT_USER, as_root};
@@ -43,6 +45,7 @@ use self::files::packs::Packs;
 use self::files::tails::Tails;
 use self::files::uploads::Uploads;
 use self::history::History;
+use self::loans::Loans;
 use self::locks::Locks;
 use self::masters::Masters;
 use self::members::Members;
@@ -86,6 +89,8 @@ pub enum Event {
     PackBegun(FileId),
     /// A pack ended.
     PackGone(FileId),
+    /// A change was turned away, since these holders have directories on loan.
+    LoansWanted(BTreeSet<FileId>),
     /// A file or directory has another storage class.
     ClassSet(FileId),
     /// Chunks are to be kept in another way.
@@ -172,6 +177,7 @@ pub struct Catalog {
     members: Members,
     packs: Packs,
     locks: Locks,
+    loans: Loans,
     /// See [`Change::Windows`](super::command::Change::Windows).
     windows: bool,
     classes: Classes,
@@ -205,6 +211,7 @@ impl Default for Catalog {
             members: Members::default(),
             packs: Packs::new(),
             locks: Locks::default(),
+            loans: Loans::default(),
             windows: false,
             classes: Classes::default(),
             snapshots: Snapshots::default(),
@@ -304,6 +311,9 @@ impl Catalog {
         (&self.members, &self.packs).hash(&mut hasher);
         if !self.locks.is_empty() {
             self.locks.hash(&mut hasher);
+        }
+        if !self.loans.is_empty() {
+            self.loans.hash(&mut hasher);
         }
         if self.classes.is_used() {
             self.classes.hash(&mut hasher);

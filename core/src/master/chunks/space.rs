@@ -101,7 +101,7 @@ impl Master {
     }
 
     /// Whether so many servers would take a chunk of `bytes` now.
-    fn could_place(&self, bytes: u64, replicas: u8) -> bool {
+    pub(in crate::master) fn could_place(&self, bytes: u64, replicas: u8) -> bool {
         let takes = |(id, server): &(ServerId, &Server)| {
             self.stays(*id) && self.fitting_volumes(server, StorageClass::Standard, bytes).next().is_some()
         };

@@ -8,6 +8,7 @@ mod disk;
 mod drain;
 mod folders;
 mod growing;
+mod loans;
 mod log;
 mod members;
 mod packs;

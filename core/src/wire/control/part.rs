@@ -5,13 +5,14 @@ use crate::access::{Proof, Role, TokenKey};
 use crate::error::MasterError;
 use crate::id::{Durability, Incarnation};
 use crate::message::{
-    AccessStatus, Backlog, Chore, ChunkUser, ChunkUsers, ClassProgress, ClassStatus, ClusterStatus, Deletion,
-    DiffPlace, Difference, DifferenceKind, DropReason, Edit, Edited, ExtentPlan, FileKind, FilePlan,
-    FileStatus, FileToDelete, Finding, Grant, Invitation, Keeping, LivePart, Lock, LockKind, LockPlace,
-    LogPosition, MasterStatus, Medium, Member, MemberStatus, Pace, Pack, PartPlace, Period, PeriodKind,
-    Piece, Problem, Replaces, ReplicaPlace, ReplicaReport, ReplicaState, Schedule, ScheduleStatus,
-    SealedChunk, ServerStatus, SnapshotStatus, StorageClass, StorageOptions, Stranger, Stray, Traffic,
-    TrashEntry, UserKind, VolumeCondition, VolumeStatus, Vote, WriterMark, Xattr,
+    AccessStatus, Backlog, Changed, Chore, ChunkUser, ChunkUsers, ClassProgress, ClassStatus, ClusterStatus,
+    Deletion, DiffPlace, Difference, DifferenceKind, DropReason, Edit, Edited, ExtentPlan, FileKind,
+    FilePlan, FileStatus, FileToDelete, Finding, Grant, Invitation, Keeping, LentChange, LivePart, Loan,
+    Lock, LockKind, LockPlace, LogPosition, MasterStatus, Medium, Member, MemberStatus, Numbers, Pace, Pack,
+    PartPlace, Period, PeriodKind, Piece, Problem, Recall, Replaces, ReplicaPlace, ReplicaReport,
+    ReplicaState, Schedule, ScheduleStatus, SealedChunk, ServerStatus, SnapshotStatus, Step, StorageClass,
+    StorageOptions, Stranger, Stray, Traffic, TrashEntry, UserKind, VolumeCondition, VolumeStatus, Vote,
+    WriterMark, Xattr,
 };
 use crate::wire::{proto, shape};
 
@@ -67,6 +68,11 @@ record!(Keeping = proto::Keeping { class, replicas });
 record!(ClassStatus = proto::ClassStatus { from, keeping } max 100_000);
 record!(Lock = proto::Lock { owner, process, kind, place });
 record!(LockPlace = proto::LockPlace { whole, from, to });
+record!(Step = proto::Step { number, at, change });
+record!(Numbers = proto::Numbers { from, to });
+record!(Changed = proto::Changed { done, refusal, numbers, clock, loan });
+record!(Loan = proto::Loan { holder, status, group, options, room });
+record!(Recall = proto::Recall { host, user, waiter, waited_ms });
 record!(Member = proto::Member { server, session, volume, boot, process });
 record!(Grant = proto::Grant {
     cluster, chunk, version, members, addresses, replication, quorum, durability, capacity, tokens
@@ -123,7 +129,8 @@ record!(
         snapshot_bytes,
         snapshot_trouble,
         snapshot_trouble_since,
-        few_racks
+        few_racks,
+        recalls
     }
 );
 record!(ServerStatus = proto::ServerStatus {
@@ -192,6 +199,18 @@ variants! {
     Stamp(proto::edit::Stamp) { file, modified }
     Move(proto::edit::Move) { file, offset, chunk, from, piece, keep }
     Make(proto::edit::Make) { path, replace, mode, modified, piece }
+}
+
+variants! {
+    LentChange = proto::LentChange, proto::lent_change::Body;
+    unit ;
+    value ;
+    Borrow(proto::lent_change::Borrow) { path, mode, host }
+    Make(proto::lent_change::Make) { path, mode, kind, target }
+    Unlink(proto::lent_change::Unlink) { path, directory, keep_ms }
+    Move(proto::lent_change::Move) { from, to, keep_ms }
+    Attributes(proto::lent_change::Attributes) { file, mode, owner, group, modified }
+    Edits(proto::lent_change::Edits) { edits }
 }
 
 variants! {

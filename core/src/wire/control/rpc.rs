@@ -221,13 +221,16 @@ rpcs! { $
     BorrowSnapshot = BorrowSnapshot { path, name, pack, copy },
         BorrowSnapshotRequest -> BorrowSnapshotReply: borrow_snapshot_reply { Done };
     CheckClass = CheckClass { path, after }, CheckClassRequest -> CheckClassReply: check_class_reply { ClassProgress };
+    Changes = Changes { holder, pack, first, steps, options }, ChangesRequest -> ChangesReply: changes_reply { Changed, Status };
+    Renew = Renew { holder }, RenewRequest -> RenewReply: renew_reply { Renewed };
     GetMasters = Masters {}, GetMastersRequest -> GetMastersReply: get_masters_reply { Masters };
 }
 
 variants! {
     MasterReply = proto::MasterReply, proto::master_reply::Body;
     unit Done;
-    value Status, Trashed, Restored, Grant, Sealed, Located, Taken, Cluster, Pack, Lock, Users, ClassProgress;
+    value Status, Trashed, Restored, Grant, Sealed, Located, Taken, Cluster, Pack, Lock, Users, ClassProgress, Changed;
+    Renewed(proto::Renewed) { back, clock }
     Entries(proto::Entries) { entries, more }
     Deleted(proto::Deletions) { files }
     Edited(proto::AllEdited) { edits }

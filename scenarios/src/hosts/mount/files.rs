@@ -6,7 +6,7 @@ use cairn_core::client::{ClientRequest, ClientResponse, FileEdit};
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::FileId;
 use cairn_core::message::{FileStatus, Lock, LockKind, MasterReply, MasterRequest, StorageOptions};
-use cairn_core::mount::{Held, Known, Owner, Sight};
+use cairn_core::mount::{Held, Known, LoanCall, Owner, Sight};
 use cairn_core::time::UnixMs;
 
 use super::{Answer, Mount, known, unexpected};
@@ -223,6 +223,21 @@ impl Mount {
             Err(_) => {}
         }
         Vec::new()
+    }
+
+    pub(in crate::hosts) async fn loans(&self, asked: LoanCall) -> Answer<ClientResponse> {
+        self.client.call(ClientRequest::Loans(asked)).await
+    }
+
+    /// The files of which something was lost with a loan. What they hold is given up.
+    pub(in crate::hosts) async fn take_losses(&mut self) -> Vec<u64> {
+        let Ok(ClientResponse::Lost(files)) = self.loans(LoanCall::Losses).await else { return Vec::new() };
+        for file in &files {
+            self.give_up(file.0);
+            self.open.entry(file.0).and_modify(|open| open.stored = Default::default());
+            self.nodes.lost(file.0);
+        }
+        files.into_iter().map(|file| file.0).collect()
     }
 
     fn end_locks(&mut self) -> Vec<u64> {

@@ -133,6 +133,15 @@ fn status_text(status: &ClusterStatus) -> String {
             status.few_racks
         ));
     }
+    for recall in &status.recalls {
+        text.push_str(&format!(
+            "\nloans         {} has waited for {} s for directories that the mount of {} on {} has on loan",
+            escaped(&recall.waiter),
+            recall.waited_ms / 1_000,
+            escaped(&recall.user),
+            escaped(&recall.host)
+        ));
+    }
     if let Some(access) = &status.access {
         text.push_str(match access.closed {
             true => "\nmembers       they alone are served",

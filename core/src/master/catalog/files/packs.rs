@@ -25,15 +25,13 @@ use crate::master::catalog::names::way::conceal;
 use crate::master::catalog::snapshots::moves::PastMoves;
 use crate::master::catalog::{Catalog, Event};
 use crate::master::levels;
-use crate::message::{Deletion, Edit, Edited, Identity, MasterReply, Pack, Piece, StorageOptions};
+use crate::message::{Deletion, Edit, Edited, Identity, MasterReply, Pack, Piece, SKEW_MS, StorageOptions};
 use crate::time::UnixMs;
 
 /// Extents that one command adds at the most. Before [`levels::JOINED`] no changed file had more.
 const MAX_EXTENTS: u64 = 200_000;
 /// A file that is changed may have [`MAX_PARTS`] extents, and one for each so many bytes. That is twice as many as gathering leaves.
 const BYTES_AN_EXTENT: u64 = 4_096;
-/// A writer's time that is further from the master's is not believed: whoever may write could hide a change behind it.
-const SKEW_MS: u64 = 3_600_000;
 /// Who may append to a pack: its writer.
 const MODE: u16 = 0o600;
 
@@ -112,15 +110,26 @@ impl Catalog {
         at: UnixMs,
         events: &mut Vec<Event>,
     ) -> MasterReply {
-        let attributes = self.attributes(identity, MODE);
-        let file = self.namespace.create_hidden(attributes, File::new(options), at);
-        self.packs.insert(file);
-        events.push(Event::PackBegun(file));
+        let file = self.begin_pack(identity, options, at, events);
         MasterReply::Pack(Pack {
             file,
             chunk_bytes: options.chunk_bytes,
             alone: self.has_members() && !self.windows,
         })
+    }
+
+    pub(in crate::master::catalog) fn begin_pack(
+        &mut self,
+        identity: &Identity,
+        options: StorageOptions,
+        at: UnixMs,
+        events: &mut Vec<Event>,
+    ) -> FileId {
+        let attributes = self.attributes(identity, MODE);
+        let file = self.namespace.create_hidden(attributes, File::new(options), at);
+        self.packs.insert(file);
+        events.push(Event::PackBegun(file));
+        file
     }
 
     /// A pack that `identity` may use.
@@ -157,6 +166,7 @@ impl Catalog {
     ) {
         self.packs.remove(&pack);
         self.locks.end(pack);
+        self.loans.end(pack);
         self.discard_hidden(pack, at, 0, 0);
         events.push(Event::PackGone(pack));
     }

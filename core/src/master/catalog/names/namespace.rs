@@ -99,6 +99,16 @@ impl Namespace {
         self.next.0 = leap.id(self.next.0);
     }
 
+    /// Leaves so many numbers out, and returns the first.
+    pub(in crate::master::catalog) fn reserve(&mut self, count: u64) -> FileId {
+        self.number_from(FileId(self.next.0 + count))
+    }
+
+    /// Gives out numbers from this one on. Returns which one would have been next.
+    pub(in crate::master::catalog) fn number_from(&mut self, next: FileId) -> FileId {
+        core::mem::replace(&mut self.next, next)
+    }
+
     pub(in crate::master::catalog) fn node(&self, id: FileId) -> Option<Node> {
         Node::read(self.nodes.get(&key(id.0))?)
     }

@@ -1,0 +1,77 @@
+//! The client of a mount that has directories on loan: calls and their answers pass through [`Lent`].
+
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+
+use super::appender::{Appender, Target};
+use super::machine::Client;
+use super::{ClientRequest, ClientResponse, ClientResult};
+use crate::config::ms;
+use crate::id::{CallId, ExclusiveWriter, WriterId};
+use crate::machine::{Effect, Effects, Input, Level};
+use crate::mount::{Lent, LoanCall, Out};
+use crate::time::Time;
+
+impl Client {
+    /// How many changes of directories on loan the log may lack, and how often some were lost.
+    pub fn unsent(&self) -> (u64, u64) {
+        self.lent.as_ref().map_or((0, 0), |lent| lent.unsent())
+    }
+
+    /// [`ClientRequest::Loans`] while nothing was ever borrowed.
+    pub(super) fn on_loan_call(
+        &mut self,
+        call: CallId,
+        asked: LoanCall,
+        effects: &mut Effects<ClientResult>,
+    ) {
+        let response =
+            if asked == LoanCall::Losses { ClientResponse::Lost(Vec::new()) } else { ClientResponse::Done };
+        if let LoanCall::Begin { host } = asked {
+            self.lent = Some(Box::new(Lent::new(host, ms(self.config.operation_deadline_ms))));
+        }
+        effects.reply(call, Ok(response));
+    }
+
+    pub(super) fn serve_through(
+        &mut self,
+        lent: &mut Lent,
+        now: Time,
+        input: Input<ClientRequest>,
+        effects: &mut Effects<ClientResult>,
+    ) {
+        let mut wanted = Effects::default();
+        match input {
+            Input::Call { call, request } => lent.on_call(now, call, self.identity.clone(), request),
+            Input::Wake => {
+                self.serve(now, input, &mut wanted);
+                lent.go_on(now);
+            }
+            input => self.serve(now, input, &mut wanted),
+        }
+        loop {
+            for effect in wanted.drain() {
+                match effect {
+                    Effect::Reply { call, response } => lent.on_reply(now, call, response),
+                    effect => effects.push(effect),
+                }
+            }
+            match lent.next() {
+                None => return,
+                Some(Out::Call(call, identity, request)) => {
+                    self.on_call(now, call, identity, request, &mut wanted)
+                }
+                Some(Out::Reply(call, result)) => effects.reply(call, result),
+                Some(Out::Alarm(text)) => effects.note(Level::Alarm, text),
+                Some(Out::Open(call, identity, pack)) => {
+                    let (handle, file, chunk_bytes) = (self.next_handle(), pack.file, pack.chunk_bytes);
+                    let (term, writer) = (ExclusiveWriter::NONE, WriterId(self.rng.u64() | 1));
+                    let target =
+                        Target { handle, path: "what was written".into(), file, term, writer, chunk_bytes };
+                    self.appenders.insert(handle, Appender::new(target, identity, None, now));
+                    wanted.reply(call, Ok(ClientResponse::Appending { handle, file, length: 0, term: 0 }));
+                }
+            }
+        }
+    }
+}

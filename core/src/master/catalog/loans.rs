@@ -1,0 +1,293 @@
+//! Directories on loan, and the changes of who has them. A holder is a pack, and its loans end with that. What it sends is carried out by the rules of
+//! the requests that it stands for, with the numbers and times that its programs were told.
+
+mod door;
+
+use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use serde::{Deserialize, Serialize};
+
+use super::apply::Plan;
+use super::names::path::check_length;
+use super::names::permission;
+use super::{Catalog, Event};
+use crate::config::MAX_PATH_BYTES;
+use crate::error::MasterError;
+use crate::id::{ClientId, Durability, FileId, UploadId};
+use crate::master::command::Change;
+use crate::message::{
+    Changed, Edit, Edited, FileKind, Identity, LentChange, Loan, MAX_STEPS, MAX_WEIGHT, MasterReply, Numbers,
+    SKEW_MS, Step, StorageOptions,
+};
+use crate::time::UnixMs;
+
+/// Who changes something above a loan looks at all of them.
+const MAX_LOANS: usize = 4_096;
+
+/// A holder has at least so many numbers, and enough for four requests like its last one.
+const LEAST_NUMBERS: u64 = 128;
+
+/// All loans.
+#[derive(Clone, Debug, Default, Hash, Serialize, Deserialize)]
+pub(super) struct Loans {
+    holders: BTreeMap<FileId, Holder>,
+    /// Directories, and their holders.
+    lent: BTreeMap<FileId, FileId>,
+}
+
+#[derive(Clone, Debug, Hash, Serialize, Deserialize)]
+struct Holder {
+    client: ClientId,
+    host: String,
+    /// How many of its steps were carried out. A request that comes again goes on behind them.
+    done: u64,
+    numbers: Vec<Numbers>,
+}
+
+impl Loans {
+    pub(super) fn is_empty(&self) -> bool {
+        self.holders.is_empty()
+    }
+
+    /// A pack ends.
+    pub(super) fn end(&mut self, pack: FileId) {
+        if self.holders.remove(&pack).is_some() {
+            self.lent.retain(|_, holder| *holder != pack);
+        }
+    }
+}
+
+/// A record of steps.
+#[derive(Clone, Copy)]
+pub(super) struct Steps<'a> {
+    pub(super) identity: &'a Identity,
+    pub(super) client: ClientId,
+    pub(super) holder: FileId,
+    pub(super) pack: FileId,
+    pub(super) first: u64,
+    pub(super) steps: &'a [Step],
+    pub(super) options: StorageOptions,
+    pub(super) undelete_ms: u64,
+}
+
+impl Steps<'_> {
+    /// The change that a step stands for.
+    fn change(&self, step: &LentChange) -> Change {
+        let (identity, options, undelete_ms) = (self.identity.clone(), self.options, self.undelete_ms);
+        match step.clone() {
+            LentChange::Borrow { path, mode, .. } => Change::MakeNode {
+                identity,
+                path,
+                mode,
+                kind: FileKind::Regular,
+                target: String::new(),
+                options,
+            },
+            LentChange::Make { path, mode, kind, target } => {
+                Change::MakeNode { identity, path, mode, kind, target, options }
+            }
+            LentChange::Unlink { path, directory, keep_ms } => {
+                Change::Unlink { identity, path, directory, keep_ms, undelete_ms }
+            }
+            LentChange::Move { from, to, keep_ms } => {
+                Change::Move { identity, from, to, replace: true, keep_ms, undelete_ms }
+            }
+            LentChange::Attributes { file, mode, owner, group, modified } => {
+                Change::SetAttributes { identity, file, mode, owner, group, modified }
+            }
+            LentChange::Edits { edits } => Change::Edit { identity, pack: self.pack, edits, undelete_ms },
+        }
+    }
+}
+
+/// What is told to who has to wait for a loan. It is no outcome: the same request is carried out when it comes again later.
+pub fn on_loan() -> MasterError {
+    MasterError::Busy(
+        "a mount has that directory on loan, and is asked to give it back; `cairn status` says which".into(),
+    )
+}
+
+/// Refuses what is too much for a record.
+pub(super) fn check_steps(steps: &[Step]) -> Result<(), MasterError> {
+    if steps.len() > MAX_STEPS || steps.iter().map(Step::weight).sum::<usize>() > MAX_WEIGHT {
+        let text = format!(
+            "{} steps by one request; at most {MAX_STEPS} of {MAX_WEIGHT} bytes are allowed",
+            steps.len()
+        );
+        return Err(MasterError::InvalidArgument(text));
+    }
+    match steps {
+        [Step { change: LentChange::Borrow { path, host, .. }, .. }] => {
+            check_length(path).and(permission::check_principal(host))
+        }
+        _ => Ok(()),
+    }
+}
+
+impl Catalog {
+    /// Whether a pack has directories on loan.
+    pub fn is_holder(&self, pack: FileId) -> bool {
+        self.loans.holders.contains_key(&pack)
+    }
+
+    /// The machine and the user that a holder is.
+    pub(in crate::master) fn holder_names(&self, holder: FileId) -> Option<(&str, &str)> {
+        let user = self.namespace.names.text(self.namespace.node(holder)?.owner);
+        Some((&self.loans.holders.get(&holder)?.host, user))
+    }
+
+    /// Whether a holder lives, and is this client's.
+    pub(in crate::master) fn check_holder(
+        &self,
+        (identity, client): (&Identity, ClientId),
+        holder: FileId,
+    ) -> Result<(), MasterError> {
+        self.pack_of(identity, holder)?;
+        let is_own = self.loans.holders.get(&holder).is_some_and(|holder| holder.client == client);
+        is_own.then_some(()).ok_or(MasterError::UploadGone(UploadId(holder.0)))
+    }
+
+    pub(super) fn prepare_steps<'a>(&self, plan: Steps<'a>) -> Result<Plan<'a>, MasterError> {
+        if let [Step { change: borrow @ LentChange::Borrow { path, .. }, .. }] = plan.steps {
+            if self.start_of(path).is_none() || !path.ends_with('/') {
+                return Err(MasterError::InvalidArgument("only a new directory can be borrowed".into()));
+            }
+            return self.check(&plan.change(borrow)).map(|()| Plan::Steps(plan));
+        }
+        self.check_holder((plan.identity, plan.client), plan.holder)?;
+        match self.loans.holders.get(&plan.holder).map_or(0, |holder| holder.done) {
+            done if plan.first > done => {
+                Err(MasterError::InvalidArgument(format!("step {} can't follow on {done} steps", plan.first)))
+            }
+            _ => Ok(Plan::Steps(plan)),
+        }
+    }
+
+    pub(super) fn commit_steps(
+        &mut self,
+        plan: Steps<'_>,
+        at: UnixMs,
+        events: &mut Vec<Event>,
+    ) -> MasterReply {
+        if let [Step { change: borrow @ LentChange::Borrow { host, .. }, .. }] = plan.steps {
+            let made = self.carry_out(&plan.change(borrow), at, events);
+            return self.lend(plan, host, made.expect("a plan has found that it can be made"), at, events);
+        }
+        let done = self.loans.holders.get(&plan.holder).map_or(0, |holder| holder.done);
+        let mut new = plan.steps.iter().skip((done - plan.first).min(MAX_STEPS as u64) as usize);
+        let refusal = new.try_for_each(|step| self.take_step(plan, step, at, events)).err();
+        let used: u64 = plan.steps.iter().map(|step| step.change.numbers()).sum();
+        MasterReply::Changed(Box::new(Changed { refusal, ..self.progress(plan.holder, used * 4, at) }))
+    }
+
+    /// Lends a directory that was made just now. Where that can't be it stays, like any other.
+    fn lend(
+        &mut self,
+        plan: Steps<'_>,
+        host: &str,
+        made: MasterReply,
+        at: UnixMs,
+        events: &mut Vec<Event>,
+    ) -> MasterReply {
+        let may_hold =
+            plan.holder == FileId(0) || self.check_holder((plan.identity, plan.client), plan.holder).is_ok();
+        let status = match made {
+            MasterReply::Status(status) if may_hold && self.loans.lent.len() < MAX_LOANS => status,
+            made => return made,
+        };
+        let mut holder = plan.holder;
+        if holder == FileId(0) {
+            let options = StorageOptions { durability: Durability::Sync, ..plan.options };
+            holder = self.begin_pack(plan.identity, options, at, events);
+            let new = Holder { client: plan.client, host: host.into(), done: 0, numbers: Vec::new() };
+            self.loans.holders.insert(holder, new);
+        }
+        self.loans.lent.insert(status.node, holder);
+        let path = self.path_of(status.node).unwrap_or_default();
+        let (options, room) =
+            (self.options_at(&path, plan.options), MAX_PATH_BYTES.saturating_sub(path.len()) as u32);
+        let loan =
+            Loan { holder, status, group: permission::first_group(plan.identity).into(), options, room };
+        MasterReply::Changed(Box::new(Changed { loan: Some(loan), ..self.progress(holder, 0, at) }))
+    }
+
+    /// How far a holder is, which has so many numbers from now on.
+    fn progress(&mut self, holder: FileId, wanted: u64, clock: UnixMs) -> Changed {
+        let Some(holder) = self.loans.holders.get_mut(&holder) else { return Changed::default() };
+        let wanted = wanted.clamp(LEAST_NUMBERS, 4 * MAX_STEPS as u64);
+        // One step takes numbers that follow each other, so only the last ones count.
+        if holder.numbers.last().is_none_or(|last| last.to - last.from < wanted) {
+            let from = self.namespace.reserve(2 * wanted).0;
+            holder.numbers.push(Numbers { from, to: from + 2 * wanted });
+        }
+        Changed { done: holder.done, refusal: None, numbers: holder.numbers.clone(), clock, loan: None }
+    }
+
+    fn take_step(
+        &mut self,
+        plan: Steps<'_>,
+        step: &Step,
+        at: UnixMs,
+        events: &mut Vec<Event>,
+    ) -> Result<(), MasterError> {
+        let (from, to) = (step.number.0, step.number.0.saturating_add(step.change.numbers()));
+        let has_them = |holder: &Holder| holder.numbers.iter().any(|own| own.from <= from && to <= own.to);
+        if from < to && !self.loans.holders.get(&plan.holder).is_some_and(has_them) {
+            return Err(MasterError::InvalidArgument(format!("the number {from} is not this holder's")));
+        }
+        if !self.is_lent_to(plan.holder, &step.change) {
+            return Err(MasterError::InvalidArgument(
+                "this is no change of what the holder has on loan".into(),
+            ));
+        }
+        let at = if step.at.0.abs_diff(at.0) <= SKEW_MS { step.at } else { at };
+        let next = self.namespace.number_from(step.number);
+        let done = self.carry_out(&plan.change(&step.change), at, events);
+        let reached = self.namespace.number_from(next).0;
+        let Some(holder) = self.loans.holders.get_mut(&plan.holder) else { return done.map(drop) };
+        if reached > from {
+            // Also after a refusal, before which a part may have taken some.
+            holder.numbers.retain(|own| own.to > reached);
+            holder.numbers.iter_mut().for_each(|own| own.from = own.from.max(reached));
+        }
+        if let MasterReply::Edited { edits } = done?
+            && let Some(Edited::Refused(error)) =
+                edits.into_iter().find(|edit| matches!(edit, Edited::Refused(_)))
+        {
+            return Err(error);
+        }
+        holder.done += 1;
+        Ok(())
+    }
+
+    /// Whether all that a step names is in a holder's directories, and it takes none of those away.
+    fn is_lent_to(&self, holder: FileId, step: &LentChange) -> bool {
+        let is_own = |id: FileId| self.holder_above(id) == Some(holder);
+        let is_inside = |path: &str| self.start_of(path).is_some_and(|(directory, _)| is_own(directory));
+        let is_file = |path: &str| {
+            self.node_at(path)
+                .and_then(|id| self.namespace.node(id))
+                .is_none_or(|node| node.directory().is_none())
+        };
+        match step {
+            LentChange::Borrow { .. } => false,
+            LentChange::Make { path, .. } => is_inside(path),
+            LentChange::Unlink { path, .. } => {
+                is_inside(path) && self.node_at(path).is_none_or(|id| !self.loans.lent.contains_key(&id))
+            }
+            // Nobody has looked how long the paths below a directory would be.
+            LentChange::Move { from, to, .. } => is_inside(from) && is_inside(to) && is_file(from),
+            LentChange::Attributes { file, .. } => is_own(*file),
+            LentChange::Edits { edits } => edits.iter().all(|edit| {
+                let is_plain = matches!(
+                    edit,
+                    Edit::Write { .. } | Edit::Append { .. } | Edit::Cut { .. } | Edit::Stamp { .. }
+                );
+                is_plain && edit.file().is_some_and(is_own)
+            }),
+        }
+    }
+}

@@ -1,0 +1,234 @@
+//! Whose loans are in the way of a request: those that it would enter, and those below what it copies, moves, closes or takes away.
+//!
+//! A holder's own client reads there, and changes the bytes and attributes of files: it has sent all before, and forgotten what it knew of them. Names
+//! it changes by steps only.
+
+use alloc::collections::BTreeSet;
+
+use crate::id::{ClientId, FileId};
+use crate::master::catalog::Catalog;
+use crate::master::catalog::names::namespace::ROOT;
+use crate::master::command::Change;
+use crate::message::{Edit, LentChange, MasterRequest};
+
+/// What is found at the door.
+struct Door<'a> {
+    catalog: &'a Catalog,
+    client: Option<ClientId>,
+    holders: BTreeSet<FileId>,
+}
+
+impl Door<'_> {
+    fn file(&mut self, id: FileId) {
+        self.holders.extend(self.catalog.holder_above(id));
+    }
+
+    fn path(&mut self, path: &str) {
+        self.file(self.catalog.deepest_at(path).0);
+    }
+
+    fn tree(&mut self, id: FileId) {
+        let Catalog { namespace, loans, .. } = self.catalog;
+        self.file(id);
+        if namespace.node(id).is_some_and(|node| node.directory().is_some()) {
+            let below = loans.lent.iter().filter(|(lent, _)| namespace.is_below(**lent, id));
+            self.holders.extend(below.map(|(_, holder)| holder));
+        }
+    }
+
+    fn tree_at(&mut self, path: &str) {
+        match self.catalog.deepest_at(path) {
+            (id, true) => self.tree(id),
+            (id, false) => self.file(id),
+        }
+    }
+
+    /// All that was found so far is open to its holder's client.
+    fn let_own_pass(&mut self) {
+        let holders = &self.catalog.loans.holders;
+        self.holders.retain(|holder| holders.get(holder).map(|holder| holder.client) != self.client);
+    }
+
+    /// Something about a node is changed that is not its place.
+    fn attributes(&mut self, id: FileId, are_rights: bool) {
+        if are_rights {
+            self.tree(id)
+        } else {
+            self.file(id)
+        }
+        if self.catalog.namespace.node(id).is_some_and(|node| node.directory().is_none()) {
+            self.let_own_pass();
+        }
+    }
+
+    fn edits(&mut self, edits: &[Edit]) {
+        // What the cleaner moves changes no file.
+        let changes = edits.iter().filter(|edit| !matches!(edit, Edit::Move { .. }));
+        changes.filter_map(Edit::file).for_each(|file| self.file(file));
+        self.let_own_pass();
+        for edit in edits {
+            if let Edit::Make { path, .. } = edit {
+                self.path(path);
+            }
+        }
+    }
+
+    fn change(&mut self, change: &Change) {
+        match change {
+            Change::Mkdir { path, .. }
+            | Change::MakeNode { path, .. }
+            | Change::CreateFile { path, .. }
+            | Change::BeginUpload { path, .. }
+            | Change::SetModified { path, .. }
+            | Change::KeepSnapshots { path, .. }
+            | Change::Unlink { path, .. } => self.path(path),
+            Change::Chmod { path, .. }
+            | Change::Chown { path, .. }
+            | Change::Delete { path, .. }
+            | Change::DeleteWithSnapshots { path, .. }
+            | Change::SetClass { path, .. }
+            | Change::Snapshot { path, .. }
+            | Change::BorrowSnapshot { path, .. }
+            | Change::RestoreSnapshot { path, .. } => self.tree_at(path),
+            Change::ScheduledSnapshot { directory, .. } => self.tree(*directory),
+            Change::Rename { from, to, .. }
+            | Change::Move { from, to, .. }
+            | Change::Publish { from, to, .. } => {
+                self.tree_at(from);
+                self.path(to);
+            }
+            Change::Concat { sources, to, .. } => sources.iter().chain([to]).for_each(|path| self.path(path)),
+            Change::DeleteFiles { files, .. } => files.iter().for_each(|file| self.path(&file.path)),
+            Change::Restore { entry, path, to, .. } => {
+                let deleted = entry.and_then(|entry| self.catalog.trash.entry(entry));
+                self.path(to.as_deref().or(deleted.map(|deleted| &*deleted.path)).unwrap_or(path));
+            }
+            Change::CompleteUpload { upload, .. } => {
+                self.catalog.upload(*upload).into_iter().for_each(|upload| self.path(&upload.path));
+            }
+            Change::Link { file, to, .. } => {
+                self.file(*file);
+                self.path(to);
+            }
+            Change::GrantTail { file, .. } | Change::TakeTail { file, .. } => self.file(*file),
+            Change::SetAttributes { file, mode, owner, group, .. } => {
+                self.attributes(*file, mode.is_some() || owner.is_some() || group.is_some());
+            }
+            Change::SetXattr { file, .. } => self.attributes(*file, false),
+            Change::Edit { edits, .. } => self.edits(edits),
+            // Other steps are carried out in their holder's directories only.
+            Change::Changes { steps, .. } => {
+                if let Some(LentChange::Borrow { path, .. }) = steps.first().map(|step| &step.change) {
+                    self.path(path);
+                }
+            }
+            // These change no name, attribute or byte that a holder knows.
+            Change::Format { .. }
+            | Change::Start {}
+            | Change::Adopt {}
+            | Change::Accept { .. }
+            | Change::Tell {}
+            | Change::Windows {}
+            | Change::Raise { .. }
+            | Change::Lead { .. }
+            | Change::SeatMaster { .. }
+            | Change::UnseatMaster { .. }
+            | Change::Invite { .. }
+            | Change::Join { .. }
+            | Change::Revoke { .. }
+            | Change::SetServer { .. }
+            | Change::ForgetServer { .. }
+            | Change::Drain { .. }
+            | Change::StepClock { .. }
+            | Change::SetGoals { .. }
+            | Change::LowerGoals { .. }
+            | Change::SetMemoryOnly { .. }
+            | Change::FreeKept { .. }
+            | Change::GrantChunk { .. }
+            | Change::SealChunk { .. }
+            | Change::SealTail { .. }
+            | Change::ReleaseTail { .. }
+            | Change::AbortUpload { .. }
+            | Change::ExpireUpload { .. }
+            | Change::PurgeTrash { .. }
+            | Change::ReclaimTrash { .. }
+            | Change::DropReplicas { .. }
+            | Change::BeginPack { .. }
+            | Change::EndPack { .. }
+            | Change::SetLock { .. }
+            | Change::DropSnapshot { .. }
+            | Change::RenameSnapshot { .. } => {}
+        }
+    }
+
+    fn read(&mut self, request: &MasterRequest) {
+        match request {
+            MasterRequest::List { path, .. }
+            | MasterRequest::Stat { path }
+            | MasterRequest::Locate { path, .. }
+            | MasterRequest::CheckCreate { path, .. } => self.path(path),
+            MasterRequest::DiffSnapshots { path, to: None, .. } | MasterRequest::CheckClass { path, .. } => {
+                self.tree_at(path)
+            }
+            MasterRequest::StatFile { file }
+            | MasterRequest::Xattrs { file }
+            | MasterRequest::LocateFile { file, .. } => {
+                self.file(self.catalog.file_of(*file));
+            }
+            _ => {}
+        }
+        self.let_own_pass();
+    }
+}
+
+impl Catalog {
+    /// The holders that have to give their loans back before a change can be made.
+    pub(in crate::master) fn lent_against(
+        &self,
+        client: Option<ClientId>,
+        change: &Change,
+    ) -> BTreeSet<FileId> {
+        self.at_door(client, |door| door.change(change))
+    }
+
+    /// The same before a question is answered.
+    pub(in crate::master) fn lent_against_read(
+        &self,
+        client: ClientId,
+        request: &MasterRequest,
+    ) -> BTreeSet<FileId> {
+        self.at_door(Some(client), |door| door.read(request))
+    }
+
+    fn at_door(&self, client: Option<ClientId>, ask: impl FnOnce(&mut Door<'_>)) -> BTreeSet<FileId> {
+        let mut door = Door { catalog: self, client, holders: BTreeSet::new() };
+        if !self.loans.is_empty() {
+            ask(&mut door);
+        }
+        door.holders
+    }
+
+    /// Who has a node on loan, or a directory above it. Loans end before a file gets a second name, and none lies in another.
+    pub(super) fn holder_above(&self, id: FileId) -> Option<FileId> {
+        let mut way = core::iter::successors(Some(id), |id| Some(self.namespace.node(*id)?.parent));
+        way.find_map(|id| self.loans.lent.get(&id).copied())
+    }
+
+    /// How far a path leads, whoever asks, and whether that is its end.
+    fn deepest_at(&self, path: &str) -> (FileId, bool) {
+        let (mut at, rest) = self.start_of(path).unwrap_or((ROOT, path));
+        for name in rest.split('/').filter(|name| !name.is_empty()) {
+            match self.namespace.entry(at, name) {
+                Some(next) => at = next,
+                None => return (at, false),
+            }
+        }
+        (at, true)
+    }
+
+    /// What is at a path.
+    pub(super) fn node_at(&self, path: &str) -> Option<FileId> {
+        let (id, is_end) = self.deepest_at(path);
+        is_end.then_some(id)
+    }
+}

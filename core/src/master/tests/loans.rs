@@ -1,0 +1,409 @@
+//! Directories on loan: a mount's machine beside a master, with no chunkserver that takes its bytes.
+
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::format;
+use alloc::string::String;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use bytes::Bytes;
+
+use super::rig::{Rig, conn};
+use crate::client::{ClientRequest, ClientResponse, ClientResult, FileEdit};
+use crate::error::{ClientError, MasterError};
+use crate::id::*;
+use crate::master::catalog::{Catalog, on_loan};
+use crate::message::*;
+use crate::mount::{Lent, LoanCall, Out, numbered};
+use crate::time::{Span, UnixMs};
+
+const SERVERS: &[u64] = &[1, 2, 3];
+const HOST: u64 = 77;
+
+/// A mount, whose calls reach the master when it says so.
+struct Host {
+    rig: Rig,
+    lent: Lent,
+    identity: Arc<Identity>,
+    unsent: VecDeque<Out>,
+    answers: BTreeMap<CallId, ClientResult>,
+    calls: u64,
+    appended: u64,
+}
+
+impl Host {
+    /// With `/above/top` on loan.
+    fn new(user: &str) -> (Host, FileId) {
+        let mut rig = Rig::with_servers(3);
+        rig.call(MasterRequest::Mkdir { path: "/above".into(), parents: false, mode: 0o777 }).unwrap();
+        let above = status(rig.call(MasterRequest::Stat { path: "/above".into() })).node;
+        let identity = Arc::new(Identity { user: user.into(), groups: Vec::from(["staff".into()]) });
+        let (unsent, answers, calls, appended) = Default::default();
+        let lent = Lent::new("laptop".into(), Span::from_ms(60_000));
+        let mut host = Host { rig, lent, identity, unsent, answers, calls, appended };
+        let call = host.call(make(above, "top/", 0o2755));
+        host.send();
+        let top = told(host.answers.remove(&call)).node;
+        (host, top)
+    }
+
+    fn call(&mut self, request: impl Into<Asked>) -> CallId {
+        self.calls += 1;
+        self.lent.on_call(self.rig.now, CallId(self.calls), self.identity.clone(), request.into().0);
+        self.collect();
+        CallId(self.calls)
+    }
+
+    /// The answer that a call has before anything is sent.
+    fn at_once(&mut self, request: impl Into<Asked>) -> Option<ClientResult> {
+        let call = self.call(request);
+        self.answers.remove(&call)
+    }
+
+    fn collect(&mut self) {
+        while let Some(out) = self.lent.next() {
+            match out {
+                Out::Reply(call, result) => drop(self.answers.insert(call, result)),
+                out => self.unsent.push_back(out),
+            }
+        }
+    }
+
+    fn master(&mut self, body: MasterRequest) -> Result<MasterReply, MasterError> {
+        self.calls += 1;
+        let (client, request, identity) = (ClientId(HOST), RequestId(self.calls), (*self.identity).clone());
+        self.rig.message(conn(HOST), Message::MasterRequest { client, request, identity, stale_ms: 0, body });
+        match self.rig.mail_of(HOST).pop() {
+            Some(Message::MasterReply { result, .. }) => result,
+            other => panic!("an answer, not {other:?}"),
+        }
+    }
+
+    fn send(&mut self) {
+        self.lent.go_on(self.rig.now);
+        self.collect();
+        while let Some(out) = self.unsent.pop_front() {
+            let (call, result) = match out {
+                Out::Call(call, _, ClientRequest::Master(body)) => {
+                    (call, self.master(body).map(ClientResponse::Master).map_err(ClientError::Master))
+                }
+                Out::Call(call, _, ClientRequest::Append { record, .. }) => {
+                    self.appended += record.len() as u64;
+                    (call, Ok(ClientResponse::Appended { offset: self.appended - record.len() as u64 }))
+                }
+                Out::Call(call, ..) => (call, Ok(ClientResponse::Done)),
+                Out::Open(call, _, Pack { file, .. }) => {
+                    self.master(MasterRequest::OpenTail {
+                        file,
+                        term: ExclusiveWriter::NONE,
+                        avoid: Vec::new(),
+                    })
+                    .unwrap();
+                    (call, Ok(ClientResponse::Appending { handle: HandleId(1), file, length: 0, term: 0 }))
+                }
+                Out::Reply(..) | Out::Alarm(_) => continue,
+            };
+            self.lent.on_reply(self.rig.now, call, result);
+            self.collect();
+        }
+    }
+
+    fn holder(&self) -> Option<FileId> {
+        let catalog = self.rig.master.catalog();
+        catalog.packs().find(|pack| catalog.is_holder(*pack))
+    }
+
+    /// Whether somebody else is turned away.
+    fn waits(&mut self, request: MasterRequest) -> bool {
+        self.rig.call(request) == Err(on_loan())
+    }
+}
+
+struct Asked(ClientRequest);
+
+impl From<MasterRequest> for Asked {
+    fn from(request: MasterRequest) -> Asked {
+        Asked(ClientRequest::Master(request))
+    }
+}
+
+impl From<LoanCall> for Asked {
+    fn from(asked: LoanCall) -> Asked {
+        Asked(ClientRequest::Loans(asked))
+    }
+}
+
+fn at(directory: FileId, name: &str) -> String {
+    format!("{}/{name}", numbered(directory))
+}
+
+fn make(directory: FileId, name: &str, mode: u16) -> MasterRequest {
+    let (kind, target, options) = (FileKind::Regular, String::new(), StorageOptions::default());
+    MasterRequest::MakeNode { path: at(directory, name), mode, kind, target, options }
+}
+
+fn edit<const N: usize>(file: FileId, edits: [FileEdit; N]) -> Asked {
+    Asked(ClientRequest::Edit { file, storage: (3, 0), edits: edits.into() })
+}
+
+fn write(offset: u64, length: usize) -> FileEdit {
+    FileEdit::Write { offset, data: Bytes::from(alloc::vec![7; length]) }
+}
+
+fn chmod(file: FileId, mode: u16) -> MasterRequest {
+    MasterRequest::SetAttributes { file, mode: Some(mode), owner: None, group: None, modified: None }
+}
+
+fn stat(path: &str) -> MasterRequest {
+    MasterRequest::Stat { path: path.into() }
+}
+
+fn status(reply: Result<MasterReply, MasterError>) -> FileStatus {
+    told(Some(reply.map(ClientResponse::Master).map_err(ClientError::Master)))
+}
+
+fn told(answer: Option<ClientResult>) -> FileStatus {
+    match answer {
+        Some(Ok(ClientResponse::Master(MasterReply::Status(status)))) => status,
+        other => panic!("a file, not {other:?}"),
+    }
+}
+
+fn is_lost(answer: Option<ClientResult>) -> bool {
+    matches!(answer, Some(Err(ClientError::Master(MasterError::Taken { term: 0, .. }))))
+}
+
+#[test]
+fn the_master_comes_to_what_programs_were_told() {
+    for user in ["root", "ann"] {
+        let (mut host, top) = Host::new(user);
+        let below = told(host.at_once(make(top, "below/", 0o700))).node;
+        let [one, other, gone] =
+            ["one", "other", "gone"].map(|name| told(host.at_once(make(below, name, 0o600))).node);
+        let (kind, target, options) = (FileKind::Link, "one".into(), StorageOptions::default());
+        let stamp = |ms| FileEdit::Stamp { modified: UnixMs(host.rig.master.catalog().latest().0 + ms) };
+        let owner = (user == "root").then(|| String::from("bob"));
+        let calls: [Asked; 9] = [
+            MasterRequest::MakeNode { path: at(top, "link"), mode: 0o777, kind, target, options }.into(),
+            edit(one, [write(0, 100), stamp(1)]),
+            edit(one, [write(50, 100), write(0, 10), stamp(500)]),
+            edit(other, [FileEdit::Append { data: Bytes::from_static(b"log") }, FileEdit::Cut { length: 2 }]),
+            edit(gone, [write(0, 5)]),
+            MasterRequest::SetAttributes {
+                file: one,
+                mode: Some(0o644),
+                owner,
+                group: None,
+                modified: Some(UnixMs(5)),
+            }
+            .into(),
+            MasterRequest::Move {
+                from: at(below, "other"),
+                to: at(top, "moved"),
+                replace: false,
+                keep_ms: None,
+            }
+            .into(),
+            MasterRequest::Unlink { path: at(below, "gone"), directory: false, keep_ms: Some(0) }.into(),
+            chmod(below, 0o2755).into(),
+        ];
+        for call in calls {
+            host.rig.pass(10, SERVERS);
+            assert!(matches!(host.at_once(call), Some(Ok(_))));
+        }
+        let list = |directory| MasterRequest::List { path: numbered(directory), after: None, limit: 10 };
+        let plain = |reply| match reply {
+            MasterReply::Entries { entries, .. } => entries
+                .into_iter()
+                .map(|entry| FileStatus { crc: 0, unsummed: false, extents: 0, ..entry })
+                .collect::<Vec<_>>(),
+            other => panic!("entries, not {other:?}"),
+        };
+        let believed = [top, below].map(|directory| match host.at_once(list(directory)) {
+            Some(Ok(ClientResponse::Master(reply))) => plain(reply),
+            other => panic!("entries, not {other:?}"),
+        });
+        let before = host.rig.master.applied_index();
+        let end = host.call(LoanCall::End);
+        host.send();
+        assert_eq!(host.answers.remove(&end), Some(Ok(ClientResponse::Done)));
+        assert_eq!(believed, [top, below].map(|directory| plain(host.rig.call(list(directory)).unwrap())));
+        assert!(host.rig.master.applied_index() - before < 10 && host.holder().is_none());
+    }
+}
+
+#[test]
+fn others_wait_for_what_is_lent_and_for_what_is_above_it() {
+    let (mut host, top) = Host::new("ann");
+    let file = told(host.at_once(make(top, "file", 0o644))).node;
+    host.send();
+    host.rig.mkdir("/elsewhere").unwrap();
+    let path = String::from;
+    let harmless = [
+        stat("/above"),
+        MasterRequest::List { path: path("/above"), after: None, limit: 10 },
+        MasterRequest::Mkdir { path: path("/above/beside"), parents: true, mode: 0o755 },
+        MasterRequest::CreateSnapshot { path: path("/elsewhere"), name: path("s") },
+    ];
+    harmless.into_iter().for_each(|request| assert!(host.rig.call(request).is_ok()));
+    let files = Vec::from([FileToDelete { path: path("/above/top/unsent"), only: None }]);
+    for request in [
+        stat("/above/top/unsent"),
+        MasterRequest::StatFile { file },
+        MasterRequest::LocateFile { file, offset: 0, length: 1 },
+        make(top, "unsent", 0o644),
+        MasterRequest::DeleteFiles { files },
+        MasterRequest::Link { file, to: path("/elsewhere/link") },
+        MasterRequest::OpenTail { file, term: ExclusiveWriter::NONE, avoid: Vec::new() },
+        MasterRequest::Rename { from: path("/elsewhere"), to: path("/above/top/in"), replace: false },
+        MasterRequest::Rename { from: path("/above"), to: path("/moved"), replace: false },
+        MasterRequest::Delete { path: path("/above"), recursive: true },
+        MasterRequest::Chmod { path: path("/"), mode: 0o700 },
+        MasterRequest::CreateSnapshot { path: path("/"), name: path("s") },
+        MasterRequest::SetClass { path: path("/above"), class: Some(StorageClass::Hot), replicas: 0 },
+    ] {
+        assert!(host.waits(request.clone()), "{request}");
+    }
+    let Ok(MasterReply::Cluster(cluster)) = host.rig.call(MasterRequest::ClusterStatus) else {
+        panic!("no status")
+    };
+    let [Recall { host: name, user, waiter, .. }] = &cluster.recalls[..] else {
+        panic!("{:?}", cluster.recalls)
+    };
+    assert_eq!([name, user, waiter], ["laptop", "ann", "root"]);
+    told(host.at_once(make(top, "unsent", 0o644)));
+    host.rig.pass(100, SERVERS);
+    host.send();
+    assert!(host.rig.exists("/above/top/unsent"));
+}
+
+#[test]
+fn what_was_on_its_way_when_a_directory_was_lent_is_turned_away_and_comes_again() {
+    let mut rig = Rig::with_servers(3);
+    rig.disk_held = true;
+    let change = LentChange::Borrow { path: at(FileId(1), "top/"), mode: 0o755, host: "h".into() };
+    let (steps, options) =
+        (Vec::from([Step { number: FileId(0), at: UnixMs(0), change }]), StorageOptions::default());
+    let borrow =
+        rig.ask(MasterRequest::Changes { holder: FileId(0), pack: FileId(0), first: 0, steps, options });
+    let mkdir = MasterRequest::Mkdir { path: "/top/mine".into(), parents: false, mode: 0o755 };
+    let late = rig.ask(mkdir.clone());
+    rig.disk_held = false;
+    rig.settle();
+    let Some(Ok(MasterReply::Changed(changed))) = rig.answer(borrow) else { panic!("no loan") };
+    assert_eq!(rig.answer(late), Some(Err(on_loan())));
+    rig.call(MasterRequest::EndPack { pack: changed.loan.unwrap().holder }).unwrap();
+    rig.ask_as(late, mkdir);
+    assert_eq!(rig.answer(late), Some(Ok(MasterReply::Done)));
+}
+
+#[test]
+fn a_silent_holder_goes_on_without_loss_if_nobody_waits() {
+    let (mut host, top) = Host::new("ann");
+    let file = told(host.at_once(make(top, "file", 0o644))).node;
+    host.rig.pass(100_000, SERVERS);
+    let catalog = host.rig.master.catalog();
+    let read = Catalog::from_image(catalog.image(), catalog.image_version()).unwrap();
+    assert!(read.digest() == catalog.digest() && read.is_holder(host.holder().unwrap()));
+    let late = host.call(make(top, "late", 0o644));
+    assert!(!host.answers.contains_key(&late), "it can't know that it still has the loan");
+    let synced = host.call(LoanCall::Settle(Some(file)));
+    host.send();
+    assert_eq!(host.answers.remove(&synced), Some(Ok(ClientResponse::Done)));
+    assert!(host.rig.exists("/above/top/file") && host.rig.exists("/above/top/late"));
+}
+
+#[test]
+fn a_silent_holder_ends_ten_seconds_after_a_leader_began_and_tells_what_is_lost() {
+    let (mut host, top) = Host::new("ann");
+    let file = told(host.at_once(make(top, "file", 0o644))).node;
+    host.send();
+    assert!(matches!(host.at_once(edit(file, [FileEdit::Stamp { modified: UnixMs(1) }])), Some(Ok(_))));
+    host.rig.pass(60_000, SERVERS);
+    host.rig = host.rig.copied(host.rig.now);
+    host.rig.settle();
+    SERVERS.iter().for_each(|server| host.rig.register(*server, 1));
+    host.rig.pass(9_900, SERVERS);
+    assert!(host.waits(stat("/above/top")) && host.holder().is_some());
+    host.rig.pass(100, SERVERS);
+    assert!(host.waits(stat("/above/top")) && host.holder().is_none());
+    let replace = host.call(MasterRequest::Move {
+        from: at(top, "file"),
+        to: "/good".into(),
+        replace: true,
+        keep_ms: None,
+    });
+    host.send();
+    assert!(is_lost(host.answers.remove(&replace)) && !host.rig.exists("/good"));
+    assert!(is_lost(host.at_once(edit(file, [write(0, 1)]))) && is_lost(host.at_once(LoanCall::Check(file))));
+    assert_eq!(host.at_once(LoanCall::Losses), Some(Ok(ClientResponse::Lost(Vec::from([file])))));
+    host.at_once(LoanCall::Losses);
+    for file in [Some(file), None] {
+        assert!(is_lost(host.at_once(LoanCall::Settle(file))));
+        assert_eq!(host.at_once(LoanCall::Settle(file)), Some(Ok(ClientResponse::Done)));
+    }
+}
+
+#[test]
+fn a_holder_that_lives_and_gives_nothing_back_ends_too() {
+    let (mut host, _) = Host::new("ann");
+    let holder = host.holder().unwrap();
+    for _ in 0..25 {
+        assert!(host.waits(stat("/above/top")));
+        assert!(matches!(
+            host.master(MasterRequest::Renew { holder }),
+            Ok(MasterReply::Renewed { back: true, .. })
+        ));
+        host.rig.pass(1_000, SERVERS);
+    }
+    assert!(host.waits(stat("/above/top")) && host.rig.exists("/above/top"));
+}
+
+#[test]
+fn who_takes_rights_away_or_syncs_waits_for_the_log() {
+    let (mut host, top) = Host::new("root");
+    let file = told(host.at_once(make(top, "file", 0o640))).node;
+    told(host.at_once(chmod(file, 0o644)));
+    let group = MasterRequest::SetAttributes {
+        file,
+        mode: None,
+        owner: None,
+        group: Some("g".into()),
+        modified: None,
+    };
+    let calls = [chmod(file, 0o640).into(), group.into(), Asked::from(LoanCall::Settle(Some(file)))];
+    let calls = calls.map(|call| host.call(call));
+    assert!(host.answers.is_empty());
+    host.send();
+    assert!(
+        calls.iter().all(|call| matches!(host.answers.get(call), Some(Ok(_)))) && host.holder().is_some()
+    );
+}
+
+#[test]
+fn steps_are_carried_out_once_in_order_with_the_holders_numbers_and_in_its_directories() {
+    let (mut host, top) = Host::new("ann");
+    let holder = host.holder().unwrap();
+    let mut steps = |first, number, directory, name| {
+        let change = LentChange::Make {
+            path: at(directory, name),
+            mode: 0o644,
+            kind: FileKind::Regular,
+            target: String::new(),
+        };
+        let (steps, options) =
+            (Vec::from([Step { number, at: UnixMs(0), change }]), StorageOptions::default());
+        match host.master(MasterRequest::Changes { holder, pack: FileId(0), first, steps, options }) {
+            Ok(MasterReply::Changed(changed)) => Some((changed.done, changed.refusal.is_some())),
+            _ => None,
+        }
+    };
+    let own = FileId(holder.0 + 1);
+    assert_eq!(steps(1, own, top, "early"), None);
+    assert_eq!(steps(0, top, top, "taken"), Some((0, true)));
+    assert_eq!(steps(0, FileId(1 << 40), top, "unknown"), Some((0, true)));
+    assert_eq!(steps(0, own, FileId(1), "outside"), Some((0, true)));
+    assert_eq!(steps(0, own, top, "good"), Some((1, false)));
+    assert_eq!(steps(0, own, top, "good"), Some((1, false)));
+    assert_eq!(steps(1, own, top, "again"), Some((1, true)));
+    assert!(host.rig.call(MasterRequest::Renew { holder }).is_err(), "it is another client's");
+}

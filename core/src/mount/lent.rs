@@ -1,0 +1,490 @@
+//! Directories on loan: a machine between a mount and its client. It sees every call, answers from [memory](memory) what can't fail there, and has the
+//! [queue](queue) send that right after. Design: `docs/design/loans.md`.
+//!
+//! All loans of a mount have one holder and go back together. Whatever this machine can't answer is asked for as without it, once all before it is in
+//! the log; if it would change names on loan, once they are given back.
+
+mod losses;
+mod memory;
+mod queue;
+
+use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::format;
+use alloc::string::String;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use serde::{Deserialize, Serialize};
+
+use self::losses::{Losses, lost};
+use self::memory::{Answer, Memory, Reach};
+use self::queue::{Errand, Queue};
+use super::split_numbered;
+use crate::client::{ClientRequest, ClientResponse, ClientResult};
+use crate::error::{ClientError, MasterError};
+use crate::id::{CallId, FileId};
+use crate::message::{Changed, FileKind, Identity, LentChange, MasterReply, MasterRequest, Pack, Step};
+use crate::reached;
+use crate::time::{Span, Time, UnixMs};
+
+/// Calls of its own have numbers from here on.
+const OWN_CALLS: u64 = 1 << 62;
+
+/// The master is asked so often whether somebody waits.
+const RENEW: Span = Span::from_ms(100);
+
+/// Programs are answered for so long after a renewal was sent. The master waits for [`LOAN_SILENCE`](crate::message::LOAN_SILENCE) after it came.
+const HOLDS: Span = Span::from_ms(8_000);
+
+/// Loans go back when nothing was changed in them for so long.
+const IDLE: Span = Span::from_ms(5_000);
+
+/// After a recall nothing is borrowed for so long, and for twice as long after the next one.
+const PAUSE: Span = Span::from_ms(1_000);
+const LONGEST_PAUSE: Span = Span::from_ms(64_000);
+
+/// What a mount asks about its loans. → [`ClientResponse::Done`], but for the losses
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum LoanCall {
+    /// New directories are borrowed from now on.
+    Begin {
+        /// What operators are told that this machine is.
+        host: String,
+    },
+    /// Waits until all that was done to a file or directory is in the log; with `None`, to any. A loss is told once.
+    Settle(Option<FileId>),
+    /// Fails if something of a file was lost and not told yet.
+    Check(FileId),
+    /// The files and directories of which something was lost since the last such call. They can't be changed before the next one: whoever has them
+    /// open has to be stopped by then. → [`ClientResponse::Lost`]
+    Losses,
+    /// Gives all back, and borrows no more.
+    End,
+}
+
+/// What it wants done.
+#[derive(Debug)]
+pub(crate) enum Out {
+    /// The client is called.
+    Call(CallId, Arc<Identity>, ClientRequest),
+    /// The client opens a pack for appends. → [`ClientResponse::Appending`]
+    Open(CallId, Arc<Identity>, Pack),
+    Reply(CallId, ClientResult),
+    Alarm(String),
+}
+
+/// A call of the mount's.
+#[derive(Debug)]
+struct Call {
+    id: CallId,
+    identity: Arc<Identity>,
+    request: ClientRequest,
+    since: Time,
+}
+
+/// What one waits for. Numbers are those of steps that have to be in the log.
+#[derive(Debug)]
+enum Wait {
+    /// Then it is asked for.
+    Ask(u64),
+    /// Then this is its answer.
+    Tell(u64, ClientResponse),
+    Settle(u64, Option<FileId>),
+    /// Room in the queue, or the end of the loans.
+    Change,
+}
+
+/// What a call of its own is for.
+#[derive(Debug)]
+enum Own {
+    /// With the holder that was named, and when.
+    Borrow(Call, FileId, Time),
+    Renew(FileId, Time),
+    Queue(FileId, Errand),
+    GiveBack(FileId),
+}
+
+/// A holder, and all that ends with it.
+#[derive(Debug)]
+struct Holding {
+    holder: FileId,
+    identity: Arc<Identity>,
+    memory: Memory,
+    queue: Queue,
+    answers_until: Time,
+    /// `None` while a renewal is under way.
+    renew_at: Option<Time>,
+    /// What the master's clock showed, and when that was heard.
+    clock: (UnixMs, Time),
+    used: Time,
+    state: State,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum State {
+    Answers,
+    /// It sends what is left.
+    Leaves,
+    /// The master takes nothing from it any more.
+    Ended,
+    /// The master is being told.
+    GivesBack,
+}
+
+/// The machine.
+#[derive(Debug)]
+pub struct Lent {
+    /// `None`: nothing is borrowed any more.
+    host: Option<String>,
+    /// No call waits for longer.
+    patience: Span,
+    holding: Option<Holding>,
+    waiting: VecDeque<(Call, Wait)>,
+    own: BTreeMap<CallId, Own>,
+    last: u64,
+    is_borrowing: bool,
+    paused_until: Time,
+    pause: Span,
+    losses: Losses,
+    out: VecDeque<Out>,
+}
+
+impl Lent {
+    pub(crate) fn new(host: String, patience: Span) -> Lent {
+        let (holding, waiting, own, is_borrowing, paused_until, losses, out) = Default::default();
+        let (host, last, pause) = (Some(host), OWN_CALLS, PAUSE);
+        Lent { host, patience, holding, waiting, own, last, is_borrowing, paused_until, pause, losses, out }
+    }
+
+    /// What is to be done next.
+    pub(crate) fn next(&mut self) -> Option<Out> {
+        self.out.pop_front()
+    }
+
+    /// See [`Client::unsent`](crate::client::Client::unsent).
+    pub(crate) fn unsent(&self) -> (u64, u64) {
+        (
+            self.holding.as_ref().map_or(0, |holding| holding.queue.end() - holding.queue.done()),
+            self.losses.count,
+        )
+    }
+
+    pub(crate) fn next_wake(&self) -> Option<Time> {
+        let late = self.waiting.iter().map(|(call, _)| call.since + self.patience).min();
+        let holding = self.holding.iter().filter(|holding| holding.state < State::Ended);
+        holding
+            .flat_map(|holding| [holding.renew_at, holding.queue.next_wake()])
+            .chain([late])
+            .flatten()
+            .min()
+    }
+
+    /// The mount calls.
+    pub(crate) fn on_call(&mut self, now: Time, id: CallId, identity: Arc<Identity>, request: ClientRequest) {
+        match request {
+            ClientRequest::As { identity, request } => {
+                return self.on_call(now, id, Arc::new(identity), *request);
+            }
+            request => self.take(now, Call { id, identity, request, since: now }),
+        }
+        self.go_on(now);
+    }
+
+    /// Answers a call, passes it on, or has it wait.
+    fn take(&mut self, now: Time, call: Call) {
+        match &call.request {
+            ClientRequest::Loans(asked) => return self.on_loan_call(asked.clone(), call),
+            ClientRequest::Edit { file, .. } if self.losses.is_fenced(*file) => {
+                return self.out.push_back(Out::Reply(call.id, Err(lost())));
+            }
+            _ => {}
+        }
+        let Some(holding) = &mut self.holding else { return self.ask(now, call) };
+        if now >= holding.answers_until {
+            holding.leave();
+        }
+        if holding.state == State::Answers && call.identity == holding.identity {
+            let at = UnixMs(holding.clock.0.0.saturating_add(now.since(holding.clock.1).as_ms()));
+            match holding.memory.answer(&call.request, holding.queue.room(), at) {
+                Some(Answer::Known(result)) => return self.out.push_back(Out::Reply(call.id, result)),
+                Some(Answer::Done { response, entry, takes_rights }) => {
+                    holding.used = now;
+                    holding.queue.push(now, entry);
+                    return match takes_rights {
+                        true => self.waiting.push_back((call, Wait::Tell(holding.queue.end(), response))),
+                        false => self.out.push_back(Out::Reply(call.id, Ok(response))),
+                    };
+                }
+                Some(Answer::NoRoom) => return self.waiting.push_back((call, Wait::Change)),
+                None => {}
+            }
+        }
+        match holding.memory.reach(&call.request) {
+            Reach::Apart => self.ask(now, call),
+            Reach::Behind => self.waiting.push_back((call, Wait::Ask(holding.queue.end()))),
+            Reach::Names => {
+                holding.leave();
+                self.waiting.push_back((call, Wait::Change));
+            }
+        }
+    }
+
+    fn on_loan_call(&mut self, asked: LoanCall, call: Call) {
+        let result = match asked {
+            LoanCall::Begin { host } => {
+                self.host = Some(host);
+                Ok(ClientResponse::Done)
+            }
+            LoanCall::Check(file) => self.losses.check(file).map(|()| ClientResponse::Done),
+            LoanCall::Losses => Ok(ClientResponse::Lost(self.losses.hand_over())),
+            LoanCall::Settle(file) => {
+                let holding = self
+                    .holding
+                    .as_ref()
+                    .filter(|holding| file.is_none_or(|file| holding.memory.may_have(file)));
+                let end = holding.map_or(0, |holding| holding.queue.end());
+                return self.waiting.push_back((call, Wait::Settle(end, file)));
+            }
+            LoanCall::End => {
+                self.host = None;
+                let Some(holding) = &mut self.holding else {
+                    return self.waiting.push_back((call, Wait::Settle(0, None)));
+                };
+                holding.leave();
+                return self.waiting.push_back((call, Wait::Change));
+            }
+        };
+        self.out.push_back(Out::Reply(call.id, result));
+    }
+
+    /// Passes a call on. One that makes a directory asks for it on loan.
+    fn ask(&mut self, now: Time, call: Call) {
+        let takes_more =
+            |holding: &Holding| holding.state == State::Answers && holding.identity == call.identity;
+        if let ClientRequest::Master(MasterRequest::MakeNode {
+            path,
+            mode,
+            kind: FileKind::Regular,
+            options,
+            ..
+        }) = &call.request
+            && path.ends_with('/')
+            && split_numbered(path).is_some()
+            && let Some(host) = self.host.clone().filter(|_| !self.is_borrowing && now >= self.paused_until)
+            && self.holding.as_ref().is_none_or(takes_more)
+        {
+            let holder = self.holding.as_ref().map_or(FileId(0), |holding| holding.holder);
+            let change = LentChange::Borrow { path: path.clone(), mode: *mode, host };
+            let steps = Vec::from([Step { number: FileId(0), at: UnixMs(0), change }]);
+            let request =
+                MasterRequest::Changes { holder, pack: FileId(0), first: 0, steps, options: *options };
+            self.is_borrowing = true;
+            return self.call(
+                call.identity.clone(),
+                ClientRequest::Master(request),
+                Own::Borrow(call, holder, now),
+            );
+        }
+        self.out.push_back(Out::Call(call.id, call.identity, call.request));
+    }
+
+    fn number(&mut self, own: Own) -> CallId {
+        self.last += 1;
+        self.own.insert(CallId(self.last), own);
+        CallId(self.last)
+    }
+
+    fn call(&mut self, identity: Arc<Identity>, request: ClientRequest, own: Own) {
+        let id = self.number(own);
+        self.out.push_back(Out::Call(id, identity, request));
+    }
+
+    /// The client answers.
+    pub(crate) fn on_reply(&mut self, now: Time, id: CallId, result: ClientResult) {
+        let Some(own) = self.own.remove(&id) else { return self.out.push_back(Out::Reply(id, result)) };
+        match (own, &mut self.holding) {
+            (Own::Borrow(call, holder, sent), _) => self.on_borrowed(now, call, (holder, sent), result),
+            (Own::Renew(holder, sent), Some(holding)) if holding.holder == holder => {
+                if holding.on_renewed(now, sent, result) {
+                    reached!("loans.recalled");
+                    self.paused_until = now + self.pause;
+                    self.pause = (self.pause + self.pause).min(LONGEST_PAUSE);
+                }
+            }
+            (Own::Queue(holder, errand), Some(holding)) if holding.holder == holder => {
+                if holding.queue.on_reply(now, errand, result).is_err() {
+                    holding.state = holding.state.max(State::Ended);
+                }
+            }
+            // A master that was not reached ends it when somebody waits.
+            (Own::GiveBack(holder), _) => drop(self.holding.take_if(|holding| holding.holder == holder)),
+            (Own::Renew(..) | Own::Queue(..), _) => {}
+        }
+        self.go_on(now);
+    }
+
+    fn on_borrowed(&mut self, now: Time, call: Call, (asked, sent): (FileId, Time), result: ClientResult) {
+        self.is_borrowing = false;
+        let changed: Box<Changed> = match result {
+            Ok(ClientResponse::Master(MasterReply::Changed(changed))) => changed,
+            // The masters know no loans.
+            Err(ClientError::Master(MasterError::Protocol(_))) => {
+                self.paused_until = now + LONGEST_PAUSE;
+                return self.ask(now, call);
+            }
+            result => return self.out.push_back(Out::Reply(call.id, result)),
+        };
+        let (
+            Changed { numbers, clock, loan: Some(loan), .. },
+            ClientRequest::Master(MasterRequest::MakeNode { path, options, .. }),
+        ) = (*changed, call.request)
+        else {
+            let error = MasterError::Protocol("the master has neither lent nor made a directory".into());
+            return self.out.push_back(Out::Reply(call.id, Err(ClientError::Master(error))));
+        };
+        if asked == FileId(0) {
+            self.holding = Some(Holding {
+                holder: loan.holder,
+                identity: call.identity,
+                memory: Memory::new(&loan, options),
+                queue: Queue::new(loan.holder, numbers, (options, loan.options)),
+                answers_until: sent + HOLDS,
+                renew_at: Some(now + RENEW),
+                clock: (clock, now),
+                used: now,
+                state: State::Answers,
+            });
+        }
+        if let Some(holding) = self.holding.as_mut().filter(|holding| holding.holder == loan.holder) {
+            holding.used = now;
+            if !holding.memory.borrowed(&path, options, &loan) {
+                holding.leave();
+            }
+        }
+        self.out.push_back(Out::Reply(call.id, Ok(ClientResponse::Master(MasterReply::Status(loan.status)))));
+    }
+
+    /// Does everything that can be done now.
+    pub(crate) fn go_on(&mut self, now: Time) {
+        if self
+            .holding
+            .as_ref()
+            .is_some_and(|holding| holding.state == State::Ended && !holding.queue.is_sending())
+        {
+            self.lose();
+        }
+        for (call, wait) in core::mem::take(&mut self.waiting) {
+            let is_sent =
+                |end: &u64| self.holding.as_ref().is_none_or(|holding| holding.queue.has_sent(*end));
+            let result = match wait {
+                Wait::Tell(end, response) if is_sent(&end) => Ok(response),
+                Wait::Settle(end, file) if is_sent(&end) => {
+                    self.losses.tell(file).map(|()| ClientResponse::Done)
+                }
+                Wait::Ask(end) if is_sent(&end) => {
+                    self.ask(now, call);
+                    continue;
+                }
+                _ if now >= call.since + self.patience => {
+                    let trouble =
+                        self.holding.as_ref().map(|holding| holding.queue.trouble()).unwrap_or_default();
+                    Err(ClientError::Timeout(format!("what was done before is not stored yet: {trouble}")))
+                }
+                Wait::Change => {
+                    self.take(now, call);
+                    continue;
+                }
+                wait => {
+                    self.waiting.push_back((call, wait));
+                    continue;
+                }
+            };
+            self.out.push_back(Out::Reply(call.id, result));
+        }
+        self.tend(now);
+    }
+
+    /// The holder has ended. What it has not sent is never sent, nor what waits behind that.
+    fn lose(&mut self) {
+        let Some(holding) = &mut self.holding else { return };
+        let (sent, (count, files)) = (holding.queue.done(), holding.queue.give_up());
+        if count == 0 {
+            return;
+        }
+        reached!("loans.changes_lost");
+        let (names, why) = (holding.memory.names_of(&files), holding.queue.trouble());
+        self.out.push_back(Out::Alarm(format!(
+            "{count} changes that nobody had synced may be lost, of {names}: {why}"
+        )));
+        self.losses.add(files);
+        for (call, wait) in core::mem::take(&mut self.waiting) {
+            match wait {
+                Wait::Tell(end, _) if end > sent => self.out.push_back(Out::Reply(call.id, Err(lost()))),
+                Wait::Ask(_) | Wait::Change if memory::changes(&call.request) => {
+                    self.out.push_back(Out::Reply(call.id, Err(lost())));
+                }
+                wait => self.waiting.push_back((call, wait)),
+            }
+        }
+    }
+
+    /// Sends, renews and gives back.
+    fn tend(&mut self, now: Time) {
+        let Some(holding) = self.holding.as_mut().filter(|holding| holding.state != State::GivesBack) else {
+            return;
+        };
+        if holding.state == State::Answers && (now >= holding.used + IDLE || holding.memory.is_full()) {
+            self.pause = PAUSE;
+            holding.leave();
+        }
+        let (holder, identity, mut own) = (holding.holder, holding.identity.clone(), None);
+        let mut wishes = if holding.state < State::Ended { holding.queue.wishes(now) } else { Vec::new() };
+        if holding.state > State::Answers && holding.queue.has_sent(holding.queue.end()) {
+            holding.state = State::GivesBack;
+            own = Some((MasterRequest::EndPack { pack: holder }, Own::GiveBack(holder)));
+            wishes.extend(holding.queue.end_pack());
+        } else if holding.state < State::Ended && holding.renew_at.take_if(|at| *at <= now).is_some() {
+            own = Some((MasterRequest::Renew { holder }, Own::Renew(holder, now)));
+        }
+        if let Some((request, own)) = own {
+            self.call(identity.clone(), ClientRequest::Master(request), own);
+        }
+        for (errand, request) in wishes {
+            let id = self.number(Own::Queue(holder, errand));
+            self.out.push_back(match request {
+                Ok(request) => Out::Call(id, identity.clone(), request),
+                Err(pack) => Out::Open(id, identity.clone(), pack),
+            });
+        }
+    }
+}
+
+impl Holding {
+    /// It answers no more, and gives back when all is sent.
+    fn leave(&mut self) {
+        self.state = self.state.max(State::Leaves);
+    }
+
+    /// Returns whether the master has just called the loans back.
+    fn on_renewed(&mut self, now: Time, sent: Time, result: ClientResult) -> bool {
+        self.renew_at = Some(now + RENEW);
+        match result {
+            Ok(ClientResponse::Master(MasterReply::Renewed { back: false, clock })) => {
+                // A clock that is heard late must not make later files older.
+                let own = UnixMs(self.clock.0.0.saturating_add(now.since(self.clock.1).as_ms()));
+                (self.answers_until, self.clock) = (sent + HOLDS, (clock.max(own), now));
+                false
+            }
+            Ok(_) => {
+                let is_news = self.state == State::Answers;
+                self.leave();
+                is_news
+            }
+            Err(ClientError::Master(MasterError::UploadGone(_))) => {
+                self.state = self.state.max(State::Ended);
+                false
+            }
+            Err(_) => false,
+        }
+    }
+}

@@ -1,0 +1,418 @@
+//! All that is in directories on loan, and the answers that the master would give there. They were empty when they were borrowed, so nothing has to be
+//! listed. Where there is any doubt that the master would agree, there is no answer.
+
+mod contents;
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::ops::Bound;
+
+use super::queue::Entry;
+use crate::client::{ClientRequest, ClientResponse, ClientResult};
+use crate::config::{MAX_NAME_BYTES, MAX_PATH_BYTES};
+use crate::error::{ClientError, MasterError};
+use crate::id::{FileId, TrashId};
+use crate::message::{
+    FileKind, FileStatus, LentChange, Loan, MasterReply, MasterRequest, Step, StorageOptions,
+};
+use crate::mount::split_numbered;
+use crate::time::UnixMs;
+
+/// With more the loans go back.
+const MOST_NODES: usize = 100_000;
+const MOST_LOANS: usize = 256;
+
+/// What is to stay for longer is open, and whoever closes it needs the number that the trash gives it.
+const LONGEST_KEEP_MS: u64 = 60_000;
+
+const SET_GROUP: u16 = 0o2000;
+
+/// So many names are told of a loss.
+const NAMED: usize = 20;
+
+#[derive(Debug)]
+struct Node {
+    /// With its name for a path.
+    status: FileStatus,
+    /// A file that was changed by asking is known by its name only.
+    is_known: bool,
+    parent: FileId,
+    names: BTreeMap<String, FileId>,
+    /// Of a directory, by how many bytes paths below it may be longer. Of a file, how many more edits it takes.
+    room: usize,
+}
+
+#[derive(Debug)]
+pub(super) struct Memory {
+    /// Whose new files are. Only root gives any to somebody else.
+    user: String,
+    group: String,
+    /// How files are to be stored, as the mount says it and as the master has made of it.
+    options: (StorageOptions, StorageOptions),
+    nodes: BTreeMap<FileId, Node>,
+    /// The directories that were borrowed, by where they are.
+    loans: BTreeMap<FileId, BTreeMap<String, FileId>>,
+    /// Nothing that is or was here has a lower number.
+    first: FileId,
+}
+
+pub(super) enum Answer {
+    /// Nothing changes.
+    Known(ClientResult),
+    Done {
+        response: ClientResponse,
+        entry: Entry,
+        /// Nobody must have them again after a crash, so its program waits for the log.
+        takes_rights: bool,
+    },
+    NoRoom,
+}
+
+/// What a call has to wait for that gets no answer here.
+pub(super) enum Reach {
+    Apart,
+    /// For all that was done before it.
+    Behind,
+    /// For the end of the loans.
+    Names,
+}
+
+/// Whether a call may change something.
+pub(super) fn changes(request: &ClientRequest) -> bool {
+    match request {
+        ClientRequest::Master(request) => request.rules().changes,
+        ClientRequest::Edit { .. } => true,
+        _ => false,
+    }
+}
+
+/// The directory and the one name of a path.
+fn place(path: &str) -> Option<(FileId, &str)> {
+    let (directory, rest) = split_numbered(path)?;
+    let name = rest.strip_prefix('/')?;
+    let is_odd = |c: char| c == '/' || c.is_control();
+    let is_plain = !["", ".", "..", ".snapshot"].contains(&name)
+        && name.len() <= MAX_NAME_BYTES
+        && !name.contains(is_odd);
+    is_plain.then_some((directory, name))
+}
+
+fn told(reply: MasterReply) -> ClientResponse {
+    ClientResponse::Master(reply)
+}
+
+fn refused(error: MasterError) -> Option<Answer> {
+    Some(Answer::Known(Err(ClientError::Master(error))))
+}
+
+/// The number from which on a step takes its own, and its time.
+type Turn = (FileId, UnixMs);
+
+fn done(
+    response: ClientResponse,
+    (number, at): Turn,
+    change: LentChange,
+    files: &[FileId],
+) -> Option<Answer> {
+    let (numbers, step) = (change.numbers(), Step { number, at, change });
+    let entry = Entry { step, bytes: Vec::new(), numbers, files: files.into() };
+    Some(Answer::Done { response, entry, takes_rights: false })
+}
+
+impl Memory {
+    pub(super) fn new(loan: &Loan, asked: StorageOptions) -> Memory {
+        let (user, group, first) = (loan.status.owner.clone(), loan.group.clone(), loan.status.node);
+        Memory {
+            user,
+            group,
+            options: (asked, loan.options),
+            nodes: BTreeMap::new(),
+            loans: BTreeMap::new(),
+            first,
+        }
+    }
+
+    /// A directory was made at `path`, and is on loan. Returns whether it is like the others.
+    pub(super) fn borrowed(&mut self, path: &str, asked: StorageOptions, loan: &Loan) -> bool {
+        let is_alike = self.options == (asked, loan.options) && loan.group == self.group;
+        let Some((parent, name)) = path.strip_suffix('/').and_then(place).filter(|_| is_alike) else {
+            return false;
+        };
+        let status = FileStatus { path: name.into(), ..loan.status.clone() };
+        self.loans.entry(parent).or_default().insert(name.into(), status.node);
+        let room = loan.room as usize;
+        self.nodes.insert(status.node, Node { status, is_known: true, parent, names: BTreeMap::new(), room });
+        true
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.nodes.len() >= MOST_NODES || self.loans.values().map(BTreeMap::len).sum::<usize>() >= MOST_LOANS
+    }
+
+    /// Whether a step may be about the file or content with this number.
+    pub(super) fn may_have(&self, number: FileId) -> bool {
+        number >= self.first
+    }
+
+    /// What operators are told that some of these are.
+    pub(super) fn names_of(&self, files: &BTreeSet<FileId>) -> String {
+        let path = |file: &FileId| {
+            let way =
+                core::iter::successors(Some(self.nodes.get(file)?), |node| self.nodes.get(&node.parent));
+            Some(way.fold(String::new(), |below, node| format!("/{}{below}", node.status.path)))
+        };
+        let names: Vec<String> =
+            files.iter().filter_map(path).take(NAMED).map(|path| format!("…{path}")).collect();
+        format!("{}{}", names.join(", "), if files.len() > names.len() { " and more" } else { "" })
+    }
+
+    fn is_root(&self) -> bool {
+        self.user == "root"
+    }
+
+    /// A node that the user may reach. Directories that don't give their owner all rights are left to the master.
+    fn reachable(&self, id: FileId) -> Option<&Node> {
+        let node = self.nodes.get(&id)?;
+        let mut above =
+            core::iter::successors(self.nodes.get(&node.parent), |node| self.nodes.get(&node.parent));
+        (self.is_root() || above.all(|directory| directory.status.mode & 0o700 == 0o700)).then_some(node)
+    }
+
+    /// A directory in which the user may do everything.
+    fn directory(&self, id: FileId) -> Option<&Node> {
+        self.reachable(id)
+            .filter(|node| node.status.directory && (self.is_root() || node.status.mode & 0o700 == 0o700))
+    }
+
+    /// A place in such a directory, and what is there.
+    fn at<'a>(&self, path: &'a str) -> Option<(FileId, &'a str, Option<&Node>)> {
+        let (id, name) = place(path)?;
+        let directory = self.directory(id).filter(|directory| name.len() < directory.room)?;
+        Some((id, name, directory.names.get(name).and_then(|id| self.nodes.get(id))))
+    }
+
+    /// The borrowed directory at a path.
+    fn loan_at(&self, path: &str) -> Option<&Node> {
+        let (parent, name) = place(path)?;
+        self.nodes.get(self.loans.get(&parent)?.get(name)?)
+    }
+
+    /// The answer to a call, if there is one here. A change takes numbers from `number` on; without one it has to wait.
+    pub(super) fn answer(
+        &mut self,
+        request: &ClientRequest,
+        number: Option<FileId>,
+        at: UnixMs,
+    ) -> Option<Answer> {
+        if !changes(request) {
+            return self.read(request);
+        }
+        let Some(turn) = number.map(|number| (number, at)) else {
+            return self.is_named_by(request).then_some(Answer::NoRoom);
+        };
+        match request {
+            ClientRequest::Edit { file, storage, edits } => self.edit(turn, *file, *storage, edits),
+            ClientRequest::Master(MasterRequest::MakeNode { path, mode, kind, target, options })
+                if *options == self.options.0 =>
+            {
+                self.make(turn, path, *mode, (*kind, target))
+            }
+            ClientRequest::Master(MasterRequest::Unlink { path, directory, keep_ms }) => {
+                self.unlink(turn, path, *directory, *keep_ms)
+            }
+            ClientRequest::Master(MasterRequest::Move { from, to, replace, keep_ms }) => {
+                self.rename(turn, (from, to), *replace, *keep_ms)
+            }
+            ClientRequest::Master(MasterRequest::SetAttributes { file, mode, owner, group, modified }) => {
+                self.set_attributes(turn, *file, *mode, (owner, group), *modified)
+            }
+            _ => None,
+        }
+    }
+
+    fn read(&self, request: &ClientRequest) -> Option<Answer> {
+        let status =
+            |node: &Node, path: String| node.is_known.then(|| FileStatus { path, ..node.status.clone() });
+        let ClientRequest::Master(request) = request else { return None };
+        let reply = match request {
+            MasterRequest::Stat { path } => {
+                match self.loan_at(path).map(Some).or_else(|| Some(self.at(path)?.2))? {
+                    Some(node) => MasterReply::Status(status(node, path.clone())?),
+                    None => return refused(MasterError::NotFound(path.clone())),
+                }
+            }
+            MasterRequest::StatFile { file } => {
+                MasterReply::Status(status(self.reachable(*file)?, file.to_string())?)
+            }
+            MasterRequest::List { path, after, limit } => {
+                let (id, _) = split_numbered(path).filter(|(_, rest)| rest.is_empty())?;
+                let from = after.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
+                let mut rest = self.directory(id)?.names.range::<String, _>((from, Bound::Unbounded));
+                let page = rest.by_ref().take((*limit).clamp(1, 1_000) as usize);
+                let entries = page
+                    .map(|(name, id)| status(self.nodes.get(id)?, name.clone()))
+                    .collect::<Option<_>>()?;
+                MasterReply::Entries { entries, more: rest.next().is_some() }
+            }
+            _ => return None,
+        };
+        Some(Answer::Known(Ok(told(reply))))
+    }
+
+    fn make(
+        &mut self,
+        turn @ (number, at): Turn,
+        path: &str,
+        mode: u16,
+        (kind, target): (FileKind, &str),
+    ) -> Option<Answer> {
+        let named = path.strip_suffix('/').filter(|_| kind == FileKind::Regular);
+        let (parent, name, there) = self.at(named.unwrap_or(path))?;
+        let is_plain = kind == FileKind::Regular && target.is_empty()
+            || kind == FileKind::Link && (1..=MAX_PATH_BYTES).contains(&target.len());
+        (is_plain && mode <= 0o7777).then_some(())?;
+        if there.is_some() {
+            return refused(MasterError::AlreadyExists(path.into()));
+        }
+        let (above, directory) = (self.nodes.get(&parent)?, named.is_some());
+        let inherits = above.status.mode & SET_GROUP != 0;
+        let stored =
+            if directory || kind != FileKind::Regular { StorageOptions::default() } else { self.options.1 };
+        let status = FileStatus {
+            path: name.into(),
+            id: number,
+            node: number,
+            directory,
+            kind,
+            notes: target.into(),
+            mode: if inherits && directory { mode | SET_GROUP } else { mode },
+            owner: self.user.clone(),
+            group: if inherits { &above.status.group } else { &self.group }.clone(),
+            modified: at,
+            names: 1,
+            replication: stored.replication,
+            chunk_bytes: stored.chunk_bytes,
+            ..FileStatus::default()
+        };
+        let room = if directory { above.room - name.len() - 1 } else { contents::MOST_EDITS };
+        let response = told(MasterReply::Status(FileStatus { path: path.into(), ..status.clone() }));
+        self.nodes.insert(number, Node { status, is_known: true, parent, names: BTreeMap::new(), room });
+        self.put(parent, name, Some(number), at);
+        done(
+            response,
+            turn,
+            LentChange::Make { path: path.into(), mode, kind, target: target.into() },
+            &[number, parent],
+        )
+    }
+
+    /// Has a name lead to a node, or to none. Returns to which it led.
+    fn put(&mut self, directory: FileId, name: &str, node: Option<FileId>, at: UnixMs) -> Option<FileId> {
+        let Node { names, status, .. } = self.nodes.get_mut(&directory)?;
+        let before = match node {
+            Some(node) => names.insert(name.into(), node),
+            None => names.remove(name),
+        };
+        (status.length, status.modified) = (names.len() as u64, at);
+        before
+    }
+
+    fn unlink(&mut self, turn: Turn, path: &str, directory: bool, keep_ms: Option<u64>) -> Option<Answer> {
+        let (parent, name, there) = self.at(path)?;
+        let there =
+            there.filter(|there| there.status.directory == directory && keep_ms <= Some(LONGEST_KEEP_MS))?;
+        if !there.names.is_empty() {
+            return refused(MasterError::NotEmpty(path.into()));
+        }
+        let gone = self.put(parent, name, None, turn.1)?;
+        self.nodes.remove(&gone);
+        let change = LentChange::Unlink { path: path.into(), directory, keep_ms };
+        done(told(MasterReply::Trashed(TrashId(0))), turn, change, &[parent])
+    }
+
+    /// Of a file: what is below a directory might get too long a path.
+    fn rename(
+        &mut self,
+        turn: Turn,
+        (from, to): (&str, &str),
+        replace: bool,
+        keep_ms: Option<u64>,
+    ) -> Option<Answer> {
+        let ((old, name, moved), (new, new_name, there)) = (self.at(from)?, self.at(to)?);
+        let moved = moved.filter(|moved| !moved.status.directory)?.status.node;
+        let is_replaced = |there: &Node| {
+            replace
+                && !there.status.directory
+                && there.status.node != moved
+                && keep_ms <= Some(LONGEST_KEEP_MS)
+        };
+        there.is_none_or(is_replaced).then_some(())?;
+        self.put(old, name, None, turn.1);
+        if let Some(replaced) = self.put(new, new_name, Some(moved), turn.1) {
+            self.nodes.remove(&replaced);
+        }
+        let node = self.nodes.get_mut(&moved)?;
+        (node.parent, node.status.path) = (new, new_name.into());
+        let change = LentChange::Move { from: from.into(), to: to.into(), keep_ms };
+        done(told(MasterReply::Trashed(TrashId(0))), turn, change, &[moved, old, new])
+    }
+
+    /// Whether a change names something that is here.
+    fn is_named_by(&self, request: &ClientRequest) -> bool {
+        let has = |id: &FileId| self.nodes.contains_key(id);
+        let enters =
+            |path: &str| split_numbered(path).is_some_and(|(id, _)| has(&id)) || self.loan_at(path).is_some();
+        match request {
+            ClientRequest::Edit { file, .. }
+            | ClientRequest::Master(
+                MasterRequest::SetAttributes { file, .. } | MasterRequest::SetXattr { file, .. },
+            ) => has(file),
+            ClientRequest::Master(
+                MasterRequest::MakeNode { path, .. } | MasterRequest::Unlink { path, .. },
+            ) => enters(path.trim_end_matches('/')),
+            ClientRequest::Master(MasterRequest::Move { from, to, .. }) => enters(from) || enters(to),
+            ClientRequest::Master(MasterRequest::Link { file, to }) => has(file) || enters(to),
+            _ => false,
+        }
+    }
+
+    /// What a call has to wait for that is to be asked for. What it may change of a file is forgotten. Whatever else it does to loans, such as moving
+    /// a directory above them, the master knows, and calls them back.
+    pub(super) fn reach(&mut self, request: &ClientRequest) -> Reach {
+        let unless_apart = |is_near: bool| if is_near { Reach::Behind } else { Reach::Apart };
+        match request {
+            ClientRequest::Edit { file, .. }
+            | ClientRequest::Master(
+                MasterRequest::SetAttributes { file, .. } | MasterRequest::SetXattr { file, .. },
+            ) if let Some(node) = self.nodes.get_mut(file).filter(|node| !node.status.directory) => {
+                node.is_known = false;
+                Reach::Behind
+            }
+            request if self.is_named_by(request) => Reach::Names,
+            ClientRequest::OpenFile { file }
+            | ClientRequest::Master(
+                MasterRequest::StatFile { file }
+                | MasterRequest::Xattrs { file }
+                | MasterRequest::LocateFile { file, .. },
+            ) => unless_apart(self.may_have(*file)),
+            ClientRequest::Master(MasterRequest::Stat { path } | MasterRequest::List { path, .. }) => {
+                let is_near = |(id, rest): (FileId, &str)| {
+                    let shows_loans =
+                        rest.is_empty() && self.loans.contains_key(&id) || self.loan_at(path).is_some();
+                    self.may_have(id) || shows_loans || rest.matches('/').count() > 1
+                };
+                unless_apart(split_numbered(path).is_none_or(is_near))
+            }
+            // Signs of life must not wait.
+            ClientRequest::Master(
+                MasterRequest::TestLock { .. } | MasterRequest::ClusterStatus | MasterRequest::Masters,
+            )
+            | ClientRequest::Read { .. }
+            | ClientRequest::Release { .. }
+            | ClientRequest::Age => Reach::Apart,
+            _ => Reach::Behind,
+        }
+    }
+}

@@ -1,0 +1,356 @@
+//! What programs were told and the log does not have yet. Bytes go into a pack at once; steps follow in their order, each when its bytes are there.
+//!
+//! Steps are counted, and the master passes over those that it has: so a request can be sent again, whatever became of it.
+
+use alloc::collections::{BTreeSet, VecDeque};
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use bytes::Bytes;
+
+use crate::client::{ClientRequest, ClientResponse, ClientResult};
+use crate::error::{ClientError, MasterError};
+use crate::id::{Durability, FileId, HandleId};
+use crate::message::{
+    Changed, LentChange, MAX_STEPS, MAX_WEIGHT, MasterReply, MasterRequest, Numbers, Pack, Step,
+    StorageOptions,
+};
+use crate::reached;
+use crate::time::{Span, Time};
+
+/// Programs wait when so much is not in the log, or something for so long.
+const MOST_ENTRIES: usize = 10_000;
+const MOST_BYTES: usize = 64 << 20;
+const OLDEST: Span = Span::from_ms(5_000);
+
+/// A pack that has so much is followed by another one: its chunks can't be freed before it ends.
+const PACK_BYTES: u64 = 256 << 20;
+
+/// The most numbers that one step takes.
+pub(super) const MOST_NUMBERS: u64 = 64;
+
+/// What has failed is tried again after this time.
+const AGAIN: Span = Span::from_ms(200);
+
+/// A step, and what belongs to it.
+#[derive(Debug)]
+pub(super) struct Entry {
+    pub(super) step: Step,
+    /// Those of each edit that has a piece.
+    pub(super) bytes: Vec<Bytes>,
+    /// How many numbers it takes.
+    pub(super) numbers: u64,
+    /// What would not be as programs believe, if it were lost.
+    pub(super) files: Vec<FileId>,
+}
+
+#[derive(Debug)]
+struct Queued {
+    entry: Entry,
+    since: Time,
+    /// Pieces that are not in the pack yet.
+    missing: usize,
+}
+
+/// What a call is for.
+#[derive(Debug)]
+pub(super) enum Errand {
+    Begin,
+    Open,
+    /// Into this pack, for this step, the piece with this number.
+    Append(FileId, u64, usize),
+    /// With the bytes in this pack.
+    Send(FileId),
+    Nothing,
+}
+
+/// A call to make, or a pack to open.
+pub(super) type Wish = (Errand, Result<ClientRequest, Pack>);
+
+#[derive(Clone, Copy, Debug)]
+enum PackState {
+    None,
+    Beginning,
+    Begun(Pack),
+    Opening,
+    /// With how many bytes went into it.
+    Open(FileId, HandleId, u64),
+}
+
+#[derive(Debug)]
+pub(super) struct Queue {
+    holder: FileId,
+    /// How new files are to be stored, as the mount says it and as the master has made of it.
+    options: (StorageOptions, StorageOptions),
+    entries: VecDeque<Queued>,
+    bytes: usize,
+    /// How many steps came before these, and of how many the bytes went into the pack.
+    done: u64,
+    appended: u64,
+    is_sending: bool,
+    is_late: bool,
+    numbers: Vec<Numbers>,
+    next_number: u64,
+    pack: PackState,
+    /// Calls that end a pack.
+    ending: Vec<Wish>,
+    retry_at: Option<Time>,
+    trouble: Option<ClientError>,
+}
+
+impl Queue {
+    pub(super) fn new(
+        holder: FileId,
+        numbers: Vec<Numbers>,
+        options: (StorageOptions, StorageOptions),
+    ) -> Queue {
+        let (entries, bytes, done, appended, is_sending, is_late, next_number, ending, retry_at, trouble) =
+            Default::default();
+        let pack = PackState::None;
+        Queue {
+            holder,
+            options,
+            entries,
+            bytes,
+            done,
+            appended,
+            is_sending,
+            is_late,
+            numbers,
+            next_number,
+            pack,
+            ending,
+            retry_at,
+            trouble,
+        }
+    }
+
+    /// From which number on the next step takes its own; `None` if it has to wait.
+    pub(super) fn room(&self) -> Option<FileId> {
+        let is_full = self.entries.len() >= MOST_ENTRIES
+            || self.bytes >= MOST_BYTES
+            || self.is_late
+            || self.is_pack_full();
+        let first =
+            |own: &Numbers| Some(own.from.max(self.next_number)).filter(|from| from + MOST_NUMBERS <= own.to);
+        self.numbers.iter().find_map(first).filter(|_| !is_full).map(FileId)
+    }
+
+    fn is_pack_full(&self) -> bool {
+        matches!(self.pack, PackState::Open(_, _, PACK_BYTES..))
+    }
+
+    pub(super) fn push(&mut self, now: Time, entry: Entry) {
+        self.next_number = entry.step.number.0 + entry.numbers;
+        self.bytes += entry.bytes.iter().map(Bytes::len).sum::<usize>();
+        self.entries.push_back(Queued { missing: entry.bytes.len(), entry, since: now });
+    }
+
+    /// How many steps are in the log.
+    pub(super) fn done(&self) -> u64 {
+        self.done
+    }
+
+    /// How many there were.
+    pub(super) fn end(&self) -> u64 {
+        self.done + self.entries.len() as u64
+    }
+
+    /// Whether nothing is left to wait for of so many steps.
+    pub(super) fn has_sent(&self, end: u64) -> bool {
+        end <= self.done || self.entries.is_empty()
+    }
+
+    pub(super) fn is_sending(&self) -> bool {
+        self.is_sending
+    }
+
+    /// What went wrong last.
+    pub(super) fn trouble(&self) -> String {
+        self.trouble
+            .as_ref()
+            .map_or_else(|| "the cluster has not answered in time".into(), ToString::to_string)
+    }
+
+    pub(super) fn next_wake(&self) -> Option<Time> {
+        self.retry_at
+    }
+
+    /// Nothing is sent any more. Returns how many steps were left, and of what.
+    pub(super) fn give_up(&mut self) -> (usize, BTreeSet<FileId>) {
+        let entries = core::mem::take(&mut self.entries);
+        (entries.len(), entries.into_iter().flat_map(|queued| queued.entry.files).collect())
+    }
+
+    /// The calls that end the pack. Bytes that are still needed go into another one.
+    pub(super) fn end_pack(&mut self) -> Vec<Wish> {
+        if let PackState::Open(pack, handle, _) = self.pack {
+            self.pack = PackState::None;
+            let calls =
+                [ClientRequest::Close { handle }, ClientRequest::Master(MasterRequest::EndPack { pack })];
+            self.ending.extend(calls.map(|call| (Errand::Nothing, Ok(call))));
+            self.entries.iter_mut().for_each(|queued| queued.missing = queued.entry.bytes.len());
+            self.appended = self.done;
+        }
+        core::mem::take(&mut self.ending)
+    }
+
+    /// What can be done now.
+    pub(super) fn wishes(&mut self, now: Time) -> Vec<Wish> {
+        self.is_late = self.entries.front().is_some_and(|oldest| now >= oldest.since + OLDEST);
+        let is_spent = self.is_pack_full() && self.entries.is_empty();
+        let mut wishes = if is_spent { self.end_pack() } else { core::mem::take(&mut self.ending) };
+        self.retry_at = self.retry_at.filter(|at| *at > now);
+        if self.retry_at.is_none() {
+            self.append(&mut wishes);
+            wishes.extend(self.send());
+        }
+        wishes
+    }
+
+    fn append(&mut self, wishes: &mut Vec<Wish>) {
+        match &mut self.pack {
+            PackState::None if self.bytes > 0 => {
+                self.pack = PackState::Beginning;
+                let options = StorageOptions { durability: Durability::Sync, ..self.options.1 };
+                wishes.push((Errand::Begin, Ok(ClientRequest::Master(MasterRequest::BeginPack { options }))));
+            }
+            &mut PackState::Begun(pack) => {
+                self.pack = PackState::Opening;
+                wishes.push((Errand::Open, Err(pack)));
+            }
+            PackState::Open(pack, handle, length) => {
+                let new = self
+                    .entries
+                    .iter()
+                    .zip(self.done..)
+                    .skip(self.appended.saturating_sub(self.done) as usize);
+                for (queued, step) in new {
+                    for (piece, record) in queued.entry.bytes.iter().cloned().enumerate() {
+                        *length += record.len() as u64;
+                        let append = ClientRequest::Append { handle: *handle, record, expected: None };
+                        wishes.push((Errand::Append(*pack, step, piece), Ok(append)));
+                    }
+                }
+                self.appended = self.end();
+            }
+            PackState::None | PackState::Beginning | PackState::Opening => {}
+        }
+    }
+
+    /// One request is under way at a time, and meanwhile the next one gathers.
+    fn send(&mut self) -> Option<Wish> {
+        let mut weight = 0;
+        let goes = |queued: &&Queued| {
+            weight += queued.entry.step.weight();
+            !self.is_sending && queued.missing == 0 && weight <= MAX_WEIGHT
+        };
+        let steps: Vec<Step> = self
+            .entries
+            .iter()
+            .take(MAX_STEPS)
+            .take_while(goes)
+            .map(|queued| queued.entry.step.clone())
+            .collect();
+        steps.first()?;
+        self.is_sending = true;
+        let pack = if let PackState::Open(pack, ..) = self.pack { pack } else { FileId(0) };
+        let request = MasterRequest::Changes {
+            holder: self.holder,
+            pack,
+            first: self.done,
+            steps,
+            options: self.options.0,
+        };
+        Some((Errand::Send(pack), Ok(ClientRequest::Master(request))))
+    }
+
+    /// A call has its answer. An error: the master takes no further step.
+    pub(super) fn on_reply(&mut self, now: Time, errand: Errand, result: ClientResult) -> Result<(), ()> {
+        use MasterError::{InvalidArgument, NotAdmitted, PermissionDenied, UploadGone};
+        self.is_sending &= !matches!(errand, Errand::Send(_));
+        match (errand, result) {
+            (Errand::Begin, Ok(ClientResponse::Master(MasterReply::Pack(pack)))) => {
+                self.pack = PackState::Begun(pack)
+            }
+            (Errand::Open, Ok(ClientResponse::Appending { handle, file, .. })) => {
+                self.pack = PackState::Open(file, handle, 0)
+            }
+            (Errand::Begin | Errand::Open, result) => {
+                self.pack = PackState::None;
+                self.fail(now, result.err());
+            }
+            (Errand::Append(pack, ..), _) if !self.is_open(pack) => {}
+            (Errand::Append(_, step, piece), Ok(ClientResponse::Appended { offset })) => {
+                self.on_appended(step, piece, offset)
+            }
+            (Errand::Append(pack, ..), result) => self.leave_pack(now, pack, result.err()),
+            (Errand::Send(pack), Ok(ClientResponse::Master(MasterReply::Changed(changed)))) => {
+                let Changed { done, refusal, numbers, .. } = *changed;
+                self.on_done(done);
+                self.numbers = numbers;
+                match refusal {
+                    None => self.trouble = None,
+                    Some(gone @ UploadGone(_)) => self.leave_pack(now, pack, Some(ClientError::Master(gone))),
+                    Some(refusal) => {
+                        self.trouble = Some(ClientError::Master(refusal));
+                        return Err(());
+                    }
+                }
+            }
+            (Errand::Send(_), Err(ClientError::Master(UploadGone(_)))) => return Err(()),
+            (
+                Errand::Send(_),
+                Err(
+                    error
+                    @ ClientError::Master(InvalidArgument(_) | NotAdmitted(_) | PermissionDenied { .. }),
+                ),
+            ) => {
+                self.trouble = Some(error);
+                return Err(());
+            }
+            (Errand::Send(_), result) => self.fail(now, result.err()),
+            (Errand::Nothing, _) => {}
+        }
+        Ok(())
+    }
+
+    fn is_open(&self, pack: FileId) -> bool {
+        matches!(self.pack, PackState::Open(open, ..) if open == pack)
+    }
+
+    fn fail(&mut self, now: Time, error: Option<ClientError>) {
+        (self.retry_at, self.trouble) = (Some(now + AGAIN), error);
+    }
+
+    fn leave_pack(&mut self, now: Time, pack: FileId, error: Option<ClientError>) {
+        if self.is_open(pack) {
+            reached!("loans.bytes_elsewhere");
+            self.ending = self.end_pack();
+        }
+        self.fail(now, error);
+    }
+
+    fn on_appended(&mut self, step: u64, piece: usize, offset: u64) {
+        // A request that nobody answered may have carried it out with the bytes in an earlier pack.
+        let Some(queued) = step.checked_sub(self.done).and_then(|place| self.entries.get_mut(place as usize))
+        else {
+            return;
+        };
+        if let LentChange::Edits { edits } = &mut queued.entry.step.change
+            && let Some(piece) = edits.iter_mut().filter_map(|edit| edit.piece_mut()).nth(piece)
+        {
+            piece.at = offset;
+            queued.missing -= 1;
+        }
+    }
+
+    fn on_done(&mut self, done: u64) {
+        while self.done < done
+            && let Some(queued) = self.entries.pop_front()
+        {
+            self.bytes -= queued.entry.bytes.iter().map(Bytes::len).sum::<usize>();
+            self.done += 1;
+        }
+        self.is_late &= !self.entries.is_empty();
+    }
+}

@@ -1,0 +1,125 @@
+//! What programs may expect of a mount that has directories on loan: what `fsync` has promised stays, and who writes on behind a loss is stopped.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cairn_core::client::Client;
+use cairn_core::error::{ClientError, MasterError};
+use cairn_core::id::FileId;
+use cairn_core::message::{MasterReply, Message};
+use cairn_core::mount::LoanCall;
+
+use super::Hosts;
+use super::model::Tag;
+use crate::cluster::Cluster;
+use crate::violation::Violations;
+
+/// What a program was told is done can't fail: the master refuses no step but for a pack that has ended.
+pub(super) fn watch(cluster: &Cluster, violations: &Violations) {
+    let violations = violations.clone();
+    cluster.world.observe_messages(move |_, _, to, message| {
+        if let Message::MasterReply { result: Ok(MasterReply::Changed(changed)), .. } = message
+            && let Some(refusal) =
+                changed.refusal.as_ref().filter(|why| !matches!(why, MasterError::UploadGone(_)))
+        {
+            violations.add(super::NAME, format!("a step of {to} was done, and is refused: {refusal}"));
+        }
+    });
+}
+
+/// What a host's programs have changed of files, by the judge's numbers.
+#[derive(Default)]
+pub(super) struct Changes {
+    /// Whether its mount has begun to borrow, and how often it has lost something.
+    is_borrowing: bool,
+    losses: u64,
+    /// Since a sync of the file has failed last.
+    unsynced: BTreeMap<Tag, Vec<usize>>,
+    /// Since it was opened.
+    of_open: BTreeMap<Tag, Vec<usize>>,
+    /// Files that were open during a loss.
+    doubtful: BTreeSet<Tag>,
+}
+
+impl Changes {
+    /// Nobody has a file open any more.
+    pub(super) fn closed(&mut self, file: Tag) {
+        self.of_open.remove(&file);
+        self.doubtful.remove(&file);
+    }
+}
+
+impl Hosts {
+    /// Tells the judge what has become of all that hosts had not sent. Returns whether this one has something now.
+    pub(super) fn look_at_loans(&mut self, asker: usize) -> Result<bool, String> {
+        let mut is_unsent = false;
+        for host in 0..self.hosts.len() {
+            let state = self.cluster.world.inspect(self.clients[host].name(), Client::unsent);
+            let Some((steps, losses)) = state.filter(|_| !self.has_died(host)) else {
+                self.judge.settled(host, true)?;
+                continue;
+            };
+            let changes = &mut self.hosts[host].changes;
+            let is_lost = std::mem::replace(&mut changes.losses, losses) < losses;
+            if is_lost {
+                changes.doubtful.extend(changes.of_open.keys());
+                self.hosts[host].changed_everywhere();
+            }
+            if is_lost || steps == 0 {
+                self.judge.settled(host, is_lost)?;
+            }
+            is_unsent |= host == asker && steps > 0;
+        }
+        Ok(is_unsent)
+    }
+
+    /// What a mount does when nobody asks. Returns the files that it has given up.
+    pub(super) async fn tend_loans(&mut self, host: usize) -> Result<Vec<u64>, String> {
+        if self.borrows && !std::mem::replace(&mut self.hosts[host].changes.is_borrowing, true) {
+            let _ = self.hosts[host].mount.loans(LoanCall::Begin { host: format!("host{host}") }).await;
+        }
+        self.look_at_loans(host)?;
+        if !self.is_misled(host) && !self.rng.chance(1, 8) {
+            return Ok(Vec::new());
+        }
+        self.write_behind_loss(host).await?;
+        self.hosts[host].mount.losses = self.hosts[host].changes.losses;
+        Ok(self.hosts[host].mount.take_losses().await)
+    }
+
+    /// Until a mount has heard of a loss, it may show lengths that are gone.
+    pub(super) fn is_misled(&self, host: usize) -> bool {
+        self.hosts[host].mount.losses < self.hosts[host].changes.losses
+    }
+
+    /// Programs that know of no loss yet add to their files.
+    async fn write_behind_loss(&mut self, host: usize) -> Result<(), String> {
+        for file in std::mem::take(&mut self.hosts[host].changes.doubtful) {
+            if self.write_on(host, file).await? {
+                let before = self.hosts[host].changes.of_open.get(&file).cloned().unwrap_or_default();
+                self.judge.synced(&before[..before.len().saturating_sub(1)])?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The judge's next call changes a file's bytes.
+    pub(super) fn note_change(&mut self, host: usize, file: Tag) {
+        let Changes { unsynced, of_open, .. } = &mut self.hosts[host].changes;
+        for all in [unsynced, of_open] {
+            all.entry(file).or_default().push(self.judge.next());
+        }
+    }
+
+    /// The rest of `fsync`, when all is sent.
+    pub(super) async fn sync(&mut self, host: usize, (number, file): (u64, Tag)) -> Result<(), String> {
+        let synced = self.hosts[host].mount.loans(LoanCall::Settle(Some(FileId(number)))).await;
+        self.look_at_loans(host)?;
+        let unsynced = &mut self.hosts[host].changes.unsynced;
+        match synced {
+            Ok(_) => self.judge.synced(&unsynced.remove(&file).unwrap_or_default())?,
+            Err(ClientError::Master(MasterError::Taken { .. })) => drop(unsynced.remove(&file)),
+            Err(_) => {}
+        }
+        Ok(())
+    }
+}

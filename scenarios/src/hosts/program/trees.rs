@@ -1,0 +1,74 @@
+//! A program unpacks a small tree in one go, and one on another host looks at it right after: what loans are for, and what ends them.
+
+use cairn_core::time::{Span, Time};
+
+use super::{Heard, Hosts, NAMES, heard};
+
+impl Hosts {
+    pub(super) async fn unpack(&mut self, host: usize) -> Result<(), String> {
+        let mut is_made = false;
+        for _ in 0..4 {
+            let (directory, name) = self.place(host);
+            if !is_made && self.find(host, directory, name).await?.is_err() {
+                is_made = self.make(host, (directory, name), true).await?;
+            }
+        }
+        let Some(directory) = self.hosts[host].directories.last().copied().filter(|_| is_made) else {
+            return Ok(());
+        };
+        // Nobody else can know the number of one that is not sent.
+        self.unpacked = Some((host, (!self.look_at_loans(host)?).then_some(directory)));
+        for name in NAMES.into_iter().take(1 + self.rng.below(2) as usize) {
+            let is_made = !self.judge.is_crowded() && self.make(host, (directory, name), false).await?;
+            let Some(handle) = self.hosts[host].handles.last().copied().filter(|_| is_made) else {
+                return Ok(());
+            };
+            for _ in 0..1 + self.rng.below(2) {
+                if self.write_on(host, handle.tag).await? && self.rng.chance(1, 4) {
+                    self.sync(host, (handle.number, handle.tag)).await?;
+                }
+            }
+            if self.hosts[host].handles.iter().any(|open| open.id == handle.id) && self.rng.chance(1, 2) {
+                match self.rng.below(3) {
+                    0 => self.use_file(host, handle).await?,
+                    1 => drop(self.look(host, handle, false).await?),
+                    _ => self.sync(host, (handle.number, handle.tag)).await?,
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Another host goes into what was unpacked, whose number a listing of the directory above has told it. Then both look again.
+    pub(in crate::hosts) async fn follow_up(&mut self, until: Time) -> Result<(), String> {
+        let Some((maker, Some(directory))) = self.unpacked.take().filter(|_| self.rng.chance(3, 4)) else {
+            return Ok(());
+        };
+        let (host, world) = ((maker + 1) % self.hosts.len(), self.cluster.world.clone());
+        let name = NAMES[self.rng.below(3) as usize];
+        let mut looks_first = self.rng.chance(3, 4);
+        while looks_first && world.now() < until && self.is_there(host)? {
+            looks_first = heard(&self.list(host, directory).await?, |_| Heard::Done).is_none();
+            world.sleep(Span::from_ms(50 * u64::from(looks_first))).await;
+        }
+        if world.now() >= until || self.judge.is_crowded() || !self.is_there(host)? {
+            return Ok(());
+        }
+        self.make(host, (directory, name), false).await?;
+        if !self.has_died(maker) && world.is_up(self.clients[maker].name()) && self.rng.chance(1, 2) {
+            // It may still be cut off.
+            self.find(maker, directory, name).await.map(drop)?;
+        }
+        world.sleep(self.hosts[maker].away_until.since(world.now()) + Span::from_ms(1)).await;
+        if self.is_there(maker)? {
+            self.find(maker, directory, name).await.map(drop)?;
+            let open = self.hosts[maker].handles.last().copied();
+            if let Some(handle) = open
+                .filter(|handle| !self.hosts[maker].held.contains_key(&handle.tag) && self.rng.chance(1, 2))
+            {
+                self.sync(maker, (handle.number, handle.tag)).await?;
+            }
+        }
+        Ok(())
+    }
+}
