@@ -50,8 +50,8 @@ struct Batch {
 enum Phase {
     /// Not known.
     Away { due: Time, asked: bool },
-    /// Its primary takes batches. `base` is where it begins in the file.
-    Open { grant: Grant, base: u64, rejoined: bool, again: Option<Time> },
+    /// Its primary takes batches. `base` is where it begins in the file, and it has at least `filled` bytes.
+    Open { grant: Grant, base: u64, filled: u64, rejoined: bool, again: Option<Time> },
     /// It takes no more, and has to be sealed before anybody knows what is in it.
     Ending { grant: Grant, due: Time, asked: bool },
 }
@@ -234,6 +234,15 @@ impl Appender {
 
     /// Sends the batch, or does what has to come before.
     fn move_on(&mut self, cx: &mut Context<'_>) {
+        if let (Phase::Open { grant, filled, .. }, Some(batch)) = (&self.phase, &self.batch)
+            && !batch.sent
+            && batch.bytes.len() > cx.config.frame_bytes as usize
+            && *filled > grant.capacity.saturating_sub(batch.bytes.len() as u64)
+        {
+            // The primary would say so only when it has all frames.
+            let why = format!("{} is full", grant.chunk);
+            self.end_tail(cx, None, why);
+        }
         let deadline = (self.progress + cx.patience()).max(cx.now + ms(cx.config.request_timeout_ms.max(1)));
         let is_needed = self.batch.is_some() || self.opening.is_some();
         match &mut self.phase {
@@ -339,7 +348,7 @@ impl Appender {
         }
         let join = AppendMessage::Join { grant: grant.clone(), writer: self.writer };
         cx.send(Peer::Dial(grant.addresses[0].clone()), join);
-        self.phase = Phase::Open { grant, base, rejoined: false, again: None };
+        self.phase = Phase::Open { grant, base, filled: 0, rejoined: false, again: None };
         if let Some(batch) = &mut self.batch {
             batch.sent = false;
         }
@@ -409,8 +418,8 @@ impl Appender {
         self.progress = cx.now;
         self.trouble = None;
         self.fruitless = 0;
-        if let Phase::Open { rejoined, .. } = &mut self.phase {
-            *rejoined = false;
+        if let Phase::Open { rejoined, filled, .. } = &mut self.phase {
+            (*rejoined, *filled) = (false, mark.end);
         }
     }
 

@@ -3,11 +3,15 @@
 //! Many files share one pack, and what is ready goes to the master together. One request for each pack is under way at a time, so changes of
 //! one file keep their order.
 
+mod choice;
+mod parts;
+
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
+use self::parts::{Part, parts_of};
 use super::action::Origin;
 use super::appender::{Appender, Target};
 use super::drafts::was_closed;
@@ -15,7 +19,6 @@ use super::machine::{Client, unexpected};
 use super::retry::pause;
 use super::timers::Sleeper;
 use super::{ClientResponse, ClientResult, FileEdit};
-use crate::config::MAX_PARTS;
 use crate::error::{ClientError, MasterError};
 use crate::id::{CallId, ChunkId, ExclusiveWriter, FileId, HandleId, UploadId, WriterId};
 use crate::machine::Effects;
@@ -42,11 +45,8 @@ const MOST_NAMES: usize = 512 << 10;
 const MOST_MOVED: usize = 100_000;
 /// Masters that know no packs are asked again after this time.
 const UNKNOWN: Span = Span::from_ms(60_000);
-/// What a file lacks is filled with pieces of at least so many zeros, and at the most so many pieces as long as records allow it.
-const LEAST_ZEROS: u64 = 4_096;
-const MOST_FILLS: u64 = 4_096;
-/// One record of the master's takes no more than twice so many. It has the others wait, and the steps that are done cost nothing again.
-const FILLS_AT_ONCE: u64 = 100_000;
+/// That files can't share a pack is believed for so long: it ends when the last chunkserver has come with a release that knows windows.
+const ALONE: Span = Span::from_ms(1_000);
 
 /// All packs of a client.
 #[derive(Debug, Default)]
@@ -56,8 +56,8 @@ pub(super) struct Packs {
     last: u64,
     /// Whose piece each own call appends.
     pieces: BTreeMap<CallId, Place>,
-    /// In a closed cluster each file has a pack of its own, and small files none.
-    alone: bool,
+    /// Until tokens have windows each file has a pack of its own, and small files none. That is known until then.
+    alone_until: Time,
     /// Files that could have been packed, had there been a pack.
     missed: u32,
     /// The masters know no packs, as far as is known until then.
@@ -123,33 +123,6 @@ pub(super) struct Job {
     pub(super) is_again: bool,
 }
 
-/// One edit, whose piece may be on its way.
-#[derive(Debug)]
-struct Part {
-    edit: Edit,
-    bytes: Bytes,
-}
-
-impl Part {
-    /// Without its bytes, if they were moved into the pack already for another file.
-    fn shared(mut self, moved: &BTreeMap<(ChunkId, u32, u32), Piece>) -> Part {
-        if let Edit::Move { chunk, from, piece, .. } = &mut self.edit
-            && let Some(((of, first, length), there)) = moved.range(..=(*chunk, *from, u32::MAX)).next_back()
-            && of == chunk
-            && *from + piece.length <= first + length
-        {
-            let crc = crc32fast::hash(&self.bytes);
-            if piece.length == *length && there.crc != crc {
-                // One of them was read wrong: each stands for itself.
-                return self;
-            }
-            *piece = Piece { at: there.at + u64::from(*from - first), length: piece.length, crc };
-            self.bytes = Bytes::new();
-        }
-        self
-    }
-}
-
 impl Packs {
     /// An own call that nobody waits for.
     pub(super) const NOBODY: CallId = CallId(OWN_CALLS);
@@ -184,108 +157,6 @@ impl Client {
         self.enqueue(now, identity, options, job, effects);
     }
 
-    fn enqueue(
-        &mut self,
-        now: Time,
-        identity: Arc<Identity>,
-        options: StorageOptions,
-        job: Job,
-        effects: &mut Effects<ClientResult>,
-    ) {
-        let only = self.packs.alone.then_some(job.file);
-        let is_zeros = job.changes.iter().any(|change| matches!(change, FileEdit::Grow { .. }))
-            && job.changes.iter().all(|change| {
-                matches!(change, FileEdit::Grow { .. } | FileEdit::Guard { .. } | FileEdit::Stamp { .. })
-            });
-        let found = self.find_pack(&identity, options, (only, is_zeros));
-        let number = found.unwrap_or_else(|| self.add_pack(now, identity, options, (only, is_zeros)));
-        if let Some(pack) = self.packs.packs.get_mut(&number) {
-            // Changes of a file keep their order, also those that were in another pack first.
-            let place = pack.jobs.partition_point(|other| other.number < job.number).max(pack.asked);
-            pack.jobs.insert(place, job);
-            pack.used = now;
-        }
-        match found {
-            Some(_) => self.pump_pack(now, number, effects),
-            None => self.begin_pack(now, number, effects),
-        }
-    }
-
-    /// A pack that takes more, for one file alone or for zeros alone if that is asked for.
-    fn find_pack(
-        &self,
-        identity: &Identity,
-        options: StorageOptions,
-        kind: (Option<FileId>, bool),
-    ) -> Option<u64> {
-        let fits = |pack: &Pack| {
-            let its = (pack.options, (pack.only, pack.is_zeros), pack.is_full);
-            its == (options, kind, false) && *pack.identity == *identity
-        };
-        self.packs.packs.iter().find(|(_, pack)| fits(pack)).map(|(number, _)| *number)
-    }
-
-    fn add_pack(
-        &mut self,
-        now: Time,
-        identity: Arc<Identity>,
-        options: StorageOptions,
-        (only, is_zeros): (Option<FileId>, bool),
-    ) -> u64 {
-        let number = self.packs.next();
-        let pack = Pack {
-            identity,
-            options,
-            only,
-            is_zeros,
-            moved: BTreeMap::new(),
-            open: None,
-            jobs: VecDeque::new(),
-            asked: 0,
-            unheard: None,
-            singly: 0,
-            told: now,
-            is_full: false,
-            used: now,
-            retry_at: None,
-            attempt: 0,
-        };
-        self.packs.packs.insert(number, pack);
-        number
-    }
-
-    /// Whether a small file can be packed now. If not, a pack is begun for the next ones, unless this is the first: most programs store one.
-    pub(super) fn has_pack(
-        &mut self,
-        now: Time,
-        identity: &Arc<Identity>,
-        options: StorageOptions,
-        effects: &mut Effects<ClientResult>,
-    ) -> bool {
-        if self.packs.alone || now < self.packs.unknown_until {
-            return false;
-        }
-        if let Some(number) = self.find_pack(identity, options, (None, false)) {
-            let pack = self.packs.packs.get_mut(&number);
-            return pack.filter(|pack| pack.open.is_some()).is_some_and(|pack| {
-                pack.used = now;
-                true
-            });
-        }
-        self.packs.missed += 1;
-        if self.packs.missed > 1 {
-            let number = self.add_pack(now, identity.clone(), options, (None, false));
-            self.begin_pack(now, number, effects);
-        }
-        false
-    }
-
-    fn begin_pack(&mut self, now: Time, number: u64, effects: &mut Effects<ClientResult>) {
-        let Some(pack) = self.packs.packs.get(&number) else { return };
-        let (identity, options) = (pack.identity.clone(), pack.options);
-        self.ask(now, identity, MasterRequest::BeginPack { options }, Origin::BeginPack(number), effects);
-    }
-
     /// The master answered [`MasterRequest::BeginPack`].
     pub(super) fn on_pack_begun(
         &mut self,
@@ -313,8 +184,8 @@ impl Client {
         let record_bytes = MAX_BATCH.min(chunk_bytes).max(1);
         pack.open = Some(Open { file, handle, record_bytes, appended: 0 });
         let mut others = VecDeque::new();
+        self.packs.alone_until = if alone { now + ALONE } else { now };
         if alone {
-            self.packs.alone = true;
             // New files can't share one, and have no number yet.
             let is_new = |job: &Job| matches!(job.changes.first(), Some(FileEdit::Make { .. }));
             let (new, jobs): (VecDeque<Job>, VecDeque<Job>) =
@@ -324,6 +195,10 @@ impl Client {
             (pack.jobs, others) = jobs.into_iter().partition(|job| Some(job.file) == pack.only);
         }
         let (identity, options) = (pack.identity.clone(), pack.options);
+        // Nobody may find a pack for all files when it is time to ask again: neither this one, nor one from before the cluster had members.
+        for pack in self.packs.packs.values_mut().filter(|pack| alone && pack.open.is_some()) {
+            pack.is_full |= pack.only.is_none();
+        }
         for job in others {
             self.enqueue(now, identity.clone(), options, job, effects);
         }
@@ -643,71 +518,4 @@ fn outcome(job: &Job, edits: Vec<Edited>) -> Result<ClientResponse, MasterError>
         };
     }
     Ok(response)
-}
-
-/// The edits of which a change consists: no record is longer than `record_bytes`. All of them are in one record of the master's log.
-fn parts_of(file: FileId, change: &FileEdit, record_bytes: u64) -> Vec<Part> {
-    let cut = |data: &Bytes| {
-        let data = data.clone();
-        let starts = (0..data.len()).step_by(record_bytes as usize);
-        starts
-            .map(move |at| (at as u64, data.slice(at..data.len().min(at + record_bytes as usize))))
-            .collect::<Vec<_>>()
-    };
-    let piece = |bytes: &Bytes| Piece { at: 0, length: bytes.len() as u32, crc: 0 };
-    match change {
-        FileEdit::Write { offset, data } => {
-            let parts = cut(data).into_iter().map(|(at, bytes)| {
-                let edit = Edit::Write { file, offset: offset + at, piece: piece(&bytes) };
-                Part { edit, bytes }
-            });
-            parts.collect()
-        }
-        FileEdit::Append { data } => {
-            let parts = cut(data).into_iter().map(|(_, bytes)| {
-                let edit = Edit::Append { file, piece: piece(&bytes) };
-                Part { edit, bytes }
-            });
-            parts.collect()
-        }
-        FileEdit::Grow { from, length } => {
-            let missing = length.saturating_sub(*from);
-            let zeros = (missing / MOST_FILLS).next_power_of_two().max(LEAST_ZEROS).min(missing.max(1));
-            let bytes = Bytes::from(alloc::vec![0; zeros.min(record_bytes) as usize]);
-            // What no file can take is refused as a whole.
-            let step = FILLS_AT_ONCE * bytes.len() as u64;
-            let steps = if missing / bytes.len() as u64 > MAX_PARTS { 1 } else { missing.div_ceil(step) };
-            let fill = |length| Part {
-                edit: Edit::Fill { file, length, piece: piece(&bytes) },
-                bytes: bytes.clone(),
-            };
-            (1..steps).map(|done| from + done * step).chain([*length]).map(fill).collect()
-        }
-        FileEdit::Move { offset, chunk, at, data, keep, .. } => {
-            let parts = cut(data).into_iter().map(|(skip, bytes)| {
-                let (offset, from) = (offset + skip, at + skip as u32);
-                let edit =
-                    Edit::Move { file, offset, chunk: *chunk, from, piece: piece(&bytes), keep: *keep };
-                Part { edit, bytes }
-            });
-            parts.collect()
-        }
-        FileEdit::Make { path, replace, mode, data } => {
-            let (path, replace, mode, modified) = (path.clone(), *replace, *mode, None);
-            let piece = Some(piece(data)).filter(|_| !data.is_empty());
-            Vec::from([Part {
-                edit: Edit::Make { path, replace, mode, modified, piece },
-                bytes: data.clone(),
-            }])
-        }
-        FileEdit::Guard { holder } => {
-            Vec::from([Part { edit: Edit::Guard { file, holder: *holder }, bytes: Bytes::new() }])
-        }
-        FileEdit::Stamp { modified } => {
-            Vec::from([Part { edit: Edit::Stamp { file, modified: *modified }, bytes: Bytes::new() }])
-        }
-        FileEdit::Cut { length } => {
-            Vec::from([Part { edit: Edit::Cut { file, length: *length }, bytes: Bytes::new() }])
-        }
-    }
 }

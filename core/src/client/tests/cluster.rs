@@ -83,6 +83,10 @@ pub(super) struct Cluster {
     pub(super) kept: BTreeMap<FileId, Vec<u64>>,
     /// Edits that the master has carried out.
     pub(super) edited: Vec<Edit>,
+    /// What a chunk of a pack takes.
+    pub(super) capacity: u64,
+    /// Whether the master says that files can't share a pack.
+    pub(super) alone: bool,
     /// Packs that have not ended.
     packs: BTreeSet<FileId>,
     wire: VecDeque<(Peer, Message)>,
@@ -115,6 +119,8 @@ impl Cluster {
             files: BTreeMap::new(),
             kept: BTreeMap::new(),
             edited: Vec::new(),
+            capacity: CAPACITY,
+            alone: false,
             packs: BTreeSet::new(),
             wire: VecDeque::new(),
             chunks: BTreeMap::new(),
@@ -435,7 +441,7 @@ impl Cluster {
                 self.ids += 1;
                 let file = FileId(self.ids);
                 self.packs.insert(file);
-                Ok(MasterReply::Pack(Pack { file, chunk_bytes: CAPACITY, alone: false }))
+                Ok(MasterReply::Pack(Pack { file, chunk_bytes: self.capacity, alone: self.alone }))
             }
             MasterRequest::EndPack { pack } => {
                 self.packs.remove(pack);
@@ -505,7 +511,7 @@ impl Cluster {
             replication: 3,
             quorum: 2,
             durability: Durability::Sync,
-            capacity: CAPACITY,
+            capacity: self.capacity,
             tokens: <_>::default(),
         }
     }

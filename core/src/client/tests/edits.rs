@@ -5,9 +5,12 @@ use bytes::Bytes;
 use super::body;
 use super::cluster::{Cluster, Fate, REFUSED};
 use crate::client::{ClientRequest, ClientResponse, ClientResult, FileEdit};
+use crate::config::ClientConfig;
 use crate::error::{ClientError, MasterError};
 use crate::id::FileId;
-use crate::message::{Edit, MasterRequest, Message};
+use crate::message::{AppendMessage, Edit, MasterRequest, Message};
+use crate::time::Span;
+use std::collections::BTreeSet;
 use std::vec::Vec;
 
 /// Writes to the beginning of a file.
@@ -137,4 +140,91 @@ fn each_call_gets_its_own_answers_whatever_was_refused_to_others() {
         Some(8),
         "one record has all"
     );
+}
+
+/// Stores some small files, a moment later. Returns how many of them were packed.
+fn store_small(cluster: &mut Cluster) -> usize {
+    cluster.now = cluster.now + Span::from_ms(1_500);
+    let before = cluster.edited.len();
+    for _ in 0..5 {
+        cluster.put("/small", b"bytes", 5).unwrap();
+    }
+    cluster.edited.len() - before
+}
+
+/// Changes three files. Returns how many packs that took.
+fn change_three(cluster: &mut Cluster) -> usize {
+    let before = cluster.sent.len();
+    for _ in 0..3 {
+        let edits = Vec::from([FileEdit::Append { data: Bytes::from_static(b"bytes") }]);
+        let file = FileId(10_000 + cluster.sent.len() as u64);
+        assert!(is_done(&cluster.ask(ClientRequest::Edit { file, storage: (0, 0), edits })));
+    }
+    let pack = |(_, message): &(_, Message)| match body(message) {
+        Some(MasterRequest::Edit { pack, .. }) => Some(*pack),
+        _ => None,
+    };
+    cluster.sent[before..].iter().filter_map(pack).collect::<BTreeSet<_>>().len()
+}
+
+#[test]
+fn a_client_that_came_before_the_windows_packs_as_soon_as_they_are_there() {
+    let mut cluster = Cluster::new(Cluster::config(), |_, _| Fate::Fine);
+    cluster.alone = true;
+    assert_eq!([(); 3].map(|()| store_small(&mut cluster)), [0; 3]);
+    assert_eq!(change_three(&mut cluster), 3);
+    cluster.alone = false;
+    assert!(store_small(&mut cluster) >= 4);
+    assert_eq!(change_three(&mut cluster), 1);
+}
+
+#[test]
+fn a_pack_from_before_the_members_is_shared_no_more() {
+    let mut cluster = Cluster::new(Cluster::config(), |_, _| Fate::Fine);
+    assert_eq!(change_three(&mut cluster), 1);
+    cluster.alone = true;
+    // Zeros have a pack of their own, by which the client hears of it.
+    let edits = Vec::from([FileEdit::Grow { from: 0, length: 9 }]);
+    assert!(is_done(&cluster.ask(ClientRequest::Edit { file: FileId(9), storage: (0, 0), edits })));
+    assert_eq!(store_small(&mut cluster), 0);
+    assert_eq!(change_three(&mut cluster), 3);
+}
+
+/// Adds so many bytes to a file. Returns the pack that took them.
+fn add(cluster: &mut Cluster, file: u64, length: usize) -> FileId {
+    let edits = Vec::from([FileEdit::Append { data: std::vec![7; length].into() }]);
+    assert!(is_done(&cluster.ask(ClientRequest::Edit { file: FileId(file), storage: (0, 0), edits })));
+    let pack = |(_, message): &(_, Message)| match body(message) {
+        Some(MasterRequest::Edit { pack, .. }) => Some(*pack),
+        _ => None,
+    };
+    cluster.sent.iter().rev().find_map(pack).expect("an edit")
+}
+
+#[test]
+fn a_large_file_has_a_pack_of_its_own_and_few_of_those_wait_for_more() {
+    let mut cluster = Cluster::new(ClientConfig::default(), |_, _| Fate::Fine);
+    cluster.capacity = 64 << 20;
+    let shared = add(&mut cluster, 1, 5);
+    let own = add(&mut cluster, 1, 8 << 20);
+    assert_ne!(own, shared);
+    assert_eq!([add(&mut cluster, 2, 5), add(&mut cluster, 1, 5)], [shared, own]);
+    for file in 3..7 {
+        assert!(![shared, own].contains(&add(&mut cluster, file, 8 << 20)));
+    }
+    assert_eq!(cluster.count(is_end), 2);
+}
+
+#[test]
+fn no_long_batch_is_sent_to_a_chunk_that_is_known_to_be_too_full() {
+    let mut cluster = Cluster::new(Cluster::config(), |_, _| Fate::Fine);
+    for _ in 0..3 {
+        add(&mut cluster, 1, 50);
+    }
+    let chunk = |(_, message): &(_, Message)| match message {
+        Message::Append(AppendMessage::Batch { chunk, payload, .. }) if payload.offset == 0 => Some(*chunk),
+        _ => None,
+    };
+    let chunks: Vec<_> = cluster.sent.iter().filter_map(chunk).collect();
+    assert!(matches!(chunks[..], [first, second, third] if first == second && second != third), "{chunks:?}");
 }

@@ -1,0 +1,148 @@
+//! Which pack takes a change. Most share one. Zeros have their own, and so has each large file: short ones don't wait behind its bytes, and its
+//! chunks go when it does, without any cleaning.
+
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+use super::{Job, Pack};
+use crate::client::action::Origin;
+use crate::client::machine::Client;
+use crate::client::{ClientResult, FileEdit};
+use crate::id::FileId;
+use crate::machine::Effects;
+use crate::message::{Identity, MasterRequest, StorageOptions};
+use crate::time::Time;
+
+/// A file is large that gets so much in one piece: a full batch of 8 MiB, less a write that did not fit.
+const LARGE: u64 = 7 << 20;
+const MOST_RESTING: usize = 2;
+
+fn is_large(job: &Job) -> bool {
+    job.changes.iter().any(|change| {
+        matches!(change, FileEdit::Write { data, .. } | FileEdit::Append { data } if data.len() as u64 >= LARGE)
+    })
+}
+
+impl Client {
+    pub(super) fn enqueue(
+        &mut self,
+        now: Time,
+        identity: Arc<Identity>,
+        options: StorageOptions,
+        job: Job,
+        effects: &mut Effects<ClientResult>,
+    ) {
+        let is_zeros = job.changes.iter().any(|change| matches!(change, FileEdit::Grow { .. }))
+            && job.changes.iter().all(|change| {
+                matches!(change, FileEdit::Grow { .. } | FileEdit::Guard { .. } | FileEdit::Stamp { .. })
+            });
+        let has_own = self.find_pack(&identity, options, (Some(job.file), false)).is_some();
+        let is_apart = now < self.packs.alone_until || !is_zeros && (has_own || is_large(&job));
+        let only = is_apart.then_some(job.file);
+        let found = self.find_pack(&identity, options, (only, is_zeros));
+        let number = found.unwrap_or_else(|| self.add_pack(now, identity, options, (only, is_zeros)));
+        if let Some(pack) = self.packs.packs.get_mut(&number) {
+            // Changes of a file keep their order, also those that were in another pack first.
+            let place = pack.jobs.partition_point(|other| other.number < job.number).max(pack.asked);
+            pack.jobs.insert(place, job);
+            pack.used = now;
+        }
+        match found {
+            Some(_) => self.pump_pack(now, number, effects),
+            None => {
+                self.begin_pack(now, number, effects);
+                self.end_resting(now, effects);
+            }
+        }
+    }
+
+    /// Ends packs of large files that wait for more, but for the latest few: each keeps the room of a chunk from others.
+    fn end_resting(&mut self, now: Time, effects: &mut Effects<ClientResult>) {
+        let rests = |pack: &Pack| {
+            pack.only.is_some()
+                && pack.jobs.is_empty()
+                && pack.open.is_some_and(|open| open.appended >= LARGE)
+        };
+        let resting = self.packs.packs.iter().rev().filter(|(_, pack)| rests(pack));
+        for number in resting.skip(MOST_RESTING).map(|(number, _)| *number).collect::<Vec<u64>>() {
+            self.packs.packs.entry(number).and_modify(|pack| pack.is_full = true);
+            self.tend_pack(now, number, effects);
+        }
+    }
+
+    /// A pack that takes more, for one file alone or for zeros alone if that is asked for.
+    fn find_pack(
+        &self,
+        identity: &Identity,
+        options: StorageOptions,
+        kind: (Option<FileId>, bool),
+    ) -> Option<u64> {
+        let fits = |pack: &Pack| {
+            let its = (pack.options, (pack.only, pack.is_zeros), pack.is_full);
+            its == (options, kind, false) && *pack.identity == *identity
+        };
+        self.packs.packs.iter().find(|(_, pack)| fits(pack)).map(|(number, _)| *number)
+    }
+
+    fn add_pack(
+        &mut self,
+        now: Time,
+        identity: Arc<Identity>,
+        options: StorageOptions,
+        (only, is_zeros): (Option<FileId>, bool),
+    ) -> u64 {
+        let number = self.packs.next();
+        let pack = Pack {
+            identity,
+            options,
+            only,
+            is_zeros,
+            moved: BTreeMap::new(),
+            open: None,
+            jobs: VecDeque::new(),
+            asked: 0,
+            unheard: None,
+            singly: 0,
+            told: now,
+            is_full: false,
+            used: now,
+            retry_at: None,
+            attempt: 0,
+        };
+        self.packs.packs.insert(number, pack);
+        number
+    }
+
+    /// Whether a small file can be packed now. If not, a pack is begun for the next ones, unless this is the first: most programs store one.
+    pub(in crate::client) fn has_pack(
+        &mut self,
+        now: Time,
+        identity: &Arc<Identity>,
+        options: StorageOptions,
+        effects: &mut Effects<ClientResult>,
+    ) -> bool {
+        if now < self.packs.alone_until.max(self.packs.unknown_until) {
+            return false;
+        }
+        if let Some(number) = self.find_pack(identity, options, (None, false)) {
+            let pack = self.packs.packs.get_mut(&number);
+            return pack.filter(|pack| pack.open.is_some()).is_some_and(|pack| {
+                pack.used = now;
+                true
+            });
+        }
+        self.packs.missed += 1;
+        if self.packs.missed > 1 {
+            let number = self.add_pack(now, identity.clone(), options, (None, false));
+            self.begin_pack(now, number, effects);
+        }
+        false
+    }
+
+    fn begin_pack(&mut self, now: Time, number: u64, effects: &mut Effects<ClientResult>) {
+        let Some(pack) = self.packs.packs.get(&number) else { return };
+        let (identity, options) = (pack.identity.clone(), pack.options);
+        self.ask(now, identity, MasterRequest::BeginPack { options }, Origin::BeginPack(number), effects);
+    }
+}
