@@ -203,3 +203,14 @@ proptest::proptest! {
         proptest::prop_assert_eq!(told, bytes.map(|bytes| (bytes.to_vec(), alloc::vec![crc32fast::hash(bytes)])));
     }
 }
+
+#[test]
+fn a_window_closes_with_its_key_also_for_who_has_read_through_it() {
+    let mut world = written();
+    let right = Right::read_within(ChunkId(5), V1, 0..3);
+    let [old, new] = [1, 2].map(|key| Some(sign(&world, 0, key, false, &right)));
+    assert_eq!(read(&mut world, old), Ok(()));
+    world.pass(LIFE_MS);
+    refused(read(&mut world, old), "run out");
+    assert_eq!(read(&mut world, new), Ok(()));
+}

@@ -4,10 +4,12 @@ use alloc::vec::Vec;
 
 use super::disk::Disk;
 use super::members::{hash, invite};
+use super::packs::{begin_pack, make};
 use super::rig::{Rig, SECRET};
 use crate::access::{Right, Role, part_of_key};
 use crate::config::MasterConfig;
 use crate::id::ServerId;
+use crate::master::command::Change;
 use crate::message::{Grant, MasterReply, MasterRequest, ToServer};
 use crate::time::UnixMs;
 
@@ -75,4 +77,43 @@ fn two_starts_of_a_master_share_no_key() {
     let (_, after) = rig.open_chunk("/g", 2);
     let numbers = |grant: &Grant| (0..3).filter_map(|at| grant.tokens.at(at)?.key()).collect::<Vec<_>>();
     assert!(numbers(&before).iter().all(|number| !numbers(&after).contains(number)));
+}
+
+#[test]
+fn who_is_revoked_gets_no_new_window_and_the_old_one_opens_with_no_later_key() {
+    let config = MasterConfig { token_key_ms: PERIOD_MS, ..MasterConfig::default() };
+    let mut rig = Rig::guarded_with(Disk::default(), false, config);
+    rig.invite_root(hash(1), UnixMs(u64::MAX));
+    rig.joins(101, 1, 1, None);
+    rig.told(101, "", invite(2, Role::Server, "", &[])).unwrap();
+    for n in 1..=3 {
+        rig.joins(n, 2, n as u8, Some(n));
+        rig.register(n, n);
+    }
+    rig.told(101, "", invite(3, Role::User, "ann", &[])).unwrap();
+    rig.joins(102, 3, 9, None);
+    rig.master.propose(rig.now, Change::Windows {});
+    rig.pass(2_000, &[1, 2, 3]);
+    let (pack, grant) = begin_pack(&mut rig);
+    make(&mut rig, pack, &["/a", "/b"]);
+    let by_path = || MasterRequest::Locate { path: "/b".into(), offset: 0, length: 10 };
+    let Ok(MasterReply::Located(plan)) = rig.told(102, "", by_path()) else { panic!("no plan") };
+    let place = &plan.extents[0].replicas[0];
+    let (token, right) = (place.token.unwrap(), Right::read_within(grant.chunk, grant.version, 10..20));
+    let opens = |rig: &mut Rig| {
+        let last = rig.orders(place.server.0).into_iter().rev().find_map(|order| match order {
+            ToServer::Keys { keys, .. } => Some(keys),
+            _ => None,
+        });
+        last.expect("keys").iter().any(|key| token.allows(&key.secret, &right))
+    };
+    assert!(opens(&mut rig));
+
+    rig.told(101, "", MasterRequest::Revoke { name: "ann".into() }).unwrap();
+    for request in [by_path(), MasterRequest::LocateFile { file: plan.file, offset: 0, length: 10 }] {
+        let refusal = rig.told(102, "", request).unwrap_err();
+        assert!(alloc::format!("{refusal}").contains("was revoked"), "{refusal}");
+    }
+    rig.pass(2 * PERIOD_MS + 2_000, &[1, 2, 3]);
+    assert!(!opens(&mut rig));
 }
