@@ -1,7 +1,7 @@
 //! A connection to a cluster: one client machine on a task of its own, shared by all clones.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use cairn_core::client::clean::{self, Cleaned};
@@ -14,6 +14,7 @@ use cairn_core::message::{FileStatus, Identity, MasterReply, MasterRequest};
 use cairn_settings::{ClientOptions, ConfigError};
 
 use super::{File, FileReader, OpenAppend, OpenEdit, Result, identity, membership, writer::CreateFile};
+use crate::edit::Recent;
 use cairn_node::connection::Budget;
 use cairn_node::dialer::dialer;
 use cairn_node::entropy::random_u64;
@@ -41,6 +42,7 @@ struct Handle {
     silence: Silence,
     waits: Arc<Mutex<Option<String>>>,
     identity: Identity,
+    recent: Mutex<Recent>,
 }
 
 impl Drop for Handle {
@@ -141,8 +143,9 @@ impl ClusterBuilder {
         });
         // Its end shows in the mailbox: a client machine that halted answers every later call with `Closed`.
         drop(environment::run(Client::new(setup), node));
+        let (config, recent) = (options.tuning, Mutex::default());
         Cluster {
-            client: Arc::new(Handle { mailbox, config: options.tuning, refused, silence, waits, identity }),
+            client: Arc::new(Handle { mailbox, config, refused, silence, waits, identity, recent }),
             identity: None,
         }
     }
@@ -265,6 +268,11 @@ impl Cluster {
     /// chunk. The operation goes on by itself when that comes.
     pub fn waits_for(&self) -> Option<String> {
         self.client.waits.lock().unwrap_or_else(PoisonError::into_inner).take()
+    }
+
+    /// What mounts have just stored through this client.
+    pub(super) fn recent(&self) -> MutexGuard<'_, Recent> {
+        self.client.recent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Puts the request into the machine's mailbox at once, before anything is awaited.

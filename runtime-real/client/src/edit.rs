@@ -1,10 +1,13 @@
 //! Files that are changed in place: bytes written anywhere, cut and added.
 
+mod ahead;
 mod holes;
 mod mounted;
+mod recent;
 mod sending;
 mod stream;
 
+pub(crate) use recent::Recent;
 pub use stream::FileStream;
 
 use std::future::{Future, IntoFuture};
@@ -146,6 +149,7 @@ impl File {
             turn: Mutex::default(),
             reader: Mutex::default(),
             zeros: std::sync::Mutex::default(),
+            ahead: std::sync::Mutex::default(),
         })
     }
 }
@@ -175,6 +179,7 @@ pub struct File {
     turn: Mutex<()>,
     reader: Mutex<Option<Arc<FileReader>>>,
     zeros: std::sync::Mutex<holes::Zeros>,
+    ahead: std::sync::Mutex<ahead::Ahead>,
 }
 
 #[derive(Debug)]
@@ -360,7 +365,7 @@ impl File {
         let (mut tries, mut turn) = (0, None);
         loop {
             let read = match self.reader(tries > 0).await {
-                Ok(reader) => reader.read_at(offset, length).await,
+                Ok(reader) => self.read_on(&reader, offset, length).await,
                 Err(error @ ClientError::Timeout(_)) => return Err(error),
                 Err(error) => Err(error),
             };

@@ -260,3 +260,43 @@ fn a_log_is_read_to_its_end_though_another_machine_got_there_first() {
     // A program that another test starts meanwhile closes the descriptor, which sends.
     assert!(["a longer one\nmine\n", "mine\n", "mine\na longer one\n"].contains(&&*text), "{text:?}");
 }
+
+#[test]
+fn what_was_just_written_is_read_without_any_chunkserver() {
+    if !may_mount() {
+        return;
+    }
+    let mut cluster = Daemons::start(3);
+    let here = Mount::at(&cluster, "here", &["--timeout", "5"]);
+    let bytes = noise(1, 10_000);
+    // The kernel keeps nothing of what is appended.
+    appending(&here, "new", OFlags::empty()).write_all(&bytes).unwrap();
+    cluster.servers.iter_mut().for_each(|server| server.kill());
+    // What the mount knows of the file is good for a second from each opening on.
+    eventually("it is read", || fs::read(here.path("new")).ok().filter(|read| *read == bytes));
+}
+
+#[test]
+fn short_reads_in_a_row_get_the_present_bytes() {
+    if !may_mount() {
+        return;
+    }
+    let dev = Dev::start();
+    let mut bytes = noise(1, 7 * MIB + 77);
+    dev.cairn_with(&["put", "-", "/long"], &bytes).ok();
+    let here = Mount::at(&dev, "here", &[]);
+    // With `O_APPEND` the kernel passes each read on as it is.
+    let reader = File::options().read(true).append(true).open(here.path("long")).unwrap();
+    let writer = File::options().write(true).open(here.path("long")).unwrap();
+    let mut piece = vec![0; 100_003];
+    for (turn, at) in (0..bytes.len()).step_by(piece.len()).enumerate() {
+        if turn == 30 {
+            // It has been fetched by now.
+            bytes[at + MIB..][..3].copy_from_slice(b"new");
+            writer.write_all_at(b"new", (at + MIB) as u64).unwrap();
+            writer.sync_all().unwrap();
+        }
+        let read = reader.read_at(&mut piece, at as u64).unwrap();
+        assert!(piece[..read] == bytes[at..bytes.len().min(at + piece.len())], "at {at}");
+    }
+}

@@ -9,7 +9,7 @@ use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::FileId;
 use cairn_core::mount::Held;
 
-use super::{File, State};
+use super::{File, KNOWN, State};
 use crate::Result;
 
 #[derive(Debug)]
@@ -135,7 +135,10 @@ impl File {
         }
         // In this order: what is not held any more is stored.
         let (parts, reach) = self.state().held.within(offset, length);
-        let stored = self.read_stored(offset, length).await?;
+        let stored = match self.recall(offset, length) {
+            Some(stored) => stored,
+            None => self.read_stored(offset, length).await?,
+        };
         if parts.is_empty() && reach <= stored.len() {
             return Ok(stored);
         }
@@ -145,6 +148,13 @@ impl File {
             bytes[at..at + part.len()].copy_from_slice(&part);
         }
         Ok(bytes.freeze())
+    }
+
+    /// What is stored there, if it was written through this mount a short while ago.
+    fn recall(&self, offset: u64, length: usize) -> Option<Bytes> {
+        let (content, end) = Some(self.state()).filter(|state| state.looked.elapsed() < KNOWN)?.stored;
+        let range = (offset, end.min(offset.saturating_add(length as u64)));
+        self.cluster.recent().read(&self.cluster.identity().user, content, range)
     }
 
     /// Cuts all away, without sending what is held: that is how room is made.

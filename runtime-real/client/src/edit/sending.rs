@@ -83,11 +83,16 @@ impl File {
             state.stored
         };
         let mut unanswered = Unanswered(has_appends(&edits).then_some(self));
+        let written_here = self.state().mounted.is_some().then(|| edits.clone());
         let answer =
             self.cluster.call(ClientRequest::Edit { file: self.node, storage: self.storage, edits }).await;
         unanswered.0 = None;
         match answer? {
             ClientResponse::Edited { offset, length, content } => {
+                if let Some(edits) = written_here {
+                    let user = self.cluster.identity().user;
+                    self.cluster.recent().stored(&user, (before.0, content), offset, &edits);
+                }
                 let mut state = self.state();
                 state.hear(before, (content, length));
                 if state.stored == (content, length) {

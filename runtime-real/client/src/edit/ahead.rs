@@ -1,0 +1,133 @@
+//! Reading ahead for a kernel that does not: for users who are not root it asks for 128 KiB at a time, and waits for each.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::{Arc, PoisonError, Weak};
+
+use bytes::{Bytes, BytesMut};
+use tokio::sync::{OnceCell, Semaphore, SemaphorePermit};
+
+use super::File;
+use crate::{FileReader, Result};
+
+const BLOCK: u64 = 1 << 20;
+/// So many blocks are fetched before anybody asks.
+const AHEAD: u64 = 4;
+/// A kernel that asks for more at once reads ahead itself. And the reads of one that does not may overtake each other by so much.
+const SHORT: u64 = 256 << 10;
+
+/// Blocks of all files together.
+static BLOCKS: Semaphore = Semaphore::const_new(64);
+
+#[derive(Debug)]
+struct Block {
+    /// `None` if it could not be read.
+    bytes: OnceCell<Option<Bytes>>,
+    _room: SemaphorePermit<'static>,
+}
+
+impl Block {
+    async fn bytes(&self, reader: &FileReader, number: u64) -> Option<&Bytes> {
+        let read = || async { reader.read_at(number * BLOCK, BLOCK as usize).await.ok() };
+        self.bytes.get_or_init(read).await.as_ref()
+    }
+}
+
+/// Reads of one content that follow each other.
+#[derive(Debug, Default)]
+pub(super) struct Ahead {
+    reader: Weak<FileReader>,
+    run: Range<u64>,
+    blocks: BTreeMap<u64, Arc<Block>>,
+}
+
+/// Makes a read part of a run, or the beginning of another one. Returns the blocks that are worth having now.
+fn follow(run: &mut Range<u64>, read: Range<u64>) -> Range<u64> {
+    let follows = read.start.abs_diff(run.end) <= SHORT && read.end - read.start <= SHORT;
+    *run = if follows { run.start..run.end.max(read.end) } else { read.clone() };
+    // No more is guessed than was read.
+    let ahead = AHEAD.min((run.end - run.start) / BLOCK);
+    if follows && ahead > 0 { read.start / BLOCK..read.start / BLOCK + 1 + ahead } else { 0..0 }
+}
+
+impl File {
+    /// Reads what is stored, and for a mount begins to fetch what follows.
+    pub(super) async fn read_on(
+        &self,
+        reader: &Arc<FileReader>,
+        offset: u64,
+        length: usize,
+    ) -> Result<Bytes> {
+        let read = offset..reader.len().min(offset.saturating_add(length as u64));
+        if self.state().mounted.is_some()
+            && !read.is_empty()
+            && let Some(blocks) = self.blocks_of(reader, read.clone())
+            && let Some(bytes) = cut(reader, blocks, read).await
+        {
+            return Ok(bytes);
+        }
+        reader.read_at(offset, length).await
+    }
+
+    /// The blocks that have these bytes, if all are here or on their way.
+    fn blocks_of(&self, reader: &Arc<FileReader>, read: Range<u64>) -> Option<Vec<(u64, Arc<Block>)>> {
+        let mut ahead = self.ahead.lock().unwrap_or_else(PoisonError::into_inner);
+        if !Weak::ptr_eq(&ahead.reader, &Arc::downgrade(reader)) {
+            *ahead =
+                Ahead { reader: Arc::downgrade(reader), run: read.start..read.start, ..Ahead::default() };
+        }
+        let wanted = follow(&mut ahead.run, read.clone());
+        ahead.blocks.retain(|number, _| (wanted.start.saturating_sub(1)..wanted.end).contains(number));
+        for number in wanted.take_while(|number| number * BLOCK < reader.len()) {
+            if !ahead.blocks.contains_key(&number)
+                && let Ok(room) = BLOCKS.try_acquire()
+            {
+                let (block, reader) =
+                    (Arc::new(Block { bytes: OnceCell::new(), _room: room }), reader.clone());
+                ahead.blocks.insert(number, block.clone());
+                tokio::spawn(async move { block.bytes(&reader, number).await.is_some() });
+            }
+        }
+        let numbers = read.start / BLOCK..read.end.div_ceil(BLOCK);
+        let found = numbers.map(|number| Some((number, ahead.blocks.get(&number)?.clone()))).collect();
+        if read.end == reader.len() {
+            // Who has read all may keep the file open for long.
+            ahead.blocks.clear();
+        }
+        found
+    }
+}
+
+async fn cut(reader: &FileReader, blocks: Vec<(u64, Arc<Block>)>, read: Range<u64>) -> Option<Bytes> {
+    let mut whole = BytesMut::new();
+    for (number, block) in &blocks {
+        let (bytes, first) = (block.bytes(reader, *number).await?, number * BLOCK);
+        let part = read.start.saturating_sub(first) as usize..(read.end - first).min(BLOCK) as usize;
+        if blocks.len() == 1 {
+            return Some(bytes.slice(part));
+        }
+        whole.extend_from_slice(&bytes[part]);
+    }
+    Some(whole.freeze())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// How many blocks are wanted after reads of this length at these places.
+    fn wanted(length: u64, places: impl Iterator<Item = u64>) -> Option<usize> {
+        let mut run = 0..0;
+        places.map(|place| follow(&mut run, place * length..(place + 1) * length).count()).max()
+    }
+
+    #[test]
+    fn only_short_reads_that_go_on_and_on_are_followed() {
+        assert_eq!(wanted(128 << 10, 0..7), Some(0));
+        assert_eq!(wanted(128 << 10, 0..100), Some(5));
+        assert_eq!(wanted(128 << 10, (0..100).map(|place| place ^ 1)), Some(5));
+        assert_eq!(wanted(1 << 20, 0..100), Some(0));
+        assert_eq!(wanted(4_096, (0..9_000).map(|place| place % 50)), Some(0));
+        assert_eq!(wanted(4_096, (0..9_000).map(|place| place * 1_000)), Some(0));
+    }
+}

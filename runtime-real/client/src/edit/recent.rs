@@ -1,0 +1,167 @@
+//! What a mount has just stored, for its programs that read it back: the kernel keeps only pages that one write has filled.
+//!
+//! Under one number of a content bytes are only added, so nothing here is ever out of date.
+
+use std::collections::BTreeMap;
+
+use bytes::{Bytes, BytesMut};
+use cairn_core::client::FileEdit;
+use cairn_core::id::FileId;
+
+const MOST_BYTES: usize = 64 << 20;
+/// So much at once is a stream, which would push all else out.
+const STREAM_BYTES: usize = 4 << 20;
+/// What it takes to keep a part, however short it is.
+const PART_BYTES: usize = 512;
+
+/// By the number of the content: the oldest goes first.
+#[derive(Debug, Default)]
+pub(crate) struct Recent {
+    contents: BTreeMap<FileId, Content>,
+    weight: usize,
+}
+
+#[derive(Debug)]
+struct Content {
+    /// Who wrote it. Whether others may read it, only the master knows.
+    user: String,
+    /// By offset; none overlaps another.
+    parts: BTreeMap<u64, Bytes>,
+    weight: usize,
+}
+
+impl Content {
+    fn put(&mut self, offset: u64, bytes: &[u8]) {
+        let end = offset + bytes.len() as u64;
+        let earlier = self.parts.range(..end).rev();
+        let covered: Vec<(u64, Bytes)> = earlier
+            .take_while(|(at, part)| **at + part.len() as u64 > offset)
+            .map(|(at, part)| (*at, part.clone()))
+            .collect();
+        for (at, part) in covered {
+            self.parts.remove(&at);
+            if at < offset {
+                self.parts.insert(at, part.slice(..(offset - at) as usize));
+            }
+            if at + part.len() as u64 > end {
+                self.parts.insert(end, part.slice((end - at) as usize..));
+            }
+        }
+        // They may be the beginning of a larger buffer.
+        self.parts.insert(offset, Bytes::copy_from_slice(bytes));
+        self.weight += bytes.len() + PART_BYTES;
+    }
+}
+
+impl Recent {
+    /// One record has made these edits, and `content` of a file that was `before`. What goes to the end began at `end`.
+    pub(super) fn stored(
+        &mut self,
+        user: &str,
+        (before, content): (FileId, FileId),
+        mut end: u64,
+        edits: &[FileEdit],
+    ) {
+        // Of another content nothing is known: others may have written in between.
+        let known = self.take(before).filter(|known| before == content && known.user == user);
+        let written = edits.iter().filter_map(|edit| match edit {
+            FileEdit::Write { offset, data } => Some((*offset, data)),
+            FileEdit::Append { data } => {
+                end += data.len() as u64;
+                Some((end - data.len() as u64, data))
+            }
+            _ => None,
+        });
+        let written: Vec<(u64, &Bytes)> = written.filter(|(_, data)| !data.is_empty()).collect();
+        if written.iter().map(|(_, data)| data.len()).sum::<usize>() > STREAM_BYTES {
+            return;
+        }
+        let mut known = known.unwrap_or_else(|| Content {
+            user: user.into(),
+            parts: BTreeMap::new(),
+            weight: PART_BYTES,
+        });
+        written.into_iter().for_each(|(offset, data)| known.put(offset, data));
+        self.take(content);
+        self.weight += known.weight;
+        self.contents.insert(content, known);
+        while self.weight > MOST_BYTES
+            && let Some((_, oldest)) = self.contents.pop_first()
+        {
+            self.weight -= oldest.weight;
+        }
+    }
+
+    fn take(&mut self, content: FileId) -> Option<Content> {
+        self.contents.remove(&content).inspect(|taken| self.weight -= taken.weight)
+    }
+
+    /// These bytes of a content, if all of them are here.
+    pub(super) fn read(&self, user: &str, content: FileId, (mut from, to): (u64, u64)) -> Option<Bytes> {
+        let known = self.contents.get(&content).filter(|known| known.user == user)?;
+        let mut bytes = BytesMut::new();
+        while from < to {
+            let (at, part) = known.parts.range(..=from).next_back()?;
+            let end = Some(to.min(at + part.len() as u64)).filter(|end| *end > from)?;
+            bytes.extend_from_slice(&part[(from - at) as usize..(end - at) as usize]);
+            from = end;
+        }
+        Some(bytes.freeze())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use cairn_core::rng::Rng;
+
+    const FIRST: FileId = FileId(5);
+    const SECOND: FileId = FileId(6);
+
+    fn write(offset: u64, data: &[u8]) -> FileEdit {
+        FileEdit::Write { offset, data: Bytes::copy_from_slice(data) }
+    }
+
+    #[test]
+    fn what_is_told_is_what_was_written_last_and_nothing_is_made_up() {
+        let mut rng = Rng::new(1);
+        for _ in 0..300 {
+            let (mut model, mut edits, mut recent) = ([None; 40], Vec::new(), Recent::default());
+            for mark in 0..rng.below(9) as u8 {
+                let (at, length) = (rng.below(25), rng.below(15));
+                let data: Vec<u8> = (0..length as u8).map(|place| mark * 16 + place).collect();
+                data.iter().zip(&mut model[at as usize..]).for_each(|(byte, place)| *place = Some(*byte));
+                edits.push(write(at, &data));
+            }
+            recent.stored("ann", (FIRST, FIRST), 0, &edits);
+            for (from, to) in (0..40).flat_map(|from| (from..40).map(move |to| (from, to))) {
+                let wanted: Option<Vec<u8>> = model[from..to].iter().copied().collect();
+                assert_eq!(recent.read("ann", FIRST, (from as u64, to as u64)).map(Vec::from), wanted);
+            }
+        }
+    }
+
+    #[test]
+    fn bytes_are_known_of_one_content_and_to_who_wrote_them() {
+        let mut recent = Recent::default();
+        let append = |data| FileEdit::Append { data: Bytes::from_static(data) };
+        recent.stored("ann", (FIRST, FIRST), 0, &[write(0, b"one")]);
+        recent.stored("ann", (FIRST, FIRST), 3, &[append(b"two"), append(b"three")]);
+        assert_eq!(recent.read("ann", FIRST, (0, 11)).unwrap(), "onetwothree");
+        assert_eq!(recent.read("bob", FIRST, (0, 11)), None);
+        recent.stored("ann", (FIRST, SECOND), 0, &[write(0, b"ONE")]);
+        assert_eq!(recent.read("ann", SECOND, (0, 3)).unwrap(), "ONE");
+        assert_eq!(recent.read("ann", SECOND, (0, 4)), None);
+    }
+
+    #[test]
+    fn the_oldest_makes_room_and_streams_take_none() {
+        let (mut recent, edits) = (Recent::default(), [write(0, &[7; 1 << 20])]);
+        for number in 1..=100 {
+            recent.stored("ann", (FileId(number), FileId(number)), 0, &edits);
+        }
+        recent.stored("ann", (FileId(101), FileId(101)), 0, &[write(0, &vec![7; STREAM_BYTES + 1])]);
+        let kept = (1..=101).filter(|number| recent.read("ann", FileId(*number), (0, 1)).is_some());
+        assert_eq!(kept.collect::<Vec<u64>>(), (38..=100).collect::<Vec<u64>>());
+    }
+}
