@@ -117,8 +117,19 @@ fn a_process_has_the_groups_that_it_tells() {
     run((team - 200..=team).collect(), "mkdir many").ok();
     assert!(run(vec![team - 1], "echo x > none").err.contains("Permission denied"));
     // What takes the right to write, and not the ownership.
-    run(vec![team], "touch program && echo x >> program").ok();
-    assert_eq!(fs::metadata(shared.join("program")).unwrap().mode() & 0o7777, 0o775);
+    let (program, other) = (shared.join("program"), Mount::at(&dev, "there", &[]));
+    let mode = || fs::metadata(&program).unwrap().mode() & 0o7777;
+    let changes =
+        ["touch program && echo x >> program", "echo x 1<> program", ": > program", "fallocate -l 9 program"];
+    for change in changes {
+        fs::set_permissions(&program, PermissionsExt::from_mode(0o6775)).unwrap();
+        run(vec![team], change).ok();
+        assert_eq!(mode(), 0o775, "{change}");
+    }
+    // Nor does it run as a new owner, though this machine has not heard of the bit yet.
+    fs::set_permissions(other.path("shared/program"), PermissionsExt::from_mode(0o4775)).unwrap();
+    chown(&program, Some(1), None).unwrap();
+    assert_eq!(mode(), 0o775);
     assert!(run(vec![team], "touch -t 200101010000 program").err.contains("not permitted"));
 }
 

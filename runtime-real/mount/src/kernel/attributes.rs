@@ -17,6 +17,13 @@ use crate::files::is_missing;
 use crate::later::Changes;
 use crate::locked;
 
+/// The mode of a file that runs as whoever starts it, if that is another one.
+fn without_set_id(known: &Known) -> Option<u16> {
+    // Without the group's right to run it, the group's bit means something else.
+    let bits = if known.mode & 0o010 == 0 { 0o4000 } else { 0o6000 };
+    (!known.directory && known.mode & bits != 0).then_some(known.mode & !bits)
+}
+
 impl Kernel {
     /// Notes what the master has said of a file. Returns the latest that is known.
     pub(super) async fn seen(&self, number: u64, status: &FileStatus) -> Known {
@@ -78,19 +85,23 @@ impl Kernel {
         &self,
         context: &RequestContext,
         number: INodeNo,
-        changes: &SetAttr,
+        (changes, drops_set_id): (&SetAttr, bool),
         handle: Option<FileHandle>,
     ) -> Result<AttrResponse> {
         if is_past(self.file(number)) {
             return Err(Errno::EROFS);
         }
-        let wanted = self.in_names(changes).await;
+        let mut wanted = self.in_names(changes).await;
         if changes.size.is_none()
             && let Some(known) = self.set_later(context, number, &wanted).await
         {
             return Ok(AttrResponse::new(BELIEVED, attributes(number.0, &known)));
         }
         self.settle_attributes(context, number).await?;
+        // A file that is given away must not run as its new owner, however lately another machine has set that.
+        if drops_set_id && wanted.mode.is_none() && (changes.size.is_none() || self.has_set_id(number)) {
+            wanted.mode = without_set_id(&self.look(context, number, handle).await?);
+        }
         if let Some(size) = changes.size {
             self.resize(context, number, size, handle).await?;
         }
@@ -165,16 +176,16 @@ impl Kernel {
         Ok(self.seen(number.0, &set.map_err(|error| self.refusal(context, &error, &[file]))?).await)
     }
 
-    /// A program that somebody changes runs as its owner no more. For writes that pass its pages by, the kernel leaves that to the file system.
+    fn has_set_id(&self, number: INodeNo) -> bool {
+        locked(&self.nodes).known(number.0).is_some_and(|known| without_set_id(&known).is_some())
+    }
+
+    /// A program that somebody changes runs as its owner no more.
     pub(super) async fn drop_set_id(&self, context: &RequestContext, number: INodeNo) -> Result<()> {
-        // Without the group's right to run it, the group's bit means something else.
-        let without = |mode: u16| mode & !if mode & 0o010 == 0 { 0o4000 } else { 0o6000 };
-        if locked(&self.nodes).known(number.0).is_none_or(|known| without(known.mode) == known.mode) {
-            return Ok(());
-        }
-        let mode = self.look(context, number, None).await?.mode;
-        if without(mode) != mode {
-            let wanted = Changes { mode: Some(without(mode)), ..Changes::default() };
+        if self.has_set_id(number)
+            && let Some(mode) = without_set_id(&self.look(context, number, None).await?)
+        {
+            let wanted = Changes { mode: Some(mode), ..Changes::default() };
             self.set_attributes(context, number, wanted, false).await?;
             self.notify(move |kernel| kernel.inval_inode(number, -1, 0)).await;
         }

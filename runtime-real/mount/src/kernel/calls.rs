@@ -32,6 +32,8 @@ impl AsyncFilesystem for Kernel {
             InitFlags::FUSE_POSIX_LOCKS,
             InitFlags::FUSE_FLOCK_LOCKS,
             InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP,
+            // Else it asks for the file's capabilities before each write, and for its mode before each `chown`.
+            InitFlags::FUSE_HANDLE_KILLPRIV_V2,
         ] {
             let _ = config.add_capabilities(wanted);
         }
@@ -68,9 +70,13 @@ impl AsyncFilesystem for Kernel {
         number: INodeNo,
         changes: SetAttr,
         handle: Option<FileHandle>,
-        _kill_suid_gid: bool,
+        kill_suid_gid: bool,
     ) -> Result<AttrResponse> {
-        self.change_attributes(context, number, &changes, handle).await
+        // For `fallocate`, and a `chown` to nobody in particular, the kernel asks to change nothing.
+        let SetAttr { mode, uid, gid, size, atime, mtime, .. } = &changes;
+        let is_empty =
+            mode.is_none() && uid.or(*gid).is_none() && size.is_none() && atime.or(*mtime).is_none();
+        self.change_attributes(context, number, (&changes, kill_suid_gid || is_empty), handle).await
     }
 
     async fn readlink(&self, context: &RequestContext, number: INodeNo) -> Result<PathBuf> {
@@ -299,7 +305,7 @@ impl AsyncFilesystem for Kernel {
     }
 
     async fn getxattr(&self, context: &RequestContext, number: INodeNo, name: &OsStr) -> Result<Vec<u8>> {
-        // The kernel asks for others at each write.
+        // The kernel asks for others before writes.
         if !words::is_xattr(name) {
             return Err(Errno::ENODATA);
         }
