@@ -4,6 +4,7 @@ use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
 use crate::cluster::{Done, Killed, command};
+use crate::mount::may_mount;
 
 #[test]
 fn the_gateway_is_measured_beside_the_client() {
@@ -48,4 +49,38 @@ fn the_memory_that_files_cost_a_master_is_measured() {
         let _bench = Killed(child);
         assert!(lines.map(Result::unwrap).any(|line| line.contains("bytes of memory a file")), "{packed:?}");
     }
+}
+
+/// The names of the rows that have a figure beside them.
+fn compared(arguments: &[&str]) -> Vec<String> {
+    let home = tempfile::tempdir().unwrap();
+    let dir = home.path().join("bench");
+    let mut bench = command(env!("CARGO_BIN_EXE_cairn"), home.path());
+    bench.args(["bench", "--json", "--size", "1MiB"]).args(arguments).arg("--dir").arg(&dir);
+    let told = Done::of(bench.env("PATH", "/usr/bin:/bin").output().unwrap()).json().remove(0);
+    assert_eq!(std::fs::read_dir(&dir).unwrap().count(), 0);
+    let rows = told["figures"].as_array().unwrap().iter().filter(|row| row["ratio"].as_f64() > Some(0.0));
+    rows.map(|row| row["name"].as_str().unwrap().to_owned()).collect()
+}
+
+#[test]
+fn a_mount_is_measured_beside_the_library_or_another_directory() {
+    if !may_mount() {
+        return;
+    }
+    // Without a tree: `initdb` alone makes a thousand files.
+    let few = ["--mount", "--files", "0", "--entries", "20"];
+    let other = tempfile::tempdir().unwrap();
+    for beside in [&[][..], &["--beside", other.path().to_str().unwrap()]] {
+        let rows = compared(&[&few, beside].concat());
+        assert_eq!(rows.len(), 3, "{rows:?}");
+    }
+    assert_eq!(std::fs::read_dir(other.path()).unwrap().count(), 0);
+}
+
+#[test]
+fn a_closed_cluster_is_measured_beside_an_open_one() {
+    let rows = compared(&["--tls", "--files", "3", "--records", "20", "--writes", "20"]);
+    let mounted = rows.iter().filter(|name| name.starts_with("mounted: ")).count();
+    assert_eq!((rows.len() - mounted, mounted), (8, if may_mount() { 3 } else { 0 }), "{rows:?}");
 }

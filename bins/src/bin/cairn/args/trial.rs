@@ -6,6 +6,7 @@ use bytesize::ByteSize;
 use clap::{Args, Subcommand};
 
 use super::StorageArgs;
+use crate::trial::bench::Call;
 use crate::trial::chaos::{Kind, NetworkArg, Told};
 
 #[derive(Debug, Args)]
@@ -53,6 +54,9 @@ pub(crate) enum BenchOf {
         #[arg(long, value_name = "N", default_value_t = 0)]
         copies: u64,
     },
+    /// What `--mount` starts to work in a directory.
+    #[command(hide = true)]
+    Calls { call: Call, dir: PathBuf, amount: u64 },
 }
 
 #[derive(Debug, Args)]
@@ -81,6 +85,12 @@ pub(crate) struct BenchArgs {
     /// Measure a closed cluster, which encrypts everything, beside an open one instead: the same files, records and changes in both.
     #[arg(long, conflicts_with_all = ["entries", "s3"])]
     pub(crate) tls: bool,
+    /// Measure a mount beside the client library instead: large and small files, and programs at work in a tree of --files files.
+    #[arg(long, conflicts_with_all = ["records", "writes", "s3", "tls"])]
+    pub(crate) mount: bool,
+    /// Measure the mount beside this directory of another file system.
+    #[arg(long, value_name = "DIR", requires = "mount")]
+    pub(crate) beside: Option<PathBuf>,
     /// Where to keep the temporary cluster.
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: Option<PathBuf>,

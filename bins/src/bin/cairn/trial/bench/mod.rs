@@ -6,9 +6,12 @@ mod ceiling;
 mod edits;
 mod log_ceiling;
 mod metadata;
+mod mount;
 mod s3;
 mod slow;
 mod tls;
+
+pub(crate) use mount::Call;
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -43,6 +46,10 @@ struct Figure {
 }
 
 pub(crate) async fn run(out: Output, args: BenchArgs) -> Result<()> {
+    if let Some(BenchOf::Calls { call, dir, amount }) = args.of {
+        let seconds = blocking(move || call.make(&dir, amount)).await?.as_secs_f64();
+        return out.result(&seconds.to_string(), &json!(seconds));
+    }
     let temporary = match &args.dir {
         Some(dir) => {
             std::fs::create_dir_all(dir)
@@ -57,12 +64,17 @@ pub(crate) async fn run(out: Output, args: BenchArgs) -> Result<()> {
         return metadata::measure(out, dir, stock).await;
     }
     if args.tls {
-        let (figures, daemons) = tls::measure(dir, &args).await?;
+        let (figures, daemons) = tls::measure(out, dir, &args).await?;
         let memory = finish(daemons).await?;
         return report(out, "OPEN CLUSTER", &figures, &memory);
     }
     let (mut daemons, entry) = start(dir, false).await?;
     let cluster = connect(&entry).await?;
+    if args.mount {
+        let figures = mount::measure(&cluster, dir, &entry, &args).await?;
+        let beside = args.beside.map_or_else(|| "CLIENT LIBRARY".into(), |dir| dir.display().to_string());
+        return report(out, &beside, &figures, &finish(daemons).await?);
+    }
     if args.s3 {
         let (figures, gateway) =
             s3::measure(&cluster, dir, &entry, (args.size.0, args.files), args.storage).await?;
@@ -245,6 +257,18 @@ async fn read_all(cluster: &Cluster, path: &str, bytes: u64) -> Result<f64> {
 fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
     values[values.len() / 2]
+}
+
+/// The medians of two who took turns, in the same rows each time. The other one may lack some.
+fn compare(ours: &[Vec<Figure>], others: &[Vec<Figure>]) -> Vec<Figure> {
+    let of = |rounds: &[Vec<Figure>], name: &str| {
+        let found = rounds.iter().flatten().filter(|figure| figure.name == name);
+        Some(found.map(|figure| figure.value).collect::<Vec<f64>>()).filter(|all| !all.is_empty()).map(median)
+    };
+    let row = |Figure { name, unit, .. }: &Figure| {
+        Some(Figure { name: name.clone(), value: of(ours, name)?, unit, ceiling: of(others, name) })
+    };
+    ours.first().into_iter().flatten().filter_map(row).collect()
 }
 
 async fn small_files(

@@ -7,16 +7,19 @@ use std::time::Instant;
 use anyhow::Result;
 use runtime_real::client::Cluster;
 
+use super::mount::{Mount, Tree};
 use super::s3::{get, put};
-use super::{Figure, SMALL, appends, connect, edits, median, small_files, start};
+use super::{Figure, SMALL, appends, compare, connect, edits, median, small_files, start};
 use crate::args::{BenchArgs, StorageArgs};
+use crate::output::Output;
+use crate::trial::closed::Entry;
 use crate::trial::processes::Daemon;
 
 /// Turns of the large file, of which the medians count. Odd.
 const ROUNDS: usize = 5;
 const SHARED_ROUNDS: usize = 3;
 
-pub(super) async fn measure(dir: &Path, args: &BenchArgs) -> Result<(Vec<Figure>, Vec<Daemon>)> {
+pub(super) async fn measure(out: Output, dir: &Path, args: &BenchArgs) -> Result<(Vec<Figure>, Vec<Daemon>)> {
     let (bytes, files, storage) = (args.size.0, args.files, args.storage);
     let (mut daemons, open) = start(&dir.join("open"), false).await?;
     let (closed_daemons, closed) = start(&dir.join("closed"), true).await?;
@@ -68,18 +71,34 @@ pub(super) async fn measure(dir: &Path, args: &BenchArgs) -> Result<(Vec<Figure>
             rates.push(shared(cluster, dir, args).await?);
         }
     }
-    let [open, closed] = &rates;
-    let of =
-        |rounds: &[Vec<Figure>], row: usize| median(rounds.iter().map(|round| round[row].value).collect());
-    for (row, Figure { name, unit, .. }) in closed[0].iter().enumerate() {
-        figures.push(Figure {
-            name: name.clone(),
-            value: of(closed, row),
-            unit,
-            ceiling: Some(of(open, row)),
-        });
+    figures.extend(compare(&rates[1], &rates[0]));
+    if files > 0 {
+        match mount_both([&open, &closed]).await {
+            Ok(mounts) => figures.extend(mounted(mounts, &Tree::make(dir, files).await?).await?),
+            Err(error) => out.note(&format!("a mounted tree is left out: {error:#}"))?,
+        }
     }
     Ok((figures, daemons))
+}
+
+async fn mount_both([open, closed]: [&Entry; 2]) -> Result<[Mount; 2]> {
+    Ok([Mount::new(open, false).await?, Mount::new(closed, false).await?])
+}
+
+/// The rates of programs in a mount of each.
+async fn mounted(mounts: [Mount; 2], tree: &Tree) -> Result<Vec<Figure>> {
+    let mut rates: [Vec<Vec<Figure>>; 2] = Default::default();
+    for _ in 0..SHARED_ROUNDS {
+        for (mount, rates) in mounts.iter().zip(&mut rates) {
+            rates.push(tree.unpack(mount.path(), false).await?);
+        }
+    }
+    for mount in mounts {
+        mount.end().await?;
+    }
+    let mut figures = compare(&rates[1], &rates[0]);
+    figures.iter_mut().for_each(|figure| figure.name.insert_str(0, "mounted: "));
+    Ok(figures)
 }
 
 /// The rates of what shares chunks: small files, records and changes in place.
