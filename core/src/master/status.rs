@@ -141,6 +141,7 @@ impl Master {
             snapshot_trouble_since,
             few_racks: self.chunks.racks.len() + self.chunks.health.harm.few_racks,
             cold: Some(self.cold_status()),
+            recalls: self.recalls(now),
         }
     }
 

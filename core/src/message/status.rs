@@ -99,6 +99,8 @@ pub struct ClusterStatus {
     pub few_racks: u64,
     /// Cold data; `None` from a master that knows of none.
     pub cold: Option<Box<ColdStatus>>,
+    /// Who waits for directories that mounts have on loan.
+    pub recalls: Vec<super::Recall>,
 }
 
 impl ClusterStatus {

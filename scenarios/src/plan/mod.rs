@@ -5,6 +5,7 @@ mod classes;
 mod cold;
 mod desks;
 mod file;
+mod hosts;
 mod kept;
 mod locks;
 mod members;
@@ -123,7 +124,7 @@ impl Plan {
         let mut shape = Shape::draw(&mut Rng::stream(seed, "shape"));
         let mut rng = Rng::stream(seed, "masters");
         if matches!(profile, Profile::Masters | Profile::OldDisks)
-            || profile == Profile::Short && seed.is_multiple_of(3)
+            || matches!(profile, Profile::Short | Profile::Hosts) && seed.is_multiple_of(3)
         {
             shape.masters = masters(&mut rng);
         }
@@ -162,6 +163,9 @@ impl Plan {
             chaos_ms = cold::CHAOS_MS;
             cold::shorten(&mut users);
         }
+        if profile == Profile::Hosts {
+            users.iter_mut().for_each(Vec::clear);
+        }
         let mut strikes = profile.strikes(&mut Rng::stream(seed, "faults"), &shape, chaos_ms);
         suit_old_disks(&strikes, &mut shape, &mut users);
         // Where nothing rots the scrubber has nothing to find: if it hardly comes round, others must find what is gone.
@@ -187,6 +191,7 @@ impl Plan {
             cold::draw(&mut rng, &mut shape, &mut strikes, chaos_ms);
         }
         desks::draw(seed, profile, &sessions, &strikes, &mut users);
+        hosts::draw(&mut Rng::stream(seed, "hosts"), profile, &mut strikes, chaos_ms);
         let mut plan = Plan { seed, profile, shape, users, strikes, chaos_ms };
         if profile == Profile::OldDisks {
             // What it leads to shows soon after it.

@@ -75,6 +75,8 @@ pub(super) struct Cluster {
     pub(super) script: Script,
     /// Of the staged and uncommitted bytes, how many percent a seal keeps.
     pub(super) seal_keeps: usize,
+    /// Connections that carry nothing, and that nobody knows to be lost.
+    pub(super) dead: Vec<Address>,
     /// All that the client sent, for assertions.
     pub(super) sent: Vec<(Address, Message)>,
     pub(super) answers: BTreeMap<CallId, ClientResult>,
@@ -83,6 +85,10 @@ pub(super) struct Cluster {
     pub(super) kept: BTreeMap<FileId, Vec<u64>>,
     /// Edits that the master has carried out.
     pub(super) edited: Vec<Edit>,
+    /// What a chunk of a pack takes.
+    pub(super) capacity: u64,
+    /// Whether the master says that files can't share a pack.
+    pub(super) alone: bool,
     /// Packs that have not ended.
     packs: BTreeSet<FileId>,
     wire: VecDeque<(Peer, Message)>,
@@ -110,11 +116,14 @@ impl Cluster {
             now: Time::ZERO,
             script: Box::new(script),
             seal_keeps: 50,
+            dead: Vec::new(),
             sent: Vec::new(),
             answers: BTreeMap::new(),
             files: BTreeMap::new(),
             kept: BTreeMap::new(),
             edited: Vec::new(),
+            capacity: CAPACITY,
+            alone: false,
             packs: BTreeSet::new(),
             wire: VecDeque::new(),
             chunks: BTreeMap::new(),
@@ -264,6 +273,7 @@ impl Cluster {
                 Effect::Note { level, text } => {
                     assert_ne!(level, crate::machine::Level::Alarm, "{text}");
                 }
+                Effect::Close { peer } => self.dead.retain(|address| peer != Peer::Dial(address.clone())),
                 other => panic!("a client does not want {other:?}"),
             }
         }
@@ -271,7 +281,7 @@ impl Cluster {
 
     fn deliver(&mut self, to: Peer, message: Message) {
         let Peer::Dial(address) = &to else { panic!("a client dials") };
-        let fate = (self.script)(address, &message);
+        let fate = if self.dead.contains(address) { Fate::Lost } else { (self.script)(address, &message) };
         self.sent.push((address.clone(), message.clone()));
         if matches!(fate, Fate::Broken | Fate::BrokenAfter) {
             if fate == Fate::BrokenAfter {
@@ -435,7 +445,7 @@ impl Cluster {
                 self.ids += 1;
                 let file = FileId(self.ids);
                 self.packs.insert(file);
-                Ok(MasterReply::Pack(Pack { file, chunk_bytes: CAPACITY, alone: false }))
+                Ok(MasterReply::Pack(Pack { file, chunk_bytes: self.capacity, alone: self.alone }))
             }
             MasterRequest::EndPack { pack } => {
                 self.packs.remove(pack);
@@ -505,7 +515,7 @@ impl Cluster {
             replication: 3,
             quorum: 2,
             durability: Durability::Sync,
-            capacity: CAPACITY,
+            capacity: self.capacity,
             tokens: <_>::default(),
         }
     }

@@ -13,6 +13,7 @@ use super::files::packs::Packs;
 use super::files::tails::Tails;
 use super::files::uploads::Uploads;
 use super::history::History;
+use super::loans::Loans;
 use super::locks::Locks;
 use super::masters::Masters;
 use super::members::Members;
@@ -31,8 +32,8 @@ use crate::tree::image::Image;
 /// What checkpoints of version 1 begin with. Those of version 2 have the term after it, later ones the masters too. Version 4
 /// has the members as well, and is only written if there are any. Version 5 has packs and the numbers of contents, and is written from
 /// level 4 of the log on, which earlier releases don't read either; version 6 has locks, classes, snapshots and the names of files that have several, from
-/// level 5 on. Version 7, from level 6 on, has [`Latest`] and a tree of how files were stored. Version 8 has ages and groups, with a tree, and is only
-/// written once something was cold.
+/// level 5 on. Version 7, from level 6 on, has [`Latest`] and a tree of how files were stored. Version 8 has ages, groups with a tree, and loans. It is only
+/// written once something was cold, or while something is lent.
 type Head = (ClusterId, u32, u64, UnixMs, Rules);
 
 /// Everything but the trees, in this order.
@@ -43,6 +44,9 @@ type Later = (Classes, u64, Snapshots, Kept);
 
 /// What came with version 7: more about snapshots, whether there is nothing but memory, and whether tokens have windows.
 type Latest = (Ledger, bool, bool);
+
+/// What came with version 8, but for the loans.
+type Cold = (Ages, Groups);
 
 /// Trees of the present; those of snapshots follow.
 const TREES: usize = 9;
@@ -84,7 +88,7 @@ impl Catalog {
             rest.extend(codec::encode(&(&self.snapshots.ledger, self.memory_only, self.windows)));
         }
         if self.image_version() >= 8 {
-            rest.extend(codec::encode(&(&self.classes.ages, &self.chunks.groups)));
+            rest.extend(codec::encode(&(&self.classes.ages, &self.chunks.groups, &self.loans)));
         }
         let Namespace { nodes, entries, extents, notes, contents, links, .. } = &self.namespace;
         let (stored, groups) = (&self.classes.stored, &self.chunks.groups.rows);
@@ -106,7 +110,7 @@ impl Catalog {
     /// The format version of [`Catalog::image`].
     pub(in crate::master) fn image_version(&self) -> u32 {
         match self.has_members() {
-            _ if self.has_cold() => 8,
+            _ if self.has_cold() || !self.loans.is_empty() => 8,
             _ if self.joins_parts() => 7,
             _ if self.knows_mounts() => 6,
             _ if self.knows_packs() => 5,
@@ -143,7 +147,7 @@ impl Catalog {
             <[_; TREES]>::try_from(trees).ok()?;
         let mut changed = (Packs::new(), 0, Locks::default(), Later::default());
         let mut latest_part = Latest::default();
-        let mut cold = <(Ages, Groups)>::default();
+        let (mut cold, mut loans) = <(Cold, Loans)>::default();
         let rest = match version {
             1 => {
                 let (head, a, b, c, d, e, f, g, h, i) =
@@ -181,9 +185,10 @@ impl Catalog {
             }
             _ => {
                 type All =
-                    (Rest<(Head, u64, Masters, Members)>, (Packs, u64, Locks, Later), Latest, (Ages, Groups));
+                    (Rest<(Head, u64, Masters, Members)>, (Packs, u64, Locks, Later), Latest, Cold, Loans);
                 let rest;
-                (rest, changed, latest_part, cold) = codec::decode::<All, MOST_BYTES>(&image.rest).ok()?;
+                (rest, changed, latest_part, cold, loans) =
+                    codec::decode::<All, MOST_BYTES>(&image.rest).ok()?;
                 rest
             }
         };
@@ -220,6 +225,7 @@ impl Catalog {
             members,
             packs,
             locks,
+            loans,
             classes,
             snapshots,
             memory_only,

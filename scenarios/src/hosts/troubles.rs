@@ -1,0 +1,80 @@
+//! What goes wrong with a host alone, right after its programs were at work. What strikes the cluster comes from the plan.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+
+use cairn_core::client::Client;
+use cairn_core::time::{Span, Time};
+use runtime_sim::World;
+
+use super::Hosts;
+use super::mount::Mount;
+use super::program::Host;
+use crate::cluster::lock;
+
+/// Clients whose process has ended since it was last asked.
+pub(super) struct Lives(Arc<Mutex<BTreeSet<String>>>);
+
+impl Lives {
+    pub(super) fn watch(world: &World) -> Lives {
+        let ends = Arc::new(Mutex::new(BTreeSet::new()));
+        let noted = ends.clone();
+        world.observe_ends(move |name, _: &Client| {
+            lock(&noted).insert(name.to_owned());
+        });
+        Lives(ends)
+    }
+}
+
+impl Hosts {
+    /// Whether programs of a host can run. If its mount has died, it has another one.
+    pub(super) fn is_there(&mut self, host: usize) -> Result<bool, String> {
+        self.look_at_loans(host)?;
+        let (world, client) = (self.cluster.world.clone(), self.clients[host].clone());
+        if lock(&self.lives.0).remove(client.name()) {
+            let away_until = self.hosts[host].away_until;
+            self.hosts[host] = Host::new(Mount::new(world.clone(), client.clone(), &self.root));
+            self.hosts[host].away_until = away_until;
+        }
+        Ok(world.is_up(client.name()) && world.now() >= self.hosts[host].away_until)
+    }
+
+    /// Whether the process has ended that its programs know.
+    pub(super) fn has_died(&self, host: usize) -> bool {
+        lock(&self.lives.0).contains(self.clients[host].name())
+    }
+
+    pub(super) fn reboot(&mut self, host: usize) -> Result<(), String> {
+        self.cluster.world.kill(self.clients[host].name());
+        self.cluster.world.restart(self.clients[host].name());
+        self.is_there(host).map(drop)
+    }
+
+    /// Now and then a host dies, freezes or is cut off. All is over at `until`.
+    pub(super) fn trouble(&mut self, host: usize, until: Time) -> Result<(), String> {
+        let is_unsent = self.look_at_loans(host)?;
+        if !self.rng.chance(1, if is_unsent { 2 } else { 12 }) || !self.is_there(host)? {
+            return Ok(());
+        }
+        let (world, name) = (self.cluster.world.clone(), self.clients[host].name().to_owned());
+        // Longer than loans and locks outlive silence, than requests are repeated, or hardly at all.
+        let (least_ms, most_ms) =
+            [(11_000, 14_000), (11_000, 14_000), (3_000, 9_000), (0, 500)][self.rng.below(4) as usize];
+        let lasts = Span::from_ms(self.rng.between(least_ms, most_ms)).min(until.since(world.now()));
+        let others = self.cluster.node_names();
+        match self.rng.below(4) {
+            0 => return self.reboot(host),
+            1 if self.rng.chance(1, 2) => world.partition_one_way(&others, &[&name]),
+            1 => world.partition(&[&name], &others),
+            _ => world.pause(&name),
+        }
+        // Programs go on in a host that is cut off, but nobody else would have a turn.
+        self.hosts[host].away_until = world.now() + lasts;
+        world.clone().spawn(async move {
+            world.sleep(lasts).await;
+            world.resume(&name);
+            world.heal(&[&name], &others);
+        });
+        Ok(())
+    }
+}
