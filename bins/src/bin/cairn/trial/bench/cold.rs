@@ -32,6 +32,9 @@ const PATH: &str = "/cold";
 /// Whatever is waited for comes within this time.
 const WITHIN: Duration = Duration::from_secs(600);
 
+/// Pieces of chunks, each with its factor.
+type Terms<'a> = [(u8, &'a [u8])];
+
 pub(super) async fn measure(out: Output, dir: &Path, size: u64) -> Result<()> {
     if !(1 << 20..=4 << 30).contains(&size) {
         return Err(Failure::usage("--size takes 1MiB to 4GiB").into());
@@ -119,7 +122,7 @@ pub(super) async fn measure(out: Output, dir: &Path, size: u64) -> Result<()> {
 /// Bytes of terms a second that one core adds up, and copies.
 fn sums(chunk: usize) -> Vec<Figure> {
     let terms: Vec<Vec<u8>> = (1..=TERMS as u8).map(|term| vec![term; chunk]).collect();
-    let rate = |work: &dyn Fn(&[(u8, &[u8])])| {
+    let rate = |work: &dyn Fn(&Terms<'_>)| {
         let once = |_| {
             let started = Instant::now();
             for from in (0..chunk).step_by(PIECE) {
