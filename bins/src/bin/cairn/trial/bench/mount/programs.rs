@@ -101,6 +101,10 @@ pub(super) async fn database(dir: &Path) -> Result<Option<Figure>> {
     let (data, mut initdb) = (dir.join("database"), Command::new("initdb"));
     initdb.args(["--no-locale", "--username", "bench"]).arg(&data).current_dir("/");
     if rustix::process::geteuid().is_root() {
+        if run(Command::new("test").arg("-w").arg(dir).uid(NOBODY).gid(NOBODY)).await.is_err() {
+            // A directory above lets nobody else in.
+            return Ok(None);
+        }
         initdb.uid(NOBODY).gid(NOBODY);
     }
     let value = seconds(&mut initdb).await? * 1e3;
