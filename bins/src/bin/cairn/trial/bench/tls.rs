@@ -93,9 +93,6 @@ async fn mounted(mounts: [Mount; 2], tree: &Tree) -> Result<Vec<Figure>> {
             rates.push(tree.unpack(mount.path(), false).await?);
         }
     }
-    for mount in mounts {
-        mount.end().await?;
-    }
     let mut figures = compare(&rates[1], &rates[0]);
     figures.iter_mut().for_each(|figure| figure.name.insert_str(0, "mounted: "));
     Ok(figures)

@@ -10,7 +10,7 @@ pub(super) use programs::Tree;
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use bins::exit::{Exit, Failure};
 use cairn_core::id::Durability;
 use cairn_mount::{MountOptions, Mounted};
@@ -27,11 +27,11 @@ const ROUNDS: usize = 3;
 
 /// All of a cluster, in a temporary place.
 pub(super) struct Mount {
-    mounted: Mounted,
     place: Place,
+    _mounted: Mounted,
 }
 
-/// It is taken away also if the measurement fails or is interrupted.
+/// It is taken away however the measurement ends. Nobody waits for that: a container that was started meanwhile may keep a copy.
 struct Place(PathBuf);
 
 impl Drop for Place {
@@ -49,15 +49,14 @@ impl Mount {
         let place = Place(tempfile::Builder::new().prefix("cairn-bench-mount-").tempdir()?.keep());
         let options = MountOptions { source: "bench/".to_owned(), everybody, ..MountOptions::default() };
         let mounted = cairn_mount::mount(entry.client().connect(), &place.0, options).await;
-        Ok(Mount { mounted: mounted.map_err(|error| Failure::new(Exit::Refused, error.to_string()))?, place })
+        Ok(Mount {
+            _mounted: mounted.map_err(|error| Failure::new(Exit::Refused, error.to_string()))?,
+            place,
+        })
     }
 
     pub(super) fn path(&self) -> &Path {
         &self.place.0
-    }
-
-    pub(super) async fn end(self) -> Result<()> {
-        self.mounted.unmount().await.map_err(anyhow::Error::msg).context("unmounting")
     }
 }
 
@@ -81,9 +80,6 @@ pub(super) async fn measure(
             Some(beside) => in_directory((beside.path(), beside.path()), tree.as_ref(), args).await?,
             None => by_library(cluster, dir, args).await?,
         });
-    }
-    for mount in for_all.into_iter().chain([mount]) {
-        mount.end().await?;
     }
     Ok(compare(&ours, &others))
 }
