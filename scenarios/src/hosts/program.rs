@@ -142,8 +142,28 @@ impl Hosts {
                 let done = self.hosts[host].mount.rename(at, (other.0, new)).await;
                 self.learn(host, Call::Move(place, (other.1, new), keeps), heard(&done, |()| Heard::Done))
             }
+            4 | 5 if status.directory && directory.1 == TOP => {
+                self.open(host, &status).await?;
+                self.move_away(host, name, (status.node.0, Tag::of(&status))).await
+            }
             _ => self.open(host, &status).await,
         }
+    }
+
+    /// Another host renames a directory that a program has just entered, which then looks around.
+    async fn move_away(&mut self, host: usize, name: &'static str, entered: Node) -> Result<(), String> {
+        let (other, new) = ((host + 1) % self.hosts.len(), NAMES[self.rng.below(3) as usize]);
+        if !self.is_there(other)? || self.find(other, (ROOT, TOP), name).await?.is_err() {
+            return Ok(());
+        }
+        if heard(&self.find(other, (ROOT, TOP), new).await?, |_| Heard::Done).is_some() {
+            let done = self.hosts[other].mount.rename((ROOT, name), (ROOT, new)).await;
+            self.learn(other, Call::Move((TOP, name), (TOP, new), false), heard(&done, |()| Heard::Done))?;
+        }
+        if self.is_there(host)? {
+            self.list(host, entered).await.map(drop)?;
+        }
+        Ok(())
     }
 
     pub(super) async fn find(
