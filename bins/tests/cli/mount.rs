@@ -2,6 +2,7 @@
 
 mod bytes;
 mod directories;
+mod loans;
 mod processes;
 
 use std::fs::{self, File};
@@ -155,7 +156,10 @@ fn what_changes_in_the_cluster_shows_and_open_files_stay() {
 
 /// A mount in the foreground, once it is there.
 fn in_foreground(dev: &Dev, at: &Path) -> Killed {
-    let mut command = dev.cairn_command(&["--timeout", "2", "mount", "-f", at.to_str().unwrap()]);
+    served(dev.cairn_command(&["--timeout", "2", "mount", "-f", at.to_str().unwrap()]))
+}
+
+fn served(mut command: Command) -> Killed {
     let mut process = Killed(command.stdout(Stdio::piped()).spawn().unwrap());
     let mut said = String::new();
     BufReader::new(process.0.stdout.take().unwrap()).read_line(&mut said).unwrap();

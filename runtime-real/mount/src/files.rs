@@ -12,8 +12,8 @@ use cairn_core::config::MAX_PARTS;
 use cairn_core::payload::MAX_BATCH;
 
 use crate::later::Later;
-use crate::locked;
 use crate::turns::Turns;
+use crate::{loans, locked};
 
 /// What was written is sent after so long at the latest.
 const HELD: Duration = Duration::from_secs(5);
@@ -141,7 +141,13 @@ impl OpenFile {
     async fn write_through(&self, thread: u32, offset: Option<u64>, bytes: &[u8]) -> Result<()> {
         self.send(thread).await?;
         self.file.hold(offset, bytes, false);
-        self.send_or_give_up(thread).await
+        self.send_or_give_up(thread).await?;
+        self.await_log().await
+    }
+
+    /// Waits until the log has what was sent: in a directory on loan that comes a moment later.
+    pub(crate) async fn await_log(&self) -> Result<()> {
+        loans::settle(&self.cluster, Some(self.file.node())).await
     }
 
     /// Waits until the write is whole that was begun last. `thread` asks, so one of its own has returned; 0 is nobody's number.

@@ -5,6 +5,7 @@
 mod files;
 mod kernel;
 mod later;
+mod loans;
 mod locks;
 mod owners;
 mod process;
@@ -16,7 +17,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use cairn_client::{ClientError, Cluster, FileId, MasterError};
-use cairn_core::mount::numbered;
+use cairn_core::mount::{Naming, Nodes, numbered};
 use tokio::sync::watch;
 
 use files::Files;
@@ -51,6 +52,8 @@ pub struct MountOptions {
     pub read_only: bool,
     /// What programs delete and replace goes to the trash, as everywhere else. Otherwise it is gone.
     pub keeps_deleted: bool,
+    /// Have new directories on loan. Otherwise names are stored when their calls return, and bytes when `close` does.
+    pub borrows: bool,
 }
 
 /// Why there is no mount.
@@ -82,6 +85,7 @@ pub enum MountError {
 pub struct Mounted {
     unmounter: Unmounter,
     files: Arc<Files>,
+    cluster: Cluster,
     /// How it ended, if it did.
     ended: watch::Receiver<Option<Result<(), String>>>,
 }
@@ -101,9 +105,12 @@ pub async fn mount(cluster: Cluster, at: &Path, options: MountOptions) -> Result
     }
     let masters = Arc::new(Masters { cluster: cluster.clone(), root: root.node, are_current: false.into() });
     masters.ask().await?;
-    let (files, locks) = (Arc::new(Files::default()), Arc::new(Locks::new(cluster)));
+    if options.borrows {
+        loans::begin(&cluster).await?;
+    }
+    let (files, locks) = (Arc::new(Files::default()), Arc::new(Locks::new(cluster.clone())));
     let kernel = Kernel::new(masters.clone(), (files.clone(), locks.clone()), &root, &options).await;
-    let (tell, ended) = watch::channel(None);
+    let (nodes, (tell, ended)) = (kernel.nodes(), watch::channel(None));
     let (place, runtime) = (at.to_owned(), tokio::runtime::Handle::current());
     // It waits for the runtime, so it must not keep one of its threads.
     let mounting = move || kernel.mount(&place, &options, runtime, move |end| drop(tell.send(Some(end))));
@@ -112,8 +119,9 @@ pub async fn mount(cluster: Cluster, at: &Path, options: MountOptions) -> Result
     match mounted {
         Ok(unmounter) => {
             tokio::spawn(tend(files.clone(), locks, ended.clone()));
+            tokio::spawn(heed_losses(cluster.clone(), files.clone(), nodes, ended.clone()));
             tokio::spawn(masters.await_upgrade(ended.clone()));
-            Ok(Mounted { unmounter, files, ended })
+            Ok(Mounted { unmounter, files, cluster, ended })
         }
         Err(error) => {
             let hint = hint(&error);
@@ -135,6 +143,10 @@ impl Masters {
     /// Whether they know directories by number and take the times of writes. Those of earlier releases are asked by path.
     fn are_current(&self) -> bool {
         self.are_current.load(Ordering::Relaxed)
+    }
+
+    fn naming(&self) -> Naming {
+        Naming { root: self.root, by_number: self.are_current() }
     }
 
     async fn ask(&self) -> Result<(), ClientError> {
@@ -171,6 +183,23 @@ async fn tend(files: Arc<Files>, locks: Arc<Locks>, mut ended: watch::Receiver<O
     }
 }
 
+/// Stops programs that have files open of which something was lost with a loan, and forgets what was believed of those.
+async fn heed_losses(
+    cluster: Cluster,
+    files: Arc<Files>,
+    nodes: Arc<Mutex<Nodes>>,
+    mut ended: watch::Receiver<Option<Result<(), String>>>,
+) {
+    let look = Duration::from_millis(500);
+    while tokio::time::timeout(look, ended.wait_for(Option::is_some)).await.is_err() {
+        let lost = loans::losses(&cluster).await;
+        for FileId(number) in lost {
+            files.of(number).iter().for_each(|file| file.lose());
+            locked(&nodes).lost(number);
+        }
+    }
+}
+
 fn locked<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
     of.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -191,6 +220,17 @@ fn hint(error: &std::io::Error) -> &'static str {
 impl Mounted {
     /// Waits until somebody unmounts it. Returns what went wrong, if anything did.
     pub async fn ended(&mut self) -> Result<(), String> {
+        let end = self.unmounted().await;
+        self.give_back().await.and(end)
+    }
+
+    async fn give_back(&self) -> Result<(), String> {
+        loans::end(&self.cluster)
+            .await
+            .map_err(|error| format!("not all that programs did is stored: {error}"))
+    }
+
+    async fn unmounted(&mut self) -> Result<(), String> {
         match self.ended.wait_for(Option::is_some).await {
             Ok(end) => end.clone().unwrap_or(Ok(())),
             Err(_) => Err("its thread is gone".to_owned()),
@@ -205,7 +245,9 @@ impl Mounted {
         let unmounter = self.unmounter.clone();
         let asked = tokio::task::spawn_blocking(move || unmounter.unmount()).await;
         asked.map_err(|end| end.to_string())?.map_err(|error| error.to_string())?;
-        match tokio::time::timeout(IN_USE, self.ended()).await {
+        let end = tokio::time::timeout(IN_USE, self.unmounted()).await;
+        self.give_back().await?;
+        match end {
             Ok(end) => end,
             Err(_) => Err("it is still in use, and ends now for those who use it".to_owned()),
         }

@@ -1,13 +1,12 @@
-//! Locks for the whole cluster. The master keeps them for as long as it hears of this mount; when it may not have heard for too long, files with locks
-//! are given up here too, so that nobody writes under a lock that others have by now.
+//! Locks for the whole cluster: the requests for what [`cairn_core::mount::Locks`] remembers.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeInclusive;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use cairn_client::{ClientError, Cluster, FileId, MasterError, MasterReply, MasterRequest, Result};
-use cairn_core::message::{Lock, LockKind, LockPlace, StorageOptions};
+use cairn_core::message::{Lock, LockKind, StorageOptions};
+pub(crate) use cairn_core::mount::Owner;
+use cairn_core::time::Time;
 use tokio::sync::OwnedMutexGuard;
 
 use crate::locked;
@@ -15,50 +14,30 @@ use crate::turns::Turns;
 
 /// The master is told so often that this mount lives.
 pub(crate) const TELL: Duration = Duration::from_secs(5);
-/// It ends the locks of who is silent for 30 seconds. Here they end before.
-const SILENCE: Duration = Duration::from_secs(25);
-
-/// Who has locks of a file: of the whole, or of bytes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Owner {
-    pub(crate) file: FileId,
-    pub(crate) id: u64,
-    pub(crate) whole: bool,
-}
-
-fn owners_of(file: FileId) -> RangeInclusive<Owner> {
-    Owner { file, id: 0, whole: false }..=Owner { file, id: u64::MAX, whole: true }
-}
-
-#[derive(Debug, Default)]
-struct Held {
-    /// The pack with which the locks end, and when the master was last asked in a way that it answered.
-    holder: Option<(FileId, Instant)>,
-    /// Who has taken any, and through which handles.
-    locks: BTreeMap<Owner, BTreeSet<u64>>,
-}
 
 /// All locks that programs of this machine have through the mount.
 #[derive(Debug)]
 pub(crate) struct Locks {
     cluster: Cluster,
-    held: Mutex<Held>,
+    held: Mutex<cairn_core::mount::Locks>,
+    /// When its clock showed zero.
+    began: Instant,
     beginning: tokio::sync::Mutex<()>,
     turns: Turns,
 }
 
 impl Locks {
     pub(crate) fn new(cluster: Cluster) -> Locks {
-        Locks {
-            cluster,
-            held: Mutex::default(),
-            beginning: tokio::sync::Mutex::default(),
-            turns: Turns::default(),
-        }
+        let (held, beginning, turns) = Default::default();
+        Locks { cluster, held, began: Instant::now(), beginning, turns }
+    }
+
+    fn now(&self) -> Time {
+        Time(self.began.elapsed().as_nanos() as u64)
     }
 
     async fn holder(&self) -> Result<FileId> {
-        let known = || locked(&self.held).holder.map(|(holder, _)| holder);
+        let known = || locked(&self.held).holder();
         if let Some(holder) = known() {
             return Ok(holder);
         }
@@ -66,12 +45,12 @@ impl Locks {
         if let Some(holder) = known() {
             return Ok(holder);
         }
-        let since = Instant::now();
+        let since = self.now();
         let options =
             StorageOptions { durability: cairn_client::Durability::Sync, ..StorageOptions::default() };
         match self.cluster.master(MasterRequest::BeginPack { options }).await? {
             MasterReply::Pack(pack) => {
-                locked(&self.held).holder = Some((pack.file, since));
+                locked(&self.held).heard(pack.file, since);
                 Ok(pack.file)
             }
             other => unreachable!("{other:?} in answer to BeginPack"),
@@ -94,77 +73,59 @@ impl Locks {
 
     /// With which pack the locks of a file end that programs here have, if they have any.
     pub(crate) fn guard(&self, file: FileId) -> Option<FileId> {
-        let held = locked(&self.held);
-        held.holder.map(|(holder, _)| holder).filter(|_| held.locks.range(owners_of(file)).next().is_some())
+        locked(&self.held).guard(file)
     }
 
     /// Whether an owner may have any.
     pub(crate) fn has(&self, owner: Owner) -> bool {
-        locked(&self.held).locks.contains_key(&owner)
+        locked(&self.held).has(owner)
     }
 
     /// Takes a lock through a handle, or lets it go. Returns whether it was free.
     pub(crate) async fn set(&self, file: FileId, handle: u64, lock: Lock) -> Result<bool> {
-        let owner = Owner { file, id: lock.owner, whole: lock.place.whole };
-        let had_any = self.has(owner);
-        if lock.kind == LockKind::Free && !had_any {
+        if lock.kind == LockKind::Free && !self.has(Owner::of(file, &lock)) {
             return Ok(true);
         }
         let holder = self.holder().await?;
-        if lock.kind != LockKind::Free {
-            // Before the master is asked: the answer may be lost.
-            locked(&self.held).locks.entry(owner).or_default().insert(handle);
-        }
-        let is_all = lock.kind == LockKind::Free && lock.place.from == 0 && lock.place.to >= i64::MAX as u64;
-        let was_free = match self.cluster.master(MasterRequest::SetLock { holder, file, lock }).await {
-            Ok(_) => true,
-            Err(ClientError::Master(MasterError::Taken { .. })) => false,
-            Err(error) => return Err(error),
-        };
-        if is_all || !was_free && !had_any {
-            locked(&self.held).locks.remove(&owner);
-        }
+        let had_any = locked(&self.held).asks(file, handle, &lock);
+        let was_free =
+            match self.cluster.master(MasterRequest::SetLock { holder, file, lock: lock.clone() }).await {
+                Ok(_) => true,
+                Err(ClientError::Master(MasterError::Taken { .. })) => false,
+                Err(error) => return Err(error),
+            };
+        locked(&self.held).answered(file, &lock, had_any, was_free);
         Ok(was_free)
     }
 
     /// Lets go of all that an owner has of a file.
-    pub(crate) async fn free(&self, Owner { file, id, whole }: Owner) -> Result<()> {
-        let place = LockPlace { whole, from: 0, to: u64::MAX };
-        self.set(file, 0, Lock { owner: id, process: 0, kind: LockKind::Free, place }).await.map(drop)
+    pub(crate) async fn free(&self, owner: Owner) -> Result<()> {
+        self.set(owner.file, 0, owner.free()).await.map(drop)
     }
 
-    /// A handle is gone. Returns the owners who have locked through no other one. A process has let go when it closed it, so these are the open file
-    /// itself: the kernel does not tell the two apart.
+    /// A handle is gone. Returns the owners who have locked through no other one.
     pub(crate) fn orphans(&self, file: FileId, handle: u64) -> Vec<Owner> {
-        let mut held = locked(&self.held);
-        let is_last = |(owner, handles): (&Owner, &mut BTreeSet<u64>)| {
-            (handles.remove(&handle) && handles.is_empty()).then_some(*owner)
-        };
-        held.locks.range_mut(owners_of(file)).filter_map(is_last).collect()
+        locked(&self.held).orphans(file, handle)
     }
 
     /// Tells the master that this mount lives. Returns the files whose locks have ended.
     pub(crate) async fn tell(&self) -> Vec<u64> {
-        let Some((holder, heard)) = locked(&self.held).holder else { return Vec::new() };
-        let asked = Instant::now();
-        let request = MasterRequest::TestLock { holder, file: holder, lock: Lock::default() };
-        let left = (heard + SILENCE).saturating_duration_since(asked);
+        let sign = {
+            let held = locked(&self.held);
+            held.holder().zip(held.sign_of_life())
+        };
+        let Some((holder, (request, until))) = sign else { return Vec::new() };
+        let asked = self.now();
+        let left = Duration::from_nanos(until.since(asked).0);
         let is_lost = match tokio::time::timeout(left, self.cluster.master(request)).await {
             Ok(Ok(_)) => {
-                if let Some((_, heard)) = &mut locked(&self.held).holder {
-                    *heard = asked;
-                }
+                locked(&self.held).heard(holder, asked);
                 false
             }
             // It has ended, or nobody can tell.
             Ok(Err(ClientError::Master(MasterError::UploadGone(_)))) | Err(_) => true,
-            Ok(Err(_)) => heard.elapsed() >= SILENCE,
+            Ok(Err(_)) => self.now() >= until,
         };
-        if !is_lost {
-            return Vec::new();
-        }
-        let mut held = locked(&self.held);
-        held.holder = None;
-        std::mem::take(&mut held.locks).into_keys().map(|owner| owner.file.0).collect()
+        if is_lost { locked(&self.held).end().into_iter().map(|file| file.0).collect() } else { Vec::new() }
     }
 }

@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 
+use cairn_core::mount::ROOT;
 use fuser::asynchronous::{ReadResponse, RequestContext, Result, WriteData};
 use fuser::{AccessFlags, Errno, FallocateFlags, FileHandle, INodeNo, OpenFlags, Whence};
 
 use super::Kernel;
 use super::words::of_bytes;
 use crate::files::{Handle, How};
+use crate::loans;
 
 impl Kernel {
     pub(super) async fn read_bytes(
@@ -76,9 +78,17 @@ impl Kernel {
         let number = handle.file.number;
         let syncing = async move {
             handle.file.check()?;
-            handle.tell(files.settle(thread, number).await)
+            handle.tell(files.settle(thread, number).await)?;
+            handle.file.await_log().await
         };
         self.after_sending(number, self.on_file(context, syncing).await).map_err(of_bytes)
+    }
+
+    /// Waits until the log has what was done to a directory. The mounted one stands for everything.
+    pub(super) async fn sync_directory(&self, context: &RequestContext, number: INodeNo) -> Result<()> {
+        let (cluster, directory) =
+            (self.masters.cluster.clone(), (number.0 != ROOT).then(|| self.file(number)));
+        self.on_file(context, async move { loans::settle(&cluster, directory).await }).await.map_err(of_bytes)
     }
 
     /// The kernel may keep bytes that never arrived.

@@ -239,7 +239,8 @@ impl AsyncFilesystem for Kernel {
 
     async fn syncfs(&self, context: &RequestContext, _number: INodeNo) -> Result<()> {
         let files = self.files.clone();
-        self.on_file(context, async move { files.send_all().await }).await.map_err(words::of_bytes)
+        self.on_file(context, async move { files.send_all().await }).await.map_err(words::of_bytes)?;
+        self.sync_directory(context, INodeNo(cairn_core::mount::ROOT)).await
     }
 
     async fn fallocate(
@@ -267,13 +268,12 @@ impl AsyncFilesystem for Kernel {
 
     async fn fsyncdir(
         &self,
-        _context: &RequestContext,
-        _number: INodeNo,
+        context: &RequestContext,
+        number: INodeNo,
         _handle: FileHandle,
         _datasync: bool,
     ) -> Result<()> {
-        // A name is in the log before whoever made it hears so.
-        Ok(())
+        self.sync_directory(context, number).await
     }
 
     async fn release(

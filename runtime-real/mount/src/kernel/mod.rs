@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use cairn_client::{FileId, FileStatus, current_identity};
-use cairn_core::mount::{Known, Nodes, ROOT};
+use cairn_core::mount::{Known, Nodes};
 use fuser::asynchronous::AsyncAdapter;
 use fuser::{Config, INodeNo, MountOption, Notifier, Session, SessionACL, SessionUnmounter};
 use tokio::runtime::Handle;
@@ -40,7 +40,7 @@ pub(crate) struct Kernel {
     serves: Serves,
     /// What is deleted goes to the trash.
     keeps: bool,
-    nodes: Mutex<Nodes>,
+    nodes: Arc<Mutex<Nodes>>,
     files: Arc<Files>,
     locks: Arc<Locks>,
     directories: Mutex<HashMap<u64, Directory>>,
@@ -88,7 +88,7 @@ impl Kernel {
             masters,
             serves,
             keeps: options.keeps_deleted,
-            nodes: Mutex::new(Nodes::new(&root.path, known)),
+            nodes: Arc::new(Mutex::new(Nodes::new(&root.path, known))),
             files,
             locks,
             directories: Mutex::default(),
@@ -99,6 +99,10 @@ impl Kernel {
             notifier: Arc::default(),
             is_away: AtomicBool::new(false),
         }
+    }
+
+    pub(crate) fn nodes(&self) -> Arc<Mutex<Nodes>> {
+        self.nodes.clone()
     }
 
     /// Mounts it, and serves it on a thread of its own, which tells in the end how that went.
@@ -139,7 +143,7 @@ impl Kernel {
 
     /// The cluster's number for what the kernel knows by its own.
     fn file(&self, number: INodeNo) -> FileId {
-        if number.0 == ROOT { self.masters.root } else { FileId(number.0) }
+        self.masters.naming().file(number.0)
     }
 }
 

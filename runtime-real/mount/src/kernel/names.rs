@@ -3,9 +3,9 @@
 use std::ffi::OsStr;
 use std::sync::atomic::Ordering;
 
-use cairn_client::{Cluster, FileStatus, MasterReply, MasterRequest, TrashId};
+use cairn_client::{Cluster, FileId, FileStatus, MasterReply, MasterRequest, TrashId};
 use cairn_core::message::{FileKind, StorageOptions};
-use cairn_core::mount::{Known, numbered};
+use cairn_core::mount::Known;
 use fuser::asynchronous::{EntryResponse, RequestContext, Result};
 use fuser::{Errno, INodeNo};
 
@@ -13,7 +13,7 @@ use super::Kernel;
 use super::stale::is_gone;
 use super::words::{entry, is_past};
 use crate::files::ELSEWHERE;
-use crate::locked;
+use crate::{loans, locked};
 
 /// What has no name any more stays for so long for this machine, if it has it open. It goes when the last program here has closed it.
 const HERE_MS: u64 = 7 * 24 * 3_600_000;
@@ -29,15 +29,12 @@ pub(super) fn text(name: &OsStr) -> Result<&str> {
 impl Kernel {
     /// What masters are asked for a directory by.
     pub(super) fn path(&self, directory: INodeNo) -> Result<String> {
-        match self.masters.are_current() {
-            true => Ok(numbered(self.file(directory))),
-            false => locked(&self.nodes).path(directory.0).ok_or(Errno::ESTALE),
-        }
+        self.masters.naming().directory(&locked(&self.nodes), directory.0).ok_or(Errno::ESTALE)
     }
 
     /// The same for a name in it.
     pub(super) fn child(&self, (parent, name): Name<'_>) -> Result<String> {
-        Ok(format!("{}/{name}", self.path(parent)?.trim_end_matches('/')))
+        self.masters.naming().child(&locked(&self.nodes), parent.0, name).ok_or(Errno::ESTALE)
     }
 
     /// The same for one that is to come or go.
@@ -226,7 +223,13 @@ impl Kernel {
         if let Some(moved) = moved {
             // Else a crash could leave an empty file in the place of a good one.
             self.settle(context, moved).await?;
-            if replaced.is_some() && self.files.check_whole(moved).is_err() {
+            if replaced.is_some()
+                && self
+                    .files
+                    .check_whole(moved)
+                    .and(loans::check(&self.masters.cluster, FileId(moved)).await)
+                    .is_err()
+            {
                 return Err(Errno::EIO);
             }
         }

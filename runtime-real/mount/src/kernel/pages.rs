@@ -6,7 +6,7 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use cairn_client::{FileId, UnixMs};
-use cairn_core::mount::{Cached, Known};
+use cairn_core::mount::{Cached, Known, Sight};
 use fuser::{INodeNo, Notifier};
 
 use super::Kernel;
@@ -61,24 +61,11 @@ impl Kernel {
     pub(super) fn with_written(&self, number: u64, seen: Known) -> Known {
         let files = self.files.sound(number);
         let mut nodes = locked(&self.nodes);
-        let mut sights = Vec::new();
-        for file in &files {
-            let sight = file.sight(seen.version());
-            nodes.stored(number, sight.stored, sight.stamp.map(UnixMs::from));
-        }
-        let stored = nodes.newest(number, seen).version();
-        for file in &files {
-            // It may have been sent just now.
-            let sight = file.sight(stored);
-            nodes.stored(number, sight.stored, sight.stamp.map(UnixMs::from));
-            sights.extend(sight.held);
-        }
-        let mut known = nodes.newest(number, seen);
-        if let Some((written, _)) = sights.iter().max() {
-            known.modified = UnixMs::from(*written);
-            known.changed = known.changed.max(known.modified);
-        }
-        known.length = sights.iter().fold(known.length, |length, (_, end)| length.max(*end));
+        let mut known = nodes.with_written((number, seen), &files, |file, told| {
+            let sight = file.sight(told);
+            let held = sight.held.map(|(written, end)| (UnixMs::from(written), end));
+            Sight { stored: sight.stored, stamp: sight.stamp.map(UnixMs::from), held }
+        });
         files.iter().for_each(|file| locked(&file.later).show(&mut known));
         known
     }

@@ -24,7 +24,7 @@ use crate::output::Output;
 const BEHIND: &str = "CAIRN_MOUNT_IN_BACKGROUND";
 const DONE: &str = "mounted";
 /// Options of mount(8) that say when to mount, what is so anyway, or what this file system does not have.
-const NO_MATTER: [&str; 24] = [
+const NO_MATTER: [&str; 23] = [
     "rw",
     "defaults",
     "auto",
@@ -42,7 +42,6 @@ const NO_MATTER: [&str; 24] = [
     "nodev",
     "exec",
     "async",
-    "sync",
     "atime",
     "noatime",
     "relatime",
@@ -54,7 +53,9 @@ const NO_MATTER: [&str; 24] = [
 /// Whether an option of mount(8) is known.
 fn is_known(option: &str) -> bool {
     let is_comment = option.starts_with("x-") || option.starts_with("comment=");
-    ["allow_other", "noexec", "ro", "trash"].contains(&option) || NO_MATTER.contains(&option) || is_comment
+    ["allow_other", "loans", "noexec", "ro", "sync", "trash"].contains(&option)
+        || NO_MATTER.contains(&option)
+        || is_comment
 }
 
 /// The process in the background keeps nothing that whoever started it had open: a lock, for example, would be held for as long as the mount.
@@ -104,6 +105,8 @@ fn place(at: &Path) -> Result<PathBuf> {
 pub(crate) async fn mount(cluster: &Cluster, masters: &[String], out: Output, args: MountArgs) -> Result<()> {
     let (mut no_programs, mut read_only, mut keeps_deleted) = (false, args.read_only, false);
     let mut everybody = args.allow_other;
+    let has = |wanted: &str| args.options.iter().any(|option| option == wanted);
+    let borrows = has("loans") && !has("sync");
     for option in args.options.iter().filter(|option| !option.is_empty()) {
         match option.as_str() {
             "allow_other" => everybody = true,
@@ -117,7 +120,7 @@ pub(crate) async fn mount(cluster: &Cluster, masters: &[String], out: Output, ar
     let at = place(&args.at)?;
     let source = cairn_mount::source(masters, &args.path);
     let path = args.path.clone();
-    let options = MountOptions { path, source, everybody, no_programs, read_only, keeps_deleted };
+    let options = MountOptions { path, source, everybody, no_programs, read_only, keeps_deleted, borrows };
     let arguments: Vec<_> = std::env::args_os().collect();
     if helper::is_called(&arguments) && is_served(&at, &options.source)? {
         // `mount -a` asks for all that its table has, again and again.
@@ -237,7 +240,19 @@ pub(crate) fn umount(out: Output, args: &UmountArgs) -> Result<()> {
         if table::at(&at)?.is_none() {
             return Err(Failure::usage(format!("{} has no cluster mounted", at.display())).into());
         }
+        // The machine may be switched off next. A mount that can't be opened is dead, or another user's.
+        let mounted = if args.lazy { None } else { std::fs::File::open(&at).ok() };
+        let synced = mounted.map_or(Ok(()), |mounted| mounted.sync_all());
         take_down(&at, args.lazy)?;
+        if let Err(error) = synced
+            && Errno::from_io_error(&error) != Some(Errno::NOTCONN)
+        {
+            let text = format!(
+                "{} is unmounted, but not all that programs did there is stored: {error}",
+                at.display()
+            );
+            return Err(Failure::new(Exit::Failed, text).into());
+        }
         out.done(&json!({ "at": at.display().to_string() }))?;
     }
     Ok(())

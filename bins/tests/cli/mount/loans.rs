@@ -1,0 +1,116 @@
+//! New directories, which a mount has on loan.
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::Path;
+use std::process::Stdio;
+
+use rustix::io::Errno;
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::{Mount, may_mount, names, refusal, served};
+use crate::cluster::{Dev, Killed, Target, eventually, noise};
+
+const FILES: u64 = 200;
+
+fn records(dev: &Dev) -> u64 {
+    dev.cairn(&["--json", "status"]).json()[0]["log_index"].as_u64().unwrap()
+}
+
+fn borrowing(dev: &Dev, at: &Path) -> Killed {
+    served(dev.cairn_command(&["mount", "-f", "-o", "loans", at.to_str().unwrap()]))
+}
+
+/// As `tar` and `git` do.
+fn unpack(top: &Path) {
+    fs::create_dir_all(top.join("below")).unwrap();
+    for n in 0..FILES {
+        fs::write(top.join("below/new"), noise(n, 10 + n as usize * 7)).unwrap();
+        fs::set_permissions(top.join("below/new"), PermissionsExt::from_mode(0o777)).unwrap();
+        fs::rename(top.join("below/new"), top.join(format!("below/{n:03}"))).unwrap();
+    }
+    std::os::unix::fs::symlink("below/000", top.join("link")).unwrap();
+    fs::write(top.join("long"), noise(1, 9 << 20)).unwrap();
+    fs::remove_file(top.join("below/001")).unwrap();
+    fs::hard_link(top.join("below/002"), top.join("second")).unwrap();
+}
+
+#[test]
+fn another_machine_sees_all_of_a_new_tree_at_once() {
+    if !may_mount() {
+        return;
+    }
+    let dev = Dev::start();
+    let (one, other) =
+        (Mount::at(&dev, "one", &["-o", "loans"]), Mount::at(&dev, "other", &["-o", "loans,sync"]));
+    let before = records(&dev);
+    unpack(&other.path("slow"));
+    let between = records(&dev);
+    unpack(&one.path("fast"));
+    assert!(between - before >= 4 * FILES, "`-o sync` took {} records", between - before);
+    assert!(records(&dev) - between < 4 * FILES, "loans took {} records", records(&dev) - between);
+    fs::create_dir(one.path("fresh")).unwrap();
+    fs::write(one.path("fresh/file"), b"closed").unwrap();
+    assert_eq!(fs::read(other.path("fresh/file")).unwrap(), b"closed");
+    assert_eq!(names(&other.path("fast/below")), names(&other.path("slow/below")));
+    for name in ["link", "long", "second", "below/199"] {
+        let [here, there] = [&one, &other].map(|mount| mount.path("fast").join(name));
+        assert!(fs::read(&there).unwrap() == fs::read(other.path("slow").join(name)).unwrap(), "{name}");
+        let [here, there] = [here, there].map(|path| fs::symlink_metadata(path).unwrap());
+        let all = |of: fs::Metadata| (of.ino(), of.len(), of.mode(), of.modified().unwrap());
+        assert_eq!(all(here), all(there), "{name}");
+    }
+}
+
+#[test]
+fn what_was_synced_outlives_a_mount_and_others_hear_for_whom_they_wait() {
+    if !may_mount() {
+        return;
+    }
+    let dev = Dev::start();
+    let at = dev.home().join("mnt");
+    fs::create_dir(&at).unwrap();
+    let (process, _mount) = (borrowing(&dev, &at), Mount::to_be(&dev, at.clone()));
+    fs::create_dir(at.join("new")).unwrap();
+    fs::write(at.join("new/before"), b"closed before").unwrap();
+    let mut file = File::create(at.join("new/synced")).unwrap();
+    file.write_all(b"synced").unwrap();
+    file.sync_all().unwrap();
+    drop(process);
+    let _waits = Killed(dev.cairn_command(&["ls", "/new"]).stdout(Stdio::null()).spawn().unwrap());
+    let recall = eventually("somebody waits", || {
+        dev.cairn(&["--json", "status"]).json()[0]["recalls"].get(0).cloned()
+    });
+    assert!(recall["host"].as_str().is_some_and(|host| !host.is_empty()), "{recall}");
+    assert_eq!(dev.cairn(&["cat", "/new/synced"]).ok(), "synced");
+    assert_eq!(dev.cairn(&["cat", "/new/before"]).ok(), "closed before");
+}
+
+#[test]
+fn a_mount_that_thaws_shows_what_others_did_and_tells_what_it_has_lost() {
+    if !may_mount() {
+        return;
+    }
+    let dev = Dev::start();
+    let at = dev.home().join("mnt");
+    fs::create_dir(&at).unwrap();
+    let (process, _mount) = (borrowing(&dev, &at), Mount::to_be(&dev, at.clone()));
+    let pid = Pid::from_child(&process.0);
+    fs::create_dir(at.join("new")).unwrap();
+    // The first bytes wait for a pack and a chunk, so they are most likely caught here.
+    fs::write(at.join("new/file"), b"closed").unwrap();
+    kill_process(pid, Signal::STOP).unwrap();
+    dev.cairn(&["mkdir", "/new/theirs"]).ok();
+    let seen = dev.cairn_command(&["cat", "/new/file"]).output().unwrap().stdout;
+    kill_process(pid, Signal::CONT).unwrap();
+    assert_eq!(refusal(fs::create_dir(at.join("new/theirs"))), Errno::EXIST);
+    if seen != b"closed" {
+        let mounted = File::open(&at).unwrap();
+        assert_eq!(refusal(mounted.sync_all()), Errno::STALE);
+        mounted.sync_all().unwrap();
+        eventually("it shows what is there", || {
+            (fs::read(at.join("new/file")).unwrap_or_default() == seen).then_some(())
+        });
+    }
+}
