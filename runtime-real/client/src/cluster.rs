@@ -270,6 +270,12 @@ impl Cluster {
         self.client.waits.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
+    /// Forgets what mounts have just written: not all of it has arrived.
+    #[doc(hidden)]
+    pub fn forget_written(&self) {
+        *self.recent() = Recent::default();
+    }
+
     /// What mounts have just stored through this client.
     pub(super) fn recent(&self) -> MutexGuard<'_, Recent> {
         self.client.recent.lock().unwrap_or_else(PoisonError::into_inner)

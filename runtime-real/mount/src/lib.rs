@@ -193,6 +193,9 @@ async fn heed_losses(
     let look = Duration::from_millis(500);
     while tokio::time::timeout(look, ended.wait_for(Option::is_some)).await.is_err() {
         let lost = loans::losses(&cluster).await;
+        if !lost.is_empty() {
+            cluster.forget_written();
+        }
         for FileId(number) in lost {
             files.of(number).iter().for_each(|file| file.lose());
             locked(&nodes).lost(number);
