@@ -52,14 +52,17 @@ pub async fn check(cluster: &Cluster, seed: u64, violations: &Violations) {
         .into_iter()
         .flat_map(|server| (0..cluster.volumes(&server)).map(move |volume| (server.clone(), volume)))
         .collect();
+    let mut room = 0;
     for (server, volume) in &volumes {
         let used: u64 = world.files(server, *volume).into_iter().map(|(_, length)| length).sum();
         // Who never had room for a file has none when files are given up.
-        let capacity_bytes = used + LEFT + cluster.shape.master.chunk_bytes * (3 + rng.below(8));
+        let chunks = 3 + rng.below(8);
+        room += chunks;
+        let capacity_bytes = used + LEFT + cluster.shape.master.chunk_bytes * chunks;
         let faults = world.disk_faults(server, *volume);
         world.set_disk_faults(server, *volume, DiskFaults { capacity_bytes, ..faults });
     }
-    if let Err(text) = fill(cluster).await {
+    if let Err(text) = fill(cluster, room).await {
         violations.add(NAME, text);
     }
     for (server, volume) in &volumes {
@@ -69,7 +72,8 @@ pub async fn check(cluster: &Cluster, seed: u64, violations: &Violations) {
     }
 }
 
-async fn fill(cluster: &Cluster) -> Result<(), String> {
+/// `room`: for how many replicas.
+async fn fill(cluster: &Cluster, room: u64) -> Result<(), String> {
     let client = &cluster.clients[0];
     perform(client, &Operation::Mkdir { path: ROOT.to_owned(), parents: true }).await;
     let mut stored = Vec::new();
@@ -80,7 +84,10 @@ async fn fill(cluster: &Cluster) -> Result<(), String> {
         return Err(format!("{FILES} files fit on disks that have no room for them"));
     }
     // Those that stay may have had room for fewer copies than they should have, and get the others first.
-    let (gone, kept): (Vec<u32>, Vec<u32>) = stored.into_iter().partition(|number| number % 4 != 3);
+    // Quick writers get past the limit before the master hears of it, so a quarter of their files may be more than half of the room.
+    let replicas = 2 * u64::from(cluster.shape.storages.first().copied().unwrap_or_default().replication);
+    let stays = |number: &u32| number % 4 == 3 && u64::from(number / 4) < (room / 2 / replicas).max(1);
+    let (kept, gone): (Vec<u32>, Vec<u32>) = stored.into_iter().partition(stays);
     give_up(cluster, &gone).await?;
     put_soon(cluster, FILES).await?;
     for number in kept.iter().copied().chain([FILES]) {
