@@ -124,10 +124,15 @@ pub(super) fn kept(status: &ClassStatus) -> String {
 }
 
 pub(super) fn class_json(path: &str, status: &ClassStatus) -> Value {
-    json!({
+    let mut value = json!({
         "path": path, "class": status.keeping.class.name(), "replicas": status.keeping.replicas,
-        "from": Some(&status.from).filter(|from| !from.is_empty()), "cold_after_ms": status.cold_after_ms,
-    })
+        "from": Some(&status.from).filter(|from| !from.is_empty()),
+    });
+    // Programs compare the objects of the other classes whole.
+    if let Some(ms) = status.cold_after_ms {
+        value["cold_after_ms"] = ms.into();
+    }
+    value
 }
 
 /// Goes through the files at and below a path, and stays with each page of them until `is_over` says so. Returns the sums of what is missing,
