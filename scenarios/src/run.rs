@@ -228,6 +228,7 @@ async fn story(world: World, plan: Plan, violations: Violations, watch: impl FnO
     let _ = watchdog.await;
     locks::check(&cluster, programs, &violations).await;
     let mut hosts = hosts.await;
+    figures.done += hosts::found(hosts.as_ref());
     hosts::check(&mut hosts, &violations).await;
     logs::check_followers(&cluster, followers, &ledger, &violations).await;
     bounds::check_clients(&cluster, &violations);

@@ -101,6 +101,12 @@ pub fn follow(
     async move { task?.await.ok()? }
 }
 
+/// How many files and directories their programs were told of.
+pub fn found(hosts: Option<&Hosts>) -> u64 {
+    hosts
+        .map_or(0, |hosts| hosts.numbers.values().filter(|number| **number != hosts.root.id.0).count() as u64)
+}
+
 /// Has a host that was started anew read everything.
 pub async fn check(hosts: &mut Option<Hosts>, violations: &Violations) {
     if let Some(hosts) = hosts
