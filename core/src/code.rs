@@ -9,7 +9,7 @@ use crate::id::ChunkId;
 use crate::message::SealedChunk;
 
 /// Bytes of a sum that are finished before the next ones are begun: they stay in the processor's first cache meanwhile.
-const STRIDE: usize = 8 * 1024;
+pub const STRIDE: usize = 8 * 1024;
 
 /// What a parity chunk's trailer begins with.
 const MAGIC: &[u8; 8] = b"CAIRNSUM";

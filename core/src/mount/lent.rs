@@ -204,7 +204,7 @@ impl Lent {
             holding.leave();
         }
         if holding.state == State::Answers && call.identity == holding.identity {
-            let at = UnixMs(holding.clock.0.0.saturating_add(now.since(holding.clock.1).as_ms()));
+            let at = holding.masters_time(now);
             match holding.memory.answer(&call.request, holding.queue.room(), at) {
                 Some(Answer::Known(result)) => return self.out.push_back(Out::Reply(call.id, result)),
                 Some(Answer::Done { response, entry, takes_rights }) => {
@@ -460,6 +460,12 @@ impl Lent {
 }
 
 impl Holding {
+    /// What the master's clock shows by now.
+    fn masters_time(&self, now: Time) -> UnixMs {
+        let (shown, heard) = self.clock;
+        UnixMs(shown.0.saturating_add(now.since(heard).as_ms()))
+    }
+
     /// It answers no more, and gives back when all is sent.
     fn leave(&mut self) {
         self.state = self.state.max(State::Leaves);
@@ -471,8 +477,7 @@ impl Holding {
         match result {
             Ok(ClientResponse::Master(MasterReply::Renewed { back: false, clock })) => {
                 // A clock that is heard late must not make later files older.
-                let own = UnixMs(self.clock.0.0.saturating_add(now.since(self.clock.1).as_ms()));
-                (self.answers_until, self.clock) = (sent + HOLDS, (clock.max(own), now));
+                (self.answers_until, self.clock) = (sent + HOLDS, (clock.max(self.masters_time(now)), now));
                 false
             }
             Ok(_) => {

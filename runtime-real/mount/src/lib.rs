@@ -105,7 +105,8 @@ pub async fn mount(cluster: Cluster, at: &Path, options: MountOptions) -> Result
     }
     let masters = Arc::new(Masters { cluster: cluster.clone(), root: root.node, are_current: false.into() });
     masters.ask().await?;
-    if options.borrows {
+    let borrows = options.borrows;
+    if borrows {
         loans::begin(&cluster).await?;
     }
     let (files, locks) = (Arc::new(Files::default()), Arc::new(Locks::new(cluster.clone())));
@@ -119,7 +120,9 @@ pub async fn mount(cluster: Cluster, at: &Path, options: MountOptions) -> Result
     match mounted {
         Ok(unmounter) => {
             tokio::spawn(tend(files.clone(), locks, ended.clone()));
-            tokio::spawn(heed_losses(cluster.clone(), files.clone(), nodes, ended.clone()));
+            if borrows {
+                tokio::spawn(heed_losses(cluster.clone(), files.clone(), nodes, ended.clone()));
+            }
             tokio::spawn(masters.await_upgrade(ended.clone()));
             Ok(Mounted { unmounter, files, cluster, ended })
         }

@@ -25,12 +25,10 @@ mod avx2 {
         _mm256_shuffle_epi8, _mm256_srli_epi16, _mm256_storeu_si256, _mm256_xor_si256,
     };
 
-    use cairn_core::code::times;
+    use cairn_core::code::{STRIDE, times};
 
     /// Bytes of a register.
     const WIDE: usize = 32;
-    /// `Adder::sum` takes so much of each term in turn, which the processor does not foresee: fetching the next turn's doubles the speed.
-    const AHEAD: usize = 8 * 1024;
 
     /// For each factor its products with the lower half of a byte, and with the upper one. A shuffle looks up each half of a register in its own half
     /// of the table, so the 16 products stand twice.
@@ -59,8 +57,9 @@ mod avx2 {
         let [lower, upper] = &PRODUCTS[usize::from(factor)];
         let (lower, upper, half) = (load(lower), load(upper), _mm256_set1_epi8(0x0f));
         for (sum, bytes) in sums.iter_mut().zip(wide) {
-            // A hint, for which any address will do.
-            _mm_prefetch::<_MM_HINT_T1>(bytes.as_ptr().wrapping_add(AHEAD).cast());
+            // `Adder::sum` takes a stride of each term in turn, which the processor does not foresee: fetching the next one doubles the speed.
+            // It is a hint, for which any address will do.
+            _mm_prefetch::<_MM_HINT_T1>(bytes.as_ptr().wrapping_add(STRIDE).cast());
             let bytes = load(bytes);
             let low = _mm256_shuffle_epi8(lower, _mm256_and_si256(bytes, half));
             let high = _mm256_shuffle_epi8(upper, _mm256_and_si256(_mm256_srli_epi16::<4>(bytes), half));

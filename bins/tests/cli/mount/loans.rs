@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use rustix::io::Errno;
@@ -18,8 +18,12 @@ fn records(dev: &Dev) -> u64 {
     dev.cairn(&["--json", "status"]).json()[0]["log_index"].as_u64().unwrap()
 }
 
-fn borrowing(dev: &Dev, at: &Path) -> Killed {
-    served(dev.cairn_command(&["mount", "-f", "-o", "loans", at.to_str().unwrap()]))
+/// A mount whose process can be struck, and where it is.
+fn borrowing(dev: &Dev) -> (PathBuf, Killed, Mount) {
+    let at = dev.home().join("mnt");
+    fs::create_dir(&at).unwrap();
+    let process = served(dev.cairn_command(&["mount", "-f", "-o", "loans", at.to_str().unwrap()]));
+    (at.clone(), process, Mount::to_be(dev, at))
 }
 
 /// As `tar` and `git` do.
@@ -69,9 +73,7 @@ fn what_was_synced_outlives_a_mount_and_others_hear_for_whom_they_wait() {
         return;
     }
     let dev = Dev::start();
-    let at = dev.home().join("mnt");
-    fs::create_dir(&at).unwrap();
-    let (process, _mount) = (borrowing(&dev, &at), Mount::to_be(&dev, at.clone()));
+    let (at, process, _mount) = borrowing(&dev);
     fs::create_dir(at.join("new")).unwrap();
     fs::write(at.join("new/before"), b"closed before").unwrap();
     let mut file = File::create(at.join("new/synced")).unwrap();
@@ -93,9 +95,7 @@ fn a_mount_that_thaws_shows_what_others_did_and_tells_what_it_has_lost() {
         return;
     }
     let dev = Dev::start();
-    let at = dev.home().join("mnt");
-    fs::create_dir(&at).unwrap();
-    let (process, _mount) = (borrowing(&dev, &at), Mount::to_be(&dev, at.clone()));
+    let (at, process, _mount) = borrowing(&dev);
     let pid = Pid::from_child(&process.0);
     fs::create_dir(at.join("new")).unwrap();
     // The first bytes wait for a pack and a chunk, so they are most likely caught here.

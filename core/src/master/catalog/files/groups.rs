@@ -210,9 +210,11 @@ impl Catalog {
     pub(in crate::master) fn coded_share(&self, id: FileId) -> (u64, u64) {
         let node = self.namespace.node(id);
         let Some(file) = node.as_ref().and_then(|node| node.file()) else { return (0, 0) };
+        if !self.has_cold() {
+            return (file.length, 0);
+        }
         let parts = self.namespace.extents.from(id, file, 0).map(|(.., extent)| extent);
-        let coded = parts
-            .filter(|part| self.has_cold() && self.chunk(part.chunk).is_some_and(|chunk| chunk.is_coded()));
+        let coded = parts.filter(|part| self.chunk(part.chunk).is_some_and(|chunk| chunk.is_coded()));
         (file.length, coded.map(|part| u64::from(part.length)).sum())
     }
 
