@@ -585,7 +585,7 @@ pub struct Step {
 /// Fields are those of the requests that these stand for.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LentChange {
-    #[prost(oneof = "lent_change::Body", tags = "1, 2, 3, 4, 5, 6")]
+    #[prost(oneof = "lent_change::Body", tags = "1, 2, 3, 4, 5, 6, 7")]
     pub body: ::core::option::Option<lent_change::Body>,
 }
 /// Nested message and enum types in `LentChange`.
@@ -647,6 +647,14 @@ pub mod lent_change {
         #[prost(message, repeated, tag = "1")]
         pub edits: ::prost::alloc::vec::Vec<super::Edit>,
     }
+    /// Asks to have a directory on loan that is there, with all below it. The only step of its request.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct BorrowTree {
+        #[prost(uint64, tag = "1")]
+        pub directory: u64,
+        #[prost(string, tag = "2")]
+        pub host: ::prost::alloc::string::String,
+    }
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Body {
         #[prost(message, tag = "1")]
@@ -661,6 +669,8 @@ pub mod lent_change {
         Attributes(Attributes),
         #[prost(message, tag = "6")]
         Edits(Edits),
+        #[prost(message, tag = "7")]
+        BorrowTree(BorrowTree),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -703,7 +713,7 @@ pub struct Numbers {
     #[prost(uint64, tag = "2")]
     pub to: u64,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Loan {
     #[prost(uint64, tag = "1")]
     pub holder: u64,
@@ -717,6 +727,17 @@ pub struct Loan {
     /// By so many bytes paths below it may be longer than its own.
     #[prost(uint32, tag = "5")]
     pub room: u32,
+    /// Whose new files are.
+    #[prost(string, tag = "6")]
+    pub user: ::prost::alloc::string::String,
+    /// Where the directory is.
+    #[prost(uint64, tag = "7")]
+    pub parent: u64,
+    #[prost(string, tag = "8")]
+    pub name: ::prost::alloc::string::String,
+    /// Its entries, then those of each directory among them, and so on. An answer that is given a second time lacks them.
+    #[prost(message, repeated, tag = "9")]
+    pub below: ::prost::alloc::vec::Vec<FileStatus>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RenewRequest {

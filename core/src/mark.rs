@@ -163,6 +163,8 @@ pub const MARKS: &[&str] = &[
     "loans.changes_lost",
     "loans.holder_ended",
     "loans.recalled",
+    "loans.tree_lent",
+    "loans.tree_not_lent",
     "loans.turned_away_late",
     "locations.leaving",
     "locations.unreported",

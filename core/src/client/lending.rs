@@ -27,8 +27,8 @@ impl Client {
     ) {
         let response =
             if asked == LoanCall::Losses { ClientResponse::Lost(Vec::new()) } else { ClientResponse::Done };
-        if let LoanCall::Begin { host } = asked {
-            self.lent = Some(Box::new(Lent::new(host, ms(self.config.operation_deadline_ms))));
+        if let LoanCall::Begin { host, options } = asked {
+            self.lent = Some(Box::new(Lent::new(host, ms(self.config.operation_deadline_ms), options)));
         }
         effects.reply(call, Ok(response));
     }

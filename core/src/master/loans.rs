@@ -8,7 +8,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::Master;
-use super::catalog::{as_root, on_loan, resolve_options};
+use super::catalog::{as_root, not_lent, on_loan, resolve_options};
 use super::command::Change;
 use super::levels;
 use super::machine::Fx;
@@ -65,6 +65,11 @@ impl Master {
             let (path, mode, kind, target) = (path.clone(), *mode, FileKind::Regular, String::new());
             let body = MasterRequest::MakeNode { path, mode, kind, target, options };
             return self.carry_out(now, from, asked, identity, body, ChunkId(u64::MAX), fx);
+        }
+        if matches!(steps[..], [Step { change: LentChange::BorrowTree { .. }, .. }])
+            && !self.may_lend(resolved.quorum)
+        {
+            return self.reply(from, asked.1, Err(not_lent()), fx);
         }
         if self.catalog.rules().level < levels::JOINED {
             return self.reply(from, asked.1, Err(MasterError::UploadGone(UploadId(holder.0))), fx);

@@ -87,6 +87,13 @@ pub enum LentChange {
         /// Of one file, which they write, append to, cut or stamp.
         edits: Vec<Edit>,
     },
+    /// Asks to have a directory on loan that is there, with all below it. It is the only step of its request, too.
+    BorrowTree {
+        /// Which.
+        directory: FileId,
+        /// As above.
+        host: String,
+    },
 }
 
 impl Step {
@@ -96,7 +103,7 @@ impl Step {
             LentChange::Borrow { path, host: other, .. }
             | LentChange::Make { path, target: other, .. }
             | LentChange::Move { from: path, to: other, .. } => path.len() + other.len(),
-            LentChange::Unlink { path, .. } => path.len(),
+            LentChange::Unlink { path, .. } | LentChange::BorrowTree { host: path, .. } => path.len(),
             LentChange::Attributes { owner, group, .. } => owner.iter().chain(group).map(String::len).sum(),
             LentChange::Edits { edits } => edits.len() * 64,
         };
@@ -135,11 +142,11 @@ pub struct Changed {
     pub numbers: Vec<Numbers>,
     /// The master's clock.
     pub clock: UnixMs,
-    /// What came of [`LentChange::Borrow`].
+    /// What came of [`LentChange::Borrow`] or [`LentChange::BorrowTree`].
     pub loan: Option<Loan>,
 }
 
-/// A new directory on loan.
+/// A directory on loan.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Loan {
     /// The pack with which it ends.
@@ -152,6 +159,15 @@ pub struct Loan {
     pub options: StorageOptions,
     /// By so many bytes paths below it may be longer than its own.
     pub room: u32,
+    /// Whose new files are.
+    pub user: String,
+    /// The directory that it is in,
+    pub parent: FileId,
+    /// and its name there.
+    pub name: String,
+    /// Its entries, then those of each directory among them, and so on: a directory's length says how many are its. An answer that is given a second time
+    /// lacks them.
+    pub below: Vec<FileStatus>,
 }
 
 /// Somebody waits for directories on loan.

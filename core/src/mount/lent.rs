@@ -4,26 +4,27 @@
 //! All loans of a mount have one holder and go back together. Whatever this machine can't answer is asked for as without it, once all before it is in
 //! the log; if it would change names on loan, once they are given back.
 
+mod borrowing;
 mod losses;
 mod memory;
 mod queue;
 
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
+use self::borrowing::{Borrowing, Streak};
 use self::losses::{Losses, lost};
 use self::memory::{Answer, Memory, Reach};
 use self::queue::{Errand, Queue};
-use super::split_numbered;
 use crate::client::{ClientRequest, ClientResponse, ClientResult};
 use crate::error::{ClientError, MasterError};
 use crate::id::{CallId, FileId};
-use crate::message::{Changed, FileKind, Identity, LentChange, MasterReply, MasterRequest, Pack, Step};
+use crate::message::{Identity, MasterReply, MasterRequest, Pack, StorageOptions};
 use crate::reached;
 use crate::time::{Span, Time, UnixMs};
 
@@ -46,10 +47,12 @@ const LONGEST_PAUSE: Span = Span::from_ms(64_000);
 /// What a mount asks about its loans. → [`ClientResponse::Done`], but for the losses
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum LoanCall {
-    /// New directories are borrowed from now on.
+    /// Directories are borrowed from now on.
     Begin {
         /// What operators are told that this machine is.
         host: String,
+        /// How the mount wants new files to be stored.
+        options: StorageOptions,
     },
     /// Waits until all that was done to a file or directory is in the log; with `None`, to any. A loss is told once.
     Settle(Option<FileId>),
@@ -97,8 +100,7 @@ enum Wait {
 /// What a call of its own is for.
 #[derive(Debug)]
 enum Own {
-    /// With the holder that was named, and when.
-    Borrow(Call, FileId, Time),
+    Borrow(Box<Borrowing>),
     Renew(FileId, Time),
     Queue(FileId, Errand),
     GiveBack(FileId),
@@ -143,6 +145,11 @@ pub struct Lent {
     own: BTreeMap<CallId, Own>,
     last: u64,
     is_borrowing: bool,
+    streak: Streak,
+    options: StorageOptions,
+    /// Files that are being changed by asking, and those that were while the last loan was asked for: that may tell of them as they were before.
+    changing: BTreeMap<CallId, FileId>,
+    changed_meanwhile: BTreeSet<FileId>,
     paused_until: Time,
     pause: Span,
     losses: Losses,
@@ -150,10 +157,27 @@ pub struct Lent {
 }
 
 impl Lent {
-    pub(crate) fn new(host: String, patience: Span) -> Lent {
+    pub(crate) fn new(host: String, patience: Span, options: StorageOptions) -> Lent {
         let (holding, waiting, own, is_borrowing, paused_until, losses, out) = Default::default();
         let (host, last, pause) = (Some(host), OWN_CALLS, PAUSE);
-        Lent { host, patience, holding, waiting, own, last, is_borrowing, paused_until, pause, losses, out }
+        let (streak, changing, changed_meanwhile) = Default::default();
+        Lent {
+            host,
+            patience,
+            holding,
+            waiting,
+            own,
+            last,
+            is_borrowing,
+            streak,
+            options,
+            changing,
+            changed_meanwhile,
+            paused_until,
+            pause,
+            losses,
+            out,
+        }
     }
 
     /// What is to be done next.
@@ -223,6 +247,9 @@ impl Lent {
             Reach::Apart => self.ask(now, call),
             Reach::Behind => self.waiting.push_back((call, Wait::Ask(holding.queue.end()))),
             Reach::Names => {
+                if holding.state == State::Answers && holding.memory.is_loan_removed_by(&call.request) {
+                    self.streak.removed(holding);
+                }
                 holding.leave();
                 self.waiting.push_back((call, Wait::Change));
             }
@@ -231,8 +258,8 @@ impl Lent {
 
     fn on_loan_call(&mut self, asked: LoanCall, call: Call) {
         let result = match asked {
-            LoanCall::Begin { host } => {
-                self.host = Some(host);
+            LoanCall::Begin { host, options } => {
+                (self.host, self.options) = (Some(host), options);
                 Ok(ClientResponse::Done)
             }
             LoanCall::Check(file) => self.losses.check(file).map(|()| ClientResponse::Done),
@@ -257,37 +284,6 @@ impl Lent {
         self.out.push_back(Out::Reply(call.id, result));
     }
 
-    /// Passes a call on. One that makes a directory asks for it on loan.
-    fn ask(&mut self, now: Time, call: Call) {
-        let takes_more =
-            |holding: &Holding| holding.state == State::Answers && holding.identity == call.identity;
-        if let ClientRequest::Master(MasterRequest::MakeNode {
-            path,
-            mode,
-            kind: FileKind::Regular,
-            options,
-            ..
-        }) = &call.request
-            && path.ends_with('/')
-            && split_numbered(path).is_some()
-            && let Some(host) = self.host.clone().filter(|_| !self.is_borrowing && now >= self.paused_until)
-            && self.holding.as_ref().is_none_or(takes_more)
-        {
-            let holder = self.holding.as_ref().map_or(FileId(0), |holding| holding.holder);
-            let change = LentChange::Borrow { path: path.clone(), mode: *mode, host };
-            let steps = Vec::from([Step { number: FileId(0), at: UnixMs(0), change }]);
-            let request =
-                MasterRequest::Changes { holder, pack: FileId(0), first: 0, steps, options: *options };
-            self.is_borrowing = true;
-            return self.call(
-                call.identity.clone(),
-                ClientRequest::Master(request),
-                Own::Borrow(call, holder, now),
-            );
-        }
-        self.out.push_back(Out::Call(call.id, call.identity, call.request));
-    }
-
     fn number(&mut self, own: Own) -> CallId {
         self.last += 1;
         self.own.insert(CallId(self.last), own);
@@ -301,9 +297,18 @@ impl Lent {
 
     /// The client answers.
     pub(crate) fn on_reply(&mut self, now: Time, id: CallId, result: ClientResult) {
-        let Some(own) = self.own.remove(&id) else { return self.out.push_back(Out::Reply(id, result)) };
+        let Some(own) = self.own.remove(&id) else {
+            let is_open = matches!(
+                result,
+                Err(ClientError::Timeout(_) | ClientError::Master(MasterError::Unavailable(_)))
+            );
+            if self.changing.remove(&id).is_some() && is_open {
+                self.streak.doubt(now);
+            }
+            return self.out.push_back(Out::Reply(id, result));
+        };
         match (own, &mut self.holding) {
-            (Own::Borrow(call, holder, sent), _) => self.on_borrowed(now, call, (holder, sent), result),
+            (Own::Borrow(asked), _) => self.on_borrowed(now, *asked, result),
             (Own::Renew(holder, sent), Some(holding)) if holding.holder == holder => {
                 if holding.on_renewed(now, sent, result) {
                     reached!("loans.recalled");
@@ -317,51 +322,14 @@ impl Lent {
                 }
             }
             // A master that was not reached ends it when somebody waits.
-            (Own::GiveBack(holder), _) => drop(self.holding.take_if(|holding| holding.holder == holder)),
+            (Own::GiveBack(holder), _) => {
+                if let Some(holding) = self.holding.take_if(|holding| holding.holder == holder) {
+                    self.streak.ended(&holding);
+                }
+            }
             (Own::Renew(..) | Own::Queue(..), _) => {}
         }
         self.go_on(now);
-    }
-
-    fn on_borrowed(&mut self, now: Time, call: Call, (asked, sent): (FileId, Time), result: ClientResult) {
-        self.is_borrowing = false;
-        let changed: Box<Changed> = match result {
-            Ok(ClientResponse::Master(MasterReply::Changed(changed))) => changed,
-            // The masters know no loans.
-            Err(ClientError::Master(MasterError::Protocol(_))) => {
-                self.paused_until = now + LONGEST_PAUSE;
-                return self.ask(now, call);
-            }
-            result => return self.out.push_back(Out::Reply(call.id, result)),
-        };
-        let (
-            Changed { numbers, clock, loan: Some(loan), .. },
-            ClientRequest::Master(MasterRequest::MakeNode { path, options, .. }),
-        ) = (*changed, call.request)
-        else {
-            let error = MasterError::Protocol("the master has neither lent nor made a directory".into());
-            return self.out.push_back(Out::Reply(call.id, Err(ClientError::Master(error))));
-        };
-        if asked == FileId(0) {
-            self.holding = Some(Holding {
-                holder: loan.holder,
-                identity: call.identity,
-                memory: Memory::new(&loan, options),
-                queue: Queue::new(loan.holder, numbers, (options, loan.options)),
-                answers_until: sent + HOLDS,
-                renew_at: Some(now + RENEW),
-                clock: (clock, now),
-                used: now,
-                state: State::Answers,
-            });
-        }
-        if let Some(holding) = self.holding.as_mut().filter(|holding| holding.holder == loan.holder) {
-            holding.used = now;
-            if !holding.memory.borrowed(&path, options, &loan) {
-                holding.leave();
-            }
-        }
-        self.out.push_back(Out::Reply(call.id, Ok(ClientResponse::Master(MasterReply::Status(loan.status)))));
     }
 
     /// Does everything that can be done now.
@@ -438,7 +406,9 @@ impl Lent {
             holding.leave();
         }
         let (holder, identity, mut own) = (holding.holder, holding.identity.clone(), None);
-        let mut wishes = if holding.state < State::Ended { holding.queue.wishes(now) } else { Vec::new() };
+        let is_awaited = holding.state > State::Answers || !self.waiting.is_empty();
+        let mut wishes =
+            if holding.state < State::Ended { holding.queue.wishes(now, is_awaited) } else { Vec::new() };
         if holding.state > State::Answers && holding.queue.has_sent(holding.queue.end()) {
             holding.state = State::GivesBack;
             own = Some((MasterRequest::EndPack { pack: holder }, Own::GiveBack(holder)));

@@ -580,6 +580,7 @@ fn step() -> impl Strategy<Value = Step> {
             modified: of(unix())
         }),
         build!(LentChange::Edits { edits: vec(edit(), 0..3) }),
+        build!(LentChange::BorrowTree { directory: file(), host: text() }),
     ];
     build!(Step { number: file(), at: unix(), change: change }).boxed()
 }
@@ -591,7 +592,11 @@ fn lent() -> impl Strategy<Value = MasterReply> {
         status: status(),
         group: text(),
         options: options(),
-        room: any::<u32>()
+        room: any::<u32>(),
+        user: text(),
+        parent: file(),
+        name: text(),
+        below: vec(status(), 0..3)
     });
     let numbers = vec(build!(Numbers { from: any::<u64>(), to: any::<u64>() }), 0..3);
     let changed = build!(Progress {

@@ -17,6 +17,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use cairn_client::{ClientError, Cluster, FileId, MasterError};
+use cairn_core::message::StorageOptions;
 use cairn_core::mount::{Naming, Nodes, numbered};
 use tokio::sync::watch;
 
@@ -52,8 +53,8 @@ pub struct MountOptions {
     pub read_only: bool,
     /// What programs delete and replace goes to the trash, as everywhere else. Otherwise it is gone.
     pub keeps_deleted: bool,
-    /// Have new directories on loan. Otherwise names are stored when their calls return, and bytes when `close` does.
-    pub borrows: bool,
+    /// Have no directories on loan: names are stored when their calls return, and bytes when `close` does.
+    pub no_loans: bool,
 }
 
 /// Why there is no mount.
@@ -105,7 +106,7 @@ pub async fn mount(cluster: Cluster, at: &Path, options: MountOptions) -> Result
     }
     let masters = Arc::new(Masters { cluster: cluster.clone(), root: root.node, are_current: false.into() });
     masters.ask().await?;
-    let borrows = options.borrows;
+    let borrows = !options.no_loans && !options.read_only;
     if borrows {
         loans::begin(&cluster).await?;
     }
@@ -203,6 +204,17 @@ async fn heed_losses(
             files.of(number).iter().for_each(|file| file.lose());
             locked(&nodes).lost(number);
         }
+    }
+}
+
+/// How new files are to be stored.
+fn storage(cluster: &Cluster) -> StorageOptions {
+    let tuning = cluster.tuning();
+    StorageOptions {
+        replication: tuning.replication,
+        quorum: tuning.quorum,
+        chunk_bytes: tuning.chunk_bytes,
+        durability: tuning.durability,
     }
 }
 

@@ -28,7 +28,10 @@ pub fn check(cluster: &Cluster, violations: &Violations) {
                 continue;
             };
             if let Change::Changes { steps, .. } = &change
-                && matches!(steps[..], [Step { change: LentChange::Borrow { .. }, .. }])
+                && matches!(
+                    steps[..],
+                    [Step { change: LentChange::Borrow { .. } | LentChange::BorrowTree { .. }, .. }]
+                )
             {
                 borrowed.insert(*index);
             }

@@ -75,7 +75,8 @@ impl Hosts {
     /// What a mount does when nobody asks. Returns the files that it has given up.
     pub(super) async fn tend_loans(&mut self, host: usize) -> Result<Vec<u64>, String> {
         if self.borrows && !std::mem::replace(&mut self.hosts[host].changes.is_borrowing, true) {
-            let _ = self.hosts[host].mount.loans(LoanCall::Begin { host: format!("host{host}") }).await;
+            let begin = LoanCall::Begin { host: format!("host{host}"), options: Default::default() };
+            let _ = self.hosts[host].mount.loans(begin).await;
         }
         self.look_at_loans(host)?;
         if !self.is_misled(host) && !self.rng.chance(1, 8) {

@@ -95,6 +95,9 @@ impl Hosts {
         if self.rng.chance(1, 12) {
             return self.unpack(host).await;
         }
+        if self.rng.chance(1, 16) {
+            return self.rebuild(host).await;
+        }
         let handles = &self.hosts[host].handles;
         let handle = if self.rng.chance(1, 2) { handles.last() } else { self.rng.pick(handles) };
         match handle.copied().filter(|_| self.rng.chance(3, 5)) {
@@ -124,11 +127,7 @@ impl Hosts {
             return self.make(host, (directory, name), is_directory).await.map(drop);
         };
         match self.rng.below(8) {
-            0 | 1 => {
-                let keeps = self.keeps && self.hosts[host].mount.is_open(at);
-                let done = self.hosts[host].mount.unlink(at, status.directory).await;
-                self.learn(host, Call::Unlink(place, status.directory, keeps), heard(&done, |()| Heard::Done))
-            }
+            0 | 1 => self.unlink(host, (directory, name), status.directory).await,
             2 | 3 => {
                 let (other, new) = self.place(host);
                 // The kernel looks both names up, and the mount sends what was written first.
@@ -148,6 +147,22 @@ impl Hosts {
             }
             _ => self.open(host, &status).await,
         }
+    }
+
+    async fn unlink(
+        &mut self,
+        host: usize,
+        (directory, name): (Node, &'static str),
+        is_directory: bool,
+    ) -> Result<(), String> {
+        let at = (directory.0, name);
+        let keeps = self.keeps && self.hosts[host].mount.is_open(at);
+        let done = self.hosts[host].mount.unlink(at, is_directory).await;
+        self.learn(
+            host,
+            Call::Unlink((directory.1, name), is_directory, keeps),
+            heard(&done, |()| Heard::Done),
+        )
     }
 
     /// Another host renames a directory that a program has just entered, which then looks around.

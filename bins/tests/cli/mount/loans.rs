@@ -1,4 +1,4 @@
-//! New directories, which a mount has on loan.
+//! Directories that a mount has on loan.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -22,7 +22,7 @@ fn records(dev: &Dev) -> u64 {
 fn borrowing(dev: &Dev) -> (PathBuf, Killed, Mount) {
     let at = dev.home().join("mnt");
     fs::create_dir(&at).unwrap();
-    let process = served(dev.cairn_command(&["mount", "-f", "-o", "loans", at.to_str().unwrap()]));
+    let process = served(dev.cairn_command(&["mount", "-f", at.to_str().unwrap()]));
     (at.clone(), process, Mount::to_be(dev, at))
 }
 
@@ -46,13 +46,12 @@ fn another_machine_sees_all_of_a_new_tree_at_once() {
         return;
     }
     let dev = Dev::start();
-    let (one, other) =
-        (Mount::at(&dev, "one", &["-o", "loans"]), Mount::at(&dev, "other", &["-o", "loans,sync"]));
+    let (one, other) = (Mount::at(&dev, "one", &[]), Mount::at(&dev, "other", &["-o", "noloans"]));
     let before = records(&dev);
     unpack(&other.path("slow"));
     let between = records(&dev);
     unpack(&one.path("fast"));
-    assert!(between - before >= 4 * FILES, "`-o sync` took {} records", between - before);
+    assert!(between - before >= 4 * FILES, "`-o noloans` took {} records", between - before);
     assert!(records(&dev) - between < 4 * FILES, "loans took {} records", records(&dev) - between);
     fs::create_dir(one.path("fresh")).unwrap();
     fs::write(one.path("fresh/file"), b"closed").unwrap();
@@ -65,6 +64,23 @@ fn another_machine_sees_all_of_a_new_tree_at_once() {
         let all = |of: fs::Metadata| (of.ino(), of.len(), of.mode(), of.modified().unwrap());
         assert_eq!(all(here), all(there), "{name}");
     }
+}
+
+#[test]
+fn a_tree_that_another_machine_has_made_is_removed_in_few_records() {
+    if !may_mount() {
+        return;
+    }
+    let dev = Dev::start();
+    let (one, other) = (Mount::at(&dev, "one", &[]), Mount::at(&dev, "other", &["-o", "noloans"]));
+    for n in 0..FILES {
+        fs::create_dir_all(other.path(&format!("old/{}", n / 20))).unwrap();
+        fs::write(other.path(&format!("old/{}/{n}", n / 20)), b"").unwrap();
+    }
+    let before = records(&dev);
+    fs::remove_dir_all(one.path("old")).unwrap();
+    assert_eq!(dev.cairn(&["ls", "/"]).ok(), "");
+    assert!(records(&dev) - before < FILES, "it took {} records", records(&dev) - before);
 }
 
 #[test]

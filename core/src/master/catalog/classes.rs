@@ -76,6 +76,10 @@ impl Classes {
         }
     }
 
+    pub(super) fn is_said_of(&self, id: FileId) -> bool {
+        self.said.contains_key(&id)
+    }
+
     pub(super) fn is_used(&self) -> bool {
         self.is_used
     }

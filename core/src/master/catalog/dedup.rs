@@ -22,7 +22,11 @@ const OUTCOMES: usize = 64;
 /// What a request led to.
 pub(in crate::master) type Outcome = Result<MasterReply, MasterError>;
 
-fn write(request: RequestId, result: Outcome) -> Box<[u8]> {
+fn write(request: RequestId, mut result: Outcome) -> Box<[u8]> {
+    if let Ok(MasterReply::Changed(changed)) = &mut result {
+        // The names of a tree on loan are too much to remember.
+        changed.loan.iter_mut().for_each(|loan| loan.below.clear());
+    }
     encode_control(&Message::MasterReply { request, result }).expect("answers can be written").into()
 }
 

@@ -2,6 +2,7 @@
 //! the requests that it stands for, with the numbers and times that its programs were told.
 
 mod door;
+mod trees;
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -19,10 +20,13 @@ use crate::error::MasterError;
 use crate::id::{ClientId, Durability, FileId, UploadId};
 use crate::master::command::Change;
 use crate::message::{
-    Changed, Edit, Edited, FileKind, Identity, LentChange, Loan, MAX_STEPS, MAX_WEIGHT, MasterReply, Numbers,
-    SKEW_MS, Step, StorageOptions,
+    Changed, Edit, Edited, FileKind, FileStatus, Identity, LentChange, Loan, MAX_STEPS, MAX_WEIGHT,
+    MasterReply, Numbers, SKEW_MS, Step, StorageOptions,
 };
+use crate::mount::numbered;
 use crate::time::UnixMs;
+
+pub use self::trees::not_lent;
 
 /// Who changes something above a loan looks at all of them.
 const MAX_LOANS: usize = 4_096;
@@ -75,9 +79,9 @@ pub(super) struct Steps<'a> {
 
 impl Steps<'_> {
     /// The change that a step stands for.
-    fn change(&self, step: &LentChange) -> Change {
+    fn change(&self, step: &LentChange) -> Result<Change, MasterError> {
         let (identity, options, undelete_ms) = (self.identity.clone(), self.options, self.undelete_ms);
-        match step.clone() {
+        Ok(match step.clone() {
             LentChange::Borrow { path, mode, .. } => Change::MakeNode {
                 identity,
                 path,
@@ -99,7 +103,8 @@ impl Steps<'_> {
                 Change::SetAttributes { identity, file, mode, owner, group, modified }
             }
             LentChange::Edits { edits } => Change::Edit { identity, pack: self.pack, edits, undelete_ms },
-        }
+            LentChange::BorrowTree { .. } => return Err(not_lent()),
+        })
     }
 }
 
@@ -123,6 +128,7 @@ pub(super) fn check_steps(steps: &[Step]) -> Result<(), MasterError> {
         [Step { change: LentChange::Borrow { path, host, .. }, .. }] => {
             check_length(path).and(permission::check_principal(host))
         }
+        [Step { change: LentChange::BorrowTree { host, .. }, .. }] => permission::check_principal(host),
         _ => Ok(()),
     }
 }
@@ -155,7 +161,10 @@ impl Catalog {
             if self.start_of(path).is_none() || !path.ends_with('/') {
                 return Err(MasterError::InvalidArgument("only a new directory can be borrowed".into()));
             }
-            return self.check(&plan.change(borrow)).map(|()| Plan::Steps(plan));
+            return self.check(&plan.change(borrow)?).map(|()| Plan::Steps(plan));
+        }
+        if let [Step { change: LentChange::BorrowTree { directory, .. }, .. }] = plan.steps {
+            return self.check_tree(plan, *directory).map(|()| Plan::Steps(plan));
         }
         self.check_holder((plan.identity, plan.client), plan.holder)?;
         match self.loans.holders.get(&plan.holder).map_or(0, |holder| holder.done) {
@@ -173,8 +182,18 @@ impl Catalog {
         events: &mut Vec<Event>,
     ) -> MasterReply {
         if let [Step { change: borrow @ LentChange::Borrow { host, .. }, .. }] = plan.steps {
-            let made = self.carry_out(&plan.change(borrow), at, events);
-            return self.lend(plan, host, made.expect("a plan has found that it can be made"), at, events);
+            let made = plan.change(borrow).and_then(|change| self.carry_out(&change, at, events));
+            return match made.expect("a plan has found that it can be made") {
+                MasterReply::Status(status) if self.may_hold(plan) => {
+                    self.lend(plan, host, status, at, events)
+                }
+                // It stays, like any other.
+                made => made,
+            };
+        }
+        if let [Step { change: LentChange::BorrowTree { directory, host }, .. }] = plan.steps {
+            let status = self.stat(plan.identity, &numbered(*directory)).expect("a plan has found it");
+            return self.lend(plan, host, status, at, events);
         }
         let done = self.loans.holders.get(&plan.holder).map_or(0, |holder| holder.done);
         let mut new = plan.steps.iter().skip((done - plan.first).min(MAX_STEPS as u64) as usize);
@@ -183,21 +202,21 @@ impl Catalog {
         MasterReply::Changed(Box::new(Changed { refusal, ..self.progress(plan.holder, used * 4, at) }))
     }
 
-    /// Lends a directory that was made just now. Where that can't be it stays, like any other.
+    /// Whether who asks can have one more loan.
+    fn may_hold(&self, plan: Steps<'_>) -> bool {
+        self.loans.lent.len() < MAX_LOANS
+            && (plan.holder == FileId(0)
+                || self.check_holder((plan.identity, plan.client), plan.holder).is_ok())
+    }
+
     fn lend(
         &mut self,
         plan: Steps<'_>,
         host: &str,
-        made: MasterReply,
+        status: FileStatus,
         at: UnixMs,
         events: &mut Vec<Event>,
     ) -> MasterReply {
-        let may_hold =
-            plan.holder == FileId(0) || self.check_holder((plan.identity, plan.client), plan.holder).is_ok();
-        let status = match made {
-            MasterReply::Status(status) if may_hold && self.loans.lent.len() < MAX_LOANS => status,
-            made => return made,
-        };
         let mut holder = plan.holder;
         if holder == FileId(0) {
             let options = StorageOptions { durability: Durability::Sync, ..plan.options };
@@ -209,8 +228,10 @@ impl Catalog {
         let path = self.path_of(status.node).unwrap_or_default();
         let (options, room) =
             (self.options_at(&path, plan.options), MAX_PATH_BYTES.saturating_sub(path.len()) as u32);
-        let loan =
-            Loan { holder, status, group: permission::first_group(plan.identity).into(), options, room };
+        let (user, group) = (plan.identity.user.clone(), permission::first_group(plan.identity).into());
+        let (node, below) = (self.namespace.known(status.node), self.tree(plan.identity, status.node));
+        let (parent, name, below) = (node.parent, String::from(&*node.name), below.unwrap_or_default());
+        let loan = Loan { holder, status, group, options, room, user, parent, name, below };
         MasterReply::Changed(Box::new(Changed { loan: Some(loan), ..self.progress(holder, 0, at) }))
     }
 
@@ -244,8 +265,8 @@ impl Catalog {
             ));
         }
         let at = if step.at.0.abs_diff(at.0) <= SKEW_MS { step.at } else { at };
-        let next = self.namespace.number_from(step.number);
-        let done = self.carry_out(&plan.change(&step.change), at, events);
+        let (change, next) = (plan.change(&step.change)?, self.namespace.number_from(step.number));
+        let done = self.carry_out(&change, at, events);
         let reached = self.namespace.number_from(next).0;
         let Some(holder) = self.loans.holders.get_mut(&plan.holder) else { return done.map(drop) };
         if reached > from {
@@ -273,7 +294,7 @@ impl Catalog {
                 .is_none_or(|node| node.directory().is_none())
         };
         match step {
-            LentChange::Borrow { .. } => false,
+            LentChange::Borrow { .. } | LentChange::BorrowTree { .. } => false,
             LentChange::Make { path, .. } => is_inside(path),
             LentChange::Unlink { path, .. } => {
                 is_inside(path) && self.node_at(path).is_none_or(|id| !self.loans.lent.contains_key(&id))

@@ -36,6 +36,10 @@ impl Locks {
         found.map(|(_, lock)| lock.clone())
     }
 
+    pub(super) fn is_locked(&self, file: FileId) -> bool {
+        self.0.contains_key(&file)
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

@@ -27,7 +27,7 @@ pub use files::chunks::{Chunk, ChunkState, OpenChunk, Owner};
 pub(super) use files::groups::parity_of;
 pub use files::groups::{Group, GroupBytes, GroupRole};
 pub use files::uploads::{Upload, resolve_options};
-pub use loans::on_loan;
+pub use loans::{not_lent, on_loan};
 pub use masters::Seat;
 pub use members::{MAX_INVITATIONS, MAX_MEMBERS, MAX_VALID_MS, UserAccount};
 pub(super) use names::permission::{ROOT_USER, as_root};

@@ -1,5 +1,7 @@
 //! Directories on loan: a mount's machine beside a master, with no chunkserver that takes its bytes.
 
+mod trees;
+
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
 use alloc::string::String;
@@ -33,17 +35,22 @@ struct Host {
 impl Host {
     /// With `/above/top` on loan.
     fn new(user: &str) -> (Host, FileId) {
+        let (mut host, above) = Host::without_loans(user);
+        let call = host.call(make(above, "top/", 0o2755));
+        host.send();
+        let top = told(host.answers.remove(&call)).node;
+        (host, top)
+    }
+
+    /// And `/above`.
+    fn without_loans(user: &str) -> (Host, FileId) {
         let mut rig = Rig::with_servers(3);
         rig.call(MasterRequest::Mkdir { path: "/above".into(), parents: false, mode: 0o777 }).unwrap();
         let above = status(rig.call(MasterRequest::Stat { path: "/above".into() })).node;
         let identity = Arc::new(Identity { user: user.into(), groups: Vec::from(["staff".into()]) });
         let (unsent, answers, calls, appended) = Default::default();
-        let lent = Lent::new("laptop".into(), Span::from_ms(60_000));
-        let mut host = Host { rig, lent, identity, unsent, answers, calls, appended };
-        let call = host.call(make(above, "top/", 0o2755));
-        host.send();
-        let top = told(host.answers.remove(&call)).node;
-        (host, top)
+        let lent = Lent::new("laptop".into(), Span::from_ms(60_000), StorageOptions::default());
+        (Host { rig, lent, identity, unsent, answers, calls, appended }, above)
     }
 
     fn call(&mut self, request: impl Into<Asked>) -> CallId {
@@ -79,6 +86,8 @@ impl Host {
     }
 
     fn send(&mut self) {
+        // Steps gather for less.
+        self.rig.pass(30 * u64::from(self.lent.unsent().0 > 0), SERVERS);
         self.lent.go_on(self.rig.now);
         self.collect();
         while let Some(out) = self.unsent.pop_front() {

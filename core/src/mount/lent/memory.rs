@@ -1,7 +1,7 @@
-//! All that is in directories on loan, and the answers that the master would give there. They were empty when they were borrowed, so nothing has to be
-//! listed. Where there is any doubt that the master would agree, there is no answer.
+//! All that is in directories on loan, and the answers that the master would give there. Where there is any doubt that the master would agree, there is no answer.
 
 mod contents;
+mod trees;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -54,8 +54,10 @@ pub(super) struct Memory {
     nodes: BTreeMap<FileId, Node>,
     /// The directories that were borrowed, by where they are.
     loans: BTreeMap<FileId, BTreeMap<String, FileId>>,
-    /// Nothing that is or was here has a lower number.
+    /// Nothing that was made here has a lower number.
     first: FileId,
+    /// The numbers of files and contents that were there before their loan.
+    old: BTreeSet<FileId>,
 }
 
 pub(super) enum Answer {
@@ -85,6 +87,17 @@ pub(super) fn changes(request: &ClientRequest) -> bool {
         ClientRequest::Master(request) => request.rules().changes,
         ClientRequest::Edit { .. } => true,
         _ => false,
+    }
+}
+
+/// The file whose bytes or attributes a call changes.
+pub(super) fn changed_file(request: &ClientRequest) -> Option<FileId> {
+    match request {
+        ClientRequest::Edit { file, .. }
+        | ClientRequest::Master(
+            MasterRequest::SetAttributes { file, .. } | MasterRequest::SetXattr { file, .. },
+        ) => Some(*file),
+        _ => None,
     }
 }
 
@@ -123,37 +136,26 @@ fn done(
 
 impl Memory {
     pub(super) fn new(loan: &Loan, asked: StorageOptions) -> Memory {
-        let (user, group, first) = (loan.status.owner.clone(), loan.group.clone(), loan.status.node);
-        Memory {
-            user,
-            group,
-            options: (asked, loan.options),
-            nodes: BTreeMap::new(),
-            loans: BTreeMap::new(),
-            first,
-        }
-    }
-
-    /// A directory was made at `path`, and is on loan. Returns whether it is like the others.
-    pub(super) fn borrowed(&mut self, path: &str, asked: StorageOptions, loan: &Loan) -> bool {
-        let is_alike = self.options == (asked, loan.options) && loan.group == self.group;
-        let Some((parent, name)) = path.strip_suffix('/').and_then(place).filter(|_| is_alike) else {
-            return false;
-        };
-        let status = FileStatus { path: name.into(), ..loan.status.clone() };
-        self.loans.entry(parent).or_default().insert(name.into(), status.node);
-        let room = loan.room as usize;
-        self.nodes.insert(status.node, Node { status, is_known: true, parent, names: BTreeMap::new(), room });
-        true
+        let (user, group, first) = (loan.user.clone(), loan.group.clone(), loan.holder);
+        let (nodes, loans, old) = Default::default();
+        Memory { user, group, options: (asked, loan.options), nodes, loans, first, old }
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.nodes.len() >= MOST_NODES || self.loans.values().map(BTreeMap::len).sum::<usize>() >= MOST_LOANS
+        self.nodes.len().max(self.old.len()) >= MOST_NODES
+            || self.loans.values().map(BTreeMap::len).sum::<usize>() >= MOST_LOANS
     }
 
     /// Whether a step may be about the file or content with this number.
     pub(super) fn may_have(&self, number: FileId) -> bool {
-        number >= self.first
+        number >= self.first || self.old.contains(&number)
+    }
+
+    /// A file is changed by asking.
+    pub(super) fn forget(&mut self, file: FileId) {
+        if let Some(node) = self.nodes.get_mut(&file) {
+            node.is_known = false;
+        }
     }
 
     /// What operators are told that some of these are.
@@ -359,22 +361,22 @@ impl Memory {
         done(told(MasterReply::Trashed(TrashId(0))), turn, change, &[moved, old, new])
     }
 
+    pub(super) fn is_loan_removed_by(&self, request: &ClientRequest) -> bool {
+        matches!(request, ClientRequest::Master(MasterRequest::Unlink { path, .. }) if self.loan_at(path).is_some())
+    }
+
     /// Whether a change names something that is here.
     fn is_named_by(&self, request: &ClientRequest) -> bool {
         let has = |id: &FileId| self.nodes.contains_key(id);
         let enters =
             |path: &str| split_numbered(path).is_some_and(|(id, _)| has(&id)) || self.loan_at(path).is_some();
         match request {
-            ClientRequest::Edit { file, .. }
-            | ClientRequest::Master(
-                MasterRequest::SetAttributes { file, .. } | MasterRequest::SetXattr { file, .. },
-            ) => has(file),
             ClientRequest::Master(
                 MasterRequest::MakeNode { path, .. } | MasterRequest::Unlink { path, .. },
             ) => enters(path.trim_end_matches('/')),
             ClientRequest::Master(MasterRequest::Move { from, to, .. }) => enters(from) || enters(to),
             ClientRequest::Master(MasterRequest::Link { file, to }) => has(file) || enters(to),
-            _ => false,
+            _ => changed_file(request).is_some_and(|file| has(&file)),
         }
     }
 
@@ -383,11 +385,11 @@ impl Memory {
     pub(super) fn reach(&mut self, request: &ClientRequest) -> Reach {
         let unless_apart = |is_near: bool| if is_near { Reach::Behind } else { Reach::Apart };
         match request {
-            ClientRequest::Edit { file, .. }
-            | ClientRequest::Master(
-                MasterRequest::SetAttributes { file, .. } | MasterRequest::SetXattr { file, .. },
-            ) if let Some(node) = self.nodes.get_mut(file).filter(|node| !node.status.directory) => {
-                node.is_known = false;
+            request
+                if let Some(file) = changed_file(request)
+                    && self.nodes.get(&file).is_some_and(|node| !node.status.directory) =>
+            {
+                self.forget(file);
                 Reach::Behind
             }
             request if self.is_named_by(request) => Reach::Names,

@@ -1,4 +1,5 @@
-//! What programs were told and the log does not have yet. Bytes go into a pack at once; steps follow in their order, each when its bytes are there.
+//! What programs were told and the log does not have yet. It gathers for a moment; then bytes go into a pack, and steps follow in their order, each when its
+//! bytes are there.
 //!
 //! Steps are counted, and the master passes over those that it has: so a request can be sent again, whatever became of it.
 
@@ -21,6 +22,9 @@ use crate::time::{Span, Time};
 const MOST_ENTRIES: usize = 10_000;
 const MOST_BYTES: usize = 64 << 20;
 const OLDEST: Span = Span::from_ms(5_000);
+
+/// Unless somebody waits, steps gather for so long. Sent one by one, each small file would take four syncs on other machines.
+const GATHER: Span = Span::from_ms(25);
 
 /// A pack that has so much is followed by another one: its chunks can't be freed before it ends.
 const PACK_BYTES: u64 = 256 << 20;
@@ -83,9 +87,10 @@ pub(super) struct Queue {
     options: (StorageOptions, StorageOptions),
     entries: VecDeque<Queued>,
     bytes: usize,
-    /// How many steps came before these, and of how many the bytes went into the pack.
+    /// How many steps came before these, of how many the bytes went into the pack, and how many have gathered for long enough.
     done: u64,
     appended: u64,
+    due: u64,
     is_sending: bool,
     is_late: bool,
     numbers: Vec<Numbers>,
@@ -113,6 +118,7 @@ impl Queue {
             bytes,
             done,
             appended,
+            due: 0,
             is_sending,
             is_late,
             numbers,
@@ -172,7 +178,15 @@ impl Queue {
     }
 
     pub(super) fn next_wake(&self) -> Option<Time> {
-        self.retry_at
+        self.retry_at.into_iter().chain(self.gathers_until()).min()
+    }
+
+    fn gathers_until(&self) -> Option<Time> {
+        Some(self.entries.get(self.due_entries())?.since + GATHER)
+    }
+
+    fn due_entries(&self) -> usize {
+        self.due.saturating_sub(self.done) as usize
     }
 
     /// Nothing is sent any more. Returns how many steps were left, and of what.
@@ -194,8 +208,11 @@ impl Queue {
         core::mem::take(&mut self.ending)
     }
 
-    /// What can be done now.
-    pub(super) fn wishes(&mut self, now: Time) -> Vec<Wish> {
+    /// What can be done now. `is_awaited`: somebody waits for it.
+    pub(super) fn wishes(&mut self, now: Time, is_awaited: bool) -> Vec<Wish> {
+        if is_awaited || self.gathers_until().is_some_and(|until| now >= until) {
+            self.due = self.end();
+        }
         self.is_late = self.entries.front().is_some_and(|oldest| now >= oldest.since + OLDEST);
         let is_spent = self.is_pack_full() && self.entries.is_empty();
         let mut wishes = if is_spent { self.end_pack() } else { core::mem::take(&mut self.ending) };
@@ -222,7 +239,7 @@ impl Queue {
                 let new = self
                     .entries
                     .iter()
-                    .zip(self.done..)
+                    .zip(self.done..self.due)
                     .skip(self.appended.saturating_sub(self.done) as usize);
                 for (queued, step) in new {
                     for (piece, record) in queued.entry.bytes.iter().cloned().enumerate() {
@@ -231,7 +248,7 @@ impl Queue {
                         wishes.push((Errand::Append(*pack, step, piece), Ok(append)));
                     }
                 }
-                self.appended = self.end();
+                self.appended = self.due;
             }
             PackState::None | PackState::Beginning | PackState::Opening => {}
         }
@@ -247,7 +264,7 @@ impl Queue {
         let steps: Vec<Step> = self
             .entries
             .iter()
-            .take(MAX_STEPS)
+            .take(MAX_STEPS.min(self.due_entries()))
             .take_while(goes)
             .map(|queued| queued.entry.step.clone())
             .collect();

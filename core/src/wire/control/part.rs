@@ -110,7 +110,7 @@ record!(LockPlace = proto::LockPlace { whole, from, to });
 record!(Step = proto::Step { number, at, change });
 record!(Numbers = proto::Numbers { from, to });
 record!(Changed = proto::Changed { done, refusal, numbers, clock, loan });
-record!(Loan = proto::Loan { holder, status, group, options, room });
+record!(Loan = proto::Loan { holder, status, group, options, room, user, parent, name, below });
 record!(Recall = proto::Recall { host, user, waiter, waited_ms });
 record!(Member = proto::Member { server, session, volume, boot, process });
 record!(Grant = proto::Grant {
@@ -251,6 +251,7 @@ variants! {
     Move(proto::lent_change::Move) { from, to, keep_ms }
     Attributes(proto::lent_change::Attributes) { file, mode, owner, group, modified }
     Edits(proto::lent_change::Edits) { edits }
+    BorrowTree(proto::lent_change::BorrowTree) { directory, host }
 }
 
 variants! {

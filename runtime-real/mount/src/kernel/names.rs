@@ -4,7 +4,7 @@ use std::ffi::OsStr;
 use std::sync::atomic::Ordering;
 
 use cairn_client::{Cluster, FileId, FileStatus, MasterReply, MasterRequest, TrashId};
-use cairn_core::message::{FileKind, StorageOptions};
+use cairn_core::message::FileKind;
 use cairn_core::mount::Known;
 use fuser::asynchronous::{EntryResponse, RequestContext, Result};
 use fuser::{Errno, INodeNo};
@@ -113,13 +113,7 @@ impl Kernel {
         mode: u16,
         (kind, target): (FileKind, String),
     ) -> Result<FileStatus> {
-        let tuning = self.masters.cluster.tuning();
-        let options = StorageOptions {
-            replication: tuning.replication,
-            quorum: tuning.quorum,
-            chunk_bytes: tuning.chunk_bytes,
-            durability: tuning.durability,
-        };
+        let options = crate::storage(&self.masters.cluster);
         let request = MasterRequest::MakeNode { path, mode: mode & 0o7777, kind, target, options };
         let made = self.status(context, request).await?;
         let mut status = made.map_err(|error| self.refusal(context, &error, &[self.file(parent)]))?;

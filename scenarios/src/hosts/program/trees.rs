@@ -1,4 +1,4 @@
-//! A program unpacks a small tree in one go, and one on another host looks at it right after: what loans are for, and what ends them.
+//! A program unpacks or rebuilds a small tree in one go, and one on another host looks at it right after: what loans are for, and what ends them.
 
 use cairn_core::time::{Span, Time};
 
@@ -37,6 +37,27 @@ impl Hosts {
             }
         }
         Ok(())
+    }
+
+    /// As `make` does where others have built: what is there goes, and what is not is made, while a file from before is written and looked at.
+    pub(super) async fn rebuild(&mut self, host: usize) -> Result<(), String> {
+        let (directory, _) = self.place(host);
+        let log = self.hosts[host].handles.first().copied();
+        // Nobody else can know the number of one that is not sent.
+        self.unpacked = Some((host, (!self.look_at_loans(host)?).then_some(directory)));
+        for name in NAMES.into_iter().cycle().take(4 + self.rng.below(3) as usize) {
+            if self.judge.is_crowded() {
+                return Ok(());
+            }
+            match self.find(host, directory, name).await? {
+                Ok(status) => self.unlink(host, (directory, name), status.directory).await?,
+                Err(_) => drop(self.make(host, (directory, name), false).await?),
+            }
+        }
+        match log {
+            Some(log) if self.write_on(host, log.tag).await? => self.look(host, log, false).await.map(drop),
+            _ => Ok(()),
+        }
     }
 
     /// Another host goes into what was unpacked, whose number a listing of the directory above has told it. Then both look again.

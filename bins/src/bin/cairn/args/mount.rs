@@ -23,8 +23,8 @@ pub(crate) struct MountArgs {
     /// Append to this file what the mount has to say once it is in the background.
     #[arg(long, value_name = "FILE", conflicts_with = "foreground")]
     pub(crate) log: Option<PathBuf>,
-    /// Options as for mount(8). With `trash` what programs delete there can be restored for a while, as everywhere else. With `loans` new directories are
-    /// fast, and what is closed there outlives this machine a moment later, or with `fsync`.
+    /// Options as for mount(8). With `trash` what programs delete there can be restored for a while, as everywhere else. With `noloans` what is closed
+    /// outlives this machine at once, not a moment later, and work with many files is slower.
     #[arg(short, value_name = "OPTION[,OPTION…]", value_delimiter = ',')]
     pub(crate) options: Vec<String>,
 }

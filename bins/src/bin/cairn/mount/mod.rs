@@ -53,7 +53,7 @@ const NO_MATTER: [&str; 23] = [
 /// Whether an option of mount(8) is known.
 fn is_known(option: &str) -> bool {
     let is_comment = option.starts_with("x-") || option.starts_with("comment=");
-    ["allow_other", "loans", "noexec", "ro", "sync", "trash"].contains(&option)
+    ["allow_other", "loans", "noexec", "noloans", "ro", "sync", "trash"].contains(&option)
         || NO_MATTER.contains(&option)
         || is_comment
 }
@@ -106,7 +106,7 @@ pub(crate) async fn mount(cluster: &Cluster, masters: &[String], out: Output, ar
     let (mut no_programs, mut read_only, mut keeps_deleted) = (false, args.read_only, false);
     let mut everybody = args.allow_other;
     let has = |wanted: &str| args.options.iter().any(|option| option == wanted);
-    let borrows = has("loans") && !has("sync");
+    let no_loans = has("noloans") || has("sync");
     for option in args.options.iter().filter(|option| !option.is_empty()) {
         match option.as_str() {
             "allow_other" => everybody = true,
@@ -120,7 +120,7 @@ pub(crate) async fn mount(cluster: &Cluster, masters: &[String], out: Output, ar
     let at = place(&args.at)?;
     let source = cairn_mount::source(masters, &args.path);
     let path = args.path.clone();
-    let options = MountOptions { path, source, everybody, no_programs, read_only, keeps_deleted, borrows };
+    let options = MountOptions { path, source, everybody, no_programs, read_only, keeps_deleted, no_loans };
     let arguments: Vec<_> = std::env::args_os().collect();
     if helper::is_called(&arguments) && is_served(&at, &options.source)? {
         // `mount -a` asks for all that its table has, again and again.

@@ -223,6 +223,14 @@ impl Catalog {
         )))
     }
 
+    /// Whether a directory that is below this one has any.
+    pub(super) fn has_snapshots_below(&self, id: FileId) -> bool {
+        self.snapshots
+            .all
+            .values()
+            .any(|snapshot| snapshot.directory != id && self.is_below(snapshot.directory, id))
+    }
+
     pub(super) fn prepare_snapshot<'a>(
         &self,
         identity: &Identity,

@@ -1,0 +1,155 @@
+//! Loans of directories that are there.
+
+use super::*;
+
+fn unlink(directory: FileId, name: &str, is_directory: bool) -> MasterRequest {
+    MasterRequest::Unlink { path: at(directory, name), directory: is_directory, keep_ms: Some(0) }
+}
+
+fn list(directory: FileId) -> MasterRequest {
+    MasterRequest::List { path: numbered(directory), after: None, limit: 100 }
+}
+
+/// `/above/old` with the directories `0` and `1`, and twenty files in each, which the mount knows nothing of.
+fn with_tree(user: &str) -> (Host, FileId, [FileId; 2]) {
+    let (mut host, above) = Host::without_loans(user);
+    let old = status(host.master(make(above, "old/", 0o755))).node;
+    let parts = ["0/", "1/"].map(|name| status(host.master(make(old, name, 0o755))).node);
+    for (part, name) in parts.into_iter().flat_map(|part| (0..20).map(move |name| (part, name))) {
+        host.master(make(part, &format!("{name}"), 0o644)).unwrap();
+    }
+    (host, old, parts)
+}
+
+impl Host {
+    /// Has a call carried out. Returns whether it was answered from memory.
+    fn is_quick(&mut self, request: MasterRequest) -> bool {
+        let call = self.call(request);
+        let is_quick = self.answers.contains_key(&call);
+        self.send();
+        assert!(matches!(self.answers.remove(&call), Some(Ok(_))));
+        is_quick
+    }
+
+    /// Changes names in a directory until the next change asks for it.
+    fn warm_up(&mut self, directory: FileId) {
+        for name in ["x", "y"] {
+            assert!(!self.is_quick(make(directory, name, 0o644)));
+        }
+    }
+}
+
+#[test]
+fn who_removes_a_tree_has_it_from_the_third_name_on_and_its_neighbours_after_it() {
+    for user in ["root", "ann"] {
+        let (mut host, old, parts) = with_tree(user);
+        let mut asked = Vec::new();
+        for (number, part) in parts.into_iter().enumerate() {
+            for name in 0..20 {
+                asked.extend(
+                    (!host.is_quick(unlink(part, &format!("{name}"), false))).then_some((number, name)),
+                );
+            }
+            assert_eq!(host.is_quick(unlink(old, &format!("{number}"), true)), number == 1);
+        }
+        assert_eq!(asked, [(0, 0), (0, 1), (0, 2)]);
+        assert!(host.waits(stat("/above/old")));
+        host.rig.pass(100, SERVERS);
+        host.send();
+        assert_eq!(status(host.rig.call(stat("/above/old"))).length, 0);
+    }
+}
+
+#[test]
+fn a_holder_tells_of_a_tree_what_the_master_would() {
+    let (mut host, old, parts) = with_tree("ann");
+    host.warm_up(old);
+    host.is_quick(make(old, "z", 0o644));
+    let file = told(host.at_once(stat(&at(parts[1], "7")))).node;
+    host.rig.pass(10, SERVERS);
+    let (from, to) = (at(parts[0], "3"), at(parts[1], "4"));
+    for request in [chmod(file, 0o755), MasterRequest::Move { from, to, replace: true, keep_ms: Some(0) }] {
+        assert!(host.is_quick(request));
+    }
+    for directory in [old, parts[0], parts[1]] {
+        let believed = host.at_once(list(directory));
+        assert_eq!(believed, Some(Ok(ClientResponse::Master(host.master(list(directory)).unwrap()))));
+    }
+    assert_eq!(host.at_once(edit(file, [write(0, 1)])), None, "the master knows its parts");
+}
+
+#[test]
+fn a_tree_is_not_lent_while_something_in_it_needs_the_master() {
+    let path = String::from;
+    for case in 0..8 {
+        let (mut host, old, parts) = with_tree("ann");
+        let file = status(host.rig.call(stat("/above/old/1/7"))).node;
+        let borrow = |change| MasterRequest::Changes {
+            holder: FileId(0),
+            pack: FileId(0),
+            first: 0,
+            steps: Vec::from([Step { number: FileId(0), at: UnixMs(0), change }]),
+            options: StorageOptions::default(),
+        };
+        let request = match case {
+            0 => stat("/above"),
+            1 => MasterRequest::Link { file, to: path("/elsewhere") },
+            2 => make(parts[1], "of root", 0o644),
+            3 => MasterRequest::CreateSnapshot { path: path("/above/old/1"), name: path("s") },
+            4 => MasterRequest::SetClass {
+                path: path("/above/old/1"),
+                class: Some(StorageClass::Hot),
+                replicas: 0,
+            },
+            5 => MasterRequest::OpenTail { file, term: ExclusiveWriter::NONE, avoid: Vec::new() },
+            6 => chmod(parts[1], 0o300),
+            _ => borrow(LentChange::BorrowTree { directory: parts[1], host: path("other") }),
+        };
+        host.rig.call(request).unwrap();
+        host.warm_up(old);
+        host.is_quick(make(old, "z", 0o644));
+        assert_eq!(host.is_quick(make(old, "next", 0o644)), case == 0, "case {case}");
+        assert!(host.rig.master.recalls(host.rig.now).is_empty());
+    }
+    let (mut host, _) = Host::without_loans("root");
+    host.warm_up(FileId(1));
+    assert!(!host.is_quick(make(FileId(1), "z", 0o644)) && host.holder().is_none(), "the root is nobody's");
+}
+
+#[test]
+fn a_tree_whose_names_are_missing_goes_back() {
+    let (mut host, old, _) = with_tree("ann");
+    host.warm_up(old);
+    let call = host.call(make(old, "x", 0o644));
+    let Some(Out::Call(own, _, ClientRequest::Master(borrow))) = host.unsent.pop_front() else {
+        panic!("no call")
+    };
+    host.master(borrow.clone()).unwrap();
+    // The answer is lost, and the request comes again.
+    host.calls -= 1;
+    let again = host.master(borrow).unwrap();
+    assert!(
+        matches!(&again, MasterReply::Changed(changed) if changed.loan.as_ref().unwrap().below.is_empty())
+    );
+    host.lent.on_reply(host.rig.now, own, Ok(ClientResponse::Master(again)));
+    host.send();
+    let answer = host.answers.remove(&call);
+    assert!(matches!(answer, Some(Err(ClientError::Master(MasterError::AlreadyExists(_))))), "{answer:?}");
+    assert_eq!(host.holder(), None);
+}
+
+#[test]
+fn a_file_that_is_changed_while_its_tree_is_borrowed_is_asked_for() {
+    let (mut host, old, _) = with_tree("ann");
+    let file = status(host.rig.call(stat("/above/old/1/7"))).node;
+    host.warm_up(old);
+    host.call(chmod(file, 0o600));
+    let slow = host.unsent.pop_front().unwrap();
+    host.is_quick(make(old, "z", 0o644));
+    host.unsent.push_back(slow);
+    host.send();
+    let call = host.call(MasterRequest::StatFile { file });
+    host.send();
+    assert!(host.holder().is_some());
+    assert_eq!(told(host.answers.remove(&call)).mode, 0o600);
+}

@@ -1,0 +1,205 @@
+//! What is borrowed, and when: each new directory, and one that is there once programs change names quickly.
+
+use alloc::boxed::Box;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use super::memory::{self, Memory};
+use super::queue::Queue;
+use super::{Call, HOLDS, Holding, LONGEST_PAUSE, Lent, Out, Own, RENEW, State, Wait};
+use crate::client::{ClientRequest, ClientResponse, ClientResult};
+use crate::error::{ClientError, MasterError};
+use crate::id::FileId;
+use crate::message::{Changed, FileKind, LentChange, Loan, MasterReply, MasterRequest, Step};
+use crate::mount::split_numbered;
+use crate::reached;
+use crate::time::{Span, Time, UnixMs};
+
+/// A directory that is there is borrowed at so many changes of names within [`STREAK`]. After a loan that did not pay it takes twice as many, but no more
+/// than a program makes that waits for each.
+const FEWEST_CHANGES: u32 = 3;
+const MOST_CHANGES: u32 = 96;
+const STREAK: Span = Span::from_ms(1_000);
+
+/// A loan has paid with so many steps, and one more for so many names that were listed.
+const STEPS_THAT_PAY: u64 = 8;
+const NAMES_FOR_A_STEP: u64 = 100;
+
+/// Changes of names that were asked for lately.
+#[derive(Debug, Default)]
+pub(super) struct Streak {
+    since: Time,
+    changes: u32,
+    doublings: u32,
+    /// The next one is enough.
+    climbs: bool,
+    not_before: Time,
+}
+
+impl Streak {
+    /// Counts one more. Returns whether its directory is to be borrowed.
+    fn count(&mut self, now: Time) -> bool {
+        if now >= self.since + STREAK {
+            (self.since, self.changes) = (now, 0);
+        }
+        self.changes += 1;
+        now >= self.not_before && (self.climbs || self.changes >= FEWEST_CHANGES << self.doublings)
+    }
+
+    fn judge(&mut self, has_paid: bool) {
+        let most = (MOST_CHANGES / FEWEST_CHANGES).ilog2();
+        self.doublings = if has_paid { 0 } else { most.min(self.doublings + 1) };
+    }
+
+    /// A change of a file has no answer, and may yet arrive.
+    pub(super) fn doubt(&mut self, now: Time) {
+        self.not_before = now + LONGEST_PAUSE;
+    }
+
+    /// Loans have gone back.
+    pub(super) fn ended(&mut self, holding: &Holding) {
+        if let Some(listed) = holding.memory.listed() {
+            self.judge(holding.queue.end() >= STEPS_THAT_PAY + listed / NAMES_FOR_A_STEP);
+        }
+    }
+
+    /// A directory on loan is removed. Who has emptied it goes on with its neighbours.
+    pub(super) fn removed(&mut self, holding: &Holding) {
+        self.climbs = holding.queue.end() >= STEPS_THAT_PAY;
+    }
+}
+
+/// A request for a loan.
+#[derive(Debug)]
+pub(super) struct Borrowing {
+    /// What waits for it.
+    call: Call,
+    holder: FileId,
+    sent: Time,
+    is_new: bool,
+}
+
+/// The directory in which a call changes a name.
+fn changed_directory(request: &ClientRequest) -> Option<FileId> {
+    let ClientRequest::Master(
+        MasterRequest::MakeNode { path, .. }
+        | MasterRequest::Unlink { path, .. }
+        | MasterRequest::Move { to: path, .. },
+    ) = request
+    else {
+        return None;
+    };
+    Some(split_numbered(path)?.0)
+}
+
+impl Lent {
+    /// Has a call carried out that memory does not answer, under a new loan if one is worth it.
+    pub(super) fn ask(&mut self, now: Time, call: Call) {
+        let takes_more =
+            |holding: &Holding| holding.state == State::Answers && holding.identity == call.identity;
+        let may_borrow =
+            !self.is_borrowing && now >= self.paused_until && self.holding.as_ref().is_none_or(takes_more);
+        let (Some(host), Some(directory)) =
+            (&self.host, changed_directory(&call.request).filter(|_| may_borrow))
+        else {
+            return self.pass_on(call);
+        };
+        let host = String::from(host);
+        if self.streak.count(now) {
+            // No loan lies in another.
+            if let Some(holding) =
+                self.holding.as_mut().filter(|holding| holding.memory.has_loans_in(directory))
+            {
+                holding.leave();
+                self.streak.climbs = true;
+                return self.waiting.push_back((call, Wait::Change));
+            }
+            (self.streak.changes, self.streak.climbs) = (0, false);
+            return self.borrow(now, call, LentChange::BorrowTree { directory, host });
+        }
+        match &call.request {
+            ClientRequest::Master(MasterRequest::MakeNode {
+                path, mode, kind: FileKind::Regular, ..
+            }) if path.ends_with('/') => {
+                let change = LentChange::Borrow { path: path.clone(), mode: *mode, host };
+                self.borrow(now, call, change);
+            }
+            _ => self.pass_on(call),
+        }
+    }
+
+    fn pass_on(&mut self, call: Call) {
+        if let Some(file) = memory::changed_file(&call.request) {
+            self.changing.insert(call.id, file);
+            self.changed_meanwhile.extend(self.is_borrowing.then_some(file));
+            // It may have been borrowed while the call waited.
+            self.holding.iter_mut().for_each(|holding| holding.memory.forget(file));
+        }
+        self.out.push_back(Out::Call(call.id, call.identity, call.request));
+    }
+
+    fn borrow(&mut self, now: Time, call: Call, change: LentChange) {
+        let holder = self.holding.as_ref().map_or(FileId(0), |holding| holding.holder);
+        let (is_new, options) = (matches!(change, LentChange::Borrow { .. }), self.options);
+        let steps = Vec::from([Step { number: FileId(0), at: UnixMs(0), change }]);
+        let request = MasterRequest::Changes { holder, pack: FileId(0), first: 0, steps, options };
+        self.is_borrowing = true;
+        self.changed_meanwhile = self.changing.values().copied().collect();
+        let identity = call.identity.clone();
+        let borrowing = Borrowing { call, holder, sent: now, is_new };
+        self.call(identity, ClientRequest::Master(request), Own::Borrow(Box::new(borrowing)));
+    }
+
+    pub(super) fn on_borrowed(&mut self, now: Time, asked: Borrowing, result: ClientResult) {
+        self.is_borrowing = false;
+        match result {
+            Ok(ClientResponse::Master(MasterReply::Changed(changed))) => self.on_lent(now, asked, *changed),
+            // The masters know no loans.
+            Err(ClientError::Master(MasterError::Protocol(_))) => {
+                self.paused_until = now + LONGEST_PAUSE;
+                self.pass_on(asked.call);
+            }
+            Err(ClientError::Master(_)) if !asked.is_new => {
+                reached!("loans.tree_not_lent");
+                self.streak.judge(false);
+                self.pass_on(asked.call);
+            }
+            result => self.out.push_back(Out::Reply(asked.call.id, result)),
+        }
+    }
+
+    fn on_lent(&mut self, now: Time, asked: Borrowing, Changed { numbers, clock, loan, .. }: Changed) {
+        let Some(loan @ Loan { holder, .. }) = loan else {
+            let error =
+                MasterError::Protocol("the master has neither lent a directory nor refused to".into());
+            return self.out.push_back(Out::Reply(asked.call.id, Err(ClientError::Master(error))));
+        };
+        let status = loan.status.clone();
+        if asked.holder == FileId(0) {
+            self.holding = Some(Holding {
+                holder,
+                identity: asked.call.identity.clone(),
+                memory: Memory::new(&loan, self.options),
+                queue: Queue::new(holder, numbers, (self.options, loan.options)),
+                answers_until: asked.sent + HOLDS,
+                renew_at: Some(now + RENEW),
+                clock: (clock, now),
+                used: now,
+                state: State::Answers,
+            });
+        }
+        if let Some(holding) = self.holding.as_mut().filter(|holding| holding.holder == holder) {
+            holding.used = now;
+            if holding.memory.borrowed(self.options, loan, asked.is_new).is_none() {
+                holding.leave();
+            }
+            self.changed_meanwhile.iter().for_each(|file| holding.memory.forget(*file));
+        }
+        if asked.is_new {
+            let made = ClientResponse::Master(MasterReply::Status(status));
+            return self.out.push_back(Out::Reply(asked.call.id, Ok(made)));
+        }
+        reached!("loans.tree_lent");
+        self.take(now, asked.call);
+    }
+}
