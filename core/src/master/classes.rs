@@ -97,7 +97,8 @@ impl Master {
             let cools = asked.class == StorageClass::Cold
                 && !chunk.is_coded()
                 && match chunk.class {
-                    StorageClass::Cold => !self.chunks.coder.round.is_at_rest(),
+                    // One that leaves a group gets its chance when that has ended.
+                    StorageClass::Cold => !self.chunks.coder.round.is_at_rest() || chunk.group.is_some(),
                     _ => chunk.in_parts && self.chunks.walk.may_lower(*id),
                 };
             let lacks = good < if chunk.is_coded() { 1 } else { goal.replicas };

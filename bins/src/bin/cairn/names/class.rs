@@ -162,6 +162,19 @@ fn unavailable(text: String) -> anyhow::Error {
     Failure::new(Exit::Unavailable, text).into()
 }
 
+/// How much is coded at and below a path, and why not all.
+async fn coded(cluster: &Cluster, path: &str) -> Result<String> {
+    let ClassProgress { bytes, coded_bytes, .. } = follow(cluster, path, async |_| Ok(true)).await?;
+    let text = format!("{}: {} coded", escaped(path), share(coded_bytes, bytes));
+    Ok(match cluster.status().await?.cold.and_then(|cold| cold.code).filter(|_| coded_bytes < bytes) {
+        Some(code) => format!(
+            "{text}; the rest keeps its replicas until {} chunks of about one length are cold, old enough and no longer written to",
+            code.data
+        ),
+        None => text,
+    })
+}
+
 /// Waits until the files at and below a path are kept as their class says.
 async fn settle(cluster: &Cluster, out: Output, path: &str, until: Option<Instant>) -> Result<()> {
     let is_over = async |page: &ClassProgress| {
@@ -185,6 +198,9 @@ async fn settle(cluster: &Cluster, out: Output, path: &str, until: Option<Instan
         Ok(false)
     };
     let ClassProgress { missing, held, .. } = follow(cluster, path, is_over).await?;
+    if cluster.class_of(path).await?.keeping.class == StorageClass::Cold {
+        out.note(&coded(cluster, path).await?)?;
+    }
     if held > 0 {
         out.note(&format!(
             "{}: what snapshots have of it stays as well kept as it was, until they are deleted",
