@@ -34,12 +34,33 @@ pub fn hand_over() -> anyhow::Error {
 /// # Errors
 /// A defect does not fit the sources, or does not compile.
 pub fn build_program() -> anyhow::Result<PathBuf> {
-    build(&["build", "--bin", "cairn-sim"])
+    build(&[&["build", "--bin", "cairn-sim"], PACKAGE].concat())?;
+    let profile = if cfg!(debug_assertions) { "debug" } else { "release" };
+    Ok(directory().join("build").join(profile).join("cairn-sim"))
+}
+
+/// For each defect whether the test that it names passes without it, and fails with it.
+///
+/// # Errors
+/// A defect does not fit the sources, or does not compile.
+pub fn try_named_tests(defects: &[Defect]) -> anyhow::Result<Vec<bool>> {
+    let built = build(&["test", "--no-run", "--package", "cairn-core", "--lib"])?;
+    let (_, program) = built.executables.first().context("the tests of core were not built")?;
+    let passes = |test: &str, number: u32| {
+        let mut command = Command::new(program);
+        command.arg(test).env("CAIRN_PLANTED", number.to_string());
+        anyhow::Ok(command.output().context("starting the tests of core")?.status.success())
+    };
+    let is_caught = |defect: &Defect| match defect.test() {
+        Some(test) => Ok(passes(test, 0)? && !passes(test, defect.number())?),
+        None => bail!("{} names no test; without --tests storms hunt it", defect.name()),
+    };
+    defects.iter().map(is_caught).collect()
 }
 
 /// Runs the tests that need defects, in the copy. Returns only if that can't be done.
 pub fn test() -> anyhow::Error {
-    match build(&["test", "--no-run"]) {
+    match build(&[&["test", "--no-run"], PACKAGE].concat()) {
         Ok(_) => {
             let error = cargo(DEFECTS, &[&["test"], PACKAGE].concat()).exec();
             anyhow::Error::new(error).context("starting cargo")
@@ -111,13 +132,13 @@ pub fn compile(copy: &str, sources: &BTreeMap<&str, Planted>, arguments: &[&str]
     Ok(built)
 }
 
-/// Writes the copy with all defects and has cargo build it; where its `cairn-sim` is.
-fn build(arguments: &[&str]) -> anyhow::Result<PathBuf> {
+/// Writes the copy with all defects and has cargo build it.
+fn build(arguments: &[&str]) -> anyhow::Result<Built> {
     let (_, changes) = changes();
     let Ok(sources) = planted(&changes) else {
         bail!("some defects don't fit the sources; mend these texts:\n{}", complaints().join("\n"));
     };
-    let built = compile(DEFECTS, &sources, &[arguments, PACKAGE].concat())?;
+    let built = compile(DEFECTS, &sources, arguments)?;
     let mut err = std::io::stderr().lock();
     for (number, text) in &built.errors {
         if let Some(defect) = number.map(Defect::numbered) {
@@ -128,8 +149,7 @@ fn build(arguments: &[&str]) -> anyhow::Result<PathBuf> {
     if !built.is_whole {
         bail!("the copy in {} can't be built", directory().join(DEFECTS).display());
     }
-    let profile = if cfg!(debug_assertions) { "debug" } else { "release" };
-    Ok(directory().join("build").join(profile).join("cairn-sim"))
+    Ok(built)
 }
 
 /// A line of cargo's, as far as it matters here.

@@ -35,6 +35,11 @@ impl Defect {
         (0..TEXTS.len() as u16).map(Defect)
     }
 
+    /// Those that storms have to catch.
+    pub fn of_storms() -> impl Iterator<Item = Defect> {
+        Defect::all().filter(|defect| defect.test().is_none())
+    }
+
     /// The defect called `name`.
     pub fn by_name(name: &str) -> Option<Defect> {
         Defect::all().find(|defect| defect.name() == name)
@@ -53,6 +58,11 @@ impl Defect {
     /// The storm under which it shows soonest.
     pub fn profile(self) -> Profile {
         self.text().storm.and_then(|storm| storm.parse().ok()).unwrap_or(Profile::All)
+    }
+
+    /// The test of `core` that fails by it, if no storm can show it.
+    pub fn test(self) -> Option<&'static str> {
+        self.text().test
     }
 
     fn text(self) -> &'static Text<'static> {

@@ -11,6 +11,8 @@ pub struct Text<'a> {
     pub about: &'a str,
     /// The storm under which it shows soonest, if that is not the general one.
     pub storm: Option<&'a str>,
+    /// The test of `core` that fails by it, if no storm can show it.
+    pub test: Option<&'a str>,
     /// Where it stands.
     pub at: Place<'a>,
     /// What it changes.
@@ -66,7 +68,7 @@ pub fn parse<'a>(file: &'a str, text: &'a str) -> Result<Vec<Text<'a>>, String> 
             let Some((name, about)) = line.split_once(": ") else {
                 return wrong("a defect begins with `name: What is wrong with it.`");
             };
-            texts.push(Text { name, about, storm: None, at, hunks: Vec::new() });
+            texts.push(Text { name, about, storm: None, test: None, at, hunks: Vec::new() });
             goes_on = true;
             continue;
         };
@@ -80,9 +82,8 @@ pub fn parse<'a>(file: &'a str, text: &'a str) -> Result<Vec<Text<'a>>, String> 
             }
             ("-", Some(hunk)) => hunk.old.push(source),
             ("+", Some(hunk)) => hunk.new.push(source),
-            (_, None) if line.starts_with("storm: ") => {
-                text.storm = line.split_once(": ").map(|(_, storm)| storm)
-            }
+            (_, None) if let Some(storm) = line.strip_prefix("storm: ") => text.storm = Some(storm),
+            (_, None) if let Some(test) = line.strip_prefix("test: ") => text.test = Some(test),
             _ if line.ends_with(".rs") => {
                 text.hunks.push(Hunk { at, file: line, old: Vec::new(), new: Vec::new() })
             }

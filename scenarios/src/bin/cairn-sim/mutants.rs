@@ -35,7 +35,7 @@ pub(crate) struct Arguments {
     /// Only build the copy of the sources that has the defects.
     #[arg(long, conflicts_with = "list")]
     build: bool,
-    /// Run the tests that need planted defects.
+    /// Run the tests that defects name, and without --only all that need planted defects.
     #[arg(long, conflicts_with_all = ["list", "build"])]
     tests: bool,
 }
@@ -56,15 +56,15 @@ pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
         writeln!(std::io::stdout(), "{}", cargo::build_program()?.display())?;
         return Ok(true);
     }
-    if a.tests {
-        return Err(cargo::test());
-    }
     let mut defects = Vec::new();
     for name in &a.only {
         defects.push(shared::defect_called(name)?);
     }
+    if a.tests {
+        return tests(defects);
+    }
     if defects.is_empty() {
-        defects = Defect::all().collect();
+        defects = Defect::of_storms().collect();
     }
     shared::need_defects()?;
     if !a.json {
@@ -86,11 +86,27 @@ pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
     Ok(caught == defects.len())
 }
 
+/// Whether each defect makes its test fail. Without any: all that name one, and then the simulator's tests.
+fn tests(only: Vec<Defect>) -> anyhow::Result<bool> {
+    let all: Vec<Defect> = Defect::all().filter(|defect| defect.test().is_some()).collect();
+    let defects = if only.is_empty() { &all } else { &only };
+    let caught = cargo::try_named_tests(defects)?;
+    for (defect, is_caught) in defects.iter().zip(&caught) {
+        let verdict = if *is_caught { "caught by" } else { "NOT CAUGHT by" };
+        writeln!(std::io::stdout(), "{:26} {verdict} {}", defect.name(), defect.test().unwrap_or_default())?;
+    }
+    match caught.iter().all(|is_caught| *is_caught) {
+        true if only.is_empty() => Err(cargo::test()),
+        all => Ok(all),
+    }
+}
+
 /// Whether all of them fit the sources.
 fn list() -> anyhow::Result<bool> {
     let mut out = std::io::stdout().lock();
     for defect in Defect::all() {
-        writeln!(out, "{:26} {:10} {}", defect.name(), defect.profile().name(), defect.about())?;
+        let shown_by = if defect.test().is_some() { "a test" } else { defect.profile().name() };
+        writeln!(out, "{:26} {shown_by:10} {}", defect.name(), defect.about())?;
     }
     let complaints = complaints();
     complaints.iter().try_for_each(|complaint| writeln!(out, "{complaint}"))?;

@@ -93,7 +93,7 @@ fn mutants(a: &Arguments, limits: Limits) -> anyhow::Result<bool> {
     let mut defects = Vec::new();
     for name in &a.mutants {
         if name == "all" {
-            defects.extend(Defect::all());
+            defects.extend(Defect::of_storms());
         } else {
             defects.push(shared::defect_called(name)?);
         }
