@@ -21,7 +21,7 @@ use crate::message::{
 use crate::reached;
 use crate::time::{Span, Time};
 
-/// A holder that lives has so long to give back.
+/// A holder that lives has so long to give back, while there are chunkservers for its bytes.
 const PATIENCE: Span = Span::from_ms(25_000);
 
 /// Loans that nobody wants end when their holder has been silent for so long.
@@ -43,6 +43,8 @@ pub(super) type Recalls = BTreeMap<FileId, Wanted>;
 pub(super) struct Wanted {
     since: Time,
     last: Time,
+    /// Since when its holder could have stored what it has.
+    could_since: Time,
     by: String,
     is_ending: bool,
 }
@@ -111,13 +113,18 @@ impl Master {
         by: &str,
         fx: &mut Fx,
     ) -> Result<(), MasterError> {
+        let takes_bytes =
+            !holders.is_empty() && self.servers.usable().count() > usize::from(self.config.replication / 2);
         for holder in &holders {
-            let new = Wanted { since: now, last: now, by: String::new(), is_ending: false };
+            let new = Wanted { since: now, last: now, could_since: now, by: String::new(), is_ending: false };
             let wanted = self.clients.recalls.entry(*holder).or_insert(new);
             (wanted.last, wanted.by) = (now, by.into());
+            if !takes_bytes {
+                wanted.could_since = now;
+            }
             // A new leader counts from its own beginning.
             let is_silent = self.clients.packs.get(holder).is_some_and(|heard| now >= *heard + LOAN_SILENCE);
-            if (is_silent || now >= wanted.since + PATIENCE)
+            if (is_silent || now >= wanted.could_since + PATIENCE)
                 && !core::mem::replace(&mut wanted.is_ending, true)
             {
                 reached!("loans.holder_ended");

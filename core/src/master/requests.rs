@@ -382,10 +382,14 @@ impl Master {
         fx: &mut Fx,
     ) {
         let holders = self.catalog.lent_against(Some(asked.0), &change);
-        if !holders.is_empty()
-            && let Err(error) = self.recall_loans(now, holders, Catalog::user_of(&change), fx)
-        {
-            return self.reply(from, asked.1, Err(error), fx);
+        if !holders.is_empty() {
+            // With changes under way it may be about to get the right.
+            if let Some(error) = self.catalog.denied_anyway(&change).filter(|_| self.backlog() == 0) {
+                return self.refuse(from, asked, error, fx);
+            }
+            if let Err(error) = self.recall_loans(now, holders, Catalog::user_of(&change), fx) {
+                return self.reply(from, asked.1, Err(error), fx);
+            }
         }
         // With changes under way the refusal could rest on a state that is about to change: the log decides then.
         let settled = self.backlog() == 0;

@@ -174,6 +174,13 @@ pub struct Xattr {
     pub value: Vec<u8>,
 }
 
+impl Xattr {
+    /// Bytes of a value.
+    pub const MAX_VALUE: usize = 16 << 10;
+    /// Bytes of all names and values of a file.
+    pub const MAX_ALL: usize = 64 << 10;
+}
+
 /// A lock of a file, or of some of its bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Lock {

@@ -274,11 +274,11 @@ impl Lent {
             }
             LoanCall::End => {
                 self.host = None;
-                let Some(holding) = &mut self.holding else {
-                    return self.waiting.push_back((call, Wait::Settle(0, None)));
-                };
-                holding.leave();
-                return self.waiting.push_back((call, Wait::Change));
+                if let Some(holding) = &mut self.holding {
+                    holding.leave();
+                    return self.waiting.push_back((call, Wait::Change));
+                }
+                self.losses.tell(None).map(|()| ClientResponse::Done)
             }
         };
         self.out.push_back(Out::Reply(call.id, result));
@@ -388,7 +388,7 @@ impl Lent {
         for (call, wait) in core::mem::take(&mut self.waiting) {
             match wait {
                 Wait::Tell(end, _) if end > sent => self.out.push_back(Out::Reply(call.id, Err(lost()))),
-                Wait::Ask(_) | Wait::Change if memory::changes(&call.request) => {
+                Wait::Ask(_) | Wait::Change if memory::goes_on_with(&call.request) => {
                     self.out.push_back(Out::Reply(call.id, Err(lost())));
                 }
                 wait => self.waiting.push_back((call, wait)),

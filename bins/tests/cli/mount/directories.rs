@@ -4,7 +4,10 @@ use std::fs::{self, File};
 use std::io::Read;
 use std::os::unix::fs::MetadataExt;
 
-use rustix::fs::{AtFlags, FlockOperation, Mode, OFlags, flock, mkdirat, openat, renameat, unlinkat};
+use rustix::fs::{
+    AtFlags, FlockOperation, Mode, OFlags, XattrFlags, flistxattr, flock, fsetxattr, mkdirat, openat,
+    renameat, unlinkat,
+};
 use rustix::io::Errno;
 
 use super::{Mount, may_mount, names, refusal};
@@ -123,4 +126,18 @@ fn a_file_that_comes_and_goes_elsewhere_is_not_opened_when_it_is_gone() {
         fs::remove_file(there.path("journal")).unwrap();
         assert_eq!(refusal(File::open(here.path("journal"))), Errno::NOENT);
     }
+}
+
+#[test]
+fn all_extended_attributes_that_were_taken_are_listed() {
+    if !may_mount() {
+        return;
+    }
+    let dev = Dev::start();
+    let mount = Mount::at(&dev, "mnt", &[]);
+    let file = File::create(mount.path("file")).unwrap();
+    let set = |name: &str, value: &[u8]| fsetxattr(&file, name, value, XattrFlags::empty());
+    assert_eq!(set("user.long", &[0; 64 << 10]), Err(Errno::NOSPC));
+    (0..1_001).for_each(|number| set(&format!("user.{number:04}"), b"").unwrap());
+    assert_eq!(flistxattr(&file, &mut [0_u8; 16 << 10][..]), Ok(1_001 * "user.0000\0".len()));
 }

@@ -181,7 +181,10 @@ impl Catalog {
     }
 
     fn prepare<'a>(&self, change: &'a Change) -> Result<Plan<'a>, MasterError> {
-        self.check_present(Self::checked(change)?.1)?;
+        let [path, other] = Self::checked(change)?.1;
+        // A link may lead into a snapshot.
+        let is_target = matches!(change, Change::MakeNode { .. }) && self.rules.level >= levels::JOINED;
+        self.check_present([path, if is_target { "" } else { other }])?;
         match change {
             Change::Format { cluster } => self.prepare_format(*cluster),
             Change::Start {} => Ok(Plan::Start),

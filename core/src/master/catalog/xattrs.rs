@@ -13,9 +13,6 @@ use crate::message::{Identity, Xattr};
 use crate::time::UnixMs;
 use crate::tree::number::{key, take_key};
 
-/// Bytes of a value, and of all names and values of a file.
-const MAX_VALUE: usize = 16 * 1024;
-const MAX_ALL: usize = 64 * 1024;
 const MAX_NAME: usize = 255;
 
 fn row(file: FileId, name: &str) -> Vec<u8> {
@@ -72,7 +69,11 @@ impl Catalog {
     ) -> Result<Plan<'a>, MasterError> {
         self.check_xattrs(identity, file, true)?;
         let length = value.map_or(0, <[u8]>::len);
-        if !name.starts_with("user.") || name.len() > MAX_NAME || name.contains('\0') || length > MAX_VALUE {
+        if !name.starts_with("user.")
+            || name.len() > MAX_NAME
+            || name.contains('\0')
+            || length > Xattr::MAX_VALUE
+        {
             let text =
                 "names of extended attributes begin with `user.` and have at most 255 bytes, values 16 KiB";
             return Err(MasterError::InvalidArgument(text.into()));
@@ -85,8 +86,9 @@ impl Catalog {
         }
         let others = self.xattrs_of(file).into_iter().filter(|other| other.name != name);
         let all: usize = others.map(|other| other.name.len() + other.value.len()).sum();
-        if value.is_some() && all + name.len() + length > MAX_ALL {
-            let text = format!("{file} has {all} bytes of extended attributes; at most {MAX_ALL} are kept");
+        if value.is_some() && all + name.len() + length > Xattr::MAX_ALL {
+            let text =
+                format!("{file} has {all} bytes of extended attributes; at most {} are kept", Xattr::MAX_ALL);
             return Err(MasterError::InvalidArgument(text));
         }
         Ok(Plan::SetXattr(file, name, value))

@@ -272,7 +272,7 @@ impl Master {
     ) -> bool {
         if self.is_resting(now, from.server)
             || self.is_resting(now, to)
-            || !self.order_move(now, sealed, (to, volume), fx)
+            || !self.order_move(now, sealed, (to, volume), false, fx)
         {
             return false;
         }

@@ -248,6 +248,7 @@ impl Master {
         now: Time,
         sealed: SealedChunk,
         (target, volume): (ServerId, VolumeId),
+        is_for_new_group: bool,
         fx: &mut Fx,
     ) -> bool {
         let chunk = sealed.chunk;
@@ -257,7 +258,8 @@ impl Master {
         // The others have the time: this one has to write.
         holders.sort_by_key(|id| (*id == target, self.chunks.repair.streams(*id)));
         let (Some(&source), Some(peer)) = (holders.first(), self.servers.peer(target)) else { return false };
-        if self.is_busy(target) || self.is_busy(source) {
+        // A new group needs all of its copies at once, and they may have one source. It has paid for them.
+        if (self.is_busy(target) || self.is_busy(source)) && !is_for_new_group {
             return false;
         }
         let tokens = self.access.read_tokens((chunk, sealed.version), holders.iter().copied());

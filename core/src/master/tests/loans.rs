@@ -416,3 +416,60 @@ fn steps_are_carried_out_once_in_order_with_the_holders_numbers_and_in_its_direc
     assert_eq!(steps(1, own, top, "again"), Some((1, true)));
     assert!(host.rig.call(MasterRequest::Renew { holder }).is_err(), "it is another client's");
 }
+
+#[test]
+fn links_lead_into_snapshots_and_who_reads_through_one_waits() {
+    let (mut host, top) = Host::new("ann");
+    host.rig.mkdir("/kept").unwrap();
+    host.rig.call(MasterRequest::CreateSnapshot { path: "/kept".into(), name: "s".into() }).unwrap();
+    let link = |path, target: &str| MasterRequest::MakeNode {
+        path,
+        mode: 0o777,
+        kind: FileKind::Link,
+        target: target.into(),
+        options: StorageOptions::default(),
+    };
+    told(host.at_once(link(at(top, "old"), "/kept/.snapshot/s")));
+    let synced = host.call(LoanCall::Settle(None));
+    host.send();
+    assert_eq!(host.answers.remove(&synced), Some(Ok(ClientResponse::Done)));
+    host.rig.call(link("/latest".into(), "above/top/unsent")).unwrap();
+    host.rig.call(link("/current".into(), "latest")).unwrap();
+    assert!(host.waits(MasterRequest::Locate { path: "/current".into(), offset: 0, length: 1 }));
+}
+
+#[test]
+fn who_has_no_right_calls_nothing_back() {
+    let (mut host, _) = Host::new("ann");
+    let refused = host.master(MasterRequest::Chmod { path: "/above".into(), mode: 0 });
+    assert!(matches!(refused, Err(MasterError::PermissionDenied { .. })), "{refused:?}");
+    assert!(host.rig.master.recalls(host.rig.now).is_empty());
+}
+
+#[test]
+fn a_holder_that_lives_is_not_ended_for_bytes_that_no_chunkserver_is_there_for() {
+    let (mut host, _) = Host::new("ann");
+    let holder = host.holder().unwrap();
+    for _ in 0..200 {
+        host.rig.pass(1_000, &[]);
+        host.master(MasterRequest::Renew { holder }).unwrap();
+        assert!(host.rig.master.servers.usable().count() > 0 || host.waits(stat("/above/top")));
+    }
+    assert!(host.waits(stat("/above/top")) && host.holder().is_some());
+}
+
+#[test]
+fn what_lets_go_of_something_is_sent_after_a_loss() {
+    let (mut host, top) = Host::new("ann");
+    let Ok(MasterReply::Pack(locks)) =
+        host.master(MasterRequest::BeginPack { options: StorageOptions::default() })
+    else {
+        panic!("no pack")
+    };
+    told(host.at_once(make(top, "file", 0o644)));
+    let end = host.call(MasterRequest::EndPack { pack: locks.file });
+    host.rig.pass(10_000, SERVERS);
+    assert!(host.waits(stat("/above/top")) && host.holder().is_none());
+    host.send();
+    assert!(matches!(host.answers.remove(&end), Some(Ok(_))) && is_lost(host.at_once(LoanCall::End)));
+}

@@ -180,7 +180,7 @@ impl Lent {
                 holder,
                 identity: asked.call.identity.clone(),
                 memory: Memory::new(&loan, self.options),
-                queue: Queue::new(holder, numbers, (self.options, loan.options)),
+                queue: Queue::new(holder, numbers, loan.options),
                 answers_until: asked.sent + HOLDS,
                 renew_at: Some(now + RENEW),
                 clock: (clock, now),

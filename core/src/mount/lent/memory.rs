@@ -82,12 +82,19 @@ pub(super) enum Reach {
 }
 
 /// Whether a call may change something.
-pub(super) fn changes(request: &ClientRequest) -> bool {
+fn changes(request: &ClientRequest) -> bool {
     match request {
         ClientRequest::Master(request) => request.rules().changes,
         ClientRequest::Edit { .. } => true,
         _ => false,
     }
+}
+
+/// Whether a call goes on with what programs did before it. What only lets go of something must arrive whatever was lost.
+pub(super) fn goes_on_with(request: &ClientRequest) -> bool {
+    use MasterRequest::{EndPack, PurgeTrash, SetLock};
+    changes(request)
+        && !matches!(request, ClientRequest::Master(SetLock { .. } | EndPack { .. } | PurgeTrash { .. }))
 }
 
 /// The file whose bytes or attributes a call changes.

@@ -83,8 +83,8 @@ enum PackState {
 #[derive(Debug)]
 pub(super) struct Queue {
     holder: FileId,
-    /// How new files are to be stored, as the mount says it and as the master has made of it.
-    options: (StorageOptions, StorageOptions),
+    /// How new files are stored, as the loan says: another leader may have other defaults.
+    options: StorageOptions,
     entries: VecDeque<Queued>,
     bytes: usize,
     /// How many steps came before these, of how many the bytes went into the pack, and how many have gathered for long enough.
@@ -103,11 +103,7 @@ pub(super) struct Queue {
 }
 
 impl Queue {
-    pub(super) fn new(
-        holder: FileId,
-        numbers: Vec<Numbers>,
-        options: (StorageOptions, StorageOptions),
-    ) -> Queue {
+    pub(super) fn new(holder: FileId, numbers: Vec<Numbers>, options: StorageOptions) -> Queue {
         let (entries, bytes, done, appended, is_sending, is_late, next_number, ending, retry_at, trouble) =
             Default::default();
         let pack = PackState::None;
@@ -228,7 +224,7 @@ impl Queue {
         match &mut self.pack {
             PackState::None if self.bytes > 0 => {
                 self.pack = PackState::Beginning;
-                let options = StorageOptions { durability: Durability::Sync, ..self.options.1 };
+                let options = StorageOptions { durability: Durability::Sync, ..self.options };
                 wishes.push((Errand::Begin, Ok(ClientRequest::Master(MasterRequest::BeginPack { options }))));
             }
             &mut PackState::Begun(pack) => {
@@ -276,7 +272,7 @@ impl Queue {
             pack,
             first: self.done,
             steps,
-            options: self.options.0,
+            options: self.options,
         };
         Some((Errand::Send(pack), Ok(ClientRequest::Master(request))))
     }

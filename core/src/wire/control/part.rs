@@ -57,7 +57,8 @@ record!(PartPlace = proto::PartPlace { file, offset });
 record!(LivePart = proto::LivePart { place, content, chunk, at, length, replication });
 record!(Piece = proto::Piece { at, length, crc });
 record!(Pack = proto::Pack { file, chunk_bytes, alone });
-record!(Xattr = proto::Xattr { name, value } max 1_000);
+// As many as there are of the shortest names in `Xattr::MAX_ALL`, and some more.
+record!(Xattr = proto::Xattr { name, value } max 16_384);
 record!(Schedule = proto::Schedule { hourly, daily, weekly });
 record!(ScheduleStatus = proto::ScheduleStatus { path, schedule } max 100_000);
 record!(SnapshotStatus = proto::SnapshotStatus { path, name, at, by_schedule, frees, period } max 100_000);

@@ -286,6 +286,9 @@ impl Kernel {
         if is_past(file) {
             return Err(Errno::EROFS);
         }
+        if value.as_ref().is_some_and(|value| value.len() > Xattr::MAX_VALUE) {
+            return Err(Errno::ENOSPC);
+        }
         match self.ask(context, MasterRequest::SetXattr { file, name, value, exists }).await? {
             Ok(_) => Ok(()),
             Err(error) if is_missing(&error) && !is_gone(&error, file) => Err(Errno::ENODATA),

@@ -4,12 +4,17 @@
 //! it changes by steps only.
 
 use alloc::collections::BTreeSet;
+use alloc::string::String;
+use alloc::vec::Vec;
 
+use crate::error::MasterError;
 use crate::id::{ClientId, FileId};
 use crate::master::catalog::Catalog;
 use crate::master::catalog::names::namespace::ROOT;
+use crate::master::catalog::names::node::Kind;
 use crate::master::command::Change;
-use crate::message::{Edit, LentChange, MasterRequest};
+use crate::message::{Edit, FileKind, LentChange, MasterRequest};
+use crate::mount::{MAX_LINKS, target_of};
 
 /// What is found at the door.
 struct Door<'a> {
@@ -25,6 +30,22 @@ impl Door<'_> {
 
     fn path(&mut self, path: &str) {
         self.file(self.catalog.deepest_at(path).0);
+    }
+
+    /// The same, and where the links lead that are at its end.
+    fn followed(&mut self, path: &str) {
+        let target = |path: &String| match &self
+            .catalog
+            .namespace
+            .node(self.catalog.namespace.file_at(self.catalog.node_at(path)?))?
+            .kind
+        {
+            Kind::Special(FileKind::Link, link) => target_of(path, link),
+            _ => None,
+        };
+        let way: Vec<String> =
+            core::iter::successors(Some(path.into()), target).take(MAX_LINKS + 1).collect();
+        way.iter().for_each(|path| self.path(path));
     }
 
     fn tree(&mut self, id: FileId) {
@@ -170,8 +191,8 @@ impl Door<'_> {
         match request {
             MasterRequest::List { path, .. }
             | MasterRequest::Stat { path }
-            | MasterRequest::Locate { path, .. }
             | MasterRequest::CheckCreate { path, .. } => self.path(path),
+            MasterRequest::Locate { path, .. } => self.followed(path),
             MasterRequest::DiffSnapshots { path, to: None, .. } | MasterRequest::CheckClass { path, .. } => {
                 self.tree_at(path)
             }
@@ -203,6 +224,15 @@ impl Catalog {
         request: &MasterRequest,
     ) -> BTreeSet<FileId> {
         self.at_door(Some(client), |door| door.read(request))
+    }
+
+    /// The refusal of a change, if no holder's steps could alter it: who has no right to something calls nothing back for it.
+    pub(in crate::master) fn denied_anyway(&self, change: &Change) -> Option<MasterError> {
+        let is_outside =
+            |path: &str| path.starts_with('/') && self.holder_above(self.deepest_at(path).0).is_none();
+        self.check(change)
+            .err()
+            .filter(|error| matches!(error, MasterError::PermissionDenied { path, .. } if is_outside(path)))
     }
 
     fn at_door(&self, client: Option<ClientId>, ask: impl FnOnce(&mut Door<'_>)) -> BTreeSet<FileId> {

@@ -8,6 +8,7 @@ use super::Steps;
 use crate::error::MasterError;
 use crate::id::FileId;
 use crate::master::catalog::Catalog;
+use crate::master::catalog::files::uploads::check_options;
 use crate::master::catalog::names::node::{Kind, Node};
 use crate::master::catalog::names::permission::{EXECUTE, READ};
 use crate::master::catalog::names::way::conceal;
@@ -29,6 +30,7 @@ pub fn not_lent() -> MasterError {
 impl Catalog {
     /// Whether a directory can be lent. Nobody's loans are called back for that.
     pub(super) fn check_tree(&self, plan: Steps<'_>, top: FileId) -> Result<(), MasterError> {
+        check_options(plan.options)?;
         self.stat(plan.identity, &numbered(top))?;
         let node = self.namespace.node(top).ok_or_else(not_lent)?;
         let is_small = node.directory().is_some_and(|it| it.below.files + it.below.directories <= MOST_NAMES);

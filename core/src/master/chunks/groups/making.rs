@@ -308,7 +308,7 @@ impl Master {
             let Some(volume) = volume else { continue };
             if let Some(sealed) = data.get(member) {
                 reached!("groups.data_moves");
-                if !self.order_move(now, *sealed, (server, volume), fx) {
+                if !self.order_move(now, *sealed, (server, volume), true, fx) {
                     return Err(format!("{server} can't take {} now", sealed.chunk));
                 }
                 making.awaited.insert((server, sealed.chunk));

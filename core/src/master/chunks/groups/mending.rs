@@ -89,7 +89,7 @@ impl Master {
             if !self.is_lost_part(&part)
                 && let Some(to) = self.taker(code, &parts, &part, need)
                 && (need == Need::Own || !self.is_resting(now, to.0))
-                && self.order_move(now, part.sealed, to, fx)
+                && self.order_move(now, part.sealed, to, false, fx)
             {
                 reached!("groups.member_moves");
                 self.pay(now, to.0, part.sealed.length);

@@ -32,12 +32,11 @@ fn cold(is_guarded: bool, knows: u32) -> (Rig, [SealedChunk; 2]) {
 
 /// For some seconds servers do as they are told, but for what `fails`. Returns the orders.
 fn serve(rig: &mut Rig, seconds: u64, fails: impl Fn(&ToServer) -> bool) -> Vec<ToServer> {
-    let mut all = Vec::new();
+    let (mut all, servers) = (Vec::new(), Vec::from_iter(1..=rig.master.servers.iter().count() as u64));
     for _ in 0..seconds {
-        rig.pass(1_000, &ALL);
-        for (server, order) in
-            ALL.map(|n| rig.orders(n).into_iter().map(move |order| (n, order))).into_iter().flatten()
-        {
+        rig.pass(1_000, &servers);
+        let orders = servers.iter().flat_map(|n| rig.orders(*n).into_iter().map(move |order| (*n, order)));
+        for (server, order) in Vec::from_iter(orders) {
             let error: Option<String> = fails(&order).then(|| "no".into());
             match order {
                 ToServer::Confirm { group, sealed } | ToServer::Try { group, sealed, .. } => {
@@ -160,4 +159,24 @@ fn where_there_are_members_only_root_is_told_of_the_other_chunks_of_a_group() {
         let group = plan.extents[0].group.as_ref().expect("a group");
         assert_eq!((group.there, group.members.len()), (4, members), "{user}");
     }
+}
+
+#[test]
+fn a_group_is_not_given_up_since_its_chunks_have_to_leave_busy_servers() {
+    let (startup_grace_ms, cold_least_bytes, repair_streams_per_server) = (2_000, 1, 1);
+    let config = MasterConfig {
+        startup_grace_ms,
+        cold_least_bytes,
+        repair_streams_per_server,
+        ..MasterConfig::default()
+    };
+    let mut rig = Rig::on(Disk::default(), config);
+    rig.settle();
+    rig.knows = DERIVES;
+    (1..=3).for_each(|n| rig.register(n, n));
+    (0..12).for_each(|n| _ = file(&mut rig, &alloc::format!("/{n}")));
+    (4..=10).for_each(|n| rig.register(n, n));
+    set_class(&mut rig, "/", Some(StorageClass::Cold), 0);
+    serve(&mut rig, 30, |_| false);
+    assert_eq!((status(&mut rig).1.groups, rig.master.chunks.coder.errors), (2, 0));
 }
