@@ -141,3 +141,17 @@ fn all_extended_attributes_that_were_taken_are_listed() {
     (0..1_001).for_each(|number| set(&format!("user.{number:04}"), b"").unwrap());
     assert_eq!(flistxattr(&file, &mut [0_u8; 16 << 10][..]), Ok(1_001 * "user.0000\0".len()));
 }
+
+#[test]
+fn who_rewinds_a_directory_before_reading_it_sees_what_has_come() {
+    if !may_mount() {
+        return;
+    }
+    let dev = Dev::start();
+    let mount = Mount::at(&dev, "mnt", &[]);
+    fs::create_dir(mount.path("d")).unwrap();
+    let mut open = rustix::fs::Dir::new(File::open(mount.path("d")).unwrap()).unwrap();
+    fs::write(mount.path("d/new"), b"").unwrap();
+    open.rewind();
+    assert!(open.any(|entry| entry.unwrap().file_name() == c"new"));
+}

@@ -56,6 +56,13 @@ impl Kernel {
         }))
     }
 
+    /// Whether a page may be out of date.
+    fn is_old(&self, as_of: Option<(Instant, u64)>) -> bool {
+        as_of.is_none_or(|(at, changes)| {
+            at.elapsed() >= BELIEVED || changes != self.changes.load(Ordering::Relaxed)
+        })
+    }
+
     pub(super) async fn open_directory(
         &self,
         context: &RequestContext,
@@ -101,8 +108,8 @@ impl Kernel {
             )
         };
         let mut open = directory.lock().await;
-        if offset == 0 && !std::mem::take(&mut open.unread) {
-            // Whoever begins anew wants to see what is there now.
+        // Whoever begins anew wants to see what is there now. A `rewinddir` before the first read looks like none.
+        if offset == 0 && (!std::mem::take(&mut open.unread) || self.is_old(open.as_of)) {
             open.listing = Listing::default();
         }
         let mut place = offset;
@@ -125,10 +132,7 @@ impl Kernel {
                         let (name, found) = (&*status.path, status.node.0);
                         let seen = Known::of(status, self.owners.of(status).await);
                         let known = if is_plus { self.tell(found, seen, false).await } else { seen };
-                        let is_old = self.is_guess(found, &known)
-                            || as_of.is_none_or(|(at, changes)| {
-                                at.elapsed() >= BELIEVED || changes != self.changes.load(Ordering::Relaxed)
-                            });
+                        let is_old = self.is_guess(found, &known) || self.is_old(as_of);
                         if !add(Listed { offset: place + 1, name, number: found, known, is_old }) {
                             return Ok(());
                         }
