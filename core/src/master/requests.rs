@@ -1,30 +1,26 @@
 //! Clients' requests: reads are answered from the applied state, changes go recall → check → propose.
 
+mod changes;
+mod reads;
+
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+pub(super) use self::changes::to_change;
 use super::Master;
-use super::access::list_members;
 use super::catalog::dedup::{Dedup, Outcome};
-use super::catalog::{Catalog, OpenChunk, ROOT_USER, as_root, resolve_options};
-use super::chunks::locations::{Quality, Replica};
-use super::chunks::walk::lost;
-use super::classes::SCRATCH_REPLICAS;
+use super::catalog::{Catalog, OpenChunk, as_root, resolve_options};
 use super::command::Change;
 use super::levels;
 use super::loans::Recalls;
 use super::machine::{Fx, Phase, audit};
 use super::survey::About;
-use crate::access::Sum;
 use crate::config::{MasterConfig, ms};
 use crate::error::MasterError;
-use crate::id::{ChunkId, ChunkVersion, ClientId, FileId, Peer, RequestId, ServerId, TrashId, UploadId};
-use crate::message::{
-    ClassStatus, Edit, ExtentPlan, FilePlan, Identity, Keeping, Lock, LockKind, MasterReply, MasterRequest,
-    Medium, PACK_SILENCE, ReplicaPlace, StorageClass, StorageOptions, ToServer,
-};
+use crate::id::{ChunkId, ChunkVersion, ClientId, FileId, Peer, RequestId, TrashId, UploadId};
+use crate::message::{Edit, Identity, MasterReply, MasterRequest, PACK_SILENCE, StorageOptions};
 use crate::reached;
 use crate::requests::{Rules, Source};
 use crate::time::Time;
@@ -416,179 +412,6 @@ impl Master {
         self.reply(from, asked.1, Err(error), fx);
     }
 
-    pub(super) fn on_read(
-        &mut self,
-        now: Time,
-        identity: &Identity,
-        body: MasterRequest,
-    ) -> Result<MasterReply, MasterError> {
-        match body {
-            MasterRequest::List { path, after, limit } => {
-                let limit = limit.clamp(1, MAX_PAGE);
-                let (entries, more) = self.catalog.list(identity, &path, after.as_deref(), limit)?;
-                Ok(MasterReply::Entries { entries, more })
-            }
-            MasterRequest::Stat { path } => Ok(MasterReply::Status(self.catalog.stat(identity, &path)?)),
-            MasterRequest::ListTrash { after, limit } => {
-                let (entries, more) = self.catalog.list_trash(
-                    identity,
-                    after,
-                    limit.clamp(1, MAX_PAGE),
-                    self.config.undelete_ms,
-                );
-                Ok(MasterReply::Trash { entries, more })
-            }
-            MasterRequest::AskCleaning => {
-                self.surveyor.asked += 1;
-                Ok(MasterReply::Done)
-            }
-            MasterRequest::ListScattered { from, rest_ms } => {
-                self.catalog.require_root(identity)?;
-                let (parts, next) =
-                    self.catalog.scattered(from, (self.wall.at(now), rest_ms), self.config.chunk_bytes);
-                Ok(MasterReply::Parts { parts, next })
-            }
-            MasterRequest::KeepUpload { upload } => {
-                self.catalog.writable_upload(identity, upload).map(|_| MasterReply::Done)
-            }
-            MasterRequest::Locate { path, offset, length } => {
-                let plan = self.catalog.plan(identity, &path, offset, length, MAX_EXTENTS)?;
-                self.located(now, identity, plan, offset)
-            }
-            MasterRequest::LocateFile { file, offset, length } => {
-                let plan = self.catalog.plan_of(identity, file, offset, length, MAX_EXTENTS)?;
-                self.located(now, identity, plan, offset)
-            }
-            MasterRequest::CheckCreate { path, replace, mode } => {
-                self.catalog.check_create(identity, &path, replace, mode)?;
-                // What shares chunks with others is on disks, and has as many replicas as others.
-                let apart = self.catalog.keeping_at(&path).filter(|keeping| {
-                    keeping.class == StorageClass::Scratch || keeping.replicas > self.config.replication
-                });
-                let Some(keeping) = apart else { return Ok(MasterReply::Done) };
-                let keeping = Keeping { class: keeping.class.while_young(), ..keeping };
-                Ok(MasterReply::Classes {
-                    classes: Vec::from([ClassStatus { from: path, keeping, cold_after_ms: None }]),
-                })
-            }
-            MasterRequest::ListClasses { path } => {
-                let classes = match path {
-                    Some(path) => Vec::from([self.catalog.class_status(identity, &path)?]),
-                    None => self.catalog.all_classes(identity),
-                };
-                Ok(MasterReply::Classes { classes })
-            }
-            MasterRequest::ListSnapshots { path } => {
-                let frees = &self.surveyor.frees;
-                let (snapshots, schedules) = self.catalog.list_snapshots(identity, path.as_deref(), frees)?;
-                Ok(MasterReply::Snapshots { snapshots, schedules })
-            }
-            MasterRequest::DiffSnapshots { path, from, to, after } => {
-                self.diff_page(now, identity, path, (&from, to.as_deref()), after)
-            }
-            MasterRequest::CheckClass { path, after } => self.class_progress(now, identity, &path, after),
-            MasterRequest::Xattrs { file } => {
-                Ok(MasterReply::Xattrs { attributes: self.catalog.xattrs(identity, file)? })
-            }
-            MasterRequest::TestLock { holder, file, lock } => {
-                let conflict = self.catalog.lock_conflict(identity, holder, file, &lock)?;
-                Ok(MasterReply::Lock(conflict.unwrap_or(Lock { kind: LockKind::Free, ..lock })))
-            }
-            MasterRequest::StatFile { file } => {
-                Ok(MasterReply::Status(self.catalog.stat_file(identity, file)?))
-            }
-            MasterRequest::ClusterStatus => {
-                let mut status = self.cluster_status(now);
-                if let Some(access) = status.access.as_mut().filter(|_| identity.user != ROOT_USER) {
-                    access.strangers.clear();
-                }
-                Ok(MasterReply::Cluster(status))
-            }
-            MasterRequest::ListMembers { after, limit } => {
-                let (at, limit) = (self.wall.at(now), limit.clamp(1, MAX_PAGE) as usize);
-                Ok(list_members(&self.catalog, at, identity, after.as_deref(), limit))
-            }
-            MasterRequest::Masters => Ok(MasterReply::Masters { masters: self.master_addresses() }),
-            MasterRequest::Fsck { after, limit } => Ok(self.fsck(now, after, limit)),
-            MasterRequest::ListStrays { after, limit } => Ok(self.strays(after, limit)),
-            other => Err(MasterError::Protocol(format!("{other:?} is not a read"))),
-        }
-    }
-
-    /// A plan with who can serve each extent, of a file that is wanted from `offset` on.
-    fn located(
-        &mut self,
-        now: Time,
-        identity: &Identity,
-        mut plan: FilePlan,
-        offset: u64,
-    ) -> Result<MasterReply, MasterError> {
-        for extent in &mut plan.extents {
-            // Who still takes more of it may not have told of it.
-            extent.replicas = match self.catalog.open_chunk(extent.chunk.chunk) {
-                Some(_) => self.members_of(extent.chunk.chunk),
-                None => self.places(extent.chunk.chunk),
-            };
-            if self.catalog.has_cold() {
-                // The other members are other people's files.
-                let reads_all = !self.access.has_members() || self.catalog.require_root(identity).is_ok();
-                extent.group = self.group_plan(extent.chunk.chunk, reads_all);
-            }
-        }
-        let is_away =
-            |first: &&ExtentPlan| first.replicas.iter().all(|at| self.servers.peer(at.server).is_none());
-        if let Some(first) = plan.extents.first().filter(|first| first.group.is_some()).filter(is_away) {
-            // Not every reader can add the others up.
-            self.chunks.health.ask_for(first.chunk.chunk);
-        }
-        let first = plan.extents.first().filter(|first| first.replicas.is_empty());
-        if let Some(first) = first
-            && self.is_lost_scratch(first.chunk.chunk)
-        {
-            return Err(lost("the file"));
-        }
-        if first.is_some() && self.awaits_reports(now) {
-            reached!("requests.awaits_reports");
-            return Err(self.awaiting_reports());
-        }
-        self.fill_plan(&mut plan, offset);
-        self.access.sign_plan(&mut plan, self.catalog.has_windows());
-        Ok(MasterReply::Located(plan))
-    }
-
-    /// Who can serve a chunk: good replicas in a random order, so that readers spread, then those not yet sealed.
-    pub(super) fn places(&mut self, chunk: ChunkId) -> Vec<ReplicaPlace> {
-        let mut replicas = self.chunks.locations.replicas(chunk, self.expected(chunk));
-        self.rng.shuffle(&mut replicas);
-        let is_in_memory = |replica: &Replica| self.chunks.locations.medium(replica) == Some(Medium::Ram);
-        replicas.sort_by_key(|(quality, replica)| (*quality, !is_in_memory(replica)));
-        let mut places: Vec<ReplicaPlace> = Vec::new();
-        for (quality, replica) in replicas {
-            let Some(server) = self.servers.by_id(replica.server) else { continue };
-            let known = places.iter().any(|place| place.server == replica.server);
-            if quality == Quality::Bad || known || !server.live {
-                continue;
-            }
-            places.push(ReplicaPlace {
-                server: replica.server,
-                address: server.address.clone(),
-                rack: server.rack.clone(),
-                token: None,
-                slow: server.is_slow(),
-                medium: server.medium_of(replica.report.volume),
-            });
-        }
-        places
-    }
-
-    /// Somebody calls a replica bad.
-    fn verify_replica(&self, chunk: ChunkId, version: ChunkVersion, server: ServerId, fx: &mut Fx) {
-        if let Some(peer) = self.servers.peer(server) {
-            reached!("requests.verify_bad_replica");
-            fx.send(peer, ToServer::Verify { chunk, version });
-        }
-    }
-
     /// An upload or pack that is named lives on.
     fn touch_upload(&mut self, now: Time, identity: &Identity, body: &MasterRequest) {
         let Rules { pack, upload, .. } = body.rules();
@@ -638,167 +461,4 @@ impl Master {
 /// How a new file is stored.
 fn options_at(catalog: &Catalog, config: &MasterConfig, path: &str, asked: StorageOptions) -> StorageOptions {
     catalog.options_at(path, resolve_options(asked, config))
-}
-
-/// How a pack is stored.
-fn pack_options(catalog: &Catalog, config: &MasterConfig, asked: StorageOptions) -> StorageOptions {
-    let mut options = resolve_options(asked, config);
-    if catalog.has_classes() {
-        // What is packed may belong to a class that wants more of it than its writer.
-        let replication = config.replication;
-        if options.replication < replication {
-            (options.replication, options.quorum) = (replication, replication / 2 + 1);
-        }
-        // And the file may have fewer replicas by now than its writer knows of.
-        options.quorum = options.quorum.min(options.replication);
-    }
-    options
-}
-
-/// The change that a request asks for, with what is stored kept as the class of its place says; the request itself if it asks for none.
-pub(super) fn to_change(
-    catalog: &Catalog,
-    config: &MasterConfig,
-    identity: &Identity,
-    body: MasterRequest,
-) -> Result<Change, MasterRequest> {
-    let identity = identity.clone();
-    let undelete_ms = config.undelete_ms;
-    let or_default = |replicas| if replicas == 0 { config.replication } else { replicas };
-    Ok(match body {
-        MasterRequest::Mkdir { path, parents, mode } => Change::Mkdir { identity, path, parents, mode },
-        MasterRequest::Chmod { path, mode } => Change::Chmod { identity, path, mode },
-        MasterRequest::SetModified { path, modified } => Change::SetModified { identity, path, modified },
-        MasterRequest::PurgeTrash { entries } => Change::PurgeTrash { identity, entries },
-        MasterRequest::Chown { path, owner, group } => Change::Chown { identity, path, owner, group },
-        MasterRequest::Rename { from, to, replace } => {
-            Change::Rename { identity, from, to, replace, undelete_ms }
-        }
-        MasterRequest::Concat { sources, to, replace, mode } => {
-            Change::Concat { identity, sources, to, replace, mode, undelete_ms }
-        }
-        MasterRequest::Delete { path, recursive } => {
-            Change::Delete { identity, path, recursive, undelete_ms }
-        }
-        MasterRequest::Restore { entry, path, to } => Change::Restore { identity, entry, path, to },
-        MasterRequest::BeginUpload { path, replace, mode, options } => {
-            let options = options_at(catalog, config, &path, options);
-            Change::BeginUpload { identity, path, replace, mode, options }
-        }
-        MasterRequest::CompleteUpload { upload, length } => {
-            Change::CompleteUpload { identity, upload, length, undelete_ms }
-        }
-        MasterRequest::AbortUpload { upload } => Change::AbortUpload { identity, upload },
-        MasterRequest::CreateFile { path, mode, options } => {
-            let options = options_at(catalog, config, &path, options);
-            Change::CreateFile { identity, path, mode, options }
-        }
-        MasterRequest::Publish { from, to, replaces, notes } => {
-            Change::Publish { identity, from, to, replaces, notes, undelete_ms }
-        }
-        MasterRequest::TakeTail { file } => Change::TakeTail { identity, file: catalog.file_of(file) },
-        MasterRequest::ReleaseTail { file, term } => {
-            Change::ReleaseTail { identity, file: catalog.file_of(file), term }
-        }
-        MasterRequest::Drain { server, draining } => Change::Drain { identity, server, draining },
-        MasterRequest::Invite { hash, role, name, groups, valid_ms } => {
-            Change::Invite { identity, hash: Sum(hash), role, name, groups, valid_ms }
-        }
-        MasterRequest::Revoke { name } => Change::Revoke { identity, name },
-        MasterRequest::BeginPack { options } => {
-            let options = pack_options(catalog, config, options);
-            Change::BeginPack { identity, options }
-        }
-        MasterRequest::Edit { pack, edits } => Change::Edit { identity, pack, edits, undelete_ms },
-        MasterRequest::EndPack { pack } => Change::EndPack { identity, pack },
-        MasterRequest::MakeNode { path, mode, kind, target, options } => {
-            let options = options_at(catalog, config, &path, options);
-            Change::MakeNode { identity, path, mode, kind, target, options }
-        }
-        MasterRequest::Unlink { path, directory, keep_ms } => {
-            Change::Unlink { identity, path, directory, keep_ms, undelete_ms }
-        }
-        MasterRequest::Move { from, to, replace, keep_ms } => {
-            Change::Move { identity, from, to, replace, keep_ms, undelete_ms }
-        }
-        MasterRequest::SetAttributes { file, mode, owner, group, modified } => {
-            Change::SetAttributes { identity, file, mode, owner, group, modified }
-        }
-        MasterRequest::SetXattr { file, name, value, exists } => {
-            Change::SetXattr { identity, file, name, value, exists }
-        }
-        MasterRequest::SetClass { path, class: Some(StorageClass::Cold), replicas } => {
-            let (replicas, after_ms) = (or_default(replicas), config.cold_after_ms);
-            Change::SetCold { identity, path, replicas, after_ms, at_once: true }
-        }
-        MasterRequest::SetColdAfter { path, replicas, after_ms } => {
-            Change::SetCold { identity, path, replicas: or_default(replicas), after_ms, at_once: false }
-        }
-        MasterRequest::SetClass { path, class, replicas } => {
-            let replicas = match (replicas, class) {
-                (0, Some(StorageClass::Scratch)) => SCRATCH_REPLICAS,
-                _ => or_default(replicas),
-            };
-            Change::SetClass { identity, path, keeping: class.map(|class| Keeping { class, replicas }) }
-        }
-        MasterRequest::BorrowSnapshot { path, name, pack, copy }
-            if catalog.rules().level >= levels::JOINED =>
-        {
-            Change::BorrowSnapshot { identity, path, name, pack, copy }
-        }
-        // Beside masters of an earlier release whoever borrows one has to give it back.
-        MasterRequest::CreateSnapshot { path, name } | MasterRequest::BorrowSnapshot { path, name, .. } => {
-            Change::Snapshot { identity, path, name, by_schedule: false }
-        }
-        MasterRequest::DeleteSnapshot { path, name } => Change::DropSnapshot { identity, path, name },
-        MasterRequest::KeepSnapshots { path, schedule } => Change::KeepSnapshots { identity, path, schedule },
-        MasterRequest::RenameSnapshot { path, from, to } => {
-            Change::RenameSnapshot { identity, path, from, to }
-        }
-        MasterRequest::RestoreSnapshot { path, name, keep_as } => {
-            Change::RestoreSnapshot { identity, path, name, keep_as, undelete_ms }
-        }
-        MasterRequest::DeleteWithSnapshots { path, recursive, .. } => {
-            Change::DeleteWithSnapshots { identity, path, recursive, undelete_ms }
-        }
-        MasterRequest::Link { file, to } => Change::Link { identity, file, to },
-        MasterRequest::SetLock { holder, file, lock } => Change::SetLock { identity, holder, file, lock },
-        // These are answered by `on_read`.
-        read @ (MasterRequest::List { .. }
-        | MasterRequest::Stat { .. }
-        | MasterRequest::StatFile { .. }
-        | MasterRequest::Xattrs { .. }
-        | MasterRequest::Locate { .. }
-        | MasterRequest::LocateFile { .. }
-        | MasterRequest::CheckCreate { .. }
-        | MasterRequest::TestLock { .. }
-        | MasterRequest::KeepUpload { .. }
-        | MasterRequest::ListScattered { .. }
-        | MasterRequest::AskCleaning
-        | MasterRequest::ListTrash { .. }
-        | MasterRequest::ListClasses { .. }
-        | MasterRequest::ListSnapshots { .. }
-        | MasterRequest::DiffSnapshots { .. }
-        | MasterRequest::CheckClass { .. }
-        | MasterRequest::ListMembers { .. }
-        | MasterRequest::ListStrays { .. }
-        | MasterRequest::Fsck { .. }
-        | MasterRequest::ClusterStatus
-        | MasterRequest::Masters) => return Err(read),
-        // And these by `carry_out`, which knows of more than the catalog.
-        other @ (MasterRequest::OpenChunk { .. }
-        | MasterRequest::SealChunk { .. }
-        | MasterRequest::OpenTail { .. }
-        | MasterRequest::SealTail { .. }
-        | MasterRequest::ReportBadReplica { .. }
-        | MasterRequest::ListParts { .. }
-        | MasterRequest::FindUsers { .. }
-        | MasterRequest::WeighSnapshots { .. }
-        | MasterRequest::DeleteFiles { .. }
-        | MasterRequest::Changes { .. }
-        | MasterRequest::Renew { .. }
-        | MasterRequest::Join { .. }
-        | MasterRequest::AddMaster { .. }
-        | MasterRequest::RemoveMaster { .. }) => return Err(other),
-    })
 }

@@ -2,6 +2,9 @@
 //!
 //! A node that is in no directory has the parent [`NOWHERE`]: the root, and what lies in the trash.
 
+mod changes;
+mod status;
+
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -13,12 +16,12 @@ use super::path::Path;
 use super::permission::{self, EXECUTE, READ, ROOT_USER, STICKY, WRITE};
 use crate::error::MasterError;
 use crate::id::FileId;
-use crate::master::catalog::files::file::{Extent, Extents, File};
+use crate::master::catalog::files::file::Extents;
 use crate::master::catalog::leap::Leap;
-use crate::message::{FileKind, FileStatus, Identity, StorageOptions};
+use crate::message::Identity;
 use crate::time::UnixMs;
-use crate::tree::number::{key, put, put_key, take, take_key};
-use crate::tree::{Cursor, Tree};
+use crate::tree::Tree;
+use crate::tree::number::{key, put_key, take, take_key};
 
 /// The root directory.
 pub(in crate::master::catalog) const ROOT: FileId = FileId(1);
@@ -324,39 +327,6 @@ impl Namespace {
         self.names_of(file).find(is_there).or_else(|| self.names_of(file).next()).unwrap_or(file)
     }
 
-    /// Gives a file one more name.
-    pub(in crate::master::catalog) fn add_name(&mut self, file: FileId, to: Place, at: UnixMs) {
-        let mut node = self.known(file);
-        if self.names_of(file).next().is_none() {
-            let first = Place { parent: node.parent, name: node.name.clone(), existing: None };
-            self.detach(file, at);
-            self.create_name(file, first, at);
-            node.parent = NOWHERE;
-        }
-        node.changed = Some(at);
-        self.put(file, &node);
-        self.create_name(file, to, at);
-    }
-
-    /// Something about a file was changed.
-    pub(in crate::master::catalog) fn touch(&mut self, file: FileId, at: UnixMs) {
-        let node = self.known(file);
-        self.put(file, &Node { changed: Some(at), ..node });
-    }
-
-    fn create_name(&mut self, file: FileId, place: Place, at: UnixMs) {
-        let Node { owner, group, mode, .. } = self.known(file);
-        let attributes = Attributes { owner, group, mode };
-        let name = self.create(place.parent, place.name, attributes, Kind::Name(file), at);
-        self.links.insert(&link_key(file, name), &[]);
-    }
-
-    /// Takes a name from a file. Returns the file if it has no other one.
-    pub(in crate::master::catalog) fn unname(&mut self, file: FileId, name: FileId) -> Option<FileId> {
-        self.links.remove(&link_key(file, name));
-        self.names_of(file).next().is_none().then_some(file).filter(|file| self.node(*file).is_some())
-    }
-
     /// The place that `path` names, in a directory that exists.
     pub(in crate::master::catalog) fn place(
         &self,
@@ -457,155 +427,6 @@ impl Namespace {
         Ok(())
     }
 
-    /// Makes a node at a free place.
-    pub(in crate::master::catalog) fn create(
-        &mut self,
-        parent: FileId,
-        name: Arc<str>,
-        attributes: Attributes,
-        kind: Kind,
-        at: UnixMs,
-    ) -> FileId {
-        let id = self.next;
-        self.next = FileId(id.0 + 1);
-        let Attributes { owner, group, mode } = attributes;
-        let (nowhere, changed) = (NOWHERE, None);
-        let node =
-            Node { parent: nowhere, name: Arc::from(""), modified: at, owner, group, mode, kind, changed };
-        self.put(id, &node);
-        self.attach(id, parent, name, at);
-        id
-    }
-
-    /// Makes a file of parts of sealed chunks at a free place.
-    pub(in crate::master::catalog) fn create_file(
-        &mut self,
-        place: &Place,
-        attributes: Attributes,
-        (mut file, extents): (File, Vec<Extent>),
-        at: UnixMs,
-    ) -> FileId {
-        extents.into_iter().for_each(|extent| self.extents.push(self.next, &mut file, extent));
-        self.create(place.parent, place.name.clone(), attributes, Kind::File(file), at)
-    }
-
-    /// Puts a node that is nowhere at a free place.
-    pub(in crate::master::catalog) fn attach(
-        &mut self,
-        id: FileId,
-        parent: FileId,
-        name: Arc<str>,
-        at: UnixMs,
-    ) {
-        let mut node = self.known(id);
-        let mut row = Vec::new();
-        put(&mut row, id.0);
-        let is_new = self.entries.insert(&entry_key(parent, &name), &row);
-        (node.parent, node.name) = (parent, name);
-        self.put(id, &node);
-        let (weight, mut reach) = (node.weight(), node.reach());
-        let mut above = self.known(parent);
-        above.modified = at;
-        if let Kind::Directory(directory) = &mut above.kind {
-            directory.entries += u64::from(is_new);
-        }
-        self.each_from(parent, above, |name, directory| {
-            directory.below.files += weight.files;
-            directory.below.directories += weight.directories;
-            directory.below.bytes += weight.bytes;
-            directory.reach = directory.reach.max(reach);
-            reach += name.len() as u32 + 1;
-        });
-    }
-
-    /// Takes a node, with all below it, out of its directory.
-    pub(in crate::master::catalog) fn detach(&mut self, id: FileId, at: UnixMs) {
-        let mut node = self.known(id);
-        let (parent, weight) = (node.parent, node.weight());
-        let is_gone = self.entries.remove(&entry_key(parent, &node.name));
-        let mut above = self.known(parent);
-        above.modified = at;
-        if let Kind::Directory(directory) = &mut above.kind {
-            directory.entries -= u64::from(is_gone);
-        }
-        self.each_from(parent, above, |_, directory| {
-            directory.below.files -= weight.files;
-            directory.below.directories -= weight.directories;
-            directory.below.bytes -= weight.bytes;
-        });
-        node.parent = NOWHERE;
-        self.put(id, &node);
-    }
-
-    /// Adds an extent to the end of a file. Returns what it takes on disks.
-    pub(in crate::master::catalog) fn grow(
-        &mut self,
-        id: FileId,
-        extent: Extent,
-        crc: u32,
-        at: UnixMs,
-    ) -> u64 {
-        let node = self.known(id);
-        let before = node.weight().bytes;
-        let at = node.modified.max(at);
-        self.change(id, node, at, |extents, file| {
-            file.sum_up(Some(crc), extent.length.into());
-            extents.push(id, file, extent);
-        }) - before
-    }
-
-    /// Changes a file's extents. Returns what it takes on disks then.
-    pub(in crate::master::catalog) fn change(
-        &mut self,
-        id: FileId,
-        mut node: Node,
-        at: UnixMs,
-        change: impl FnOnce(&mut Extents, &mut File),
-    ) -> u64 {
-        let before = node.weight().bytes;
-        if let Kind::File(file) = &mut node.kind {
-            change(&mut self.extents, file);
-        }
-        (node.modified, node.changed) = (at, None);
-        self.put(id, &node);
-        self.reweigh(&node, before);
-        node.weight().bytes
-    }
-
-    /// Changes how a file is stored from now on, which is no change of the file.
-    pub(in crate::master::catalog) fn adapt(&mut self, id: FileId, mut node: Node, to: StorageOptions) {
-        let before = node.weight().bytes;
-        if let Kind::File(file) = &mut node.kind {
-            file.options = to;
-        }
-        self.put(id, &node);
-        self.reweigh(&node, before);
-    }
-
-    /// What a file takes on disks is not `before` any more.
-    fn reweigh(&mut self, node: &Node, before: u64) {
-        let bytes = node.weight().bytes;
-        if let Some(above) = self.node(node.parent) {
-            self.each_from(node.parent, above, |_, directory| {
-                directory.below.bytes = directory.below.bytes - before + bytes;
-            });
-        }
-    }
-
-    /// Gives a file's content a number that none ever had. What programs have noted was about the one before.
-    pub(in crate::master::catalog) fn renew(&mut self, id: FileId, file: &mut File) {
-        if let Some(before) = file.content {
-            self.contents.remove(&key(before.0));
-        }
-        let number = self.next;
-        self.next = FileId(number.0 + 1);
-        let mut row = Vec::new();
-        put(&mut row, id.0);
-        self.contents.insert(&key(number.0), &row);
-        self.notes.remove(&key(id.0));
-        file.content = Some(number);
-    }
-
     /// The file whose content has this number, if no other content has taken its place.
     pub(in crate::master::catalog) fn of_content(&self, number: FileId) -> Option<FileId> {
         if let Some(mut row) = self.contents.get(&key(number.0)) {
@@ -620,20 +441,6 @@ impl Namespace {
         self.node(id).and_then(|node| node.file()?.content).unwrap_or(id)
     }
 
-    /// Makes a file that is in no directory.
-    pub(in crate::master::catalog) fn create_hidden(
-        &mut self,
-        Attributes { owner, group, mode }: Attributes,
-        file: File,
-        at: UnixMs,
-    ) -> FileId {
-        let id = self.next;
-        self.next = FileId(id.0 + 1);
-        let (parent, name, kind) = (NOWHERE, Arc::from(""), Kind::File(file));
-        self.put(id, &Node { parent, name, modified: at, owner, group, mode, kind, changed: None });
-        id
-    }
-
     /// The topmost node above one, or itself: [`ROOT`] unless it lies in the trash.
     pub(in crate::master::catalog) fn top_of(&self, id: FileId) -> Option<FileId> {
         self.top_from(self.named(id))
@@ -645,35 +452,6 @@ impl Namespace {
             (top, node) = (node.parent, parent);
         }
         Some(top)
-    }
-
-    /// Updates a directory and each one above it, with their names, and keeps them.
-    fn each_from(&mut self, mut id: FileId, mut node: Node, mut update: impl FnMut(&str, &mut Directory)) {
-        while let Kind::Directory(directory) = &mut node.kind {
-            update(&node.name, directory);
-            self.put(id, &node);
-            id = node.parent;
-            let Some(above) = self.node(id) else { break };
-            node = above;
-        }
-    }
-
-    /// Removes a node in the trash that has nothing below it, and its name from its directory there. Returns that
-    /// directory.
-    pub(in crate::master::catalog) fn erase(&mut self, id: FileId) -> FileId {
-        let Some(node) = self.node(id) else { return NOWHERE };
-        self.nodes.remove(&key(id.0));
-        self.notes.remove(&key(id.0));
-        if let Some(content) = node.file().and_then(|file| file.content) {
-            self.contents.remove(&key(content.0));
-        }
-        if let Some(mut above) = self.node(node.parent)
-            && let Kind::Directory(directory) = &mut above.kind
-        {
-            directory.entries -= u64::from(self.entries.remove(&entry_key(node.parent, &node.name)));
-            self.put(node.parent, &above);
-        }
-        node.parent
     }
 
     /// The path of a node from the topmost directory that it is in; that is [`ROOT`] unless it lies in the trash.
@@ -691,106 +469,6 @@ impl Namespace {
             path.push_str(name);
         }
         Some((top, path))
-    }
-
-    /// A node's attributes, under `path`.
-    pub(in crate::master::catalog) fn status(&self, id: FileId, node: &Node, path: &str) -> FileStatus {
-        let mut status = FileStatus {
-            path: path.into(),
-            id,
-            directory: true,
-            length: 0,
-            mode: node.mode,
-            owner: self.names.text(node.owner).into(),
-            group: self.names.text(node.group).into(),
-            modified: node.modified,
-            replication: 0,
-            chunk_bytes: 0,
-            extents: 0,
-            crc: 0,
-            growing: false,
-            unsummed: false,
-            notes: String::new(),
-            node: id,
-            kind: FileKind::Regular,
-            changed: node.changed.unwrap_or_default(),
-            names: self.names(id, node),
-        };
-        if let Some(notes) = self.notes.get(&key(id.0)) {
-            status.notes = String::from_utf8_lossy(notes).into_owned();
-        }
-        match &node.kind {
-            Kind::Directory(directory) => status.length = directory.entries,
-            Kind::Name(_) => status.directory = false,
-            Kind::Special(kind, target) => {
-                (status.directory, status.kind) = (false, *kind);
-                status.notes = (**target).into();
-            }
-            Kind::File(file) => {
-                status.directory = false;
-                status.length = file.length;
-                status.replication = file.options.replication;
-                status.chunk_bytes = file.options.chunk_bytes;
-                status.extents = file.extents;
-                status.crc = file.crc;
-                status.unsummed = file.is_unsummed;
-                status.id = file.content.unwrap_or(id);
-            }
-        }
-        status
-    }
-
-    /// How many names lead to a node, without those in the trash.
-    fn names(&self, id: FileId, node: &Node) -> u32 {
-        if node.parent != NOWHERE || id == ROOT {
-            return 1;
-        }
-        self.names_of(id).filter(|name| self.top_from(*name) == Some(ROOT)).count() as u32
-    }
-
-    /// One page of a directory's entries after the name `after`, and whether there are more.
-    pub(in crate::master::catalog) fn page(
-        &self,
-        directory: FileId,
-        after: Option<&str>,
-        limit: usize,
-    ) -> (Vec<FileStatus>, bool) {
-        // No name comes between one and the same with a zero behind it.
-        let from = after.map_or_else(String::new, |after| alloc::format!("{after}\0"));
-        let mut rest = self.named_entries(directory, &from);
-        let mut nodes = Walk { nodes: &self.nodes, cursor: self.nodes.from(&[]), next: 0 };
-        let mut page = Vec::new();
-        for (name, id) in rest.by_ref().take(limit) {
-            page.extend(nodes.node(id).and_then(|node| match node.kind {
-                Kind::Name(file) => Some(self.status(file, &self.node(file)?, &name)),
-                _ => Some(self.status(id, &node, &name)),
-            }));
-        }
-        (page, rest.next().is_some())
-    }
-}
-
-/// Finds one node after the other. What was made together lies side by side, and a few steps take less than the way from the top.
-struct Walk<'a> {
-    nodes: &'a Tree,
-    cursor: Cursor<'a>,
-    /// No node before this one comes.
-    next: u64,
-}
-
-impl Walk<'_> {
-    fn node(&mut self, id: FileId) -> Option<Node> {
-        if !(self.next..self.next.saturating_add(8)).contains(&id.0) {
-            self.cursor = self.nodes.from(&key(id.0));
-        }
-        loop {
-            let (mut key, row) = self.cursor.next()?;
-            let found = take_key(&mut key)?;
-            self.next = found + 1;
-            if found >= id.0 {
-                return if found == id.0 { Node::read(row) } else { None };
-            }
-        }
     }
 }
 

@@ -1,0 +1,204 @@
+//! What can be said of a change without the catalog: whether it is too large, who asks for it, and where.
+
+use crate::code::Code;
+use crate::config::MAX_REPLICATION;
+use crate::error::MasterError;
+use crate::master::catalog::Catalog;
+use crate::master::catalog::loans::check_steps;
+use crate::master::catalog::names::path::check_length;
+use crate::master::catalog::names::permission;
+use crate::master::command::{
+    Change, MAX_DELETED, MAX_DROPS, MAX_EDITS, MAX_FREED, MAX_GOALS, MAX_MARKS, MAX_PURGED, MAX_SOURCES,
+};
+use crate::message::{Edit, Identity};
+use alloc::format;
+
+impl Catalog {
+    /// Whether every text and list of `change` is within its bounds. Only such changes may be logged, so that a record
+    /// is never longer than the log allows.
+    pub fn check_bounds(change: &Change) -> Result<(), MasterError> {
+        Self::checked(change).map(drop)
+    }
+
+    /// Who asks for a change.
+    pub(in crate::master) fn user_of(change: &Change) -> &str {
+        Self::checked(change)
+            .ok()
+            .and_then(|(identity, _)| identity)
+            .map_or("the master", |identity| &identity.user)
+    }
+
+    /// Checks its bounds. Returns who asks for it, and the paths of what is changed.
+    pub(super) fn checked(change: &Change) -> Result<(Option<&Identity>, [&str; 2]), MasterError> {
+        let (identity, paths): (Option<&Identity>, [&str; 2]) = match change {
+            Change::Mkdir { identity, path, .. }
+            | Change::Chmod { identity, path, .. }
+            | Change::SetModified { identity, path, .. }
+            | Change::Delete { identity, path, .. }
+            | Change::DeleteWithSnapshots { identity, path, .. }
+            | Change::CreateFile { identity, path, .. }
+            | Change::BeginUpload { identity, path, .. } => (Some(identity), [path, ""]),
+            Change::SetClass { identity, path, .. }
+            | Change::SetCold { identity, path, .. }
+            | Change::KeepSnapshots { identity, path, .. } => (Some(identity), [path, ""]),
+            Change::Snapshot { identity, path, name, .. } | Change::DropSnapshot { identity, path, name } => {
+                check_length(name)?;
+                (Some(identity), [path, ""])
+            }
+            Change::RenameSnapshot { identity, path, from: one, to: other }
+            | Change::RestoreSnapshot { identity, path, name: one, keep_as: other, .. }
+            | Change::BorrowSnapshot { identity, path, name: one, copy: other, .. } => {
+                check_length(one).and(check_length(other))?;
+                (Some(identity), [path, ""])
+            }
+            Change::LowerGoals { chunks, .. } if chunks.len() > MAX_GOALS => {
+                return Err(MasterError::InvalidArgument(format!(
+                    "goals of {} chunks; at most {MAX_GOALS} are allowed",
+                    chunks.len()
+                )));
+            }
+            Change::FreeKept { chunks, .. } if chunks.len() > MAX_FREED => {
+                return Err(MasterError::InvalidArgument(format!(
+                    "{} chunks freed at once; at most {MAX_FREED} are allowed",
+                    chunks.len()
+                )));
+            }
+            Change::SetGoals { files, chunks } if files.len().max(chunks.len()) > MAX_GOALS => {
+                return Err(MasterError::InvalidArgument(format!(
+                    "goals of {} files and {} chunks; at most {MAX_GOALS} are allowed",
+                    files.len(),
+                    chunks.len()
+                )));
+            }
+            Change::BeginGroup { data, .. } if data.len() > Code::MOST.data.into() => {
+                return Err(MasterError::InvalidArgument(format!("a group of {} chunks", data.len())));
+            }
+            Change::MakeNode { identity, path, target, .. } => (Some(identity), [path, target]),
+            Change::Unlink { identity, path, .. } => (Some(identity), [path, ""]),
+            Change::SetLock { identity, .. } => (Some(identity), ["", ""]),
+            Change::Changes { identity, steps, .. } => {
+                check_steps(steps).map(|()| (Some(identity), ["", ""]))?
+            }
+            Change::SetXattr { identity, name, .. } => (Some(identity), [name, ""]),
+            Change::Link { identity, to, .. } => (Some(identity), [to, ""]),
+            Change::SetAttributes { identity, owner, group, .. } => {
+                for name in [owner, group].into_iter().flatten() {
+                    permission::check_principal(name)?;
+                }
+                (Some(identity), ["", ""])
+            }
+            Change::Rename { identity, from, to, .. }
+            | Change::Move { identity, from, to, .. }
+            | Change::Publish { identity, from, to, .. } => (Some(identity), [from, to]),
+            Change::Restore { identity, path, to, .. } => {
+                (Some(identity), [path, to.as_deref().unwrap_or_default()])
+            }
+            Change::Chown { identity, path, owner, group } => {
+                for name in [owner, group].into_iter().flatten() {
+                    permission::check_principal(name)?;
+                }
+                (Some(identity), [path, ""])
+            }
+            Change::Invite { identity, name, groups, .. } => {
+                permission::check_identity(&Identity { user: name.clone(), groups: groups.clone() })?;
+                (Some(identity), ["", ""])
+            }
+            Change::CompleteUpload { identity, .. }
+            | Change::Revoke { identity, .. }
+            | Change::AbortUpload { identity, .. }
+            | Change::Drain { identity, .. } => (Some(identity), ["", ""]),
+            Change::PurgeTrash { entries, .. } if entries.len() > MAX_PURGED => {
+                return Err(MasterError::InvalidArgument(format!(
+                    "{} entries of the trash given up by one request; at most {MAX_PURGED} are allowed",
+                    entries.len()
+                )));
+            }
+            Change::PurgeTrash { identity, .. } => (Some(identity), ["", ""]),
+            Change::DeleteFiles { files, .. } if files.len() > MAX_DELETED => {
+                return Err(MasterError::InvalidArgument(format!(
+                    "{} files deleted by one request; at most {MAX_DELETED} are allowed",
+                    files.len()
+                )));
+            }
+            Change::DeleteFiles { identity, files, .. } => {
+                files.iter().try_for_each(|file| check_length(&file.path))?;
+                (Some(identity), ["", ""])
+            }
+            Change::Concat { sources, .. } if sources.len() > MAX_SOURCES => {
+                return Err(MasterError::InvalidArgument(format!(
+                    "{} files joined by one request; at most {MAX_SOURCES} are allowed",
+                    sources.len()
+                )));
+            }
+            Change::Concat { identity, sources, to, .. } => {
+                sources.iter().try_for_each(|path| check_length(path))?;
+                (Some(identity), [to, ""])
+            }
+            Change::GrantTail { members, .. } | Change::GrantChunk { members, .. }
+                if members.len() > usize::from(MAX_REPLICATION) =>
+            {
+                return Err(MasterError::InvalidArgument(format!("a grant to {} servers", members.len())));
+            }
+            Change::SealTail { marks, .. } if marks.len() > MAX_MARKS => {
+                return Err(MasterError::InvalidArgument(format!("a seal with {} marks", marks.len())));
+            }
+            Change::Edit { edits, .. } if edits.len() > MAX_EDITS => {
+                return Err(MasterError::InvalidArgument(format!(
+                    "{} changes of files by one request; at most {MAX_EDITS} are allowed",
+                    edits.len()
+                )));
+            }
+            Change::Edit { identity, edits, .. } => {
+                for edit in edits {
+                    if let Edit::Make { path, .. } = edit {
+                        check_length(path)?;
+                    }
+                }
+                (Some(identity), ["", ""])
+            }
+            Change::BeginPack { identity, .. }
+            | Change::EndPack { identity, .. }
+            | Change::GrantTail { identity, .. }
+            | Change::TakeTail { identity, .. }
+            | Change::ReleaseTail { identity, .. } => (Some(identity), ["", ""]),
+            Change::DropReplicas { drops } if drops.len() > MAX_DROPS => {
+                return Err(MasterError::InvalidArgument(format!(
+                    "{} replicas dropped by one command; at most {MAX_DROPS} are allowed",
+                    drops.len()
+                )));
+            }
+            Change::Format { .. }
+            | Change::Start {}
+            | Change::Adopt {}
+            | Change::Accept { .. }
+            | Change::Tell {}
+            | Change::Windows {}
+            | Change::Raise { .. }
+            | Change::Lead { .. }
+            | Change::SeatMaster { .. }
+            | Change::UnseatMaster { .. }
+            | Change::Join { .. }
+            | Change::SetServer { .. }
+            | Change::ForgetServer { .. }
+            | Change::StepClock { .. }
+            | Change::SetGoals { .. }
+            | Change::LowerGoals { .. }
+            | Change::ScheduledSnapshot { .. }
+            | Change::SetMemoryOnly { .. }
+            | Change::BeginGroup { .. }
+            | Change::SealGroup { .. }
+            | Change::EndGroup { .. }
+            | Change::DissolveGroup { .. }
+            | Change::FreeKept { .. }
+            | Change::GrantChunk { .. }
+            | Change::SealChunk { .. }
+            | Change::SealTail { .. }
+            | Change::ExpireUpload { .. }
+            | Change::ReclaimTrash { .. }
+            | Change::DropReplicas { .. } => (None, ["", ""]),
+        };
+        paths.into_iter().try_for_each(check_length)?;
+        identity.map_or(Ok(()), permission::check_identity)?;
+        Ok((identity, paths))
+    }
+}

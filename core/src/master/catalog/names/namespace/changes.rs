@@ -1,0 +1,243 @@
+//! Nodes come, move, change and go, and the directories above them keep count.
+
+use super::{Attributes, NOWHERE, Namespace, Place, entry_key, link_key};
+use crate::id::FileId;
+use crate::master::catalog::files::file::{Extent, Extents, File};
+use crate::master::catalog::names::node::{Directory, Kind, Node};
+use crate::message::StorageOptions;
+use crate::time::UnixMs;
+use crate::tree::number::{key, put};
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+impl Namespace {
+    /// Gives a file one more name.
+    pub(in crate::master::catalog) fn add_name(&mut self, file: FileId, to: Place, at: UnixMs) {
+        let mut node = self.known(file);
+        if self.names_of(file).next().is_none() {
+            let first = Place { parent: node.parent, name: node.name.clone(), existing: None };
+            self.detach(file, at);
+            self.create_name(file, first, at);
+            node.parent = NOWHERE;
+        }
+        node.changed = Some(at);
+        self.put(file, &node);
+        self.create_name(file, to, at);
+    }
+
+    /// Something about a file was changed.
+    pub(in crate::master::catalog) fn touch(&mut self, file: FileId, at: UnixMs) {
+        let node = self.known(file);
+        self.put(file, &Node { changed: Some(at), ..node });
+    }
+
+    pub(super) fn create_name(&mut self, file: FileId, place: Place, at: UnixMs) {
+        let Node { owner, group, mode, .. } = self.known(file);
+        let attributes = Attributes { owner, group, mode };
+        let name = self.create(place.parent, place.name, attributes, Kind::Name(file), at);
+        self.links.insert(&link_key(file, name), &[]);
+    }
+
+    /// Takes a name from a file. Returns the file if it has no other one.
+    pub(in crate::master::catalog) fn unname(&mut self, file: FileId, name: FileId) -> Option<FileId> {
+        self.links.remove(&link_key(file, name));
+        self.names_of(file).next().is_none().then_some(file).filter(|file| self.node(*file).is_some())
+    }
+
+    /// Makes a node at a free place.
+    pub(in crate::master::catalog) fn create(
+        &mut self,
+        parent: FileId,
+        name: Arc<str>,
+        attributes: Attributes,
+        kind: Kind,
+        at: UnixMs,
+    ) -> FileId {
+        let id = self.next;
+        self.next = FileId(id.0 + 1);
+        let Attributes { owner, group, mode } = attributes;
+        let (nowhere, changed) = (NOWHERE, None);
+        let node =
+            Node { parent: nowhere, name: Arc::from(""), modified: at, owner, group, mode, kind, changed };
+        self.put(id, &node);
+        self.attach(id, parent, name, at);
+        id
+    }
+
+    /// Makes a file of parts of sealed chunks at a free place.
+    pub(in crate::master::catalog) fn create_file(
+        &mut self,
+        place: &Place,
+        attributes: Attributes,
+        (mut file, extents): (File, Vec<Extent>),
+        at: UnixMs,
+    ) -> FileId {
+        extents.into_iter().for_each(|extent| self.extents.push(self.next, &mut file, extent));
+        self.create(place.parent, place.name.clone(), attributes, Kind::File(file), at)
+    }
+
+    /// Puts a node that is nowhere at a free place.
+    pub(in crate::master::catalog) fn attach(
+        &mut self,
+        id: FileId,
+        parent: FileId,
+        name: Arc<str>,
+        at: UnixMs,
+    ) {
+        let mut node = self.known(id);
+        let mut row = Vec::new();
+        put(&mut row, id.0);
+        let is_new = self.entries.insert(&entry_key(parent, &name), &row);
+        (node.parent, node.name) = (parent, name);
+        self.put(id, &node);
+        let (weight, mut reach) = (node.weight(), node.reach());
+        let mut above = self.known(parent);
+        above.modified = at;
+        if let Kind::Directory(directory) = &mut above.kind {
+            directory.entries += u64::from(is_new);
+        }
+        self.each_from(parent, above, |name, directory| {
+            directory.below.files += weight.files;
+            directory.below.directories += weight.directories;
+            directory.below.bytes += weight.bytes;
+            directory.reach = directory.reach.max(reach);
+            reach += name.len() as u32 + 1;
+        });
+    }
+
+    /// Takes a node, with all below it, out of its directory.
+    pub(in crate::master::catalog) fn detach(&mut self, id: FileId, at: UnixMs) {
+        let mut node = self.known(id);
+        let (parent, weight) = (node.parent, node.weight());
+        let is_gone = self.entries.remove(&entry_key(parent, &node.name));
+        let mut above = self.known(parent);
+        above.modified = at;
+        if let Kind::Directory(directory) = &mut above.kind {
+            directory.entries -= u64::from(is_gone);
+        }
+        self.each_from(parent, above, |_, directory| {
+            directory.below.files -= weight.files;
+            directory.below.directories -= weight.directories;
+            directory.below.bytes -= weight.bytes;
+        });
+        node.parent = NOWHERE;
+        self.put(id, &node);
+    }
+
+    /// Adds an extent to the end of a file. Returns what it takes on disks.
+    pub(in crate::master::catalog) fn grow(
+        &mut self,
+        id: FileId,
+        extent: Extent,
+        crc: u32,
+        at: UnixMs,
+    ) -> u64 {
+        let node = self.known(id);
+        let before = node.weight().bytes;
+        let at = node.modified.max(at);
+        self.change(id, node, at, |extents, file| {
+            file.sum_up(Some(crc), extent.length.into());
+            extents.push(id, file, extent);
+        }) - before
+    }
+
+    /// Changes a file's extents. Returns what it takes on disks then.
+    pub(in crate::master::catalog) fn change(
+        &mut self,
+        id: FileId,
+        mut node: Node,
+        at: UnixMs,
+        change: impl FnOnce(&mut Extents, &mut File),
+    ) -> u64 {
+        let before = node.weight().bytes;
+        if let Kind::File(file) = &mut node.kind {
+            change(&mut self.extents, file);
+        }
+        (node.modified, node.changed) = (at, None);
+        self.put(id, &node);
+        self.reweigh(&node, before);
+        node.weight().bytes
+    }
+
+    /// Changes how a file is stored from now on, which is no change of the file.
+    pub(in crate::master::catalog) fn adapt(&mut self, id: FileId, mut node: Node, to: StorageOptions) {
+        let before = node.weight().bytes;
+        if let Kind::File(file) = &mut node.kind {
+            file.options = to;
+        }
+        self.put(id, &node);
+        self.reweigh(&node, before);
+    }
+
+    /// What a file takes on disks is not `before` any more.
+    pub(super) fn reweigh(&mut self, node: &Node, before: u64) {
+        let bytes = node.weight().bytes;
+        if let Some(above) = self.node(node.parent) {
+            self.each_from(node.parent, above, |_, directory| {
+                directory.below.bytes = directory.below.bytes - before + bytes;
+            });
+        }
+    }
+
+    /// Gives a file's content a number that none ever had. What programs have noted was about the one before.
+    pub(in crate::master::catalog) fn renew(&mut self, id: FileId, file: &mut File) {
+        if let Some(before) = file.content {
+            self.contents.remove(&key(before.0));
+        }
+        let number = self.next;
+        self.next = FileId(number.0 + 1);
+        let mut row = Vec::new();
+        put(&mut row, id.0);
+        self.contents.insert(&key(number.0), &row);
+        self.notes.remove(&key(id.0));
+        file.content = Some(number);
+    }
+
+    /// Makes a file that is in no directory.
+    pub(in crate::master::catalog) fn create_hidden(
+        &mut self,
+        Attributes { owner, group, mode }: Attributes,
+        file: File,
+        at: UnixMs,
+    ) -> FileId {
+        let id = self.next;
+        self.next = FileId(id.0 + 1);
+        let (parent, name, kind) = (NOWHERE, Arc::from(""), Kind::File(file));
+        self.put(id, &Node { parent, name, modified: at, owner, group, mode, kind, changed: None });
+        id
+    }
+
+    /// Updates a directory and each one above it, with their names, and keeps them.
+    pub(super) fn each_from(
+        &mut self,
+        mut id: FileId,
+        mut node: Node,
+        mut update: impl FnMut(&str, &mut Directory),
+    ) {
+        while let Kind::Directory(directory) = &mut node.kind {
+            update(&node.name, directory);
+            self.put(id, &node);
+            id = node.parent;
+            let Some(above) = self.node(id) else { break };
+            node = above;
+        }
+    }
+
+    /// Removes a node in the trash that has nothing below it, and its name from its directory there. Returns that
+    /// directory.
+    pub(in crate::master::catalog) fn erase(&mut self, id: FileId) -> FileId {
+        let Some(node) = self.node(id) else { return NOWHERE };
+        self.nodes.remove(&key(id.0));
+        self.notes.remove(&key(id.0));
+        if let Some(content) = node.file().and_then(|file| file.content) {
+            self.contents.remove(&key(content.0));
+        }
+        if let Some(mut above) = self.node(node.parent)
+            && let Kind::Directory(directory) = &mut above.kind
+        {
+            directory.entries -= u64::from(self.entries.remove(&entry_key(node.parent, &node.name)));
+            self.put(node.parent, &above);
+        }
+        node.parent
+    }
+}

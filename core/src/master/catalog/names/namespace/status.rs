@@ -1,0 +1,112 @@
+//! What users are told of nodes.
+
+use super::{NOWHERE, Namespace, ROOT};
+use crate::id::FileId;
+use crate::master::catalog::names::node::{Kind, Node};
+use crate::message::{FileKind, FileStatus};
+use crate::tree::number::{key, take_key};
+use crate::tree::{Cursor, Tree};
+use alloc::string::String;
+use alloc::vec::Vec;
+
+impl Namespace {
+    /// A node's attributes, under `path`.
+    pub(in crate::master::catalog) fn status(&self, id: FileId, node: &Node, path: &str) -> FileStatus {
+        let mut status = FileStatus {
+            path: path.into(),
+            id,
+            directory: true,
+            length: 0,
+            mode: node.mode,
+            owner: self.names.text(node.owner).into(),
+            group: self.names.text(node.group).into(),
+            modified: node.modified,
+            replication: 0,
+            chunk_bytes: 0,
+            extents: 0,
+            crc: 0,
+            growing: false,
+            unsummed: false,
+            notes: String::new(),
+            node: id,
+            kind: FileKind::Regular,
+            changed: node.changed.unwrap_or_default(),
+            names: self.names(id, node),
+        };
+        if let Some(notes) = self.notes.get(&key(id.0)) {
+            status.notes = String::from_utf8_lossy(notes).into_owned();
+        }
+        match &node.kind {
+            Kind::Directory(directory) => status.length = directory.entries,
+            Kind::Name(_) => status.directory = false,
+            Kind::Special(kind, target) => {
+                (status.directory, status.kind) = (false, *kind);
+                status.notes = (**target).into();
+            }
+            Kind::File(file) => {
+                status.directory = false;
+                status.length = file.length;
+                status.replication = file.options.replication;
+                status.chunk_bytes = file.options.chunk_bytes;
+                status.extents = file.extents;
+                status.crc = file.crc;
+                status.unsummed = file.is_unsummed;
+                status.id = file.content.unwrap_or(id);
+            }
+        }
+        status
+    }
+
+    /// How many names lead to a node, without those in the trash.
+    pub(super) fn names(&self, id: FileId, node: &Node) -> u32 {
+        if node.parent != NOWHERE || id == ROOT {
+            return 1;
+        }
+        self.names_of(id).filter(|name| self.top_from(*name) == Some(ROOT)).count() as u32
+    }
+
+    /// One page of a directory's entries after the name `after`, and whether there are more.
+    pub(in crate::master::catalog) fn page(
+        &self,
+        directory: FileId,
+        after: Option<&str>,
+        limit: usize,
+    ) -> (Vec<FileStatus>, bool) {
+        // No name comes between one and the same with a zero behind it.
+        let from = after.map_or_else(String::new, |after| alloc::format!("{after}\0"));
+        let mut rest = self.named_entries(directory, &from);
+        let mut nodes = Walk { nodes: &self.nodes, cursor: self.nodes.from(&[]), next: 0 };
+        let mut page = Vec::new();
+        for (name, id) in rest.by_ref().take(limit) {
+            page.extend(nodes.node(id).and_then(|node| match node.kind {
+                Kind::Name(file) => Some(self.status(file, &self.node(file)?, &name)),
+                _ => Some(self.status(id, &node, &name)),
+            }));
+        }
+        (page, rest.next().is_some())
+    }
+}
+
+/// Finds one node after the other. What was made together lies side by side, and a few steps take less than the way from the top.
+struct Walk<'a> {
+    nodes: &'a Tree,
+    cursor: Cursor<'a>,
+    /// No node before this one comes.
+    next: u64,
+}
+
+impl Walk<'_> {
+    fn node(&mut self, id: FileId) -> Option<Node> {
+        if !(self.next..self.next.saturating_add(8)).contains(&id.0) {
+            self.cursor = self.nodes.from(&key(id.0));
+        }
+        loop {
+            let (mut key, row) = self.cursor.next()?;
+            let found = take_key(&mut key)?;
+            self.next = found + 1;
+            if found >= id.0 {
+                return if found == id.0 { Node::read(row) } else { None };
+            }
+        }
+    }
+}
