@@ -226,7 +226,7 @@ impl Master {
 
     /// Changes that were proposed and don't count yet.
     fn backlog(&self) -> usize {
-        self.group.proposals.len()
+        self.group.proposals.len() + self.group.put_off.len()
     }
 
     fn expected(&self, chunk: ChunkId) -> Expected {

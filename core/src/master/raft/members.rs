@@ -457,7 +457,11 @@ impl Group {
 
     /// Whether such a change was proposed here, and does not count yet.
     pub(in crate::master) fn proposes(&self, is_such: impl Fn(&Change) -> bool) -> bool {
-        self.proposals.iter().any(|(.., proposal)| is_such(&proposal.command.change))
+        self.proposals
+            .iter()
+            .map(|(.., proposal)| &proposal.command)
+            .chain(&self.put_off)
+            .any(|command| is_such(&command.change))
     }
 
     /// From now on records are meant by this release's rules.

@@ -85,6 +85,8 @@ pub(super) struct Group {
     pub(super) proposals: VecDeque<(u64, u64, Proposal)>,
     /// Requests whose change the group did not take.
     pub(super) not_taken: Vec<(ClientId, RequestId)>,
+    /// The leader's own changes that it did not take, since another master was about to lead. If none does, they follow: nobody asks for them again.
+    pub(super) put_off: VecDeque<Command>,
     writing: VecDeque<Writing>,
     /// Whether this process is there to have an older log go on, and for nothing else.
     pub(super) adopts: bool,
@@ -114,6 +116,7 @@ impl Group {
             leads_in: None,
             proposals: VecDeque::new(),
             not_taken: Vec::new(),
+            put_off: VecDeque::new(),
             writing: VecDeque::new(),
             adopts,
         }
@@ -239,13 +242,37 @@ impl Group {
         origin: Option<(ClientId, RequestId)>,
     ) {
         let command = Command { origin, at, change };
-        let (op, payload) = command.encode();
-        if let Some(index) = self.consensus.propose(op, payload.into()) {
-            let term = self.consensus.standing().term;
-            self.proposals.push_back((index, term, Proposal { command, asked, one_by_one: None }));
-        } else {
-            self.not_taken.extend(asked);
+        self.propose_put_off();
+        let is_seating = matches!(command.change, Change::SeatMaster { .. } | Change::UnseatMaster { .. });
+        let refused = if self.put_off.is_empty() { self.offer(command, asked) } else { Some(command) };
+        match (refused, asked) {
+            (Some(_), Some(asked)) => self.not_taken.push(asked),
+            // Seats are looked at again and again.
+            (Some(command), None) if self.leads_in.is_some() && !is_seating => {
+                self.put_off.push_back(command)
+            }
+            _ => {}
         }
+    }
+
+    /// In their order, and before anything else: as if the log had been slow.
+    fn propose_put_off(&mut self) {
+        // They are of one term.
+        let goes_on = !self.put_off.is_empty() && self.leads_in == Some(self.consensus.standing().term);
+        while let Some(command) = self.put_off.pop_front_if(|_| goes_on) {
+            if let Some(command) = self.offer(command, None) {
+                return self.put_off.push_front(command);
+            }
+        }
+    }
+
+    /// Returns the command if the group does not take it.
+    fn offer(&mut self, command: Command, asked: Option<(ClientId, RequestId)>) -> Option<Command> {
+        let (op, payload) = command.encode();
+        let Some(index) = self.consensus.propose(op, payload.into()) else { return Some(command) };
+        let term = self.consensus.standing().term;
+        self.proposals.push_back((index, term, Proposal { command, asked, one_by_one: None }));
+        None
     }
 
     /// Takes a record that was read back where others have a say: it does not count yet. Returns whether all that was read back counts,
@@ -398,6 +425,7 @@ impl Group {
         self.votes.go_on(out);
         if self.membership.takes_part {
             self.consensus.tick();
+            self.propose_put_off();
             self.count_age(view);
         }
     }
@@ -511,6 +539,7 @@ impl Group {
         self.leads_in = None;
         self.proposals.clear();
         self.not_taken.clear();
+        self.put_off.clear();
         self.transfer.stop_sending();
         self.end_run();
         self.held.forget();
