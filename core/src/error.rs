@@ -80,8 +80,8 @@ pub enum MasterError {
     /// The master's log is an older copy: it serves nobody.
     #[error("{0}")]
     Outdated(String),
-    /// One writer alone may append to the file, and it is another one.
-    #[error("{path} is taken by exclusive writer number {term}; only another `--exclusive` can take it over")]
+    /// One writer alone may append to the file, and it is another one. With the number 0: a lock or a loan has ended, or is somebody else's.
+    #[error("{path} {}", taken(*.term))]
     Taken {
         /// The file.
         path: String,
@@ -105,6 +105,15 @@ pub enum MasterError {
 
 /// What is said of a file that was in memory alone. It has no variant of its own, which earlier releases could not read.
 pub(crate) const GONE_WITH_MEMORY: &str = "was in memory alone (class `scratch`), and is gone";
+
+fn taken(term: u64) -> String {
+    match term {
+        0 => "has ended, or is somebody else's".into(),
+        _ => alloc::format!(
+            "is taken by exclusive writer number {term}; only another `--exclusive` can take it over"
+        ),
+    }
+}
 
 impl MasterError {
     /// Whether it says that a file's bytes were lost with the memory that they were in.

@@ -54,7 +54,7 @@ pub enum LoanCall {
         /// How the mount wants new files to be stored.
         options: StorageOptions,
     },
-    /// Waits until all that was done to a file or directory is in the log; with `None`, to any. A loss is told once.
+    /// Waits until all that was done to a file or directory is in the log; with `None`, to any. A loss is told once; that of a directory for some seconds.
     Settle(Option<FileId>),
     /// Fails if something of a file was lost and not told yet.
     Check(FileId),
@@ -217,7 +217,7 @@ impl Lent {
     /// Answers a call, passes it on, or has it wait.
     fn take(&mut self, now: Time, call: Call) {
         match &call.request {
-            ClientRequest::Loans(asked) => return self.on_loan_call(asked.clone(), call),
+            ClientRequest::Loans(asked) => return self.on_loan_call(now, asked.clone(), call),
             ClientRequest::Edit { file, .. } if self.losses.is_fenced(*file) => {
                 return self.out.push_back(Out::Reply(call.id, Err(lost())));
             }
@@ -256,7 +256,7 @@ impl Lent {
         }
     }
 
-    fn on_loan_call(&mut self, asked: LoanCall, call: Call) {
+    fn on_loan_call(&mut self, now: Time, asked: LoanCall, call: Call) {
         let result = match asked {
             LoanCall::Begin { host, options } => {
                 (self.host, self.options) = (Some(host), options);
@@ -278,7 +278,7 @@ impl Lent {
                     holding.leave();
                     return self.waiting.push_back((call, Wait::Change));
                 }
-                self.losses.tell(None).map(|()| ClientResponse::Done)
+                self.losses.tell(now, None).map(|()| ClientResponse::Done)
             }
         };
         self.out.push_back(Out::Reply(call.id, result));
@@ -347,7 +347,7 @@ impl Lent {
             let result = match wait {
                 Wait::Tell(end, response) if is_sent(&end) => Ok(response),
                 Wait::Settle(end, file) if is_sent(&end) => {
-                    self.losses.tell(file).map(|()| ClientResponse::Done)
+                    self.losses.tell(now, file).map(|()| ClientResponse::Done)
                 }
                 Wait::Ask(end) if is_sent(&end) => {
                     self.ask(now, call);
@@ -384,7 +384,7 @@ impl Lent {
         self.out.push_back(Out::Alarm(format!(
             "{count} changes that nobody had synced may be lost, of {names}: {why}"
         )));
-        self.losses.add(files);
+        self.losses.add(files, |file| holding.memory.is_directory(file));
         for (call, wait) in core::mem::take(&mut self.waiting) {
             match wait {
                 Wait::Tell(end, _) if end > sent => self.out.push_back(Out::Reply(call.id, Err(lost()))),

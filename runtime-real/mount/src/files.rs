@@ -103,9 +103,7 @@ impl OpenFile {
     /// Whether it can be used.
     pub(crate) fn check(&self) -> Result<()> {
         match self.is_lost.load(Ordering::Relaxed) {
-            true => {
-                Err(ClientError::Stale("its locks have ended, since nobody was reached for too long".into()))
-            }
+            true => Err(ClientError::Stale("what was known of a file whose locks or loan have ended".into())),
             false => Ok(()),
         }
     }

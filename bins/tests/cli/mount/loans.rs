@@ -124,7 +124,8 @@ fn a_mount_that_thaws_shows_what_others_did_and_tells_what_it_has_lost() {
     if seen != b"closed" {
         let mounted = File::open(&at).unwrap();
         assert_eq!(refusal(mounted.sync_all()), Errno::STALE);
-        mounted.sync_all().unwrap();
+        assert_eq!(refusal(mounted.sync_all()), Errno::STALE);
+        eventually("syncs go on", || mounted.sync_all().ok());
         eventually("it shows what is there", || {
             (fs::read(at.join("new/file")).unwrap_or_default() == seen).then_some(())
         });

@@ -348,6 +348,7 @@ fn a_silent_holder_ends_ten_seconds_after_a_leader_began_and_tells_what_is_lost(
     host.at_once(LoanCall::Losses);
     for file in [Some(file), None] {
         assert!(is_lost(host.at_once(LoanCall::Settle(file))));
+        host.rig.pass(10_000 * u64::from(file.is_none()), SERVERS);
         assert_eq!(host.at_once(LoanCall::Settle(file)), Some(Ok(ClientResponse::Done)));
     }
 }
@@ -472,4 +473,27 @@ fn what_lets_go_of_something_is_sent_after_a_loss() {
     assert!(host.waits(stat("/above/top")) && host.holder().is_none());
     host.send();
     assert!(matches!(host.answers.remove(&end), Some(Ok(_))) && is_lost(host.at_once(LoanCall::End)));
+}
+
+#[test]
+fn all_who_sync_after_a_lost_renaming_hear_of_it() {
+    let (mut host, top) = Host::new("ann");
+    let [old, _] = ["saved", "draft"].map(|name| told(host.at_once(make(top, name, 0o644))).node);
+    host.send();
+    let (from, to) = (at(top, "draft"), at(top, "saved"));
+    assert!(matches!(
+        host.at_once(MasterRequest::Move { from, to, replace: true, keep_ms: None }),
+        Some(Ok(_))
+    ));
+    host.rig.pass(10_000, SERVERS);
+    assert!(host.waits(stat("/above/top")) && host.holder().is_none());
+    host.send();
+    for _ in 0..3 {
+        host.at_once(LoanCall::Losses);
+    }
+    for file in [old, top, top] {
+        assert!(is_lost(host.at_once(LoanCall::Settle(Some(file)))));
+    }
+    host.rig.pass(10_000, SERVERS);
+    assert_eq!(host.at_once(LoanCall::Settle(Some(top))), Some(Ok(ClientResponse::Done)));
 }

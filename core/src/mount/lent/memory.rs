@@ -177,6 +177,10 @@ impl Memory {
         format!("{}{}", names.join(", "), if files.len() > names.len() { " and more" } else { "" })
     }
 
+    pub(super) fn is_directory(&self, id: FileId) -> bool {
+        self.nodes.get(&id).is_some_and(|node| node.status.directory)
+    }
+
     fn is_root(&self) -> bool {
         self.user == "root"
     }
@@ -359,13 +363,14 @@ impl Memory {
         };
         there.is_none_or(is_replaced).then_some(())?;
         self.put(old, name, None, turn.1);
-        if let Some(replaced) = self.put(new, new_name, Some(moved), turn.1) {
-            self.nodes.remove(&replaced);
-        }
+        let replaced = self.put(new, new_name, Some(moved), turn.1);
+        replaced.iter().for_each(|replaced| drop(self.nodes.remove(replaced)));
         let node = self.nodes.get_mut(&moved)?;
         (node.parent, node.status.path) = (new, new_name.into());
         let change = LentChange::Move { from: from.into(), to: to.into(), keep_ms };
-        done(told(MasterReply::Trashed(TrashId(0))), turn, change, &[moved, old, new])
+        // If this is lost, who syncs the file at the new name has the replaced one.
+        let files: Vec<FileId> = [moved, old, new].into_iter().chain(replaced).collect();
+        done(told(MasterReply::Trashed(TrashId(0))), turn, change, &files)
     }
 
     pub(super) fn is_loan_removed_by(&self, request: &ClientRequest) -> bool {

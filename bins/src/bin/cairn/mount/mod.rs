@@ -248,7 +248,7 @@ pub(crate) fn umount(out: Output, args: &UmountArgs) -> Result<()> {
             && Errno::from_io_error(&error) != Some(Errno::NOTCONN)
         {
             let text = format!(
-                "{} is unmounted, but not all that programs did there is stored: {error}",
+                "{} is unmounted, but not all that programs did there is stored: {error}. If the cluster is only away, the mount's process goes on trying until its timeout",
                 at.display()
             );
             return Err(Failure::new(Exit::Failed, text).into());
