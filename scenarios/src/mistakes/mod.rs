@@ -124,11 +124,11 @@ pub struct Copy {
 }
 
 impl Copy {
-    /// Plants mistakes and builds `cairn-sim`, and the tests of the machines. What can't be planted, or does not compile, is left out.
+    /// Plants the first `count` mistakes that compile, and builds `cairn-sim` and the tests of the machines.
     ///
     /// # Errors
     /// The sources can't be built.
-    pub fn build(mut mistakes: Vec<Mistake>, told: impl Fn(&str)) -> anyhow::Result<Copy> {
+    pub fn build(mut mistakes: Vec<Mistake>, count: usize, told: impl Fn(&str)) -> anyhow::Result<Copy> {
         for _ in 0..ROUNDS {
             let texts: Vec<(Vec<&str>, Vec<&str>)> =
                 mistakes.iter().map(|m| (m.window.iter().map(String::as_str).collect(), m.wrong())).collect();
@@ -139,7 +139,11 @@ impl Copy {
             let refused: BTreeSet<usize> = match planted(&changes) {
                 Err(complaints) => complaints.into_iter().map(|complaint| complaint.change).collect(),
                 Ok(sources) => {
-                    let built = build_all(&sources)?;
+                    let built = build_all(&sources, mistakes.len() > count)?;
+                    if built.is_whole && mistakes.len() > count {
+                        mistakes.truncate(count);
+                        continue;
+                    }
                     if built.is_whole {
                         return Ok(Copy { mistakes, built });
                     }
@@ -165,7 +169,7 @@ impl Copy {
 }
 
 /// Builds `cairn-sim` and the tests of the machines, or as much of that as compiles.
-fn build_all(sources: &BTreeMap<&str, Planted>) -> anyhow::Result<Built> {
+fn build_all(sources: &BTreeMap<&str, Planted>, only_check: bool) -> anyhow::Result<Built> {
     let machines = ["--package", "cairn-core", "--package", "cairn-consensus"];
     let steps = [
         // This says quickest what does not compile.
@@ -178,7 +182,7 @@ fn build_all(sources: &BTreeMap<&str, Planted>) -> anyhow::Result<Built> {
         let built = compile("mistakes", sources, &arguments)?;
         all.executables.extend(built.executables);
         (all.errors, all.is_whole) = (built.errors, built.is_whole);
-        if !all.is_whole {
+        if !all.is_whole || only_check {
             break;
         }
     }

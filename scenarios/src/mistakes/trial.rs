@@ -23,7 +23,7 @@ pub struct Trial {
     pub first: u64,
     /// Storms for each mistake at the most.
     pub seeds: u64,
-    /// Which storms; `None`: several masters for what they decide on, else the general ones.
+    /// Which storms; `None`: several masters for what they decide on, `cold` for parity, else the general ones.
     pub profile: Option<Profile>,
     /// Mistakes at once.
     pub jobs: usize,
@@ -107,7 +107,11 @@ impl Trial {
     }
 
     fn profile_of(self, mistake: &Mistake) -> Profile {
-        self.profile.unwrap_or(if is_of_masters(&mistake.file) { Profile::Masters } else { Profile::All })
+        self.profile.unwrap_or(match &mistake.file {
+            file if is_of_masters(file) => Profile::Masters,
+            file if ["/groups", "/sum.rs"].iter().any(|name| file.contains(name)) => Profile::Cold,
+            _ => Profile::All,
+        })
     }
 }
 

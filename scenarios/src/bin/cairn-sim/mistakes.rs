@@ -26,7 +26,7 @@ pub(crate) struct Arguments {
     /// The first seed.
     #[arg(long, default_value_t = 1)]
     first: u64,
-    /// Which storm [default: that of several masters for what they decide on, else the general one].
+    /// Which storm [default: that of several masters for what they decide on, `cold` for parity, else the general one].
     #[arg(long)]
     profile: Option<Profile>,
     /// Mistakes tried at once [default: one for each processor].
@@ -42,17 +42,18 @@ pub(crate) struct Arguments {
 
 /// Always true: how many are noticed is a figure.
 pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
-    let mistakes = draw(&a.places, a.count, a.draw)?;
+    // Some will not compile.
+    let mistakes = draw(&a.places, a.count.saturating_mul(3).div_ceil(2), a.draw)?;
     let mut out = std::io::stdout();
     if a.list {
-        for mistake in &mistakes {
+        for mistake in mistakes.iter().take(a.count) {
             let new = mistake.new.as_deref().unwrap_or("(left out)");
             writeln!(out, "{}:{}: {}\n    {new}", mistake.file, mistake.line, mistake.old)?;
         }
         return Ok(true);
     }
     let told = |text: &str| drop(writeln!(std::io::stderr(), "{text}"));
-    let copy = Copy::build(mistakes, told)?;
+    let copy = Copy::build(mistakes, a.count, told)?;
     let trial = Trial { first: a.first, seeds: a.seeds, profile: a.profile, jobs: shared::jobs(a.jobs) };
     let verdicts = trial.of(&copy, |verdict| {
         if !a.json {
@@ -63,7 +64,7 @@ pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
     if a.json {
         shared::print_json(&verdicts)?;
     } else {
-        print_table(&verdicts)?;
+        print_table(&a.places, &verdicts)?;
     }
     Ok(true)
 }
@@ -87,11 +88,12 @@ fn print_verdict(verdict: &Verdict) -> std::io::Result<()> {
     Ok(())
 }
 
-fn print_table(verdicts: &[Verdict]) -> std::io::Result<()> {
+fn print_table(places: &[PathBuf], verdicts: &[Verdict]) -> std::io::Result<()> {
     let mut folders: BTreeMap<&Path, Vec<&Verdict>> = BTreeMap::new();
     for verdict in verdicts {
-        let folder = Path::new(&verdict.mistake.file).parent().unwrap_or(Path::new(""));
-        folders.entry(folder).or_default().push(verdict);
+        let file = Path::new(&verdict.mistake.file);
+        let place = places.iter().find(|place| file.starts_with(place));
+        folders.entry(place.map_or(file, PathBuf::as_path)).or_default().push(verdict);
     }
     let mut out = std::io::stdout().lock();
     writeln!(
