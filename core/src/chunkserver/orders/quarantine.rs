@@ -259,12 +259,12 @@ impl Chunkserver {
                 self.orders.purges.push_back(again);
                 continue;
             }
-            // Until the journal has durably forgotten the chunk, its sidecar shows that there is nothing to forget. A replica
-            // that came since has a sidecar of its own, and may have a note of damage that must stay; one that is still being
-            // moved has not.
+            // Until the journal has durably forgotten the chunk, its sidecar shows that there is nothing to forget, and while
+            // files are being moved the journal is not even told. A replica that came since has a sidecar of its own, and may
+            // have a note of damage that must stay.
             let is_moving = |chunk: ChunkId| self.orders.jobs.is_running(chunk);
             let needed = |chunk: ChunkId| {
-                !volume.journal.is_durable() && (is_moving(chunk) || !self.replicas.contains_key(&chunk))
+                is_moving(chunk) || !(volume.journal.is_durable() || self.replicas.contains_key(&chunk))
             };
             let sidecar = names::quarantined_chunk(&path).filter(|(chunk, meta)| *meta && needed(*chunk));
             if let Some((chunk, _)) = sidecar {

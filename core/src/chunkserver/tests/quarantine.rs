@@ -79,3 +79,21 @@ fn what_is_due_before_it_is_moved_is_purged_later() {
     world.pass(5_000);
     assert_eq!(world.nodes[0].disk.find("quarantine/"), []);
 }
+
+#[test]
+fn the_sidecar_of_a_drop_that_hangs_stays_while_a_quiet_journal_has_the_replica() {
+    let config = ChunkserverConfig { quarantine_ms: 1_000, lazy_sync_ms: 60_000, ..Default::default() };
+    let mut world = World::journaling(config);
+    let (chunk, volume) = (ChunkId(5), world.nodes[0].volumes[0]);
+    world.write(5, b"bytes");
+    world.seal(&[0], 5, b"bytes");
+    world.nodes[0].late = &["SyncDir(DiskPath { volume: 0, name: \"chunks/05\""];
+    world.order(0, ToServer::Drop { chunk, version: V2, volume, reason: DropReason::Reclaimed });
+    world.pass(5_000);
+    assert!(world.has_late_answers(0));
+    assert_eq!(world.nodes[0].disk.find("quarantine/").len(), 1, "nothing else says that it was dropped");
+    world.nodes[0].late = &[];
+    world.answer_all(0);
+    world.pass(5_000);
+    assert_eq!(world.nodes[0].disk.find("quarantine/"), []);
+}
