@@ -10,14 +10,14 @@ use cairn_core::message::{
     AppendMessage, DropReason, FromServer, MasterReply, MasterRequest, Message, ReadMessage, ReplicaState,
     ToServer,
 };
-use cairn_core::time::Span;
+use cairn_core::time::{Span, UnixMs};
 use runtime_sim::World;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::lock;
 
-/// Something that arrives somewhere. The node where it does is `Target::Cued`; of damage and finished uploads, the node that
-/// tells it.
+/// Something that arrives somewhere. The node where it does is `Target::Cued`; of damage, finished uploads and new runs, the
+/// node that tells it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Cue {
@@ -67,6 +67,8 @@ pub enum Cue {
     Try,
     /// The master is told how a trial or that question came out.
     Checked,
+    /// A chunkserver is the first to be told of the run of a master that has begun to lead.
+    NewRun,
 }
 
 impl Cue {
@@ -100,16 +102,18 @@ impl Cue {
     pub(crate) const OF_GROUPS: [Cue; 6] =
         [Cue::Confirm, Cue::Derive, Cue::Derive, Cue::Try, Cue::Checked, Cue::Drop];
 
-    /// Whether it comes to masters alone.
+    /// Whether `Target::Cued` is a master.
     pub(crate) fn is_for_masters(self) -> bool {
-        matches!(self, Cue::Letter | Cue::Vote | Cue::Change | Cue::Checked)
+        matches!(self, Cue::Letter | Cue::Vote | Cue::Change | Cue::Checked | Cue::NewRun)
     }
 
     /// How long a strike waits for it.
     pub(crate) fn patience(self) -> Span {
         match self {
             // It is waited for from the moment that its cause is struck.
-            Cue::CopyOver | Cue::Damage | Cue::Registered | Cue::DropLast => Span::from_ms(8_000),
+            Cue::CopyOver | Cue::Damage | Cue::Registered | Cue::DropLast | Cue::NewRun => {
+                Span::from_ms(8_000)
+            }
             Cue::Confirm | Cue::Derive | Cue::Try | Cue::Checked => Span::from_ms(2_000),
             Cue::Reclaim | Cue::Finish | Cue::Complete => Span::from_ms(4_000),
             _ => Span::from_ms(1_000),
@@ -163,6 +167,7 @@ impl Cue {
                 (replica.state == ReplicaState::Damaged).then_some(Some(replica.chunk))
             }
             (Cue::Registered, Message::ToServer(ToServer::Registered { .. }))
+            | (Cue::NewRun, Message::ToServer(ToServer::HeartbeatAck { .. }))
             | (Cue::Letter, Message::Masters(_))
             | (Cue::Read, Message::Read(ReadMessage::Reply { .. })) => Some(None),
             (Cue::Finish, Message::MasterRequest { body: MasterRequest::CompleteUpload { .. }, .. }) => {
@@ -191,6 +196,8 @@ struct Waiting {
     written: BTreeMap<ChunkId, BTreeSet<String>>,
     /// What each chunkserver was told to seal last.
     sealed: BTreeMap<String, ChunkId>,
+    /// The runs of which a chunkserver was told.
+    runs: BTreeSet<(u64, UnixMs)>,
 }
 
 #[derive(Debug)]
@@ -216,7 +223,9 @@ impl Stagehand {
         let hand = Stagehand::default();
         let seen = hand.clone();
         world.observe_messages(move |_, from, to, message| {
-            let Waiting { all, written, sealed, .. } = &mut *seen.lock();
+            let Waiting { all, written, sealed, runs, .. } = &mut *seen.lock();
+            let is_new_run = matches!(message, Message::ToServer(ToServer::HeartbeatAck { position: Some(at), .. })
+                if runs.insert((at.run, at.began)));
             if let Some(Some(chunk)) = Cue::Data.is(message) {
                 let nodes = written.entry(chunk).or_default();
                 if !nodes.contains(to) {
@@ -228,7 +237,7 @@ impl Stagehand {
             }
             for wait in all.values_mut().filter(|wait| wait.came.is_none()) {
                 let Some(chunk) = wait.cue.is(message) else { continue };
-                let node = if matches!(wait.cue, Cue::Damage | Cue::Finish) { from } else { to };
+                let node = if matches!(wait.cue, Cue::Damage | Cue::Finish | Cue::NewRun) { from } else { to };
                 let here = wait.at.as_deref().is_none_or(|at| at == node);
                 let is_it = here
                     && match wait.cue {
@@ -236,6 +245,7 @@ impl Stagehand {
                             .and_then(|chunk| written.get(&chunk))
                             .is_some_and(|nodes| nodes.contains(to)),
                         Cue::DropLast => sealed.get(to).copied() == chunk,
+                        Cue::NewRun => is_new_run,
                         _ => true,
                     };
                 if is_it {

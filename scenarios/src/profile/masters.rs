@@ -29,9 +29,11 @@ pub(super) enum Trouble {
     Clock,
     LostDisk,
     Rot,
+    ShortRun,
+    OldLetters,
 }
 
-const EACH: [Trouble; 20] = [
+const EACH: [Trouble; 22] = [
     Trouble::Dies,
     Trouble::LosesPower,
     Trouble::CrashPoint,
@@ -52,6 +54,8 @@ const EACH: [Trouble; 20] = [
     Trouble::Clock,
     Trouble::LostDisk,
     Trouble::Rot,
+    Trouble::ShortRun,
+    Trouble::OldLetters,
 ];
 
 /// How many masters a storm of this kind has.
@@ -77,7 +81,7 @@ impl Draw<'_> {
         if self.rng.chance(1, 2) { Target::Master } else { self.numbered() }
     }
 
-    fn numbered(&mut self) -> Target {
+    pub(super) fn numbered(&mut self) -> Target {
         Target::MasterAt(self.rng.below(self.shape.masters as u64) as usize)
     }
 
@@ -97,6 +101,8 @@ impl Draw<'_> {
             Trouble::LeaderAfterLeader => return self.leader_after_leader(),
             Trouble::AllDown => return self.all_down(),
             Trouble::Minority => return self.minority(),
+            Trouble::ShortRun => return self.short_run(),
+            Trouble::OldLetters => return self.overtaken_letters(),
             Trouble::LostDisk | Trouble::Rot => return vec![self.lost(trouble)],
             Trouble::Dies | Trouble::LosesPower | Trouble::CrashPoint => {
                 return vec![self.ends(trouble, lasts)];
@@ -191,6 +197,52 @@ impl Draw<'_> {
             self.strike(0, down, fault)
         };
         (0..masters).map(strike).collect()
+    }
+
+    /// All masters are down, and one stays so. Whom the others elect is lost before most chunkservers know of it.
+    fn short_run(&mut self) -> Vec<Strike> {
+        let mut strikes = self.all_down();
+        let late = self.rng.below(strikes.len() as u64) as usize;
+        strikes[late].for_ms += 2_000 + self.rng.below(4_000);
+        strikes.push(self.lose_next_leader(0));
+        strikes
+    }
+
+    /// Whoever begins to lead after so long dies, hangs or is cut off as soon as one chunkserver knows.
+    pub(super) fn lose_next_leader(&mut self, after_ms: u64) -> Strike {
+        let target = Target::Cued;
+        let fault = match self.rng.below(4) {
+            0 => Fault::Kill { target },
+            1 => Fault::PowerCut { target },
+            2 => Fault::Pause { target },
+            _ => Fault::Isolate { target },
+        };
+        let (cue, lasts) = (self.moment(&[Cue::NewRun]), 500 + self.rng.below(5_000));
+        Strike { cue, ..self.strike(after_ms, lasts, fault) }
+    }
+
+    /// A master gets letters when others have led since they were written. Half of the time it slept meanwhile.
+    fn overtaken_letters(&mut self) -> Vec<Strike> {
+        let (reader, lasts) = (self.numbered(), 1_500 + self.rng.below(5_000));
+        let mut strikes = self.late_letters(&reader, 0, lasts);
+        if self.rng.chance(1, 2) {
+            let after = self.rng.below(300);
+            strikes.push(self.strike(after, lasts - after, Fault::Pause { target: reader }));
+        }
+        let meanwhile = if self.rng.chance(1, 2) { self.all_down() } else { self.leader_after_leader() };
+        let after = self.rng.below(500);
+        strikes.extend(meanwhile.into_iter().map(|strike| Strike { at_ms: strike.at_ms + after, ..strike }));
+        strikes
+    }
+
+    /// What masters write to one of them arrives at the end, after all that they wrote over later connections.
+    pub(super) fn late_letters(&mut self, reader: &Target, after: u64, lasts: u64) -> Vec<Strike> {
+        let writers = (0..self.shape.masters).map(Target::MasterAt).filter(|writer| writer != reader);
+        let late = |target| {
+            let after_ms = 50 + self.rng.below(400);
+            self.strike(after, lasts, Fault::Zombie { target, other: reader.clone(), after_ms })
+        };
+        writers.map(late).collect()
     }
 
     /// What a master had is gone: its disk was replaced, or a bit of what it needs has rotted. Never that of more masters than the group can

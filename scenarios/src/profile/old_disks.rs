@@ -17,6 +17,10 @@ enum Story {
     Most,
     /// So are those of half of the chunkservers.
     Host,
+    /// Whom they elect is lost before most chunkservers know.
+    ShortRun,
+    /// What masters wrote before one of them went back arrives after that.
+    OldLetters,
     /// A master is given what it lacks, and has not synced it when others lead.
     StuckCopy,
     /// Or it can't sync its name.
@@ -27,7 +31,7 @@ enum Story {
     FullLeader,
 }
 
-const EACH: [Story; 16] = [
+const EACH: [Story; 20] = [
     Story::Few,
     Story::Few,
     Story::Few,
@@ -35,6 +39,10 @@ const EACH: [Story; 16] = [
     Story::Most,
     Story::Most,
     Story::Host,
+    Story::ShortRun,
+    Story::ShortRun,
+    Story::OldLetters,
+    Story::OldLetters,
     Story::StuckCopy,
     Story::StuckCopy,
     Story::UnnamedCopy,
@@ -53,6 +61,17 @@ pub(super) fn strikes(draw: &mut Draw<'_>) -> Vec<Strike> {
         Story::Few => draw.few(),
         Story::Most => draw.most(false),
         Story::Host => draw.most(true),
+        Story::ShortRun => {
+            let old = if draw.rng.chance(1, 2) { draw.few() } else { draw.most(false) };
+            let lost = draw.lose_next_leader(old[0].for_ms);
+            [old, vec![lost]].concat()
+        }
+        Story::OldLetters => {
+            let (old, reader) = (draw.few(), draw.numbered());
+            let (before, after) = (100 + draw.rng.below(1_500), 300 + draw.rng.below(4_000));
+            let letters = draw.late_letters(&reader, old[0].for_ms - before, before + after);
+            [old, letters].concat()
+        }
         Story::StuckCopy => draw.copy(|target| Fault::StuckCopy { target }),
         Story::UnnamedCopy => draw.copy(|target| Fault::UnnamedCopy { target }),
         Story::GivenUp => {
