@@ -13,17 +13,17 @@
 //! ```
 //! The header holds everything but the payload's bytes: its offset and the CRC32 of each of its pieces too, so that
 //! every bit of a frame is under a checksum. Both lengths are bounded before anything is allocated for them.
+//!
+//! A header is the chunk tokens of what opens a chunk, then what the kind says, then the place and checksums of a payload.
 
 use alloc::vec::Vec;
 use bytes::Bytes;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 
 use super::shape;
 use crate::access::Tokens;
 use crate::codec;
-use crate::error::ChunkError;
-use crate::id::{ChunkId, ChunkVersion, ServerId, WriterId};
 use crate::message::{AppendMessage, Grant, Message, ReadMessage};
 use crate::payload::{MAX_PAYLOAD, Payload};
 
@@ -116,77 +116,6 @@ impl Kind {
     }
 }
 
-/// Every header: the chunk tokens of what opens a chunk, then what the kind says.
-#[derive(Serialize, Deserialize)]
-struct Header<T, B> {
-    token: T,
-    body: B,
-}
-
-#[derive(Serialize, Deserialize)]
-struct Open<G> {
-    grant: G,
-    position: u8,
-    writer: WriterId,
-}
-
-#[derive(Serialize, Deserialize)]
-struct Data<C> {
-    chunk: ChunkId,
-    version: ChunkVersion,
-    writer: WriterId,
-    record: u64,
-    committed: u64,
-    offset: u64,
-    crcs: C,
-}
-
-#[derive(Serialize, Deserialize)]
-struct Ready<E> {
-    chunk: ChunkId,
-    version: ChunkVersion,
-    ends: E,
-}
-
-#[derive(Serialize, Deserialize)]
-struct Committed {
-    chunk: ChunkId,
-    version: ChunkVersion,
-    end: u64,
-    record: u64,
-    everywhere: u64,
-}
-
-#[derive(Serialize, Deserialize)]
-struct Failed<E> {
-    chunk: ChunkId,
-    version: ChunkVersion,
-    server: ServerId,
-    error: E,
-}
-
-#[derive(Serialize, Deserialize)]
-struct Request {
-    read: u64,
-    chunk: ChunkId,
-    version: ChunkVersion,
-    offset: u64,
-    length: u32,
-}
-
-#[derive(Serialize, Deserialize)]
-struct ReadData<C> {
-    read: u64,
-    offset: u64,
-    crcs: C,
-}
-
-#[derive(Serialize, Deserialize)]
-struct ReadFailed<E> {
-    read: u64,
-    error: E,
-}
-
 /// The fixed part of a frame, its bounds checked.
 #[derive(Clone, Copy, Debug)]
 pub struct Prefix {
@@ -245,59 +174,33 @@ pub fn encode(message: &Message) -> Result<(Bytes, Bytes), FrameError> {
 fn encode_append(message: &AppendMessage) -> Result<(Bytes, Bytes), FrameError> {
     match message {
         AppendMessage::Open { grant, position, writer } => {
-            let body = Open { grant, position: *position, writer: *writer };
-            assemble_with(&grant.tokens, Kind::AppendOpen, &body, Bytes::new())
+            with_tokens(Kind::AppendOpen, &grant.tokens, (grant, position, writer))
         }
         AppendMessage::Data { chunk, version, writer, record, committed, payload } => {
-            let body = Data {
-                chunk: *chunk,
-                version: *version,
-                writer: *writer,
-                record: *record,
-                committed: *committed,
-                offset: payload.offset,
-                crcs: &payload.crcs,
-            };
-            assemble(Kind::AppendData, &body, payload.bytes.clone())
+            with_payload(Kind::AppendData, (chunk, version, writer, record, committed), payload)
         }
-        AppendMessage::Ready { chunk, version, ends } => {
-            assemble(Kind::AppendReady, &Ready { chunk: *chunk, version: *version, ends }, Bytes::new())
-        }
+        AppendMessage::Ready { chunk, version, ends } => plain(Kind::AppendReady, (chunk, version, ends)),
         AppendMessage::Committed { chunk, version, end, record, everywhere } => {
-            let body = Committed {
-                chunk: *chunk,
-                version: *version,
-                end: *end,
-                record: *record,
-                everywhere: *everywhere,
-            };
-            assemble(Kind::AppendCommitted, &body, Bytes::new())
+            plain(Kind::AppendCommitted, (chunk, version, end, record, everywhere))
         }
         AppendMessage::Failed { chunk, version, server, error } => {
-            let body = Failed { chunk: *chunk, version: *version, server: *server, error };
-            assemble(Kind::AppendFailed, &body, Bytes::new())
+            plain(Kind::AppendFailed, (chunk, version, server, error))
         }
         AppendMessage::Join { grant, writer } => {
-            assemble_with(&grant.tokens, Kind::AppendJoin, &(grant, writer), Bytes::new())
+            with_tokens(Kind::AppendJoin, &grant.tokens, (grant, writer))
         }
         AppendMessage::OpenTail { grant, position } => {
-            assemble_with(&grant.tokens, Kind::AppendOpenTail, &(grant, position), Bytes::new())
+            with_tokens(Kind::AppendOpenTail, &grant.tokens, (grant, position))
         }
         AppendMessage::Batch { chunk, version, writer, number, length, expected, payload } => {
-            let place = (payload.offset, &payload.crcs);
-            let body = (chunk, version, writer, number, length, expected, place);
-            assemble(Kind::AppendBatch, &body, payload.bytes.clone())
+            with_payload(Kind::AppendBatch, (chunk, version, writer, number, length, expected), payload)
         }
         AppendMessage::Merged { chunk, version, record, committed, marks, payload } => {
-            let place = (payload.offset, &payload.crcs);
-            let body = (chunk, version, record, committed, marks, place);
-            assemble(Kind::AppendMerged, &body, payload.bytes.clone())
+            with_payload(Kind::AppendMerged, (chunk, version, record, committed, marks), payload)
         }
-        AppendMessage::Placed { chunk, version, mark } => {
-            assemble(Kind::AppendPlaced, &(chunk, version, mark), Bytes::new())
-        }
+        AppendMessage::Placed { chunk, version, mark } => plain(Kind::AppendPlaced, (chunk, version, mark)),
         AppendMessage::Declined { chunk, version, writer, number, error } => {
-            assemble(Kind::AppendDeclined, &(chunk, version, writer, number, error), Bytes::new())
+            plain(Kind::AppendDeclined, (chunk, version, writer, number, error))
         }
     }
 }
@@ -305,36 +208,30 @@ fn encode_append(message: &AppendMessage) -> Result<(Bytes, Bytes), FrameError> 
 fn encode_read(message: &ReadMessage) -> Result<(Bytes, Bytes), FrameError> {
     match message {
         ReadMessage::Request { read, chunk, version, offset, length, token } => {
-            let body =
-                Request { read: *read, chunk: *chunk, version: *version, offset: *offset, length: *length };
-            assemble_with(&Tokens::from(*token), Kind::ReadRequest, &body, Bytes::new())
+            with_tokens(Kind::ReadRequest, &Tokens::from(*token), (read, chunk, version, offset, length))
         }
         ReadMessage::Next { read, chunk, version, offset, length, token } => {
-            let body =
-                Request { read: *read, chunk: *chunk, version: *version, offset: *offset, length: *length };
-            assemble_with(&Tokens::from(*token), Kind::ReadNext, &body, Bytes::new())
+            with_tokens(Kind::ReadNext, &Tokens::from(*token), (read, chunk, version, offset, length))
         }
-        ReadMessage::Reply { read, result: Ok(payload) } => {
-            let body = ReadData { read: *read, offset: payload.offset, crcs: &payload.crcs };
-            assemble(Kind::ReadData, &body, payload.bytes.clone())
-        }
-        ReadMessage::Reply { read, result: Err(error) } => {
-            assemble(Kind::ReadFailed, &ReadFailed { read: *read, error }, Bytes::new())
-        }
+        ReadMessage::Reply { read, result: Ok(payload) } => with_payload(Kind::ReadData, read, payload),
+        ReadMessage::Reply { read, result: Err(error) } => plain(Kind::ReadFailed, (read, error)),
     }
 }
 
-fn assemble<B: Serialize>(kind: Kind, body: &B, payload: Bytes) -> Result<(Bytes, Bytes), FrameError> {
-    assemble_with(&Tokens::default(), kind, body, payload)
+fn plain(kind: Kind, body: impl Serialize) -> Result<(Bytes, Bytes), FrameError> {
+    with_tokens(kind, &Tokens::default(), body)
 }
 
-fn assemble_with<B: Serialize>(
-    tokens: &Tokens,
-    kind: Kind,
-    body: &B,
-    payload: Bytes,
-) -> Result<(Bytes, Bytes), FrameError> {
-    let header = codec::encode(&Header { token: tokens.to_bytes().as_slice(), body });
+fn with_tokens(kind: Kind, tokens: &Tokens, body: impl Serialize) -> Result<(Bytes, Bytes), FrameError> {
+    assemble(kind, &codec::encode(&(tokens.to_bytes(), body)), Bytes::new())
+}
+
+fn with_payload(kind: Kind, body: impl Serialize, payload: &Payload) -> Result<(Bytes, Bytes), FrameError> {
+    let header = (Tokens::default().to_bytes(), body, payload.offset, &payload.crcs);
+    assemble(kind, &codec::encode(&header), payload.bytes.clone())
+}
+
+fn assemble(kind: Kind, header: &[u8], payload: Bytes) -> Result<(Bytes, Bytes), FrameError> {
     let header_length = u32::try_from(header.len()).unwrap_or(u32::MAX);
     let payload_length = u32::try_from(payload.len()).unwrap_or(u32::MAX);
     if header.len() > MAX_HEADER {
@@ -348,9 +245,9 @@ fn assemble_with<B: Serialize>(
     bytes.extend_from_slice(&[VERSION, kind as u8, 0, 0]);
     bytes.extend_from_slice(&header_length.to_le_bytes());
     bytes.extend_from_slice(&payload_length.to_le_bytes());
-    let crc = checksum(crc32fast::hash(&bytes), &header);
+    let crc = checksum(crc32fast::hash(&bytes), header);
     bytes.extend_from_slice(&crc.to_le_bytes());
-    bytes.extend_from_slice(&header);
+    bytes.extend_from_slice(header);
     Ok((Bytes::from(bytes), payload))
 }
 
@@ -371,55 +268,39 @@ pub fn finish(prefix: Prefix, header: &[u8], payload: Bytes) -> Result<Message, 
     }
     let message = match prefix.kind {
         Kind::AppendOpen => {
-            let (tokens, Open { grant, position, writer }) = opening::<Open<Grant>>(header)?;
-            let grant = Grant { tokens, ..grant };
-            if !shape::grant(&grant) || usize::from(position) >= grant.members.len() {
-                return Err(FrameError::Malformed);
-            }
-            AppendMessage::Open { grant, position, writer }.into()
+            let (tokens, (grant, position, writer)) = opening(header)?;
+            AppendMessage::Open { grant: granted(grant, tokens, position)?, position, writer }.into()
         }
         Kind::AppendData => {
-            let Data { chunk, version, writer, record, committed, offset, crcs } =
-                body::<Data<Vec<u32>>>(header)?;
-            let payload = verify(offset, &crcs, payload)?;
+            let ((chunk, version, writer, record, committed), payload) = carrying(header, payload)?;
             AppendMessage::Data { chunk, version, writer, record, committed, payload }.into()
         }
         Kind::AppendReady => {
-            let Ready { chunk, version, ends } = body::<Ready<Vec<u64>>>(header)?;
+            let (chunk, version, ends) = body(header)?;
             AppendMessage::Ready { chunk, version, ends }.into()
         }
         Kind::AppendCommitted => {
-            let Committed { chunk, version, end, record, everywhere } = body(header)?;
+            let (chunk, version, end, record, everywhere) = body(header)?;
             AppendMessage::Committed { chunk, version, end, record, everywhere }.into()
         }
         Kind::AppendFailed => {
-            let Failed { chunk, version, server, error } = body::<Failed<ChunkError>>(header)?;
+            let (chunk, version, server, error) = body(header)?;
             AppendMessage::Failed { chunk, version, server, error }.into()
         }
         Kind::AppendJoin => {
-            let (tokens, (grant, writer)) = opening::<(Grant, _)>(header)?;
-            let grant = Grant { tokens, ..grant };
-            if !shape::grant(&grant) {
-                return Err(FrameError::Malformed);
-            }
-            AppendMessage::Join { grant, writer }.into()
+            let (tokens, (grant, writer)) = opening(header)?;
+            AppendMessage::Join { grant: granted(grant, tokens, 0)?, writer }.into()
         }
         Kind::AppendOpenTail => {
-            let (tokens, (grant, position)) = opening::<(Grant, u8)>(header)?;
-            let grant = Grant { tokens, ..grant };
-            if !shape::grant(&grant) || usize::from(position) >= grant.members.len() {
-                return Err(FrameError::Malformed);
-            }
-            AppendMessage::OpenTail { grant, position }.into()
+            let (tokens, (grant, position)) = opening(header)?;
+            AppendMessage::OpenTail { grant: granted(grant, tokens, position)?, position }.into()
         }
         Kind::AppendBatch => {
-            let (chunk, version, writer, number, length, expected, place) = body(header)?;
-            let payload = placed(place, payload)?;
+            let ((chunk, version, writer, number, length, expected), payload) = carrying(header, payload)?;
             AppendMessage::Batch { chunk, version, writer, number, length, expected, payload }.into()
         }
         Kind::AppendMerged => {
-            let (chunk, version, record, committed, marks, place) = body(header)?;
-            let payload = placed(place, payload)?;
+            let ((chunk, version, record, committed, marks), payload) = carrying(header, payload)?;
             AppendMessage::Merged { chunk, version, record, committed, marks, payload }.into()
         }
         Kind::AppendPlaced => {
@@ -431,7 +312,7 @@ pub fn finish(prefix: Prefix, header: &[u8], payload: Bytes) -> Result<Message, 
             AppendMessage::Declined { chunk, version, writer, number, error }.into()
         }
         Kind::ReadRequest | Kind::ReadNext => {
-            let (tokens, Request { read, chunk, version, offset, length }) = opening(header)?;
+            let (tokens, (read, chunk, version, offset, length)) = opening::<(_, _, _, u64, u32)>(header)?;
             let token = tokens.at(0);
             if tokens.len() > 1 || length > MAX_PAYLOAD || offset.checked_add(u64::from(length)).is_none() {
                 return Err(FrameError::Malformed);
@@ -442,11 +323,11 @@ pub fn finish(prefix: Prefix, header: &[u8], payload: Bytes) -> Result<Message, 
             }
         }
         Kind::ReadData => {
-            let ReadData { read, offset, crcs } = body::<ReadData<Vec<u32>>>(header)?;
-            ReadMessage::Reply { read, result: Ok(verify(offset, &crcs, payload)?) }.into()
+            let (read, payload) = carrying(header, payload)?;
+            ReadMessage::Reply { read, result: Ok(payload) }.into()
         }
         Kind::ReadFailed => {
-            let ReadFailed { read, error } = body::<ReadFailed<ChunkError>>(header)?;
+            let (read, error) = body(header)?;
             ReadMessage::Reply { read, result: Err(error) }.into()
         }
     };
@@ -455,30 +336,34 @@ pub fn finish(prefix: Prefix, header: &[u8], payload: Bytes) -> Result<Message, 
 
 /// What the kind says, of messages that need no token.
 fn body<B: DeserializeOwned>(header: &[u8]) -> Result<B, FrameError> {
-    Ok(parts(header)?.body)
+    Ok(parts(header)?.1)
 }
 
 /// The same with the tokens, of messages that open a chunk. The chunkserver judges them.
 fn opening<B: DeserializeOwned>(header: &[u8]) -> Result<(Tokens, B), FrameError> {
-    let Header { token, body } = parts(header)?;
-    Ok((Tokens::from_bytes(&token).ok_or(FrameError::Malformed)?, body))
+    let (tokens, body) = parts(header)?;
+    Ok((Tokens::from_bytes(&tokens).ok_or(FrameError::Malformed)?, body))
 }
 
-fn parts<B: DeserializeOwned>(header: &[u8]) -> Result<Header<Vec<u8>, B>, FrameError> {
+fn parts<B: DeserializeOwned>(header: &[u8]) -> Result<(Vec<u8>, B), FrameError> {
     codec::decode::<_, MAX_HEADER>(header).map_err(|_| FrameError::Malformed)
 }
 
-/// The payload of a header that says where it goes and what its checksums are.
-fn placed((offset, crcs): (u64, Vec<u32>), bytes: Bytes) -> Result<Payload, FrameError> {
-    verify(offset, &crcs, bytes)
-}
-
-fn verify(offset: u64, crcs: &[u32], bytes: Bytes) -> Result<Payload, FrameError> {
+/// What the kind says, and the payload, which the header says the place and the checksums of.
+fn carrying<B: DeserializeOwned>(header: &[u8], bytes: Bytes) -> Result<(B, Payload), FrameError> {
+    let (body, offset, crcs): (B, u64, Vec<u32>) = body(header)?;
     if offset.checked_add(bytes.len() as u64 + 1).is_none() {
         return Err(FrameError::Malformed);
     }
     let payload = Payload::new(offset, bytes);
-    if payload.crcs == crcs { Ok(payload) } else { Err(FrameError::PayloadCrc) }
+    if payload.crcs == crcs { Ok((body, payload)) } else { Err(FrameError::PayloadCrc) }
+}
+
+/// The grant with its tokens, if its parts fit each other and it has a member at `position`.
+fn granted(grant: Grant, tokens: Tokens, position: u8) -> Result<Grant, FrameError> {
+    let grant = Grant { tokens, ..grant };
+    let fits = shape::grant(&grant) && usize::from(position) < grant.members.len();
+    fits.then_some(grant).ok_or(FrameError::Malformed)
 }
 
 /// The message of a frame as [`encode`] gives it out. The payload is not copied.
