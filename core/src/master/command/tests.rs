@@ -1,15 +1,18 @@
 //! The bytes of records stay as they are.
 
 use super::*;
-use crate::id::{BootId, ProcessId, SessionId, WriterId};
-use crate::message::{LentChange, LockKind, LockPlace, PeriodKind, Piece, StorageClass};
+use crate::access;
+use crate::id::*;
+use crate::message::*;
 use alloc::format;
+use alloc::string::String;
 use alloc::vec;
+use alloc::vec::Vec;
 use proptest::prelude::*;
 
 /// One command of each op, in order of op codes, each field with a value of its own.
 fn examples() -> Vec<Change> {
-    let identity = Identity { user: "u".into(), groups: vec!["g".into()] };
+    let staff = || Identity { user: "u".into(), groups: vec!["g".into()] };
     let user = || Identity { user: "u".into(), groups: Vec::new() };
     let undelete_ms = 0x1122;
     let member = Member {
@@ -28,28 +31,18 @@ fn examples() -> Vec<Change> {
         volume: VolumeId(4),
         reason: DropReason::Excess,
     };
+    let keeping = Keeping { class: StorageClass::Scratch, replicas: 2 };
+    let goal = ChunkGoal { chunk: ChunkId(9), refs: 10, keeping };
     vec![
         Change::Format { cluster: ClusterId(7) },
         Change::Start {},
-        Change::Mkdir { identity: identity.clone(), path: "/d".into(), parents: true, mode: 0o755 },
-        Change::Chmod { identity: identity.clone(), path: "/d".into(), mode: 0o755 },
-        Change::Chown { identity: identity.clone(), path: "/d".into(), owner: Some("o".into()), group: None },
-        Change::Rename {
-            identity: identity.clone(),
-            from: "/a".into(),
-            to: "/b".into(),
-            replace: true,
-            undelete_ms,
-        },
-        Change::Delete { identity: identity.clone(), path: "/d".into(), recursive: true, undelete_ms },
-        Change::Restore { identity: identity.clone(), entry: Some(TrashId(9)), path: "".into(), to: None },
-        Change::BeginUpload {
-            identity: identity.clone(),
-            path: "/f".into(),
-            replace: false,
-            mode: 0o644,
-            options,
-        },
+        Change::Mkdir { identity: staff(), path: "/d".into(), parents: true, mode: 0o755 },
+        Change::Chmod { identity: staff(), path: "/d".into(), mode: 0o755 },
+        Change::Chown { identity: staff(), path: "/d".into(), owner: Some("o".into()), group: None },
+        Change::Rename { identity: staff(), from: "/a".into(), to: "/b".into(), replace: true, undelete_ms },
+        Change::Delete { identity: staff(), path: "/d".into(), recursive: true, undelete_ms },
+        Change::Restore { identity: staff(), entry: Some(TrashId(9)), path: "".into(), to: None },
+        Change::BeginUpload { identity: staff(), path: "/f".into(), replace: false, mode: 0o644, options },
         Change::GrantChunk {
             upload: UploadId(6),
             ordinal: 7,
@@ -60,30 +53,30 @@ fn examples() -> Vec<Change> {
             capacity: 4096,
         },
         Change::SealChunk { chunk: ChunkId(1), version: ChunkVersion(2), length: 3, crc: 4 },
-        Change::CompleteUpload { identity: identity.clone(), upload: UploadId(6), length: 5, undelete_ms },
-        Change::AbortUpload { identity: identity.clone(), upload: UploadId(6) },
+        Change::CompleteUpload { identity: staff(), upload: UploadId(6), length: 5, undelete_ms },
+        Change::AbortUpload { identity: staff(), upload: UploadId(6) },
         Change::ExpireUpload { upload: UploadId(6) },
         Change::ReclaimTrash { entry: TrashId(9), budget: 8 },
         Change::DropReplicas { drops: vec![drop] },
-        Change::Drain { identity: identity.clone(), server: ServerId(3), draining: true },
+        Change::Drain { identity: staff(), server: ServerId(3), draining: true },
         Change::Adopt {},
-        Change::SetModified { identity: identity.clone(), path: "/f".into(), modified: UnixMs(7) },
-        Change::PurgeTrash { identity: identity.clone(), entries: vec![TrashId(9)] },
+        Change::SetModified { identity: staff(), path: "/f".into(), modified: UnixMs(7) },
+        Change::PurgeTrash { identity: staff(), entries: vec![TrashId(9)] },
         Change::StepClock { forward: true, by_ms: 8 },
         Change::Tell {},
         Change::SetServer { server: ServerId(3), address: Address::new("a:1"), rack: "r".into() },
         Change::ForgetServer { server: ServerId(3) },
         Change::Concat {
-            identity: identity.clone(),
+            identity: staff(),
             sources: vec!["/a".into(), "/b".into()],
             to: "/c".into(),
             replace: true,
             mode: 0o644,
             undelete_ms,
         },
-        Change::CreateFile { identity: identity.clone(), path: "/f".into(), mode: 0o644, options },
+        Change::CreateFile { identity: staff(), path: "/f".into(), mode: 0o644, options },
         Change::GrantTail {
-            identity: identity.clone(),
+            identity: staff(),
             file: FileId(8),
             term: ExclusiveWriter(9),
             members: vec![member],
@@ -96,14 +89,14 @@ fn examples() -> Vec<Change> {
             marks: vec![WriterMark { writer: WriterId(5), number: 6, end: 7 }],
             modified: UnixMs(8),
         },
-        Change::TakeTail { identity: identity.clone(), file: FileId(8) },
-        Change::ReleaseTail { identity: identity.clone(), file: FileId(8), term: ExclusiveWriter(9) },
+        Change::TakeTail { identity: staff(), file: FileId(8) },
+        Change::ReleaseTail { identity: staff(), file: FileId(8), term: ExclusiveWriter(9) },
         Change::Raise { level: 2, clients: 6 },
         Change::Lead { term: 9 },
         Change::SeatMaster { master: 5, address: Address::new("a:1"), role: Role::Votes },
         Change::UnseatMaster { master: 5 },
         Change::Publish {
-            identity: identity.clone(),
+            identity: staff(),
             from: "/a".into(),
             to: "/b".into(),
             replaces: Replaces::File(FileId(8)),
@@ -111,7 +104,7 @@ fn examples() -> Vec<Change> {
             undelete_ms,
         },
         Change::Invite {
-            identity: identity.clone(),
+            identity: staff(),
             hash: access::Sum([0x11; 32]),
             role: access::Role::Server,
             name: "n".into(),
@@ -124,10 +117,10 @@ fn examples() -> Vec<Change> {
             server: Some(ServerId(3)),
             root_until: Some(UnixMs(8)),
         },
-        Change::Revoke { identity: identity.clone(), name: "n".into() },
-        Change::BeginPack { identity: identity.clone(), options },
+        Change::Revoke { identity: staff(), name: "n".into() },
+        Change::BeginPack { identity: staff(), options },
         Change::Edit {
-            identity: identity.clone(),
+            identity: staff(),
             pack: FileId(8),
             edits: vec![
                 Edit::Write { file: FileId(9), offset: 10, piece: Piece { at: 11, length: 12, crc: 13 } },
@@ -135,9 +128,9 @@ fn examples() -> Vec<Change> {
             ],
             undelete_ms,
         },
-        Change::EndPack { identity: identity.clone(), pack: FileId(8) },
+        Change::EndPack { identity: staff(), pack: FileId(8) },
         Change::MakeNode {
-            identity: identity.clone(),
+            identity: staff(),
             path: "/l".into(),
             mode: 0o777,
             kind: FileKind::Link,
@@ -145,14 +138,14 @@ fn examples() -> Vec<Change> {
             options,
         },
         Change::Unlink {
-            identity: identity.clone(),
+            identity: staff(),
             path: "/a".into(),
             directory: true,
             keep_ms: Some(5),
             undelete_ms,
         },
         Change::Move {
-            identity: identity.clone(),
+            identity: staff(),
             from: "/a".into(),
             to: "/b".into(),
             replace: true,
@@ -160,24 +153,19 @@ fn examples() -> Vec<Change> {
             undelete_ms,
         },
         Change::SetAttributes {
-            identity: identity.clone(),
+            identity: staff(),
             file: FileId(8),
             mode: Some(0o600),
             owner: None,
             group: Some("g".into()),
             modified: Some(UnixMs(7)),
         },
-        Change::Snapshot {
-            identity: identity.clone(),
-            path: "/d".into(),
-            name: "n".into(),
-            by_schedule: true,
-        },
-        Change::DropSnapshot { identity: identity.clone(), path: "/d".into(), name: "n".into() },
+        Change::Snapshot { identity: staff(), path: "/d".into(), name: "n".into(), by_schedule: true },
+        Change::DropSnapshot { identity: staff(), path: "/d".into(), name: "n".into() },
         Change::FreeKept { chunks: vec![ChunkId(8)], since: 9 },
-        Change::Link { identity: identity.clone(), file: FileId(8), to: "/b".into() },
+        Change::Link { identity: staff(), file: FileId(8), to: "/b".into() },
         Change::SetLock {
-            identity: identity.clone(),
+            identity: staff(),
             holder: FileId(8),
             file: FileId(9),
             lock: Lock {
@@ -213,7 +201,7 @@ fn examples() -> Vec<Change> {
             undelete_ms,
         },
         Change::DeleteFiles {
-            identity: identity.clone(),
+            identity: staff(),
             files: vec![
                 FileToDelete { path: "/a".into(), only: Some(FileId(8)) },
                 FileToDelete { path: "/b".into(), only: None },
@@ -230,14 +218,7 @@ fn examples() -> Vec<Change> {
             path: "/d".into(),
             keeping: Some(Keeping { class: StorageClass::Hot, replicas: 4 }),
         },
-        Change::SetGoals {
-            files: vec![FileId(8)],
-            chunks: vec![ChunkGoal {
-                chunk: ChunkId(9),
-                refs: 10,
-                keeping: Keeping { class: StorageClass::Scratch, replicas: 2 },
-            }],
-        },
+        Change::SetGoals { files: vec![FileId(8)], chunks: vec![goal] },
         Change::BeginGroup { data: vec![ChunkId(7), ChunkId(8)], parity: 2 },
         Change::SealGroup { group: ChunkId(9), crcs: vec![10, 11] },
         Change::EndGroup { group: ChunkId(9) },
@@ -269,17 +250,10 @@ fn examples() -> Vec<Change> {
             pack: FileId(8),
             copy: "/c".into(),
         },
-        Change::LowerGoals {
-            chunks: vec![ChunkGoal {
-                chunk: ChunkId(9),
-                refs: 10,
-                keeping: Keeping { class: StorageClass::Scratch, replicas: 2 },
-            }],
-            since: 11,
-        },
+        Change::LowerGoals { chunks: vec![goal], since: 11 },
         Change::SetMemoryOnly { is_so: true },
         Change::Windows {},
-        Change::SetCold { identity, path: "/d".into(), replicas: 3, after_ms: 9, at_once: true },
+        Change::SetCold { identity: staff(), path: "/d".into(), replicas: 3, after_ms: 9, at_once: true },
         Change::DissolveGroup { group: ChunkId(9) },
     ]
 }
