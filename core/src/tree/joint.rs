@@ -78,6 +78,7 @@ fn change_page(
 #[cfg(test)]
 mod tests {
     use super::super::Walk;
+    use super::super::tests::entries;
     use super::*;
     use proptest::prelude::*;
 
@@ -85,14 +86,6 @@ mod tests {
     fn pages(trees: &[&Tree]) -> usize {
         let mut walk = Walk::through(trees.iter().map(|tree| (*tree).clone()));
         core::iter::from_fn(|| walk.next_page(|_, _, _| ()).then_some(())).count()
-    }
-
-    fn entries(tree: &Tree) -> Vec<(Vec<u8>, Vec<u8>)> {
-        let (mut all, mut entries) = (Vec::new(), tree.from(&[]));
-        while let Some((key, value)) = entries.next() {
-            all.push((key.to_vec(), value.to_vec()));
-        }
-        all
     }
 
     proptest! {
@@ -123,14 +116,14 @@ mod tests {
                         tree.insert(key, &value);
                     }
                 }
-                entries(&tree)
+                entries(&tree, &[])
             });
             let before = (pages(&[&one]), pages(&[&one, &other]));
             let mut changed = Changed::default();
             one.change_with(&keys, &change, &mut changed);
             other.change_with(&keys, &change, &mut changed);
             for (tree, expected) in [&one, &other].into_iter().zip(alone) {
-                prop_assert_eq!(entries(tree), expected);
+                prop_assert_eq!(entries(tree, &[]), expected);
             }
             prop_assert_eq!((pages(&[&one]), pages(&[&one, &other])), before, "as many are in common");
         }

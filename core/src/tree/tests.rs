@@ -17,7 +17,7 @@ fn value() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![9 => proptest::collection::vec(any::<u8>(), 0..9), 1 => proptest::collection::vec(any::<u8>(), 100..300)]
 }
 
-fn entries(tree: &Tree, from: &[u8]) -> Vec<(Vec<u8>, Vec<u8>)> {
+pub(super) fn entries(tree: &Tree, from: &[u8]) -> Vec<(Vec<u8>, Vec<u8>)> {
     let (mut cursor, mut all) = (tree.from(from), Vec::new());
     while let Some((key, value)) = cursor.next() {
         all.push((key.to_vec(), value.to_vec()));
