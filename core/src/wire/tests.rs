@@ -28,17 +28,21 @@ fn whole(message: &Message) -> Vec<u8> {
 }
 
 proptest! {
+    // Enough for each kind of request and reply to be drawn some twenty times.
+    #![proptest_config(ProptestConfig::with_cases(8_000))]
+    #[test]
+    fn every_control_message_comes_back(message in strategy::control()) {
+        let bytes = control::encode_control(&message).unwrap();
+        prop_assert_eq!(control::decode_control(&bytes), Ok(message));
+    }
+}
+
+proptest! {
     #[test]
     fn every_frame_comes_back(message in strategy::data(200_000)) {
         let (head, payload) = frame::encode(&message).unwrap();
         prop_assert_eq!(frame::decode_parts(&head, payload), Ok(message.clone()));
         prop_assert_eq!(frame::decode(&whole(&message)), Ok(message));
-    }
-
-    #[test]
-    fn every_control_message_comes_back(message in strategy::control()) {
-        let bytes = control::encode_control(&message).unwrap();
-        prop_assert_eq!(control::decode_control(&bytes), Ok(message));
     }
 
     #[test]
@@ -175,6 +179,10 @@ fn frames() -> Vec<(&'static str, Message)> {
     ]
 }
 
+fn reply(result: Result<MasterReply, MasterError>) -> Message {
+    Message::MasterReply { request: RequestId(2), result }
+}
+
 /// A few control messages, one of each conversation.
 fn controls() -> Vec<(&'static str, Message)> {
     let sealed = SealedChunk { chunk: ChunkId(7), version: ChunkVersion(2), length: 5, crc: 0x1234_5678 };
@@ -188,11 +196,8 @@ fn controls() -> Vec<(&'static str, Message)> {
     };
     vec![
         ("request", request),
-        ("reply", Message::MasterReply { request: RequestId(2), result: Ok(MasterReply::Grant(grant())) }),
-        (
-            "error",
-            Message::MasterReply { request: RequestId(2), result: Err(MasterError::NotFound("/d".into())) },
-        ),
+        ("reply", reply(Ok(MasterReply::Grant(grant())))),
+        ("error", reply(Err(MasterError::NotFound("/d".into())))),
         (
             "vote",
             FromServer::Vote {
@@ -205,13 +210,7 @@ fn controls() -> Vec<(&'static str, Message)> {
             .into(),
         ),
         ("seal", ToServer::Seal { base: ChunkVersion(1), sealed }.into()),
-        (
-            "status",
-            Message::MasterReply {
-                request: RequestId(2),
-                result: Ok(MasterReply::Cluster(cluster_status())),
-            },
-        ),
+        ("status", reply(Ok(MasterReply::Cluster(cluster_status())))),
         ("heartbeat", heartbeat(Some(Traffic { read_bytes: 7, written_bytes: 8, copied_bytes: 9 })).into()),
     ]
 }
@@ -287,7 +286,7 @@ fn the_format_of_tokens_has_not_changed() {
     assert_eq!([&open, &request].map(Message::private_to), [Some(ServerId(0x11)); 2]);
     let keys = vec![TokenKey { number: 0x88, secret, left_ms: 5 }];
     let controls: [Message; 3] = [
-        Message::MasterReply { request: RequestId(2), result: Ok(MasterReply::Grant(grant)) },
+        reply(Ok(MasterReply::Grant(grant))),
         ToServer::Keys { keys, closed: true }.into(),
         FromServer::TurnedAway { peer: "p".into(), chunk, reason: "r".into(), others: 3 }.into(),
     ];
@@ -373,7 +372,7 @@ fn a_grant_whose_parts_do_not_fit_is_refused_on_both_planes() {
         change(&mut grant);
         let open = AppendMessage::Open { grant: grant.clone(), position: 0, writer: WriterId(1) }.into();
         assert_eq!(frame::decode(&whole(&open)), Err(frame::FrameError::Malformed));
-        let reply = Message::MasterReply { request: RequestId(1), result: Ok(MasterReply::Grant(grant)) };
+        let reply = reply(Ok(MasterReply::Grant(grant)));
         let bytes = control::encode_control(&reply).unwrap();
         assert!(matches!(control::decode_control(&bytes), Err(ConvertError::Inconsistent(_))));
     }

@@ -1,0 +1,150 @@
+//! Makes up a value of any type that serde can read: a deserializer whose input is chance.
+
+use alloc::string::String;
+use serde::de::value::{Error, StrDeserializer};
+use serde::de::{self, DeserializeOwned, DeserializeSeed, Deserializer, Visitor};
+
+use crate::rng::Rng;
+
+/// Lists are shorter than this.
+const ITEMS: u64 = 5;
+
+/// Gives each number any value, each enum any variant, and each list a few items.
+pub(super) struct Inventor(pub(super) Rng);
+
+impl Inventor {
+    /// Any value. Fields that serde skips have their defaults.
+    pub(super) fn any<T: DeserializeOwned>(&mut self) -> T {
+        T::deserialize(self).expect("a type that is made of what can be invented")
+    }
+}
+
+/// The methods for numbers: each is a draw, cut to its width.
+macro_rules! numbers {
+    ($($method:ident $visit:ident;)*) => {$(
+        fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+            visitor.$visit(self.0.u64() as _)
+        }
+    )*};
+}
+
+impl<'de> Deserializer<'de> for &mut Inventor {
+    type Error = Error;
+
+    numbers! {
+        deserialize_u8 visit_u8;
+        deserialize_u16 visit_u16;
+        deserialize_u32 visit_u32;
+        deserialize_u64 visit_u64;
+    }
+
+    fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        visitor.visit_bool(self.0.chance(1, 2))
+    }
+
+    fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        let letters = ['a', 'b', 'z', 'é', '7', '.', ':', '/', ' ', '\0'];
+        let text: String = (0..self.0.below(21)).filter_map(|_| self.0.pick(&letters)).collect();
+        visitor.visit_string(text)
+    }
+
+    fn deserialize_byte_buf<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        visitor.visit_byte_buf(self.any())
+    }
+
+    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        if self.0.chance(1, 2) { visitor.visit_some(self) } else { visitor.visit_none() }
+    }
+
+    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        let length = self.0.below(ITEMS) as usize;
+        self.deserialize_tuple(length, visitor)
+    }
+
+    fn deserialize_tuple<V: Visitor<'de>>(self, length: usize, visitor: V) -> Result<V::Value, Error> {
+        visitor.visit_seq(Items { inventor: self, left: length })
+    }
+
+    fn deserialize_newtype_struct<V: Visitor<'de>>(self, _: &str, visitor: V) -> Result<V::Value, Error> {
+        visitor.visit_newtype_struct(self)
+    }
+
+    fn deserialize_struct<V: Visitor<'de>>(
+        self,
+        _: &str,
+        fields: &[&str],
+        visitor: V,
+    ) -> Result<V::Value, Error> {
+        self.deserialize_tuple(fields.len(), visitor)
+    }
+
+    fn deserialize_enum<V: Visitor<'de>>(
+        self,
+        _: &str,
+        names: &[&str],
+        visitor: V,
+    ) -> Result<V::Value, Error> {
+        // By name, not by number: aliases are in the list, too.
+        let name = *self.0.pick(names).expect("an enum with variants");
+        visitor.visit_enum(Variant { inventor: self, name })
+    }
+
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        Err(de::Error::invalid_type(de::Unexpected::Other("what no message had so far"), &visitor))
+    }
+
+    serde::forward_to_deserialize_any! {
+        i8 i16 i32 i64 f32 f64 char str bytes unit unit_struct tuple_struct map identifier ignored_any
+    }
+}
+
+/// The items of a list, or the fields of a struct.
+struct Items<'a> {
+    inventor: &'a mut Inventor,
+    left: usize,
+}
+
+impl<'de> de::SeqAccess<'de> for Items<'_> {
+    type Error = Error;
+
+    fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Error> {
+        let Some(left) = self.left.checked_sub(1) else { return Ok(None) };
+        self.left = left;
+        seed.deserialize(&mut *self.inventor).map(Some)
+    }
+}
+
+/// The variant that was drawn.
+struct Variant<'a> {
+    inventor: &'a mut Inventor,
+    name: &'a str,
+}
+
+impl<'de> de::EnumAccess<'de> for Variant<'_> {
+    type Error = Error;
+    type Variant = Self;
+
+    fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, Self), Error> {
+        Ok((seed.deserialize(StrDeserializer::<Error>::new(self.name))?, self))
+    }
+}
+
+impl<'de> de::VariantAccess<'de> for Variant<'_> {
+    type Error = Error;
+
+    fn unit_variant(self) -> Result<(), Error> {
+        Ok(())
+    }
+
+    fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, Error> {
+        seed.deserialize(self.inventor)
+    }
+
+    fn tuple_variant<V: Visitor<'de>>(self, length: usize, visitor: V) -> Result<V::Value, Error> {
+        self.inventor.deserialize_tuple(length, visitor)
+    }
+
+    fn struct_variant<V: Visitor<'de>>(self, fields: &[&str], visitor: V) -> Result<V::Value, Error> {
+        self.inventor.deserialize_tuple(fields.len(), visitor)
+    }
+}
