@@ -6,7 +6,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use super::ClientResult;
-use super::drafts::Draft;
+use super::edits::small_files::Draft;
 use crate::config::ClientConfig;
 use crate::id::{CallId, HandleId, Peer};
 use crate::machine::Level;

@@ -7,9 +7,9 @@ use alloc::vec::Vec;
 
 use super::ClientResponse;
 use super::action::{Context, Origin};
+use super::reader::sources::Sources;
 use super::reader::{LOCATE_BYTES, ReadCall};
 use super::retry::pause;
-use super::sources::Sources;
 use crate::error::{ChunkError, ClientError, MasterError};
 use crate::id::{CallId, ChunkId, ChunkVersion, FileId, HandleId, Peer};
 use crate::message::{FilePlan, Identity, MasterReply, MasterRequest, ReadMessage, ReplicaPlace};

@@ -8,12 +8,12 @@ use alloc::vec::Vec;
 
 use super::action::{Action, Context, Origin};
 use super::appender::Appender;
-use super::drafts::Draft;
+use super::edits::Packs;
+use super::edits::small_files::Draft;
 use super::follower::{Follower, Tail};
-use super::packs::Packs;
+use super::reader::sources::Sources;
 use super::reader::{LOCATE_BYTES, ReadCall};
 use super::requests::{Outcome, Requests};
-use super::sources::Sources;
 use super::timers::{Sleeper, Timers};
 use super::writer::Writer;
 use super::{ClientRequest, ClientResponse, ClientResult, ClientSetup};

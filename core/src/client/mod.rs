@@ -2,26 +2,18 @@
 
 mod action;
 mod appender;
-mod buffer;
-mod cache;
+mod appends;
 pub mod clean;
-mod drafts;
+mod edits;
 mod follower;
-mod growing;
 mod lending;
 mod machine;
-mod packs;
 mod reader;
 mod requests;
 mod retry;
-mod sources;
-mod stale;
-mod stream;
-mod sum;
 #[cfg(test)]
 mod tests;
 mod timers;
-mod unheard;
 mod writer;
 
 pub use machine::Client;

@@ -1,5 +1,9 @@
 //! One read of a range of a file: cut into pieces, each fetched from some replica, and from another one if that fails.
 
+mod cache;
+pub(super) mod sources;
+mod sum;
+
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -7,11 +11,11 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
+use self::sources::{Flight, Sources};
+use self::sum::Sum;
 use super::ClientResponse;
 use super::action::{Action, Context, Origin};
 use super::retry::pause;
-use super::sources::{Flight, Sources};
-use super::sum::Sum;
 use crate::config::ms;
 use crate::error::{ChunkError, ClientError, MasterError};
 use crate::id::{CallId, FileId, Peer, ServerId};

@@ -1,14 +1,16 @@
 //! Requests to the master: numbered once, repeated under the same number until answered or given up, over all masters.
 
+mod stale;
+
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use self::stale::Staleness;
 use super::action::{Context, Origin};
 use super::retry::pause;
-use super::stale::Staleness;
 use crate::config::ms;
 use crate::error::{ClientError, MasterError};
 use crate::id::{Address, ClientId, Peer, RequestId};

@@ -4,6 +4,8 @@
 //! certain: sealed, or fully committed and being sealed. The grant of the next chunk is fetched while the current one drains.
 //! On any trouble the chunk is sealed at whatever length its replicas agree on, and the bytes beyond go into the next one.
 
+mod buffer;
+mod chunk_stream;
 mod pump;
 
 use alloc::collections::VecDeque;
@@ -13,10 +15,10 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
+use self::buffer::SendBuffer;
+use self::chunk_stream::{Phase, Stream};
 use super::action::{Context, Origin};
-use super::buffer::SendBuffer;
 use super::retry::pause;
-use super::stream::{Phase, Stream};
 use super::{ClientResponse, ClientResult};
 use crate::config::{ClientConfig, ms};
 use crate::error::{ChunkError, ClientError, MasterError};

@@ -1,10 +1,10 @@
 //! What a writer does next, after anything happened: takes bytes, sends them, and has chunks opened, sealed and put together.
 
 use super::Writer;
+use super::chunk_stream::{Phase, Stream};
 use crate::client::ClientResponse;
 use crate::client::action::{Context, Origin};
 use crate::client::retry::pause;
-use crate::client::stream::{Phase, Stream};
 use crate::config::ms;
 use crate::id::Peer;
 use crate::message::{AppendMessage, MasterRequest};

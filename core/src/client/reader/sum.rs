@@ -4,8 +4,8 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-use super::action::Context;
 use super::sources::{Flight, Sources};
+use crate::client::action::Context;
 use crate::id::{CallId, ChunkId, ServerId};
 use crate::message::{GroupPlan, ReplicaPlace};
 use crate::payload::Payload;

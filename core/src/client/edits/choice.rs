@@ -115,7 +115,7 @@ impl Client {
     }
 
     /// Whether a small file can be packed now. If not, a pack is begun for the next ones, unless this is the first: most programs store one.
-    pub(in crate::client) fn has_pack(
+    pub(super) fn has_pack(
         &mut self,
         now: Time,
         identity: &Arc<Identity>,

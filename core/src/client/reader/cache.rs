@@ -14,7 +14,7 @@ type Key = (FileId, u64);
 
 /// The cache.
 #[derive(Debug)]
-pub(super) struct LocationCache {
+pub(in crate::client) struct LocationCache {
     capacity: usize,
     entries: BTreeMap<Key, (Arc<ExtentPlan>, u64)>,
     /// Entries by last use.
@@ -28,7 +28,7 @@ impl LocationCache {
         LocationCache { capacity, entries: BTreeMap::new(), used: BTreeMap::new(), clock: 0 }
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(in crate::client) fn len(&self) -> usize {
         self.entries.len()
     }
 
@@ -46,7 +46,7 @@ impl LocationCache {
     }
 
     /// Takes over a plan; of one with more extents than fit, the first ones, since these were asked for.
-    pub(super) fn insert(&mut self, plan: FilePlan) {
+    pub(in crate::client) fn insert(&mut self, plan: FilePlan) {
         let wanted: Vec<ExtentPlan> =
             plan.extents.into_iter().filter(|e| e.length > 0).take(self.capacity).collect();
         if let (Some(first), Some(last)) = (wanted.first(), wanted.last()) {

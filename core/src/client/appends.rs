@@ -7,7 +7,7 @@ use super::appender::{Appender, Target};
 use super::follower::Follower;
 use super::machine::{Client, unexpected};
 use super::reader::ReadCall;
-use super::sources::Sources;
+use super::reader::sources::Sources;
 use super::timers::Sleeper;
 use super::{AppendMode, ClientResponse, ClientResult};
 use crate::error::{ClientError, MasterError};

@@ -8,12 +8,12 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::{Bytes, BytesMut};
 
-use super::action::Origin;
-use super::machine::{Client, unexpected};
-use super::packs::Packs;
-use super::timers::Sleeper;
-use super::writer::Writer;
-use super::{ClientResponse, ClientResult, FileEdit};
+use super::Packs;
+use crate::client::action::Origin;
+use crate::client::machine::{Client, unexpected};
+use crate::client::timers::Sleeper;
+use crate::client::writer::Writer;
+use crate::client::{ClientResponse, ClientResult, FileEdit};
 use crate::error::{ClientError, MasterError};
 use crate::id::{CallId, Durability, FileId, HandleId, UploadId, WriterId};
 use crate::machine::Effects;
@@ -26,8 +26,8 @@ const SMALL: u64 = 1 << 20;
 
 /// A file that may stay small.
 #[derive(Clone, Debug)]
-pub(super) struct Draft {
-    pub(super) identity: Arc<Identity>,
+pub(in crate::client) struct Draft {
+    identity: Arc<Identity>,
     path: String,
     replace: bool,
     mode: u16,
@@ -45,8 +45,8 @@ enum Asked {
 }
 
 impl Client {
-    /// [`super::ClientRequest::Create`], if a pack is there for such files. Else one is begun for the next ones.
-    pub(super) fn begin_draft(
+    /// [`crate::client::ClientRequest::Create`], if a pack is there for such files. Else one is begun for the next ones.
+    pub(in crate::client) fn begin_draft(
         &mut self,
         now: Time,
         call: CallId,
@@ -68,7 +68,7 @@ impl Client {
     }
 
     /// The master answered [`MasterRequest::CheckCreate`].
-    pub(super) fn on_draft_checked(
+    pub(in crate::client) fn on_draft_checked(
         &mut self,
         now: Time,
         call: CallId,
@@ -98,7 +98,7 @@ impl Client {
         effects.reply(call, response);
     }
 
-    pub(super) fn on_draft_write(
+    pub(in crate::client) fn on_draft_write(
         &mut self,
         now: Time,
         handle: HandleId,
@@ -139,7 +139,7 @@ impl Client {
     }
 
     /// The master answered [`MasterRequest::BeginUpload`] for a file that was to be small.
-    pub(super) fn on_draft_grows(
+    pub(in crate::client) fn on_draft_grows(
         &mut self,
         now: Time,
         handle: HandleId,
@@ -179,7 +179,7 @@ impl Client {
         }
     }
 
-    pub(super) fn on_draft_close(
+    pub(in crate::client) fn on_draft_close(
         &mut self,
         now: Time,
         handle: HandleId,
@@ -203,7 +203,7 @@ impl Client {
         self.on_edit(now, call, draft.identity, (FileId(0), draft.options), edits, effects);
     }
 
-    pub(super) fn on_draft_abort(
+    pub(in crate::client) fn on_draft_abort(
         &mut self,
         handle: HandleId,
         call: CallId,

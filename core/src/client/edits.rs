@@ -4,7 +4,9 @@
 //! one file keep their order.
 
 mod choice;
+mod pack_end;
 mod parts;
+pub(super) mod small_files;
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::sync::Arc;
@@ -12,9 +14,9 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use self::parts::{Part, parts_of};
+use self::small_files::was_closed;
 use super::action::Origin;
 use super::appender::{Appender, Target};
-use super::drafts::was_closed;
 use super::machine::{Client, unexpected};
 use super::retry::pause;
 use super::timers::Sleeper;
@@ -51,7 +53,7 @@ const ALONE: Span = Span::from_ms(1_000);
 /// All packs of a client.
 #[derive(Debug, Default)]
 pub(super) struct Packs {
-    pub(super) packs: BTreeMap<u64, Pack>,
+    packs: BTreeMap<u64, Pack>,
     /// What packs and own calls were numbered last.
     last: u64,
     /// Whose piece each own call appends.
@@ -73,8 +75,8 @@ struct Place {
 }
 
 #[derive(Debug)]
-pub(super) struct Pack {
-    pub(super) identity: Arc<Identity>,
+struct Pack {
+    identity: Arc<Identity>,
     /// How it is stored, with zeros for the master's settings.
     options: StorageOptions,
     /// The only file for which it may be used.
@@ -84,26 +86,26 @@ pub(super) struct Pack {
     /// Parts of other chunks that it has, too: copies of a file share them here as they did there.
     moved: BTreeMap<(ChunkId, u32, u32), Piece>,
     /// Once it has begun.
-    pub(super) open: Option<Open>,
-    pub(super) jobs: VecDeque<Job>,
+    open: Option<Open>,
+    jobs: VecDeque<Job>,
     /// How many of the first jobs the master is being told of.
-    pub(super) asked: usize,
+    asked: usize,
     /// Why those jobs are given up, once the pack has ended.
-    pub(super) unheard: Option<ClientError>,
+    unheard: Option<ClientError>,
     /// So many of the first jobs go one by one: together they were refused.
     singly: usize,
     /// When the master last heard of it.
     told: Time,
     /// It takes nothing new.
-    pub(super) is_full: bool,
+    is_full: bool,
     used: Time,
     retry_at: Option<Time>,
     attempt: u32,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Open {
-    pub(super) file: FileId,
+struct Open {
+    file: FileId,
     handle: HandleId,
     record_bytes: u64,
     appended: u64,
@@ -111,16 +113,16 @@ pub(super) struct Open {
 
 /// One call.
 #[derive(Debug)]
-pub(super) struct Job {
+struct Job {
     number: u64,
-    pub(super) call: CallId,
+    call: CallId,
     file: FileId,
     changes: Vec<FileEdit>,
     parts: Vec<Part>,
     /// Pieces that are not in the pack yet; `None` before any was sent.
     missing: Option<usize>,
     /// The pack that it was in first has ended.
-    pub(super) is_again: bool,
+    is_again: bool,
 }
 
 impl Packs {
@@ -396,7 +398,7 @@ impl Client {
     }
 
     /// Goes on with all packs: what was older than a change in another one may be done.
-    pub(super) fn pump_all(&mut self, now: Time, effects: &mut Effects<ClientResult>) {
+    fn pump_all(&mut self, now: Time, effects: &mut Effects<ClientResult>) {
         let numbers: Vec<u64> = self.packs.packs.keys().copied().collect();
         for number in numbers {
             self.pump_pack(now, number, effects);
@@ -424,7 +426,7 @@ impl Client {
     }
 
     /// Answers everybody who waits for a pack, which is gone.
-    pub(super) fn fail_pack(
+    fn fail_pack(
         &mut self,
         now: Time,
         number: u64,
@@ -452,7 +454,7 @@ impl Client {
     }
 
     /// Ends a pack that is not needed, and sets its alarm.
-    pub(super) fn tend_pack(&mut self, now: Time, number: u64, effects: &mut Effects<ClientResult>) {
+    fn tend_pack(&mut self, now: Time, number: u64, effects: &mut Effects<ClientResult>) {
         let Some(pack) = self.packs.packs.get_mut(&number) else { return };
         pack.is_full |= pack.open.is_some_and(|open| open.appended >= MOST_BYTES);
         let is_idle = pack.jobs.is_empty() && pack.asked == 0 && pack.open.is_some();

@@ -9,12 +9,12 @@ const HOLDS: Span = Span::from_ms(30_000);
 
 /// What a client knows of that.
 #[derive(Debug, Default)]
-pub(super) struct Staleness {
+pub(in crate::client) struct Staleness {
     /// When its last change ended: it sees what it did itself.
     changed: Option<Time>,
     offer: Option<Offer>,
     /// How old the oldest answer was that it took since no master led.
-    pub(super) oldest_ms: Option<u64>,
+    pub(in crate::client) oldest_ms: Option<u64>,
 }
 
 /// The master with the newest catalog, of those which said that none leads.

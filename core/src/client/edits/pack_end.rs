@@ -4,11 +4,11 @@
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
-use super::ClientResult;
-use super::action::{Action, Origin};
-use super::machine::Client;
-use super::packs::Job;
-use super::timers::Sleeper;
+use super::Job;
+use crate::client::ClientResult;
+use crate::client::action::{Action, Origin};
+use crate::client::machine::Client;
+use crate::client::timers::Sleeper;
 use crate::config::ms;
 use crate::error::{ClientError, MasterError};
 use crate::id::UploadId;
@@ -44,7 +44,7 @@ impl Client {
     }
 
     /// Such a pack has ended, whatever the master said.
-    pub(super) fn on_pack_ended(
+    pub(in crate::client) fn on_pack_ended(
         &mut self,
         now: Time,
         number: u64,

@@ -3,8 +3,8 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use super::action::Context;
 use super::cache::LocationCache;
+use crate::client::action::Context;
 use crate::code::Adder;
 use crate::config::{ClientConfig, ms};
 use crate::id::{CallId, Peer, ServerId};
@@ -13,9 +13,9 @@ use crate::time::{Span, Time};
 
 /// Where bytes can be had.
 #[derive(Debug)]
-pub(super) struct Sources {
-    pub(super) cache: LocationCache,
-    pub(super) adder: Adder,
+pub(in crate::client) struct Sources {
+    pub(in crate::client) cache: LocationCache,
+    pub(in crate::client) adder: Adder,
     last_read: u64,
     /// The call that waits for each read under way.
     owners: BTreeMap<u64, CallId>,
@@ -24,7 +24,7 @@ pub(super) struct Sources {
     /// Servers that failed lately, and until when others go before them.
     suspects: BTreeMap<ServerId, Time>,
     /// Reads that had to go to another replica.
-    pub(super) failovers: u64,
+    pub(in crate::client) failovers: u64,
     /// What a read takes as a rule.
     usual: Option<Span>,
     /// Tenths of a read that may be asked for twice.
@@ -46,7 +46,7 @@ pub(super) struct Flight {
 const SPARE: u32 = 8;
 
 impl Sources {
-    pub(super) fn new(cache_entries: u32) -> Sources {
+    pub(in crate::client) fn new(cache_entries: u32) -> Sources {
         Sources {
             cache: LocationCache::new(cache_entries),
             adder: Adder::PLAIN,
@@ -61,7 +61,7 @@ impl Sources {
     }
 
     /// Who waits for a read; `None` for late and repeated answers.
-    pub(super) fn owner(&self, read: u64) -> Option<CallId> {
+    pub(in crate::client) fn owner(&self, read: u64) -> Option<CallId> {
         self.owners.get(&read).copied()
     }
 
@@ -116,7 +116,7 @@ impl Sources {
     }
 
     /// A read goes out; returns its number.
-    pub(super) fn take_off(&mut self, call: CallId, replica: &ReplicaPlace) -> u64 {
+    pub(in crate::client) fn take_off(&mut self, call: CallId, replica: &ReplicaPlace) -> u64 {
         self.last_read += 1;
         self.owners.insert(self.last_read, call);
         *self.load.entry(replica.server).or_default() += 1;
@@ -143,7 +143,7 @@ impl Sources {
     }
 
     /// A read was answered or given up.
-    pub(super) fn landed(&mut self, read: u64, replica: &ReplicaPlace) {
+    pub(in crate::client) fn landed(&mut self, read: u64, replica: &ReplicaPlace) {
         if self.owners.remove(&read).is_none() {
             return;
         }
@@ -156,12 +156,12 @@ impl Sources {
     }
 
     /// Reads under way, and servers that have some.
-    pub(super) fn under_way(&self) -> (usize, usize) {
+    pub(in crate::client) fn under_way(&self) -> (usize, usize) {
         (self.owners.len(), self.load.len())
     }
 
     /// Servers that failed lately.
-    pub(super) fn suspects(&self) -> usize {
+    pub(in crate::client) fn suspects(&self) -> usize {
         self.suspects.len()
     }
 
