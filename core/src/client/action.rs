@@ -29,7 +29,16 @@ pub(super) struct Context<'a> {
     pub(super) out: Vec<Action>,
 }
 
-impl Context<'_> {
+impl<'a> Context<'a> {
+    pub(super) fn new(
+        now: Time,
+        config: &'a ClientConfig,
+        rng: &'a mut Rng,
+        identity: &Arc<Identity>,
+    ) -> Self {
+        Context { now, config, rng, identity: identity.clone(), out: Vec::new() }
+    }
+
     pub(super) fn send(&mut self, to: Peer, message: impl Into<Message>) {
         self.out.push(Action::Send { to, message: message.into() });
     }

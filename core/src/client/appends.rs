@@ -124,14 +124,10 @@ impl Client {
         effects: &mut Effects<ClientResult>,
         run: impl FnOnce(&mut Appender, &mut Context<'_>),
     ) -> bool {
-        let Some(identity) = self.appenders.get(&handle).map(|appender| appender.identity.clone()) else {
-            return false;
-        };
-        let ((), wanted) = self.step(now, identity, |parts, cx| {
-            if let Some(appender) = parts.appenders.get_mut(&handle) {
-                run(appender, cx);
-            }
-        });
+        let Some(appender) = self.appenders.get_mut(&handle) else { return false };
+        let mut cx = Context::new(now, &self.config, &mut self.rng, &appender.identity);
+        run(appender, &mut cx);
+        let wanted = cx.out;
         self.perform(now, wanted, effects);
         let Some(appender) = self.appenders.get(&handle) else { return true };
         if appender.gone {
@@ -217,14 +213,10 @@ impl Client {
         effects: &mut Effects<ClientResult>,
         run: impl FnOnce(&mut Follower, &mut Context<'_>, &mut Sources),
     ) {
-        let Some(identity) = self.followers.get(&call).map(|follower| follower.identity.clone()) else {
-            return;
-        };
-        let ((), wanted) = self.step(now, identity, |parts, cx| {
-            if let Some(follower) = parts.followers.get_mut(&call) {
-                run(follower, cx, parts.sources);
-            }
-        });
+        let Some(follower) = self.followers.get_mut(&call) else { return };
+        let mut cx = Context::new(now, &self.config, &mut self.rng, &follower.identity);
+        run(follower, &mut cx, &mut self.sources);
+        let wanted = cx.out;
         self.perform(now, wanted, effects);
         let Some(follower) = self.followers.get(&call) else { return };
         if follower.gone {

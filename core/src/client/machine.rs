@@ -139,24 +139,18 @@ impl Client {
         ])
     }
 
-    /// Runs one step of a part, with what it may use; returns what it wants done, as `identity`.
-    pub(super) fn step<T>(
+    /// Runs one step of the requests, as the client's own identity, and carries out what it wants.
+    fn with_requests<T>(
         &mut self,
         now: Time,
-        identity: Arc<Identity>,
-        run: impl FnOnce(&mut Parts<'_>, &mut Context<'_>) -> T,
-    ) -> (T, Vec<Action>) {
-        let mut cx = Context { now, config: &self.config, rng: &mut self.rng, identity, out: Vec::new() };
-        let mut parts = Parts {
-            requests: &mut self.requests,
-            writers: &mut self.writers,
-            appenders: &mut self.appenders,
-            reads: &mut self.reads,
-            followers: &mut self.followers,
-            sources: &mut self.sources,
-        };
-        let result = run(&mut parts, &mut cx);
-        (result, cx.out)
+        effects: &mut Effects<ClientResult>,
+        run: impl FnOnce(&mut Requests, &mut Context<'_>) -> T,
+    ) -> T {
+        let mut cx = Context::new(now, &self.config, &mut self.rng, &self.identity);
+        let result = run(&mut self.requests, &mut cx);
+        let wanted = cx.out;
+        self.perform(now, wanted, effects);
+        result
     }
 
     /// Carries out what parts want. Requests are started here, which makes them want sends.
@@ -175,9 +169,9 @@ impl Client {
                 Action::Reply { call, result } => effects.reply(call, result),
                 Action::Note { level, text } => effects.note(level, text),
                 Action::Ask { identity, body, then, deadline } => {
-                    let ((), wanted) =
-                        self.step(now, identity, |parts, cx| parts.requests.start(cx, body, then, deadline));
-                    queue.extend(wanted);
+                    let mut cx = Context::new(now, &self.config, &mut self.rng, &identity);
+                    self.requests.start(&mut cx, body, then, deadline);
+                    queue.extend(cx.out);
                 }
             }
         }
@@ -190,14 +184,10 @@ impl Client {
         effects: &mut Effects<ClientResult>,
         run: impl FnOnce(&mut Writer, &mut Context<'_>),
     ) -> bool {
-        let Some(identity) = self.writers.get(&handle).map(|writer| writer.identity.clone()) else {
-            return false;
-        };
-        let ((), wanted) = self.step(now, identity, |parts, cx| {
-            if let Some(writer) = parts.writers.get_mut(&handle) {
-                run(writer, cx);
-            }
-        });
+        let Some(writer) = self.writers.get_mut(&handle) else { return false };
+        let mut cx = Context::new(now, &self.config, &mut self.rng, &writer.identity);
+        run(writer, &mut cx);
+        let wanted = cx.out;
         self.perform(now, wanted, effects);
         if let Some(writer) = self.writers.get(&handle) {
             if writer.gone {
@@ -218,12 +208,10 @@ impl Client {
         effects: &mut Effects<ClientResult>,
         run: impl FnOnce(&mut ReadCall, &mut Context<'_>, &mut Sources),
     ) {
-        let Some(identity) = self.reads.get(&call).map(|read| read.identity.clone()) else { return };
-        let ((), wanted) = self.step(now, identity, |parts, cx| {
-            if let Some(read) = parts.reads.get_mut(&call) {
-                run(read, cx, parts.sources);
-            }
-        });
+        let Some(read) = self.reads.get_mut(&call) else { return };
+        let mut cx = Context::new(now, &self.config, &mut self.rng, &read.identity);
+        run(read, &mut cx, &mut self.sources);
+        let wanted = cx.out;
         self.perform(now, wanted, effects);
         if let Some(read) = self.reads.get(&call) {
             if read.gone {
@@ -398,11 +386,9 @@ impl Client {
     fn on_message(&mut self, now: Time, from: &Peer, message: Message, effects: &mut Effects<ClientResult>) {
         match message {
             Message::MasterReply { request, result } => {
-                let identity = self.identity.clone();
-                let (outcome, wanted) = self.step(now, identity, |parts, cx| {
-                    parts.requests.on_master_reply(cx, from, request, result)
+                let outcome = self.with_requests(now, effects, |requests, cx| {
+                    requests.on_master_reply(cx, from, request, result)
                 });
-                self.perform(now, wanted, effects);
                 if let Some(outcome) = outcome {
                     self.on_outcome(now, outcome, effects);
                 }
@@ -553,9 +539,7 @@ impl Client {
     }
 
     fn on_wake(&mut self, now: Time, effects: &mut Effects<ClientResult>) {
-        let identity = self.identity.clone();
-        let (given_up, wanted) = self.step(now, identity, |parts, cx| parts.requests.on_wake(cx));
-        self.perform(now, wanted, effects);
+        let given_up = self.with_requests(now, effects, Requests::on_wake);
         for outcome in given_up {
             self.on_outcome(now, outcome, effects);
         }
@@ -584,9 +568,7 @@ impl Client {
     }
 
     fn on_peer_lost(&mut self, now: Time, peer: &Peer, effects: &mut Effects<ClientResult>) {
-        let identity = self.identity.clone();
-        let ((), wanted) = self.step(now, identity, |parts, cx| parts.requests.on_peer_lost(cx, peer));
-        self.perform(now, wanted, effects);
+        self.with_requests(now, effects, |requests, cx| requests.on_peer_lost(cx, peer));
         let handles: Vec<HandleId> = self.writers.keys().copied().collect();
         for handle in handles {
             self.with_writer(now, handle, effects, |writer, cx| writer.on_peer_lost(cx, peer));
@@ -604,16 +586,6 @@ impl Client {
             self.with_read(now, call, effects, |read, cx, sources| read.on_peer_lost(cx, sources, peer));
         }
     }
-}
-
-/// The parts, borrowed for one step.
-pub(super) struct Parts<'a> {
-    requests: &'a mut Requests,
-    writers: &'a mut BTreeMap<HandleId, Writer>,
-    pub(super) appenders: &'a mut BTreeMap<HandleId, Appender>,
-    reads: &'a mut BTreeMap<CallId, ReadCall>,
-    pub(super) followers: &'a mut BTreeMap<CallId, Follower>,
-    pub(super) sources: &'a mut Sources,
 }
 
 pub(super) fn unexpected(to: &str, reply: &MasterReply) -> ClientError {
