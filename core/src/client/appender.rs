@@ -8,11 +8,11 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
 use super::action::{Context, Origin};
 use super::retry::pause;
-use super::{ClientResponse, ClientResult};
+use super::{ClientResponse, ClientResult, joined};
 use crate::config::ms;
 use crate::error::{ChunkError, ClientError, MasterError};
 use crate::id::{CallId, ChunkId, ChunkVersion, ExclusiveWriter, FileId, HandleId, Peer, ServerId, WriterId};
@@ -218,14 +218,7 @@ impl Appender {
             parts.push(record.bytes);
             length += size;
         }
-        let bytes = match parts.len() {
-            1 => parts.swap_remove(0),
-            _ => {
-                let mut joined = BytesMut::with_capacity(length as usize);
-                parts.iter().for_each(|part| joined.extend_from_slice(part));
-                joined.freeze()
-            }
-        };
+        let bytes = joined(parts);
         self.number += 1;
         self.progress = cx.now;
         self.batch =

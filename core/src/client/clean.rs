@@ -141,8 +141,7 @@ async fn move_part<C: Caller>(caller: &C, part: &LivePart, keep: bool) -> Result
 
 fn joined(read: ClientResponse) -> Result<Bytes, ClientError> {
     match read {
-        ClientResponse::Data(mut pieces) if pieces.len() == 1 => Ok(pieces.remove(0)),
-        ClientResponse::Data(pieces) => Ok(pieces.concat().into()),
+        ClientResponse::Data(pieces) => Ok(super::joined(pieces)),
         other => Err(unexpected(&other)),
     }
 }

@@ -19,7 +19,7 @@ use super::writer::Writer;
 use super::{ClientRequest, ClientResponse, ClientResult, ClientSetup};
 use crate::config::ClientConfig;
 use crate::error::{ClientError, MasterError};
-use crate::id::{CallId, ClientId, Durability, FileId, HandleId, Peer, WriterId};
+use crate::id::{CallId, ClientId, Durability, FileId, HandleId, Peer, UploadId, WriterId};
 use crate::machine::{Effects, Input, Machine, WakeReason};
 use crate::message::{
     AppendMessage, Identity, MasterReply, MasterRequest, Message, ReadMessage, StorageOptions,
@@ -498,17 +498,25 @@ impl Client {
         let response = match result {
             Ok(MasterReply::Upload { upload, options }) => {
                 let handle = self.next_handle();
-                let id = WriterId(self.rng.u64());
-                let names = (handle, upload, id);
-                let writer = Writer::new(names, identity, &self.config, now);
-                self.timers.set(Sleeper::Writer(handle), writer.next_wake(&self.config));
-                self.writers.insert(handle, writer);
+                self.add_writer(now, handle, upload, identity);
                 Ok(ClientResponse::Created { handle, chunk_bytes: options.chunk_bytes, upload })
             }
             Ok(reply) => Err(unexpected("the creation", &reply)),
             Err(error) => Err(error),
         };
         effects.reply(call, response);
+    }
+
+    pub(super) fn add_writer(
+        &mut self,
+        now: Time,
+        handle: HandleId,
+        upload: UploadId,
+        identity: Arc<Identity>,
+    ) {
+        let writer = Writer::new((handle, upload, WriterId(self.rng.u64())), identity, &self.config, now);
+        self.timers.set(Sleeper::Writer(handle), writer.next_wake(&self.config));
+        self.writers.insert(handle, writer);
     }
 
     fn on_opened(

@@ -307,3 +307,8 @@ pub trait Caller {
     /// Makes one call.
     fn call(&self, request: ClientRequest) -> impl Future<Output = ClientResult>;
 }
+
+/// Parts as one, without a copy if there is only one.
+fn joined(mut parts: Vec<Bytes>) -> Bytes {
+    if parts.len() == 1 { parts.remove(0) } else { parts.concat().into() }
+}

@@ -7,7 +7,7 @@
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
 use alloc::vec::Vec;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
 use super::Stream;
 use super::append::Incoming;
@@ -412,9 +412,7 @@ fn pieces_of(parts: Vec<Bytes>, length: u64) -> Vec<Bytes> {
     if parts.len() == 1 && length as usize <= most {
         return parts;
     }
-    let mut whole = BytesMut::with_capacity(length as usize);
-    parts.iter().for_each(|part| whole.extend_from_slice(part));
-    let mut whole = whole.freeze();
+    let mut whole = Bytes::from(parts.concat());
     let mut pieces = Vec::with_capacity(whole.len().div_ceil(most));
     while !whole.is_empty() {
         pieces.push(whole.split_to(whole.len().min(most)));

@@ -44,29 +44,20 @@ impl Part {
 
 /// The edits of which a change consists: no record is longer than `record_bytes`. All of them are in one record of the master's log.
 pub(super) fn parts_of(file: FileId, change: &FileEdit, record_bytes: u64) -> Vec<Part> {
-    let cut = |data: &Bytes| {
-        let data = data.clone();
-        let starts = (0..data.len()).step_by(record_bytes as usize);
-        starts
-            .map(move |at| (at as u64, data.slice(at..data.len().min(at + record_bytes as usize))))
-            .collect::<Vec<_>>()
-    };
     let piece = |bytes: &Bytes| Piece { at: 0, length: bytes.len() as u32, crc: 0 };
+    let cut = |data: &Bytes, edit: &dyn Fn(u64, Piece) -> Edit| {
+        let part = |at: usize| {
+            let bytes = data.slice(at..data.len().min(at + record_bytes as usize));
+            Part { edit: edit(at as u64, piece(&bytes)), bytes }
+        };
+        (0..data.len()).step_by(record_bytes as usize).map(part).collect::<Vec<Part>>()
+    };
+    let bare = |edit| Vec::from([Part { edit, bytes: Bytes::new() }]);
     match change {
         FileEdit::Write { offset, data } => {
-            let parts = cut(data).into_iter().map(|(at, bytes)| {
-                let edit = Edit::Write { file, offset: offset + at, piece: piece(&bytes) };
-                Part { edit, bytes }
-            });
-            parts.collect()
+            cut(data, &|at, piece| Edit::Write { file, offset: offset + at, piece })
         }
-        FileEdit::Append { data } => {
-            let parts = cut(data).into_iter().map(|(_, bytes)| {
-                let edit = Edit::Append { file, piece: piece(&bytes) };
-                Part { edit, bytes }
-            });
-            parts.collect()
-        }
+        FileEdit::Append { data } => cut(data, &|_, piece| Edit::Append { file, piece }),
         FileEdit::Grow { from, length } => {
             let missing = length.saturating_sub(*from);
             let zeros = (missing / MOST_FILLS).next_power_of_two().max(LEAST_ZEROS).min(missing.max(1));
@@ -80,15 +71,10 @@ pub(super) fn parts_of(file: FileId, change: &FileEdit, record_bytes: u64) -> Ve
             };
             (1..steps).map(|done| from + done * step).chain([*length]).map(fill).collect()
         }
-        FileEdit::Move { offset, chunk, at, data, keep, .. } => {
-            let parts = cut(data).into_iter().map(|(skip, bytes)| {
-                let (offset, from) = (offset + skip, at + skip as u32);
-                let edit =
-                    Edit::Move { file, offset, chunk: *chunk, from, piece: piece(&bytes), keep: *keep };
-                Part { edit, bytes }
-            });
-            parts.collect()
-        }
+        FileEdit::Move { offset, chunk, at, data, keep, .. } => cut(data, &|skip, piece| {
+            let (offset, from) = (offset + skip, at + skip as u32);
+            Edit::Move { file, offset, chunk: *chunk, from, piece, keep: *keep }
+        }),
         FileEdit::Make { path, replace, mode, data } => {
             let (path, replace, mode, modified) = (path.clone(), *replace, *mode, None);
             let piece = Some(piece(data)).filter(|_| !data.is_empty());
@@ -97,14 +83,8 @@ pub(super) fn parts_of(file: FileId, change: &FileEdit, record_bytes: u64) -> Ve
                 bytes: data.clone(),
             }])
         }
-        FileEdit::Guard { holder } => {
-            Vec::from([Part { edit: Edit::Guard { file, holder: *holder }, bytes: Bytes::new() }])
-        }
-        FileEdit::Stamp { modified } => {
-            Vec::from([Part { edit: Edit::Stamp { file, modified: *modified }, bytes: Bytes::new() }])
-        }
-        FileEdit::Cut { length } => {
-            Vec::from([Part { edit: Edit::Cut { file, length: *length }, bytes: Bytes::new() }])
-        }
+        FileEdit::Guard { holder } => bare(Edit::Guard { file, holder: *holder }),
+        FileEdit::Stamp { modified } => bare(Edit::Stamp { file, modified: *modified }),
+        FileEdit::Cut { length } => bare(Edit::Cut { file, length: *length }),
     }
 }

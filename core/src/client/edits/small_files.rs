@@ -6,16 +6,15 @@ use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
 use super::Packs;
 use crate::client::action::Origin;
+use crate::client::joined;
 use crate::client::machine::{Client, unexpected};
-use crate::client::timers::Sleeper;
-use crate::client::writer::Writer;
 use crate::client::{ClientResponse, ClientResult, FileEdit};
 use crate::error::{ClientError, MasterError};
-use crate::id::{CallId, Durability, FileId, HandleId, UploadId, WriterId};
+use crate::id::{CallId, Durability, FileId, HandleId, UploadId};
 use crate::machine::Effects;
 use crate::message::{Identity, MasterReply, MasterRequest, StorageOptions};
 use crate::reached;
@@ -77,19 +76,15 @@ impl Client {
         effects: &mut Effects<ClientResult>,
     ) {
         let response = match result {
-            Ok(MasterReply::Done) => {
+            Ok(reply @ (MasterReply::Done | MasterReply::Classes { .. })) => {
                 let handle = self.next_handle();
                 let chunk_bytes = draft.options.chunk_bytes;
                 self.drafts.insert(handle, draft);
-                Ok(ClientResponse::Created { handle, chunk_bytes, upload: UploadId(0) })
-            }
-            // It is kept in another way than what it would share a chunk with.
-            Ok(MasterReply::Classes { .. }) => {
-                reached!("client.draft_apart");
-                let handle = self.next_handle();
-                let chunk_bytes = draft.options.chunk_bytes;
-                self.drafts.insert(handle, draft);
-                self.grow_draft(now, handle, Vec::new(), effects);
+                if matches!(reply, MasterReply::Classes { .. }) {
+                    // It is kept in another way than what it would share a chunk with.
+                    reached!("client.draft_apart");
+                    self.grow_draft(now, handle, Vec::new(), effects);
+                }
                 Ok(ClientResponse::Created { handle, chunk_bytes, upload: UploadId(0) })
             }
             Ok(reply) => Err(unexpected("the creation", &reply)),
@@ -147,26 +142,13 @@ impl Client {
         effects: &mut Effects<ClientResult>,
     ) {
         let Some(draft) = self.drafts.remove(&handle) else { return };
-        let upload = match result {
-            Ok(MasterReply::Upload { upload, .. }) => Ok(upload),
-            Ok(reply) => Err(unexpected("the creation", &reply)),
-            Err(error) => Err(error),
-        };
         let asked = draft.asked.unwrap_or_default();
-        let upload = match upload {
-            Ok(upload) => upload,
-            Err(error) => {
-                for one in asked {
-                    let (Asked::Write(call, _) | Asked::Close(call)) = one;
-                    effects.reply(call, Err(error.clone()));
-                }
-                return;
-            }
+        let upload = match result {
+            Ok(MasterReply::Upload { upload, .. }) => upload,
+            Ok(reply) => return refuse(asked, &unexpected("the creation", &reply), effects),
+            Err(error) => return refuse(asked, &error, effects),
         };
-        let names = (handle, upload, WriterId(self.rng.u64()));
-        let writer = Writer::new(names, draft.identity, &self.config, now);
-        self.timers.set(Sleeper::Writer(handle), writer.next_wake(&self.config));
-        self.writers.insert(handle, writer);
+        self.add_writer(now, handle, upload, draft.identity);
         // Those writes were answered.
         for data in draft.data {
             self.with_writer(now, handle, effects, |writer, cx| writer.on_write(cx, Packs::NOBODY, data));
@@ -189,15 +171,8 @@ impl Client {
         if let Some(asked) = self.drafts.get_mut(&handle).and_then(|draft| draft.asked.as_mut()) {
             return asked.push(Asked::Close(call));
         }
-        let Some(mut draft) = self.drafts.remove(&handle) else { return };
-        let data = match draft.data.len() {
-            1 => draft.data.remove(0),
-            _ => {
-                let mut whole = BytesMut::with_capacity(draft.length as usize);
-                draft.data.iter().for_each(|data| whole.extend_from_slice(data));
-                whole.freeze()
-            }
-        };
+        let Some(draft) = self.drafts.remove(&handle) else { return };
+        let data = joined(draft.data);
         let (path, replace, mode) = (draft.path, draft.replace, draft.mode);
         let edits = Vec::from([FileEdit::Make { path, replace, mode, data }]);
         self.on_edit(now, call, draft.identity, (FileId(0), draft.options), edits, effects);
@@ -210,11 +185,14 @@ impl Client {
         effects: &mut Effects<ClientResult>,
     ) {
         let Some(draft) = self.drafts.remove(&handle) else { return };
-        for one in draft.asked.unwrap_or_default() {
-            let (Asked::Write(call, _) | Asked::Close(call)) = one;
-            effects.reply(call, Err(ClientError::BadHandle));
-        }
+        refuse(draft.asked.unwrap_or_default(), &ClientError::BadHandle, effects);
         effects.reply(call, Ok(ClientResponse::Done));
+    }
+}
+
+fn refuse(asked: Vec<Asked>, error: &ClientError, effects: &mut Effects<ClientResult>) {
+    for Asked::Write(call, _) | Asked::Close(call) in asked {
+        effects.reply(call, Err(error.clone()));
     }
 }
 
