@@ -56,17 +56,17 @@ enum Phase {
     Ending { grant: Grant, due: Time, asked: bool },
 }
 
+impl Default for Phase {
+    fn default() -> Phase {
+        Phase::Away { due: Time::ZERO, asked: false }
+    }
+}
+
 /// A file being appended to.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Appender {
     pub(super) identity: Arc<Identity>,
-    handle: HandleId,
-    path: Arc<str>,
-    file: FileId,
-    /// The number of an exclusive writer, else 0.
-    term: ExclusiveWriter,
-    pub(super) writer: WriterId,
-    chunk_bytes: u64,
+    pub(super) target: Target,
     /// Who waits for the tail to be this writer's alone.
     opening: Option<CallId>,
     waiting: VecDeque<Record>,
@@ -95,11 +95,12 @@ pub(super) struct Appender {
 }
 
 /// What an appender is for.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Target {
     pub(super) handle: HandleId,
     pub(super) path: Arc<str>,
     pub(super) file: FileId,
+    /// The number of an exclusive writer, else 0.
     pub(super) term: ExclusiveWriter,
     pub(super) writer: WriterId,
     pub(super) chunk_bytes: u64,
@@ -113,33 +114,8 @@ impl Appender {
         opening: Option<CallId>,
         now: Time,
     ) -> Appender {
-        let Target { handle, path, file, term, writer, chunk_bytes } = target;
-        Appender {
-            identity,
-            handle,
-            path,
-            file,
-            term,
-            writer,
-            chunk_bytes,
-            opening,
-            waiting: VecDeque::new(),
-            taken: 0,
-            answered: 0,
-            flushes: VecDeque::new(),
-            number: 0,
-            batch: None,
-            phase: Phase::Away { due: now, asked: false },
-            attempt: 0,
-            fruitless: 0,
-            closing: None,
-            releasing: false,
-            failed: None,
-            gone: false,
-            avoid: Vec::new(),
-            progress: now,
-            trouble: None,
-        }
+        let phase = Phase::Away { due: now, asked: false };
+        Appender { identity, target, opening, phase, progress: now, ..Appender::default() }
     }
 
     pub(super) fn on_append(
@@ -155,11 +131,11 @@ impl Appender {
         if self.closing.is_some() {
             return cx.reply(call, Err(ClientError::BadHandle));
         }
-        let most = MAX_BATCH.min(self.chunk_bytes);
+        let most = MAX_BATCH.min(self.target.chunk_bytes);
         if bytes.is_empty() || bytes.len() as u64 > most {
             let text = format!(
                 "{}: a record has 1 to {most} bytes, this one {}; write longer ones in parts",
-                self.path,
+                self.target.path,
                 bytes.len()
             );
             return cx.reply(call, Err(ClientError::Master(MasterError::InvalidArgument(text))));
@@ -204,7 +180,7 @@ impl Appender {
         if self.batch.is_some() || self.waiting.is_empty() {
             return;
         }
-        let most = u64::from(cx.config.frame_bytes.clamp(1, MAX_PAYLOAD)).min(self.chunk_bytes);
+        let most = u64::from(cx.config.frame_bytes.clamp(1, MAX_PAYLOAD)).min(self.target.chunk_bytes);
         let (mut records, mut parts, mut length) = (Vec::new(), Vec::new(), 0);
         let expected = self.waiting.front().and_then(|record| record.expected);
         while let Some(record) = self.waiting.front() {
@@ -243,15 +219,15 @@ impl Appender {
                 *asked = true;
                 self.avoid.retain(|(_, until)| *until > cx.now);
                 let avoid = self.avoid.iter().map(|(server, _)| *server).collect();
-                let body = MasterRequest::OpenTail { file: self.file, term: self.term, avoid };
-                cx.ask(body, Origin::Tail(self.handle), deadline);
+                let body = MasterRequest::OpenTail { file: self.target.file, term: self.target.term, avoid };
+                cx.ask(body, Origin::Tail(self.target.handle), deadline);
             }
             Phase::Ending { grant, due, asked } if !*asked && *due <= cx.now => {
                 *asked = true;
-                let (file, writer) = (self.file, self.writer);
+                let Target { file, writer, .. } = self.target;
                 let body =
                     MasterRequest::SealTail { file, chunk: grant.chunk, version: grant.version, writer };
-                cx.ask(body, Origin::Tail(self.handle), deadline);
+                cx.ask(body, Origin::Tail(self.target.handle), deadline);
             }
             Phase::Open { again, .. } if again.is_none_or(|at| at <= cx.now) => {
                 let rejoins = again.take().is_some();
@@ -265,7 +241,7 @@ impl Appender {
 
     fn send(&mut self, cx: &mut Context<'_>) {
         let (Phase::Open { grant, base, .. }, Some(batch)) = (&self.phase, &mut self.batch) else { return };
-        let (chunk, version, writer, number) = (grant.chunk, grant.version, self.writer, batch.number);
+        let (chunk, version, writer, number) = (grant.chunk, grant.version, self.target.writer, batch.number);
         let primary = Peer::Dial(grant.addresses[0].clone());
         // Before the tail there is no room for it: the primary then says where the file ends.
         let expected = batch.expected.map(|at| at.checked_sub(*base).unwrap_or(u64::MAX));
@@ -336,10 +312,10 @@ impl Appender {
             return self.fail(cx, ClientError::Master(error));
         }
         if let Some(call) = self.opening.take() {
-            let (handle, file, length, term) = (self.handle, self.file, base, self.term);
-            cx.reply(call, Ok(ClientResponse::Appending { handle, file, length, term: term.0 }));
+            let Target { handle, file, term, .. } = self.target;
+            cx.reply(call, Ok(ClientResponse::Appending { handle, file, length: base, term: term.0 }));
         }
-        let join = AppendMessage::Join { grant: grant.clone(), writer: self.writer };
+        let join = AppendMessage::Join { grant: grant.clone(), writer: self.target.writer };
         cx.send(Peer::Dial(grant.addresses[0].clone()), join);
         self.phase = Phase::Open { grant, base, filled: 0, rejoined: false, again: None };
         if let Some(batch) = &mut self.batch {
@@ -425,7 +401,7 @@ impl Appender {
         match error {
             ChunkError::EndsElsewhere { end, .. } => {
                 let length = *base + end;
-                let error = ClientError::LengthDiffers { path: String::from(&*self.path), length };
+                let error = ClientError::LengthDiffers { path: String::from(&*self.target.path), length };
                 for (call, _) in self.batch.take().map(|batch| batch.records).unwrap_or_default() {
                     self.answer(cx, call, Err(error.clone()));
                 }
@@ -463,7 +439,10 @@ impl Appender {
             self.avoid.push((server, cx.now + cx.patience()));
         }
         if self.batch.is_some() {
-            cx.note(Level::Debug, format!("{}: its tail {} is to be sealed: {why}", self.path, grant.chunk));
+            cx.note(
+                Level::Debug,
+                format!("{}: its tail {} is to be sealed: {why}", self.target.path, grant.chunk),
+            );
             self.trouble = Some(why);
             self.phase = Phase::Ending { grant, due: cx.now, asked: false };
         }
@@ -487,7 +466,7 @@ impl Appender {
             reached!("client.tail_rejoined");
             *rejoined = true;
             *again = Some(cx.now + Span::from_ms(cx.config.retry_ms.min(10)));
-            let join = AppendMessage::Join { grant: grant.clone(), writer: self.writer };
+            let join = AppendMessage::Join { grant: grant.clone(), writer: self.target.writer };
             cx.send(peer.clone(), join);
         }
         self.pump(cx);
@@ -545,10 +524,10 @@ impl Appender {
         if self.closing.is_none() || is_busy || self.releasing {
             return;
         }
-        if self.term != ExclusiveWriter::NONE {
+        if self.target.term != ExclusiveWriter::NONE {
             self.releasing = true;
-            let body = MasterRequest::ReleaseTail { file: self.file, term: self.term };
-            return cx.ask(body, Origin::Released(self.handle), cx.now + cx.patience());
+            let body = MasterRequest::ReleaseTail { file: self.target.file, term: self.target.term };
+            return cx.ask(body, Origin::Released(self.target.handle), cx.now + cx.patience());
         }
         self.answer_close(cx, Ok(ClientResponse::Done));
     }

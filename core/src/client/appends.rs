@@ -154,7 +154,7 @@ impl Client {
             _ => None,
         };
         let concerns =
-            |a: &Appender| a.is_at(chunk, version, from) && to.is_none_or(|writer| writer == a.writer);
+            |a: &Appender| a.is_at(chunk, version, from) && to.is_none_or(|writer| writer == a.target.writer);
         let handles: alloc::vec::Vec<HandleId> =
             self.appenders.iter().filter(|(_, a)| concerns(a)).map(|(handle, _)| *handle).collect();
         for handle in handles {

@@ -74,7 +74,7 @@ struct Place {
     part: usize,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Pack {
     identity: Arc<Identity>,
     /// How it is stored, with zeros for the master's settings.

@@ -29,7 +29,7 @@ use crate::time::{Span, Time};
 pub(super) const LOCATE_BYTES: u64 = 4 << 30;
 
 /// One call of [`super::ClientRequest::Read`].
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct ReadCall {
     call: CallId,
     /// As whom the file was opened.
@@ -121,23 +121,8 @@ impl ReadCall {
         range: core::ops::Range<u64>,
         now: Time,
     ) -> ReadCall {
-        ReadCall {
-            call,
-            identity,
-            path,
-            file,
-            end: range.end,
-            cursor: range.start,
-            pieces: Vec::new(),
-            done: BTreeMap::new(),
-            locating: None,
-            retry_at: None,
-            attempt: 0,
-            progress: now,
-            trouble: None,
-            by_path: false,
-            gone: false,
-        }
+        let (cursor, end) = (range.start, range.end);
+        ReadCall { call, identity, path, file, cursor, end, progress: now, ..ReadCall::default() }
     }
 
     /// Does everything that can be done now.

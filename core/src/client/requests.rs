@@ -52,7 +52,7 @@ fn quiet(cx: &Context<'_>) -> Span {
 }
 
 /// All requests under way.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Requests {
     client: ClientId,
     masters: Masters,
@@ -119,21 +119,7 @@ impl Pending {
 
 impl Requests {
     pub(super) fn new(client: ClientId, masters: Vec<Address>) -> Requests {
-        Requests {
-            client,
-            masters: Masters::new(masters),
-            current: None,
-            silence: BTreeMap::new(),
-            turn: (None, Time::ZERO),
-            last: RequestId(0),
-            pending: BTreeMap::new(),
-            changes: VecDeque::new(),
-            queue: VecDeque::new(),
-            timers: BTreeSet::new(),
-            learn_at: None,
-            resent: 0,
-            stale: Staleness::default(),
-        }
+        Requests { client, masters: Masters::new(masters), ..Requests::default() }
     }
 
     pub(super) fn len(&self) -> usize {

@@ -30,7 +30,7 @@ use crate::reached;
 use crate::time::Time;
 
 /// A file being written.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Writer {
     /// Whose file it will be.
     pub(super) identity: Arc<Identity>,
@@ -73,28 +73,8 @@ impl Writer {
         config: &ClientConfig,
         now: Time,
     ) -> Writer {
-        Writer {
-            identity,
-            handle,
-            upload,
-            writer,
-            buffer: SendBuffer::new(config.frame_bytes.clamp(1, MAX_PAYLOAD) as usize),
-            waiting: VecDeque::new(),
-            streams: VecDeque::new(),
-            next_ordinal: 0,
-            sealed_bytes: 0,
-            closing: None,
-            completing: false,
-            is_offered: false,
-            failed: None,
-            gone: false,
-            avoid: Vec::new(),
-            progress: now,
-            strikes: 0,
-            trouble: None,
-            named: now,
-            recoveries: 0,
-        }
+        let buffer = SendBuffer::new(config.frame_bytes.clamp(1, MAX_PAYLOAD) as usize);
+        Writer { identity, handle, upload, writer, buffer, progress: now, named: now, ..Writer::default() }
     }
 
     pub(super) fn on_write(&mut self, cx: &mut Context<'_>, call: CallId, data: Bytes) {

@@ -134,7 +134,7 @@ enum State {
 }
 
 /// The machine.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Lent {
     /// `None`: nothing is borrowed any more.
     host: Option<String>,
@@ -158,26 +158,7 @@ pub struct Lent {
 
 impl Lent {
     pub(crate) fn new(host: String, patience: Span, options: StorageOptions) -> Lent {
-        let (holding, waiting, own, is_borrowing, paused_until, losses, out) = Default::default();
-        let (host, last, pause) = (Some(host), OWN_CALLS, PAUSE);
-        let (streak, changing, changed_meanwhile) = Default::default();
-        Lent {
-            host,
-            patience,
-            holding,
-            waiting,
-            own,
-            last,
-            is_borrowing,
-            streak,
-            options,
-            changing,
-            changed_meanwhile,
-            paused_until,
-            pause,
-            losses,
-            out,
-        }
+        Lent { host: Some(host), patience, last: OWN_CALLS, options, pause: PAUSE, ..Lent::default() }
     }
 
     /// What is to be done next.

@@ -381,19 +381,8 @@ mod tests {
     use super::*;
 
     fn known(length: u64) -> Known {
-        Known {
-            directory: false,
-            kind: FileKind::Regular,
-            device: (0, 0),
-            content: FileId(9),
-            length,
-            mode: 0o644,
-            owner: (0, 0),
-            modified: UnixMs(0),
-            changed: UnixMs(0),
-            names: 1,
-            is_sparse: false,
-        }
+        let status = FileStatus { id: FileId(9), length, mode: 0o644, names: 1, ..FileStatus::default() };
+        Known::of(&status, (0, 0))
     }
 
     #[test]

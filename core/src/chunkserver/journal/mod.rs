@@ -120,7 +120,7 @@ pub(super) struct End {
 }
 
 /// The end of the journal file and what is on its way there. At most one group is under way; the next one collects.
-#[derive(Clone, Debug, Hash)]
+#[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Journal {
     pub(super) number: u64,
     /// Where the next group goes.
@@ -144,20 +144,8 @@ pub(super) struct Journal {
 
 impl Journal {
     pub(super) fn new(number: u64, end: End, rewrite_at: u64) -> Journal {
-        Journal {
-            number,
-            end: end.offset,
-            durable_end: end.offset,
-            next_index: end.next_index,
-            pending: VecDeque::new(),
-            flying: None,
-            blocked: false,
-            marked: end.marked,
-            rewriting: false,
-            waking: false,
-            rewrite_at,
-            syncs: 0,
-        }
+        let End { offset: end, next_index, marked } = end;
+        Journal { number, end, durable_end: end, next_index, marked, rewrite_at, ..Journal::default() }
     }
 
     /// Queues a record; `sync`: the waiter is told only when it is on stable storage.

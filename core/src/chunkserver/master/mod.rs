@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 use crate::id::Address;
 
 /// What is known of the master, and agreed with it.
-#[derive(Clone, Debug, Hash)]
+#[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Dealings {
     pub(super) session: session::Session,
     pub(super) guard: guard::Guard,
@@ -21,11 +21,6 @@ pub(super) struct Dealings {
 
 impl Dealings {
     pub(super) fn new(masters: Vec<Address>) -> Dealings {
-        Dealings {
-            session: session::Session::new(masters),
-            guard: guard::Guard::default(),
-            known: known::Known::default(),
-            obeyed: obeyed::Obeyed::default(),
-        }
+        Dealings { session: session::Session::new(masters), ..Dealings::default() }
     }
 }

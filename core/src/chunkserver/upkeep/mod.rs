@@ -14,7 +14,7 @@ use self::scrub::Scrubs;
 use crate::message::Traffic;
 
 /// What is under way, and what was counted since the start.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Upkeep {
     pub(super) scrubs: Scrubs,
     pub(super) reports: Reports,
@@ -28,14 +28,6 @@ pub(super) struct Upkeep {
 
 impl Upkeep {
     pub(super) fn new(volumes: u16) -> Upkeep {
-        Upkeep {
-            scrubs: Scrubs::new(volumes),
-            reports: Reports::default(),
-            damage_found: 0,
-            damaged_journals: 0,
-            flushed: 0,
-            traffic: Traffic::default(),
-            pacing: Pacing::default(),
-        }
+        Upkeep { scrubs: Scrubs::new(volumes), ..Upkeep::default() }
     }
 }

@@ -18,7 +18,7 @@ use crate::message::{FromServer, ReplicaReport, ReplicaState};
 use crate::reached;
 
 /// A scan of all volumes under way.
-#[derive(Clone, Debug, Hash)]
+#[derive(Clone, Debug, Default, Hash)]
 struct Scan {
     id: u64,
     /// Replicas that changed after this are not judged.
@@ -89,15 +89,7 @@ impl Chunkserver {
         }
         self.next_key += 1;
         let id = self.next_key;
-        let mut scan = Scan {
-            id,
-            started: self.upkeep.reports.changes,
-            under_way: 0,
-            blind: BTreeSet::new(),
-            found: BTreeMap::new(),
-            unchanged: BTreeSet::new(),
-            stamps: BTreeMap::new(),
-        };
+        let mut scan = Scan { id, started: self.upkeep.reports.changes, ..Scan::default() };
         for volume in 0..self.setup.volumes {
             if self.volume(volume).is_ready() {
                 scan.under_way += 1;

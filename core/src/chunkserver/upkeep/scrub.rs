@@ -48,7 +48,7 @@ struct Check {
 }
 
 /// All scrubbers, and the checks under way.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(in crate::chunkserver) struct Scrubs {
     /// One for each volume.
     scrubbers: Vec<Scrubber>,

@@ -1,7 +1,6 @@
 //! Which pack takes a change. Most share one. Zeros have their own, and so has each large file: short ones don't wait behind its bytes, and its
 //! chunks go when it does, without any cleaning.
 
-use alloc::collections::{BTreeMap, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -93,23 +92,7 @@ impl Client {
         (only, is_zeros): (Option<FileId>, bool),
     ) -> u64 {
         let number = self.packs.next();
-        let pack = Pack {
-            identity,
-            options,
-            only,
-            is_zeros,
-            moved: BTreeMap::new(),
-            open: None,
-            jobs: VecDeque::new(),
-            asked: 0,
-            unheard: None,
-            singly: 0,
-            told: now,
-            is_full: false,
-            used: now,
-            retry_at: None,
-            attempt: 0,
-        };
+        let pack = Pack { identity, options, only, is_zeros, told: now, used: now, ..Pack::default() };
         self.packs.packs.insert(number, pack);
         number
     }

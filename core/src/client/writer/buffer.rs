@@ -7,7 +7,7 @@ use bytes::Bytes;
 /// `acked ≤ sent ≤ end`, in bytes of the file. Bytes below `acked` are gone; those up to `sent` can be sent again.
 ///
 /// Large writes are kept as they came; only writes below a quarter of a frame are copied, once, to be sent together.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct SendBuffer {
     segments: VecDeque<(u64, Bytes)>,
     /// Small writes being collected; they end at `end`.
@@ -20,8 +20,7 @@ pub(super) struct SendBuffer {
 
 impl SendBuffer {
     pub(super) fn new(frame_bytes: usize) -> SendBuffer {
-        let (segments, tail) = (VecDeque::new(), Vec::new());
-        SendBuffer { segments, tail, acked: 0, sent: 0, end: 0, frame_bytes }
+        SendBuffer { frame_bytes, ..SendBuffer::default() }
     }
 
     /// Everything below is in the cluster.

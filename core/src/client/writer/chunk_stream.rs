@@ -5,9 +5,10 @@ use crate::message::Grant;
 use crate::time::Time;
 
 /// Where a chunk is in its life.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Phase {
     /// The master is asked for a grant.
+    #[default]
     Opening,
     /// Records may be sent.
     Writing,
@@ -16,7 +17,7 @@ pub(super) enum Phase {
 }
 
 /// One chunk under way. Offsets are in bytes of the chunk.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Stream {
     pub(super) ordinal: u32,
     pub(super) phase: Phase,
@@ -38,20 +39,7 @@ pub(super) struct Stream {
 
 impl Stream {
     pub(super) fn new(ordinal: u32, due: Time) -> Stream {
-        Stream {
-            ordinal,
-            phase: Phase::Opening,
-            grant: None,
-            base: None,
-            records: 0,
-            sent: 0,
-            committed: 0,
-            everywhere: 0,
-            waiting_since: due,
-            due,
-            asked: false,
-            attempt: 0,
-        }
+        Stream { ordinal, waiting_since: due, due, ..Stream::default() }
     }
 
     /// The node that records go to.

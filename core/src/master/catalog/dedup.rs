@@ -47,7 +47,7 @@ struct Window {
 }
 
 /// The table of outcomes.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(in crate::master) struct Dedup {
     clients: BTreeMap<ClientId, Window>,
     by_use: BTreeMap<u64, ClientId>,
@@ -55,9 +55,15 @@ pub(in crate::master) struct Dedup {
     most: u32,
 }
 
+impl Default for Dedup {
+    fn default() -> Dedup {
+        Dedup::new(super::Rules::default().clients)
+    }
+}
+
 impl Dedup {
     pub(in crate::master) fn new(most: u32) -> Dedup {
-        Dedup { most, ..Dedup::default() }
+        Dedup { clients: BTreeMap::new(), by_use: BTreeMap::new(), most }
     }
 
     /// Another number of clients is remembered from now on.

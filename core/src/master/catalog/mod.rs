@@ -156,8 +156,8 @@ impl Default for Rules {
     }
 }
 
-/// The replicated state of the master.
-#[derive(Clone, Debug, Hash)]
+/// The replicated state of the master. The default one is empty: what a new log starts from.
+#[derive(Clone, Debug, Default, Hash)]
 pub struct Catalog {
     cluster: ClusterId,
     epoch: u32,
@@ -190,39 +190,6 @@ pub struct Catalog {
     memory_only: bool,
     /// See [`Catalog::is_newly_accepted`]. A checkpoint does not have it.
     newly_accepted: bool,
-}
-
-impl Default for Catalog {
-    /// An empty catalog: what a new log starts from.
-    fn default() -> Catalog {
-        Catalog {
-            cluster: ClusterId(0),
-            epoch: 0,
-            applied: 0,
-            latest: UnixMs(0),
-            rules: Rules::default(),
-            term: 0,
-            namespace: Namespace::new(),
-            chunks: ChunkTable::new(),
-            uploads: Uploads::default(),
-            trash: Trash::default(),
-            tails: Tails::default(),
-            dedup: Dedup::new(Rules::default().clients),
-            draining: BTreeSet::new(),
-            history: History::default(),
-            places: Places::new(),
-            masters: Masters::new(),
-            members: Members::default(),
-            packs: Packs::new(),
-            locks: Locks::default(),
-            loans: Loans::default(),
-            windows: false,
-            classes: Classes::default(),
-            snapshots: Snapshots::default(),
-            memory_only: false,
-            newly_accepted: false,
-        }
-    }
 }
 
 impl Catalog {

@@ -88,9 +88,25 @@ pub(in crate::master) struct Segment {
     pub(in crate::master) decides: bool,
 }
 
-#[derive(Clone, Debug, Hash)]
+impl Segment {
+    /// One that has its header and nothing else.
+    pub(super) fn blank(first_index: u64) -> Segment {
+        let (path, end) = (path(&segment_name(first_index)), HEADER_BYTES);
+        Segment { path, first_index, end, durable_end: end, marked: true, decides: false }
+    }
+}
+
+impl Default for Segment {
+    /// The first one of a new log.
+    fn default() -> Segment {
+        Segment::blank(1)
+    }
+}
+
+#[derive(Clone, Debug, Default, Hash)]
 enum State {
     Recovering(Box<Recovery>),
+    #[default]
     Idle,
     Writing,
     Syncing,
@@ -116,7 +132,7 @@ pub(in crate::master) struct OplogStats {
 }
 
 /// The log.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(in crate::master) struct Oplog {
     segment_bytes: u64,
     state: State,
@@ -161,39 +177,14 @@ impl Oplog {
         segment_bytes: u64,
         joins: bool,
     ) -> Self {
-        let blank = Segment {
-            path: path(&segment_name(1)),
-            first_index: 1,
-            end: HEADER_BYTES,
-            durable_end: HEADER_BYTES,
-            marked: true,
-            decides: false,
-        };
         Oplog {
             segment_bytes,
             state: State::Recovering(Box::new(Recovery::new(cluster, first, joins))),
             cluster,
-            owner: None,
-            segment: blank,
-            closed: Vec::new(),
-            grown: 0,
             next_index: 1,
             next_op: 1,
-            pending_op: None,
-            write: None,
-            full: false,
-            queue: VecDeque::new(),
-            in_flight: 0,
-            taken: 0,
-            written: 0,
-            group_end: 0,
             group_empty: true,
-            idle_since: Time::ZERO,
-            closing: false,
-            decides: false,
-            decided: 0,
-            told: 0,
-            stats: OplogStats::default(),
+            ..Oplog::default()
         }
     }
 
@@ -445,14 +436,7 @@ impl Oplog {
 
     fn rotate(&mut self, outcome: &mut Outcome) {
         let first_index = self.queue.front().map_or(self.next_index, |entry| entry.index);
-        let segment = Segment {
-            path: path(&segment_name(first_index)),
-            first_index,
-            end: HEADER_BYTES,
-            durable_end: HEADER_BYTES,
-            marked: true,
-            decides: self.decides,
-        };
+        let segment = Segment { decides: self.decides, ..Segment::blank(first_index) };
         let version = if segment.decides { DECIDES } else { VERSION };
         let request = DiskRequest::Write {
             path: segment.path.clone(),

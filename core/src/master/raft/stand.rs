@@ -15,6 +15,7 @@ const HOLDS: Span = Span::from_ms(2_500);
 
 /// Where a master stands.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(Default))]
 pub(super) struct Stand {
     /// Its term, and term and index of the last record in its log.
     pub(super) term: u64,
@@ -95,20 +96,10 @@ mod tests {
         let said = |end, answers| Stand {
             term: 1,
             end: (1, end),
-            decided: None,
-            adopted: None,
             vouched: true,
-            lacks: false,
-            servers: 0,
-            words: 0,
-            serves: false,
-            full: false,
-            has_leader: false,
-            parted: None,
             ahead: 1,
-            has_gone_ahead: false,
-            asks: None,
             answers,
+            ..Stand::default()
         };
         let mut stands = Stands::default();
         let here = |stands: &Stands, now| {

@@ -453,13 +453,13 @@ pub(super) mod tests {
     use crate::id::ConnId;
     use alloc::string::ToString;
 
-    pub(in crate::master::servers) fn register(servers: &mut Servers, at: u64, server: u64, address: &str) {
-        let asked = Registration {
-            peer: Peer::Conn(ConnId(server)),
+    fn registration(server: u64, peer: u64, process: u64, address: &str) -> Registration {
+        Registration {
+            peer: Peer::Conn(ConnId(peer)),
             server: ServerId(server),
             cluster: None,
-            boot: BootId(server),
-            process: ProcessId(server),
+            boot: BootId(process),
+            process: ProcessId(process),
             address: Address::new(address),
             rack: "rack".to_string(),
             volumes: Vec::new(),
@@ -468,7 +468,11 @@ pub(super) mod tests {
             checks_windows: true,
             derives: true,
             paths: Vec::new(),
-        };
+        }
+    }
+
+    pub(in crate::master::servers) fn register(servers: &mut Servers, at: u64, server: u64, address: &str) {
+        let asked = registration(server, server, server, address);
         let admission = servers.register(Time(at), ClusterId(1), asked);
         assert!(matches!(admission, Admission::Admitted { .. }), "{admission:?}");
     }
@@ -479,21 +483,7 @@ pub(super) mod tests {
 
     #[test]
     fn a_server_whose_successor_waits_vouches_for_nothing() {
-        let asked = |peer, process| Registration {
-            peer: Peer::Conn(ConnId(peer)),
-            server: ServerId(1),
-            cluster: None,
-            boot: BootId(process),
-            process: ProcessId(process),
-            address: Address::new("a"),
-            rack: "rack".to_string(),
-            volumes: Vec::new(),
-            obeyed: None,
-            confirms: true,
-            checks_windows: true,
-            derives: true,
-            paths: Vec::new(),
-        };
+        let asked = |peer, process| registration(1, peer, process, "a");
         let beat = |servers: &mut Servers, at, sequence, acked| {
             servers.heartbeat(Time(at), ServerId(1), Vec::new(), 0, (sequence, acked), ChunkId(0))
         };

@@ -70,8 +70,9 @@ pub(super) enum Errand {
 /// A call to make, or a pack to open.
 pub(super) type Wish = (Errand, Result<ClientRequest, Pack>);
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 enum PackState {
+    #[default]
     None,
     Beginning,
     Begun(Pack),
@@ -80,7 +81,7 @@ enum PackState {
     Open(FileId, HandleId, u64),
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Queue {
     holder: FileId,
     /// How new files are stored, as the loan says: another leader may have other defaults.
@@ -104,26 +105,7 @@ pub(super) struct Queue {
 
 impl Queue {
     pub(super) fn new(holder: FileId, numbers: Vec<Numbers>, options: StorageOptions) -> Queue {
-        let (entries, bytes, done, appended, is_sending, is_late, next_number, ending, retry_at, trouble) =
-            Default::default();
-        let pack = PackState::None;
-        Queue {
-            holder,
-            options,
-            entries,
-            bytes,
-            done,
-            appended,
-            due: 0,
-            is_sending,
-            is_late,
-            numbers,
-            next_number,
-            pack,
-            ending,
-            retry_at,
-            trouble,
-        }
+        Queue { holder, options, numbers, ..Queue::default() }
     }
 
     /// From which number on the next step takes its own; `None` if it has to wait.

@@ -50,7 +50,7 @@ pub enum ChunkState {
 }
 
 /// A grant as logged (chunk protocol, rule 1).
-#[derive(Clone, Debug, PartialEq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Hash, Serialize, Deserialize)]
 pub struct OpenChunk {
     /// Its replicas in pipeline order; only they vote.
     pub members: Vec<Member>,
@@ -205,8 +205,8 @@ pub(in crate::master::catalog) struct ChunkTable {
     pub(in crate::master::catalog) groups: Groups,
 }
 
-impl ChunkTable {
-    pub(in crate::master::catalog) fn new() -> ChunkTable {
+impl Default for ChunkTable {
+    fn default() -> ChunkTable {
         ChunkTable {
             chunks: Tree::default(),
             next: ChunkId(1),
@@ -221,7 +221,9 @@ impl ChunkTable {
             groups: Groups::default(),
         }
     }
+}
 
+impl ChunkTable {
     pub(in crate::master::catalog) fn chunk(&self, chunk: ChunkId) -> Option<Chunk> {
         self.read(chunk, self.chunks.get(&key(chunk.0))?)
     }

@@ -68,9 +68,9 @@ pub(in crate::master::catalog) struct Namespace {
     next: FileId,
 }
 
-impl Namespace {
+impl Default for Namespace {
     /// A root directory in which everyone may create, and remove what is their own.
-    pub(in crate::master::catalog) fn new() -> Namespace {
+    fn default() -> Namespace {
         let mut names = Names::default();
         let owner = names.intern(ROOT_USER);
         let root = Node {
@@ -89,7 +89,9 @@ impl Namespace {
         namespace.put(ROOT, &root);
         namespace
     }
+}
 
+impl Namespace {
     /// Without any node, and with the names of users and groups that `other` has.
     pub(in crate::master::catalog) fn of_names(other: &Namespace) -> Namespace {
         let (nodes, entries, extents, notes, contents, links) = Default::default();

@@ -56,7 +56,7 @@ enum Wants {
 pub(in crate::master) type Held = (Peer, (ClientId, RequestId), Identity, MasterRequest);
 
 /// A chunk being sealed.
-#[derive(Clone, Debug, Hash)]
+#[derive(Clone, Debug, Default, Hash)]
 pub(in crate::master) struct SealTask {
     version: ChunkVersion,
     /// With those that stand in for lost members.
@@ -145,21 +145,9 @@ impl Master {
         grant: OpenChunk,
     ) -> &mut SealTask {
         let members = grant.members.len();
-        self.chunks.seals.entry(chunk).or_insert_with(|| SealTask {
-            version,
-            grant,
-            members,
-            started: now,
-            awaits: None,
-            enough_at: None,
-            votes: alloc::vec![None; members],
-            asked: BTreeMap::new(),
-            proposed: None,
-            conflict: false,
-            is_wanted: false,
-            marks: BTreeMap::new(),
-            waiters: Vec::new(),
-            wake: now,
+        self.chunks.seals.entry(chunk).or_insert_with(|| {
+            let votes = alloc::vec![None; members];
+            SealTask { version, grant, members, started: now, votes, wake: now, ..SealTask::default() }
         })
     }
 

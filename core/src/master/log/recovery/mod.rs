@@ -68,8 +68,9 @@ pub(in crate::master) enum Step {
     Failed(String),
 }
 
-#[derive(Clone, Debug, Hash)]
+#[derive(Clone, Debug, Default, Hash)]
 enum State {
+    #[default]
     Start,
     List,
     Format(Format),
@@ -110,7 +111,7 @@ enum State {
 }
 
 /// The state of an opening log.
-#[derive(Clone, Debug, Hash)]
+#[derive(Clone, Debug, Default, Hash)]
 pub(in crate::master) struct Recovery {
     cluster: ClusterId,
     first: (u8, Vec<u8>),
@@ -145,28 +146,7 @@ pub(in crate::master) struct Recovery {
 
 impl Recovery {
     pub(in crate::master) fn new(cluster: ClusterId, first: (u8, Vec<u8>), joins: bool) -> Recovery {
-        Recovery {
-            cluster,
-            first,
-            joins,
-            replaces: false,
-            waiting: None,
-            is_identified: false,
-            state: State::Start,
-            segments: VecDeque::new(),
-            segment: blank_segment(1),
-            next_index: 1,
-            checkpoints: Vec::new(),
-            unusable: Vec::new(),
-            known: 0,
-            closed: Vec::new(),
-            doubtful: None,
-            found: Found::default(),
-            bytes: 0,
-            bytes_read: 0,
-            grown: 0,
-            decided: 0,
-        }
+        Recovery { cluster, first, joins, next_index: 1, ..Recovery::default() }
     }
 
     /// Another master's checkpoint that waits takes the place of what is there.
@@ -417,7 +397,7 @@ impl Recovery {
                 segment_name(*first_index)
             ));
         }
-        self.segment = blank_segment(*first_index);
+        self.segment = Segment::blank(*first_index);
         self.read(None, 0)
     }
 
@@ -580,17 +560,6 @@ impl Recovery {
             grown: self.grown,
             decided: self.decided.max(self.known),
         }
-    }
-}
-
-fn blank_segment(first_index: u64) -> Segment {
-    Segment {
-        path: path(&segment_name(first_index)),
-        first_index,
-        end: HEADER_BYTES,
-        durable_end: HEADER_BYTES,
-        marked: true,
-        decides: false,
     }
 }
 

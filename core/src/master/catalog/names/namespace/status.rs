@@ -3,7 +3,7 @@
 use super::{NOWHERE, Namespace, ROOT};
 use crate::id::FileId;
 use crate::master::catalog::names::node::{Kind, Node};
-use crate::message::{FileKind, FileStatus};
+use crate::message::FileStatus;
 use crate::tree::number::{key, take_key};
 use crate::tree::{Cursor, Tree};
 use alloc::string::String;
@@ -16,22 +16,14 @@ impl Namespace {
             path: path.into(),
             id,
             directory: true,
-            length: 0,
             mode: node.mode,
             owner: self.names.text(node.owner).into(),
             group: self.names.text(node.group).into(),
             modified: node.modified,
-            replication: 0,
-            chunk_bytes: 0,
-            extents: 0,
-            crc: 0,
-            growing: false,
-            unsummed: false,
-            notes: String::new(),
             node: id,
-            kind: FileKind::Regular,
             changed: node.changed.unwrap_or_default(),
             names: self.names(id, node),
+            ..FileStatus::default()
         };
         if let Some(notes) = self.notes.get(&key(id.0)) {
             status.notes = String::from_utf8_lossy(notes).into_owned();
