@@ -5,14 +5,13 @@ use alloc::sync::Arc;
 use super::action::{Context, Origin};
 use super::appender::{Appender, Target};
 use super::follower::Follower;
-use super::machine::{Client, unexpected};
+use super::machine::{Client, Fx, unexpected};
 use super::reader::ReadCall;
 use super::reader::sources::Sources;
 use super::timers::Sleeper;
-use super::{AppendMode, ClientResponse, ClientResult};
+use super::{AppendMode, ClientResponse};
 use crate::error::{ClientError, MasterError};
 use crate::id::{CallId, ChunkId, ChunkVersion, ExclusiveWriter, HandleId, Peer, WriterId};
-use crate::machine::Effects;
 use crate::message::{AppendMessage, FileKind, FileStatus, Identity, MasterReply, MasterRequest};
 use crate::time::Time;
 
@@ -24,7 +23,7 @@ impl Client {
         call: CallId,
         identity: Arc<Identity>,
         (path, mode): (alloc::string::String, AppendMode),
-        effects: &mut Effects<ClientResult>,
+        fx: &mut Fx,
     ) {
         let then = Origin::OpenAppend { call, identity: identity.clone(), exclusive: mode.exclusive };
         let body = match mode.create {
@@ -34,7 +33,7 @@ impl Client {
             }
             None => MasterRequest::Stat { path },
         };
-        self.ask(now, identity, body, then, effects);
+        self.ask(now, identity, body, then, fx);
     }
 
     /// The file that is to be appended to is there.
@@ -45,7 +44,7 @@ impl Client {
         identity: Arc<Identity>,
         exclusive: bool,
         result: Result<MasterReply, ClientError>,
-        effects: &mut Effects<ClientResult>,
+        fx: &mut Fx,
     ) {
         let status = match result {
             Ok(MasterReply::Status(status)) if status.directory => {
@@ -64,10 +63,10 @@ impl Client {
                 let file = if status.node.0 == 0 { status.id } else { status.node };
                 let body = MasterRequest::TakeTail { file };
                 let then = Origin::Take { call, identity: identity.clone(), status: status.into() };
-                self.ask(now, identity, body, then, effects);
+                self.ask(now, identity, body, then, fx);
             }
-            Ok(status) => self.add_appender(now, call, identity, &status, ExclusiveWriter::NONE, effects),
-            Err(error) => effects.reply(call, Err(error)),
+            Ok(status) => self.add_appender(now, call, identity, &status, ExclusiveWriter::NONE, fx),
+            Err(error) => fx.reply(call, Err(error)),
         }
     }
 
@@ -78,12 +77,12 @@ impl Client {
         call: CallId,
         (identity, status): (Arc<Identity>, &FileStatus),
         result: Result<MasterReply, ClientError>,
-        effects: &mut Effects<ClientResult>,
+        fx: &mut Fx,
     ) {
         match result {
-            Ok(MasterReply::Taken(term)) => self.add_appender(now, call, identity, status, term, effects),
-            Ok(reply) => effects.reply(call, Err(unexpected("the taking of a file", &reply))),
-            Err(error) => effects.reply(call, Err(error)),
+            Ok(MasterReply::Taken(term)) => self.add_appender(now, call, identity, status, term, fx),
+            Ok(reply) => fx.reply(call, Err(unexpected("the taking of a file", &reply))),
+            Err(error) => fx.reply(call, Err(error)),
         }
     }
 
@@ -94,7 +93,7 @@ impl Client {
         identity: Arc<Identity>,
         status: &FileStatus,
         term: ExclusiveWriter,
-        effects: &mut Effects<ClientResult>,
+        fx: &mut Fx,
     ) {
         let handle = self.next_handle();
         let (file, length) = (status.id, status.length);
@@ -112,23 +111,23 @@ impl Client {
         let appender = Appender::new(target, identity, is_exclusive.then_some(call), now);
         self.appenders.insert(handle, appender);
         if !is_exclusive {
-            effects.reply(call, Ok(ClientResponse::Appending { handle, file, length, term: term.0 }));
+            fx.reply(call, Ok(ClientResponse::Appending { handle, file, length, term: term.0 }));
         }
-        self.with_appender(now, handle, effects, |appender, cx| appender.pump(cx));
+        self.with_appender(now, handle, fx, |appender, cx| appender.pump(cx));
     }
 
     pub(super) fn with_appender(
         &mut self,
         now: Time,
         handle: HandleId,
-        effects: &mut Effects<ClientResult>,
+        fx: &mut Fx,
         run: impl FnOnce(&mut Appender, &mut Context<'_>),
     ) -> bool {
         let Some(appender) = self.appenders.get_mut(&handle) else { return false };
         let mut cx = Context::new(now, &self.config, &mut self.rng, &appender.identity);
         run(appender, &mut cx);
         let wanted = cx.out;
-        self.perform(now, wanted, effects);
+        self.perform(now, wanted, fx);
         let Some(appender) = self.appenders.get(&handle) else { return true };
         if appender.gone {
             self.appenders.remove(&handle);
@@ -146,7 +145,7 @@ impl Client {
         from: &Peer,
         (chunk, version): (ChunkId, ChunkVersion),
         message: &AppendMessage,
-        effects: &mut Effects<ClientResult>,
+        fx: &mut Fx,
     ) {
         let to = match message {
             AppendMessage::Placed { mark, .. } => Some(mark.writer),
@@ -158,7 +157,7 @@ impl Client {
         let handles: alloc::vec::Vec<HandleId> =
             self.appenders.iter().filter(|(_, a)| concerns(a)).map(|(handle, _)| *handle).collect();
         for handle in handles {
-            self.with_appender(now, handle, effects, |appender, cx| match message {
+            self.with_appender(now, handle, fx, |appender, cx| match message {
                 AppendMessage::Placed { mark, .. } => appender.on_placed(cx, *mark),
                 AppendMessage::Declined { number, error, .. } => appender.on_declined(cx, *number, error),
                 AppendMessage::Failed { server, error, .. } => appender.on_failed(cx, *server, error),
@@ -174,13 +173,13 @@ impl Client {
         call: CallId,
         handle: HandleId,
         range: (u64, u32),
-        effects: &mut Effects<ClientResult>,
+        fx: &mut Fx,
     ) -> bool {
         let Some(reader) = self.readers.get(&handle) else { return false };
         let (identity, file) = (reader.identity.clone(), (reader.path.clone(), reader.file));
         let follower = Follower::new((call, handle), identity, file, range, reader.tail.clone(), now);
         self.followers.insert(call, follower);
-        self.with_follower(now, call, effects, |follower, cx, sources| follower.pump(cx, sources));
+        self.with_follower(now, call, fx, |follower, cx, sources| follower.pump(cx, sources));
         true
     }
 
@@ -190,10 +189,10 @@ impl Client {
         now: Time,
         call: CallId,
         result: Result<MasterReply, ClientError>,
-        effects: &mut Effects<ClientResult>,
+        fx: &mut Fx,
     ) {
         let mut found = None;
-        self.with_follower(now, call, effects, |follower, cx, sources| {
+        self.with_follower(now, call, fx, |follower, cx, sources| {
             found = follower.on_located(cx, sources, result);
         });
         let Some(plan) = found else { return };
@@ -203,21 +202,21 @@ impl Client {
         let read = follower.into_read(range, now);
         self.sources.cache.insert(plan);
         self.reads.insert(call, read);
-        self.with_read(now, call, effects, |read: &mut ReadCall, cx, sources| read.pump(cx, sources));
+        self.with_read(now, call, fx, |read: &mut ReadCall, cx, sources| read.pump(cx, sources));
     }
 
     pub(super) fn with_follower(
         &mut self,
         now: Time,
         call: CallId,
-        effects: &mut Effects<ClientResult>,
+        fx: &mut Fx,
         run: impl FnOnce(&mut Follower, &mut Context<'_>, &mut Sources),
     ) {
         let Some(follower) = self.followers.get_mut(&call) else { return };
         let mut cx = Context::new(now, &self.config, &mut self.rng, &follower.identity);
         run(follower, &mut cx, &mut self.sources);
         let wanted = cx.out;
-        self.perform(now, wanted, effects);
+        self.perform(now, wanted, fx);
         let Some(follower) = self.followers.get(&call) else { return };
         if follower.gone {
             if let Some(reader) = self.readers.get_mut(&follower.handle) {
@@ -231,16 +230,11 @@ impl Client {
     }
 
     /// A file is closed: whoever waits for it to grow waits for nothing.
-    pub(super) fn cancel_followers(
-        &mut self,
-        now: Time,
-        handle: HandleId,
-        effects: &mut Effects<ClientResult>,
-    ) {
+    pub(super) fn cancel_followers(&mut self, now: Time, handle: HandleId, fx: &mut Fx) {
         let calls: alloc::vec::Vec<CallId> =
             self.followers.iter().filter(|(_, f)| f.handle == handle).map(|(call, _)| *call).collect();
         for call in calls {
-            self.with_follower(now, call, effects, |follower, cx, sources| follower.cancel(cx, sources));
+            self.with_follower(now, call, fx, |follower, cx, sources| follower.cancel(cx, sources));
         }
     }
 }

@@ -17,13 +17,12 @@ use self::parts::{Part, parts_of};
 use self::small_files::was_closed;
 use super::action::Origin;
 use super::appender::{Appender, Target};
-use super::machine::{Client, unexpected};
+use super::machine::{Client, Fx, unexpected};
 use super::retry::pause;
 use super::timers::Sleeper;
 use super::{ClientResponse, ClientResult, FileEdit};
 use crate::error::{ClientError, MasterError};
 use crate::id::{CallId, ChunkId, ExclusiveWriter, FileId, HandleId, UploadId, WriterId};
-use crate::machine::Effects;
 use crate::message::{
     Deletion, Edit, Edited, Identity, MasterReply, MasterRequest, Pack as Begun, Piece, StorageOptions,
 };
@@ -152,11 +151,11 @@ impl Client {
         identity: Arc<Identity>,
         (file, options): (FileId, StorageOptions),
         changes: Vec<FileEdit>,
-        effects: &mut Effects<ClientResult>,
+        fx: &mut Fx,
     ) {
         let number = self.packs.next();
         let job = Job { number, call, file, changes, parts: Vec::new(), missing: None, is_again: false };
-        self.enqueue(now, identity, options, job, effects);
+        self.enqueue(now, identity, options, job, fx);
     }
 
     /// The master answered [`MasterRequest::BeginPack`].
@@ -165,7 +164,7 @@ impl Client {
         now: Time,
         number: u64,
         result: Result<MasterReply, ClientError>,
-        effects: &mut Effects<ClientResult>,
+        fx: &mut Fx,
     ) {
         if result.is_err() {
             self.packs.unknown_until = now + UNKNOWN;
@@ -173,9 +172,9 @@ impl Client {
         let Begun { file, chunk_bytes, alone } = match result {
             Ok(MasterReply::Pack(begun)) => begun,
             Ok(reply) => {
-                return self.fail_pack(now, number, &unexpected("the beginning of a pack", &reply), effects);
+                return self.fail_pack(now, number, &unexpected("the beginning of a pack", &reply), fx);
             }
-            Err(error) => return self.fail_pack(now, number, &error, effects),
+            Err(error) => return self.fail_pack(now, number, &error, fx),
         };
         let handle = self.next_handle();
         let writer = WriterId(self.rng.u64() | 1);
@@ -192,7 +191,7 @@ impl Client {
             let is_new = |job: &Job| matches!(job.changes.first(), Some(FileEdit::Make { .. }));
             let (new, jobs): (VecDeque<Job>, VecDeque<Job>) =
                 core::mem::take(&mut pack.jobs).into_iter().partition(is_new);
-            new.iter().for_each(|job| effects.reply(job.call, Err(was_closed())));
+            new.iter().for_each(|job| fx.reply(job.call, Err(was_closed())));
             pack.only = jobs.front().map(|job| job.file);
             (pack.jobs, others) = jobs.into_iter().partition(|job| Some(job.file) == pack.only);
         }
@@ -202,20 +201,18 @@ impl Client {
             pack.is_full |= pack.only.is_none();
         }
         for job in others {
-            self.enqueue(now, identity.clone(), options, job, effects);
+            self.enqueue(now, identity.clone(), options, job, fx);
         }
-        self.pump_pack(now, number, effects);
+        self.pump_pack(now, number, fx);
     }
 
     /// Does everything that can be done now.
-    fn pump_pack(&mut self, now: Time, number: u64, effects: &mut Effects<ClientResult>) {
+    fn pump_pack(&mut self, now: Time, number: u64, fx: &mut Fx) {
         while let Some((handle, call, bytes)) = self.next_piece(number) {
-            self.with_appender(now, handle, effects, |appender, cx| {
-                appender.on_append(cx, call, bytes, None)
-            });
+            self.with_appender(now, handle, fx, |appender, cx| appender.on_append(cx, call, bytes, None));
         }
-        self.send_edits(now, number, effects);
-        self.tend_pack(now, number, effects);
+        self.send_edits(now, number, fx);
+        self.tend_pack(now, number, fx);
     }
 
     /// The next bytes to append.
@@ -250,18 +247,12 @@ impl Client {
     }
 
     /// An own call was answered.
-    pub(super) fn on_own_answer(
-        &mut self,
-        now: Time,
-        call: CallId,
-        result: ClientResult,
-        effects: &mut Effects<ClientResult>,
-    ) {
+    pub(super) fn on_own_answer(&mut self, now: Time, call: CallId, result: ClientResult, fx: &mut Fx) {
         let Some(Place { pack: number, job, part }) = self.packs.pieces.remove(&call) else { return };
         let offset = match result {
             Ok(ClientResponse::Appended { offset }) => offset,
             Ok(_) => return,
-            Err(error) => return self.on_unappended(now, number, &error, effects),
+            Err(error) => return self.on_unappended(now, number, &error, fx),
         };
         let Some(pack) = self.packs.packs.get_mut(&number) else { return };
         if let Some(job) = pack.jobs.iter_mut().find(|other| other.number == job) {
@@ -276,17 +267,11 @@ impl Client {
             }
             job.missing = job.missing.map(|missing| missing - 1);
         }
-        self.send_edits(now, number, effects);
+        self.send_edits(now, number, fx);
     }
 
     /// The pack takes nothing more. Changes whose bytes are not in it are not made; the others go on.
-    fn on_unappended(
-        &mut self,
-        now: Time,
-        number: u64,
-        error: &ClientError,
-        effects: &mut Effects<ClientResult>,
-    ) {
+    fn on_unappended(&mut self, now: Time, number: u64, error: &ClientError, fx: &mut Fx) {
         let Some(pack) = self.packs.packs.get_mut(&number) else { return };
         pack.is_full = true;
         let (whole, lacking): (VecDeque<Job>, VecDeque<Job>) =
@@ -295,13 +280,13 @@ impl Client {
         let (identity, options) = (pack.identity.clone(), pack.options);
         let is_lacking = |place: &Place| lacking.iter().any(|job| job.number == place.job);
         self.packs.pieces.retain(|_, place| !is_lacking(place));
-        self.refuse(now, (&identity, options), lacking, error, effects);
+        self.refuse(now, (&identity, options), lacking, error, fx);
         // Some may have waited behind those.
-        self.pump_pack(now, number, effects);
+        self.pump_pack(now, number, fx);
     }
 
     /// Tells the master of all changes whose bytes are in the pack, up to the first one that lacks some.
-    fn send_edits(&mut self, now: Time, number: u64, effects: &mut Effects<ClientResult>) {
+    fn send_edits(&mut self, now: Time, number: u64, fx: &mut Fx) {
         let Some(pack) = self.packs.packs.get(&number) else { return };
         let Some(open) = pack.open else { return };
         if pack.asked > 0 || pack.retry_at.is_some_and(|at| at > now) {
@@ -331,7 +316,7 @@ impl Client {
         (pack.asked, pack.retry_at, pack.told) = (count, None, now);
         pack.singly = pack.singly.saturating_sub(1);
         let (identity, body) = (pack.identity.clone(), MasterRequest::Edit { pack: open.file, edits });
-        self.ask(now, identity, body, Origin::Edited(number), effects);
+        self.ask(now, identity, body, Origin::Edited(number), fx);
     }
 
     /// The master answered [`MasterRequest::Edit`].
@@ -340,7 +325,7 @@ impl Client {
         now: Time,
         number: u64,
         result: Result<MasterReply, ClientError>,
-        effects: &mut Effects<ClientResult>,
+        fx: &mut Fx,
     ) {
         let Some(pack) = self.packs.packs.get_mut(&number) else { return };
         pack.used = now;
@@ -361,16 +346,16 @@ impl Client {
                     pack.singly = jobs.len();
                     let rest = core::mem::replace(&mut pack.jobs, jobs);
                     pack.jobs.extend(rest);
-                    return self.pump_pack(now, number, effects);
+                    return self.pump_pack(now, number, fx);
                 }
                 if matches!(error, ClientError::Timeout(_)) {
-                    return self.end_unheard(now, number, jobs, error, effects);
+                    return self.end_unheard(now, number, jobs, error, fx);
                 }
                 pack.is_full |= is_gone;
                 let rest = if is_gone { core::mem::take(&mut pack.jobs) } else { VecDeque::new() };
-                self.refuse(now, (&identity, options), jobs, &error, effects);
-                self.refuse(now, (&identity, options), rest, &error, effects);
-                return self.pump_all(now, effects);
+                self.refuse(now, (&identity, options), jobs, &error, fx);
+                self.refuse(now, (&identity, options), rest, &error, fx);
+                return self.pump_all(now, fx);
             }
         };
         // A record that does not make one change of a file makes no later one either, and those may be good.
@@ -382,7 +367,7 @@ impl Client {
             let is_behind = job.file.0 != 0 && result.is_err() && !unmade.insert(job.file);
             match result {
                 Err(error) if is_behind || matches!(error, MasterError::Busy(_)) => waits.push_back(job),
-                result => effects.reply(job.call, result.map_err(ClientError::Master)),
+                result => fx.reply(job.call, result.map_err(ClientError::Master)),
             }
         }
         if waits.is_empty() {
@@ -394,14 +379,14 @@ impl Client {
             waits.append(&mut pack.jobs);
             pack.jobs = waits;
         }
-        self.pump_all(now, effects);
+        self.pump_all(now, fx);
     }
 
     /// Goes on with all packs: what was older than a change in another one may be done.
-    fn pump_all(&mut self, now: Time, effects: &mut Effects<ClientResult>) {
+    fn pump_all(&mut self, now: Time, fx: &mut Fx) {
         let numbers: Vec<u64> = self.packs.packs.keys().copied().collect();
         for number in numbers {
-            self.pump_pack(now, number, effects);
+            self.pump_pack(now, number, fx);
         }
     }
 
@@ -412,56 +397,44 @@ impl Client {
         (identity, options): (&Arc<Identity>, StorageOptions),
         jobs: VecDeque<Job>,
         error: &ClientError,
-        effects: &mut Effects<ClientResult>,
+        fx: &mut Fx,
     ) {
         for mut job in jobs {
             if is_gone(error) && !job.is_again {
                 reached!("client.edit_elsewhere");
                 (job.parts, job.missing, job.is_again) = (Vec::new(), None, true);
-                self.enqueue(now, identity.clone(), options, job, effects);
+                self.enqueue(now, identity.clone(), options, job, fx);
             } else {
-                effects.reply(job.call, Err(error.clone()));
+                fx.reply(job.call, Err(error.clone()));
             }
         }
     }
 
     /// Answers everybody who waits for a pack, which is gone.
-    fn fail_pack(
-        &mut self,
-        now: Time,
-        number: u64,
-        error: &ClientError,
-        effects: &mut Effects<ClientResult>,
-    ) {
+    fn fail_pack(&mut self, now: Time, number: u64, error: &ClientError, fx: &mut Fx) {
         let Some(pack) = self.packs.packs.remove(&number) else { return };
         self.packs.pieces.retain(|_, place| place.pack != number);
         self.timers.set(Sleeper::Pack(number), None);
-        self.refuse(now, (&pack.identity, pack.options), pack.jobs, error, effects);
-        self.close_pack(now, pack.open, pack.identity, effects);
+        self.refuse(now, (&pack.identity, pack.options), pack.jobs, error, fx);
+        self.close_pack(now, pack.open, pack.identity, fx);
     }
 
-    fn close_pack(
-        &mut self,
-        now: Time,
-        open: Option<Open>,
-        identity: Arc<Identity>,
-        effects: &mut Effects<ClientResult>,
-    ) {
+    fn close_pack(&mut self, now: Time, open: Option<Open>, identity: Arc<Identity>, fx: &mut Fx) {
         let Some(open) = open else { return };
         let call = CallId(OWN_CALLS + self.packs.next());
-        self.with_appender(now, open.handle, effects, |appender, cx| appender.on_close(cx, call));
-        self.ask(now, identity, MasterRequest::EndPack { pack: open.file }, Origin::Nobody, effects);
+        self.with_appender(now, open.handle, fx, |appender, cx| appender.on_close(cx, call));
+        self.ask(now, identity, MasterRequest::EndPack { pack: open.file }, Origin::Nobody, fx);
     }
 
     /// Ends a pack that is not needed, and sets its alarm.
-    fn tend_pack(&mut self, now: Time, number: u64, effects: &mut Effects<ClientResult>) {
+    fn tend_pack(&mut self, now: Time, number: u64, fx: &mut Fx) {
         let Some(pack) = self.packs.packs.get_mut(&number) else { return };
         pack.is_full |= pack.open.is_some_and(|open| open.appended >= MOST_BYTES);
         let is_idle = pack.jobs.is_empty() && pack.asked == 0 && pack.open.is_some();
         if is_idle && (pack.is_full || now >= pack.used + IDLE) {
             let Some(pack) = self.packs.packs.remove(&number) else { return };
             self.timers.set(Sleeper::Pack(number), None);
-            return self.close_pack(now, pack.open, pack.identity, effects);
+            return self.close_pack(now, pack.open, pack.identity, fx);
         }
         let wake = pack.retry_at.unwrap_or(if is_idle { pack.used + IDLE } else { pack.told + TELL });
         // While it begins or ends, the master's answer is all that there is to wait for.
@@ -470,16 +443,16 @@ impl Client {
     }
 
     /// A pack's alarm went off.
-    pub(super) fn on_pack_due(&mut self, now: Time, number: u64, effects: &mut Effects<ClientResult>) {
+    pub(super) fn on_pack_due(&mut self, now: Time, number: u64, fx: &mut Fx) {
         let Some(pack) = self.packs.packs.get_mut(&number) else { return };
         pack.retry_at = pack.retry_at.filter(|at| *at > now);
         let late = pack.open.filter(|_| !pack.jobs.is_empty() && now >= pack.told + TELL);
         if let Some(open) = late {
             pack.told = now;
             let (identity, upload) = (pack.identity.clone(), UploadId(open.file.0));
-            self.ask(now, identity, MasterRequest::KeepUpload { upload }, Origin::Nobody, effects);
+            self.ask(now, identity, MasterRequest::KeepUpload { upload }, Origin::Nobody, fx);
         }
-        self.pump_pack(now, number, effects);
+        self.pump_pack(now, number, fx);
     }
 }
 

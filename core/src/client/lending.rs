@@ -4,8 +4,8 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use super::appender::{Appender, Target};
-use super::machine::Client;
-use super::{ClientRequest, ClientResponse, ClientResult};
+use super::machine::{Client, Fx};
+use super::{ClientRequest, ClientResponse};
 use crate::config::ms;
 use crate::id::{CallId, ExclusiveWriter, WriterId};
 use crate::machine::{Effect, Effects, Input, Level};
@@ -19,18 +19,13 @@ impl Client {
     }
 
     /// [`ClientRequest::Loans`] while nothing was ever borrowed.
-    pub(super) fn on_loan_call(
-        &mut self,
-        call: CallId,
-        asked: LoanCall,
-        effects: &mut Effects<ClientResult>,
-    ) {
+    pub(super) fn on_loan_call(&mut self, call: CallId, asked: LoanCall, fx: &mut Fx) {
         let response =
             if asked == LoanCall::Losses { ClientResponse::Lost(Vec::new()) } else { ClientResponse::Done };
         if let LoanCall::Begin { host, options } = asked {
             self.lent = Some(Box::new(Lent::new(host, ms(self.config.operation_deadline_ms), options)));
         }
-        effects.reply(call, Ok(response));
+        fx.reply(call, Ok(response));
     }
 
     pub(super) fn serve_through(
@@ -38,7 +33,7 @@ impl Client {
         lent: &mut Lent,
         now: Time,
         input: Input<ClientRequest>,
-        effects: &mut Effects<ClientResult>,
+        fx: &mut Fx,
     ) {
         let mut wanted = Effects::default();
         match input {
@@ -53,7 +48,7 @@ impl Client {
             for effect in wanted.drain() {
                 match effect {
                     Effect::Reply { call, response } => lent.on_reply(now, call, response),
-                    effect => effects.push(effect),
+                    effect => fx.push(effect),
                 }
             }
             match lent.next() {
@@ -61,8 +56,8 @@ impl Client {
                 Some(Out::Call(call, identity, request)) => {
                     self.on_call(now, call, identity, request, &mut wanted)
                 }
-                Some(Out::Reply(call, result)) => effects.reply(call, result),
-                Some(Out::Alarm(text)) => effects.note(Level::Alarm, text),
+                Some(Out::Reply(call, result)) => fx.reply(call, result),
+                Some(Out::Alarm(text)) => fx.note(Level::Alarm, text),
                 Some(Out::Open(call, identity, pack)) => {
                     let (handle, file, chunk_bytes) = (self.next_handle(), pack.file, pack.chunk_bytes);
                     let (term, writer) = (ExclusiveWriter::NONE, WriterId(self.rng.u64() | 1));

@@ -28,6 +28,8 @@ use crate::rng::Rng;
 use crate::stats::{MetricKind, Metrics, put};
 use crate::time::Time;
 
+pub(super) type Fx = Effects<ClientResult>;
+
 /// The machine.
 #[derive(Debug)]
 pub struct Client {
@@ -143,31 +145,31 @@ impl Client {
     fn with_requests<T>(
         &mut self,
         now: Time,
-        effects: &mut Effects<ClientResult>,
+        fx: &mut Fx,
         run: impl FnOnce(&mut Requests, &mut Context<'_>) -> T,
     ) -> T {
         let mut cx = Context::new(now, &self.config, &mut self.rng, &self.identity);
         let result = run(&mut self.requests, &mut cx);
         let wanted = cx.out;
-        self.perform(now, wanted, effects);
+        self.perform(now, wanted, fx);
         result
     }
 
     /// Carries out what parts want. Requests are started here, which makes them want sends.
-    pub(super) fn perform(&mut self, now: Time, actions: Vec<Action>, effects: &mut Effects<ClientResult>) {
+    pub(super) fn perform(&mut self, now: Time, actions: Vec<Action>, fx: &mut Fx) {
         let mut queue = VecDeque::from(actions);
         while let Some(action) = queue.pop_front() {
             match action {
-                Action::Send { to, message } => effects.send(to, message),
+                Action::Send { to, message } => fx.send(to, message),
                 Action::Close { peer } => {
-                    effects.push(crate::machine::Effect::Close { peer: peer.clone() });
-                    self.on_peer_lost(now, &peer, effects);
+                    fx.push(crate::machine::Effect::Close { peer: peer.clone() });
+                    self.on_peer_lost(now, &peer, fx);
                 }
                 Action::Reply { call, result } if Packs::is_own(call) => {
-                    self.on_own_answer(now, call, result, effects);
+                    self.on_own_answer(now, call, result, fx);
                 }
-                Action::Reply { call, result } => effects.reply(call, result),
-                Action::Note { level, text } => effects.note(level, text),
+                Action::Reply { call, result } => fx.reply(call, result),
+                Action::Note { level, text } => fx.note(level, text),
                 Action::Ask { identity, body, then, deadline } => {
                     let mut cx = Context::new(now, &self.config, &mut self.rng, &identity);
                     self.requests.start(&mut cx, body, then, deadline);
@@ -181,14 +183,14 @@ impl Client {
         &mut self,
         now: Time,
         handle: HandleId,
-        effects: &mut Effects<ClientResult>,
+        fx: &mut Fx,
         run: impl FnOnce(&mut Writer, &mut Context<'_>),
     ) -> bool {
         let Some(writer) = self.writers.get_mut(&handle) else { return false };
         let mut cx = Context::new(now, &self.config, &mut self.rng, &writer.identity);
         run(writer, &mut cx);
         let wanted = cx.out;
-        self.perform(now, wanted, effects);
+        self.perform(now, wanted, fx);
         if let Some(writer) = self.writers.get(&handle) {
             if writer.gone {
                 self.recoveries += writer.recoveries;
@@ -205,14 +207,14 @@ impl Client {
         &mut self,
         now: Time,
         call: CallId,
-        effects: &mut Effects<ClientResult>,
+        fx: &mut Fx,
         run: impl FnOnce(&mut ReadCall, &mut Context<'_>, &mut Sources),
     ) {
         let Some(read) = self.reads.get_mut(&call) else { return };
         let mut cx = Context::new(now, &self.config, &mut self.rng, &read.identity);
         run(read, &mut cx, &mut self.sources);
         let wanted = cx.out;
-        self.perform(now, wanted, effects);
+        self.perform(now, wanted, fx);
         if let Some(read) = self.reads.get(&call) {
             if read.gone {
                 self.reads.remove(&call);
@@ -229,10 +231,10 @@ impl Client {
         identity: Arc<Identity>,
         body: MasterRequest,
         then: Origin,
-        effects: &mut Effects<ClientResult>,
+        fx: &mut Fx,
     ) {
         let deadline = now + crate::config::ms(self.config.operation_deadline_ms);
-        self.perform(now, Vec::from([Action::Ask { identity, body, then, deadline }]), effects);
+        self.perform(now, Vec::from([Action::Ask { identity, body, then, deadline }]), fx);
     }
 
     pub(super) fn on_call(
@@ -241,113 +243,113 @@ impl Client {
         call: CallId,
         identity: Arc<Identity>,
         request: ClientRequest,
-        effects: &mut Effects<ClientResult>,
+        fx: &mut Fx,
     ) {
         let found = match request {
             // The innermost one counts: whoever wraps a request that is wrapped already passes it on.
             ClientRequest::As { identity, request } => {
-                return self.on_call(now, call, Arc::new(identity), *request, effects);
+                return self.on_call(now, call, Arc::new(identity), *request, fx);
             }
             ClientRequest::Master(body) => {
-                self.ask(now, identity, body, Origin::Call(call), effects);
+                self.ask(now, identity, body, Origin::Call(call), fx);
                 true
             }
             ClientRequest::Create { path, replace, mode, options } => {
                 let options = self.options(options);
-                if self.begin_draft(now, call, &identity, (&path, replace, mode), options, effects) {
+                if self.begin_draft(now, call, &identity, (&path, replace, mode), options, fx) {
                     return;
                 }
                 let body = MasterRequest::BeginUpload { path, replace, mode, options };
-                self.ask(now, identity.clone(), body, Origin::Begin { call, identity }, effects);
+                self.ask(now, identity.clone(), body, Origin::Begin { call, identity }, fx);
                 true
             }
             ClientRequest::Write { handle, data } if self.drafts.contains_key(&handle) => {
-                self.on_draft_write(now, handle, (call, data), effects);
+                self.on_draft_write(now, handle, (call, data), fx);
                 true
             }
             ClientRequest::Write { handle, data } => {
-                self.with_writer(now, handle, effects, |writer, cx| writer.on_write(cx, call, data))
+                self.with_writer(now, handle, fx, |writer, cx| writer.on_write(cx, call, data))
             }
             ClientRequest::Close { handle } if self.appenders.contains_key(&handle) => {
-                self.with_appender(now, handle, effects, |appender, cx| appender.on_close(cx, call))
+                self.with_appender(now, handle, fx, |appender, cx| appender.on_close(cx, call))
             }
             ClientRequest::Close { handle } if self.drafts.contains_key(&handle) => {
-                self.on_draft_close(now, handle, call, effects);
+                self.on_draft_close(now, handle, call, fx);
                 true
             }
             ClientRequest::Close { handle } => {
-                self.with_writer(now, handle, effects, |writer, cx| writer.on_close(cx, call))
+                self.with_writer(now, handle, fx, |writer, cx| writer.on_close(cx, call))
             }
             ClientRequest::OpenAppend { path, mode } => {
-                self.on_open_append(now, call, identity, (path, mode), effects);
+                self.on_open_append(now, call, identity, (path, mode), fx);
                 true
             }
             ClientRequest::Append { handle, record, expected } => {
                 let append = |appender: &mut Appender, cx: &mut Context<'_>| {
                     appender.on_append(cx, call, record, expected);
                 };
-                self.with_appender(now, handle, effects, append)
+                self.with_appender(now, handle, fx, append)
             }
             ClientRequest::Flush { handle } => {
-                self.with_appender(now, handle, effects, |appender, cx| appender.on_flush(cx, call))
+                self.with_appender(now, handle, fx, |appender, cx| appender.on_flush(cx, call))
             }
             ClientRequest::Follow { handle, offset, length } => {
-                self.on_follow(now, call, handle, (offset, length.max(1)), effects)
+                self.on_follow(now, call, handle, (offset, length.max(1)), fx)
             }
             ClientRequest::Abort { handle } if self.drafts.contains_key(&handle) => {
-                self.on_draft_abort(handle, call, effects);
+                self.on_draft_abort(handle, call, fx);
                 true
             }
             ClientRequest::Abort { handle } => {
-                self.with_writer(now, handle, effects, |writer, cx| writer.on_abort(cx, call))
+                self.with_writer(now, handle, fx, |writer, cx| writer.on_abort(cx, call))
             }
             ClientRequest::Open { path } => {
                 let body = MasterRequest::Locate { path: path.clone(), offset: 0, length: LOCATE_BYTES };
                 let then = Origin::Open { call, path: Arc::from(path), identity: identity.clone() };
-                self.ask(now, identity, body, then, effects);
+                self.ask(now, identity, body, then, fx);
                 true
             }
             ClientRequest::OpenFile { file } => {
                 let body = MasterRequest::LocateFile { file, offset: 0, length: LOCATE_BYTES };
                 let path = Arc::from(format!("{file}"));
-                self.ask(now, identity.clone(), body, Origin::Open { call, path, identity }, effects);
+                self.ask(now, identity.clone(), body, Origin::Open { call, path, identity }, fx);
                 true
             }
             ClientRequest::Edit { file, storage: (replication, quorum), edits } => {
                 let options =
                     StorageOptions { replication, quorum, chunk_bytes: 0, durability: Durability::Sync };
                 let options = self.options(options);
-                self.on_edit(now, call, identity, (file, options), edits, effects);
+                self.on_edit(now, call, identity, (file, options), edits, fx);
                 true
             }
             ClientRequest::Read { handle, offset, length } => {
-                self.on_read(now, call, handle, (offset, length), effects)
+                self.on_read(now, call, handle, (offset, length), fx)
             }
             ClientRequest::Fetch(plan) => {
                 let Some((first, last)) = plan.extents.first().zip(plan.extents.last()) else {
-                    return effects.reply(call, Ok(ClientResponse::Data(Vec::new())));
+                    return fx.reply(call, Ok(ClientResponse::Data(Vec::new())));
                 };
                 let (path, range) =
                     (format!("{}", plan.file), first.file_offset..last.file_offset + last.length);
                 self.reads.insert(call, ReadCall::new(call, identity, path.into(), plan.file, range, now));
                 self.sources.cache.insert(plan);
-                return self.with_read(now, call, effects, |read, cx, sources| read.pump(cx, sources));
+                return self.with_read(now, call, fx, |read, cx, sources| read.pump(cx, sources));
             }
-            ClientRequest::Loans(asked) => return self.on_loan_call(call, asked, effects),
+            ClientRequest::Loans(asked) => return self.on_loan_call(call, asked, fx),
             ClientRequest::Age => {
-                return effects.reply(call, Ok(ClientResponse::Age(self.requests.stale.oldest_ms)));
+                return fx.reply(call, Ok(ClientResponse::Age(self.requests.stale.oldest_ms)));
             }
             ClientRequest::Release { handle } => {
                 let found = self.readers.remove(&handle).is_some();
-                self.cancel_followers(now, handle, effects);
+                self.cancel_followers(now, handle, fx);
                 if found {
-                    effects.reply(call, Ok(ClientResponse::Done));
+                    fx.reply(call, Ok(ClientResponse::Done));
                 }
                 found
             }
         };
         if !found {
-            effects.reply(call, Err(ClientError::BadHandle));
+            fx.reply(call, Err(ClientError::BadHandle));
         }
     }
 
@@ -357,18 +359,18 @@ impl Client {
         call: CallId,
         handle: HandleId,
         (offset, length): (u64, u32),
-        effects: &mut Effects<ClientResult>,
+        fx: &mut Fx,
     ) -> bool {
         let Some(reader) = self.readers.get(&handle) else { return false };
         let end = offset.saturating_add(u64::from(length)).min(reader.length);
         if offset >= end {
-            effects.reply(call, Ok(ClientResponse::Data(Vec::new())));
+            fx.reply(call, Ok(ClientResponse::Data(Vec::new())));
             return true;
         }
         let (identity, path) = (reader.identity.clone(), reader.path.clone());
         let read = ReadCall::new(call, identity, path, reader.file, offset..end, now);
         self.reads.insert(call, read);
-        self.with_read(now, call, effects, |read, cx, sources| read.pump(cx, sources));
+        self.with_read(now, call, fx, |read, cx, sources| read.pump(cx, sources));
         true
     }
 
@@ -383,25 +385,25 @@ impl Client {
         options
     }
 
-    fn on_message(&mut self, now: Time, from: &Peer, message: Message, effects: &mut Effects<ClientResult>) {
+    fn on_message(&mut self, now: Time, from: &Peer, message: Message, fx: &mut Fx) {
         match message {
             Message::MasterReply { request, result } => {
-                let outcome = self.with_requests(now, effects, |requests, cx| {
+                let outcome = self.with_requests(now, fx, |requests, cx| {
                     requests.on_master_reply(cx, from, request, result)
                 });
                 if let Some(outcome) = outcome {
-                    self.on_outcome(now, outcome, effects);
+                    self.on_outcome(now, outcome, fx);
                 }
             }
-            Message::Append(message) => self.on_append(now, from, message, effects),
+            Message::Append(message) => self.on_append(now, from, message, fx),
             Message::Read(ReadMessage::Reply { read, result }) => {
                 if let Some(call) = self.sources.owner(read) {
                     if self.followers.contains_key(&call) {
-                        return self.with_follower(now, call, effects, |follower, cx, sources| {
+                        return self.with_follower(now, call, fx, |follower, cx, sources| {
                             follower.on_read_reply(cx, sources, read, result);
                         });
                     }
-                    self.with_read(now, call, effects, |waiting, cx, sources| {
+                    self.with_read(now, call, fx, |waiting, cx, sources| {
                         waiting.on_read_reply(cx, sources, (from, read), result);
                     });
                 }
@@ -415,13 +417,7 @@ impl Client {
         }
     }
 
-    fn on_append(
-        &mut self,
-        now: Time,
-        from: &Peer,
-        message: AppendMessage,
-        effects: &mut Effects<ClientResult>,
-    ) {
+    fn on_append(&mut self, now: Time, from: &Peer, message: AppendMessage, fx: &mut Fx) {
         let chunk = message.chunk();
         let (AppendMessage::Committed { version, .. }
         | AppendMessage::Failed { version, .. }
@@ -430,13 +426,13 @@ impl Client {
         else {
             return;
         };
-        self.on_tail_message(now, from, (chunk, version), &message, effects);
+        self.on_tail_message(now, from, (chunk, version), &message, fx);
         let Some(handle) =
             self.writers.iter().find(|(_, w)| w.find(chunk, version).is_some()).map(|(handle, _)| *handle)
         else {
             return;
         };
-        self.with_writer(now, handle, effects, |writer, cx| match message {
+        self.with_writer(now, handle, fx, |writer, cx| match message {
             AppendMessage::Committed { end, everywhere, .. } => {
                 writer.on_committed(cx, from, (chunk, version), end, everywhere);
             }
@@ -447,41 +443,41 @@ impl Client {
         });
     }
 
-    fn on_outcome(&mut self, now: Time, (origin, result): Outcome, effects: &mut Effects<ClientResult>) {
+    fn on_outcome(&mut self, now: Time, (origin, result): Outcome, fx: &mut Fx) {
         match origin {
-            Origin::Call(call) => effects.reply(call, result.map(ClientResponse::Master)),
-            Origin::Begin { call, identity } => self.on_begun(now, call, identity, result, effects),
+            Origin::Call(call) => fx.reply(call, result.map(ClientResponse::Master)),
+            Origin::Begin { call, identity } => self.on_begun(now, call, identity, result, fx),
             Origin::Chunk { handle, ordinal } => {
-                self.with_writer(now, handle, effects, |w, cx| w.on_chunk_reply(cx, ordinal, result));
+                self.with_writer(now, handle, fx, |w, cx| w.on_chunk_reply(cx, ordinal, result));
             }
             Origin::Keep(handle) => {
-                self.with_writer(now, handle, effects, |w, cx| w.on_keep_reply(cx, result));
+                self.with_writer(now, handle, fx, |w, cx| w.on_keep_reply(cx, result));
             }
             Origin::Complete(handle) => {
-                self.with_writer(now, handle, effects, |w, cx| w.on_complete_reply(cx, result));
+                self.with_writer(now, handle, fx, |w, cx| w.on_complete_reply(cx, result));
             }
-            Origin::Open { call, path, identity } => self.on_opened(call, path, identity, result, effects),
+            Origin::Open { call, path, identity } => self.on_opened(call, path, identity, result, fx),
             Origin::Locate { call } => {
-                self.with_read(now, call, effects, |read, cx, sources| read.on_located(cx, sources, result));
+                self.with_read(now, call, fx, |read, cx, sources| read.on_located(cx, sources, result));
             }
             Origin::OpenAppend { call, identity, exclusive } => {
-                self.on_append_target(now, call, identity, exclusive, result, effects);
+                self.on_append_target(now, call, identity, exclusive, result, fx);
             }
             Origin::Take { call, identity, status } => {
-                self.on_taken(now, call, (identity, &status), result, effects);
+                self.on_taken(now, call, (identity, &status), result, fx);
             }
             Origin::Tail(handle) => {
-                self.with_appender(now, handle, effects, |a, cx| a.on_tail_reply(cx, result));
+                self.with_appender(now, handle, fx, |a, cx| a.on_tail_reply(cx, result));
             }
             Origin::Released(handle) => {
-                self.with_appender(now, handle, effects, |a, cx| a.on_released(cx, result));
+                self.with_appender(now, handle, fx, |a, cx| a.on_released(cx, result));
             }
-            Origin::Follow { call } => self.on_follow_located(now, call, result, effects),
-            Origin::Draft { call, draft } => self.on_draft_checked(now, call, *draft, result, effects),
-            Origin::DraftGrows(handle) => self.on_draft_grows(now, handle, result, effects),
-            Origin::BeginPack(number) => self.on_pack_begun(now, number, result, effects),
-            Origin::Edited(number) => self.on_edited(now, number, result, effects),
-            Origin::PackEnded(number) => self.on_pack_ended(now, number, result, effects),
+            Origin::Follow { call } => self.on_follow_located(now, call, result, fx),
+            Origin::Draft { call, draft } => self.on_draft_checked(now, call, *draft, result, fx),
+            Origin::DraftGrows(handle) => self.on_draft_grows(now, handle, result, fx),
+            Origin::BeginPack(number) => self.on_pack_begun(now, number, result, fx),
+            Origin::Edited(number) => self.on_edited(now, number, result, fx),
+            Origin::PackEnded(number) => self.on_pack_ended(now, number, result, fx),
             Origin::Masters => self.requests.on_masters(now, result),
             Origin::Nobody => {}
         }
@@ -493,7 +489,7 @@ impl Client {
         call: CallId,
         identity: Arc<Identity>,
         result: Result<MasterReply, ClientError>,
-        effects: &mut Effects<ClientResult>,
+        fx: &mut Fx,
     ) {
         let response = match result {
             Ok(MasterReply::Upload { upload, options }) => {
@@ -504,7 +500,7 @@ impl Client {
             Ok(reply) => Err(unexpected("the creation", &reply)),
             Err(error) => Err(error),
         };
-        effects.reply(call, response);
+        fx.reply(call, response);
     }
 
     pub(super) fn add_writer(
@@ -525,7 +521,7 @@ impl Client {
         path: Arc<str>,
         identity: Arc<Identity>,
         result: Result<MasterReply, ClientError>,
-        effects: &mut Effects<ClientResult>,
+        fx: &mut Fx,
     ) {
         let response = match result {
             Ok(MasterReply::Located(plan)) => {
@@ -538,7 +534,7 @@ impl Client {
             Ok(reply) => Err(unexpected("a question for locations", &reply)),
             Err(error) => Err(error),
         };
-        effects.reply(call, response);
+        fx.reply(call, response);
     }
 
     pub(super) fn next_handle(&mut self) -> HandleId {
@@ -546,10 +542,10 @@ impl Client {
         self.last_handle
     }
 
-    fn on_wake(&mut self, now: Time, effects: &mut Effects<ClientResult>) {
-        let given_up = self.with_requests(now, effects, Requests::on_wake);
+    fn on_wake(&mut self, now: Time, fx: &mut Fx) {
+        let given_up = self.with_requests(now, fx, Requests::on_wake);
         for outcome in given_up {
-            self.on_outcome(now, outcome, effects);
+            self.on_outcome(now, outcome, fx);
         }
         // Once for each sleeper that is due: one whose next alarm lies in the past again gets the next wake.
         let mut due = Vec::new();
@@ -559,39 +555,39 @@ impl Client {
         for sleeper in due {
             match sleeper {
                 Sleeper::Writer(handle) => {
-                    self.with_writer(now, handle, effects, |writer, cx| writer.on_wake(cx));
+                    self.with_writer(now, handle, fx, |writer, cx| writer.on_wake(cx));
                 }
                 Sleeper::Read(call) => {
-                    self.with_read(now, call, effects, |read, cx, sources| read.on_wake(cx, sources));
+                    self.with_read(now, call, fx, |read, cx, sources| read.on_wake(cx, sources));
                 }
                 Sleeper::Appender(handle) => {
-                    self.with_appender(now, handle, effects, |appender, cx| appender.on_wake(cx));
+                    self.with_appender(now, handle, fx, |appender, cx| appender.on_wake(cx));
                 }
                 Sleeper::Follower(call) => {
-                    self.with_follower(now, call, effects, |f, cx, sources| f.on_wake(cx, sources));
+                    self.with_follower(now, call, fx, |f, cx, sources| f.on_wake(cx, sources));
                 }
-                Sleeper::Pack(number) => self.on_pack_due(now, number, effects),
+                Sleeper::Pack(number) => self.on_pack_due(now, number, fx),
             }
         }
     }
 
-    fn on_peer_lost(&mut self, now: Time, peer: &Peer, effects: &mut Effects<ClientResult>) {
-        self.with_requests(now, effects, |requests, cx| requests.on_peer_lost(cx, peer));
+    fn on_peer_lost(&mut self, now: Time, peer: &Peer, fx: &mut Fx) {
+        self.with_requests(now, fx, |requests, cx| requests.on_peer_lost(cx, peer));
         let handles: Vec<HandleId> = self.writers.keys().copied().collect();
         for handle in handles {
-            self.with_writer(now, handle, effects, |writer, cx| writer.on_peer_lost(cx, peer));
+            self.with_writer(now, handle, fx, |writer, cx| writer.on_peer_lost(cx, peer));
         }
         let handles: Vec<HandleId> = self.appenders.keys().copied().collect();
         for handle in handles {
-            self.with_appender(now, handle, effects, |appender, cx| appender.on_peer_lost(cx, peer));
+            self.with_appender(now, handle, fx, |appender, cx| appender.on_peer_lost(cx, peer));
         }
         let calls: Vec<CallId> = self.followers.keys().copied().collect();
         for call in calls {
-            self.with_follower(now, call, effects, |f, cx, sources| f.on_peer_lost(cx, sources, peer));
+            self.with_follower(now, call, fx, |f, cx, sources| f.on_peer_lost(cx, sources, peer));
         }
         let calls: Vec<CallId> = self.reads.keys().copied().collect();
         for call in calls {
-            self.with_read(now, call, effects, |read, cx, sources| read.on_peer_lost(cx, sources, peer));
+            self.with_read(now, call, fx, |read, cx, sources| read.on_peer_lost(cx, sources, peer));
         }
     }
 }
@@ -601,19 +597,14 @@ pub(super) fn unexpected(to: &str, reply: &MasterReply) -> ClientError {
 }
 
 impl Client {
-    pub(super) fn serve(
-        &mut self,
-        now: Time,
-        input: Input<ClientRequest>,
-        effects: &mut Effects<ClientResult>,
-    ) {
+    pub(super) fn serve(&mut self, now: Time, input: Input<ClientRequest>, fx: &mut Fx) {
         match input {
-            Input::Wake => self.on_wake(now, effects),
-            Input::Message { from, message } => self.on_message(now, &from, message, effects),
+            Input::Wake => self.on_wake(now, fx),
+            Input::Message { from, message } => self.on_message(now, &from, message, fx),
             Input::Call { call, request } => {
-                self.on_call(now, call, self.identity.clone(), request, effects);
+                self.on_call(now, call, self.identity.clone(), request, fx);
             }
-            Input::PeerLost { peer } => self.on_peer_lost(now, &peer, effects),
+            Input::PeerLost { peer } => self.on_peer_lost(now, &peer, fx),
             // A client has no disk, and nobody dials it.
             Input::DiskDone { .. } | Input::Proven { .. } => {}
         }
@@ -624,9 +615,9 @@ impl Machine for Client {
     type Request = ClientRequest;
     type Response = ClientResult;
 
-    fn handle(&mut self, now: Time, input: Input<ClientRequest>, effects: &mut Effects<ClientResult>) {
-        let Some(mut lent) = self.lent.take() else { return self.serve(now, input, effects) };
-        self.serve_through(&mut lent, now, input, effects);
+    fn handle(&mut self, now: Time, input: Input<ClientRequest>, fx: &mut Fx) {
+        let Some(mut lent) = self.lent.take() else { return self.serve(now, input, fx) };
+        self.serve_through(&mut lent, now, input, fx);
         self.lent = Some(lent);
     }
 

@@ -5,11 +5,10 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use super::{Job, Pack};
+use crate::client::FileEdit;
 use crate::client::action::Origin;
-use crate::client::machine::Client;
-use crate::client::{ClientResult, FileEdit};
+use crate::client::machine::{Client, Fx};
 use crate::id::FileId;
-use crate::machine::Effects;
 use crate::message::{Identity, MasterRequest, StorageOptions};
 use crate::time::Time;
 
@@ -30,7 +29,7 @@ impl Client {
         identity: Arc<Identity>,
         options: StorageOptions,
         job: Job,
-        effects: &mut Effects<ClientResult>,
+        fx: &mut Fx,
     ) {
         let is_zeros = job.changes.iter().any(|change| matches!(change, FileEdit::Grow { .. }))
             && job.changes.iter().all(|change| {
@@ -48,16 +47,16 @@ impl Client {
             pack.used = now;
         }
         match found {
-            Some(_) => self.pump_pack(now, number, effects),
+            Some(_) => self.pump_pack(now, number, fx),
             None => {
-                self.begin_pack(now, number, effects);
-                self.end_resting(now, effects);
+                self.begin_pack(now, number, fx);
+                self.end_resting(now, fx);
             }
         }
     }
 
     /// Ends packs of large files that wait for more, but for the latest few: each keeps the room of a chunk from others.
-    fn end_resting(&mut self, now: Time, effects: &mut Effects<ClientResult>) {
+    fn end_resting(&mut self, now: Time, fx: &mut Fx) {
         let rests = |pack: &Pack| {
             pack.only.is_some()
                 && pack.jobs.is_empty()
@@ -66,7 +65,7 @@ impl Client {
         let resting = self.packs.packs.iter().rev().filter(|(_, pack)| rests(pack));
         for number in resting.skip(MOST_RESTING).map(|(number, _)| *number).collect::<Vec<u64>>() {
             self.packs.packs.entry(number).and_modify(|pack| pack.is_full = true);
-            self.tend_pack(now, number, effects);
+            self.tend_pack(now, number, fx);
         }
     }
 
@@ -103,7 +102,7 @@ impl Client {
         now: Time,
         identity: &Arc<Identity>,
         options: StorageOptions,
-        effects: &mut Effects<ClientResult>,
+        fx: &mut Fx,
     ) -> bool {
         if now < self.packs.alone_until.max(self.packs.unknown_until) {
             return false;
@@ -118,14 +117,14 @@ impl Client {
         self.packs.missed += 1;
         if self.packs.missed > 1 {
             let number = self.add_pack(now, identity.clone(), options, (None, false));
-            self.begin_pack(now, number, effects);
+            self.begin_pack(now, number, fx);
         }
         false
     }
 
-    fn begin_pack(&mut self, now: Time, number: u64, effects: &mut Effects<ClientResult>) {
+    fn begin_pack(&mut self, now: Time, number: u64, fx: &mut Fx) {
         let Some(pack) = self.packs.packs.get(&number) else { return };
         let (identity, options) = (pack.identity.clone(), pack.options);
-        self.ask(now, identity, MasterRequest::BeginPack { options }, Origin::BeginPack(number), effects);
+        self.ask(now, identity, MasterRequest::BeginPack { options }, Origin::BeginPack(number), fx);
     }
 }

@@ -5,14 +5,12 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use super::Job;
-use crate::client::ClientResult;
 use crate::client::action::{Action, Origin};
-use crate::client::machine::Client;
+use crate::client::machine::{Client, Fx};
 use crate::client::timers::Sleeper;
 use crate::config::ms;
 use crate::error::{ClientError, MasterError};
 use crate::id::UploadId;
-use crate::machine::Effects;
 use crate::message::{MasterReply, MasterRequest, PACK_SILENCE};
 use crate::time::{Span, Time};
 
@@ -27,7 +25,7 @@ impl Client {
         number: u64,
         mut jobs: VecDeque<Job>,
         error: ClientError,
-        effects: &mut Effects<ClientResult>,
+        fx: &mut Fx,
     ) {
         let Some(pack) = self.packs.packs.get_mut(&number) else { return };
         let Some(open) = pack.open else { return };
@@ -40,7 +38,7 @@ impl Client {
         // A master that can't be told ends the pack by itself, as soon as it has heard nothing of it for long enough.
         let patience = ms(self.config.operation_deadline_ms).max(PACK_SILENCE + MARGIN);
         let (then, deadline) = (Origin::PackEnded(number), now + patience);
-        self.perform(now, Vec::from([Action::Ask { identity, body, then, deadline }]), effects);
+        self.perform(now, Vec::from([Action::Ask { identity, body, then, deadline }]), fx);
     }
 
     /// Such a pack has ended, whatever the master said.
@@ -49,13 +47,13 @@ impl Client {
         now: Time,
         number: u64,
         result: Result<MasterReply, ClientError>,
-        effects: &mut Effects<ClientResult>,
+        fx: &mut Fx,
     ) {
         let Some(pack) = self.packs.packs.get_mut(&number) else { return };
         let Some(error) = pack.unheard.take() else { return };
         let rest = pack.jobs.split_off(core::mem::take(&mut pack.asked));
         for job in core::mem::replace(&mut pack.jobs, rest) {
-            effects.reply(job.call, Err(error.clone()));
+            fx.reply(job.call, Err(error.clone()));
         }
         // The others were never sent: they go into another pack, if there is a master.
         pack.jobs.iter_mut().for_each(|job| job.is_again = false);
@@ -63,7 +61,7 @@ impl Client {
             Err(error @ ClientError::Timeout(_)) => error,
             _ => ClientError::Master(MasterError::UploadGone(UploadId(number))),
         };
-        self.fail_pack(now, number, &why, effects);
-        self.pump_all(now, effects);
+        self.fail_pack(now, number, &why, fx);
+        self.pump_all(now, fx);
     }
 }

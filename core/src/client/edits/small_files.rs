@@ -11,11 +11,10 @@ use bytes::Bytes;
 use super::Packs;
 use crate::client::action::Origin;
 use crate::client::joined;
-use crate::client::machine::{Client, unexpected};
-use crate::client::{ClientResponse, ClientResult, FileEdit};
+use crate::client::machine::{Client, Fx, unexpected};
+use crate::client::{ClientResponse, FileEdit};
 use crate::error::{ClientError, MasterError};
 use crate::id::{CallId, Durability, FileId, HandleId, UploadId};
-use crate::machine::Effects;
 use crate::message::{Identity, MasterReply, MasterRequest, StorageOptions};
 use crate::reached;
 use crate::time::Time;
@@ -52,9 +51,9 @@ impl Client {
         identity: &Arc<Identity>,
         (path, replace, mode): (&String, bool, u16),
         options: StorageOptions,
-        effects: &mut Effects<ClientResult>,
+        fx: &mut Fx,
     ) -> bool {
-        if options.durability != Durability::Sync || !self.has_pack(now, identity, options, effects) {
+        if options.durability != Durability::Sync || !self.has_pack(now, identity, options, fx) {
             return false;
         }
         let path = path.clone();
@@ -62,7 +61,7 @@ impl Client {
         let draft =
             Draft { identity: identity.clone(), path, replace, mode, options, data, length: 0, asked };
         let body = MasterRequest::CheckCreate { path: draft.path.clone(), replace, mode };
-        self.ask(now, identity.clone(), body, Origin::Draft { call, draft: Box::new(draft) }, effects);
+        self.ask(now, identity.clone(), body, Origin::Draft { call, draft: Box::new(draft) }, fx);
         true
     }
 
@@ -73,7 +72,7 @@ impl Client {
         call: CallId,
         draft: Draft,
         result: Result<MasterReply, ClientError>,
-        effects: &mut Effects<ClientResult>,
+        fx: &mut Fx,
     ) {
         let response = match result {
             Ok(reply @ (MasterReply::Done | MasterReply::Classes { .. })) => {
@@ -83,14 +82,14 @@ impl Client {
                 if matches!(reply, MasterReply::Classes { .. }) {
                     // It is kept in another way than what it would share a chunk with.
                     reached!("client.draft_apart");
-                    self.grow_draft(now, handle, Vec::new(), effects);
+                    self.grow_draft(now, handle, Vec::new(), fx);
                 }
                 Ok(ClientResponse::Created { handle, chunk_bytes, upload: UploadId(0) })
             }
             Ok(reply) => Err(unexpected("the creation", &reply)),
             Err(error) => Err(error),
         };
-        effects.reply(call, response);
+        fx.reply(call, response);
     }
 
     pub(in crate::client) fn on_draft_write(
@@ -98,7 +97,7 @@ impl Client {
         now: Time,
         handle: HandleId,
         (call, data): (CallId, Bytes),
-        effects: &mut Effects<ClientResult>,
+        fx: &mut Fx,
     ) {
         let Some(draft) = self.drafts.get_mut(&handle) else { return };
         if let Some(asked) = &mut draft.asked {
@@ -110,27 +109,21 @@ impl Client {
         };
         if draft.length + data.len() as u64 >= most {
             reached!("client.draft_grows");
-            return self.grow_draft(now, handle, Vec::from([Asked::Write(call, data)]), effects);
+            return self.grow_draft(now, handle, Vec::from([Asked::Write(call, data)]), fx);
         }
         draft.length += data.len() as u64;
         draft.data.push(data);
-        effects.reply(call, Ok(ClientResponse::Done));
+        fx.reply(call, Ok(ClientResponse::Done));
     }
 
     /// The file gets chunks of its own.
-    fn grow_draft(
-        &mut self,
-        now: Time,
-        handle: HandleId,
-        asked: Vec<Asked>,
-        effects: &mut Effects<ClientResult>,
-    ) {
+    fn grow_draft(&mut self, now: Time, handle: HandleId, asked: Vec<Asked>, fx: &mut Fx) {
         let Some(draft) = self.drafts.get_mut(&handle) else { return };
         draft.asked = Some(asked);
         let (path, replace, mode, options) = (draft.path.clone(), draft.replace, draft.mode, draft.options);
         let (identity, body) =
             (draft.identity.clone(), MasterRequest::BeginUpload { path, replace, mode, options });
-        self.ask(now, identity, body, Origin::DraftGrows(handle), effects);
+        self.ask(now, identity, body, Origin::DraftGrows(handle), fx);
     }
 
     /// The master answered [`MasterRequest::BeginUpload`] for a file that was to be small.
@@ -139,22 +132,22 @@ impl Client {
         now: Time,
         handle: HandleId,
         result: Result<MasterReply, ClientError>,
-        effects: &mut Effects<ClientResult>,
+        fx: &mut Fx,
     ) {
         let Some(draft) = self.drafts.remove(&handle) else { return };
         let asked = draft.asked.unwrap_or_default();
         let upload = match result {
             Ok(MasterReply::Upload { upload, .. }) => upload,
-            Ok(reply) => return refuse(asked, &unexpected("the creation", &reply), effects),
-            Err(error) => return refuse(asked, &error, effects),
+            Ok(reply) => return refuse(asked, &unexpected("the creation", &reply), fx),
+            Err(error) => return refuse(asked, &error, fx),
         };
         self.add_writer(now, handle, upload, draft.identity);
         // Those writes were answered.
         for data in draft.data {
-            self.with_writer(now, handle, effects, |writer, cx| writer.on_write(cx, Packs::NOBODY, data));
+            self.with_writer(now, handle, fx, |writer, cx| writer.on_write(cx, Packs::NOBODY, data));
         }
         for one in asked {
-            self.with_writer(now, handle, effects, |writer, cx| match one {
+            self.with_writer(now, handle, fx, |writer, cx| match one {
                 Asked::Write(call, data) => writer.on_write(cx, call, data),
                 Asked::Close(call) => writer.on_close(cx, call),
             });
@@ -166,7 +159,7 @@ impl Client {
         now: Time,
         handle: HandleId,
         call: CallId,
-        effects: &mut Effects<ClientResult>,
+        fx: &mut Fx,
     ) {
         if let Some(asked) = self.drafts.get_mut(&handle).and_then(|draft| draft.asked.as_mut()) {
             return asked.push(Asked::Close(call));
@@ -175,24 +168,19 @@ impl Client {
         let data = joined(draft.data);
         let (path, replace, mode) = (draft.path, draft.replace, draft.mode);
         let edits = Vec::from([FileEdit::Make { path, replace, mode, data }]);
-        self.on_edit(now, call, draft.identity, (FileId(0), draft.options), edits, effects);
+        self.on_edit(now, call, draft.identity, (FileId(0), draft.options), edits, fx);
     }
 
-    pub(in crate::client) fn on_draft_abort(
-        &mut self,
-        handle: HandleId,
-        call: CallId,
-        effects: &mut Effects<ClientResult>,
-    ) {
+    pub(in crate::client) fn on_draft_abort(&mut self, handle: HandleId, call: CallId, fx: &mut Fx) {
         let Some(draft) = self.drafts.remove(&handle) else { return };
-        refuse(draft.asked.unwrap_or_default(), &ClientError::BadHandle, effects);
-        effects.reply(call, Ok(ClientResponse::Done));
+        refuse(draft.asked.unwrap_or_default(), &ClientError::BadHandle, fx);
+        fx.reply(call, Ok(ClientResponse::Done));
     }
 }
 
-fn refuse(asked: Vec<Asked>, error: &ClientError, effects: &mut Effects<ClientResult>) {
+fn refuse(asked: Vec<Asked>, error: &ClientError, fx: &mut Fx) {
     for Asked::Write(call, _) | Asked::Close(call) in asked {
-        effects.reply(call, Err(error.clone()));
+        fx.reply(call, Err(error.clone()));
     }
 }
 
