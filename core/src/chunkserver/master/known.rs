@@ -5,7 +5,6 @@
 //! little-endian, replaced by write, sync, rename, directory sync. The one with the highest number counts.
 
 use alloc::vec::Vec;
-use bytes::Bytes;
 
 use crate::chunkserver::Chunkserver;
 use crate::chunkserver::out::Then;
@@ -100,15 +99,11 @@ impl Chunkserver {
     /// Begins with the next volume. One that fails leaves it to the others.
     fn write_masters(&mut self) {
         let Some(volume) = self.master.known.left.pop() else { return };
-        let new = DiskPath::new(volume, FILE_NEW);
-        let data = alloc::vec![Bytes::from(encode(self.master.known.number, &self.master.known.written))];
+        let bytes = encode(self.master.known.number, &self.master.known.written);
         let mut script = Script::default();
         // A longer one may have been left behind.
-        script.attempt(DiskRequest::Remove(new.clone()));
-        script.step(DiskRequest::Write { path: new.clone(), offset: 0, data, create: true });
-        script.step(DiskRequest::Sync(new.clone()));
-        script.step(DiskRequest::Rename { from: new, to: DiskPath::new(volume, FILE) });
-        script.step(DiskRequest::SyncDir(DiskPath::new(volume, "")));
+        script.attempt(DiskRequest::Remove(DiskPath::new(volume, FILE_NEW)));
+        script.replace(volume, (FILE_NEW, FILE), bytes);
         self.master.known.writing = Some(script);
         self.masters_step(None);
     }

@@ -6,12 +6,11 @@
 //! replaced by write, sync, rename, directory sync. Whoever finds several goes by the youngest run.
 
 use alloc::vec::Vec;
-use bytes::Bytes;
 
 use crate::chunkserver::Chunkserver;
 use crate::chunkserver::out::Then;
 use crate::chunkserver::volume::script::Script;
-use crate::disk::{DiskPath, DiskRequest, DiskResult};
+use crate::disk::DiskResult;
 use crate::message::LogPosition;
 use crate::time::{Span, Time, UnixMs};
 
@@ -117,13 +116,8 @@ impl Chunkserver {
             volumes.retain(|index| !self.is_memory(*index));
         }
         let Some(&volume) = volumes.get(self.master.obeyed.failures % volumes.len().max(1)) else { return };
-        let new = DiskPath::new(volume, FILE_NEW);
-        let data = alloc::vec![Bytes::from(encode(position))];
         let mut script = Script::default();
-        script.step(DiskRequest::Write { path: new.clone(), offset: 0, data, create: true });
-        script.step(DiskRequest::Sync(new.clone()));
-        script.step(DiskRequest::Rename { from: new, to: DiskPath::new(volume, FILE) });
-        script.step(DiskRequest::SyncDir(DiskPath::new(volume, "")));
+        script.replace(volume, (FILE_NEW, FILE), encode(position));
         if is_new_run {
             // Until the last step is done, the disk may name either.
             self.master.obeyed.written = None;

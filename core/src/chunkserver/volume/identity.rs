@@ -4,11 +4,9 @@
 //! write, sync, rename, directory sync, so a crash leaves the old one or the new one.
 
 use alloc::vec::Vec;
-use bytes::Bytes;
 
 use super::names;
 use super::script::Script;
-use crate::disk::{DiskPath, DiskRequest};
 use crate::id::{ClusterId, ServerId, VolumeId};
 
 const MAGIC: &[u8; 8] = b"CAIRNVOL";
@@ -73,13 +71,8 @@ impl Identity {
 
     /// The steps that make this the volume's identity.
     pub(in crate::chunkserver) fn write(&self, index: u16) -> Script {
-        let new = DiskPath::new(index, names::IDENTITY_NEW);
-        let data = alloc::vec![Bytes::from(self.encode())];
         let mut script = Script::default();
-        script.step(DiskRequest::Write { path: new.clone(), offset: 0, data, create: true });
-        script.step(DiskRequest::Sync(new.clone()));
-        script.step(DiskRequest::Rename { from: new, to: DiskPath::new(index, names::IDENTITY) });
-        script.step(DiskRequest::SyncDir(DiskPath::new(index, "")));
+        script.replace(index, (names::IDENTITY_NEW, names::IDENTITY), self.encode());
         script
     }
 }

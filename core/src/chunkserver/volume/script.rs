@@ -1,6 +1,7 @@
 //! A sequence of disk operations, each started when the one before it succeeded: the order is the crash safety.
 
 use alloc::collections::VecDeque;
+use alloc::vec::Vec;
 
 use crate::disk::{DiskError, DiskPath, DiskRequest, DiskResult};
 
@@ -38,6 +39,15 @@ impl Script {
     /// Adds a step on which nothing rests.
     pub(in crate::chunkserver) fn hope(&mut self, request: DiskRequest) {
         self.steps.push_back((request, Allowed::Failure));
+    }
+
+    /// Gives the file `to` these bytes, all or none, by way of the file `new`. Both are at the top of `volume`.
+    pub(in crate::chunkserver) fn replace(&mut self, volume: u16, (new, to): (&str, &str), bytes: Vec<u8>) {
+        let (new, data) = (DiskPath::new(volume, new), alloc::vec![bytes.into()]);
+        self.step(DiskRequest::Write { path: new.clone(), offset: 0, data, create: true });
+        self.step(DiskRequest::Sync(new.clone()));
+        self.step(DiskRequest::Rename { from: new, to: DiskPath::new(volume, to) });
+        self.step(DiskRequest::SyncDir(DiskPath::new(volume, "")));
     }
 
     /// Adds all steps of another script.
