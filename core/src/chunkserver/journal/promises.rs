@@ -7,9 +7,15 @@ use bytes::Bytes;
 use super::write_back::Logged;
 use super::{Record, marks_record};
 use crate::chunkserver::Chunkserver;
-use crate::chunkserver::replica::Replica;
+use crate::chunkserver::replica::{Replica, Unsealed};
 use crate::id::ChunkId;
 use crate::message::ReplicaState;
+
+impl Unsealed {
+    fn opened(&self) -> Record {
+        Record::Opened { grant: self.grant.clone(), position: self.position, writer: self.writer }
+    }
+}
 
 impl Replica {
     /// Takes the written records up to `end` into the promised prefix. Returns the journal records that say so, with the bytes if
@@ -53,26 +59,21 @@ impl Replica {
     pub(in crate::chunkserver) fn ready_records(&mut self, first_block: u32) -> Vec<Record> {
         let mut records = self.opened_records();
         let Some(unsealed) = self.unsealed.as_ref() else { return records };
-        records.push(Record::Ready {
-            chunk: unsealed.grant.chunk,
-            version: self.version,
-            length: self.length,
-            record: unsealed.record,
-            first_block,
-            crcs: unsealed.crcs[first_block as usize..].to_vec(),
-        });
+        records.push(self.ready(unsealed, unsealed.grant.chunk, first_block));
         records
+    }
+
+    fn ready(&self, unsealed: &Unsealed, chunk: ChunkId, first_block: u32) -> Record {
+        let (version, length, record) = (self.version, self.length, unsealed.record);
+        let crcs = unsealed.crcs[first_block as usize..].to_vec();
+        Record::Ready { chunk, version, length, record, first_block, crcs }
     }
 
     /// The grant's record, unless the journal has it.
     pub(in crate::chunkserver) fn opened_records(&mut self) -> Vec<Record> {
         let Some(unsealed) = self.unsealed.as_mut().filter(|u| !u.opened_kept) else { return Vec::new() };
         unsealed.opened_kept = true;
-        vec![Record::Opened {
-            grant: unsealed.grant.clone(),
-            position: unsealed.position,
-            writer: unsealed.writer,
-        }]
+        vec![unsealed.opened()]
     }
 
     /// Everything that a new journal must say about the replica.
@@ -82,21 +83,10 @@ impl Replica {
             records.extend_from_slice(promise);
         }
         if let Some(unsealed) = self.unsealed.as_ref().filter(|u| u.opened_kept) {
-            records.push(Record::Opened {
-                grant: unsealed.grant.clone(),
-                position: unsealed.position,
-                writer: unsealed.writer,
-            });
+            records.push(unsealed.opened());
             records.extend(marks_record(chunk, &unsealed.marks));
             records.extend(self.logged_records(chunk));
-            records.push(Record::Ready {
-                chunk,
-                version: self.version,
-                length: self.length,
-                record: unsealed.record,
-                first_block: 0,
-                crcs: unsealed.crcs.clone(),
-            });
+            records.push(self.ready(unsealed, chunk, 0));
             if let Some(fence) = unsealed.fence {
                 records.push(Record::Fenced { chunk, fence });
             }

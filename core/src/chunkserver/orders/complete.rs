@@ -3,7 +3,6 @@
 //! The bytes are written beyond the promised prefix, so a crash during the pull leaves the old, shorter vote standing;
 //! the longer length enters the journal only after the whole prefix matched its checksum and was synced.
 
-use alloc::boxed::Box;
 use alloc::vec;
 use alloc::vec::Vec;
 
@@ -14,8 +13,7 @@ use crate::access::Tokens;
 use crate::chunkserver::Chunkserver;
 use crate::chunkserver::journal::Record;
 use crate::chunkserver::replica::sidecar::whole_crc;
-use crate::chunkserver::replica::{Kept, Replica, Unsealed};
-use crate::chunkserver::stream::marks::Marks;
+use crate::chunkserver::replica::{Replica, Unsealed};
 use crate::chunkserver::volume::names;
 use crate::disk::{DiskError, DiskRequest, DiskResult};
 use crate::id::{Address, ChunkId, ChunkVersion, Durability, WriterId};
@@ -178,38 +176,10 @@ impl Chunkserver {
             capacity,
             tokens: Tokens::default(),
         };
-        let unsealed = Unsealed {
-            grant,
-            position: 0,
-            writer: WriterId::default(),
-            fence: Some(version),
-            fence_kept: false,
-            opened_kept: false,
-            crcs: Vec::new(),
-            record: 0,
-            marks: Marks::default(),
-            has_surplus: false,
-            stream: None,
-        };
-        let generation = self.next_generation();
-        let state = ReplicaState::Fenced;
-        let unsealed = Some(Box::new(unsealed));
-        let kept = Kept::Durable;
-        self.replicas.insert(
-            chunk,
-            Replica {
-                volume,
-                version,
-                state,
-                length: 0,
-                crc: 0,
-                kept,
-                generation,
-                unread: false,
-                logged: None,
-                unsealed,
-            },
-        );
+        let unsealed =
+            Unsealed { fence: Some(version), ..Unsealed::new(grant, 0, WriterId::default(), None) };
+        let replica = Replica::open(volume, self.next_generation(), unsealed);
+        self.replicas.insert(chunk, Replica { state: ReplicaState::Fenced, ..replica });
         self.touch(chunk);
     }
 

@@ -13,7 +13,7 @@ use super::Stream;
 use crate::access::Tokens;
 use crate::chunkserver::Chunkserver;
 use crate::chunkserver::out::Then;
-use crate::chunkserver::replica::{Kept, Replica};
+use crate::chunkserver::replica::{Kept, Replica, Unsealed};
 use crate::chunkserver::volume::names;
 use crate::config::MAX_CHUNK_BYTES;
 use crate::disk::{DiskError, DiskPath, DiskRequest, DiskResult};
@@ -128,7 +128,8 @@ impl Chunkserver {
         let grant = Grant { tokens: Tokens::default(), ..grant };
         let generation = self.next_generation();
         let stream = Stream::new(from, downstream, grant.members.len());
-        self.replicas.insert(chunk, Replica::open(volume, generation, grant, position, writer, stream));
+        let unsealed = Unsealed::new(grant, position, writer, Some(stream));
+        self.replicas.insert(chunk, Replica::open(volume, generation, unsealed));
         self.openings.open.insert(chunk);
         self.touch(chunk);
         self.spend_files(volume);

@@ -194,19 +194,31 @@ impl Stream {
     }
 }
 
+impl Unsealed {
+    /// Of a replica that has no bytes yet, and of which the journal knows nothing.
+    pub(super) fn new(grant: Grant, position: u8, writer: WriterId, stream: Option<Stream>) -> Unsealed {
+        Unsealed {
+            grant,
+            position,
+            writer,
+            fence: None,
+            fence_kept: false,
+            opened_kept: false,
+            crcs: Vec::new(),
+            record: 0,
+            marks: Marks::default(),
+            has_surplus: false,
+            stream,
+        }
+    }
+}
+
 impl Replica {
     /// A new, open replica.
-    pub(super) fn open(
-        volume: u16,
-        generation: u64,
-        grant: Grant,
-        position: u8,
-        writer: WriterId,
-        stream: Stream,
-    ) -> Replica {
+    pub(super) fn open(volume: u16, generation: u64, unsealed: Unsealed) -> Replica {
         Replica {
             volume,
-            version: grant.version,
+            version: unsealed.grant.version,
             state: ReplicaState::Open,
             length: 0,
             crc: 0,
@@ -214,19 +226,7 @@ impl Replica {
             generation,
             unread: false,
             logged: None,
-            unsealed: Some(Box::new(Unsealed {
-                grant,
-                position,
-                writer,
-                fence: None,
-                fence_kept: false,
-                opened_kept: false,
-                crcs: Vec::new(),
-                record: 0,
-                marks: Marks::default(),
-                has_surplus: false,
-                stream: Some(stream),
-            })),
+            unsealed: Some(Box::new(unsealed)),
         }
     }
 
