@@ -11,6 +11,7 @@ use alloc::vec::Vec;
 
 use crate::chunkserver::Chunkserver;
 use crate::chunkserver::journal::{self, Record, Waiter};
+use crate::chunkserver::orders::job::Event;
 use crate::chunkserver::out::Then;
 use crate::chunkserver::replica::Replica;
 use crate::chunkserver::volume::names;
@@ -36,18 +37,6 @@ impl Chunkserver {
             self.volume_mut(volume).journal.push(record, waiter, sync);
         }
         self.pump_journal(volume);
-    }
-
-    /// The same for what a replica promises: everything below `end` is READY when the journal has it.
-    pub(in crate::chunkserver) fn log_ready(
-        &mut self,
-        volume: u16,
-        records: Vec<Record>,
-        (chunk, generation): (ChunkId, u64),
-        end: u64,
-        sync: bool,
-    ) {
-        self.log(volume, records, Waiter::Ready { chunk, generation, end }, sync);
     }
 
     /// Starts the next group if none is under way.
@@ -130,7 +119,7 @@ impl Chunkserver {
             match waiter {
                 Waiter::Nobody => {}
                 Waiter::Ready { chunk, generation, end } => self.on_ready(chunk, generation, end),
-                Waiter::Job { chunk, job } => self.on_journalled(chunk, job),
+                Waiter::Job { chunk, job } => self.on_job_event(chunk, job, Event::Journalled),
                 Waiter::Loser => self.on_loser_forgotten(),
             }
         }

@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 
 use super::fence::Granted;
 use super::job::{Event, Job, Waits, Work};
-use super::pull::Pull;
+use super::pull::{Pull, Sink};
 use crate::access::Tokens;
 use crate::chunkserver::Chunkserver;
 use crate::chunkserver::journal::Record;
@@ -194,7 +194,7 @@ impl Chunkserver {
                 let range = (self.replicas.get(&chunk)?.length, completion.length);
                 let path = names::data(volume, self.cluster, chunk);
                 let sources = core::mem::take(&mut completion.sources);
-                let pull = Pull::new(&self.setup.config, path, (chunk, version), range, sources);
+                let pull = Pull::new(&self.setup.config, Sink::File(path), (chunk, version), range, sources);
                 completion.phase = Phase::Pulling(pull);
                 completion.on_event(self, Event::Pull)
             }

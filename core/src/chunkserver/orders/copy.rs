@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 
 use super::derive::Sum;
 use super::job::{Event, Job, Waits, Work};
-use super::pull::{Pull, read_step};
+use super::pull::{Pull, Sink, read_step};
 use crate::access::Tokens;
 use crate::chunkserver::Chunkserver;
 use crate::chunkserver::replica::sidecar::{Sidecar, whole_crc};
@@ -249,7 +249,7 @@ impl Chunkserver {
         copy.phase = match &mut copy.origin {
             Origin::Replicas(sources, tokens) => {
                 let sources = (core::mem::take(sources), core::mem::take(tokens));
-                Phase::Pulling(Pull::new(&self.setup.config, path, what, range, sources))
+                Phase::Pulling(Pull::new(&self.setup.config, Sink::File(path), what, range, sources))
             }
             Origin::Sum { .. } => Phase::Summing,
         };

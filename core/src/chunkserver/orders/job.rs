@@ -307,11 +307,6 @@ impl Chunkserver {
         self.put_back(chunk, waits.map(|Waits| task));
     }
 
-    /// The journal has what a job logged.
-    pub(in crate::chunkserver) fn on_journalled(&mut self, chunk: ChunkId, id: u64) {
-        self.on_job_event(chunk, id, Event::Journalled);
-    }
-
     fn put_back(&mut self, chunk: ChunkId, task: Option<Task>) {
         if task.is_some() {
             self.orders.jobs.running.insert(chunk, task);

@@ -22,7 +22,7 @@ const FAILURES_EACH: u32 = 4;
 
 /// Where pulled bytes go.
 #[derive(Clone, Debug, Hash)]
-enum Sink {
+pub(super) enum Sink {
     File(DiskPath),
     /// A piece waits here until it is taken; the next one is asked for then.
     Memory(Option<Bytes>),
@@ -62,17 +62,6 @@ struct Asked {
 }
 
 impl Pull {
-    /// Pulls `from..end` of a chunk into the file at `path`.
-    pub(in crate::chunkserver) fn new(
-        config: &crate::config::ChunkserverConfig,
-        path: DiskPath,
-        what: (ChunkId, ChunkVersion),
-        range: (u64, u64),
-        sources: (Vec<Address>, Tokens),
-    ) -> Pull {
-        Pull::to(config, Sink::File(path), what, range, sources)
-    }
-
     /// Pulls the first `end` bytes of a chunk for somebody who takes one piece after the other.
     pub(super) fn one_by_one(
         config: &crate::config::ChunkserverConfig,
@@ -80,10 +69,11 @@ impl Pull {
         end: u64,
         sources: (Vec<Address>, Tokens),
     ) -> Pull {
-        Pull { width: 1, ..Pull::to(config, Sink::Memory(None), what, (0, end), sources) }
+        Pull { width: 1, ..Pull::new(config, Sink::Memory(None), what, (0, end), sources) }
     }
 
-    fn to(
+    /// Pulls `from..end` of a chunk into `sink`.
+    pub(super) fn new(
         config: &crate::config::ChunkserverConfig,
         sink: Sink,
         (chunk, version): (ChunkId, ChunkVersion),

@@ -12,6 +12,7 @@ use alloc::vec::Vec;
 use super::Stream;
 use crate::access::Tokens;
 use crate::chunkserver::Chunkserver;
+use crate::chunkserver::journal::Waiter;
 use crate::chunkserver::out::Then;
 use crate::chunkserver::replica::{Kept, Replica, Unsealed};
 use crate::chunkserver::volume::names;
@@ -346,7 +347,7 @@ impl Chunkserver {
             reached!("append.journaled");
             let records = self.absorb(chunk, end, true);
             self.note_growth(chunk);
-            self.log_ready(volume, records, (chunk, generation), end, true);
+            self.log(volume, records, Waiter::Ready { chunk, generation, end }, true);
         } else if !stream.created {
             self.name_file(chunk, generation);
         } else if sync {
@@ -359,7 +360,7 @@ impl Chunkserver {
         } else {
             let records = self.absorb(chunk, end, false);
             self.note_growth(chunk);
-            self.log_ready(volume, records, (chunk, generation), end, sync);
+            self.log(volume, records, Waiter::Ready { chunk, generation, end }, sync);
         }
     }
 
@@ -384,7 +385,7 @@ impl Chunkserver {
         let records = self.absorb(chunk, end, false);
         self.note_growth(chunk);
         if !records.is_empty() && self.volume(volume).is_ready() {
-            self.log_ready(volume, records, (chunk, generation), end, true);
+            self.log(volume, records, Waiter::Ready { chunk, generation, end }, true);
         }
         self.advance(chunk, generation);
         self.note_quiet(chunk);
