@@ -66,6 +66,13 @@ pub(super) struct Discard<'a> {
     pub(super) for_good: bool,
 }
 
+impl<'a> Discard<'a> {
+    /// Into the trash, from where it can be restored.
+    pub(super) fn new(node: FileId, path: &str, by: &'a Identity, undelete_ms: u64) -> Self {
+        Discard { node, path: path.into(), by, undelete_ms, for_good: false }
+    }
+}
+
 /// A node to bring back from the trash.
 pub(super) struct Restore {
     pub(super) entry: TrashId,
@@ -134,9 +141,7 @@ impl Catalog {
         mode: u16,
     ) -> Result<Plan<'a>, MasterError> {
         permission::check_mode(mode)?;
-        let path = Path::parse(path)?;
-        let (id, node) = self.namespace.find(identity, &path)?;
-        self.require_owner(identity, &node, path.text())?;
+        let (id, _) = self.find_own(identity, path)?;
         Ok(Plan::Attributes(NewAttributes { mode: Some(mode), ..NewAttributes::of(id) }))
     }
 
@@ -146,9 +151,7 @@ impl Catalog {
         path: &str,
         modified: UnixMs,
     ) -> Result<Plan<'a>, MasterError> {
-        let path = Path::parse(path)?;
-        let (id, node) = self.namespace.find(identity, &path)?;
-        self.require_owner(identity, &node, path.text())?;
+        let (id, _) = self.find_own(identity, path)?;
         Ok(Plan::Attributes(NewAttributes { modified: Some(modified), ..NewAttributes::of(id) }))
     }
 
@@ -159,10 +162,8 @@ impl Catalog {
         owner: Option<&'a str>,
         group: Option<&'a str>,
     ) -> Result<Plan<'a>, MasterError> {
-        let path = Path::parse(path)?;
-        let (id, node) = self.namespace.find(identity, &path)?;
-        self.require_owner(identity, &node, path.text())?;
-        self.check_new_owner(identity, &node, (owner, group), path.text())?;
+        let (id, node) = self.find_own(identity, path)?;
+        self.check_new_owner(identity, &node, (owner, group), path)?;
         Ok(Plan::Attributes(NewAttributes { owner, group, ..NewAttributes::of(id) }))
     }
 
@@ -183,6 +184,13 @@ impl Catalog {
             return Err(permission::denied(path, "membership of the new group"));
         }
         Ok(())
+    }
+
+    /// What is at `path`, for its owner and for root.
+    pub(super) fn find_own(&self, identity: &Identity, path: &str) -> Result<(FileId, Node), MasterError> {
+        let (id, node) = self.namespace.find(identity, &Path::parse(path)?)?;
+        self.require_owner(identity, &node, path)?;
+        Ok((id, node))
     }
 
     pub(super) fn require_owner(
@@ -239,13 +247,7 @@ impl Catalog {
                 return Err(MasterError::NotADirectory(to.text().into()));
             }
             self.namespace.require_unsticky(identity, existing, to.text())?;
-            replaced = Some(Discard {
-                node: existing,
-                path: to.text().into(),
-                by: identity,
-                undelete_ms,
-                for_good: false,
-            });
+            replaced = Some(Discard::new(existing, to.text(), identity, undelete_ms));
         }
         Ok(Plan::Rename(Rename { node, to: place, replaced }))
     }
@@ -331,7 +333,7 @@ impl Catalog {
             }
             self.namespace.require_emptiable(identity, id, path.text())?;
         }
-        Ok(Discard { node: id, path: path.text().into(), by: identity, undelete_ms, for_good: false })
+        Ok(Discard::new(id, path.text(), identity, undelete_ms))
     }
 
     /// Detaches a file or a whole tree in one step and lists it in the trash.

@@ -296,11 +296,7 @@ impl Catalog {
                 "{replicas} replicas are not between 1 and {MAX_REPLICATION}"
             )));
         }
-        let parsed = Path::parse(path)?;
-        let (id, node) = self.namespace.find(identity, &parsed)?;
-        if !self.namespace.owns(identity, &node) {
-            return Err(permission::denied(parsed.text(), "ownership"));
-        }
+        let (id, node) = self.find_own(identity, path)?;
         if matches!(node.kind, Kind::Special(..)) {
             return Err(MasterError::InvalidArgument(format!("{path} has no bytes that could be kept")));
         }

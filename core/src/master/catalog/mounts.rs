@@ -298,9 +298,7 @@ impl Catalog {
         if self.rules.level < levels::JOINED {
             return self.namespace.status(id, &node, path);
         }
-        let mut status = self.status(id, &node, path);
-        conceal(identity, &mut status);
-        status
+        self.status_for(identity, id, &node, path)
     }
 
     /// Whether a file has no name, and is kept for who has it open.

@@ -16,8 +16,8 @@ use super::{Catalog, GroupRole};
 use crate::access::Tokens;
 use crate::error::MasterError;
 use crate::id::{ChunkId, FileId, TrashId};
-use crate::message::{ExtentPlan, FileKind, FilePlan, FileStatus, Grant, Identity, SealedChunk, TrashEntry};
-use crate::mount::{MAX_LINKS, target_of};
+use crate::message::{ExtentPlan, FilePlan, FileStatus, Grant, Identity, SealedChunk, TrashEntry};
+use crate::mount::MAX_LINKS;
 use crate::time::UnixMs;
 
 /// Entries of one page at most.
@@ -36,15 +36,20 @@ impl Catalog {
         Ok(FileStatus { path: path.into(), ..status })
     }
 
+    /// The status as `identity` may see it.
+    pub(super) fn status_for(&self, identity: &Identity, id: FileId, node: &Node, path: &str) -> FileStatus {
+        let mut status = self.status(id, node, path);
+        conceal(identity, &mut status);
+        status
+    }
+
     fn stat_from_root(&self, identity: &Identity, path: &str) -> Result<FileStatus, MasterError> {
         let path = Path::parse(path)?;
         if let Some(past) = self.past_at(identity, &path)? {
             return Ok(self.past_status(identity, &past, path.text()));
         }
         let (id, node) = self.namespace.find(identity, &path)?;
-        let mut status = self.status(id, &node, path.text());
-        conceal(identity, &mut status);
-        Ok(status)
+        Ok(self.status_for(identity, id, &node, path.text()))
     }
 
     /// One page of a directory after the name `after`, at most 1,000 entries, and whether there is more. Of a file,
@@ -91,9 +96,7 @@ impl Catalog {
                 Ok((Vec::new(), false))
             }
             Kind::File(_) | Kind::Special(..) | Kind::Name(_) => {
-                let mut status = self.status(id, &node, &node.name);
-                conceal(identity, &mut status);
-                Ok((Vec::from([status]), false))
+                Ok((Vec::from([self.status_for(identity, id, &node, &node.name)]), false))
             }
         }
     }
@@ -205,11 +208,7 @@ impl Catalog {
         for _ in 0..=MAX_LINKS {
             let parsed = Path::parse(&path)?;
             let (names, id, node, snapshot) = self.found(identity, &parsed)?;
-            let next = match &node.kind {
-                Kind::Special(FileKind::Link, link) => target_of(&path, link),
-                _ => None,
-            };
-            let Some(next) = next else {
+            let Some(next) = node.leads_to(&path) else {
                 let file = node.bytes_at(|| parsed.text().into())?;
                 names.require(identity, &node, READ, parsed.text())?;
                 return Ok(self.plan_within((names, id, snapshot), file, (offset, length), max));
@@ -298,9 +297,7 @@ impl Catalog {
         if self.check_way(identity, id)? && !self.is_unlinked(id) {
             return Err(missing());
         }
-        let mut status = self.status(id, &node, &self.name_for(identity, id));
-        conceal(identity, &mut status);
-        Ok(status)
+        Ok(self.status_for(identity, id, &node, &self.name_for(identity, id)))
     }
 
     /// An entry of the chunk table.

@@ -12,6 +12,7 @@ use crate::master::command::{
 };
 use crate::message::{Edit, Identity};
 use alloc::format;
+use alloc::string::String;
 
 impl Catalog {
     /// Whether every text and list of `change` is within its bounds. Only such changes may be logged, so that a record
@@ -37,8 +38,8 @@ impl Catalog {
             | Change::Delete { identity, path, .. }
             | Change::DeleteWithSnapshots { identity, path, .. }
             | Change::CreateFile { identity, path, .. }
-            | Change::BeginUpload { identity, path, .. } => (Some(identity), [path, ""]),
-            Change::SetClass { identity, path, .. }
+            | Change::BeginUpload { identity, path, .. }
+            | Change::SetClass { identity, path, .. }
             | Change::SetCold { identity, path, .. }
             | Change::KeepSnapshots { identity, path, .. } => (Some(identity), [path, ""]),
             Change::Snapshot { identity, path, name, .. } | Change::DropSnapshot { identity, path, name } => {
@@ -52,23 +53,16 @@ impl Catalog {
                 (Some(identity), [path, ""])
             }
             Change::LowerGoals { chunks, .. } if chunks.len() > MAX_GOALS => {
-                return Err(MasterError::InvalidArgument(format!(
-                    "goals of {} chunks; at most {MAX_GOALS} are allowed",
-                    chunks.len()
-                )));
+                return too_many(format!("goals of {} chunks", chunks.len()), MAX_GOALS);
             }
             Change::FreeKept { chunks, .. } if chunks.len() > MAX_FREED => {
-                return Err(MasterError::InvalidArgument(format!(
-                    "{} chunks freed at once; at most {MAX_FREED} are allowed",
-                    chunks.len()
-                )));
+                return too_many(format!("{} chunks freed at once", chunks.len()), MAX_FREED);
             }
             Change::SetGoals { files, chunks } if files.len().max(chunks.len()) > MAX_GOALS => {
-                return Err(MasterError::InvalidArgument(format!(
-                    "goals of {} files and {} chunks; at most {MAX_GOALS} are allowed",
-                    files.len(),
-                    chunks.len()
-                )));
+                return too_many(
+                    format!("goals of {} files and {} chunks", files.len(), chunks.len()),
+                    MAX_GOALS,
+                );
             }
             Change::BeginGroup { data, .. } if data.len() > Code::MOST.data.into() => {
                 return Err(MasterError::InvalidArgument(format!("a group of {} chunks", data.len())));
@@ -108,27 +102,21 @@ impl Catalog {
             | Change::AbortUpload { identity, .. }
             | Change::Drain { identity, .. } => (Some(identity), ["", ""]),
             Change::PurgeTrash { entries, .. } if entries.len() > MAX_PURGED => {
-                return Err(MasterError::InvalidArgument(format!(
-                    "{} entries of the trash given up by one request; at most {MAX_PURGED} are allowed",
-                    entries.len()
-                )));
+                return too_many(
+                    format!("{} entries of the trash given up by one request", entries.len()),
+                    MAX_PURGED,
+                );
             }
             Change::PurgeTrash { identity, .. } => (Some(identity), ["", ""]),
             Change::DeleteFiles { files, .. } if files.len() > MAX_DELETED => {
-                return Err(MasterError::InvalidArgument(format!(
-                    "{} files deleted by one request; at most {MAX_DELETED} are allowed",
-                    files.len()
-                )));
+                return too_many(format!("{} files deleted by one request", files.len()), MAX_DELETED);
             }
             Change::DeleteFiles { identity, files, .. } => {
                 files.iter().try_for_each(|file| check_length(&file.path))?;
                 (Some(identity), ["", ""])
             }
             Change::Concat { sources, .. } if sources.len() > MAX_SOURCES => {
-                return Err(MasterError::InvalidArgument(format!(
-                    "{} files joined by one request; at most {MAX_SOURCES} are allowed",
-                    sources.len()
-                )));
+                return too_many(format!("{} files joined by one request", sources.len()), MAX_SOURCES);
             }
             Change::Concat { identity, sources, to, .. } => {
                 sources.iter().try_for_each(|path| check_length(path))?;
@@ -143,10 +131,7 @@ impl Catalog {
                 return Err(MasterError::InvalidArgument(format!("a seal with {} marks", marks.len())));
             }
             Change::Edit { edits, .. } if edits.len() > MAX_EDITS => {
-                return Err(MasterError::InvalidArgument(format!(
-                    "{} changes of files by one request; at most {MAX_EDITS} are allowed",
-                    edits.len()
-                )));
+                return too_many(format!("{} changes of files by one request", edits.len()), MAX_EDITS);
             }
             Change::Edit { identity, edits, .. } => {
                 for edit in edits {
@@ -162,10 +147,7 @@ impl Catalog {
             | Change::TakeTail { identity, .. }
             | Change::ReleaseTail { identity, .. } => (Some(identity), ["", ""]),
             Change::DropReplicas { drops } if drops.len() > MAX_DROPS => {
-                return Err(MasterError::InvalidArgument(format!(
-                    "{} replicas dropped by one command; at most {MAX_DROPS} are allowed",
-                    drops.len()
-                )));
+                return too_many(format!("{} replicas dropped by one command", drops.len()), MAX_DROPS);
             }
             Change::Format { .. }
             | Change::Start {}
@@ -201,4 +183,8 @@ impl Catalog {
         identity.map_or(Ok(()), permission::check_identity)?;
         Ok((identity, paths))
     }
+}
+
+fn too_many<T>(what: String, most: usize) -> Result<T, MasterError> {
+    Err(MasterError::InvalidArgument(format!("{what}; at most {most} are allowed")))
 }

@@ -73,13 +73,7 @@ impl Catalog {
         }
         let path = Path::parse(to)?;
         let place = self.file_place(identity, &path, replace)?;
-        let replaced = place.existing.map(|node| Discard {
-            node,
-            path: to.into(),
-            by: identity,
-            undelete_ms,
-            for_good: false,
-        });
+        let replaced = place.existing.map(|node| Discard::new(node, to, identity, undelete_ms));
         Ok(Plan::Concat(Concat {
             identity,
             sources: found,

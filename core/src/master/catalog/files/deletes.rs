@@ -36,7 +36,7 @@ impl Catalog {
         if file.only.is_some_and(|only| only != self.namespace.content_of(id)) {
             return Err(MasterError::Changed(file.path.clone()));
         }
-        Ok(Discard { node: id, path: file.path.clone(), by: identity, undelete_ms, for_good: false })
+        Ok(Discard::new(id, &file.path, identity, undelete_ms))
     }
 
     pub(in crate::master::catalog) fn commit_delete_files(

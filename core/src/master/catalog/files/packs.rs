@@ -40,20 +40,10 @@ pub(in crate::master::catalog) type Packs = BTreeSet<FileId>;
 
 /// Files to change.
 pub(in crate::master::catalog) struct EditFiles<'a> {
-    pub(super) identity: &'a Identity,
-    pub(super) pack: FileId,
+    pub(in crate::master::catalog) identity: &'a Identity,
+    pub(in crate::master::catalog) pack: FileId,
     edits: &'a [Edit],
     undelete_ms: u64,
-}
-
-impl EditFiles<'_> {
-    pub(in crate::master::catalog) fn identity(&self) -> &Identity {
-        self.identity
-    }
-
-    pub(in crate::master::catalog) fn pack(&self) -> FileId {
-        self.pack
-    }
 }
 
 /// Bytes to put into a file.
@@ -480,8 +470,7 @@ impl Catalog {
         let extent = piece.as_ref().map(|piece| self.extent_of(plan.pack, piece)).transpose()?;
         let place = self.file_place(plan.identity, &Path::parse(path)?, *replace)?;
         if let Some(node) = place.existing {
-            let (path, by, undelete_ms) = (path.clone(), plan.identity, plan.undelete_ms);
-            self.commit_discard(&Discard { node, path, by, undelete_ms, for_good: false }, at);
+            self.commit_discard(&Discard::new(node, path, plan.identity, plan.undelete_ms), at);
         }
         let mut file = File::new(options);
         file.crc = piece.map_or(0, |piece| piece.crc);

@@ -18,7 +18,6 @@ use crate::master::catalog::names::namespace::{Place, ROOT};
 use crate::master::catalog::names::node::Node;
 use crate::master::catalog::names::path::Path;
 use crate::master::catalog::names::permission::{self, READ, WRITE};
-use crate::master::catalog::names::way::conceal;
 use crate::master::catalog::{Catalog, Event};
 use crate::message::{Identity, Keeping, MasterReply, Member, SealedChunk, StorageOptions, WriterMark};
 use crate::time::UnixMs;
@@ -234,8 +233,7 @@ impl Catalog {
             Err(MasterError::AlreadyExists(_)) => {
                 let (id, node) = self.namespace.find(identity, &parsed)?;
                 node.bytes_at(|| path.into())?;
-                let mut status = self.status(id, &node, parsed.text());
-                conceal(identity, &mut status);
+                let status = self.status_for(identity, id, &node, path);
                 Ok(Plan::Answered(MasterReply::Status(status)))
             }
             Err(error) => Err(error),

@@ -268,13 +268,7 @@ impl Catalog {
         }
         let path = Path::parse(&upload.path)?;
         let to = self.file_place(identity, &path, upload.replace)?;
-        let replaced = to.existing.map(|node| Discard {
-            node,
-            path: upload.path.clone(),
-            by: identity,
-            undelete_ms,
-            for_good: false,
-        });
+        let replaced = to.existing.map(|node| Discard::new(node, &upload.path, identity, undelete_ms));
         Ok(Plan::Complete(Completion { upload: id, to, replaced }))
     }
 

@@ -11,10 +11,9 @@ use crate::error::MasterError;
 use crate::id::{ClientId, FileId};
 use crate::master::catalog::Catalog;
 use crate::master::catalog::names::namespace::ROOT;
-use crate::master::catalog::names::node::Kind;
 use crate::master::command::Change;
-use crate::message::{Edit, FileKind, LentChange, MasterRequest};
-use crate::mount::{MAX_LINKS, target_of};
+use crate::message::{Edit, LentChange, MasterRequest};
+use crate::mount::MAX_LINKS;
 
 /// What is found at the door.
 struct Door<'a> {
@@ -34,15 +33,9 @@ impl Door<'_> {
 
     /// The same, and where the links lead that are at its end.
     fn followed(&mut self, path: &str) {
-        let target = |path: &String| match &self
-            .catalog
-            .namespace
-            .node(self.catalog.namespace.file_at(self.catalog.node_at(path)?))?
-            .kind
-        {
-            Kind::Special(FileKind::Link, link) => target_of(path, link),
-            _ => None,
-        };
+        let Catalog { namespace, .. } = self.catalog;
+        let target =
+            |path: &String| namespace.node(namespace.file_at(self.catalog.node_at(path)?))?.leads_to(path);
         let way: Vec<String> =
             core::iter::successors(Some(path.into()), target).take(MAX_LINKS + 1).collect();
         way.iter().for_each(|path| self.path(path));

@@ -11,7 +11,6 @@ use crate::master::catalog::Catalog;
 use crate::master::catalog::files::uploads::check_options;
 use crate::master::catalog::names::node::{Kind, Node};
 use crate::master::catalog::names::permission::{EXECUTE, READ};
-use crate::master::catalog::names::way::conceal;
 use crate::message::{FileStatus, Identity};
 use crate::mount::numbered;
 
@@ -52,8 +51,7 @@ impl Catalog {
             self.is_open_to(identity, directory).then_some(())?;
             for (name, id) in self.namespace.named_entries(directory, "") {
                 let node = self.namespace.node(id).filter(|node| self.is_plain(identity, id, node))?;
-                let mut status = self.status(id, &node, &name);
-                conceal(identity, &mut status);
+                let status = self.status_for(identity, id, &node, &name);
                 bytes +=
                     NUMBERS_BYTES + name.len() + status.owner.len() + status.group.len() + status.notes.len();
                 (bytes <= MOST_BYTES).then_some(())?;

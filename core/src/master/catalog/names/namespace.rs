@@ -257,9 +257,7 @@ impl Namespace {
         identity: &Identity,
         path: &Path<'_>,
     ) -> Result<(FileId, Node), MasterError> {
-        let id = self.file_at(self.descend(identity, path, path.parts().len())?);
-        let node = self.node(id).ok_or_else(|| MasterError::NotFound(path.text().into()))?;
-        Ok((id, node))
+        self.find_below(identity, ROOT, path, 0)
     }
 
     /// What the names of `path` from number `first` on lead to, from a directory on.

@@ -9,6 +9,7 @@ use crate::error::MasterError;
 use crate::id::{ChunkId, Durability, FileId};
 use crate::master::catalog::files::file::File;
 use crate::message::{FileKind, StorageOptions};
+use crate::mount::target_of;
 use crate::time::UnixMs;
 use crate::tree::number::{put, put_each, take};
 
@@ -104,6 +105,12 @@ impl Node {
                 path()
             ))),
         }
+    }
+
+    /// Where a symbolic link that is at `path` leads.
+    pub(in crate::master::catalog) fn leads_to(&self, path: &str) -> Option<String> {
+        let Kind::Special(FileKind::Link, link) = &self.kind else { return None };
+        target_of(path, link)
     }
 
     /// What it stands for, itself included.

@@ -317,8 +317,7 @@ impl Catalog {
 
     /// The number of a snapshot of a directory that `identity` owns.
     fn own_snapshot(&self, identity: &Identity, path: &str, name: &str) -> Result<u16, MasterError> {
-        let (id, node) = self.namespace.find(identity, &Path::parse(path)?)?;
-        self.require_owner(identity, &node, path)?;
+        let (id, _) = self.find_own(identity, path)?;
         self.snapshots.named(id, name).ok_or_else(|| MasterError::NotFound(format!("{path}/{NAME}/{name}")))
     }
 

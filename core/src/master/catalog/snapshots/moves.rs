@@ -32,7 +32,7 @@ impl Catalog {
         let Edit::Move { file: id, offset, chunk, from, piece, keep } = edit else {
             return Err(MasterError::Protocol("this moves nothing".into()));
         };
-        if !permission::is_root(plan.identity()) {
+        if !permission::is_root(plan.identity) {
             return Err(permission::denied(&id.to_string(), "root"));
         }
         let changed = || MasterError::Changed(id.to_string());
@@ -49,7 +49,7 @@ impl Catalog {
             _ => return Err(changed()),
         };
         self.check_moved(plan, file, piece)?;
-        let new = self.extent_of(plan.pack(), piece)?;
+        let new = self.extent_of(plan.pack, piece)?;
         let done =
             Edited::Done { offset: *offset, length: file.length, content: file.content.unwrap_or(file_id) };
         let directory = self.snapshots.all.get(&number).ok_or_else(changed)?.directory;
