@@ -204,9 +204,7 @@ impl Master {
                     continue;
                 }
                 if unsealed && is_base(report.version, sealed) {
-                    if let Some(peer) = self.servers.peer(replica.server) {
-                        fx.send(peer, ToServer::Seal { base: report.version, sealed });
-                    }
+                    self.servers.send(replica.server, ToServer::Seal { base: report.version, sealed }, fx);
                 } else if self.chunks.repair.targets(chunk).all(|target| target != replica.server)
                     && report.version <= sealed.version
                 {

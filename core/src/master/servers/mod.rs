@@ -17,7 +17,8 @@ use self::pace::Tempo;
 use crate::id::{
     Address, BootId, ChunkId, ClusterId, Durability, Peer, ProcessId, ServerId, SessionId, VolumeId,
 };
-use crate::message::{LogPosition, Medium, Member, Pace, Traffic, VolumeCondition, VolumeStatus};
+use crate::master::machine::Fx;
+use crate::message::{LogPosition, Medium, Member, Pace, ToServer, Traffic, VolumeCondition, VolumeStatus};
 use crate::reached;
 use crate::time::{Span, Time};
 
@@ -199,6 +200,13 @@ impl Servers {
     /// The connection to a server, if it can be used now.
     pub(super) fn peer(&self, server: ServerId) -> Option<Peer> {
         self.map.get(&server).filter(|s| s.is_usable()).and_then(|s| s.peer.clone())
+    }
+
+    /// Sends to a server, if it can be reached.
+    pub(super) fn send(&self, server: ServerId, message: ToServer, fx: &mut Fx) {
+        if let Some(peer) = self.peer(server) {
+            fx.send(peer, message);
+        }
     }
 
     pub(super) fn by_peer(&self, peer: &Peer) -> Option<ServerId> {

@@ -302,14 +302,8 @@ impl Master {
     fn on_revived(&mut self, now: Time, server: ServerId, fx: &mut Fx) {
         reached!("servers.revived");
         fx.note(Level::Info, format!("{server} is heard of again"));
-        self.ask_for_report(server, fx);
+        self.servers.send(server, ToServer::RequestReport, fx);
         self.fence_again(now, server, fx);
-    }
-
-    fn ask_for_report(&self, server: ServerId, fx: &mut Fx) {
-        if let Some(peer) = self.servers.peer(server) {
-            fx.send(peer, ToServer::RequestReport);
-        }
     }
 
     fn on_replica_changed(&mut self, now: Time, server: ServerId, replica: &ReplicaReport, fx: &mut Fx) {
@@ -353,9 +347,7 @@ impl Master {
         let unsealed = matches!(replica.state, ReplicaState::Open | ReplicaState::Fenced);
         match entry.sealed(chunk) {
             Some(sealed) if unsealed && is_base(replica.version, sealed) => {
-                if let Some(peer) = self.servers.peer(server) {
-                    fx.send(peer, ToServer::Seal { base: replica.version, sealed });
-                }
+                self.servers.send(server, ToServer::Seal { base: replica.version, sealed }, fx);
             }
             Some(_) => {}
             None if replica.state == ReplicaState::Sealed || replica.version > entry.version => {

@@ -18,6 +18,10 @@ impl ChunkSet {
         self.0.remove(chunk.0);
     }
 
+    pub(super) fn set(&mut self, chunk: ChunkId, is_in: bool) {
+        if is_in { self.insert(chunk) } else { self.remove(chunk) }
+    }
+
     pub(super) fn contains(&self, chunk: ChunkId) -> bool {
         self.0.contains(chunk.0)
     }

@@ -93,31 +93,19 @@ impl Standing {
 
     /// Notes whether somebody can serve a chunk that is to be in memory alone.
     pub(super) fn set_scratch(&mut self, chunk: ChunkId, is_there: bool) {
-        if is_there {
-            self.scratch.insert(chunk);
-        } else {
-            self.scratch.remove(chunk);
-        }
+        self.scratch.set(chunk, is_there);
     }
 
     /// Notes whether a sealed chunk has replicas that are not good, or two on one server.
     pub(super) fn set_untidy(&mut self, chunk: ChunkId, untidy: bool) {
-        if untidy {
-            self.untidy.insert(chunk);
-        } else {
-            self.untidy.remove(chunk);
-        }
+        self.untidy.set(chunk, untidy);
     }
 
     /// Notes for each server that is to go whether a chunk needs it still.
     pub(super) fn set_needed(&mut self, chunk: ChunkId, class: Class, holds: impl Fn(ServerId) -> bool) {
         let needs = matches!(class, Class::Under(_) | Class::Moving);
         for (server, needed_for) in &mut self.draining {
-            if needs && holds(*server) {
-                needed_for.insert(chunk);
-            } else {
-                needed_for.remove(chunk);
-            }
+            needed_for.set(chunk, needs && holds(*server));
         }
     }
 

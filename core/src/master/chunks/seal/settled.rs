@@ -130,9 +130,7 @@ impl Master {
             }
         }
         for member in &task.grant.members {
-            if let Some(peer) = self.servers.peer(member.server) {
-                fx.send(peer, ToServer::Seal { base: task.version, sealed });
-            }
+            self.servers.send(member.server, ToServer::Seal { base: task.version, sealed }, fx);
         }
         for Waiter { peer, asked, wants, .. } in task.waiters {
             let reply = match wants {
