@@ -121,7 +121,7 @@ impl Access {
             return;
         }
         if self.strangers.len() == MAX_STRANGERS {
-            self.strangers.sort_by_key(|known| core::cmp::Reverse(known.at));
+            self.strangers.sort_by_key(latest_first);
             self.strangers.pop();
         }
         self.strangers.push(Stranger { role, name: name.to_string(), at });
@@ -147,7 +147,7 @@ impl Access {
     pub(super) fn status(&self) -> Option<Box<AccessStatus>> {
         let closed = self.authority.as_ref()?.closed;
         let mut strangers = self.strangers.clone();
-        strangers.sort_by_key(|known| core::cmp::Reverse(known.at));
+        strangers.sort_by_key(latest_first);
         Some(Box::new(AccessStatus { closed, strangers }))
     }
 
@@ -163,4 +163,8 @@ impl Access {
         }
         may
     }
+}
+
+fn latest_first(stranger: &Stranger) -> core::cmp::Reverse<UnixMs> {
+    core::cmp::Reverse(stranger.at)
 }

@@ -3,6 +3,7 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use super::few::sort_few;
 use super::placement::{self, Candidate};
 use crate::config::ms;
 use crate::error::MasterError;
@@ -179,7 +180,7 @@ impl Master {
         }
         let mut chosen = placement::choose(&candidates, usize::from(options.replication), &[], &mut self.rng);
         // The first ones are the quorum, if all goes well. Behind who can't be reached nobody is.
-        chosen.sort_by_key(|candidate| (candidate.avoid, candidate.slow));
+        sort_few(&mut chosen, |candidate| (candidate.avoid, candidate.slow));
         if chosen.len() < usize::from(options.replication) {
             reached!("grants.fewer_than_wanted");
             self.want_room(now, options.chunk_bytes, options.replication, false);

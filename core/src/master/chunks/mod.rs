@@ -2,6 +2,7 @@
 
 mod backlog;
 pub(super) mod collect;
+mod few;
 pub(super) mod grants;
 pub(super) mod groups;
 pub(super) mod growing;

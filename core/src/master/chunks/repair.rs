@@ -10,6 +10,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use smallvec::SmallVec;
 
+use super::few::sort_few;
 use super::locations::{Locations, Quality, Replica};
 use super::placement;
 use crate::config::ms;
@@ -217,7 +218,7 @@ impl Master {
             .filter(|(_, _, id, _)| !self.is_busy(*id))
             .collect();
         self.rng.shuffle(&mut sources);
-        sources.sort_by_key(|(quality, streams, ..)| (*quality, *streams));
+        sort_few(&mut sources, |(quality, streams, ..)| (*quality, *streams));
         let Some(first) = sources.first().map(|s| s.2) else { return };
         let avoid: Vec<ServerId> = self.chunks.repair.failed_for(chunk).collect();
         let candidates = self.candidates(sealed.length, goal.class, &avoid, |id| takers.contains(&id));
@@ -256,7 +257,7 @@ impl Master {
         let good = replicas.iter().filter(|(quality, _)| *quality == Quality::Good).map(|(_, r)| r.server);
         let mut holders: Vec<ServerId> = good.filter(|id| self.servers.peer(*id).is_some()).collect();
         // The others have the time: this one has to write.
-        holders.sort_by_key(|id| (*id == target, self.chunks.repair.streams(*id)));
+        sort_few(&mut holders, |id| (*id == target, self.chunks.repair.streams(*id)));
         let (Some(&source), Some(peer)) = (holders.first(), self.servers.peer(target)) else { return false };
         // A new group needs all of its copies at once, and they may have one source. It has paid for them.
         if (self.is_busy(target) || self.is_busy(source)) && !is_for_new_group {

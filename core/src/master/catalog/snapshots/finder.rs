@@ -53,7 +53,7 @@ impl Finder {
     pub(in crate::master) fn new(catalog: &Catalog, wanted: BTreeMap<ChunkId, u8>, most: usize) -> Finder {
         Finder {
             since: catalog.applied(),
-            places: Places::of(catalog, |number, directory| (directory, number)),
+            places: Places::of(catalog, &|_, directory| directory.0),
             wanted,
             asks: Vec::new(),
             found: BTreeSet::new(),

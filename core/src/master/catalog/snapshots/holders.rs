@@ -36,7 +36,7 @@ impl Holders {
         Holders {
             since: catalog.applied(),
             dropped: catalog.snapshots.dropped,
-            places: Places::of(catalog, |number, _| number),
+            places: Places::of(catalog, &|_, _| 0),
             asks: Vec::new(),
             free: chunks,
             held: BTreeSet::new(),

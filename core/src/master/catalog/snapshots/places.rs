@@ -59,8 +59,8 @@ pub(super) struct Places {
 }
 
 impl Places {
-    /// Of the present and all snapshots, the present first and then those for which `key` is less.
-    pub(super) fn of<K: Ord>(catalog: &Catalog, mut key: impl FnMut(u16, FileId) -> K) -> Places {
+    /// Of the present and all snapshots, the present first and then those for which `key` is less; else by their numbers.
+    pub(super) fn of(catalog: &Catalog, key: &dyn Fn(u16, FileId) -> u64) -> Places {
         let names = Arc::new(catalog.namespace.clone());
         let now = Past { number: 0, directory: NOWHERE, next_chunk: ChunkId(u64::MAX), names };
         let Snapshots { all, .. } = &catalog.snapshots;

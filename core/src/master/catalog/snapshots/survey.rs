@@ -75,12 +75,12 @@ impl Uses {
 impl Survey {
     /// Of what files need, and what snapshots need beside them.
     pub(in crate::master) fn new(catalog: &Catalog) -> Survey {
-        Survey::with(catalog, 1, Places::of(catalog, |number, _| number))
+        Survey::with(catalog, 1, Places::of(catalog, &|_, _| 0))
     }
 
     /// Of what these snapshots need beside files and the other snapshots.
     pub(in crate::master) fn of_snapshots(catalog: &Catalog, numbers: &[u16]) -> Survey {
-        let places = Places::of(catalog, |number, _| (numbers.contains(&number), number));
+        let places = Places::of(catalog, &|number, _| numbers.contains(&number).into());
         Survey::with(catalog, places.all.len() - numbers.len(), places)
     }
 

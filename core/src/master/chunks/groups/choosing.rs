@@ -13,6 +13,7 @@ use crate::config::{MAX_CHUNK_BYTES, ms};
 use crate::id::{ChunkId, ServerId, VolumeId};
 use crate::master::Master;
 use crate::master::catalog::Chunk;
+use crate::master::chunks::few::sort_few;
 use crate::master::chunks::placement;
 use crate::master::levels;
 use crate::master::machine::Fx;
@@ -344,7 +345,7 @@ impl Master {
             }
         }
         let code = Code { data: data.len() as u8, parity: code.parity.min(data.len() as u8) };
-        data.sort_by_key(Part::id);
+        sort_few(&mut data, Part::id);
         let homes = self.place_group(code, &data, &places, is_last).filter(|_| data.len() >= least)?;
         if data.iter().any(|part| part.goal.group.is_some()) {
             reached!("groups.replaced");

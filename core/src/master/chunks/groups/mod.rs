@@ -17,6 +17,7 @@ use crate::code::Code;
 use crate::id::{ChunkId, ServerId};
 use crate::master::Master;
 use crate::master::catalog::{Chunk, GroupRole};
+use crate::master::chunks::few::sort_few;
 use crate::master::servers::Server;
 use crate::message::{GroupMember, GroupPlan, SealedChunk, Term};
 
@@ -96,8 +97,9 @@ impl Master {
             let mut servers: Vec<(ServerId, &Server)> =
                 good.filter_map(|(_, r)| Some((r.server, self.servers.by_id(r.server)?))).collect();
             let leaves = self.chunks.mover.source(part.id()).map(|(server, _)| server);
-            servers
-                .sort_by_key(|(id, server)| (Some(*id) == leaves, core::cmp::Reverse(server.free_bytes())));
+            sort_few(&mut servers, |(id, server)| {
+                (Some(*id) == leaves, core::cmp::Reverse(server.free_bytes()))
+            });
             servers.into_iter().map(|(id, server)| (id, server.rack.as_str())).collect()
         };
         parts.iter().map(of).collect()
@@ -200,7 +202,7 @@ impl Master {
     ) -> Option<Vec<Term>> {
         let term = |(factor, member): (u8, &usize)| {
             let (chunk, mut servers) = (parts[*member].sealed, self.sources(&parts[*member]));
-            servers.sort_by_key(|id| (*id == adder, self.chunks.repair.streams(*id)));
+            sort_few(&mut servers, |id| (*id == adder, self.chunks.repair.streams(*id)));
             let address = |id: &ServerId| Some(self.servers.by_id(*id)?.address.clone());
             let sources: Vec<_> = servers.iter().map(address).collect::<Option<_>>()?;
             let tokens = self.access.read_tokens((chunk.chunk, chunk.version), servers.into_iter());

@@ -24,6 +24,7 @@ use self::set::ChunkSet;
 use self::standing::{Class, Standing};
 use crate::id::{ChunkId, ChunkVersion, ServerId, VolumeId};
 use crate::master::catalog::Chunk;
+use crate::master::chunks::few::sort_few;
 use crate::message::{
     Medium, ReplicaReport, ReplicaState, SealedChunk, StorageClass, VolumeCondition, VolumeStatus,
 };
@@ -151,7 +152,7 @@ fn distinct(replicas: &Judged, counts: impl Fn(&(Quality, Replica)) -> bool) -> 
 impl Locations {
     fn judge(&self, replicas: &Replicas, expected: Expected) -> Judged {
         let mut judged: Judged = replicas.iter().map(|r| (quality(&r.report, expected), *r)).collect();
-        judged.sort_by_key(|(quality, replica)| (*quality, replica.server));
+        sort_few(&mut judged, |(quality, replica)| (*quality, replica.server));
         judged
     }
 
