@@ -2,94 +2,73 @@
 
 use alloc::string::ToString;
 
+use super::Upkeep;
 use crate::chunkserver::Chunkserver;
-use crate::message::{Pace, ReplicaState, Traffic, VolumeCondition};
+use crate::message::ReplicaState::{Damaged, Fenced, Open, Sealed};
+use crate::message::{Pace, Traffic, VolumeCondition};
 use crate::stats::{Metric, MetricKind, Metrics, put};
 
 impl Chunkserver {
     pub(in crate::chunkserver) fn metrics(&self) -> Metrics {
         let mut all = Metrics::new();
-        let m = &mut all;
         let of = |state| self.replicas.values().filter(|r| r.state == state).count() as u64;
         let bytes: u64 = self.replicas.values().map(|r| r.length).sum();
-        let gauge = MetricKind::Gauge;
-        put(
-            m,
-            gauge,
-            "cairn_chunkserver_replicas_open",
-            "Replicas open for appends.",
-            of(ReplicaState::Open),
-        );
-        put(
-            m,
-            gauge,
-            "cairn_chunkserver_replicas_fenced",
-            "Replicas waiting for their seal.",
-            of(ReplicaState::Fenced),
-        );
-        put(m, gauge, "cairn_chunkserver_replicas_sealed", "Sealed replicas.", of(ReplicaState::Sealed));
-        put(
-            m,
-            gauge,
-            "cairn_chunkserver_replicas_damaged",
-            "Replicas known to be bad.",
-            of(ReplicaState::Damaged),
-        );
-        put(m, gauge, "cairn_chunkserver_chunk_bytes", "Bytes of all replicas.", bytes);
-        put(m, gauge, "cairn_chunkserver_reads", "Reads under way.", self.reads.len() as u64);
-        put(
-            m,
-            gauge,
-            "cairn_chunkserver_jobs",
-            "Orders of the master under way.",
-            self.orders.jobs.len() as u64,
-        );
-        put(
-            m,
-            gauge,
-            "cairn_chunkserver_quarantine_files",
-            "Files waiting to be purged.",
-            self.orders.purges.len() as u64,
-        );
-        let counter = MetricKind::Counter;
-        let damage = self.upkeep.damage_found;
-        put(m, counter, "cairn_chunkserver_damage_found_total", "Replicas found to be bad.", damage);
-        let journals = self.upkeep.damaged_journals;
-        put(m, counter, "cairn_chunkserver_damaged_journals_total", "Journals found damaged.", journals);
-        let scrubbed = self.upkeep.scrubs.bytes();
-        put(m, counter, "cairn_chunkserver_scrubbed_bytes_total", "Bytes read by checks.", scrubbed);
-        let flushed = self.upkeep.flushed;
-        put(
-            m,
-            counter,
-            "cairn_chunkserver_flushed_total",
-            "Replicas made durable after their seal.",
-            flushed,
-        );
-        let second = self.start.losers.found();
-        put(
-            m,
-            counter,
-            "cairn_chunkserver_second_replicas_total",
-            "Replicas moved away because a start found two.",
-            second,
-        );
+        let (gauge, counter) = (MetricKind::Gauge, MetricKind::Counter);
+        let (jobs, purges) = (self.orders.jobs.len() as u64, self.orders.purges.len() as u64);
+        let Upkeep { damage_found, damaged_journals, flushed, ref scrubs, .. } = self.upkeep;
         let Pace { answer_us, sync_us } = self.upkeep.pacing.pace();
-        let help = "Microseconds from when a heartbeat is due until its answer is there, lately.";
-        put(m, gauge, "cairn_chunkserver_answer_us", help, answer_us);
-        let help = "Microseconds that a sync of a journal takes, lately.";
-        put(m, gauge, "cairn_chunkserver_sync_us", help, sync_us);
         let Traffic { read_bytes, written_bytes, copied_bytes } = self.upkeep.traffic;
-        for (name, help, bytes) in [
+        for (kind, name, help, value) in [
+            (gauge, "cairn_chunkserver_replicas_open", "Replicas open for appends.", of(Open)),
+            (gauge, "cairn_chunkserver_replicas_fenced", "Replicas waiting for their seal.", of(Fenced)),
+            (gauge, "cairn_chunkserver_replicas_sealed", "Sealed replicas.", of(Sealed)),
+            (gauge, "cairn_chunkserver_replicas_damaged", "Replicas known to be bad.", of(Damaged)),
+            (gauge, "cairn_chunkserver_chunk_bytes", "Bytes of all replicas.", bytes),
+            (gauge, "cairn_chunkserver_reads", "Reads under way.", self.reads.len() as u64),
+            (gauge, "cairn_chunkserver_jobs", "Orders of the master under way.", jobs),
+            (gauge, "cairn_chunkserver_quarantine_files", "Files waiting to be purged.", purges),
+            (counter, "cairn_chunkserver_damage_found_total", "Replicas found to be bad.", damage_found),
             (
+                counter,
+                "cairn_chunkserver_damaged_journals_total",
+                "Journals found damaged.",
+                damaged_journals,
+            ),
+            (counter, "cairn_chunkserver_scrubbed_bytes_total", "Bytes read by checks.", scrubs.bytes()),
+            (counter, "cairn_chunkserver_flushed_total", "Replicas made durable after their seal.", flushed),
+            (
+                counter,
+                "cairn_chunkserver_second_replicas_total",
+                "Replicas moved away because a start found two.",
+                self.start.losers.found(),
+            ),
+            (
+                gauge,
+                "cairn_chunkserver_answer_us",
+                "Microseconds from when a heartbeat is due until its answer is there, lately.",
+                answer_us,
+            ),
+            (
+                gauge,
+                "cairn_chunkserver_sync_us",
+                "Microseconds that a sync of a journal takes, lately.",
+                sync_us,
+            ),
+            (
+                counter,
                 "cairn_chunkserver_read_bytes_total",
                 "Bytes sent to readers, other chunkservers among them.",
                 read_bytes,
             ),
-            ("cairn_chunkserver_written_bytes_total", "Bytes taken from writers.", written_bytes),
-            ("cairn_chunkserver_copied_bytes_total", "Bytes fetched from other chunkservers.", copied_bytes),
+            (counter, "cairn_chunkserver_written_bytes_total", "Bytes taken from writers.", written_bytes),
+            (
+                counter,
+                "cairn_chunkserver_copied_bytes_total",
+                "Bytes fetched from other chunkservers.",
+                copied_bytes,
+            ),
         ] {
-            put(m, counter, name, help, bytes);
+            put(&mut all, kind, name, help, value);
         }
         for (index, volume) in self.volumes.iter().enumerate() {
             let (total, free) = volume.space.unwrap_or((0, 0));
@@ -133,7 +112,7 @@ impl Chunkserver {
                 ),
                 ("cairn_volume_journal_syncs_total", counter, "Syncs of the journal.", volume.journal.syncs),
             ] {
-                m.push(Metric {
+                all.push(Metric {
                     name: name.into(),
                     label: Some(("volume".into(), index.to_string())),
                     kind,
