@@ -2,26 +2,18 @@
 
 mod action;
 mod appender;
-mod buffer;
-mod cache;
+mod appends;
 pub mod clean;
-mod drafts;
+mod edits;
 mod follower;
-mod growing;
 mod lending;
 mod machine;
-mod packs;
 mod reader;
 mod requests;
 mod retry;
-mod sources;
-mod stale;
-mod stream;
-mod sum;
 #[cfg(test)]
 mod tests;
 mod timers;
-mod unheard;
 mod writer;
 
 pub use machine::Client;
@@ -314,4 +306,9 @@ pub enum ClientResponse {
 pub trait Caller {
     /// Makes one call.
     fn call(&self, request: ClientRequest) -> impl Future<Output = ClientResult>;
+}
+
+/// Parts as one, without a copy if there is only one.
+fn joined(mut parts: Vec<Bytes>) -> Bytes {
+    if parts.len() == 1 { parts.remove(0) } else { parts.concat().into() }
 }

@@ -1,5 +1,9 @@
 //! One read of a range of a file: cut into pieces, each fetched from some replica, and from another one if that fails.
 
+mod cache;
+pub(super) mod sources;
+mod sum;
+
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -7,11 +11,11 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
+use self::sources::{Flight, Sources};
+use self::sum::Sum;
 use super::ClientResponse;
 use super::action::{Action, Context, Origin};
 use super::retry::pause;
-use super::sources::{Flight, Sources};
-use super::sum::Sum;
 use crate::config::ms;
 use crate::error::{ChunkError, ClientError, MasterError};
 use crate::id::{CallId, FileId, Peer, ServerId};
@@ -25,7 +29,7 @@ use crate::time::{Span, Time};
 pub(super) const LOCATE_BYTES: u64 = 4 << 30;
 
 /// One call of [`super::ClientRequest::Read`].
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct ReadCall {
     call: CallId,
     /// As whom the file was opened.
@@ -117,23 +121,8 @@ impl ReadCall {
         range: core::ops::Range<u64>,
         now: Time,
     ) -> ReadCall {
-        ReadCall {
-            call,
-            identity,
-            path,
-            file,
-            end: range.end,
-            cursor: range.start,
-            pieces: Vec::new(),
-            done: BTreeMap::new(),
-            locating: None,
-            retry_at: None,
-            attempt: 0,
-            progress: now,
-            trouble: None,
-            by_path: false,
-            gone: false,
-        }
+        let (cursor, end) = (range.start, range.end);
+        ReadCall { call, identity, path, file, cursor, end, progress: now, ..ReadCall::default() }
     }
 
     /// Does everything that can be done now.

@@ -4,6 +4,8 @@
 //! certain: sealed, or fully committed and being sealed. The grant of the next chunk is fetched while the current one drains.
 //! On any trouble the chunk is sealed at whatever length its replicas agree on, and the bytes beyond go into the next one.
 
+mod buffer;
+mod chunk_stream;
 mod pump;
 
 use alloc::collections::VecDeque;
@@ -13,10 +15,10 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
+use self::buffer::SendBuffer;
+use self::chunk_stream::{Phase, Stream};
 use super::action::{Context, Origin};
-use super::buffer::SendBuffer;
 use super::retry::pause;
-use super::stream::{Phase, Stream};
 use super::{ClientResponse, ClientResult};
 use crate::config::{ClientConfig, ms};
 use crate::error::{ChunkError, ClientError, MasterError};
@@ -28,7 +30,7 @@ use crate::reached;
 use crate::time::Time;
 
 /// A file being written.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Writer {
     /// Whose file it will be.
     pub(super) identity: Arc<Identity>,
@@ -71,28 +73,8 @@ impl Writer {
         config: &ClientConfig,
         now: Time,
     ) -> Writer {
-        Writer {
-            identity,
-            handle,
-            upload,
-            writer,
-            buffer: SendBuffer::new(config.frame_bytes.clamp(1, MAX_PAYLOAD) as usize),
-            waiting: VecDeque::new(),
-            streams: VecDeque::new(),
-            next_ordinal: 0,
-            sealed_bytes: 0,
-            closing: None,
-            completing: false,
-            is_offered: false,
-            failed: None,
-            gone: false,
-            avoid: Vec::new(),
-            progress: now,
-            strikes: 0,
-            trouble: None,
-            named: now,
-            recoveries: 0,
-        }
+        let buffer = SendBuffer::new(config.frame_bytes.clamp(1, MAX_PAYLOAD) as usize);
+        Writer { identity, handle, upload, writer, buffer, progress: now, named: now, ..Writer::default() }
     }
 
     pub(super) fn on_write(&mut self, cx: &mut Context<'_>, call: CallId, data: Bytes) {

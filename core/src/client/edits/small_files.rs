@@ -6,17 +6,15 @@ use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
-use super::action::Origin;
-use super::machine::{Client, unexpected};
-use super::packs::Packs;
-use super::timers::Sleeper;
-use super::writer::Writer;
-use super::{ClientResponse, ClientResult, FileEdit};
+use super::Packs;
+use crate::client::action::Origin;
+use crate::client::joined;
+use crate::client::machine::{Client, Fx, unexpected};
+use crate::client::{ClientResponse, FileEdit};
 use crate::error::{ClientError, MasterError};
-use crate::id::{CallId, Durability, FileId, HandleId, UploadId, WriterId};
-use crate::machine::Effects;
+use crate::id::{CallId, Durability, FileId, HandleId, UploadId};
 use crate::message::{Identity, MasterReply, MasterRequest, StorageOptions};
 use crate::reached;
 use crate::time::Time;
@@ -26,8 +24,8 @@ const SMALL: u64 = 1 << 20;
 
 /// A file that may stay small.
 #[derive(Clone, Debug)]
-pub(super) struct Draft {
-    pub(super) identity: Arc<Identity>,
+pub(in crate::client) struct Draft {
+    identity: Arc<Identity>,
     path: String,
     replace: bool,
     mode: u16,
@@ -45,17 +43,17 @@ enum Asked {
 }
 
 impl Client {
-    /// [`super::ClientRequest::Create`], if a pack is there for such files. Else one is begun for the next ones.
-    pub(super) fn begin_draft(
+    /// [`crate::client::ClientRequest::Create`], if a pack is there for such files. Else one is begun for the next ones.
+    pub(in crate::client) fn begin_draft(
         &mut self,
         now: Time,
         call: CallId,
         identity: &Arc<Identity>,
         (path, replace, mode): (&String, bool, u16),
         options: StorageOptions,
-        effects: &mut Effects<ClientResult>,
+        fx: &mut Fx,
     ) -> bool {
-        if options.durability != Durability::Sync || !self.has_pack(now, identity, options, effects) {
+        if options.durability != Durability::Sync || !self.has_pack(now, identity, options, fx) {
             return false;
         }
         let path = path.clone();
@@ -63,47 +61,43 @@ impl Client {
         let draft =
             Draft { identity: identity.clone(), path, replace, mode, options, data, length: 0, asked };
         let body = MasterRequest::CheckCreate { path: draft.path.clone(), replace, mode };
-        self.ask(now, identity.clone(), body, Origin::Draft { call, draft: Box::new(draft) }, effects);
+        self.ask(now, identity.clone(), body, Origin::Draft { call, draft: Box::new(draft) }, fx);
         true
     }
 
     /// The master answered [`MasterRequest::CheckCreate`].
-    pub(super) fn on_draft_checked(
+    pub(in crate::client) fn on_draft_checked(
         &mut self,
         now: Time,
         call: CallId,
         draft: Draft,
         result: Result<MasterReply, ClientError>,
-        effects: &mut Effects<ClientResult>,
+        fx: &mut Fx,
     ) {
         let response = match result {
-            Ok(MasterReply::Done) => {
+            Ok(reply @ (MasterReply::Done | MasterReply::Classes { .. })) => {
                 let handle = self.next_handle();
                 let chunk_bytes = draft.options.chunk_bytes;
                 self.drafts.insert(handle, draft);
-                Ok(ClientResponse::Created { handle, chunk_bytes, upload: UploadId(0) })
-            }
-            // It is kept in another way than what it would share a chunk with.
-            Ok(MasterReply::Classes { .. }) => {
-                reached!("client.draft_apart");
-                let handle = self.next_handle();
-                let chunk_bytes = draft.options.chunk_bytes;
-                self.drafts.insert(handle, draft);
-                self.grow_draft(now, handle, Vec::new(), effects);
+                if matches!(reply, MasterReply::Classes { .. }) {
+                    // It is kept in another way than what it would share a chunk with.
+                    reached!("client.draft_apart");
+                    self.grow_draft(now, handle, Vec::new(), fx);
+                }
                 Ok(ClientResponse::Created { handle, chunk_bytes, upload: UploadId(0) })
             }
             Ok(reply) => Err(unexpected("the creation", &reply)),
             Err(error) => Err(error),
         };
-        effects.reply(call, response);
+        fx.reply(call, response);
     }
 
-    pub(super) fn on_draft_write(
+    pub(in crate::client) fn on_draft_write(
         &mut self,
         now: Time,
         handle: HandleId,
         (call, data): (CallId, Bytes),
-        effects: &mut Effects<ClientResult>,
+        fx: &mut Fx,
     ) {
         let Some(draft) = self.drafts.get_mut(&handle) else { return };
         if let Some(asked) = &mut draft.asked {
@@ -115,106 +109,78 @@ impl Client {
         };
         if draft.length + data.len() as u64 >= most {
             reached!("client.draft_grows");
-            return self.grow_draft(now, handle, Vec::from([Asked::Write(call, data)]), effects);
+            return self.grow_draft(now, handle, Vec::from([Asked::Write(call, data)]), fx);
         }
         draft.length += data.len() as u64;
         draft.data.push(data);
-        effects.reply(call, Ok(ClientResponse::Done));
+        fx.reply(call, Ok(ClientResponse::Done));
     }
 
     /// The file gets chunks of its own.
-    fn grow_draft(
-        &mut self,
-        now: Time,
-        handle: HandleId,
-        asked: Vec<Asked>,
-        effects: &mut Effects<ClientResult>,
-    ) {
+    fn grow_draft(&mut self, now: Time, handle: HandleId, asked: Vec<Asked>, fx: &mut Fx) {
         let Some(draft) = self.drafts.get_mut(&handle) else { return };
         draft.asked = Some(asked);
         let (path, replace, mode, options) = (draft.path.clone(), draft.replace, draft.mode, draft.options);
         let (identity, body) =
             (draft.identity.clone(), MasterRequest::BeginUpload { path, replace, mode, options });
-        self.ask(now, identity, body, Origin::DraftGrows(handle), effects);
+        self.ask(now, identity, body, Origin::DraftGrows(handle), fx);
     }
 
     /// The master answered [`MasterRequest::BeginUpload`] for a file that was to be small.
-    pub(super) fn on_draft_grows(
+    pub(in crate::client) fn on_draft_grows(
         &mut self,
         now: Time,
         handle: HandleId,
         result: Result<MasterReply, ClientError>,
-        effects: &mut Effects<ClientResult>,
+        fx: &mut Fx,
     ) {
         let Some(draft) = self.drafts.remove(&handle) else { return };
-        let upload = match result {
-            Ok(MasterReply::Upload { upload, .. }) => Ok(upload),
-            Ok(reply) => Err(unexpected("the creation", &reply)),
-            Err(error) => Err(error),
-        };
         let asked = draft.asked.unwrap_or_default();
-        let upload = match upload {
-            Ok(upload) => upload,
-            Err(error) => {
-                for one in asked {
-                    let (Asked::Write(call, _) | Asked::Close(call)) = one;
-                    effects.reply(call, Err(error.clone()));
-                }
-                return;
-            }
+        let upload = match result {
+            Ok(MasterReply::Upload { upload, .. }) => upload,
+            Ok(reply) => return refuse(asked, &unexpected("the creation", &reply), fx),
+            Err(error) => return refuse(asked, &error, fx),
         };
-        let names = (handle, upload, WriterId(self.rng.u64()));
-        let writer = Writer::new(names, draft.identity, &self.config, now);
-        self.timers.set(Sleeper::Writer(handle), writer.next_wake(&self.config));
-        self.writers.insert(handle, writer);
+        self.add_writer(now, handle, upload, draft.identity);
         // Those writes were answered.
         for data in draft.data {
-            self.with_writer(now, handle, effects, |writer, cx| writer.on_write(cx, Packs::NOBODY, data));
+            self.with_writer(now, handle, fx, |writer, cx| writer.on_write(cx, Packs::NOBODY, data));
         }
         for one in asked {
-            self.with_writer(now, handle, effects, |writer, cx| match one {
+            self.with_writer(now, handle, fx, |writer, cx| match one {
                 Asked::Write(call, data) => writer.on_write(cx, call, data),
                 Asked::Close(call) => writer.on_close(cx, call),
             });
         }
     }
 
-    pub(super) fn on_draft_close(
+    pub(in crate::client) fn on_draft_close(
         &mut self,
         now: Time,
         handle: HandleId,
         call: CallId,
-        effects: &mut Effects<ClientResult>,
+        fx: &mut Fx,
     ) {
         if let Some(asked) = self.drafts.get_mut(&handle).and_then(|draft| draft.asked.as_mut()) {
             return asked.push(Asked::Close(call));
         }
-        let Some(mut draft) = self.drafts.remove(&handle) else { return };
-        let data = match draft.data.len() {
-            1 => draft.data.remove(0),
-            _ => {
-                let mut whole = BytesMut::with_capacity(draft.length as usize);
-                draft.data.iter().for_each(|data| whole.extend_from_slice(data));
-                whole.freeze()
-            }
-        };
+        let Some(draft) = self.drafts.remove(&handle) else { return };
+        let data = joined(draft.data);
         let (path, replace, mode) = (draft.path, draft.replace, draft.mode);
         let edits = Vec::from([FileEdit::Make { path, replace, mode, data }]);
-        self.on_edit(now, call, draft.identity, (FileId(0), draft.options), edits, effects);
+        self.on_edit(now, call, draft.identity, (FileId(0), draft.options), edits, fx);
     }
 
-    pub(super) fn on_draft_abort(
-        &mut self,
-        handle: HandleId,
-        call: CallId,
-        effects: &mut Effects<ClientResult>,
-    ) {
+    pub(in crate::client) fn on_draft_abort(&mut self, handle: HandleId, call: CallId, fx: &mut Fx) {
         let Some(draft) = self.drafts.remove(&handle) else { return };
-        for one in draft.asked.unwrap_or_default() {
-            let (Asked::Write(call, _) | Asked::Close(call)) = one;
-            effects.reply(call, Err(ClientError::BadHandle));
-        }
-        effects.reply(call, Ok(ClientResponse::Done));
+        refuse(draft.asked.unwrap_or_default(), &ClientError::BadHandle, fx);
+        fx.reply(call, Ok(ClientResponse::Done));
+    }
+}
+
+fn refuse(asked: Vec<Asked>, error: &ClientError, fx: &mut Fx) {
+    for Asked::Write(call, _) | Asked::Close(call) in asked {
+        fx.reply(call, Err(error.clone()));
     }
 }
 
