@@ -364,9 +364,7 @@ async fn user(world: World, client: ClientHandle, steps: Vec<Step>, watched: Wat
             operation => perform(&client, operation).await,
         };
         progress.ended(user);
-        if let Err(text) = ledger.learn(&step.operation, &outcome, least) {
-            violations.add(logs::NAME, text);
-        }
+        violations.add_err(logs::NAME, ledger.learn(&step.operation, &outcome, least));
         match &outcome {
             Outcome::Refused(_) => figures.refused += 1,
             Outcome::Failed(_) => figures.failed += 1,
@@ -388,9 +386,7 @@ async fn user(world: World, client: ClientHandle, steps: Vec<Step>, watched: Wat
             // What others do meanwhile no single user's model can know.
             _ if shared || is_log(&step.operation) => {}
             outcome => {
-                if let Err(text) = model.learn(&step.operation, &outcome) {
-                    violations.add("namespace", text);
-                }
+                violations.add_err("namespace", model.learn(&step.operation, &outcome));
             }
         }
     }
@@ -402,9 +398,7 @@ async fn settle(cluster: &Cluster, all_files: &mut [Files], violations: &Violati
     let Some(client) = cluster.clients.first() else { return };
     for (user, (model, editor)) in all_files.iter_mut().enumerate() {
         namespace::check(client, user, model, violations).await;
-        if let Err(text) = editor.settle(client).await {
-            violations.add(desk::NAME, text);
-        }
+        violations.add_err(desk::NAME, editor.settle(client).await);
     }
 }
 
@@ -412,9 +406,7 @@ async fn settle(cluster: &Cluster, all_files: &mut [Files], violations: &Violati
 async fn drop_snapshots(cluster: &Cluster, all_files: &mut [Files], violations: &Violations) {
     let Some(client) = cluster.clients.first() else { return };
     for (_, editor) in all_files {
-        if let Err(text) = editor.drop_snapshots(client).await {
-            violations.add(desk::NAME, text);
-        }
+        violations.add_err(desk::NAME, editor.drop_snapshots(client).await);
     }
 }
 

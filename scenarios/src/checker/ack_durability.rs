@@ -68,10 +68,8 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             if *end == 0 || memory.settled.contains(chunk) {
                 return;
             }
-            if let Some(grant) = memory.grants.get(&(*chunk, *version))
-                && let Err(text) = check(&cluster, grant, *end, false)
-            {
-                violations.add(NAME, text);
+            if let Some(grant) = memory.grants.get(&(*chunk, *version)) {
+                violations.add_err(NAME, check(&cluster, grant, *end, false));
             }
         }
         Message::Read(ReadMessage::Next { read, chunk, version, .. }) => {
@@ -86,9 +84,8 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             if let (Ok(payload), Some(grant)) = (result, memory.grants.get(&what))
                 && !payload.is_empty()
                 && !memory.settled.contains(&what.0)
-                && let Err(text) = check(&cluster, grant, payload.end(), false)
             {
-                violations.add(NAME, text);
+                violations.add_err(NAME, check(&cluster, grant, payload.end(), false));
             }
         }
         _ => {}

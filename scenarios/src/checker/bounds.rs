@@ -82,10 +82,8 @@ pub fn check_clients(cluster: &Cluster, violations: &Violations) {
     for client in &cluster.clients {
         let sizes = cluster.world.inspect(client.name(), Client::table_sizes).unwrap_or_default();
         for (table, size) in sizes {
-            if READING.contains(&table)
-                && let Err(text) = fits(client.name(), table, size, 0)
-            {
-                violations.add(NAME, text);
+            if READING.contains(&table) {
+                violations.add_err(NAME, fits(client.name(), table, size, 0));
             }
         }
     }

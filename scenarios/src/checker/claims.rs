@@ -33,9 +33,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             }
         } else if server.is_ready() {
             checked.insert(name.to_owned());
-            if let Err(text) = check(&seen, name, server, lost_journal.contains(name)) {
-                violations.add(NAME, text);
-            }
+            violations.add_err(NAME, check(&seen, name, server, lost_journal.contains(name)));
         }
     });
 }

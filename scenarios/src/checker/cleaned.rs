@@ -50,9 +50,7 @@ pub async fn check(cluster: &Cluster, violations: &Violations) {
         let _ = clean(&cluster.clients[0], DEAD_PERCENT, u64::MAX, false).await;
         cluster.world.sleep(STEP).await;
     }
-    if let Err(text) = ask(cluster).await {
-        violations.add(NAME, text);
-    }
+    violations.add_err(NAME, ask(cluster).await);
 }
 
 /// Whether the trash has a part of a chunk, and the master counts it: parts that are repeated hide that from the model.

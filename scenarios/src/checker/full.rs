@@ -62,9 +62,7 @@ pub async fn check(cluster: &Cluster, seed: u64, violations: &Violations) {
         let faults = world.disk_faults(server, *volume);
         world.set_disk_faults(server, *volume, DiskFaults { capacity_bytes, ..faults });
     }
-    if let Err(text) = fill(cluster, room).await {
-        violations.add(NAME, text);
-    }
+    violations.add_err(NAME, fill(cluster, room).await);
     for (server, volume) in &volumes {
         let faults = world.disk_faults(server, *volume);
         let capacity_bytes = DiskFaults::default().capacity_bytes;

@@ -47,9 +47,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         }
         if !machine.has_recovered() {
             let start = starts.entry(node.to_owned()).or_default();
-            if let Err(text) = start.look(node, volumes.volumes(node), machine) {
-                same.add(NAME, text);
-            }
+            same.add_err(NAME, start.look(node, volumes.volumes(node), machine));
         }
         let mut unnoticed = lock(&noticed);
         if !unnoticed.is_empty() && machine.damaged_journals() > 0 {

@@ -101,9 +101,8 @@ impl Program {
         let mut was_silent = false;
         while (self.now() < until || was_silent) && !self.violations.any() {
             // Whoever wakes up writes first, and does not know that others may have the locks by then.
-            if let Err(text) = self.turn(was_silent).await {
-                self.violations.add(NAME, text);
-            }
+            let turn = self.turn(was_silent).await;
+            self.violations.add_err(NAME, turn);
             was_silent = self.now() < until && self.rng.chance(1, 12);
             let pause_ms = if was_silent { life_ms(&self.cluster) * 2 } else { 20 + self.rng.below(400) };
             self.world().sleep(Span::from_ms(pause_ms)).await;

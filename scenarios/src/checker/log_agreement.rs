@@ -34,11 +34,8 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             // A new process, after one whose end was not seen.
             *served = false;
         }
-        if master.is_ready()
-            && !std::mem::replace(served, true)
-            && let Err(text) = compare(&seen, name, applied(master))
-        {
-            violations.add(NAME, text);
+        if master.is_ready() && !std::mem::replace(served, true) {
+            violations.add_err(NAME, compare(&seen, name, applied(master)));
         }
     });
 }
@@ -50,9 +47,7 @@ pub fn check(cluster: &Cluster, violations: &Violations) {
             Some(applied) => compare(cluster, &name, applied),
             None => Err("the master is down".to_owned()),
         };
-        if let Err(text) = agreed {
-            violations.add(NAME, text);
-        }
+        violations.add_err(NAME, agreed);
     }
 }
 

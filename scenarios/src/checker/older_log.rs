@@ -76,9 +76,7 @@ pub async fn check(cluster: &Cluster, older: &Copy, ready_within: Span, violatio
     for node in cluster.server_names().iter().map(String::as_str).chain([MASTER]) {
         world.restart(node);
     }
-    if let Err(text) = serves_nobody(cluster).await {
-        violations.add(NAME, text);
-    }
+    violations.add_err(NAME, serves_nobody(cluster).await);
     world.kill(MASTER);
     right.put_back(cluster);
     world.restart(MASTER);

@@ -59,8 +59,6 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             ) if to.starts_with("client") => memory.on_act((*chunk, *version), from),
             _ => Ok(()),
         };
-        if let Err(text) = result {
-            violations.add(NAME, text);
-        }
+        violations.add_err(NAME, result);
     });
 }

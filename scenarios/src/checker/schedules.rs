@@ -47,9 +47,7 @@ pub(super) async fn check(cluster: &Cluster, plan: &Plan, violations: &Violation
     let client = &cluster.clients[0];
     let result = follow(cluster).await;
     set_clocks(cluster, 0);
-    if let Err(text) = result.and(keep(client, Schedule::default()).await) {
-        violations.add(NAME, text);
-    }
+    violations.add_err(NAME, result.and(keep(client, Schedule::default()).await));
 }
 
 async fn follow(cluster: &Cluster) -> Result<(), String> {

@@ -93,9 +93,7 @@ pub async fn check(
             }
         }
     }
-    if let Err(text) = delete_all(client, cluster, are_all).await {
-        violations.add(NAME, text);
-    }
+    violations.add_err(NAME, delete_all(client, cluster, are_all).await);
 }
 
 /// Those whose makers never heard of them, too.

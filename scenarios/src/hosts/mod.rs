@@ -92,9 +92,7 @@ pub fn follow(
             let until = cluster.world.now() + lasts;
             let mut hosts = Hosts::begin(cluster, clients, rng, keeps, until).await?;
             hosts.borrows = hosts.rng.chance(2, 3) && !jumps;
-            if let Err(text) = hosts.work(until).await {
-                violations.add(NAME, text);
-            }
+            violations.add_err(NAME, hosts.work(until).await);
             Some(hosts)
         })
     });

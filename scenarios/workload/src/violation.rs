@@ -74,6 +74,13 @@ impl Violations {
         }
     }
 
+    /// Adds what a check has found, if it has found anything.
+    pub fn add_err(&self, checker: &str, checked: Result<(), String>) {
+        if let Err(text) = checked {
+            self.add(checker, text);
+        }
+    }
+
     /// Whether there is one.
     pub fn any(&self) -> bool {
         !self.lock().all.is_empty()

@@ -56,14 +56,10 @@ pub async fn check(cluster: &Cluster, plan: &Plan, violations: &Violations) -> b
             let within_us = 1 << rng.below(19);
             cluster.world.sleep_exactly(Span(rng.below(within_us) * 1_000)).await;
         }
-        if let Err(text) = lose(cluster, deed, &files, rng).await {
-            violations.add(NAME, text);
-        }
+        violations.add_err(NAME, lose(cluster, deed, &files, rng).await);
     }
     convergence::check(cluster, violations).await;
-    if let Err(text) = read(cluster, &files).await {
-        violations.add(NAME, text);
-    }
+    violations.add_err(NAME, read(cluster, &files).await);
     true
 }
 

@@ -40,9 +40,7 @@ pub(super) async fn check(cluster: &Cluster, rng: Rng, ready_within: Span, viola
     let storage = storage.copied().unwrap_or_default();
     let (files, logs, deleted) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
     let mut user = User { cluster, rng, storage, next: FIRST, files, logs, deleted };
-    if let Err(text) = user.story(ready_within).await {
-        violations.add(NAME, text);
-    }
+    violations.add_err(NAME, user.story(ready_within).await);
 }
 
 impl User<'_> {
