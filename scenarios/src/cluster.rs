@@ -9,13 +9,14 @@ use cairn_core::disk::{DiskPath, DiskRequest};
 use cairn_core::id::{Address, BootId, ChunkId, ChunkUuid, ClusterId};
 use cairn_core::log::{FileHeader, HEADER_BYTES, Scan};
 use cairn_core::master::{Master, segment_index};
-use cairn_core::message::{Grant, Identity, MasterReply, Medium, Message};
+use cairn_core::message::{Grant, Identity, Medium};
 use cairn_core::time::{Span, Time};
 use runtime_sim::{Birth, ClientHandle, DiskFaults, Link, Members, Options, World};
 
 use crate::checker::changes::Changes;
 use crate::checker::classes::Said;
 use crate::checker::decided::Decided;
+use crate::checker::grants::granted;
 use crate::checker::health;
 use crate::masters::{Records, found, is_master, master_name, read_records};
 use crate::nemesis::Target;
@@ -135,11 +136,7 @@ impl Cluster {
         let memory = Arc::new(Mutex::new(Memory::default()));
         let seen = memory.clone();
         world.observe_messages(move |_, _, _, message| {
-            if let Message::MasterReply {
-                result: Ok(MasterReply::Grant(grant) | MasterReply::Tail { grant, .. }),
-                ..
-            } = message
-            {
+            if let Some(grant) = granted(message) {
                 let mut seen = lock(&seen);
                 if let Some(primary) = grant.addresses.first() {
                     seen.primaries.insert(grant.chunk, primary.0.to_string());

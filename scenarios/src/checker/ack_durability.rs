@@ -5,12 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use cairn_core::id::{ChunkId, ChunkUuid, ChunkVersion, Durability};
-use cairn_core::message::{
-    AppendMessage, Grant, MasterReply, MasterRequest, Message, ReadMessage, ToServer, WriterMark,
-};
+use cairn_core::message::{AppendMessage, Grant, MasterRequest, Message, ReadMessage, ToServer, WriterMark};
 use cairn_core::time::Span;
 use runtime_sim::{Damage, DamageKind};
 
+use crate::checker::grants::{granted, remember};
 use crate::cluster::{Cluster, chunk_path, is_journal};
 use crate::journaled::durable_bytes;
 use crate::violation::Violations;
@@ -22,9 +21,6 @@ const TAIL_BYTES: u64 = 512;
 
 /// A volume that was emptied, or a page cache that was lost, so shortly ago held what had been acknowledged.
 const LOST_LATELY: Span = Span::from_ms(30_000);
-
-/// Grants that are remembered; older chunks have been settled long since.
-const GRANTS_KEPT: usize = 4_096;
 
 #[derive(Default)]
 struct Memory {
@@ -38,20 +34,9 @@ struct Memory {
 
 /// Looks at the disks whenever a commit reaches a writer.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
-    let world = cluster.world.clone();
-    let cluster = cluster.clone();
-    let violations = violations.clone();
+    let (cluster, violations) = (cluster.clone(), violations.clone());
     let mut memory = Memory::default();
-    world.observe_messages(move |_, from, to, message| match message {
-        Message::MasterReply {
-            result: Ok(MasterReply::Grant(grant) | MasterReply::Tail { grant, .. }),
-            ..
-        } => {
-            memory.grants.insert((grant.chunk, grant.version), grant.clone());
-            if memory.grants.len() > GRANTS_KEPT {
-                memory.grants.pop_first();
-            }
-        }
+    cluster.world.clone().observe_messages(move |_, from, to, message| match message {
         Message::ToServer(
             ToServer::Fence { chunk, .. } | ToServer::Complete { chunk, .. } | ToServer::Drop { chunk, .. },
         )
@@ -88,7 +73,11 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                 violations.add_err(NAME, check(&cluster, grant, payload.end(), false));
             }
         }
-        _ => {}
+        _ => {
+            if let Some(grant) = granted(message) {
+                remember(&mut memory.grants, (grant.chunk, grant.version), grant);
+            }
+        }
     });
 }
 

@@ -14,6 +14,7 @@ pub mod convergence;
 pub mod decided;
 pub mod drops;
 pub mod full;
+pub(crate) mod grants;
 pub mod group_ends;
 pub mod groups;
 pub mod half_freed;

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use cairn_core::id::{ChunkId, ChunkVersion, ServerId};
-use cairn_core::message::{AppendMessage, MasterReply, Message};
+use cairn_core::message::{AppendMessage, Grant, Message};
 
+use crate::checker::grants::granted;
 use crate::cluster::Cluster;
 use crate::violation::Violations;
 
@@ -19,7 +20,10 @@ struct Memory {
 }
 
 impl Memory {
-    fn on_grant(&mut self, what: (ChunkId, ChunkVersion), primary: ServerId) -> Result<(), String> {
+    fn on_grant(&mut self, grant: &Grant) -> Result<(), String> {
+        let what = (grant.chunk, grant.version);
+        let primary =
+            grant.members.first().ok_or_else(|| format!("{} was granted to nobody", grant.chunk))?.server;
         let first = *self.granted.entry(what).or_insert(primary);
         if first == primary {
             return Ok(());
@@ -42,13 +46,6 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     let mut memory = Memory::default();
     cluster.world.observe_messages(move |_, from, to, message| {
         let result = match message {
-            Message::MasterReply {
-                result: Ok(MasterReply::Grant(grant) | MasterReply::Tail { grant, .. }),
-                ..
-            } => match grant.members.first() {
-                Some(primary) => memory.on_grant((grant.chunk, grant.version), primary.server),
-                None => Err(format!("{} was granted to nobody", grant.chunk)),
-            },
             Message::Append(
                 AppendMessage::Open { grant, position: 0, .. } | AppendMessage::Join { grant, .. },
             ) => memory.on_act((grant.chunk, grant.version), to),
@@ -57,7 +54,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                 AppendMessage::Committed { chunk, version, .. }
                 | AppendMessage::Placed { chunk, version, .. },
             ) if to.starts_with("client") => memory.on_act((*chunk, *version), from),
-            _ => Ok(()),
+            _ => granted(message).map_or(Ok(()), |grant| memory.on_grant(grant)),
         };
         violations.add_err(NAME, result);
     });

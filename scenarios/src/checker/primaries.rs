@@ -6,17 +6,15 @@ use std::sync::{Arc, Mutex};
 
 use cairn_core::chunkserver::{Chunkserver, OpenReplica};
 use cairn_core::id::{ChunkId, ProcessId};
-use cairn_core::message::{FromServer, Grant, MasterReply, Message, ReplicaState, ToServer};
+use cairn_core::message::{FromServer, Grant, Message, ReplicaState, ToServer};
 use cairn_core::time::{Span, Time};
 
+use crate::checker::grants::{granted, remember};
 use crate::cluster::{Cluster, lock};
 use crate::per_node::PerNode;
 use crate::violation::Violations;
 
 const NAME: &str = "primaries";
-
-/// Chunks whose grants are remembered; older ones have been settled long since.
-const KEPT: usize = 4_096;
 
 #[derive(Default)]
 struct Server {
@@ -41,42 +39,25 @@ struct Memory {
     servers: PerNode<Server>,
 }
 
-impl Memory {
-    /// What is known of a server, and what was granted.
-    fn server(&mut self, name: &str) -> (&mut Server, &BTreeMap<ChunkId, Grant>) {
-        (self.servers.of(name), &self.grants)
-    }
-}
-
 /// Follows leases, and looks at the open replicas after each input of their server.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
     let memory = Arc::new(Mutex::new(Memory::default()));
     let seen = memory.clone();
     cluster.world.observe_messages(move |now, from, to, message| match message {
-        Message::MasterReply {
-            result: Ok(MasterReply::Grant(grant) | MasterReply::Tail { grant, .. }),
-            ..
-        } => {
-            let mut memory = lock(&seen);
-            memory.grants.insert(grant.chunk, grant.clone());
-            if memory.grants.len() > KEPT {
-                memory.grants.pop_first();
-            }
-        }
         Message::FromServer(FromServer::Register { process, .. }) => {
             let mut memory = lock(&seen);
-            let (server, _) = memory.server(from);
+            let server = memory.servers.of(from);
             if server.processes.insert(*process) {
                 let open = std::mem::take(&mut server.open);
                 server.closed.extend(open);
             }
         }
         Message::FromServer(FromServer::Heartbeat { sequence, .. }) => {
-            lock(&seen).server(from).0.heartbeats.insert(*sequence, now);
+            lock(&seen).servers.of(from).heartbeats.insert(*sequence, now);
         }
         Message::ToServer(ToServer::HeartbeatAck { sequence, lease_ms, .. }) => {
             let mut memory = lock(&seen);
-            let (server, _) = memory.server(to);
+            let server = memory.servers.of(to);
             if let Some(at) = server.heartbeats.remove(sequence) {
                 server.lease = server.lease.max(at + Span::from_ms(*lease_ms));
             }
@@ -84,12 +65,16 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                 server.heartbeats.pop_first();
             }
         }
-        _ => {}
+        _ => {
+            if let Some(grant) = granted(message) {
+                remember(&mut lock(&seen).grants, grant.chunk, grant);
+            }
+        }
     });
     let (found, clocks) = (violations.clone(), cluster.clone());
     cluster.changes.observe(move |now, name, machine| {
         if let Some(until) = machine.lease_until()
-            && let server = lock(&memory).server(name).0
+            && let server = lock(&memory).servers.of(name)
             && server.believed.replace(until) != Some(until)
         {
             let (ends, given) = (clocks.world.clock_shows(name, until).unwrap_or(now), server.lease);
@@ -105,7 +90,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
 
 fn look(memory: &mut Memory, now: Time, name: &str, machine: &Chunkserver, found: &Violations) {
     let own = machine.server();
-    let (server, grants) = memory.server(name);
+    let (server, grants) = (memory.servers.of(name), &memory.grants);
     if machine.open_replicas().eq(server.last.iter().copied()) {
         return;
     }

@@ -6,18 +6,16 @@ use std::sync::{Arc, Mutex};
 
 use cairn_core::id::{ChunkId, ChunkVersion, ServerId};
 use cairn_core::master::Master;
-use cairn_core::message::{FromServer, Grant, MasterReply, Message, ToServer, Vote};
+use cairn_core::message::{FromServer, Grant, Message, ToServer, Vote};
 
 use super::registered::{Registered, Session};
+use crate::checker::grants::{granted, remember};
 use crate::cluster::{Cluster, lock};
 use crate::masters::is_master;
 use crate::per_node::PerNode;
 use crate::violation::Violations;
 
 const NAME: &str = "seal-basis";
-
-/// Grants that are remembered; older chunks have been settled long since.
-const GRANTS_KEPT: usize = 4_096;
 
 /// A version of a chunk.
 type Version = (ChunkId, ChunkVersion);
@@ -147,16 +145,10 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             return;
         }
         let (known, masters) = &mut *lock(&told);
+        if let Some(grant) = granted(message) {
+            remember(&mut known.grants, (grant.chunk, grant.version), grant);
+        }
         match message {
-            Message::MasterReply {
-                result: Ok(MasterReply::Grant(grant) | MasterReply::Tail { grant, .. }),
-                ..
-            } => {
-                known.grants.insert((grant.chunk, grant.version), grant.clone());
-                if known.grants.len() > GRANTS_KEPT {
-                    known.grants.pop_first();
-                }
-            }
             // Whom the chunk was granted to may never have heard of it.
             Message::ToServer(ToServer::Fence { chunk, version, .. })
                 if !known.grants.contains_key(&(*chunk, *version)) =>

@@ -8,11 +8,12 @@ use std::sync::{Arc, Mutex};
 use cairn_core::chunkserver::Chunkserver;
 use cairn_core::id::{ChunkId, ChunkVersion, Durability, Incarnation, ProcessId};
 use cairn_core::message::{
-    AppendMessage, FromServer, Grant, MasterReply, Message, ReplicaState, ToServer, Vote,
+    AppendMessage, FromServer, Grant, Message, ReplicaState, SealedChunk, ToServer, Vote,
 };
 use cairn_core::time::{Span, Time};
 use runtime_sim::{Damage, DamageKind};
 
+use crate::checker::grants::{granted, remember};
 use crate::cluster::{Cluster, chunk_path, is_journal, lock};
 use crate::journaled::durable_bytes;
 use crate::violation::Violations;
@@ -21,9 +22,6 @@ const NAME: &str = "votes";
 
 /// A volume that was emptied so shortly ago may have held what is missing.
 const WIPED_LATELY: Span = Span::from_ms(30_000);
-
-/// Chunks that are remembered; older ones have been settled long since.
-const KEPT: usize = 4_096;
 
 #[derive(Clone, Copy)]
 struct Promise {
@@ -41,7 +39,7 @@ struct Member {
 
 #[derive(Default)]
 struct Memory {
-    durability: BTreeMap<ChunkId, (Grant, Durability)>,
+    grants: BTreeMap<ChunkId, Grant>,
     members: BTreeMap<(ChunkId, String), Member>,
     /// Chunks whose replicas may be cut or dropped by now.
     settled: BTreeSet<ChunkId>,
@@ -65,8 +63,7 @@ impl Memory {
 /// Compares READY, votes, disks, and what restarted servers still have.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
     let world = cluster.world.clone();
-    let cluster = cluster.clone();
-    let violations = violations.clone();
+    let (cluster, violations) = (cluster.clone(), violations.clone());
     let memory = Arc::new(Mutex::new(Memory::default()));
     let (seen, remembered, told) = (cluster.clone(), memory.clone(), violations.clone());
     world.observe_sends(move |_, from, _, _, message| {
@@ -77,8 +74,11 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         }
         let Vote::Prefix { length, .. } = vote else { return };
         // What happens to the disk while the vote is on its way is another story.
-        let Some((grant, Durability::Sync)) = memory.durability.get(chunk) else { return };
-        if !memory.settled.contains(chunk) && !on_disk(&seen, from, grant, *length) {
+        let Some(grant) = memory.grants.get(chunk) else { return };
+        if grant.durability == Durability::Sync
+            && !memory.settled.contains(chunk)
+            && !on_disk(&seen, from, grant, *length)
+        {
             told.add(NAME, format!("{from} votes {length} bytes of {chunk}, which its disk has not"));
         }
     });
@@ -87,30 +87,22 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         let memory = &mut *lock(&remembered);
         let Some(given) = memory.given.remove(name) else { return };
         for (chunk, incarnation) in given {
-            let durability = memory.durability.get(&chunk).map_or(Durability::Sync, |known| known.1);
+            let durability = memory.grants.get(&chunk).map_or(Durability::Sync, |grant| grant.durability);
             if !(0..seen.volumes(name)).any(|v| incarnation.stands(durability, server.incarnation(v))) {
                 told.add(NAME, format!("{name} votes on {chunk} as {incarnation:?}, which it is not"));
             }
         }
     });
     world.observe_messages(move |now, from, _, message| {
-        let mut memory = lock(&memory);
-        let memory = &mut *memory;
+        let memory = &mut *lock(&memory);
+        if let Some(old) = granted(message).and_then(|grant| remember(&mut memory.grants, grant.chunk, grant))
+        {
+            memory.members.retain(|(chunk, _), _| *chunk != old);
+        }
         match message {
-            Message::MasterReply {
-                result: Ok(MasterReply::Grant(grant) | MasterReply::Tail { grant, .. }),
-                ..
-            } => {
-                memory.durability.insert(grant.chunk, (grant.clone(), grant.durability));
-                if memory.durability.len() > KEPT
-                    && let Some((old, _)) = memory.durability.pop_first()
-                {
-                    memory.members.retain(|(chunk, _), _| *chunk != old);
-                }
-            }
             Message::ToServer(
-                ToServer::Seal { sealed: cairn_core::message::SealedChunk { chunk, .. }, .. }
-                | ToServer::Copy { sealed: cairn_core::message::SealedChunk { chunk, .. }, .. }
+                ToServer::Seal { sealed: SealedChunk { chunk, .. }, .. }
+                | ToServer::Copy { sealed: SealedChunk { chunk, .. }, .. }
                 | ToServer::Drop { chunk, .. },
             ) => {
                 memory.settled.insert(*chunk);
@@ -138,14 +130,14 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                     Vote::Absent => 0,
                     _ => return,
                 };
-                let grant = memory.durability.get(chunk).map(|(grant, _)| grant);
+                let grant = memory.grants.get(chunk);
                 if grant.is_some_and(|grant| grant.members.iter().all(|m| m.volume != incarnation.volume)) {
                     // It stands in for a lost member: on a new disk it may be that member's server, which owes nothing any more.
                     return;
                 }
                 let member = memory.members.entry((*chunk, from.to_owned())).or_default();
                 let ready = member.ready;
-                let durability = memory.durability.get(chunk).map_or(Durability::Async, |known| known.1);
+                let durability = grant.map_or(Durability::Async, |grant| grant.durability);
                 let (version, incarnation) = (*version, *incarnation);
                 let weightier =
                     |v: Promise| v.length > length && v.incarnation.stands(v.durability, incarnation);
