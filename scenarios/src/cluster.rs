@@ -11,7 +11,7 @@ use cairn_core::log::{FileHeader, HEADER_BYTES, Scan};
 use cairn_core::master::{Master, segment_index};
 use cairn_core::message::{Grant, Identity, Medium};
 use cairn_core::time::{Span, Time};
-use runtime_sim::{Birth, ClientHandle, DiskFaults, Link, Members, Options, World};
+use runtime_sim::{Birth, ClientHandle, Damage, DiskFaults, Link, Members, Options, World};
 
 use crate::checker::changes::Changes;
 use crate::checker::classes::Said;
@@ -37,6 +37,9 @@ const EVENTS_MAX: usize = 1_000_000;
 
 /// Bytes of a kept trace.
 const TRACE_MAX: usize = 4 << 30;
+
+/// A file: server, volume and path.
+pub(crate) type Place = (String, u16, String);
 
 /// A running cluster.
 #[derive(Clone)]
@@ -127,11 +130,7 @@ impl Cluster {
             let config = shape.chunkserver.clone();
             world.start_chunkserver(&server_name(i), &server.rack, server.volumes, config, &masters);
         }
-        let identity = Identity { user: "root".into(), groups: vec!["root".into()] };
-        let client = |i| {
-            let (name, config) = (client_name(i), shape.client.clone());
-            world.start_client(&name, config, identity.clone(), &masters)
-        };
+        let client = |i| world.start_client(&client_name(i), shape.client.clone(), root(), &masters);
         let clients = (0..shape.clients).map(client).collect();
         let memory = Arc::new(Mutex::new(Memory::default()));
         let seen = memory.clone();
@@ -292,8 +291,7 @@ impl Cluster {
                 found == path || found.strip_prefix(path).is_some_and(|rest| rest.starts_with(" ("))
             })
         };
-        let chunks = self.master(|master| {
-            let catalog = master.catalog();
+        let chunks = self.catalog(|catalog| {
             let all = catalog.chunks_after(None).map(|(chunk, _)| chunk);
             all.filter(|chunk| is_it(catalog.chunk_path(*chunk))).collect()
         });
@@ -326,8 +324,7 @@ impl Cluster {
             Target::Holder { path, chunk, place } => {
                 let chunks = self.chunks_at(path);
                 let wanted = chunk.map_or_else(|| chunks.last(), |i| chunks.get(i)).copied()?;
-                let holds =
-                    |server: &String| self.chunk_files(server).iter().any(|(.., chunk)| *chunk == wanted);
+                let holds = |server: &String| self.chunks_on(server).contains(&wanted);
                 let holders: Vec<String> = self.server_names().into_iter().filter(holds).collect();
                 holders.get((*place).min(holders.len().checked_sub(1)?)).cloned()?
             }
@@ -345,6 +342,27 @@ impl Cluster {
             }
         }
         found
+    }
+
+    /// The chunks of which a server has files in use.
+    pub(crate) fn chunks_on(&self, server: &str) -> BTreeSet<ChunkId> {
+        self.chunk_files(server).into_iter().map(|(.., chunk)| chunk).collect()
+    }
+
+    /// Where each chunk has files in use: `(server, volume, path)`.
+    pub(crate) fn places(&self) -> BTreeMap<ChunkId, Vec<Place>> {
+        let mut places: BTreeMap<ChunkId, Vec<Place>> = BTreeMap::new();
+        for server in self.server_names() {
+            for (volume, path, _, chunk) in self.chunk_files(&server) {
+                places.entry(chunk).or_default().push((server.clone(), volume, path));
+            }
+        }
+        places
+    }
+
+    /// Whether harm of such a kind was ever done to a node's disks.
+    pub(crate) fn was_harmed(&self, node: &str, how: impl Fn(&Damage) -> bool) -> bool {
+        self.world.damage_injected().iter().any(|damage| damage.node == node && how(damage))
     }
 
     pub(crate) fn note_power_cut(&self, node: &str) {
@@ -432,6 +450,11 @@ impl Cluster {
 /// What a mutex guards; a panic elsewhere fails the run by itself.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Who may do everything.
+pub fn root() -> Identity {
+    Identity { user: "root".into(), groups: vec!["root".into()] }
 }
 
 /// The name of chunkserver `i`.

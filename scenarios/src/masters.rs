@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use cairn_core::config::{ClientConfig, MasterConfig};
 use cairn_core::id::Address;
 use cairn_core::master::Master;
-use cairn_core::message::{ClusterStatus, Identity, MasterRequest};
+use cairn_core::master::catalog::Catalog;
+use cairn_core::message::{ClusterStatus, MasterRequest};
 use cairn_core::time::Span;
 use runtime_sim::World;
 
 use crate::checker::health;
-use crate::cluster::{Cluster, MASTER, log_segments, scan};
+use crate::cluster::{Cluster, MASTER, log_segments, root, scan};
 use crate::shape::Shape;
 use crate::workload::perform::master;
 
@@ -42,8 +43,7 @@ pub(crate) async fn found(world: &World, shape: &Shape, config: &MasterConfig) {
     let names: Vec<String> = (0..count).map(master_name).collect();
     let checkpoint_bytes = if shape.lone_checkpoints { 0 } else { config.checkpoint_bytes };
     let config = MasterConfig { checkpoint_bytes, ..config.clone() };
-    let root = Identity { user: "root".into(), groups: vec!["root".into()] };
-    let client = world.start_client("founder", ClientConfig::default(), root, &names);
+    let client = world.start_client("founder", ClientConfig::default(), root(), &names);
     for name in &names[1..] {
         world.start_joining_master(name, config.clone());
         let request = MasterRequest::AddMaster { address: Address::new(name), votes: true };
@@ -112,6 +112,11 @@ impl Cluster {
     /// Looks at the master that leads, between two inputs; `None` while nobody does.
     pub fn master<R>(&self, look: impl FnOnce(&Master) -> R) -> Option<R> {
         self.master_called(&self.leads()?, look)
+    }
+
+    /// The same of its catalog.
+    pub(crate) fn catalog<R>(&self, look: impl FnOnce(&Catalog) -> R) -> Option<R> {
+        self.master(|master| look(master.catalog()))
     }
 
     /// Looks at one of the masters between two inputs; `None` while it is down.

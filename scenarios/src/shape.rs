@@ -1,5 +1,7 @@
 //! What one run's cluster is like: drawn anew for each seed, so that no single choice hides a bug.
 
+use std::collections::BTreeSet;
+
 use cairn_core::config::{ChunkserverConfig, ClientConfig, MasterConfig};
 use cairn_core::id::Durability;
 use cairn_core::message::Medium;
@@ -76,6 +78,16 @@ pub struct ServerShape {
 }
 
 impl Shape {
+    /// The first way in which files are stored.
+    pub(crate) fn storage(&self) -> Storage {
+        self.storages.first().copied().unwrap_or_default()
+    }
+
+    /// The racks of the servers that are there from the start.
+    pub(crate) fn racks(&self) -> BTreeSet<&str> {
+        self.servers.iter().map(|server| &*server.rack).collect()
+    }
+
     /// Draws one.
     pub fn draw(rng: &mut Rng) -> Shape {
         let servers = 3 + rng.below(5) as usize;

@@ -74,8 +74,8 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
 
 /// Whether anything was done to a node's disks that may have harmed a journal.
 fn journal_has_cause(cluster: &Cluster, node: &str) -> bool {
-    let harms = |d: &Damage| d.node == node && (is_journal(&d.path) || spreads(d.kind));
-    cluster.disk_errors().contains(node) || cluster.world.damage_injected().iter().any(harms)
+    cluster.disk_errors().contains(node)
+        || cluster.was_harmed(node, |d| is_journal(&d.path) || spreads(d.kind))
 }
 
 /// Whether such harm reaches further than the file that it was done to.

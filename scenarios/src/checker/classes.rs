@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex};
 
 use cairn_core::error::ClientError;
 use cairn_core::id::ChunkId;
-use cairn_core::master::Master;
-use cairn_core::message::{ClusterStatus, Identity, Keeping, MasterRequest, Medium, StorageClass};
+use cairn_core::master::catalog::Catalog;
+use cairn_core::message::{ClusterStatus, Keeping, MasterRequest, Medium, StorageClass};
 use cairn_core::time::{Span, Time, UnixMs};
 
 use super::stored;
@@ -29,11 +29,10 @@ pub(crate) struct Said(Arc<Mutex<Vec<Word>>>, Arc<Mutex<Held>>);
 /// How the chunks of each snapshot are kept. A snapshot is known by its path and its time.
 type Held = BTreeMap<(ChunkId, String, UnixMs), Keeping>;
 
-fn in_snapshots(master: &Master) -> Held {
-    let (catalog, root) = (master.catalog(), Identity { user: "root".into(), groups: Vec::new() });
+fn in_snapshots(catalog: &Catalog) -> Held {
     let mut held = Held::new();
-    for snapshot in catalog.list_snapshots(&root, None, &BTreeMap::new()).unwrap_or_default().0 {
-        let path = format!("{}/.snapshot/{}", snapshot.path.trim_end_matches('/'), snapshot.name);
+    for snapshot in stored::snapshots(catalog) {
+        let path = stored::top(&snapshot);
         for part in stored::files_below(catalog, path.clone()).into_iter().flat_map(|(.., parts)| parts) {
             let id = part.chunk.chunk;
             held.extend(catalog.chunk(id).map(|chunk| ((id, path.clone(), snapshot.at), chunk.keeping())));
@@ -58,7 +57,7 @@ pub(crate) fn say(cluster: &Cluster, path: &str, keeping: Option<Keeping>, cold_
     let Some(client) = cluster.clients.first().cloned() else { return };
     let (said, world, path) = (cluster.said.clone(), cluster.world.clone(), path.to_owned());
     let word = Word { path: path.clone(), keeping, asked: world.now(), heard: None, refused: false };
-    for (chunk, keeping) in cluster.master(in_snapshots).unwrap_or_default() {
+    for (chunk, keeping) in cluster.catalog(in_snapshots).unwrap_or_default() {
         lock(&said.1).entry(chunk).or_insert(keeping);
     }
     let number = {
@@ -114,7 +113,7 @@ pub fn check(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
     if status.classes_pending {
         return Err("files are still looked for that are not kept as their class says".into());
     }
-    let (held, mut wanted) = cluster.master(Wanted::of).ok_or("the master is down")?;
+    let (held, mut wanted) = cluster.catalog(Wanted::of).ok_or("the master is down")?;
     let paths: BTreeSet<String> = lock(&cluster.said.0).iter().map(|word| word.path.clone()).collect();
     for path in paths.iter().chain(held.keys()) {
         let holds = held.get(path).copied();
@@ -129,7 +128,7 @@ pub fn check(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
             ));
         }
     }
-    let kept = if paths.is_empty() { Held::new() } else { cluster.master(in_snapshots).unwrap_or_default() };
+    let kept = if paths.is_empty() { Held::new() } else { cluster.catalog(in_snapshots).unwrap_or_default() };
     for (key @ (chunk, snapshot, _), now) in &kept {
         // Every code survives what three replicas do.
         let class = if now.class == StorageClass::Cold && now.replicas <= 3 {
@@ -175,15 +174,14 @@ struct Wanted {
 
 impl Wanted {
     /// What was said of directories and files, and what follows from that for all chunks.
-    fn of(master: &Master) -> (BTreeMap<String, Keeping>, BTreeMap<ChunkId, Wanted>) {
-        let (catalog, root) = (master.catalog(), Identity { user: "root".into(), groups: Vec::new() });
+    fn of(catalog: &Catalog) -> (BTreeMap<String, Keeping>, BTreeMap<ChunkId, Wanted>) {
         let mut wanted: BTreeMap<ChunkId, (Wanted, u64, u64)> = BTreeMap::new();
         let held: BTreeMap<String, Keeping> =
-            catalog.all_classes(&root).into_iter().map(|said| (said.from, said.keeping)).collect();
+            catalog.all_classes(&stored::root()).into_iter().map(|said| (said.from, said.keeping)).collect();
         if !catalog.has_classes() {
             return (held, BTreeMap::new());
         }
-        for (path, status, parts) in stored::files(catalog) {
+        for (path, status, parts) in stored::files_below(catalog, String::new()) {
             let stored = Keeping { class: StorageClass::Standard, replicas: status.replication };
             let keeping = nearest(&held, &path).unwrap_or(stored);
             for part in parts {

@@ -10,7 +10,7 @@ use cairn_core::client::clean::clean;
 use cairn_core::error::ClientError;
 use cairn_core::id::ChunkId;
 use cairn_core::master::catalog::Catalog;
-use cairn_core::message::{ChunkUsers, Identity, MasterReply, MasterRequest, SnapshotStatus, UserKind};
+use cairn_core::message::{ChunkUsers, MasterReply, MasterRequest, SnapshotStatus, UserKind};
 use cairn_core::time::Span;
 
 use super::stored;
@@ -29,12 +29,11 @@ const DEAD_PERCENT: u8 = 20;
 /// Cleans until nothing is left to do, and asks who needs what is there then. Nobody may write.
 pub async fn check(cluster: &Cluster, violations: &Violations) {
     let (until, mut held) = (cluster.world.now() + WITHIN, BTreeSet::new());
-    let left =
-        |held: &BTreeSet<ChunkId>| cluster.master(|master| Needed::of(master.catalog()).left(held)).flatten();
+    let left = |held: &BTreeSet<ChunkId>| cluster.catalog(|catalog| Needed::of(catalog).left(held)).flatten();
     while let Some((chunk, path)) = left(&held) {
         if cluster.world.now() > until {
             let users = master(&cluster.clients[0], MasterRequest::FindUsers { chunk }).await;
-            let entry = cluster.master(|master| master.catalog().chunk(chunk)).flatten();
+            let entry = cluster.catalog(|catalog| catalog.chunk(chunk)).flatten();
             if is_held_by_trash(&users, entry.as_ref().map_or(0, |entry| entry.refs)) {
                 held.insert(chunk);
                 continue;
@@ -64,7 +63,7 @@ fn is_held_by_trash(users: &Result<MasterReply, ClientError>, refs: u64) -> bool
 /// Who needs the first and the last chunk, and what the oldest snapshot keeps.
 async fn ask(cluster: &Cluster) -> Result<(), String> {
     let client = &cluster.clients[0];
-    let Some(needed) = cluster.master(|master| Needed::of(master.catalog())) else { return Ok(()) };
+    let Some(needed) = cluster.catalog(Needed::of) else { return Ok(()) };
     let chunks = [needed.chunks.first_key_value(), needed.chunks.last_key_value()];
     for (chunk, need) in chunks.into_iter().flatten().filter(|(_, need)| !need.is_hidden) {
         match master(client, MasterRequest::FindUsers { chunk: *chunk }).await {
@@ -130,13 +129,10 @@ struct Needed {
 
 impl Needed {
     fn of(catalog: &Catalog) -> Needed {
-        let root = Identity { user: "root".into(), groups: Vec::new() };
-        let listed = catalog.list_snapshots(&root, None, &BTreeMap::new());
-        let snapshots = listed.map(|(snapshots, _)| snapshots).unwrap_or_default();
+        let snapshots = stored::snapshots(catalog);
         let mut chunks: BTreeMap<ChunkId, Need> = BTreeMap::new();
         let mut references: BTreeMap<ChunkId, u64> = BTreeMap::new();
-        let tops =
-            snapshots.iter().map(|of| format!("{}/.snapshot/{}", of.path.trim_end_matches('/'), of.name));
+        let tops = snapshots.iter().map(stored::top);
         for (number, top) in std::iter::once(String::new()).chain(tops).enumerate() {
             let mut seen = BTreeSet::new();
             for (path, status, parts) in stored::files_below(catalog, top) {

@@ -91,8 +91,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             Peer::Conn(_),
         ) = (message, to)
         {
-            let mut memory = lock(&seen);
-            memory.on_committed(from, process, (*chunk, *version), *end, &found);
+            lock(&seen).on_committed(from, process, (*chunk, *version), *end, &found);
         }
     });
     let found = violations.clone();
@@ -102,8 +101,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             ..
         }
         | Message::ToServer(ToServer::Seal { sealed, .. } | ToServer::Copy { sealed, .. }) => {
-            let mut memory = lock(&memory);
-            memory.on_sealed(sealed, &found);
+            lock(&memory).on_sealed(sealed, &found);
         }
         _ => {}
     });

@@ -59,7 +59,7 @@ pub async fn check(cluster: &Cluster, violations: &Violations) {
 /// How long the master takes for three looks at all chunks: one finds what is in the wrong place, the last one that nothing is any more.
 fn rounds(cluster: &Cluster) -> Span {
     let config = &cluster.shape.master;
-    let chunks = cluster.master(|master| master.catalog().counts().chunks).unwrap_or(0);
+    let chunks = cluster.catalog(|catalog| catalog.counts().chunks).unwrap_or(0);
     Span::from_ms(3 * chunks / u64::from(config.step_budget) * config.heartbeat_ms / 4)
 }
 

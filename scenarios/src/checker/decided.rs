@@ -62,7 +62,7 @@ impl Decided {
             return Ok(());
         }
         if known.cluster.is_none() {
-            known.cluster = cluster.master(|master| master.catalog().cluster());
+            known.cluster = cluster.catalog(|catalog| catalog.cluster());
         }
         for name in cluster.masters() {
             let look = |master: &Master| (master.applied_index(), Some(master.catalog().cluster()));

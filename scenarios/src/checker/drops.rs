@@ -48,8 +48,7 @@ impl Memory {
 /// went what it had not synced, or one of its volumes was emptied.
 fn lost_since(cluster: &Cluster, server: &str, since: Time) -> bool {
     let cut = cluster.shape.is_relaxed() && cluster.power_cut_at(server).is_some_and(|at| at > since);
-    let is_wipe = |d: &Damage| d.node == server && d.kind == DamageKind::Wipe && d.at > since;
-    cut || cluster.world.damage_injected().iter().any(is_wipe)
+    cut || cluster.was_harmed(server, |d| d.kind == DamageKind::Wipe && d.at > since)
 }
 
 /// Counts good replicas on disks whenever a server says that it dropped one.
@@ -80,7 +79,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             }
             Message::ToServer(ToServer::Drop { chunk, volume, .. }) => {
                 let mut order = memory.sent.remove(&(*chunk, *volume)).unwrap_or_default();
-                order.goal = seen.master(|master| Some(master.catalog().chunk(*chunk)?.replicas())).flatten();
+                order.goal = seen.catalog(|catalog| Some(catalog.chunk(*chunk)?.replicas())).flatten();
                 memory.given.insert((to.to_owned(), *chunk), order);
             }
             Message::FromServer(FromServer::DropDone { chunk, dropped, .. }) => {
@@ -95,9 +94,8 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
 }
 
 fn check(cluster: &Cluster, dropper: &str, chunk: ChunkId, order: &Order) -> Result<(), String> {
-    let sealed = cluster.master(|master| {
-        let entry = master.catalog().chunk(chunk)?;
-        Some((entry.sealed(chunk)?, entry.replicas(), master.catalog().cluster()))
+    let sealed = cluster.catalog(|catalog| {
+        Some((catalog.sealed(chunk)?, catalog.chunk(chunk)?.replicas(), catalog.cluster()))
     });
     // An order may have been on its way when the goal was raised.
     if cluster.said.is_fresh(cluster.world.now()) {

@@ -3,7 +3,7 @@
 //!
 //! What snapshots hold stays: none has any of these files.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use cairn_core::client::clean::clean;
 use cairn_core::id::ChunkId;
@@ -12,13 +12,13 @@ use cairn_core::rng::Rng;
 use cairn_core::time::Span;
 use runtime_sim::DiskFaults;
 
-use crate::checker::health;
+use crate::checker::{health, trash};
 use crate::cluster::{Cluster, server_name};
 use crate::violation::Violations;
 use crate::workload::checker::namespace::short;
 use crate::workload::content::Content;
 use crate::workload::operation::{Operation, Outcome};
-use crate::workload::perform::{master, perform, trash};
+use crate::workload::perform::{master, perform};
 
 const NAME: &str = "full";
 const ROOT: &str = "/full";
@@ -83,7 +83,7 @@ async fn fill(cluster: &Cluster, room: u64) -> Result<(), String> {
     }
     // Those that stay may have had room for fewer copies than they should have, and get the others first.
     // Quick writers get past the limit before the master hears of it, so a quarter of their files may be more than half of the room.
-    let replicas = 2 * u64::from(cluster.shape.storages.first().copied().unwrap_or_default().replication);
+    let replicas = 2 * u64::from(cluster.shape.storage().replication);
     let stays = |number: &u32| number % 4 == 3 && u64::from(number / 4) < (room / 2 / replicas).max(1);
     let (kept, gone): (Vec<u32>, Vec<u32>) = stored.into_iter().partition(stays);
     give_up(cluster, &gone).await?;
@@ -109,10 +109,9 @@ async fn give_up(cluster: &Cluster, files: &[u32]) -> Result<(), String> {
             return Err(format!("{path} can't be deleted from full disks: {}", short(&gone)));
         }
     }
-    let entries = trash(client).await.map_err(|error| format!("the trash can't be listed: {error}"))?;
-    let entries = entries.iter().filter(|entry| entry.path.starts_with(ROOT)).map(|entry| entry.id);
+    let entries = trash::below(client, ROOT).await?.iter().map(|entry| entry.id).collect();
     // Some may have gone by themselves.
-    let _ = master(client, MasterRequest::PurgeTrash { entries: entries.collect() }).await;
+    let _ = master(client, MasterRequest::PurgeTrash { entries }).await;
     Ok(())
 }
 
@@ -152,9 +151,7 @@ fn taken(cluster: &Cluster) -> Vec<String> {
 
 /// A server joins, and has a copy of all that is stored from then on: its rack has none, and others are full.
 async fn join(cluster: &Cluster) -> Result<(), String> {
-    let racks: BTreeSet<&str> = cluster.shape.servers.iter().map(|server| &*server.rack).collect();
-    let storage = cluster.shape.storages.first().copied().unwrap_or_default();
-    if racks.len() >= usize::from(storage.replication) {
+    if cluster.shape.racks().len() >= usize::from(cluster.shape.storage().replication) {
         // Some rack does without it.
         return Ok(());
     }
@@ -197,13 +194,12 @@ async fn takes_chunks(cluster: &Cluster, name: &str) -> bool {
 
 /// A chunk of the file at `path` that a server does not have.
 fn lacking(cluster: &Cluster, server: &str, path: &str) -> Option<ChunkId> {
-    let chunks = cluster.master(|master| {
-        let catalog = master.catalog();
+    let chunks = cluster.catalog(|catalog| {
         let is_of = |chunk: &_| catalog.chunk_path(*chunk).is_some_and(|its| its == path);
         catalog.chunks_after(None).map(|(chunk, _)| chunk).filter(is_of).collect::<Vec<_>>()
     });
-    let has = cluster.chunk_files(server);
-    chunks.into_iter().flatten().find(|chunk| !has.iter().any(|(.., one)| one == chunk))
+    let has = cluster.chunks_on(server);
+    chunks.into_iter().flatten().find(|chunk| !has.contains(chunk))
 }
 
 fn path(number: u32) -> String {
@@ -216,7 +212,7 @@ fn content(cluster: &Cluster, number: u32) -> Content {
 }
 
 async fn put(cluster: &Cluster, number: u32) -> Result<(), String> {
-    let storage = cluster.shape.storages.first().copied().unwrap_or_default();
+    let storage = cluster.shape.storage();
     let (path, content) = (path(number), content(cluster, number));
     let put = Operation::Put { path, content, replace: true, piece: 65_536, storage };
     match perform(&cluster.clients[0], &put).await {

@@ -40,7 +40,7 @@ pub async fn watch(cluster: &Cluster, violations: &Violations) {
     world.spawn(async move {
         while cluster.world.now() < over {
             cluster.world.sleep(LOOK).await;
-            if cluster.master(|master| master.catalog().is_being_freed(entry)) == Some(true) {
+            if cluster.catalog(|catalog| catalog.is_being_freed(entry)) == Some(true) {
                 return ask(&cluster.clients[0], entry, &violations).await;
             }
         }

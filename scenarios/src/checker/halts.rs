@@ -31,10 +31,9 @@ fn is_excused(cluster: &Cluster, node: &str, volume: u16, why: &str) -> bool {
     // Another journal in place of a rotten one needs room, too.
     let is_full = why.contains("no space left");
     let is_local = |path: &str| chunk_of_any(path).is_some() || is_journal(path) && !is_full;
-    let harms = |d: &Damage| {
-        d.node == node && d.volume == volume && !is_local(&d.path) && (d.kind != DamageKind::Wipe || starts)
-    };
-    cluster.disk_errors().contains(node) || cluster.world.damage_injected().iter().any(harms)
+    let harms =
+        |d: &Damage| d.volume == volume && !is_local(&d.path) && (d.kind != DamageKind::Wipe || starts);
+    cluster.disk_errors().contains(node) || cluster.was_harmed(node, harms)
 }
 
 /// Looks at the end of a storm at all ends of machines, also of those that were started again since.
@@ -44,9 +43,9 @@ pub fn check(cluster: &Cluster, violations: &Violations) {
     let excuses = |node: &str| {
         let harms = |d: &Damage| {
             let is_log = is_master(node) && checkpoint::index(&d.path).is_none();
-            d.node == node && (d.kind == DamageKind::Wipe || is_log)
+            d.kind == DamageKind::Wipe || is_log
         };
-        met_errors.contains(node) || cluster.world.damage_injected().iter().any(harms)
+        met_errors.contains(node) || cluster.was_harmed(node, harms)
     };
     // Each of its volumes was judged when it went out of use; and an operator who asks for what would do harm is refused.
     let is_judged = |reason: &str| {

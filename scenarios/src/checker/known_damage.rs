@@ -8,7 +8,6 @@ use cairn_core::chunkserver::{Chunkserver, ReplicaView};
 use cairn_core::disk::{DiskPath, DiskRequest};
 use cairn_core::id::ChunkId;
 use cairn_core::message::ReplicaState;
-use runtime_sim::Damage;
 
 use crate::cluster::{Cluster, chunk_of_either, is_journal, is_new, is_quarantined, lock};
 use crate::per_node::PerNode;
@@ -104,8 +103,7 @@ impl Found {
 
 /// Whether a server's journal may say less than it did.
 fn is_excused(cluster: &Cluster, node: &str) -> bool {
-    let harmed = |d: &Damage| d.node == node && is_journal(&d.path);
-    cluster.disk_errors().contains(node) || cluster.world.damage_injected().iter().any(harmed)
+    cluster.disk_errors().contains(node) || cluster.was_harmed(node, |d| is_journal(&d.path))
 }
 
 /// Without those whose files are being moved aside: a good copy may be in their place before the machine says so.

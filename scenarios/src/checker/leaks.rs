@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use cairn_core::id::ChunkId;
-use cairn_core::master::Master;
+use cairn_core::master::catalog::Catalog;
 
 use crate::cluster::{Cluster, is_purged};
 
@@ -13,13 +13,11 @@ pub const NAME: &str = "leaks";
 
 /// Says what was left over.
 pub fn check(cluster: &Cluster) -> Result<(), String> {
-    let (uploads, open, known) = cluster
-        .master(|master| {
-            let counts = master.catalog().counts();
-            let known: BTreeSet<ChunkId> = master.catalog().chunks_after(None).map(|(id, _)| id).collect();
-            (counts.uploads, counts.open_chunks, known)
-        })
-        .ok_or("the master is down")?;
+    let known =
+        |catalog: &Catalog| catalog.chunks_after(None).map(|(id, _)| id).collect::<BTreeSet<ChunkId>>();
+    let (counts, known) =
+        cluster.catalog(|catalog| (catalog.counts(), known(catalog))).ok_or("the master is down")?;
+    let (uploads, open) = (counts.uploads, counts.open_chunks);
     if uploads > 0 || open > 0 {
         return Err(format!("{uploads} uploads and {open} open chunks are left"));
     }
@@ -45,7 +43,5 @@ pub fn check(cluster: &Cluster) -> Result<(), String> {
 
 /// After `--accept-backup` a longer log may have gone on with a chunk that this one lacks. It stays, and operators are told of it.
 pub(super) fn is_stray(cluster: &Cluster, chunk: ChunkId) -> bool {
-    let is_other =
-        |master: &Master| master.catalog().adopted().is_some() && !master.catalog().gave_out(chunk);
-    cluster.master(is_other).unwrap_or(false)
+    cluster.catalog(|catalog| catalog.adopted().is_some() && !catalog.gave_out(chunk)).unwrap_or(false)
 }

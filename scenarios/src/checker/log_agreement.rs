@@ -6,7 +6,6 @@ use std::sync::{Arc, Mutex};
 use cairn_core::master::Master;
 use cairn_core::master::catalog::Catalog;
 use cairn_core::master::command::Command;
-use runtime_sim::Damage;
 
 use crate::cluster::{Cluster, is_log_segment, lock};
 use crate::per_node::PerNode;
@@ -69,8 +68,7 @@ fn compare(cluster: &Cluster, name: &str, (applied, digest): (u64, u64)) -> Resu
         catalog.apply(&command);
     }
     // A master that has a checkpoint goes on without the segments before it, damaged or not.
-    let is_harmed = |damage: &Damage| damage.node == name && is_log_segment(&damage.path);
-    if catalog.applied() < applied && cluster.world.damage_injected().iter().any(is_harmed) {
+    if catalog.applied() < applied && cluster.was_harmed(name, |damage| is_log_segment(&damage.path)) {
         return Ok(());
     }
     if catalog.applied() < applied {

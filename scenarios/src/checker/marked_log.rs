@@ -3,7 +3,7 @@
 
 use cairn_core::time::Span;
 
-use crate::cluster::{Cluster, MASTER, is_journal, log_segments};
+use crate::cluster::{Cluster, MASTER, Place, is_journal, log_segments};
 use crate::reread::ending;
 use crate::violation::Violations;
 
@@ -39,7 +39,7 @@ pub async fn check(cluster: &Cluster, violations: &Violations) {
 
 fn all(cluster: &Cluster) -> Vec<Log> {
     let world = &cluster.world;
-    let mut paths: Vec<(String, u16, String)> = Vec::new();
+    let mut paths: Vec<Place> = Vec::new();
     paths.extend(log_segments(world, MASTER).pop().map(|(path, _)| (MASTER.to_owned(), 0, path)));
     for server in cluster.server_names() {
         for volume in 0..cluster.volumes(&server) {
@@ -48,7 +48,7 @@ fn all(cluster: &Cluster) -> Vec<Log> {
             paths.extend(journal.map(|path| (server.clone(), volume, path)));
         }
     }
-    let read = |(node, volume, path): (String, u16, String)| {
+    let read = |(node, volume, path): Place| {
         let bytes = world.read_file(&node, volume, &path)?;
         Some((node, volume, path, bytes))
     };

@@ -150,7 +150,7 @@ fn check(cluster: &Cluster, grant: &Grant, wary: bool) -> Result<(), String> {
     if wary || cluster.was_struck() {
         return Ok(());
     }
-    let racks: BTreeSet<&str> = cluster.shape.servers.iter().map(|server| server.rack.as_str()).collect();
+    let racks = cluster.shape.racks();
     let used: BTreeSet<&str> =
         grant.addresses.iter().filter_map(|address| cluster.rack_of(&address.0)).collect();
     if used.len() < racks.len().min(members) {

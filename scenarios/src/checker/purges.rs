@@ -183,14 +183,11 @@ fn is_second(cluster: &Cluster, node: &str, volume: u16, sidecar: &str) -> bool 
 /// torn end of a journal.
 fn is_excused(cluster: &Cluster, node: &str, (volume, chunk): (u16, ChunkId), found: Option<Time>) -> bool {
     let cut = cluster.shape.is_relaxed() && cluster.power_cut_at(node).is_some();
-    let harmed = cluster.world.damage_injected().iter().any(|d| {
-        d.node == node
-            && match d.kind {
-                DamageKind::HandEdit | DamageKind::SyncFailed => {
-                    d.path.is_empty() || chunk_of_either(&d.path) == Some(chunk)
-                }
-                _ => is_journal(&d.path) && d.volume == volume && found.is_none_or(|found| found < d.at),
-            }
+    let harmed = cluster.was_harmed(node, |d| match d.kind {
+        DamageKind::HandEdit | DamageKind::SyncFailed => {
+            d.path.is_empty() || chunk_of_either(&d.path) == Some(chunk)
+        }
+        _ => is_journal(&d.path) && d.volume == volume && found.is_none_or(|found| found < d.at),
     });
     cut || harmed
 }

@@ -28,7 +28,7 @@ pub async fn check(cluster: &Cluster, plan: &Plan, violations: &Violations) {
     }
     let (world, rng) = (&cluster.world, &mut Rng::stream(plan.seed, NAME));
     let servers = cluster.server_names();
-    let storage = cluster.shape.storages.first().copied().unwrap_or_default();
+    let storage = cluster.shape.storage();
     // Where a byte needs all servers, all wait for the slowest.
     let Some(slow) = rng.pick(&servers).filter(|_| usize::from(storage.quorum) < servers.len()) else {
         return;

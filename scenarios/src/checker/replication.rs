@@ -1,7 +1,7 @@
 //! After healing, every chunk has its goal of good replicas on disks, bytes and sidecar, none in a page cache only, and the
 //! master says exactly that (invariant 5).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use cairn_core::chunkserver::sidecar::Sidecar;
 use cairn_core::id::ChunkId;
@@ -52,7 +52,7 @@ pub fn check_without(cluster: &Cluster, server: &str, another: Option<&str>) -> 
     others.retain(|name| name != server && Some(name.as_str()) != another);
     let good = on_disks(cluster, &chunks, &others, false)?;
     let have = |chunk: &ChunkId| good.get(chunk).copied().unwrap_or(0);
-    let held: BTreeSet<ChunkId> = cluster.chunk_files(server).into_iter().map(|(.., chunk)| chunk).collect();
+    let held = cluster.chunks_on(server);
     let lacks = |(chunk, wanted): &(&ChunkId, &Wanted)| held.contains(chunk) && have(chunk) < wanted.goal;
     match chunks.iter().find(lacks) {
         Some((chunk, Wanted { goal, .. })) => Err(format!(

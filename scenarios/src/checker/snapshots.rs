@@ -1,14 +1,14 @@
 //! A snapshot is of one moment: what is read in it could have been read while it was made, so it has all that was acknowledged before, and it
 //! always reads the same (invariant 57). What it alone kept is free soon after it is deleted.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use cairn_core::message::{MasterRequest, SnapshotStatus};
 use cairn_core::time::Span;
 use runtime_sim::ClientHandle;
 
 use super::{health, schedules};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, lock};
 use crate::nemesis::Fault;
 use crate::plan::Plan;
 use crate::violation::Violations;
@@ -56,7 +56,7 @@ pub fn follow(cluster: &Cluster, plan: &Plan, names: &[String], recorder: &Recor
                 recorder.answer(asked, &outcome);
                 of_this.push((look, outcome));
             }
-            seen.0.lock().unwrap_or_else(PoisonError::into_inner).push((name, of_this));
+            lock(&seen.0).push((name, of_this));
         });
     }
     snapshots
@@ -81,7 +81,7 @@ pub async fn check(
 ) {
     let Some(client) = cluster.clients.first() else { return };
     schedules::check(cluster, plan, violations).await;
-    let all = std::mem::take(&mut *snapshots.0.lock().unwrap_or_else(PoisonError::into_inner));
+    let all = std::mem::take(&mut *lock(&snapshots.0));
     for (name, looks) in &all {
         for (look, was) in looks {
             let now = perform(client, &within(look, name)).await;

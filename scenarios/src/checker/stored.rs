@@ -1,16 +1,28 @@
 //! All files, as the master has them.
 
-use cairn_core::master::catalog::Catalog;
-use cairn_core::message::{ExtentPlan, FileStatus, Identity};
+use std::collections::BTreeMap;
 
-/// Each file with its path, its attributes and the parts of chunks that it has.
-pub(super) fn files(catalog: &Catalog) -> Vec<(String, FileStatus, Vec<ExtentPlan>)> {
-    files_below(catalog, String::new())
+use cairn_core::master::catalog::Catalog;
+use cairn_core::message::{ExtentPlan, FileStatus, Identity, SnapshotStatus};
+
+/// Who may see everything.
+pub(super) fn root() -> Identity {
+    Identity { user: "root".into(), groups: Vec::new() }
 }
 
-/// The same of a directory; the root is the empty one.
+/// All snapshots.
+pub(super) fn snapshots(catalog: &Catalog) -> Vec<SnapshotStatus> {
+    catalog.list_snapshots(&root(), None, &BTreeMap::new()).unwrap_or_default().0
+}
+
+/// The directory that shows a snapshot.
+pub(super) fn top(snapshot: &SnapshotStatus) -> String {
+    format!("{}/.snapshot/{}", snapshot.path.trim_end_matches('/'), snapshot.name)
+}
+
+/// Each file below a directory with its path, its attributes and the parts of chunks that it has; the root is the empty one.
 pub(super) fn files_below(catalog: &Catalog, top: String) -> Vec<(String, FileStatus, Vec<ExtentPlan>)> {
-    let root = Identity { user: "root".into(), groups: Vec::new() };
+    let root = root();
     let (mut open, mut found) = (vec![top], Vec::new());
     while let Some(directory) = open.pop() {
         let at = if directory.is_empty() { "/" } else { &directory };

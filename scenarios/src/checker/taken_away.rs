@@ -1,10 +1,8 @@
 //! What the master says can go can go: without a chunkserver that is said to be needed no more, every chunk that it has is at its goal. It
 //! is missed if it dies together with another one that has the same. No chunk is granted to one that is being emptied (invariant 43).
 
-use std::collections::BTreeMap;
-
 use cairn_core::chunkserver::Chunkserver;
-use cairn_core::id::{ChunkId, ServerId};
+use cairn_core::id::ServerId;
 use cairn_core::master::catalog::{Catalog, Event};
 use cairn_core::master::command::{Change, Command};
 use cairn_core::message::MasterRequest;
@@ -13,7 +11,7 @@ use cairn_core::time::Span;
 use runtime_sim::ClientHandle;
 
 use super::{health, replication};
-use crate::cluster::{Cluster, MASTER};
+use crate::cluster::{Cluster, MASTER, Place};
 use crate::nemesis::{hang_lists, hide_volume, restore_disks};
 use crate::violation::Violations;
 use crate::workload::content::Content;
@@ -51,7 +49,7 @@ async fn take_away(cluster: &Cluster, seed: u64, violations: &Violations) -> boo
     let Some(storage) = cluster.shape.storages.iter().min_by_key(|s| s.chunk_bytes).copied() else {
         return false;
     };
-    let goal = cluster.master(|m| m.catalog().chunks_after(None).map(|(_, chunk)| chunk.goal).max());
+    let goal = cluster.catalog(|catalog| catalog.chunks_after(None).map(|(_, chunk)| chunk.goal).max());
     let (Some(Some(goal)), [leaver, other, ..]) = (goal, &names[..]) else { return false };
     if usize::from(goal.max(storage.replication)) >= names.len() {
         // Nobody could take its place.
@@ -120,7 +118,7 @@ fn hang_lists_for(cluster: &Cluster, server: &str, late_ms: u64) {
 
 /// `other` loses a replica that `leaver` has too, and tells so when its lists have hung for a while.
 fn lose_something(cluster: &Cluster, leaver: &str, other: &str, late_ms: u64) {
-    let held: Vec<ChunkId> = cluster.chunk_files(leaver).into_iter().map(|(.., chunk)| chunk).collect();
+    let held = cluster.chunks_on(leaver);
     let files = cluster.chunk_files(other);
     if let Some((volume, path, ..)) = files.iter().find(|(.., chunk)| held.contains(chunk)) {
         hang_lists_for(cluster, other, late_ms);
@@ -133,25 +131,19 @@ fn lose_something(cluster: &Cluster, leaver: &str, other: &str, late_ms: u64) {
 /// A chunk of `leaver` is missing for a while: nobody who has it can read the volume where it lies. Then all are started again with
 /// their disks, and `leaver` is the last to be back. Whether there is such a chunk on servers that have other volumes, too.
 fn hide_something(cluster: &Cluster, leaver: &str, hidden_ms: u64, late_ms: u64) -> bool {
-    let mut holders: BTreeMap<ChunkId, Vec<(String, u16)>> = BTreeMap::new();
-    for server in cluster.server_names() {
-        for (volume, .., chunk) in cluster.chunk_files(&server) {
-            holders.entry(chunk).or_default().push((server.clone(), volume));
-        }
-    }
-    let can_hide = |holders: &Vec<(String, u16)>| {
-        holders.iter().any(|(server, _)| server == leaver)
-            && holders.iter().all(|(server, _)| cluster.volumes(server) > 1)
+    let can_hide = |holders: &Vec<Place>| {
+        holders.iter().any(|(server, ..)| server == leaver)
+            && holders.iter().all(|(server, ..)| cluster.volumes(server) > 1)
     };
-    let Some(holders) = holders.into_values().find(can_hide) else { return false };
-    for (server, volume) in &holders {
+    let Some(holders) = cluster.places().into_values().find(can_hide) else { return false };
+    for (server, volume, _) in &holders {
         hide_volume(cluster, server, *volume);
     }
     let (cluster, leaver) = (cluster.clone(), leaver.to_owned());
     cluster.world.clone().spawn(async move {
         cluster.world.sleep(Span::from_ms(hidden_ms)).await;
         hang_lists_for(&cluster, &leaver, late_ms);
-        holders.iter().for_each(|(server, _)| restore_disks(&cluster, server, true));
+        holders.iter().for_each(|(server, ..)| restore_disks(&cluster, server, true));
     });
     true
 }

@@ -40,7 +40,7 @@ pub struct Trashed(Time);
 /// Deletes two files and restores one of them. `None` if that took so long that its time may have been over.
 pub async fn prepare(cluster: &Cluster, violations: &Violations) -> Option<Trashed> {
     let (world, client) = (&cluster.world, &cluster.clients[0]);
-    let storage = cluster.shape.storages.first().copied().unwrap_or_default();
+    let storage = cluster.shape.storage();
     let put = |path: &str| {
         let (path, replace, piece) = (path.to_owned(), false, 4_096);
         Operation::Put { path, content: CONTENT, replace, piece, storage }
@@ -119,15 +119,14 @@ pub async fn check(
 
 /// Gives up what is in the trash of the checker's own.
 async fn give_up(client: &ClientHandle, stranger: &ClientHandle) -> Result<(), String> {
-    let failed = |error| format!("the trash can't be listed: {error}");
-    let entries: Vec<TrashId> = own(client).await.map_err(failed)?.iter().map(|entry| entry.id).collect();
+    let entries: Vec<TrashId> = below(client, ROOT).await?.iter().map(|entry| entry.id).collect();
     let purge = || MasterRequest::PurgeTrash { entries: entries.clone() };
     match master(stranger, purge()).await {
         Err(ClientError::Master(MasterError::PermissionDenied { .. })) => {}
         other => return Err(format!("a stranger gives up {DELETED}: {other:?}")),
     }
     master(client, purge()).await.map_err(|error| format!("{DELETED} can't be given up: {error}"))?;
-    match own(client).await.map_err(failed)?.as_slice() {
+    match below(client, ROOT).await?.as_slice() {
         [] => Ok(()),
         left => Err(format!("given up, and still in the trash: {left:?}")),
     }
@@ -156,16 +155,12 @@ async fn did(client: &ClientHandle, operation: &Operation, violations: &Violatio
 
 /// What the trash lists of the checker's own.
 async fn listed(client: &ClientHandle, violations: &Violations) -> Option<Vec<String>> {
-    match own(client).await {
-        Ok(entries) => Some(entries.into_iter().map(|entry| entry.path).collect()),
-        Err(error) => {
-            violations.add(NAME, format!("the trash can't be listed: {error}"));
-            None
-        }
-    }
+    let entries = below(client, ROOT).await.map_err(|text| violations.add(NAME, text)).ok()?;
+    Some(entries.into_iter().map(|entry| entry.path).collect())
 }
 
-async fn own(client: &ClientHandle) -> Result<Vec<TrashEntry>, ClientError> {
-    let all = trash(client).await?;
-    Ok(all.into_iter().filter(|entry| entry.path.starts_with(ROOT)).collect())
+/// What the trash has of a directory.
+pub(crate) async fn below(client: &ClientHandle, root: &str) -> Result<Vec<TrashEntry>, String> {
+    let all = trash(client).await.map_err(|error| format!("the trash can't be listed: {error}"))?;
+    Ok(all.into_iter().filter(|entry| entry.path.starts_with(root)).collect())
 }

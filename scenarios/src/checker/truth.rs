@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 
-use cairn_core::id::ChunkId;
 use cairn_core::message::{ClusterStatus, MasterReply, MasterRequest, MasterStatus};
 use runtime_sim::ClientHandle;
 
@@ -18,14 +17,9 @@ pub fn servers(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> 
         let Some(shown) = status.servers.iter().find(|s| *s.address.0 == *name) else {
             return Err(format!("{name} is not shown"));
         };
-        let held: BTreeSet<ChunkId> =
-            cluster.chunk_files(&name).into_iter().map(|(_, _, _, chunk)| chunk).collect();
-        if shown.replicas != held.len() as u64 {
-            return Err(format!(
-                "{name} is shown with {} replicas, its disks hold {}",
-                shown.replicas,
-                held.len()
-            ));
+        let held = cluster.chunks_on(&name).len() as u64;
+        if shown.replicas != held {
+            return Err(format!("{name} is shown with {} replicas, its disks hold {held}", shown.replicas));
         }
         if shown.volumes.len() != usize::from(cluster.volumes(&name)) {
             return Err(format!("{name} is shown with {} volumes", shown.volumes.len()));

@@ -54,9 +54,8 @@ impl Memory {
     /// at each start, so that only what struck the last two processes counts.
     fn lost_journal(&self, cluster: &Cluster, server: &str) -> bool {
         let since = self.starts.get(server).map_or(Time::ZERO, |start| start.1);
-        let misled = |d: &Damage| d.kind != DamageKind::BitFlip && is_journal(&d.path);
-        let harmed = |d: &Damage| d.node == server && d.at >= since && misled(d);
-        cluster.is_journal_torn(server, since) || cluster.world.damage_injected().iter().any(harmed)
+        let misled = |d: &Damage| d.at >= since && d.kind != DamageKind::BitFlip && is_journal(&d.path);
+        cluster.is_journal_torn(server, since) || cluster.was_harmed(server, misled)
     }
 }
 
@@ -193,8 +192,7 @@ fn taken_back(
     if now.iter().any(|now| now.process != process) {
         return Vec::new();
     }
-    let unharmed = !cluster.disk_errors().contains(server)
-        && cluster.world.damage_injected().iter().all(|d| d.node != server);
+    let unharmed = !cluster.disk_errors().contains(server) && !cluster.was_harmed(server, |_| true);
     let own = memory.members.iter().filter(|((_, of), _)| of == server);
     let fallen = own.filter_map(|((chunk, _), member)| {
         let vote = member.vote?;
@@ -224,9 +222,9 @@ fn on_disk(cluster: &Cluster, server: &str, grant: &Grant, end: u64) -> bool {
     end == 0
         || (0..cluster.volumes(server)).any(there)
         || durable_bytes(cluster, server, grant.chunk, &path, 0..end).is_some()
-        || cluster.world.damage_injected().iter().any(|d| {
+        || cluster.was_harmed(server, |d| {
             let wiped = d.kind == DamageKind::Wipe && now.since(d.at) < WIPED_LATELY;
             // Behind the harm nothing of a journal can be made out from here.
-            d.node == server && (wiped || d.path == path || is_journal(&d.path))
+            wiped || d.path == path || is_journal(&d.path)
         })
 }

@@ -4,13 +4,13 @@
 use std::collections::BTreeSet;
 
 use cairn_core::id::ChunkId;
-use cairn_core::master::Master;
+use cairn_core::master::catalog::Catalog;
 use cairn_core::message::{Keeping, MasterRequest, StorageClass};
 use cairn_core::rng::Rng;
 use cairn_core::time::Span;
 
 use super::NAME;
-use crate::checker::{classes, convergence};
+use crate::checker::{classes, convergence, trash};
 use crate::cluster::Cluster;
 use crate::nemesis::{Cue, Stagehand};
 use crate::plan::Plan;
@@ -19,7 +19,7 @@ use crate::violation::Violations;
 use crate::workload::checker::namespace::short;
 use crate::workload::content::Content;
 use crate::workload::operation::{Operation, Outcome};
-use crate::workload::perform::{master, perform, trash};
+use crate::workload::perform::{master, perform};
 
 const ROOT: &str = "/cold";
 const FILES: u32 = 7;
@@ -84,13 +84,8 @@ async fn store(cluster: &Cluster) -> Vec<u32> {
     set_class(cluster, StorageClass::Standard);
     let mut stored = Vec::new();
     for number in 0..FILES {
-        let put = Operation::Put {
-            path: path(number),
-            content: content(cluster, number),
-            replace: true,
-            piece: 65_536,
-            storage,
-        };
+        let (path, content) = (path(number), content(cluster, number));
+        let put = Operation::Put { path, content, replace: true, piece: 65_536, storage };
         stored.extend(matches!(perform(client, &put).await, Outcome::Stored { .. }).then_some(number));
     }
     stored
@@ -110,17 +105,10 @@ async fn begin(cluster: &Cluster, deed: Deed, files: &mut Vec<u32>, rng: &mut Rn
             for number in files.extract_if(.., |_| rng.chance(1, 2)).collect::<Vec<u32>>() {
                 perform(client, &Operation::Delete { path: path(number), recursive: false }).await;
             }
-            let entries = trash(client)
-                .await
-                .unwrap_or_default()
-                .into_iter()
-                .filter(|entry| entry.path.starts_with(ROOT));
+            let entries = trash::below(client, ROOT).await.unwrap_or_default();
+            let entries = entries.iter().map(|entry| entry.id).collect();
             // Some may have gone by themselves.
-            let _ = master(
-                client,
-                MasterRequest::PurgeTrash { entries: entries.map(|entry| entry.id).collect() },
-            )
-            .await;
+            let _ = master(client, MasterRequest::PurgeTrash { entries }).await;
         }
     }
     rng.pick(&Cue::OF_GROUPS).copied()
@@ -129,25 +117,19 @@ async fn begin(cluster: &Cluster, deed: Deed, files: &mut Vec<u32>, rng: &mut Rn
 /// Whether all that there is was promised to survive the loss of these three.
 fn survives(cluster: &Cluster, lost: &[String]) -> bool {
     let others = cluster.server_names().into_iter().filter(|server| !lost.contains(server));
-    let left: BTreeSet<ChunkId> =
-        others.flat_map(|server| cluster.chunk_files(&server)).map(|(.., chunk)| chunk).collect();
-    let all = |master: &Master| {
-        let catalog = master.catalog();
+    let left: BTreeSet<ChunkId> = others.flat_map(|server| cluster.chunks_on(&server)).collect();
+    let all = |catalog: &Catalog| {
         catalog.chunks_after(None).all(|(id, chunk)| {
-            match chunk.group.and_then(|(name, _)| catalog.group(name)) {
-                Some(group) if chunk.is_coded() && group.parity == 3 => true,
-                Some(group) => {
-                    group
-                        .members(chunk.group.map_or(id, |(name, _)| name))
-                        .filter(|id| !left.contains(id))
-                        .count()
-                        <= group.parity.into()
+            match chunk.group.and_then(|(name, _)| Some((name, catalog.group(name)?))) {
+                Some((_, group)) if chunk.is_coded() && group.parity == 3 => true,
+                Some((name, group)) => {
+                    group.members(name).filter(|id| !left.contains(id)).count() <= group.parity.into()
                 }
                 None => left.contains(&id),
             }
         })
     };
-    cluster.master(all) == Some(true)
+    cluster.catalog(all) == Some(true)
 }
 
 async fn lose(cluster: &Cluster, deed: Deed, files: &[u32], rng: &mut Rng) -> Result<(), String> {

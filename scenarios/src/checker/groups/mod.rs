@@ -11,7 +11,7 @@ use cairn_core::master::Master;
 use cairn_core::master::catalog::{Catalog, Chunk, Group, GroupRole};
 use cairn_core::message::{ClusterStatus, FromServer, Message, ReplicaState, StorageClass};
 
-use crate::cluster::{Cluster, lock};
+use crate::cluster::{Cluster, Place, lock};
 use crate::violation::Violations;
 
 /// What its violations are called.
@@ -69,13 +69,11 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
 
 /// Says what is not as it must be in a cluster that has come to rest.
 pub fn check(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
-    let read = |master: &Master| {
-        let catalog = master.catalog();
-        catalog
-            .has_cold()
-            .then(|| (all(catalog), catalog.chunks_after(None).collect::<BTreeMap<ChunkId, Chunk>>()))
+    let read = |catalog: &Catalog| {
+        let chunks = catalog.chunks_after(None);
+        catalog.has_cold().then(|| (all(catalog), chunks.collect::<BTreeMap<ChunkId, Chunk>>()))
     };
-    let Some((groups, chunks)) = cluster.master(read).flatten() else { return Ok(()) };
+    let Some((groups, chunks)) = cluster.catalog(read).flatten() else { return Ok(()) };
     let cold = status.cold.clone().unwrap_or_default();
     if cold.hurt > 0 || cold.making > 0 {
         return Err(format!("{} groups are hurt, {} are being made", cold.hurt, cold.making));
@@ -114,14 +112,9 @@ pub fn check(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
     if cold.code.is_some_and(|code| alike >= code.data.into()) {
         return Err(format!("{alike} cold chunks of one length are not coded"));
     }
-    let mut files: BTreeMap<ChunkId, Vec<(String, u16, String)>> = BTreeMap::new();
-    for server in cluster.server_names() {
-        for (volume, path, _, chunk) in cluster.chunk_files(&server) {
-            files.entry(chunk).or_default().push((server.clone(), volume, path));
-        }
-    }
+    let files = cluster.places();
     for (name, group) in &groups {
-        let members: Vec<&[(String, u16, String)]> =
+        let members: Vec<&[Place]> =
             group.members(*name).map(|id| files.get(&id).map_or(&[][..], Vec::as_slice)).collect();
         let warm = group.data.iter().filter(|id| !coded.contains(id)).count();
         if warm == group.data.len() || cold.code.is_some() && warm * 3 >= group.data.len() {
@@ -137,7 +130,7 @@ pub fn check(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
 fn check_group(
     cluster: &Cluster,
     group: &Group,
-    members: &[&[(String, u16, String)]],
+    members: &[&[Place]],
     fits_racks: bool,
 ) -> Result<(), String> {
     let servers: Vec<Vec<&str>> =
@@ -145,7 +138,7 @@ fn check_group(
     if !is_whole(&servers, &[]) {
         return Err(format!("its members are on {servers:?}"));
     }
-    let racks: BTreeSet<&str> = cluster.shape.servers.iter().map(|server| &*server.rack).collect();
+    let racks = cluster.shape.racks();
     for rack in racks.iter().filter(|_| racks.len() > 1 && fits_racks) {
         let here = cluster.servers_of_rack(rack);
         let lost = servers
@@ -156,7 +149,7 @@ fn check_group(
             return Err(format!("it would lose {lost} members with {rack}"));
         }
     }
-    let read = |files: &&[(String, u16, String)]| {
+    let read = |files: &&[Place]| {
         files
             .first()
             .and_then(|(server, volume, path)| cluster.world.read_file(server, *volume, path))

@@ -8,7 +8,7 @@ use cairn_core::rng::Rng;
 use cairn_core::time::Span;
 
 use super::{Copy, NAME, serves_nobody};
-use crate::cluster::{Cluster, MASTER};
+use crate::cluster::{Cluster, MASTER, Place, sidecar};
 use crate::violation::Violations;
 use crate::workload::content::Content;
 use crate::workload::operation::{Operation, Outcome, Storage};
@@ -225,21 +225,18 @@ impl User<'_> {
 
     /// Sealed replicas that are on disks, by the names of their servers.
     fn sealed_files(&self) -> BTreeSet<(String, ChunkId)> {
-        let mut found = BTreeSet::new();
-        for server in self.cluster.server_names() {
-            for (volume, path, _, chunk) in self.cluster.chunk_files(&server) {
-                let sidecar = crate::cluster::sidecar(&path);
-                if self.cluster.world.with_file(&server, volume, &sidecar, |_| ()).is_some() {
-                    found.insert((server.clone(), chunk));
-                }
-            }
-        }
-        found
+        let is_sealed = |(server, volume, path): &Place| {
+            self.cluster.world.with_file(server, *volume, &sidecar(path), |_| ()).is_some()
+        };
+        let of = |(chunk, places): (ChunkId, Vec<Place>)| {
+            places.into_iter().filter(is_sealed).map(move |(server, ..)| (server, chunk))
+        };
+        self.cluster.places().into_iter().flat_map(of).collect()
     }
 
     fn check_strays(&self, stored: &BTreeSet<(String, ChunkId)>) -> Result<(), String> {
         let is_unknown =
-            |chunk: ChunkId| self.cluster.master(|master| !master.catalog().gave_out(chunk)) == Some(true);
+            |chunk: ChunkId| self.cluster.catalog(|catalog| !catalog.gave_out(chunk)) == Some(true);
         let left = self.sealed_files();
         // One more than there should be may go while the log still knows the chunk.
         let goal = self.cluster.shape.storages.iter().map(|storage| usize::from(storage.replication)).max();
