@@ -7,7 +7,7 @@ use cairn_core::rng::Rng;
 use cairn_core::time::Time;
 use runtime_sim::{Again, Comeback, Crash, World, run};
 
-use crate::toy::{Order, Toy, disk, options, path, read, start, tell, write};
+use crate::toy::{Order, Toy, alone, disk, options, path, read, start, tell, write};
 
 /// Adds a byte to a file, syncs it, and ends with the number of bytes.
 #[derive(Debug, Default)]
@@ -76,8 +76,7 @@ fn it_shows_what_a_crash_would_leave_and_leaves_the_run_alone() {
 
 #[test]
 fn a_new_process_may_go_down_again_before_one_recovers() {
-    let outcome = run(5, options(), |world| async move {
-        start(&world, "a", false);
+    alone(5, async |world| {
         let end = |after: Option<u64>, power| {
             let crash = Crash {
                 power,
@@ -90,5 +89,4 @@ fn a_new_process_may_go_down_again_before_one_recovers() {
         assert_eq!(end(Some(2), false).as_deref(), Some("2 bytes"));
         assert_eq!(end(Some(0), true).as_deref(), Some("1 bytes"));
     });
-    assert!(outcome.result.is_ok(), "{:?}", outcome.result);
 }

@@ -1,23 +1,12 @@
 use cairn_core::disk::{DiskError, DiskOk, DiskRequest};
 use cairn_core::time::Span;
-use runtime_sim::{DamageKind, DiskFaults, FaultCounts, World, run};
+use runtime_sim::{DamageKind, DiskFaults, World};
 
-use crate::toy::{Order, disk, options, path, read, start, tell, write};
+use crate::toy::{Order, alone, disk, path, read, tell, write};
 
-fn alone<T, F, Fut>(seed: u64, story: F) -> (T, FaultCounts)
-where
-    F: FnOnce(World) -> Fut + Send + 'static,
-    Fut: Future<Output = T> + 'static,
-    T: Send + 'static,
-{
-    let outcome = run(seed, options(), |world| async move {
-        start(&world, "a", false);
-        story(world).await
-    });
-    match outcome.result {
-        Ok(value) => (value, outcome.faults),
-        Err(failure) => panic!("seed {seed}: {failure}\n{}", outcome.trace),
-    }
+fn reboot(world: &World) {
+    world.power_cut("a");
+    world.restart("a");
 }
 
 async fn ok(world: &World, request: DiskRequest) {
@@ -34,12 +23,11 @@ async fn durable(world: &World, name: &str, bytes: &[u8]) {
 fn a_power_cut_takes_only_what_was_not_synced() {
     let (mut whole, mut gone, mut torn) = (0, 0, 0);
     for seed in 0..60 {
-        let (after, _) = alone(seed, |world| async move {
+        let (after, _) = alone(seed, async move |world| {
             durable(&world, "safe", &[1; 5_000]).await;
             durable(&world, "grown", &[2; 4_096]).await;
             ok(&world, write("grown", 4_096, &[3; 4_096])).await;
-            world.power_cut("a");
-            world.restart("a");
+            reboot(&world);
             assert_eq!(read(&world, "a", "safe").await.unwrap(), [1; 5_000]);
             let grown = read(&world, "a", "grown").await.unwrap();
             assert_eq!(grown[..4_096], [2; 4_096]);
@@ -60,7 +48,7 @@ fn a_power_cut_takes_only_what_was_not_synced() {
 #[test]
 fn a_kill_takes_nothing_that_completed() {
     for seed in 0..10 {
-        alone(seed, |world| async move {
+        alone(seed, async move |world| {
             ok(&world, write("file", 0, &[7; 9_000])).await;
             world.kill("a");
             world.restart("a");
@@ -73,7 +61,7 @@ fn a_kill_takes_nothing_that_completed() {
 fn a_write_under_way_at_a_kill_happens_or_not_or_in_part() {
     let mut lengths = std::collections::BTreeSet::new();
     for seed in 0..40 {
-        let (length, _) = alone(seed, |world| async move {
+        let (length, _) = alone(seed, async move |world| {
             tell(&world, "a", Order::Begin(write("file", 0, &[7; 4_096]))).await;
             world.kill("a");
             world.restart("a");
@@ -88,12 +76,11 @@ fn a_write_under_way_at_a_kill_happens_or_not_or_in_part() {
 fn a_synced_file_whose_name_was_not_synced_may_vanish() {
     let mut found = 0;
     for seed in 0..40 {
-        let (there, faults) = alone(seed, |world| async move {
+        let (there, faults) = alone(seed, async move |world| {
             ok(&world, write("file", 0, &[7; 100])).await;
             ok(&world, DiskRequest::Sync(path("file"))).await;
             assert_eq!(world.durable_file("a", 0, "file"), None);
-            world.power_cut("a");
-            world.restart("a");
+            reboot(&world);
             read(&world, "a", "file").await
         });
         match there {
@@ -113,13 +100,12 @@ fn a_synced_file_whose_name_was_not_synced_may_vanish() {
 fn a_rename_is_atomic_under_power_cuts() {
     let mut new = 0;
     for seed in 0..40 {
-        let (bytes, _) = alone(seed, |world| async move {
+        let (bytes, _) = alone(seed, async move |world| {
             durable(&world, "file", &[1; 1_000]).await;
             durable(&world, "next", &[2; 2_000]).await;
             ok(&world, DiskRequest::Rename { from: path("next"), to: path("file") }).await;
             assert_eq!(read(&world, "a", "next").await, Err(DiskError::NotFound));
-            world.power_cut("a");
-            world.restart("a");
+            reboot(&world);
             read(&world, "a", "file").await.unwrap()
         });
         assert!(bytes == [1; 1_000] || bytes == [2; 2_000]);
@@ -132,15 +118,14 @@ fn a_rename_is_atomic_under_power_cuts() {
 fn a_lost_directory_takes_its_files_along() {
     let mut lost = 0;
     for seed in 0..40 {
-        let (there, _) = alone(seed, |world| async move {
+        let (there, _) = alone(seed, async move |world| {
             ok(&world, DiskRequest::MakeDir(path("x/y"))).await;
             ok(&world, write("x/y/file", 0, &[1; 10])).await;
             ok(&world, DiskRequest::Sync(path("x/y/file"))).await;
             ok(&world, DiskRequest::SyncDir(path("x/y"))).await;
             ok(&world, DiskRequest::SyncDir(path("x"))).await;
             assert_eq!(world.durable_file("a", 0, "x/y/file"), None, "the root was not synced");
-            world.power_cut("a");
-            world.restart("a");
+            reboot(&world);
             read(&world, "a", "x/y/file").await.is_ok()
         });
         lost += usize::from(!there);
@@ -151,7 +136,7 @@ fn a_lost_directory_takes_its_files_along() {
 #[test]
 fn a_sync_covers_what_completed_before_it_was_asked_for() {
     for seed in 0..40 {
-        let (safe, _) = alone(seed, |world| async move {
+        let (safe, _) = alone(seed, async move |world| {
             durable(&world, "file", &[1; 512]).await;
             tell(&world, "a", Order::Begin(DiskRequest::Sync(path("file")))).await;
             tell(&world, "a", Order::Begin(write("file", 512, &[2; 512]))).await;
@@ -164,7 +149,7 @@ fn a_sync_covers_what_completed_before_it_was_asked_for() {
 
 #[test]
 fn a_flipped_bit_is_read_until_it_is_overwritten() {
-    alone(1, |world| async move {
+    alone(1, async move |world| {
         durable(&world, "file", &[0; 1_000]).await;
         assert!(world.flip_bit("a", 0, "file", 8 * 600 + 3));
         assert_eq!(read(&world, "a", "file").await.unwrap()[600], 8);
@@ -185,7 +170,7 @@ fn a_flipped_bit_is_read_until_it_is_overwritten() {
 
 #[test]
 fn a_bad_sector_fails_reads_until_it_is_written() {
-    alone(2, |world| async move {
+    alone(2, async move |world| {
         durable(&world, "file", &[0; 2_000]).await;
         assert!(world.bad_sector("a", 0, "file", 700));
         assert!(matches!(read(&world, "a", "file").await, Err(DiskError::Io(_))));
@@ -198,7 +183,7 @@ fn a_bad_sector_fails_reads_until_it_is_written() {
 
 #[test]
 fn a_full_disk_refuses_growth_and_takes_it_after_a_removal() {
-    alone(3, |world| async move {
+    alone(3, async move |world| {
         world.set_disk_faults("a", 0, DiskFaults { capacity_bytes: 10_000, ..DiskFaults::default() });
         ok(&world, write("one", 0, &[1; 6_000])).await;
         assert_eq!(disk(&world, "a", write("two", 0, &[1; 6_000])).await, Err(DiskError::NoSpace));
@@ -215,7 +200,7 @@ fn a_full_disk_refuses_growth_and_takes_it_after_a_removal() {
 fn a_failed_sync_may_lose_writes_for_good() {
     let mut lost = 0;
     for seed in 0..30 {
-        let (after, faults) = alone(seed, |world| async move {
+        let (after, faults) = alone(seed, async move |world| {
             durable(&world, "file", &[1; 512]).await;
             ok(&world, write("file", 0, &[2; 512])).await;
             world.set_disk_faults(
@@ -240,7 +225,7 @@ fn a_failed_sync_may_lose_writes_for_good() {
 
 #[test]
 fn errors_below_a_directory_spare_the_rest_of_the_disk() {
-    let ((), faults) = alone(5, |world| async move {
+    let ((), faults) = alone(5, async move |world| {
         ok(&world, DiskRequest::MakeDir(path("d"))).await;
         for name in ["d/one", "dune"] {
             durable(&world, name, &[1; 512]).await;
@@ -271,7 +256,7 @@ fn errors_below_a_directory_spare_the_rest_of_the_disk() {
 
 #[test]
 fn directories_list_their_own_entries() {
-    alone(4, |world| async move {
+    alone(4, async move |world| {
         ok(&world, DiskRequest::MakeDir(path("d/sub"))).await;
         ok(&world, write("d/one", 0, &[1; 3])).await;
         ok(&world, write("d/sub/two", 0, &[1; 3])).await;
@@ -293,7 +278,7 @@ fn directories_list_their_own_entries() {
 
 #[test]
 fn a_stuck_sync_ends_with_the_fault_and_saves_nothing_before() {
-    let ((), faults) = alone(21, |world| async move {
+    let ((), faults) = alone(21, async move |world| {
         durable(&world, "f", &[1; 512]).await;
         ok(&world, write("f", 0, &[2; 512])).await;
         world.set_disk_faults("a", 0, DiskFaults { stuck_syncs: true, ..DiskFaults::default() });
@@ -318,7 +303,7 @@ fn a_stuck_sync_ends_with_the_fault_and_saves_nothing_before() {
 #[test]
 fn a_stuck_list_tells_late_what_there_was() {
     const LISTS: usize = 20;
-    let ((), faults) = alone(23, |world| async move {
+    let ((), faults) = alone(23, async move |world| {
         world.set_disk_faults("a", 0, DiskFaults { stuck_lists: true, ..DiskFaults::default() });
         let told = std::sync::Arc::new(std::sync::Mutex::new(Vec::new()));
         for _ in 0..LISTS {
@@ -340,7 +325,7 @@ fn a_stuck_list_tells_late_what_there_was() {
 
 #[test]
 fn a_misdirected_write_strikes_two_sectors_until_they_are_mended() {
-    let ((), faults) = alone(22, |world| async move {
+    let ((), faults) = alone(22, async move |world| {
         durable(&world, "x", &[1; 1_024]).await;
         durable(&world, "y", &[2; 1_024]).await;
         let mut rng = world.rng("test");
@@ -350,8 +335,7 @@ fn a_misdirected_write_strikes_two_sectors_until_they_are_mended() {
         assert_eq!(both.iter().filter(|byte| **byte == 0).count(), 512, "a sector was never written");
         assert_eq!(both.len(), 2_048);
         assert!(!world.damage_standing().is_empty());
-        world.power_cut("a");
-        world.restart("a");
+        reboot(&world);
         let after = [read(&world, "a", "x").await.unwrap(), read(&world, "a", "y").await.unwrap()].concat();
         assert_eq!(after, both, "it is on the disk");
         world.mend_files("a");

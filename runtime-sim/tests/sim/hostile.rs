@@ -1,5 +1,6 @@
 //! Messages that come late or again.
 
+use cairn_core::disk::DiskRequest;
 use cairn_core::id::{
     Address, BootId, ChunkId, ChunkVersion, ClientId, ClusterId, Durability, ProcessId, RequestId, ServerId,
     SessionId, VolumeId, WriterId,
@@ -7,27 +8,9 @@ use cairn_core::id::{
 use cairn_core::message::{AppendMessage, Grant, MasterRequest, Member, Message};
 use cairn_core::payload::Payload;
 use cairn_core::time::Span;
-use runtime_sim::{Link, World, run};
+use runtime_sim::{Link, World};
 
-use crate::toy::{ask, count, dial, log, options, send, start};
-
-const SECOND: Span = Span::from_ms(1_000);
-
-fn story<F, Fut>(seed: u64, told: F) -> runtime_sim::FaultCounts
-where
-    F: FnOnce(World) -> Fut + Send + 'static,
-    Fut: Future<Output = ()> + 'static,
-{
-    let outcome = run(seed, options(), |world| async move {
-        start(&world, "a", false);
-        start(&world, "b", true);
-        told(world).await;
-    });
-    if let Err(failure) = outcome.result {
-        panic!("seed {seed}: {failure}\n{}", outcome.trace);
-    }
-    outcome.faults
-}
+use crate::toy::{Order, SECOND, ask, count, dial, exchange, log, options, pair, path, send, tell, write};
 
 fn open(chunk: u64) -> Message {
     let grant = Grant {
@@ -62,6 +45,12 @@ fn data(chunk: u64, record: u64) -> Message {
     })
 }
 
+/// `a` begins a disk operation, and a second passes.
+async fn begin(world: &World, request: DiskRequest) {
+    tell(world, "a", Order::Begin(request)).await;
+    world.sleep(SECOND).await;
+}
+
 /// How many lines of a log contain `text`.
 fn heard(world: &World, node: &str, text: &str) -> usize {
     log(world, node).iter().filter(|line| line.contains(text)).count()
@@ -69,16 +58,13 @@ fn heard(world: &World, node: &str, text: &str) -> usize {
 
 #[test]
 fn a_stalled_connection_stands_still_while_a_new_one_passes() {
-    let faults = story(1, |world| async move {
-        send(&world, "a", dial("b"), ask(1)).await;
-        world.sleep(SECOND).await;
+    let faults = pair(1, options(), async move |world| {
+        exchange(&world, 1).await;
         world.stall("a", "b");
-        send(&world, "a", dial("b"), ask(2)).await;
-        world.sleep(SECOND).await;
+        exchange(&world, 2).await;
         world.abandon_connections("a", "b");
         world.sleep(SECOND).await;
-        send(&world, "a", dial("b"), ask(3)).await;
-        world.sleep(SECOND).await;
+        exchange(&world, 3).await;
         assert_eq!(log(&world, "a"), ["told 1", "lost b", "told 3"]);
         assert_eq!(log(&world, "b"), ["asked 1", "asked 3"]);
         world.end_stall("a", "b");
@@ -93,15 +79,13 @@ fn a_stalled_connection_stands_still_while_a_new_one_passes() {
 fn what_a_killed_process_had_sent_may_arrive_after_its_next_life_spoke() {
     let late = (0..20)
         .filter(|seed| {
-            let faults = story(*seed, |world| async move {
-                send(&world, "a", dial("b"), ask(1)).await;
-                world.sleep(SECOND).await;
+            let faults = pair(*seed, options(), async move |world| {
+                exchange(&world, 1).await;
                 world.stall("a", "b");
                 send(&world, "a", dial("b"), ask(2)).await;
                 world.kill("a");
                 world.restart("a");
-                send(&world, "a", dial("b"), ask(3)).await;
-                world.sleep(SECOND).await;
+                exchange(&world, 3).await;
                 assert_eq!(count(&world, "b", "asked 2"), 0);
                 world.heal_all();
                 world.sleep(SECOND).await;
@@ -115,9 +99,8 @@ fn what_a_killed_process_had_sent_may_arrive_after_its_next_life_spoke() {
 
 #[test]
 fn no_machine_without_power_speaks_from_its_grave() {
-    story(3, |world| async move {
-        send(&world, "a", dial("b"), ask(1)).await;
-        world.sleep(SECOND).await;
+    pair(3, options(), async move |world| {
+        exchange(&world, 1).await;
         world.stall("a", "b");
         send(&world, "a", dial("b"), ask(2)).await;
         world.power_cut("a");
@@ -129,7 +112,7 @@ fn no_machine_without_power_speaks_from_its_grave() {
 
 #[test]
 fn a_writers_words_come_again_in_order_and_to_whoever_runs_then() {
-    let faults = story(4, |world| async move {
+    let faults = pair(4, options(), async move |world| {
         for message in [open(7), data(7, 1), open(8), data(7, 2), data(8, 1)] {
             send(&world, "a", dial("b"), message).await;
         }
@@ -152,7 +135,7 @@ fn a_writers_words_come_again_in_order_and_to_whoever_runs_then() {
 
 #[test]
 fn a_change_is_asked_for_again_and_its_answer_goes_nowhere() {
-    let faults = story(5, |world| async move {
+    let faults = pair(5, options(), async move |world| {
         let body = MasterRequest::Mkdir { path: "/a".into(), parents: false, mode: 0 };
         let (client, request) = (ClientId(1), RequestId(9));
         let message =
@@ -170,7 +153,7 @@ fn a_change_is_asked_for_again_and_its_answer_goes_nowhere() {
 
 #[test]
 fn records_are_said_twice_in_a_row() {
-    let faults = story(6, |world| async move {
+    let faults = pair(6, options(), async move |world| {
         world.set_link("a", "b", Link { repeat_per_million: 1_000_000, ..Link::default() });
         send(&world, "a", dial("b"), open(7)).await;
         send(&world, "a", dial("b"), data(7, 1)).await;
@@ -182,7 +165,7 @@ fn records_are_said_twice_in_a_row() {
 
 #[test]
 fn records_are_left_out_and_what_opens_a_chunk_is_not() {
-    let faults = story(6, |world| async move {
+    let faults = pair(6, options(), async move |world| {
         send(&world, "a", dial("b"), open(7)).await;
         world.set_link("a", "b", Link { omit_per_million: 1_000_000, ..Link::default() });
         send(&world, "a", dial("b"), data(7, 1)).await;
@@ -197,19 +180,16 @@ fn records_are_left_out_and_what_opens_a_chunk_is_not() {
 
 #[test]
 fn a_process_dies_at_the_counted_disk_operation() {
-    use crate::toy::{Order, tell, write};
-    let faults = story(7, |world| async move {
+    let faults = pair(7, options(), async move |world| {
         world.crash_at_operation("a", 2, false, false);
         for name in ["one", "two", "three"] {
-            tell(&world, "a", Order::Begin(write(name, 0, b"x"))).await;
-            world.sleep(SECOND).await;
+            begin(&world, write(name, 0, b"x")).await;
         }
         assert!(!world.is_up("a"));
         let files: Vec<String> = world.files("a", 0).into_iter().map(|(name, _)| name).collect();
         assert_eq!(files, ["one", "two"], "the second one is there, and the third was never begun");
         world.restart("a");
-        tell(&world, "a", Order::Begin(write("four", 0, b"x"))).await;
-        world.sleep(SECOND).await;
+        begin(&world, write("four", 0, b"x")).await;
         assert!(world.is_up("a"));
     });
     assert_eq!((faults.kills, faults.crash_points), (1, 1));
@@ -217,18 +197,12 @@ fn a_process_dies_at_the_counted_disk_operation() {
 
 #[test]
 fn a_process_dies_when_it_has_made_a_name() {
-    use cairn_core::disk::DiskRequest;
-
-    use crate::toy::{Order, path, tell, write};
-    let faults = story(8, |world| async move {
-        tell(&world, "a", Order::Begin(write("one", 0, b"x"))).await;
-        world.sleep(SECOND).await;
+    let faults = pair(8, options(), async move |world| {
+        begin(&world, write("one", 0, b"x")).await;
         world.crash_at_operation("a", 1, true, false);
-        tell(&world, "a", Order::Begin(DiskRequest::Sync(path("one")))).await;
-        world.sleep(SECOND).await;
+        begin(&world, DiskRequest::Sync(path("one"))).await;
         assert!(world.is_up("a"), "a sync makes no name");
-        tell(&world, "a", Order::Begin(write("two", 0, b"x"))).await;
-        world.sleep(SECOND).await;
+        begin(&world, write("two", 0, b"x")).await;
         assert!(!world.is_up("a"));
         assert_eq!(world.files("a", 0).len(), 2);
     });

@@ -81,7 +81,7 @@ fn assert_same(world: &World) {
 #[test]
 fn clients_go_on_when_the_leader_dies() {
     for seed in 0..10 {
-        passes(seed, |world| async move {
+        passes(seed, async move |world| {
             let client = start(&world, MasterConfig::default()).await;
             for round in 0..6 {
                 mkdir(&client, &format!("/before-{round}")).await;
@@ -102,7 +102,7 @@ fn clients_go_on_when_the_leader_dies() {
 #[test]
 fn a_master_that_lost_its_log_its_vote_or_its_disk_is_made_whole_by_the_others() {
     for seed in 0..8 {
-        passes(seed, move |world| async move {
+        passes(seed, async move |world| {
             // Often there is a checkpoint, and the log before it is gone.
             let config =
                 MasterConfig { checkpoint_bytes: 2_000, log_segment_bytes: 1_000, ..MasterConfig::default() };
@@ -141,7 +141,7 @@ fn a_master_that_lost_its_log_its_vote_or_its_disk_is_made_whole_by_the_others()
 
 #[test]
 fn masters_come_and_go() {
-    passes(1, |world| async move {
+    passes(1, async move |world| {
         let client = start(&world, MasterConfig::default()).await;
         for _ in 0..3 {
             let first = Address::new(leader(&world).expect("somebody leads"));

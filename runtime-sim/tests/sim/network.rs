@@ -1,33 +1,14 @@
 use cairn_core::id::{ClientId, RequestId};
 use cairn_core::message::{MasterRequest, Message};
 use cairn_core::time::Span;
-use runtime_sim::{FaultCounts, Link, Options, World, run};
+use runtime_sim::{Link, Options};
 
-use crate::toy::{Order, ask, count, dial, log, options, send, start, tell};
-
-const SECOND: Span = Span::from_ms(1_000);
-
-/// Runs a story with an asking toy `a` and an echoing one `b`.
-fn pair<F, Fut>(seed: u64, options: Options, story: F) -> FaultCounts
-where
-    F: FnOnce(World) -> Fut + Send + 'static,
-    Fut: Future<Output = ()> + 'static,
-{
-    let outcome = run(seed, options, |world| async move {
-        start(&world, "a", false);
-        start(&world, "b", true);
-        story(world).await;
-    });
-    if let Err(failure) = outcome.result {
-        panic!("seed {seed}: {failure}\n{}", outcome.trace);
-    }
-    outcome.faults
-}
+use crate::toy::{Order, SECOND, ask, count, dial, exchange, log, options, pair, send, tell};
 
 #[test]
 fn each_direction_of_a_connection_keeps_its_order() {
     let link = Link { jitter_us: 50_000, loss_per_million: 100_000, ..Link::default() };
-    pair(1, Options { link, ..options() }, |world| async move {
+    pair(1, Options { link, ..options() }, async move |world| {
         for n in 0..200 {
             send(&world, "a", dial("b"), ask(n)).await;
         }
@@ -39,13 +20,11 @@ fn each_direction_of_a_connection_keeps_its_order() {
 
 #[test]
 fn a_short_partition_holds_messages_and_loses_none() {
-    let faults = pair(2, options(), |world| async move {
-        send(&world, "a", dial("b"), ask(1)).await;
-        world.sleep(SECOND).await;
+    let faults = pair(2, options(), async move |world| {
+        exchange(&world, 1).await;
         world.partition(&["a"], &["b"]);
         send(&world, "a", dial("b"), ask(2)).await;
-        send(&world, "a", dial("b"), ask(3)).await;
-        world.sleep(SECOND).await;
+        exchange(&world, 3).await;
         assert_eq!(log(&world, "b"), ["asked 1"]);
         world.heal(&["a"], &["b"]);
         world.sleep(SECOND).await;
@@ -57,9 +36,8 @@ fn a_short_partition_holds_messages_and_loses_none() {
 
 #[test]
 fn a_lasting_partition_resets_the_connection_and_stops_dials() {
-    pair(3, options(), |world| async move {
-        send(&world, "a", dial("b"), ask(1)).await;
-        world.sleep(SECOND).await;
+    pair(3, options(), async move |world| {
+        exchange(&world, 1).await;
         world.partition(&["a"], &["b"]);
         send(&world, "a", dial("b"), ask(2)).await;
         world.sleep(Span::from_ms(30_000)).await;
@@ -69,8 +47,7 @@ fn a_lasting_partition_resets_the_connection_and_stops_dials() {
         world.sleep(Span::from_ms(10_000)).await;
         assert_eq!(count(&world, "a", "lost b"), 2);
         world.heal_all();
-        send(&world, "a", dial("b"), ask(4)).await;
-        world.sleep(SECOND).await;
+        exchange(&world, 4).await;
         assert_eq!(log(&world, "a").last().unwrap(), "told 4");
         assert_eq!(count(&world, "b", "asked 2") + count(&world, "b", "asked 3"), 0);
     });
@@ -78,12 +55,10 @@ fn a_lasting_partition_resets_the_connection_and_stops_dials() {
 
 #[test]
 fn a_one_way_partition_lets_the_other_way_through() {
-    pair(4, options(), |world| async move {
-        send(&world, "a", dial("b"), ask(1)).await;
-        world.sleep(SECOND).await;
+    pair(4, options(), async move |world| {
+        exchange(&world, 1).await;
         world.partition_one_way(&["b"], &["a"]);
-        send(&world, "a", dial("b"), ask(2)).await;
-        world.sleep(SECOND).await;
+        exchange(&world, 2).await;
         assert_eq!(log(&world, "b"), ["asked 1", "asked 2"]);
         assert_eq!(log(&world, "a"), ["told 1"]);
         world.heal_all();
@@ -94,15 +69,13 @@ fn a_one_way_partition_lets_the_other_way_through() {
 
 #[test]
 fn a_reset_is_told_to_both_ends_and_the_next_send_dials_again() {
-    pair(5, options(), |world| async move {
-        send(&world, "a", dial("b"), ask(1)).await;
-        world.sleep(SECOND).await;
+    pair(5, options(), async move |world| {
+        exchange(&world, 1).await;
         world.reset_connections("a", "b");
         world.sleep(SECOND).await;
         assert_eq!(log(&world, "a"), ["told 1", "lost b"]);
         assert_eq!(log(&world, "b"), ["asked 1", "lost caller"]);
-        send(&world, "a", dial("b"), ask(2)).await;
-        world.sleep(SECOND).await;
+        exchange(&world, 2).await;
         assert_eq!(log(&world, "a"), ["told 1", "lost b", "told 2"]);
         assert_eq!(world.inspect("b", |toy: &crate::toy::Toy| toy.conns.len()), Some(2));
     });
@@ -111,9 +84,8 @@ fn a_reset_is_told_to_both_ends_and_the_next_send_dials_again() {
 #[test]
 fn what_is_under_way_at_a_reset_is_lost() {
     let link = Link { latency_us: 100_000, ..Link::default() };
-    let faults = pair(6, Options { link, ..options() }, |world| async move {
-        send(&world, "a", dial("b"), ask(1)).await;
-        world.sleep(SECOND).await;
+    let faults = pair(6, Options { link, ..options() }, async move |world| {
+        exchange(&world, 1).await;
         send(&world, "a", dial("b"), ask(2)).await;
         world.reset_connections("a", "b");
         world.sleep(SECOND).await;
@@ -124,7 +96,7 @@ fn what_is_under_way_at_a_reset_is_lost() {
 
 #[test]
 fn each_dial_to_nobody_loses_the_peer_once() {
-    pair(7, options(), |world| async move {
+    pair(7, options(), async move |world| {
         world.kill("b");
         send(&world, "a", dial("b"), ask(1)).await;
         send(&world, "a", dial("nowhere"), ask(1)).await;
@@ -133,8 +105,7 @@ fn each_dial_to_nobody_loses_the_peer_once() {
         lines.sort();
         assert_eq!(lines, ["lost b", "lost nowhere"]);
         world.restart("b");
-        send(&world, "a", dial("b"), ask(2)).await;
-        world.sleep(SECOND).await;
+        exchange(&world, 2).await;
         assert_eq!(count(&world, "a", "told 2"), 1);
     });
 }
@@ -142,9 +113,8 @@ fn each_dial_to_nobody_loses_the_peer_once() {
 #[test]
 fn a_dead_process_is_noticed_by_its_peers() {
     for power in [false, true] {
-        pair(8, options(), move |world| async move {
-            send(&world, "a", dial("b"), ask(1)).await;
-            world.sleep(SECOND).await;
+        pair(8, options(), async move |world| {
+            exchange(&world, 1).await;
             if power {
                 world.power_cut("b")
             } else {
@@ -159,12 +129,10 @@ fn a_dead_process_is_noticed_by_its_peers() {
 #[test]
 fn a_corrupted_frame_closes_the_connection() {
     for seed in 0..20 {
-        let faults = pair(seed, options(), |world| async move {
-            send(&world, "a", dial("b"), ask(1)).await;
-            world.sleep(SECOND).await;
+        let faults = pair(seed, options(), async move |world| {
+            exchange(&world, 1).await;
             world.corrupt_next_frame("b", "a");
-            send(&world, "a", dial("b"), ask(2)).await;
-            world.sleep(SECOND).await;
+            exchange(&world, 2).await;
             assert_eq!(log(&world, "a"), ["told 1", "lost b"]);
             assert_eq!(log(&world, "b"), ["asked 1", "asked 2", "lost caller"]);
         });
@@ -174,14 +142,13 @@ fn a_corrupted_frame_closes_the_connection() {
 
 #[test]
 fn a_close_lets_what_was_sent_before_arrive() {
-    pair(9, options(), |world| async move {
+    pair(9, options(), async move |world| {
         send(&world, "a", dial("b"), ask(1)).await;
         tell(&world, "a", Order::Close(dial("b"))).await;
         world.sleep(SECOND).await;
         assert_eq!(log(&world, "b"), ["asked 1", "lost caller"]);
         assert!(log(&world, "a").is_empty(), "who closes is told nothing more");
-        send(&world, "a", dial("b"), ask(2)).await;
-        world.sleep(SECOND).await;
+        exchange(&world, 2).await;
         assert_eq!(log(&world, "a"), ["told 2"]);
     });
 }
@@ -195,7 +162,7 @@ fn a_unary_call_without_a_master_is_answered_unavailable() {
         identity: Default::default(),
         body: MasterRequest::ClusterStatus,
     };
-    pair(10, options(), move |world| async move {
+    pair(10, options(), async move |world| {
         world.kill("b");
         send(&world, "a", dial("b"), request(1)).await;
         world.sleep(SECOND).await;

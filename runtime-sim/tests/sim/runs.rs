@@ -1,7 +1,9 @@
 use cairn_core::time::{Span, Time};
 use runtime_sim::{NodeState, Options, Outcome, TraceMode, run};
 
-use crate::toy::{Order, Toy, ask, count, dial, disk, log, options, path, send, start, tell, write};
+use crate::toy::{
+    Order, Toy, alone, ask, count, dial, disk, log, options, pair, path, send, start, tell, write,
+};
 
 /// A busy run with every kind of fault.
 pub fn storm(seed: u64, options: Options, rounds: u64) -> Outcome<u64> {
@@ -90,8 +92,7 @@ fn a_halted_machine_is_gone_until_it_is_restarted() {
 
 #[test]
 fn calls_under_way_end_when_their_process_dies() {
-    let outcome = run(1, options(), |world| async move {
-        start(&world, "a", false);
+    alone(1, async |world| {
         let asked = {
             let world = world.clone();
             world.clone().spawn(async move {
@@ -103,7 +104,6 @@ fn calls_under_way_end_when_their_process_dies() {
         world.kill("a");
         assert!(asked.await.unwrap());
     });
-    outcome.result.unwrap();
 }
 
 #[test]
@@ -127,9 +127,7 @@ fn wakes_come_by_the_nodes_own_clock_and_never_early() {
 
 #[test]
 fn a_paused_process_gets_everything_when_it_goes_on() {
-    let outcome = run(1, options(), |world| async move {
-        start(&world, "a", false);
-        start(&world, "b", true);
+    pair(1, options(), async |world| {
         world.pause("b");
         send(&world, "a", dial("b"), ask(1)).await;
         world.sleep(Span::from_ms(5_000)).await;
@@ -138,7 +136,6 @@ fn a_paused_process_gets_everything_when_it_goes_on() {
         world.sleep(Span::from_ms(10)).await;
         assert_eq!(log(&world, "a"), ["told 1"]);
     });
-    outcome.result.unwrap();
 }
 
 #[test]
@@ -183,8 +180,7 @@ fn a_story_without_end_is_ended() {
 /// What is woken at one moment is done before the next one begins, by whomever.
 #[test]
 fn time_stands_still_while_the_story_is_awake() {
-    let outcome = run(4, options(), |world| async move {
-        start(&world, "a", false);
+    alone(4, async |world| {
         let tasks: Vec<_> = (0..50_u64)
             .map(|n| {
                 let own = world.clone();
@@ -205,7 +201,6 @@ fn time_stands_still_while_the_story_is_awake() {
             assert_eq!(task.await.unwrap(), Time(10_000_000));
         }
     });
-    outcome.result.unwrap();
 }
 
 /// Resident memory of this process in KiB.
@@ -230,8 +225,7 @@ fn memory_stays_flat_over_runs() {
 
 #[test]
 fn a_clock_that_jumps_wakes_who_waited() {
-    let outcome = run(31, options(), |world| async move {
-        start(&world, "a", false);
+    let ((), faults) = alone(31, async |world| {
         tell(&world, "a", Order::WakeIn(Span::from_ms(60_000))).await;
         world.sleep(Span::from_ms(1_000)).await;
         let before = world.clock("a");
@@ -241,14 +235,12 @@ fn a_clock_that_jumps_wakes_who_waited() {
         world.sleep(Span::from_ms(1_000)).await;
         assert_eq!(log(&world, "a"), ["wake"]);
     });
-    assert_eq!((outcome.result, outcome.faults.clock_jumps), (Ok(()), 1));
+    assert_eq!(faults.clock_jumps, 1);
 }
 
 #[test]
 fn a_slow_node_takes_its_time_and_loses_nothing() {
-    let outcome = run(32, options(), |world| async move {
-        start(&world, "a", false);
-        start(&world, "b", true);
+    let faults = pair(32, options(), async |world| {
         world.set_slowness("b", Span::from_ms(100));
         for n in 0..10 {
             send(&world, "a", dial("b"), ask(n)).await;
@@ -260,5 +252,5 @@ fn a_slow_node_takes_its_time_and_loses_nothing() {
         assert_eq!(log(&world, "b").len(), 10);
         world.set_slowness("b", Span(0));
     });
-    assert_eq!((outcome.result, outcome.faults.slowdowns), (Ok(()), 1));
+    assert_eq!(faults.slowdowns, 1);
 }

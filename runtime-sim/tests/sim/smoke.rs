@@ -6,6 +6,8 @@ use cairn_core::message::{Identity, StorageOptions};
 use cairn_core::time::Span;
 use runtime_sim::{ClientHandle, Options, TraceMode, World, run};
 
+use crate::toy;
+
 const CHUNK: u64 = 256 * 1024;
 
 fn start(world: &World) -> ClientHandle {
@@ -42,11 +44,15 @@ async fn create(client: &ClientHandle, path: &str) -> HandleId {
     }
 }
 
+async fn write(client: &ClientHandle, handle: HandleId, piece: &[u8]) {
+    let data = Bytes::copy_from_slice(piece);
+    assert_eq!(client.call(ClientRequest::Write { handle, data }).await, Ok(ClientResponse::Done));
+}
+
 async fn put(client: &ClientHandle, path: &str, bytes: &[u8]) {
     let handle = create(client, path).await;
     for piece in bytes.chunks(100_000) {
-        let data = Bytes::copy_from_slice(piece);
-        assert_eq!(client.call(ClientRequest::Write { handle, data }).await, Ok(ClientResponse::Done));
+        write(client, handle, piece).await;
     }
     match client.call(ClientRequest::Close { handle }).await {
         Ok(ClientResponse::Status(status)) => assert_eq!(status.length, bytes.len() as u64),
@@ -74,28 +80,13 @@ async fn get(client: &ClientHandle, path: &str) -> Vec<u8> {
     all
 }
 
-/// Runs a story, which has to end well.
-pub(crate) fn passes<F, Fut>(seed: u64, story: F)
-where
-    F: FnOnce(World) -> Fut + Send + 'static,
-    Fut: Future<Output = ()> + 'static,
-{
-    let options =
-        Options { trace: TraceMode::Full, simulated_limit: Span::from_ms(600_000), ..Options::default() };
-    let outcome = run(seed, options, story);
-    if let Err(failure) = outcome.result {
-        let lines: Vec<&str> = outcome.trace.lines().collect();
-        let tail = lines[lines.len().saturating_sub(150)..].join("\n");
-        panic!("seed {seed}: {failure}\n{tail}");
-    }
+/// Runs a story of whole clusters, which has to end well.
+pub(crate) fn passes(seed: u64, story: impl AsyncFnOnce(World) + Send + 'static) {
+    toy::passes(seed, Options { simulated_limit: Span::from_ms(600_000), ..toy::options() }, story);
 }
 
-fn told<F, Fut>(seed: u64, story: F)
-where
-    F: FnOnce(World, ClientHandle) -> Fut + Send + 'static,
-    Fut: Future<Output = ()> + 'static,
-{
-    passes(seed, |world| async move {
+fn told(seed: u64, story: impl AsyncFnOnce(World, ClientHandle) + Send + 'static) {
+    passes(seed, async move |world| {
         let client = start(&world);
         world.sleep(Span::from_ms(5_000)).await;
         story(world, client).await;
@@ -131,7 +122,7 @@ fn a_run_that_grows_without_bound_ends() {
 #[test]
 fn what_is_put_can_be_got() {
     for seed in 0..5 {
-        told(seed, |_, client| async move {
+        told(seed, async move |_, client| {
             let bytes = content(3 * CHUNK as usize + 12_345);
             put(&client, "/a", &bytes).await;
             put(&client, "/empty", &[]).await;
@@ -144,7 +135,7 @@ fn what_is_put_can_be_got() {
 #[test]
 fn a_file_survives_power_cuts_of_all_machines() {
     for seed in 0..5 {
-        told(seed, |world, client| async move {
+        told(seed, async move |world, client| {
             let bytes = content(2 * CHUNK as usize + 77);
             put(&client, "/a", &bytes).await;
             for name in ["m", "cs1", "cs2", "cs3"] {
@@ -163,18 +154,14 @@ fn a_file_survives_power_cuts_of_all_machines() {
 #[test]
 fn a_writer_goes_on_when_a_server_dies() {
     for seed in 0..5 {
-        told(seed, |world, client| async move {
+        told(seed, async move |world, client| {
             let bytes = content(4 * CHUNK as usize);
             let handle = create(&client, "/a").await;
             for (n, piece) in bytes.chunks(64 * 1024).enumerate() {
                 if n == 5 {
                     world.kill("cs2");
                 }
-                let data = Bytes::copy_from_slice(piece);
-                assert_eq!(
-                    client.call(ClientRequest::Write { handle, data }).await,
-                    Ok(ClientResponse::Done)
-                );
+                write(&client, handle, piece).await;
             }
             let closed = client.call(ClientRequest::Close { handle }).await;
             assert!(matches!(closed, Ok(ClientResponse::Status(_))), "{closed:?}");

@@ -7,8 +7,10 @@ use cairn_core::machine::{Effects, Input, Machine, WakeReason};
 use cairn_core::message::{Message, ReadMessage};
 use cairn_core::payload::Payload;
 use cairn_core::time::{Span, Time};
-use runtime_sim::{Options, TraceMode, World};
+use runtime_sim::{FaultCounts, Options, TraceMode, World, run};
 use std::collections::BTreeMap;
+
+pub const SECOND: Span = Span::from_ms(1_000);
 
 /// What a toy is told to do.
 #[derive(Hash)]
@@ -42,21 +44,18 @@ pub struct Toy {
 }
 
 impl Toy {
+    fn begin(&mut self, request: DiskRequest, waiting: Option<CallId>, effects: &mut Effects<Answer>) {
+        self.next_op += 1;
+        self.waiting.insert(OpId(self.next_op), waiting);
+        effects.disk(OpId(self.next_op), request);
+    }
+
     fn order(&mut self, now: Time, call: CallId, order: Order, effects: &mut Effects<Answer>) {
         match order {
             Order::Send(to, message) => effects.send(to, message),
             Order::Close(peer) => effects.push(cairn_core::machine::Effect::Close { peer }),
-            Order::Disk(request) => {
-                self.next_op += 1;
-                self.waiting.insert(OpId(self.next_op), Some(call));
-                effects.disk(OpId(self.next_op), request);
-                return;
-            }
-            Order::Begin(request) => {
-                self.next_op += 1;
-                self.waiting.insert(OpId(self.next_op), None);
-                effects.disk(OpId(self.next_op), request);
-            }
+            Order::Disk(request) => return self.begin(request, Some(call), effects),
+            Order::Begin(request) => self.begin(request, None, effects),
             Order::WakeIn(span) => self.wake = Some(now + span),
             Order::Halt => {
                 effects.push(cairn_core::machine::Effect::Halt { reason: "told to".into(), failed: true });
@@ -120,6 +119,47 @@ impl Machine for Toy {
 
 pub fn options() -> Options {
     Options { trace: TraceMode::Full, ..Options::default() }
+}
+
+/// Runs a story, which has to end well.
+pub fn passes<T: Send + 'static>(
+    seed: u64,
+    options: Options,
+    story: impl AsyncFnOnce(World) -> T + Send + 'static,
+) -> (T, FaultCounts) {
+    let outcome = run(seed, options, move |world| async move { story(world).await });
+    let told = outcome.result.unwrap_or_else(|failure| {
+        let lines: Vec<&str> = outcome.trace.lines().collect();
+        panic!("seed {seed}: {failure}\n{}", lines[lines.len().saturating_sub(150)..].join("\n"))
+    });
+    (told, outcome.faults)
+}
+
+/// The same with a toy `a`.
+pub fn alone<T: Send + 'static>(
+    seed: u64,
+    story: impl AsyncFnOnce(World) -> T + Send + 'static,
+) -> (T, FaultCounts) {
+    passes(seed, options(), async move |world| {
+        start(&world, "a", false);
+        story(world).await
+    })
+}
+
+/// The same with an asking toy `a` and an echoing one `b`.
+pub fn pair(seed: u64, options: Options, story: impl AsyncFnOnce(World) + Send + 'static) -> FaultCounts {
+    let ((), faults) = passes(seed, options, async move |world| {
+        start(&world, "a", false);
+        start(&world, "b", true);
+        story(world).await;
+    });
+    faults
+}
+
+/// `a` asks `b`, and a second passes.
+pub async fn exchange(world: &World, read: u64) {
+    send(world, "a", dial("b"), ask(read)).await;
+    world.sleep(SECOND).await;
 }
 
 pub fn start(world: &World, name: &str, echoes: bool) {

@@ -38,9 +38,13 @@ proptest! {
     }
 }
 
+fn path(name: &str) -> DiskPath {
+    DiskPath::new(0, name)
+}
+
 /// A write from a file's beginning.
 pub(super) fn write(name: &str, bytes: &'static [u8]) -> DiskRequest {
-    DiskRequest::Write { path: DiskPath::new(0, name), offset: 0, data: vec![bytes.into()], create: true }
+    DiskRequest::Write { path: path(name), offset: 0, data: vec![bytes.into()], create: true }
 }
 
 /// Carries a request out at once.
@@ -53,7 +57,6 @@ pub(super) fn perform(volume: &mut Volume, rng: &mut Rng, request: DiskRequest) 
 /// A hand may take a file away whose name is in the cache only.
 #[test]
 fn what_a_hand_removed_no_sync_and_no_power_cut_brings_back() {
-    let path = |name| DiskPath::new(0, name);
     for seed in 0..20 {
         let mut volume = Volume::new(DiskFaults::default(), None);
         let mut rng = Rng::new(seed);
@@ -80,7 +83,6 @@ fn what_a_hand_removed_no_sync_and_no_power_cut_brings_back() {
 /// Two renames, and the directory between them is synced last: there is nothing in it any more.
 #[test]
 fn a_name_that_was_passed_on_does_not_come_back_with_its_directory() {
-    let path = |name: &str| DiskPath::new(0, name);
     let rename = |from, to| DiskRequest::Rename { from: path(from), to: path(to) };
     for first in ["to", "between"] {
         let mut volume = Volume::new(DiskFaults::default(), None);
@@ -104,7 +106,6 @@ fn a_name_that_was_passed_on_does_not_come_back_with_its_directory() {
 /// One that is completed later stays at risk, and is the next one's.
 #[test]
 fn a_sync_of_a_directory_covers_what_was_completed_when_it_was_issued() {
-    let path = |name: &str| DiskPath::new(0, name);
     let mut rng = Rng::new(1);
     let mut volume = Volume::new(DiskFaults::default(), None);
     let mut hands =
@@ -125,7 +126,6 @@ fn a_sync_of_a_directory_covers_what_was_completed_when_it_was_issued() {
 
 #[test]
 fn a_file_is_let_go_when_no_name_stands_for_it_any_more() {
-    let path = |name: &str| DiskPath::new(0, name);
     let (mut volume, mut rng) = (Volume::new(DiskFaults::default(), None), Rng::new(1));
     perform(&mut volume, &mut rng, write("stays", b"here")).unwrap();
     for round in 0..1000 {
@@ -147,13 +147,13 @@ fn a_file_is_let_go_when_no_name_stands_for_it_any_more() {
 fn what_was_read_does_not_change_with_the_file() {
     static OLD: [u8; 8192] = [1; 8192];
     let (mut volume, mut rng) = (Volume::new(DiskFaults::default(), None), Rng::new(1));
-    let path = || DiskPath::new(0, "file");
+
     perform(&mut volume, &mut rng, write("file", &OLD)).unwrap();
     for synced in [false, true] {
         if synced {
-            perform(&mut volume, &mut rng, DiskRequest::Sync(path())).unwrap();
+            perform(&mut volume, &mut rng, DiskRequest::Sync(path("file"))).unwrap();
         }
-        let read = DiskRequest::Read { path: path(), offset: 1, length: 8192 };
+        let read = DiskRequest::Read { path: path("file"), offset: 1, length: 8192 };
         let Ok(DiskOk::Data(data)) = perform(&mut volume, &mut rng, read) else { panic!("it can be read") };
         perform(&mut volume, &mut rng, write("file", b"new")).unwrap();
         assert_eq!(data.bytes, OLD[1..]);
