@@ -1,38 +1,19 @@
 //! Chunkservers that have nobody but puppets: a master and a writer that say what no correct one says.
 
-use bytes::Bytes;
 use cairn_core::chunkserver::Chunkserver;
 use cairn_core::config::ChunkserverConfig;
-use cairn_core::id::{Address, ChunkId, ChunkVersion, Durability, Incarnation, Peer, VolumeId, WriterId};
-use cairn_core::message::{
-    AppendMessage, FromServer, Grant, Member, Message, ReplicaState, SealedChunk, ToServer, Vote,
-};
-use cairn_core::payload::Payload;
-use cairn_core::time::Span;
+use cairn_core::id::{Address, ChunkId, ChunkVersion, Durability, Incarnation, VolumeId};
+use cairn_core::message::{FromServer, Grant, Member, Message, ReplicaState, SealedChunk, ToServer, Vote};
 use runtime_sim::World;
 use scenarios::cluster::{MASTER, options};
 
-use super::puppet::{CLUSTER, Puppet};
+use super::puppet::{CLUSTER, Puppet, WRITER, is_ready, open, pass, send_record, until};
 use super::stage::shape;
 
 /// A world with what a story starts in it.
-pub(crate) fn world<Fut>(story: impl FnOnce(World) -> Fut + Send + 'static)
-where
-    Fut: Future<Output = ()> + 'static,
-{
-    if let Err(failure) = runtime_sim::run(1, options(&shape()), story).result {
-        panic!("{failure}");
-    }
-}
-
-/// Waits.
-pub(crate) async fn pass(world: &World, ms: u64) {
-    world.sleep(Span::from_ms(ms)).await;
-}
-
-/// Waits until something is so.
-pub(crate) async fn until(world: &World, what: &str, condition: impl FnMut() -> bool) {
-    assert!(world.eventually(Span::from_ms(30_000), condition).await, "never: {what}");
+pub(crate) fn world(story: impl AsyncFnOnce(World) + Send + 'static) {
+    let outcome = runtime_sim::run(1, options(&shape()), move |world| async move { story(world).await });
+    outcome.result.unwrap_or_else(|failure| panic!("{failure}"));
 }
 
 /// Chunkservers with two volumes under a master and a writer that are puppets.
@@ -44,17 +25,15 @@ impl Lonely {
     /// Starts two that are registered.
     pub(crate) async fn start(world: World) -> Lonely {
         Puppet::start(&world, MASTER, true);
-        Puppet::start(&world, "writer", false);
+        Puppet::start(&world, WRITER, false);
         for server in ["cs0", "cs1"] {
             // What a story does to a chunk file is not to be mended from the journal.
             let config = ChunkserverConfig { small_write_bytes: 0, ..shape().chunkserver };
             world.start_chunkserver(server, "", 2, config, &[MASTER]);
         }
-        let lonely = Lonely { world };
-        let ready = |server| lonely.world.inspect(server, Chunkserver::is_ready).unwrap_or_default();
-        until(&lonely.world, "they are registered", || ready("cs0") && ready("cs1")).await;
-        pass(&lonely.world, 500).await;
-        lonely
+        until(&world, "they are registered", || is_ready(&world, "cs0") && is_ready(&world, "cs1")).await;
+        pass(&world, 500).await;
+        Lonely { world }
     }
 
     /// A server as a member of a chunk on its first volume.
@@ -96,56 +75,32 @@ impl Lonely {
             capacity: 1 << 20,
             tokens: <_>::default(),
         };
-        let to = || Peer::Dial(Address::new(server));
-        let open = AppendMessage::Open { grant: grant.clone(), position: 0, writer: WriterId(7) };
-        Puppet::say(&self.world, "writer", to(), open).await;
-        let data = AppendMessage::Data {
-            chunk: grant.chunk,
-            version: grant.version,
-            writer: WriterId(7),
-            record: 1,
-            committed: 0,
-            payload: Payload::new(0, Bytes::copy_from_slice(bytes)),
-        };
-        Puppet::say(&self.world, "writer", to(), data).await;
+        open(&self.world, &grant).await;
+        send_record(&self.world, &grant, 1, 0, bytes).await;
         pass(&self.world, 300).await;
         grant
     }
 
-    /// The order to fence what was granted; `volume`: another one than that of the grant.
-    pub(crate) fn fence(&self, server: &str, grant: &Grant, volume: Option<VolumeId>) -> ToServer {
+    /// Has what was granted fenced; `volume`: another one than that of the grant.
+    pub(crate) async fn fence(&self, server: &str, grant: &Grant, volume: Option<VolumeId>) {
         let member = self.member(server);
-        let volume = volume.unwrap_or(member.volume);
-        let incarnation = Incarnation { volume, boot: member.boot, process: member.process };
-        ToServer::Fence {
-            chunk: grant.chunk,
-            version: grant.version,
-            incarnation,
-            durability: grant.durability,
-            awaits: 0,
-        }
+        let incarnation = Incarnation { volume: volume.unwrap_or(member.volume), ..member.incarnation() };
+        let Grant { chunk, version, durability, .. } = *grant;
+        self.order(server, ToServer::Fence { chunk, version, incarnation, durability, awaits: 0 }).await;
     }
 
-    /// The order to complete what was granted to `length` bytes with the checksum `crc`, from `source`.
-    pub(crate) fn complete(
-        &self,
-        server: &str,
-        grant: &Grant,
-        source: &str,
-        (length, crc): (u64, u32),
-    ) -> ToServer {
-        let incarnation = self.member(server).incarnation();
-        let sources = vec![Address::new(source)];
-        ToServer::Complete {
-            tokens: <_>::default(),
-            chunk: grant.chunk,
-            version: grant.version,
-            incarnation,
-            length,
-            crc,
-            sources,
-            marks: Vec::new(),
-        }
+    /// Has what was granted completed to `length` bytes with the checksum `crc`, from `source`.
+    pub(crate) async fn complete(&self, server: &str, grant: &Grant, source: &str, length: u64, crc: u32) {
+        let (chunk, version, incarnation) = (grant.chunk, grant.version, self.member(server).incarnation());
+        let (sources, tokens, marks) = (vec![Address::new(source)], <_>::default(), Vec::new());
+        let order = ToServer::Complete { tokens, chunk, version, incarnation, length, crc, sources, marks };
+        self.order(server, order).await;
+    }
+
+    /// Has what was granted sealed, at version 2.
+    pub(crate) async fn seal(&self, server: &str, grant: &Grant, length: u64, crc: u32) {
+        let sealed = SealedChunk { chunk: grant.chunk, version: ChunkVersion(2), length, crc };
+        self.order(server, ToServer::Seal { base: grant.version, sealed }).await;
     }
 
     /// The vote that the master got last.
@@ -161,9 +116,4 @@ impl Lonely {
         let find = |machine: &Chunkserver| machine.replicas().find(|r| r.chunk == chunk).map(|r| r.state);
         self.world.inspect(server, find)?
     }
-}
-
-/// What a chunk that was open at version 1 is sealed as.
-pub(crate) fn sealed(chunk: ChunkId, length: u64, crc: u32) -> SealedChunk {
-    SealedChunk { chunk, version: ChunkVersion(2), length, crc }
 }

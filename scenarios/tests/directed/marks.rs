@@ -3,7 +3,6 @@
 
 use std::sync::atomic::Ordering;
 
-use cairn_core::chunkserver::Chunkserver;
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::{
     Address, BootId, ChunkId, ChunkVersion, ClientId, ClusterId, Durability, Peer, ProcessId, RequestId,
@@ -14,17 +13,19 @@ use cairn_core::master::MasterCall;
 use cairn_core::master::catalog::Catalog;
 use cairn_core::master::command::{Change, Command};
 use cairn_core::message::{
-    FromServer, Grant, Identity, MasterReply, MasterRequest, Member, Message, ReplicaState, SealedChunk,
-    StorageOptions, ToServer, VolumeStatus, Vote,
+    FromServer, Grant, MasterReply, Member, Message, ReplicaState, SealedChunk, StorageOptions, ToServer,
+    VolumeStatus, Vote,
 };
 use cairn_core::time::{UnixMs, WallClock};
 use runtime_sim::{NodeState, World};
 use scenarios::checker::older_log::Copy;
-use scenarios::cluster::{MASTER, chunk_of};
+use scenarios::cluster::{MASTER, chunk_of, root};
 use scenarios::workload::operation::{Operation, Outcome};
 
-use super::lonely::{Lonely, pass, sealed, until, world};
-use super::puppet::{CLUSTER, Puppet};
+use super::lonely::{Lonely, world};
+use super::puppet::{
+    CLUSTER, Puppet, WRITER, answer, begin_to_seal, begin_upload, first_grant, is_ready, pass, until,
+};
 use super::stage::{CHUNK, content, shape, tell_on};
 
 /// Which test reaches which marks.
@@ -76,93 +77,77 @@ fn reaches(story: &str, tell: impl FnOnce()) {
     }
 }
 
-fn root() -> Identity {
-    Identity { user: "root".into(), groups: vec!["root".into()] }
+/// The same of a story in a world of its own.
+fn tell(name: &str, story: impl AsyncFnOnce(World) + Send + 'static) {
+    reaches(name, || world(story));
 }
 
 #[test]
 fn a_master_that_asks_for_other_bytes_gets_a_short_vote_and_damage_but_never_those_bytes() {
-    reaches("a_master_that_asks_for_other_bytes", || {
-        world(|world| async move {
-            let lonely = Lonely::start(world).await;
-            // cs1 never had chunk 5; it is told to take from cs0 what cs0 has not.
-            let grant = lonely.write("cs0", 5, b"abc").await;
-            lonely.order("cs0", lonely.fence("cs0", &grant, None)).await;
-            lonely.order("cs1", lonely.fence("cs1", &grant, None)).await;
-            assert_eq!(lonely.last_vote(), Some(Vote::Absent));
-            lonely.order("cs1", lonely.complete("cs1", &grant, "cs0", (3, 1))).await;
-            assert_eq!(lonely.last_vote(), Some(Vote::Prefix { length: 0, crc: 0 }));
-            lonely
-                .order("cs0", ToServer::Seal { base: grant.version, sealed: sealed(grant.chunk, 3, 1) })
-                .await;
-            assert_eq!(lonely.state("cs0", grant.chunk), Some(ReplicaState::Damaged));
-            // A file that somebody cut behind the server's back, below where the seal cuts it.
-            let grant = lonely.write("cs0", 6, b"abcdef").await;
-            let files = lonely.world.files("cs0", 0);
-            let (path, _) =
-                files.iter().find(|(path, _)| chunk_of(path) == Some(grant.chunk)).expect("its file");
-            lonely.world.truncate_file("cs0", 0, path, 2);
-            let crc = crc32fast::hash(b"abcd");
-            lonely
-                .order("cs0", ToServer::Seal { base: grant.version, sealed: sealed(grant.chunk, 4, crc) })
-                .await;
-            assert_eq!(lonely.state("cs0", grant.chunk), Some(ReplicaState::Damaged));
-        });
+    tell("a_master_that_asks_for_other_bytes", async |world| {
+        let lonely = Lonely::start(world).await;
+        // cs1 never had chunk 5; it is told to take from cs0 what cs0 has not.
+        let grant = lonely.write("cs0", 5, b"abc").await;
+        lonely.fence("cs0", &grant, None).await;
+        lonely.fence("cs1", &grant, None).await;
+        assert_eq!(lonely.last_vote(), Some(Vote::Absent));
+        lonely.complete("cs1", &grant, "cs0", 3, 1).await;
+        assert_eq!(lonely.last_vote(), Some(Vote::Prefix { length: 0, crc: 0 }));
+        lonely.seal("cs0", &grant, 3, 1).await;
+        assert_eq!(lonely.state("cs0", grant.chunk), Some(ReplicaState::Damaged));
+        // A file that somebody cut behind the server's back, below where the seal cuts it.
+        let grant = lonely.write("cs0", 6, b"abcdef").await;
+        let files = lonely.world.files("cs0", 0);
+        let (path, _) = files.iter().find(|(path, _)| chunk_of(path) == Some(grant.chunk)).expect("its file");
+        lonely.world.truncate_file("cs0", 0, path, 2);
+        let crc = crc32fast::hash(b"abcd");
+        lonely.seal("cs0", &grant, 4, crc).await;
+        assert_eq!(lonely.state("cs0", grant.chunk), Some(ReplicaState::Damaged));
     });
 }
 
 #[test]
 fn a_master_that_gives_orders_too_early_changes_nothing() {
-    reaches("a_master_that_gives_orders_too_early", || {
-        world(|world| async move {
-            let lonely = Lonely::start(world).await;
-            let grant = lonely.write("cs0", 5, b"abc").await;
-            let (chunk, version) = (grant.chunk, grant.version);
-            let crc = crc32fast::hash(b"abcdef");
-            lonely.order("cs0", lonely.complete("cs0", &grant, "cs1", (6, crc))).await;
-            assert_eq!(lonely.last_vote(), None);
-            let sealed = SealedChunk { chunk, version, length: 6, crc };
-            let (volume, sources) = (lonely.member("cs0").volume, vec![Address::new("cs1")]);
-            lonely
-                .order(
-                    "cs0",
-                    ToServer::Copy { sealed, volume, sources, tokens: <_>::default(), moves: false },
-                )
-                .await;
-            assert_eq!(lonely.state("cs0", chunk), Some(ReplicaState::Open));
-            lonely.order("cs0", lonely.fence("cs0", &grant, None)).await;
-            let all = Vote::Prefix { length: 3, crc: crc32fast::hash(b"abc") };
-            assert_eq!(lonely.last_vote(), Some(all));
-        });
+    tell("a_master_that_gives_orders_too_early", async |world| {
+        let lonely = Lonely::start(world).await;
+        let grant = lonely.write("cs0", 5, b"abc").await;
+        let (chunk, version) = (grant.chunk, grant.version);
+        let crc = crc32fast::hash(b"abcdef");
+        lonely.complete("cs0", &grant, "cs1", 6, crc).await;
+        assert_eq!(lonely.last_vote(), None);
+        let sealed = SealedChunk { chunk, version, length: 6, crc };
+        let (volume, sources) = (lonely.member("cs0").volume, vec![Address::new("cs1")]);
+        lonely
+            .order("cs0", ToServer::Copy { sealed, volume, sources, tokens: <_>::default(), moves: false })
+            .await;
+        assert_eq!(lonely.state("cs0", chunk), Some(ReplicaState::Open));
+        lonely.fence("cs0", &grant, None).await;
+        let all = Vote::Prefix { length: 3, crc: crc32fast::hash(b"abc") };
+        assert_eq!(lonely.last_vote(), Some(all));
     });
 }
 
 #[test]
 fn a_master_that_asks_another_volume_gets_no_vote_of_it() {
-    reaches("a_master_that_asks_another_volume", || {
-        world(|world| async move {
-            let lonely = Lonely::start(world).await;
-            let grant = lonely.write("cs0", 5, b"abc").await;
-            let other = lonely.other_volume("cs0");
-            lonely.order("cs0", lonely.fence("cs0", &grant, Some(other))).await;
-            assert_eq!(lonely.last_vote(), Some(Vote::OtherIncarnation));
-        });
+    tell("a_master_that_asks_another_volume", async |world| {
+        let lonely = Lonely::start(world).await;
+        let grant = lonely.write("cs0", 5, b"abc").await;
+        let other = lonely.other_volume("cs0");
+        lonely.fence("cs0", &grant, Some(other)).await;
+        assert_eq!(lonely.last_vote(), Some(Vote::OtherIncarnation));
     });
 }
 
 #[test]
 fn a_master_that_forgot_a_seal_is_told_the_version_that_it_is_at() {
-    reaches("a_master_that_forgot_a_seal", || {
-        world(|world| async move {
-            let lonely = Lonely::start(world).await;
-            let grant = lonely.write("cs0", 5, b"abc").await;
-            let sealed = sealed(grant.chunk, 3, crc32fast::hash(b"abc"));
-            lonely.order("cs0", ToServer::Seal { base: grant.version, sealed }).await;
-            assert_eq!(lonely.state("cs0", grant.chunk), Some(ReplicaState::Sealed));
-            lonely.order("cs0", lonely.fence("cs0", &grant, None)).await;
-            assert_eq!(lonely.last_vote(), Some(Vote::Superseded { version: sealed.version }));
-            assert_eq!(lonely.state("cs0", grant.chunk), Some(ReplicaState::Sealed));
-        });
+    tell("a_master_that_forgot_a_seal", async |world| {
+        let lonely = Lonely::start(world).await;
+        let grant = lonely.write("cs0", 5, b"abc").await;
+        lonely.seal("cs0", &grant, 3, crc32fast::hash(b"abc")).await;
+        assert_eq!(lonely.state("cs0", grant.chunk), Some(ReplicaState::Sealed));
+        lonely.fence("cs0", &grant, None).await;
+        assert_eq!(lonely.last_vote(), Some(Vote::Superseded { version: ChunkVersion(2) }));
+        assert_eq!(lonely.state("cs0", grant.chunk), Some(ReplicaState::Sealed));
     });
 }
 
@@ -199,54 +184,25 @@ fn master() -> Peer {
     Peer::Dial(Address::new(MASTER))
 }
 
-async fn ask(world: &World, body: MasterRequest) -> Result<MasterReply, MasterError> {
-    let request = begin_to_ask(world, body).await;
-    until(world, "an answer", || answer(world, request).is_some()).await;
-    answer(world, request).expect("it was waited for")
-}
-
-async fn begin_to_ask(world: &World, body: MasterRequest) -> RequestId {
-    let request = RequestId(world.now().0);
-    let message =
-        Message::MasterRequest { client: ClientId(7), stale_ms: 0, request, identity: root(), body };
-    Puppet::say(world, "writer", master(), message).await;
-    pass(world, 1).await;
-    request
-}
-
-fn answer(world: &World, asked: RequestId) -> Option<Result<MasterReply, MasterError>> {
-    Puppet::heard(world, "writer").into_iter().find_map(|message| match message {
-        Message::MasterReply { request, result } if request == asked => Some(result),
-        _ => None,
-    })
-}
-
 /// A master whose servers are all puppets, with a chunk that is being sealed.
 async fn being_sealed(world: &World, servers: u64) -> (Grant, RequestId) {
     world.start_master(MASTER, shape().master);
-    Puppet::start(world, "writer", false);
+    Puppet::start(world, WRITER, false);
     for server in 1..=servers {
         let name = format!("cs{server}");
         Puppet::start(world, &name, false);
         register(world, &name, server, 1, None).await;
     }
-    let options =
-        StorageOptions { replication: 3, quorum: 2, chunk_bytes: 1 << 20, durability: Durability::Sync };
-    let begin = MasterRequest::BeginUpload { path: "/f".into(), replace: false, mode: 0o644, options };
     let mut upload = UploadId(0);
     for _ in 0..100 {
-        if let Ok(MasterReply::Upload { upload: begun, .. }) = ask(world, begin.clone()).await {
+        if let Some(begun) = begin_upload(world, 3, 2).await {
             upload = begun;
             break;
         }
         pass(world, 50).await;
     }
-    let grant = match ask(world, MasterRequest::OpenChunk { upload, ordinal: 0, avoid: Vec::new() }).await {
-        Ok(MasterReply::Grant(grant)) => grant,
-        other => panic!("{other:?}"),
-    };
-    let (chunk, version) = (grant.chunk, grant.version);
-    let asked = begin_to_ask(world, MasterRequest::SealChunk { upload, chunk, version, length: None }).await;
+    let grant = first_grant(world, upload).await;
+    let asked = begin_to_seal(world, upload, &grant).await;
     pass(world, 10).await;
     (grant, asked)
 }
@@ -254,120 +210,108 @@ async fn being_sealed(world: &World, servers: u64) -> (Grant, RequestId) {
 async fn vote(world: &World, grant: &Grant, place: usize, vote: Vote) {
     let incarnation = grant.members[place].incarnation();
     let (chunk, version) = (grant.chunk, grant.version);
-    Puppet::say(
-        world,
-        &grant.addresses[place].0,
-        master(),
-        FromServer::Vote { chunk, version, incarnation, vote, marks: Vec::new() },
-    )
-    .await;
+    let vote = FromServer::Vote { chunk, version, incarnation, vote, marks: Vec::new() };
+    Puppet::say(world, &grant.addresses[place].0, master(), vote).await;
     pass(world, 10).await;
 }
 
 #[test]
 fn voters_that_lie_get_nothing_sealed() {
-    reaches("voters_that_lie", || {
-        world(|world| async move {
-            let (grant, asked) = being_sealed(&world, 3).await;
-            vote(&world, &grant, 0, Vote::Prefix { length: 1 << 40, crc: 1 }).await;
-            vote(&world, &grant, 0, Vote::Prefix { length: 9, crc: 1 }).await;
-            vote(&world, &grant, 0, Vote::Prefix { length: 5, crc: 1 }).await;
-            vote(&world, &grant, 1, Vote::Prefix { length: 9, crc: 2 }).await;
-            vote(&world, &grant, 2, Vote::Superseded { version: ChunkVersion(7) }).await;
-            until(&world, "an answer", || answer(&world, asked).is_some()).await;
-            let refused = answer(&world, asked);
-            assert!(matches!(refused, Some(Err(MasterError::QuorumLost { .. }))), "{refused:?}");
-        });
+    tell("voters_that_lie", async |world| {
+        let (grant, asked) = being_sealed(&world, 3).await;
+        vote(&world, &grant, 0, Vote::Prefix { length: 1 << 40, crc: 1 }).await;
+        vote(&world, &grant, 0, Vote::Prefix { length: 9, crc: 1 }).await;
+        vote(&world, &grant, 0, Vote::Prefix { length: 5, crc: 1 }).await;
+        vote(&world, &grant, 1, Vote::Prefix { length: 9, crc: 2 }).await;
+        vote(&world, &grant, 2, Vote::Superseded { version: ChunkVersion(7) }).await;
+        until(&world, "an answer", || answer(&world, asked).is_some()).await;
+        let refused = answer(&world, asked);
+        assert!(matches!(refused, Some(Err(MasterError::QuorumLost { .. }))), "{refused:?}");
     });
 }
 
 #[test]
 fn impostors_are_refused_with_a_reason() {
-    reaches("impostors", || {
-        world(|world| async move {
-            world.start_master(MASTER, shape().master);
-            for name in ["cs1", "twin", "stranger"] {
-                Puppet::start(&world, name, false);
-            }
-            pass(&world, 2_000).await;
-            register(&world, "cs1", 1, 1, None).await;
-            pass(&world, 50).await;
-            register(&world, "twin", 1, 2, None).await;
-            // The second one is said after the first was answered: it is not a dead process's last word.
-            for sequence in [1, 2] {
-                let acked = sequence - 1;
-                let alive = FromServer::Heartbeat {
-                    sequence,
-                    acked,
-                    volumes: volumes(1),
-                    load: 0,
-                    traffic: None,
-                    written: None,
-                    pace: None,
-                };
-                pass(&world, 50).await;
-                Puppet::say(&world, "cs1", master(), alive).await;
-            }
-            register(&world, "stranger", 2, 1, Some(ClusterId(99))).await;
-            pass(&world, 100).await;
-            let refusal = |name: &str| {
-                Puppet::heard(&world, name).into_iter().find_map(|message| match message {
-                    Message::ToServer(ToServer::Refused { reason }) => Some(reason),
-                    _ => None,
-                })
+    tell("impostors", async |world| {
+        world.start_master(MASTER, shape().master);
+        for name in ["cs1", "twin", "stranger"] {
+            Puppet::start(&world, name, false);
+        }
+        pass(&world, 2_000).await;
+        register(&world, "cs1", 1, 1, None).await;
+        pass(&world, 50).await;
+        register(&world, "twin", 1, 2, None).await;
+        // The second one is said after the first was answered: it is not a dead process's last word.
+        for sequence in [1, 2] {
+            let acked = sequence - 1;
+            let alive = FromServer::Heartbeat {
+                sequence,
+                acked,
+                volumes: volumes(1),
+                load: 0,
+                traffic: None,
+                written: None,
+                pace: None,
             };
-            assert_eq!(refusal("cs1"), None);
-            assert!(refusal("twin").expect("refused").contains("already running elsewhere"));
-            assert!(refusal("stranger").expect("refused").contains("belong to cluster-99"));
-        });
+            pass(&world, 50).await;
+            Puppet::say(&world, "cs1", master(), alive).await;
+        }
+        register(&world, "stranger", 2, 1, Some(ClusterId(99))).await;
+        pass(&world, 100).await;
+        let refusal = |name: &str| {
+            Puppet::heard(&world, name).into_iter().find_map(|message| match message {
+                Message::ToServer(ToServer::Refused { reason }) => Some(reason),
+                _ => None,
+            })
+        };
+        assert_eq!(refusal("cs1"), None);
+        assert!(refusal("twin").expect("refused").contains("already running elsewhere"));
+        assert!(refusal("stranger").expect("refused").contains("belong to cluster-99"));
     });
 }
 
 #[test]
 fn directories_that_were_mixed_up_stop_the_server_which_says_so() {
-    reaches("directories_that_were_mixed_up", || {
-        world(|world| async move {
-            let lonely = Lonely::start(world).await;
-            let world = &lonely.world;
-            lonely.write("cs0", 5, b"abc").await;
-            let identity = |server: &str, volume| {
-                world.read_file(server, volume, "cairn-volume").expect("every volume has one")
-            };
-            let (own, foreign) = ([identity("cs0", 0), identity("cs0", 1)], identity("cs1", 1));
-            let mut damaged = own[0].clone();
-            damaged[20] ^= 1;
-            for (volume, wrong, expected) in [
-                (1, Some(own[0].clone()), "are copies of"),
-                (1, Some(foreign), "give each chunkserver its own directories"),
-                (0, Some(damaged), "restore it, or use an empty directory"),
-                (0, None, "has chunks but no"),
-            ] {
-                world.kill("cs0");
-                match wrong {
-                    Some(bytes) => world.write_file("cs0", volume, "cairn-volume", &bytes),
-                    None => assert!(world.remove_file("cs0", volume, "cairn-volume")),
-                }
-                world.restart("cs0");
-                let halted = || matches!(world.state("cs0"), NodeState::Halted { .. });
-                until(world, "it halts", halted).await;
-                let NodeState::Halted { reason, failed } = world.state("cs0") else { unreachable!() };
-                assert!(failed && reason.contains(expected), "{reason}");
-                world.write_file("cs0", volume, "cairn-volume", &own[usize::from(volume)]);
-            }
-            // A file of another cluster is left alone.
-            let (path, _) =
-                world.files("cs0", 0).into_iter().find(|(p, _)| chunk_of(p).is_some()).expect("a chunk");
-            let foreign = cairn_core::id::ChunkUuid::new(ClusterId(77), ChunkId(5));
-            let directory = path.rsplit_once('/').expect("in its directory").0;
-            let foreign = format!("{directory}/chunk-{foreign}");
-            world.write_file("cs0", 0, &foreign, b"theirs");
+    tell("directories_that_were_mixed_up", async |world| {
+        let lonely = Lonely::start(world).await;
+        let world = &lonely.world;
+        lonely.write("cs0", 5, b"abc").await;
+        let identity = |server: &str, volume| {
+            world.read_file(server, volume, "cairn-volume").expect("every volume has one")
+        };
+        let (own, foreign) = ([identity("cs0", 0), identity("cs0", 1)], identity("cs1", 1));
+        let mut damaged = own[0].clone();
+        damaged[20] ^= 1;
+        for (volume, wrong, expected) in [
+            (1, Some(own[0].clone()), "are copies of"),
+            (1, Some(foreign), "give each chunkserver its own directories"),
+            (0, Some(damaged), "restore it, or use an empty directory"),
+            (0, None, "has chunks but no"),
+        ] {
             world.kill("cs0");
+            match wrong {
+                Some(bytes) => world.write_file("cs0", volume, "cairn-volume", &bytes),
+                None => assert!(world.remove_file("cs0", volume, "cairn-volume")),
+            }
             world.restart("cs0");
-            let ready = || world.inspect("cs0", Chunkserver::is_ready).unwrap_or_default();
-            until(world, "it is registered", ready).await;
-            assert_eq!(world.read_file("cs0", 0, &foreign).as_deref(), Some(&b"theirs"[..]));
-            assert_eq!(lonely.state("cs0", ChunkId(5)), Some(ReplicaState::Fenced));
-        });
+            let halted = || matches!(world.state("cs0"), NodeState::Halted { .. });
+            until(world, "it halts", halted).await;
+            let NodeState::Halted { reason, failed } = world.state("cs0") else { unreachable!() };
+            assert!(failed && reason.contains(expected), "{reason}");
+            world.write_file("cs0", volume, "cairn-volume", &own[usize::from(volume)]);
+        }
+        // A file of another cluster is left alone.
+        let (path, _) =
+            world.files("cs0", 0).into_iter().find(|(p, _)| chunk_of(p).is_some()).expect("a chunk");
+        let foreign = cairn_core::id::ChunkUuid::new(ClusterId(77), ChunkId(5));
+        let directory = path.rsplit_once('/').expect("in its directory").0;
+        let foreign = format!("{directory}/chunk-{foreign}");
+        world.write_file("cs0", 0, &foreign, b"theirs");
+        world.kill("cs0");
+        world.restart("cs0");
+        until(world, "it is registered", || is_ready(world, "cs0")).await;
+        assert_eq!(world.read_file("cs0", 0, &foreign).as_deref(), Some(&b"theirs"[..]));
+        assert_eq!(lonely.state("cs0", ChunkId(5)), Some(ReplicaState::Fenced));
     });
 }
 
@@ -382,7 +326,7 @@ fn start_on(stage: &super::stage::Stage, directory: &Copy) -> Copy {
 
 #[test]
 fn a_master_on_an_older_copy_of_its_log_changes_nothing_and_serves_nobody() {
-    tell_on(31, shape(), false, |stage| async move {
+    tell_on(31, shape(), false, async move |stage| {
         stage.put("/old", content(1, CHUNK)).await;
         stage.until_whole().await;
         stage.world.kill(MASTER);
@@ -412,7 +356,7 @@ fn a_master_on_an_older_copy_of_its_log_changes_nothing_and_serves_nobody() {
 
 #[test]
 fn a_clock_that_is_set_takes_nothing_out_of_the_trash() {
-    tell_on(32, shape(), false, |stage| async move {
+    tell_on(32, shape(), false, async move |stage| {
         stage.put("/f", content(1, CHUNK)).await;
         let deleted = stage.perform(&Operation::Delete { path: "/f".into(), recursive: false }).await;
         assert_eq!(deleted, Outcome::Done);

@@ -3,21 +3,33 @@
 
 use std::collections::BTreeMap;
 
-use cairn_core::id::{Address, ClusterId, ConnId, Peer, SessionId};
+use bytes::Bytes;
+use cairn_core::chunkserver::Chunkserver;
+use cairn_core::error::MasterError;
+use cairn_core::id::{
+    Address, ClientId, ClusterId, ConnId, Durability, Peer, RequestId, SessionId, UploadId, WriterId,
+};
 use cairn_core::machine::{Effects, Input, Machine, WakeReason};
-use cairn_core::message::{FromServer, Message, ToServer};
-use cairn_core::time::Time;
+use cairn_core::message::{
+    AppendMessage, FromServer, Grant, MasterReply, MasterRequest, Message, StorageOptions, ToServer,
+};
+use cairn_core::payload::Payload;
+use cairn_core::time::{Span, Time};
 use runtime_sim::World;
+use scenarios::cluster::{MASTER, root};
 
 /// The cluster of a puppet that plays the master.
 pub(crate) const CLUSTER: ClusterId = ClusterId(0x0123_4567_89ab);
+
+/// The puppet that plays a client.
+pub(crate) const WRITER: &str = "writer";
 
 /// A puppet.
 #[derive(Default)]
 pub(crate) struct Puppet {
     /// Registers whoever asks, and gives leases for ever.
     plays_master: bool,
-    heard: Vec<(Peer, Message)>,
+    heard: Vec<Message>,
     servers: BTreeMap<Address, (ConnId, FromServer, SessionId)>,
 }
 
@@ -44,7 +56,7 @@ impl Machine for Puppet {
                 {
                     self.serve(*conn, said, effects);
                 }
-                self.heard.push((from, message));
+                self.heard.push(message);
             }
             Input::Wake | Input::DiskDone { .. } | Input::Proven { .. } | Input::PeerLost { .. } => {}
         }
@@ -81,8 +93,7 @@ impl Puppet {
 
     /// Everything that it was told, in order.
     pub(crate) fn heard(world: &World, name: &str) -> Vec<Message> {
-        let heard = |puppet: &Puppet| puppet.heard.iter().map(|(_, message)| message.clone()).collect();
-        world.inspect(name, heard).expect("puppets live")
+        world.inspect(name, |puppet: &Puppet| puppet.heard.clone()).expect("puppets live")
     }
 
     /// The connection, registration and session of a server that calls it master.
@@ -98,4 +109,81 @@ impl Puppet {
         let said: Option<()> = world.call(name, line).await;
         said.expect("puppets live");
     }
+}
+
+/// Waits.
+pub(crate) async fn pass(world: &World, ms: u64) {
+    world.sleep(Span::from_ms(ms)).await;
+}
+
+/// Waits until something is so.
+pub(crate) async fn until(world: &World, what: &str, condition: impl FnMut() -> bool) {
+    assert!(world.eventually(Span::from_ms(30_000), condition).await, "never: {what}");
+}
+
+/// Whether a chunkserver runs, and is registered.
+pub(crate) fn is_ready(world: &World, server: &str) -> bool {
+    world.inspect(server, Chunkserver::is_ready).unwrap_or_default()
+}
+
+/// The writer asks the master, and waits for the answer.
+pub(crate) async fn ask(world: &World, body: MasterRequest) -> Result<MasterReply, MasterError> {
+    let request = begin_to_ask(world, body).await;
+    until(world, "an answer of the master", || answer(world, request).is_some()).await;
+    answer(world, request).expect("it was waited for")
+}
+
+async fn begin_to_ask(world: &World, body: MasterRequest) -> RequestId {
+    let (client, request) = (ClientId(7), RequestId(world.now().0));
+    say(world, MASTER, Message::MasterRequest { client, stale_ms: 0, request, identity: root(), body }).await;
+    pass(world, 1).await;
+    request
+}
+
+/// What the master has answered, if it has.
+pub(crate) fn answer(world: &World, asked: RequestId) -> Option<Result<MasterReply, MasterError>> {
+    Puppet::heard(world, WRITER).into_iter().find_map(|message| match message {
+        Message::MasterReply { request, result } if request == asked => Some(result),
+        _ => None,
+    })
+}
+
+async fn say(world: &World, to: &str, message: impl Into<Message>) {
+    Puppet::say(world, WRITER, Peer::Dial(Address::new(to)), message).await;
+}
+
+/// The writer begins an upload; `None` if the master refuses.
+pub(crate) async fn begin_upload(world: &World, replication: u8, quorum: u8) -> Option<UploadId> {
+    let options = StorageOptions { replication, quorum, chunk_bytes: 1 << 20, durability: Durability::Sync };
+    let begin = MasterRequest::BeginUpload { path: "/f".into(), replace: false, mode: 0o644, options };
+    let Ok(MasterReply::Upload { upload, .. }) = ask(world, begin).await else { return None };
+    Some(upload)
+}
+
+/// The grant of an upload's first chunk.
+pub(crate) async fn first_grant(world: &World, upload: UploadId) -> Grant {
+    match ask(world, MasterRequest::OpenChunk { upload, ordinal: 0, avoid: Vec::new() }).await {
+        Ok(MasterReply::Grant(grant)) => grant,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// The writer asks for the seal without waiting for it.
+pub(crate) async fn begin_to_seal(world: &World, upload: UploadId, grant: &Grant) -> RequestId {
+    let (chunk, version) = (grant.chunk, grant.version);
+    begin_to_ask(world, MasterRequest::SealChunk { upload, chunk, version, length: None }).await
+}
+
+/// The writer opens a chunk at its primary, which passes it on.
+pub(crate) async fn open(world: &World, grant: &Grant) {
+    let open = AppendMessage::Open { grant: grant.clone(), position: 0, writer: WriterId(7) };
+    say(world, &grant.addresses[0].0, open).await;
+}
+
+/// The writer sends a record to the primary.
+pub(crate) async fn send_record(world: &World, grant: &Grant, record: u64, offset: u64, bytes: &[u8]) {
+    let (chunk, version, writer) = (grant.chunk, grant.version, WriterId(7));
+    let payload = Payload::new(offset, Bytes::copy_from_slice(bytes));
+    let data = AppendMessage::Data { chunk, version, writer, record, committed: 0, payload };
+    say(world, &grant.addresses[0].0, data).await;
 }

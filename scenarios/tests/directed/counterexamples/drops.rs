@@ -4,7 +4,7 @@ use cairn_core::message::{DropReason, ReplicaState, ToServer};
 
 use scenarios::defects::{Defect, PLANTED, switch};
 
-use super::super::lonely::{Lonely, sealed, world};
+use super::super::lonely::{Lonely, world};
 
 /// The order is for a replica that was fenced and short; it was sealed before the order came.
 #[test]
@@ -16,12 +16,11 @@ fn rule_14_a_late_order_takes_no_replica_that_advanced() {
 }
 
 fn tell(defect: Option<Defect>, left: Option<ReplicaState>) {
-    world(move |world| async move {
+    world(async move |world| {
         switch(defect);
         let lonely = Lonely::start(world).await;
         let grant = lonely.write("cs0", 5, b"abc").await;
-        let sealed = sealed(grant.chunk, 3, crc32fast::hash(b"abc"));
-        lonely.order("cs0", ToServer::Seal { base: grant.version, sealed }).await;
+        lonely.seal("cs0", &grant, 3, crc32fast::hash(b"abc")).await;
         assert_eq!(lonely.state("cs0", grant.chunk), Some(ReplicaState::Sealed));
         let (version, volume) = (grant.version, grant.members[0].volume);
         let order = ToServer::Drop { chunk: grant.chunk, version, volume, reason: DropReason::Stale };
