@@ -2,8 +2,6 @@
 
 use cairn_core::error::ChunkError;
 use cairn_core::message::{FromServer, Message, ReadMessage, ReplicaState};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
 
 use scenarios::workload::operation::{Operation, Outcome, Storage};
 
@@ -15,28 +13,24 @@ fn a_flipped_bit_is_reported_never_served_and_repaired() {
     // Nobody but the reader looks for damage.
     quiet.chunkserver.scrub_bytes_per_second = 0;
     quiet.servers.truncate(3);
-    tell_on(31, quiet, true, |stage| async move {
+    tell_on(31, quiet, true, async move |stage| {
         let file = content(1, CHUNK);
-        stage.put("/f", file).await;
-        stage.until_whole().await;
-        let corrupt = Arc::new(AtomicU32::new(0));
-        let seen = corrupt.clone();
-        stage.world.observe_messages(move |_, _, _, message| {
-            if let Message::Read(ReadMessage::Reply { result: Err(ChunkError::DataCorrupt { .. }), .. }) =
-                message
-            {
-                seen.fetch_add(1, Ordering::Relaxed);
-            }
+        stage.put_whole("/f", file).await;
+        let corrupt = stage.count(|message| {
+            matches!(
+                message,
+                Message::Read(ReadMessage::Reply { result: Err(ChunkError::DataCorrupt { .. }), .. })
+            )
         });
         let (server, volume, path, length) = stage.some_replica();
         assert!(stage.world.flip_bit(&server, volume, &path, length * 4));
         for _ in 0..50 {
             stage.expect("/f", file).await;
-            if corrupt.load(Ordering::Relaxed) > 0 {
+            if corrupt() > 0 {
                 break;
             }
         }
-        assert!(corrupt.load(Ordering::Relaxed) > 0, "the bad replica was never read");
+        assert!(corrupt() > 0, "the bad replica was never read");
         stage.until("the damage is gone", || stage.world.damage_standing().is_empty()).await;
         stage.expect("/f", file).await;
     });
@@ -44,9 +38,8 @@ fn a_flipped_bit_is_reported_never_served_and_repaired() {
 
 #[test]
 fn the_scrubber_finds_what_nobody_reads() {
-    tell(32, |stage| async move {
-        stage.put("/f", content(1, 3 * CHUNK)).await;
-        stage.until_whole().await;
+    tell(32, async move |stage| {
+        stage.put_whole("/f", content(1, 3 * CHUNK)).await;
         let (server, volume, path, _) = stage.some_replica();
         assert!(stage.world.flip_bit(&server, volume, &path, 12_345));
         stage.until("the damage is gone", || stage.world.damage_standing().is_empty()).await;
@@ -57,9 +50,8 @@ fn the_scrubber_finds_what_nobody_reads() {
 
 #[test]
 fn a_chunk_file_removed_by_hand_is_noticed_and_replaced() {
-    tell(33, |stage| async move {
-        stage.put("/f", content(1, 2 * CHUNK)).await;
-        stage.until_whole().await;
+    tell(33, async move |stage| {
+        stage.put_whole("/f", content(1, 2 * CHUNK)).await;
         let (server, volume, path, _) = stage.some_replica();
         assert!(stage.world.remove_file(&server, volume, &path));
         stage.until_whole().await;
@@ -69,9 +61,8 @@ fn a_chunk_file_removed_by_hand_is_noticed_and_replaced() {
 
 #[test]
 fn a_chunk_file_cut_short_by_hand_is_noticed_and_replaced() {
-    tell(34, |stage| async move {
-        stage.put("/f", content(1, CHUNK)).await;
-        stage.until_whole().await;
+    tell(34, async move |stage| {
+        stage.put_whole("/f", content(1, CHUNK)).await;
         let (server, volume, path, length) = stage.some_replica();
         assert!(stage.world.truncate_file(&server, volume, &path, length - 1));
         stage.until_whole().await;
@@ -83,9 +74,8 @@ fn a_chunk_file_cut_short_by_hand_is_noticed_and_replaced() {
 fn a_wiped_volume_comes_back_as_another_one_and_is_filled_again() {
     let mut three = shape();
     three.servers.truncate(3);
-    tell_on(35, three, true, |stage| async move {
-        stage.put("/f", content(1, 4 * CHUNK)).await;
-        stage.until_whole().await;
+    tell_on(35, three, true, async move |stage| {
+        stage.put_whole("/f", content(1, 4 * CHUNK)).await;
         stage.world.kill("cs1");
         stage.world.wipe_volume("cs1", 0);
         stage.world.restart("cs1");
@@ -97,7 +87,7 @@ fn a_wiped_volume_comes_back_as_another_one_and_is_filled_again() {
 
 #[test]
 fn garbled_frames_end_a_connection_and_never_become_wrong_bytes() {
-    tell(36, |stage| async move {
+    tell(36, async move |stage| {
         let link = runtime_sim::Link { corrupt_per_million: 50_000, ..Default::default() };
         for server in stage.cluster.server_names() {
             stage.world.set_link("client0", &server, link);
@@ -115,15 +105,12 @@ fn a_chunk_that_grows_during_a_block_report_is_not_taken_for_damaged() {
     let mut busy = shape();
     busy.disk_slow_factor = 40;
     busy.master.block_report_ms = 20;
-    tell_on(37, busy, true, |stage| async move {
-        let damaged = Arc::new(AtomicU32::new(0));
-        let seen = damaged.clone();
-        stage.world.observe_messages(move |_, _, _, message| {
-            if let Message::FromServer(FromServer::ReplicaChanged(replica)) = message
-                && replica.state == ReplicaState::Damaged
-            {
-                seen.fetch_add(1, Ordering::Relaxed);
+    tell_on(37, busy, true, async move |stage| {
+        let damaged = stage.count(|message| match message {
+            Message::FromServer(FromServer::ReplicaChanged(replica)) => {
+                replica.state == ReplicaState::Damaged
             }
+            _ => false,
         });
         // Relaxed and small: a chunk is READY before a list of all directories ends.
         let storage = Storage { chunk_bytes: 8_192, relaxed: true, ..storage() };
@@ -132,7 +119,7 @@ fn a_chunk_that_grows_during_a_block_report_is_not_taken_for_damaged() {
         let put = Operation::Put { path, content: file, replace: false, piece, storage };
         let outcome = stage.perform(&put).await;
         assert!(matches!(outcome, Outcome::Stored { .. }), "{outcome:?}");
-        assert_eq!(damaged.load(Ordering::Relaxed), 0, "healthy replicas were called damaged");
+        assert_eq!(damaged(), 0, "healthy replicas were called damaged");
         stage.expect("/f", file).await;
     });
 }

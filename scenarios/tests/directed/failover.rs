@@ -1,14 +1,21 @@
 //! Nodes go away while files are written and read.
 
+use cairn_core::master::Master;
 use scenarios::nemesis::Target;
 
 use scenarios::workload::operation::Outcome;
 
-use super::stage::{CHUNK, content, shape, tell, tell_on};
+use super::stage::{CHUNK, Stage, content, shape, tell, tell_on};
+
+/// How many chunk files the other servers have.
+fn files_beside(stage: &Stage, server: &str) -> usize {
+    let others = stage.cluster.server_names().into_iter().filter(|other| other != server);
+    others.map(|other| stage.cluster.chunk_files(&other).len()).sum()
+}
 
 #[test]
 fn the_primary_dies_in_the_middle_of_a_stream_and_no_byte_is_lost_or_doubled() {
-    tell(11, |stage| async move {
+    tell(11, async move |stage| {
         let file = content(1, 5 * CHUNK + 1234);
         let handle = stage.create("/f").await;
         stage.write(handle, file, 0, 2 * CHUNK + 5000).await;
@@ -23,7 +30,7 @@ fn the_primary_dies_in_the_middle_of_a_stream_and_no_byte_is_lost_or_doubled() {
 
 #[test]
 fn the_last_replica_of_the_pipeline_loses_power_in_the_middle_of_a_stream() {
-    tell(12, |stage| async move {
+    tell(12, async move |stage| {
         let file = content(1, 4 * CHUNK);
         let handle = stage.create("/f").await;
         stage.write(handle, file, 0, CHUNK + 100).await;
@@ -38,17 +45,13 @@ fn the_last_replica_of_the_pipeline_loses_power_in_the_middle_of_a_stream() {
 
 #[test]
 fn a_cut_off_primary_never_acknowledges_what_the_others_do_not_have() {
-    tell(13, |stage| async move {
+    tell(13, async move |stage| {
         let file = content(1, 3 * CHUNK);
         let handle = stage.create("/f").await;
         stage.write(handle, file, 0, 20_000).await;
         let primary = stage.cluster.resolve(&Target::Primary);
-        let others: Vec<String> = stage
-            .cluster
-            .node_names()
-            .into_iter()
-            .filter(|n| *n != primary && !n.starts_with("client"))
-            .collect();
+        let mut others = stage.cluster.node_names();
+        others.retain(|n| *n != primary && !n.starts_with("client"));
         stage.world.partition(&[primary.as_str()], &others);
         stage.write(handle, file, 20_000, 3 * CHUNK).await;
         stage.close(handle).await;
@@ -59,7 +62,7 @@ fn a_cut_off_primary_never_acknowledges_what_the_others_do_not_have() {
 
 #[test]
 fn a_dead_server_is_replaced_by_copies_elsewhere() {
-    tell(14, |stage| async move {
+    tell(14, async move |stage| {
         for i in 0..6 {
             stage.put(&format!("/f{i}"), content(i, 2 * CHUNK)).await;
         }
@@ -67,23 +70,14 @@ fn a_dead_server_is_replaced_by_copies_elsewhere() {
         let (gone, ..) = stage.some_replica();
         stage.world.kill(&gone);
         stage.world.wipe_volume(&gone, 0);
-        stage
-            .until("all chunks have three replicas on the other servers", || {
-                stage
-                    .cluster
-                    .master(|m| m.catalog().chunks_after(None).all(|(id, c)| m.good_replicas(id) >= c.goal))
-                    .unwrap_or(false)
-                    && !stage.world.is_up(&gone)
-                    && stage
-                        .cluster
-                        .server_names()
-                        .iter()
-                        .filter(|s| **s != gone)
-                        .map(|s| stage.cluster.chunk_files(s).len())
-                        .sum::<usize>()
-                        >= 36
-            })
-            .await;
+        let at_goal =
+            |m: &Master| m.catalog().chunks_after(None).all(|(id, c)| m.good_replicas(id) >= c.goal);
+        let is_replaced = || {
+            stage.cluster.master(at_goal) == Some(true)
+                && !stage.world.is_up(&gone)
+                && files_beside(&stage, &gone) >= 36
+        };
+        stage.until("all chunks have three replicas on the other servers", is_replaced).await;
         for i in 0..6 {
             stage.expect(&format!("/f{i}"), content(i, 2 * CHUNK)).await;
         }
@@ -93,23 +87,11 @@ fn a_dead_server_is_replaced_by_copies_elsewhere() {
 
 #[test]
 fn replicas_that_come_back_late_are_dropped_again() {
-    tell(15, |stage| async move {
-        stage.put("/f", content(1, 3 * CHUNK)).await;
-        stage.until_whole().await;
+    tell(15, async move |stage| {
+        stage.put_whole("/f", content(1, 3 * CHUNK)).await;
         let (late, ..) = stage.some_replica();
         stage.world.kill(&late);
-        stage
-            .until("its chunks are copied elsewhere", || {
-                let others: usize = stage
-                    .cluster
-                    .server_names()
-                    .iter()
-                    .filter(|s| **s != late)
-                    .map(|s| stage.cluster.chunk_files(s).len())
-                    .sum();
-                others >= 9
-            })
-            .await;
+        stage.until("its chunks are copied elsewhere", || files_beside(&stage, &late) >= 9).await;
         stage.world.restart(&late);
         // The end of the story demands that exactly the goal is left everywhere.
         stage.pass(3_000).await;
@@ -119,7 +101,7 @@ fn replicas_that_come_back_late_are_dropped_again() {
 
 #[test]
 fn a_reader_turns_to_another_replica_when_its_server_freezes() {
-    tell(16, |stage| async move {
+    tell(16, async move |stage| {
         stage.put("/f", content(1, 4 * CHUNK)).await;
         let (frozen, ..) = stage.some_replica();
         stage.world.pause(&frozen);
@@ -133,7 +115,7 @@ fn a_writer_that_gives_up_with_two_chunks_under_way_says_so_once() {
     let mut patient = shape();
     patient.client.append_timeout_ms = 2_000;
     patient.client.operation_deadline_ms = 2_000;
-    tell_on(17, patient, true, |stage| async move {
+    tell_on(17, patient, true, async move |stage| {
         let file = content(1, 2 * CHUNK);
         let handle = stage.create("/f").await;
         stage.write(handle, file, 0, CHUNK - 9_000).await;

@@ -1,6 +1,5 @@
 //! Full disks, too few servers, large files.
 
-use cairn_core::client::ClientRequest;
 use cairn_core::message::{MasterReply, MasterRequest};
 use runtime_sim::DiskFaults;
 use scenarios::checker::health;
@@ -10,7 +9,7 @@ use super::stage::{CHUNK, content, shape, tell, tell_on};
 
 #[test]
 fn a_full_disk_is_avoided_while_others_have_room() {
-    tell(41, |stage| async move {
+    tell(41, async move |stage| {
         stage.world.set_disk_faults("cs0", 0, DiskFaults { capacity_bytes: 1, ..Default::default() });
         stage.pass(2_000).await;
         for i in 0..4 {
@@ -27,7 +26,7 @@ fn a_full_disk_is_avoided_while_others_have_room() {
 
 #[test]
 fn too_few_servers_refuse_a_write_instead_of_pretending() {
-    tell(42, |stage| async move {
+    tell(42, async move |stage| {
         stage.put("/before", content(1, CHUNK)).await;
         for server in ["cs0", "cs1", "cs2"] {
             stage.world.kill(server);
@@ -53,7 +52,7 @@ fn a_file_may_be_larger_than_any_volume() {
     small.client.operation_deadline_ms = 60_000;
     // So many small writes would need room for the journal, too.
     small.chunkserver.small_write_bytes = 0;
-    tell_on(43, small, true, |stage| async move {
+    tell_on(43, small, true, async move |stage| {
         let capacity = 6 << 20;
         for server in stage.cluster.server_names() {
             stage.world.set_disk_faults(
@@ -73,10 +72,9 @@ fn a_file_may_be_larger_than_any_volume() {
 fn chunk_files_of_one_volume_in_order_are_the_file() {
     let mut three = shape();
     three.servers.truncate(3);
-    tell_on(44, three, true, |stage| async move {
+    tell_on(44, three, true, async move |stage| {
         let file = content(1, 5 * CHUNK + 999);
-        stage.put("/f", file).await;
-        stage.until_whole().await;
+        stage.put_whole("/f", file).await;
         let mut chunks = stage.cluster.chunk_files("cs0");
         chunks.sort_by_key(|(.., chunk)| *chunk);
         let bytes: Vec<u8> = chunks
@@ -90,21 +88,16 @@ fn chunk_files_of_one_volume_in_order_are_the_file() {
 
 #[test]
 fn the_operator_sees_what_is_missing() {
-    tell(45, |stage| async move {
-        stage.put("/f", content(1, CHUNK)).await;
-        stage.until_whole().await;
+    tell(45, async move |stage| {
+        stage.put_whole("/f", content(1, CHUNK)).await;
         for server in stage.cluster.server_names() {
             stage.world.kill(&server);
         }
         stage.pass(2_500).await;
         let status = health::status(&stage.cluster.clients[0]).await.expect("a status");
         assert_eq!((status.missing, status.chunks), (1, 1), "{status:?}");
-        let fsck = MasterRequest::Fsck { after: None, limit: 100 };
-        let answer = stage.call(ClientRequest::Master(fsck)).await;
-        let cairn_core::client::ClientResponse::Master(MasterReply::Findings { findings, .. }) = answer
-        else {
-            panic!("{answer:?}")
-        };
+        let answer = stage.ask(MasterRequest::Fsck { after: None, limit: 100 }).await;
+        let MasterReply::Findings { findings, .. } = answer else { panic!("{answer:?}") };
         assert_eq!(findings.len(), 1);
         assert_eq!(findings[0].path.as_deref(), Some("/f"));
         for server in stage.cluster.server_names() {

@@ -4,7 +4,7 @@ use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::task::Poll;
 
-use cairn_core::client::{AppendMode, ClientRequest, ClientResponse};
+use cairn_core::client::{ClientRequest, ClientResponse};
 use cairn_core::error::ClientError;
 use cairn_core::id::HandleId;
 use cairn_core::message::{MasterReply, MasterRequest};
@@ -21,14 +21,6 @@ fn growing() -> Shape {
     let mut shape = shape();
     shape.chunkserver.tail_idle_ms = 300;
     shape
-}
-
-async fn open(stage: &Stage, path: &str) -> HandleId {
-    let mode = AppendMode { create: Some((0o644, storage().options())), exclusive: false };
-    match stage.call(ClientRequest::OpenAppend { path: path.into(), mode }).await {
-        ClientResponse::Appending { handle, .. } => handle,
-        other => panic!("{other:?}"),
-    }
 }
 
 async fn append(
@@ -61,8 +53,8 @@ async fn slowest_but_few(stage: &Stage, handle: HandleId) -> Span {
 fn one_disk_of_three_that_is_a_hundred_times_slower_delays_nobody() {
     let mut three = growing();
     three.servers.truncate(3);
-    tell_on(51, three, true, |stage| async move {
-        let handle = open(&stage, "/log").await;
+    tell_on(51, three, true, async move |stage| {
+        let handle = stage.open_log().await;
         let healthy = slowest_but_few(&stage, handle).await;
         for server in stage.cluster.server_names() {
             stage.world.set_disk_faults(&server, 0, DiskFaults { slow_factor: 100, ..Default::default() });
@@ -71,43 +63,43 @@ fn one_disk_of_three_that_is_a_hundred_times_slower_delays_nobody() {
             stage.world.clear_disk_faults();
             stage.pass(2_000).await;
         }
-        stage.call(ClientRequest::Close { handle }).await;
+        stage.close(handle).await;
     });
 }
 
 #[test]
 fn a_record_for_another_place_is_refused_with_the_length() {
-    tell_on(52, growing(), true, |stage| async move {
-        let handle = open(&stage, "/log").await;
+    tell_on(52, growing(), true, async move |stage| {
+        let handle = stage.open_log().await;
         assert_eq!(append(&stage, handle, 1, Some(0)).await, Ok(0));
         let refused = append(&stage, handle, 2, Some(100)).await;
         assert!(matches!(refused, Err(ClientError::LengthDiffers { length: 256, .. })), "{refused:?}");
         assert_eq!(append(&stage, handle, 2, Some(256)).await, Ok(256));
-        stage.call(ClientRequest::Close { handle }).await;
+        stage.close(handle).await;
     });
 }
 
 #[test]
 fn a_copy_has_all_that_was_acknowledged_before() {
-    tell_on(53, growing(), true, |stage| async move {
-        let handle = open(&stage, "/log").await;
+    tell_on(53, growing(), true, async move |stage| {
+        let handle = stage.open_log().await;
         for number in 0..3 {
             append(&stage, handle, number, None).await.expect("a record");
         }
         let (sources, to) = (vec!["/log".into()], "/copy".into());
         let copy = MasterRequest::Concat { sources, to, replace: false, mode: 0o644 };
-        let copied = stage.call(ClientRequest::Master(copy)).await;
-        let ClientResponse::Master(MasterReply::Status(status)) = copied else { panic!("{copied:?}") };
+        let copied = stage.ask(copy).await;
+        let MasterReply::Status(status) = copied else { panic!("{copied:?}") };
         assert_eq!(status.length, 3 * 256);
         assert_eq!(append(&stage, handle, 3, None).await, Ok(3 * 256), "the log goes on");
-        stage.call(ClientRequest::Close { handle }).await;
+        stage.close(handle).await;
     });
 }
 
 #[test]
 fn who_follows_a_file_hears_at_once_what_comes_after_a_seal() {
-    tell_on(54, growing(), true, |stage| async move {
-        let handle = open(&stage, "/log").await;
+    tell_on(54, growing(), true, async move |stage| {
+        let handle = stage.open_log().await;
         append(&stage, handle, 0, None).await.expect("a record");
         let client = &stage.cluster.clients[1];
         let opened = client.call(ClientRequest::Open { path: "/log".into() }).await;
@@ -125,14 +117,14 @@ fn who_follows_a_file_hears_at_once_what_comes_after_a_seal() {
             assert!(stage.world.now().since(begun) < Span::from_ms(1_500), "record {number}");
         }
         client.call(ClientRequest::Release { handle: reader }).await.expect("it is open");
-        stage.call(ClientRequest::Close { handle }).await;
+        stage.close(handle).await;
     });
 }
 
 #[test]
 fn a_log_goes_on_without_a_disk_that_had_more_than_was_acknowledged() {
-    tell_on(55, growing(), true, |stage| async move {
-        let handle = open(&stage, "/log").await;
+    tell_on(55, growing(), true, async move |stage| {
+        let handle = stage.open_log().await;
         append(&stage, handle, 0, None).await.expect("a record");
         let (world, cluster) = (&stage.world, &stage.cluster);
         let grant = cluster.last_grant().expect("the log has a chunk");
@@ -150,9 +142,9 @@ fn a_log_goes_on_without_a_disk_that_had_more_than_was_acknowledged() {
         world.restart(first);
         let outcome = unanswered.await;
         assert!(matches!(outcome, Ok(256) | Err(ClientError::Timeout(_))), "{outcome:?}");
-        let next = open(&stage, "/log").await;
+        let next = stage.open_log().await;
         append(&stage, next, 2, None).await.expect("the log goes on");
-        stage.call(ClientRequest::Close { handle: next }).await;
+        stage.close(next).await;
         let closed = cluster.clients[0].call(ClientRequest::Close { handle }).await;
         assert_eq!(closed.err(), outcome.err());
     });
@@ -164,21 +156,19 @@ fn nobody_signs_for_a_member_that_is_gone() {
     // Nobody asks for the file's last chunk to be sealed.
     closed.chunkserver.tail_idle_ms = 60_000;
     for seed in 80..83 {
-        tell_on(seed, closed.clone(), true, move |stage| async move {
+        tell_on(seed, closed.clone(), true, async move |stage| {
             let (world, cluster) = (&stage.world, &stage.cluster);
-            let append = |first| Operation::Append {
-                path: "/log".into(),
-                first,
-                lengths: vec![256],
-                storage: storage(),
-                at_once: false,
-                alone: false,
+            let append = async |client: usize| {
+                let (path, first, lengths, storage) = ("/log".into(), client as u32, vec![256], storage());
+                let append =
+                    Operation::Append { path, first, lengths, storage, at_once: false, alone: false };
+                let outcome = perform(&cluster.clients[client], &append).await;
+                assert!(
+                    matches!(&outcome, Outcome::Appended(all) if all[0].is_some()),
+                    "seed {seed}: {outcome:?}"
+                );
             };
-            let outcome = perform(&cluster.clients[0], &append(0)).await;
-            assert!(
-                matches!(&outcome, Outcome::Appended(all) if all[0].is_some()),
-                "seed {seed}: {outcome:?}"
-            );
+            append(0).await;
             let grant = cluster.last_grant().expect("it has a chunk");
             let gone = grant.addresses.last().expect("it has members").0.to_string();
             world.kill(&gone);
@@ -186,11 +176,7 @@ fn nobody_signs_for_a_member_that_is_gone() {
             // Another chunkserver is at its address. The grant still names the one that was there.
             world.restart(&gone);
             stage.pass(3_000).await;
-            let outcome = perform(&cluster.clients[1], &append(1)).await;
-            assert!(
-                matches!(&outcome, Outcome::Appended(all) if all[0].is_some()),
-                "seed {seed}: {outcome:?}"
-            );
+            append(1).await;
         });
     }
 }

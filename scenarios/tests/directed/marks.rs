@@ -327,13 +327,11 @@ fn start_on(stage: &super::stage::Stage, directory: &Copy) -> Copy {
 #[test]
 fn a_master_on_an_older_copy_of_its_log_changes_nothing_and_serves_nobody() {
     tell_on(31, shape(), false, async move |stage| {
-        stage.put("/old", content(1, CHUNK)).await;
-        stage.until_whole().await;
+        stage.put_whole("/old", content(1, CHUNK)).await;
         stage.world.kill(MASTER);
         let yesterday = Copy::of(&stage.cluster);
         stage.world.restart(MASTER);
-        stage.put("/new", content(2, 2 * CHUNK)).await;
-        stage.until_whole().await;
+        stage.put_whole("/new", content(2, 2 * CHUNK)).await;
         let today = start_on(&stage, &yesterday);
         stage.pass(20_000).await;
         let refused = stage.perform(&Operation::Mkdir { path: "/lost".into(), parents: false }).await;

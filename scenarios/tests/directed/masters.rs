@@ -23,7 +23,7 @@ fn three() -> Shape {
 #[test]
 fn a_leader_that_is_cut_off_tells_no_old_news() {
     for seed in 50..62 {
-        tell_on(seed, three(), true, move |stage| async move {
+        tell_on(seed, three(), true, async move |stage| {
             let (world, cluster) = (&stage.world, &stage.cluster);
             // Client 0 knows who leads, and stays with it.
             stage.put("/f", content(1, CHUNK)).await;
@@ -59,7 +59,7 @@ fn a_leader_that_is_cut_off_tells_no_old_news() {
 #[test]
 fn whoever_lost_its_disk_is_not_needed_after_all_were_down() {
     for (seed, lost) in (70..76).zip([1, 2, 1, 2, 1, 2]) {
-        tell_on(seed, three(), true, move |stage| async move {
+        tell_on(seed, three(), true, async move |stage| {
             let (world, masters) = (&stage.world, stage.cluster.masters());
             masters.iter().for_each(|name| world.power_cut(name));
             world.wipe_volume(&masters[lost], 0);
@@ -87,7 +87,7 @@ fn a_leader_that_can_not_do_its_work_hands_over() {
 #[test]
 fn those_who_were_only_out_of_reach_go_on_when_another_master_was_told_to_go_on_without_them() {
     for seed in 80..86 {
-        tell_on(seed, three(), true, move |stage| async move {
+        tell_on(seed, three(), true, async move |stage| {
             let (world, cluster) = (&stage.world, &stage.cluster);
             stage.put("/f", content(1, CHUNK)).await;
             let leader = cluster.leader();
@@ -145,7 +145,7 @@ async fn oldest_ms(reader: &ClientHandle) -> Option<u64> {
 #[test]
 fn an_answer_is_as_young_as_was_asked_for_or_its_age_is_told() {
     for seed in 90..96 {
-        tell_on(seed, three(), true, move |stage| async move {
+        tell_on(seed, three(), true, async move |stage| {
             let (world, cluster) = (&stage.world, &stage.cluster);
             let leader = cluster.leader();
             let follower =
@@ -186,7 +186,7 @@ fn an_answer_is_as_young_as_was_asked_for_or_its_age_is_told() {
 
 #[test]
 fn who_takes_old_answers_sees_its_own_changes() {
-    tell_on(96, three(), true, move |stage| async move {
+    tell_on(96, three(), true, async move |stage| {
         let leader = stage.cluster.leader();
         let mut masters = stage.cluster.masters();
         masters.retain(|name| *name != leader);
@@ -206,7 +206,7 @@ fn who_takes_old_answers_sees_its_own_changes() {
 #[test]
 fn files_are_read_while_most_masters_are_gone() {
     for seed in 97..101 {
-        tell_on(seed, three(), true, move |stage| async move {
+        tell_on(seed, three(), true, async move |stage| {
             let (world, masters) = (&stage.world, stage.cluster.masters());
             let file = content(1, 3 * CHUNK + 5);
             stage.put("/f", file).await;

@@ -1,7 +1,7 @@
 //! Files in memory alone, and memory that is nobody's disk.
 
-use cairn_core::client::{ClientRequest, ClientResponse};
 use cairn_core::message::{ClusterStatus, MasterReply, MasterRequest, Medium, StorageClass};
+use scenarios::checker::health;
 use scenarios::cluster::MASTER;
 use scenarios::shape::Shape;
 use scenarios::workload::operation::{Operation, Outcome};
@@ -17,23 +17,13 @@ fn with_memory() -> Shape {
     shape
 }
 
-async fn ask(stage: &Stage, request: MasterRequest) -> MasterReply {
-    match stage.call(ClientRequest::Master(request)).await {
-        ClientResponse::Master(reply) => reply,
-        other => panic!("{other:?}"),
-    }
-}
-
 async fn set_class(stage: &Stage, path: &str, class: StorageClass) {
     let request = MasterRequest::SetClass { path: path.into(), class: Some(class), replicas: 0 };
-    assert_eq!(ask(stage, request).await, MasterReply::Done);
+    assert_eq!(stage.ask(request).await, MasterReply::Done);
 }
 
 async fn status(stage: &Stage) -> ClusterStatus {
-    match ask(stage, MasterRequest::ClusterStatus).await {
-        MasterReply::Cluster(status) => status,
-        other => panic!("{other:?}"),
-    }
+    health::status(&stage.cluster.clients[0]).await.expect("a status")
 }
 
 /// Who has chunks, and on which volume.
@@ -58,7 +48,7 @@ async fn until_whole(stage: &Stage) {
 
 #[test]
 fn files_in_memory_last_as_long_as_one_of_their_machines_has_power() {
-    tell_on(61, with_memory(), false, |stage| async move {
+    tell_on(61, with_memory(), false, async move |stage| {
         let mkdir = Operation::Mkdir { path: "/scratch".into(), parents: false };
         assert_eq!(stage.perform(&mkdir).await, Outcome::Done);
         set_class(&stage, "/scratch", StorageClass::Scratch).await;
@@ -70,9 +60,7 @@ fn files_in_memory_last_as_long_as_one_of_their_machines_has_power() {
         assert!(!all.is_empty() && all.iter().all(|(_, volume)| *volume == 1), "{all:?}");
 
         let (lost, _) = all[0].clone();
-        stage.world.power_cut(&lost);
-        stage.pass(3_000).await;
-        stage.world.restart(&lost);
+        stage.black_out(&[&lost], 3_000).await;
         stage.expect("/scratch/small", small).await;
         stage.expect("/scratch/large", large).await;
         until_whole(&stage).await;
@@ -81,9 +69,7 @@ fn files_in_memory_last_as_long_as_one_of_their_machines_has_power() {
         set_class(&stage, "/scratch/large", StorageClass::Standard).await;
         until_whole(&stage).await;
         let servers = stage.cluster.server_names();
-        servers.iter().for_each(|name| stage.world.power_cut(name));
-        stage.pass(500).await;
-        servers.iter().for_each(|name| stage.world.restart(name));
+        stage.black_out(&servers, 500).await;
         stage.expect("/scratch/large", large).await;
         stage.pass(4_000).await;
         let status = status(&stage).await;
@@ -99,7 +85,7 @@ fn what_was_in_memory_for_want_of_disks_goes_to_those_that_come() {
     let mut shape = with_memory();
     shape.servers.iter_mut().take(3).for_each(|server| server.media = vec![Medium::Ram; 2]);
     shape.servers.truncate(3);
-    tell_on(62, shape, false, |stage| async move {
+    tell_on(62, shape, false, async move |stage| {
         let file = content(1, 3 * CHUNK);
         stage.put("/f", file).await;
         until_whole(&stage).await;
@@ -110,9 +96,7 @@ fn what_was_in_memory_for_want_of_disks_goes_to_those_that_come() {
         until_whole(&stage).await;
         let nodes: Vec<String> =
             stage.cluster.server_names().into_iter().chain([MASTER.to_owned()]).collect();
-        nodes.iter().for_each(|name| stage.world.power_cut(name));
-        stage.pass(500).await;
-        nodes.iter().for_each(|name| stage.world.restart(name));
+        stage.black_out(&nodes, 500).await;
         stage.expect("/f", file).await;
     });
 }

@@ -1,6 +1,6 @@
 //! One tired server makes nobody wait: once it is noticed, whatever it is that takes it so long.
 
-use cairn_core::client::{AppendMode, ClientRequest, ClientResponse};
+use cairn_core::client::ClientRequest;
 use cairn_core::id::HandleId;
 use cairn_core::time::Span;
 use runtime_sim::DiskFaults;
@@ -42,14 +42,6 @@ async fn feel(stage: &Stage, log: HandleId, round: u32) -> [Span; 3] {
     })
 }
 
-async fn open(stage: &Stage) -> HandleId {
-    let mode = AppendMode { create: Some((0o644, storage().options())), exclusive: false };
-    match stage.call(ClientRequest::OpenAppend { path: "/log".into(), mode }).await {
-        ClientResponse::Appending { handle, .. } => handle,
-        other => panic!("{other:?}"),
-    }
-}
-
 /// Makes one server after the other slow, and compares.
 fn compare(seed: u64, slow: fn(&Stage, &str, bool)) {
     let mut shape = shape();
@@ -57,8 +49,8 @@ fn compare(seed: u64, slow: fn(&Stage, &str, bool)) {
     shape.chunkserver.tail_idle_ms = 1_000;
     // Without the slow one there are enough. One that is alone in its rack has a copy of everything, however slow it is.
     shape.servers.iter_mut().for_each(|server| server.rack = "rack".into());
-    tell_on(seed, shape, true, move |stage| async move {
-        let log = open(&stage).await;
+    tell_on(seed, shape, true, async move |stage| {
+        let log = stage.open_log().await;
         let healthy = feel(&stage, log, 0).await;
         for (round, server) in (1..).zip(stage.cluster.server_names()) {
             slow(&stage, &server, true);
@@ -75,7 +67,7 @@ fn compare(seed: u64, slow: fn(&Stage, &str, bool)) {
             slow(&stage, &server, false);
             stage.pass(4_000).await;
         }
-        stage.call(ClientRequest::Close { handle: log }).await;
+        stage.close(log).await;
     });
 }
 

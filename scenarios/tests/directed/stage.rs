@@ -1,10 +1,12 @@
 //! What the stories are told with.
 
-use std::future::Future;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 
-use cairn_core::client::{ClientRequest, ClientResponse};
+use cairn_core::client::{AppendMode, ClientRequest, ClientResponse};
 use cairn_core::config::{ChunkserverConfig, ClientConfig, MasterConfig};
 use cairn_core::id::HandleId;
+use cairn_core::message::{MasterReply, MasterRequest, Message};
 use cairn_core::time::Span;
 use runtime_sim::World;
 use scenarios::checker::{ack_durability, claims, convergence, log_agreement, one_primary, tokens, versions};
@@ -89,20 +91,12 @@ pub(crate) struct Stage {
 }
 
 /// Tells a story on a cluster of [`shape`]. At its end the cluster must become whole, and no checker may complain.
-pub(crate) fn tell<F, Fut>(seed: u64, story: F)
-where
-    F: FnOnce(Stage) -> Fut + Send + 'static,
-    Fut: Future<Output = ()> + 'static,
-{
+pub(crate) fn tell(seed: u64, story: impl AsyncFnOnce(Stage) + Send + 'static) {
     tell_on(seed, shape(), true, story);
 }
 
 /// The same on another cluster; `heals`: whether it must become whole at the end.
-pub(crate) fn tell_on<F, Fut>(seed: u64, shape: Shape, heals: bool, story: F)
-where
-    F: FnOnce(Stage) -> Fut + Send + 'static,
-    Fut: Future<Output = ()> + 'static,
-{
+pub(crate) fn tell_on(seed: u64, shape: Shape, heals: bool, story: impl AsyncFnOnce(Stage) + Send + 'static) {
     let mut world_options = options(&shape);
     // A file for the trace of the story: see docs/debugging-a-seed.md.
     let traced = std::env::var_os("CAIRN_TRACE");
@@ -152,6 +146,12 @@ impl Stage {
         assert_eq!(outcome, expected, "put {path}");
     }
 
+    /// Writes a file, and waits until all its replicas are there.
+    pub(crate) async fn put_whole(&self, path: &str, content: Content) {
+        self.put(path, content).await;
+        self.until_whole().await;
+    }
+
     /// Writes a file.
     pub(crate) async fn try_put(&self, path: &str, content: Content) -> Outcome {
         let operation =
@@ -173,6 +173,40 @@ impl Stage {
             Ok(response) => response,
             Err(error) => panic!("{shown:.200}: {error}"),
         }
+    }
+
+    /// Asks the master as client 0, which must succeed.
+    pub(crate) async fn ask(&self, request: MasterRequest) -> MasterReply {
+        match self.call(ClientRequest::Master(request)).await {
+            ClientResponse::Master(reply) => reply,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Opens `/log` for appends; it is made if it is not there.
+    pub(crate) async fn open_log(&self) -> HandleId {
+        let mode = AppendMode { create: Some((0o644, storage().options())), exclusive: false };
+        match self.call(ClientRequest::OpenAppend { path: "/log".into(), mode }).await {
+            ClientResponse::Appending { handle, .. } => handle,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Takes the power from these nodes, and starts them again after so long.
+    pub(crate) async fn black_out(&self, nodes: &[impl AsRef<str>], ms: u64) {
+        nodes.iter().for_each(|node| self.world.power_cut(node.as_ref()));
+        self.pass(ms).await;
+        nodes.iter().for_each(|node| self.world.restart(node.as_ref()));
+    }
+
+    /// Counts the messages of a kind that arrive from now on.
+    pub(crate) fn count(&self, is: fn(&Message) -> bool) -> impl Fn() -> u32 + use<> {
+        let count = Arc::new(AtomicU32::new(0));
+        let seen = count.clone();
+        self.world.observe_messages(move |_, _, _, message| {
+            seen.fetch_add(is(message).into(), Ordering::Relaxed);
+        });
+        move || count.load(Ordering::Relaxed)
     }
 
     /// Starts writing a file.

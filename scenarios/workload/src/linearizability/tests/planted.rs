@@ -27,9 +27,7 @@ impl Story {
     }
 
     fn put(self, during: (u64, u64), path: &str, number: u32) -> Story {
-        let content = content(number);
-        let stored = Outcome::Stored { length: u64::from(content.length), crc: content.crc() };
-        self.add(during, put(path, number, true), stored)
+        self.add(during, put(path, number, true), stored(number))
     }
 
     fn lost_put(self, at: u64, path: &str, number: u32) -> Story {
@@ -37,9 +35,7 @@ impl Story {
     }
 
     fn create(self, during: (u64, u64), path: &str, number: u32) -> Story {
-        let content = content(number);
-        let stored = Outcome::Stored { length: u64::from(content.length), crc: content.crc() };
-        self.add(during, put(path, number, false), stored)
+        self.add(during, put(path, number, false), stored(number))
     }
 
     fn get(self, during: (u64, u64), path: &str, number: u32) -> Story {
@@ -108,6 +104,10 @@ fn put(path: &str, number: u32, replace: bool) -> Operation {
         piece: 10,
         storage: Default::default(),
     }
+}
+
+fn stored(number: u32) -> Outcome {
+    Outcome::Stored { length: content(number).length.into(), crc: content(number).crc() }
 }
 
 fn delete(path: &str) -> Operation {
@@ -237,8 +237,7 @@ fn a_recorder_keeps_what_was_never_answered_as_unknown() {
     let recorder = Recorder::default();
     let first = recorder.ask("client0", &put(A, 1, true), Time(1));
     let _never_answered = recorder.ask("client1", &delete(A), Time(2));
-    let stored = Outcome::Stored { length: u64::from(content(1).length), crc: content(1).crc() };
-    recorder.answer(first, &stored);
+    recorder.answer(first, &stored(1));
     let history = recorder.history();
     assert_eq!((history[0].invoked, history[0].returned), (1, Some(3)));
     assert_eq!((history[1].invoked, history[1].returned), (2, None));
