@@ -37,16 +37,9 @@ impl State {
 
     /// A failing sync may have lost writes for good.
     pub(crate) fn record_sync_loss(&mut self, now: Time, node: NodeIx, volume: u16) {
-        let node = self.nodes[usize::from(node)].name.to_string();
-        let kind = DamageKind::SyncFailed;
-        Arc::make_mut(&mut self.damage).push(Damage {
-            at: now,
-            node,
-            volume,
-            path: String::new(),
-            offset: 0,
-            kind,
-        });
+        let (node, kind) = (self.nodes[usize::from(node)].name.to_string(), DamageKind::SyncFailed);
+        let damage = Damage { at: now, node, volume, path: String::new(), offset: 0, kind };
+        Arc::make_mut(&mut self.damage).push(damage);
     }
 
     fn record(
@@ -66,14 +59,29 @@ impl State {
 }
 
 impl World {
+    /// Does something to a file from outside; `how` says whether it could, and then it is among the harm.
+    fn harm(
+        &self,
+        (name, volume, path): (&str, u16, &str),
+        offset: u64,
+        kind: DamageKind,
+        how: impl FnOnce(&mut Volume) -> bool,
+    ) -> bool {
+        let mut state = self.lock();
+        let done = how(state.volume(name, volume));
+        if done {
+            state.faults.bit_flips += u64::from(kind != DamageKind::HandEdit);
+            state.record(self.now(), name, volume, path, offset, kind);
+        }
+        done
+    }
+
     /// Makes a volume misbehave from now on.
     pub fn set_disk_faults(&self, name: &str, volume: u16, faults: DiskFaults) {
-        let now = self.now();
-        let mut state = self.lock();
-        state.trace.line(now, "world", format_args!("! disk {name} {volume}: {faults:?}"));
+        let mut state = self.noted(format_args!("disk {name} {volume}: {faults:?}"));
         state.volume(name, volume).faults = faults;
         let ix = state.ix(name);
-        state.free_stuck(now, ix);
+        state.free_stuck(self.now(), ix);
     }
 
     /// How a volume misbehaves.
@@ -83,9 +91,7 @@ impl World {
 
     /// Makes all volumes behave as at the start, but without errors.
     pub fn clear_disk_faults(&self) {
-        let now = self.now();
-        let mut state = self.lock();
-        state.trace.line(now, "world", format_args!("! heal all disks"));
+        let mut state = self.noted("heal all disks");
         let faults = DiskFaults {
             stuck_syncs: false,
             stuck_dir_syncs: false,
@@ -98,7 +104,7 @@ impl World {
             volume.faults = faults;
         }
         for ix in 0..state.nodes.len() {
-            state.free_stuck(now, ix as NodeIx);
+            state.free_stuck(self.now(), ix as NodeIx);
         }
     }
 
@@ -183,36 +189,17 @@ impl World {
 
     /// Removes a file by an outside hand; false if it is not there.
     pub fn remove_file(&self, name: &str, volume: u16, path: &str) -> bool {
-        let now = self.now();
-        let mut state = self.lock();
-        let done = state.volume(name, volume).remove_by_hand(path);
-        if done {
-            state.record(now, name, volume, path, 0, DamageKind::HandEdit);
-        }
-        done
+        self.harm((name, volume, path), 0, DamageKind::HandEdit, |disk| disk.remove_by_hand(path))
     }
 
     /// Cuts or extends a file by an outside hand; false if it is not there.
     pub fn truncate_file(&self, name: &str, volume: u16, path: &str, length: u64) -> bool {
-        let now = self.now();
-        let mut state = self.lock();
-        let done = state.volume(name, volume).cut_by_hand(path, length);
-        if done {
-            state.record(now, name, volume, path, length, DamageKind::HandEdit);
-        }
-        done
+        self.harm((name, volume, path), length, DamageKind::HandEdit, |disk| disk.cut_by_hand(path, length))
     }
 
     /// Inverts bit number `bit` of a file, on disk and in cache; false if that byte is not there or not yet durable.
     pub fn flip_bit(&self, name: &str, volume: u16, path: &str, bit: u64) -> bool {
-        let now = self.now();
-        let mut state = self.lock();
-        let done = state.volume(name, volume).flip(path, bit);
-        if done {
-            state.faults.bit_flips += 1;
-            state.record(now, name, volume, path, bit / 8, DamageKind::BitFlip);
-        }
-        done
+        self.harm((name, volume, path), bit / 8, DamageKind::BitFlip, |disk| disk.flip(path, bit))
     }
 
     /// Inverts a random bit of a random file among those whose path `choose` accepts; `None` if none could be struck.
@@ -227,13 +214,9 @@ impl World {
         let volumes = state.node(name).volumes.len() as u16;
         let mut candidates: Vec<(u16, String, u64)> = Vec::new();
         for volume in 0..volumes {
-            let files = state.volume(name, volume).list_all();
-            candidates.extend(
-                files
-                    .into_iter()
-                    .filter(|(path, length)| *length > 0 && choose(path))
-                    .map(|(p, l)| (volume, p, l)),
-            );
+            let mut files = state.volume(name, volume).list_all();
+            files.retain(|(path, length)| *length > 0 && choose(path));
+            candidates.extend(files.into_iter().map(|(path, length)| (volume, path, length)));
         }
         for _ in 0..8 {
             let (volume, path, length) = rng.pick(&candidates)?;
@@ -287,9 +270,7 @@ impl World {
 
     /// Gives all flipped and misdirected bytes of a node's files their right values back, as from a copy.
     pub fn mend_files(&self, name: &str) {
-        let now = self.now();
-        let mut state = self.lock();
-        state.trace.line(now, "world", format_args!("! the files of {name} are restored"));
+        let mut state = self.noted(format_args!("the files of {name} are restored"));
         for volume in &mut state.node(name).volumes {
             volume.mend();
         }
@@ -297,14 +278,7 @@ impl World {
 
     /// Makes the sector that holds byte `offset` unreadable until it is written again; false if it is not there.
     pub fn bad_sector(&self, name: &str, volume: u16, path: &str, offset: u64) -> bool {
-        let now = self.now();
-        let mut state = self.lock();
-        let done = state.volume(name, volume).spoil(path, offset);
-        if done {
-            state.faults.bit_flips += 1;
-            state.record(now, name, volume, path, offset, DamageKind::BadSector);
-        }
-        done
+        self.harm((name, volume, path), offset, DamageKind::BadSector, |disk| disk.spoil(path, offset))
     }
 
     /// All harm ever done, so that a checker can tell an alarm without cause.

@@ -331,14 +331,8 @@ impl World {
 
     /// Makes a node's clock jump ahead, as after a suspension. It never goes back.
     pub fn jump_clock(&self, name: &str, ahead: Span) {
-        let now = self.now();
-        let mut state = self.lock();
+        let mut state = self.noted(format_args!("the clock of {name} jumps ahead by {} ms", ahead.as_ms()));
         state.faults.clock_jumps += 1;
-        state.trace.line(
-            now,
-            "world",
-            format_args!("! the clock of {name} jumps ahead by {} ms", ahead.as_ms()),
-        );
         let node = state.node(name);
         node.clock.jump(ahead);
         state.look_again(name);
@@ -346,12 +340,10 @@ impl World {
 
     /// Every input of a node takes so long from now on; other things wait meanwhile.
     pub fn set_slowness(&self, name: &str, each: Span) {
-        let now = self.now();
-        let mut state = self.lock();
+        let mut state = self.noted(format_args!("each input of {name} takes {} us", each.0 / 1_000));
         if each.0 > 0 {
             state.faults.slowdowns += 1;
         }
-        state.trace.line(now, "world", format_args!("! each input of {name} takes {} us", each.0 / 1_000));
         state.node(name).slowness = each;
     }
 

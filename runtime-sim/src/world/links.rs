@@ -29,10 +29,8 @@ impl World {
     }
 
     fn cut(&self, from: &[impl AsRef<str>], to: &[impl AsRef<str>], both: bool) {
-        let now = self.now();
-        let mut state = self.lock();
         let arrow = if both { "</>" } else { "-/>" };
-        state.trace.line(now, "world", format_args!("! partition {} {arrow} {}", list(from), list(to)));
+        let mut state = self.noted(format_args!("partition {} {arrow} {}", list(from), list(to)));
         state.faults.partitions += 1;
         for a in state.all(from) {
             for b in state.all(to) {
@@ -48,23 +46,19 @@ impl World {
 
     /// Joins both directions between each of `a` and each of `b` again.
     pub fn heal(&self, a: &[impl AsRef<str>], b: &[impl AsRef<str>]) {
-        let now = self.now();
-        let mut state = self.lock();
-        state.trace.line(now, "world", format_args!("! heal {} <-> {}", list(a), list(b)));
+        let mut state = self.noted(format_args!("heal {} <-> {}", list(a), list(b)));
         for a in state.all(a) {
             for b in state.all(b) {
                 state.network.cut.remove(&(a, b));
                 state.network.cut.remove(&(b, a));
             }
         }
-        state.release_held(now);
+        state.release_held(self.now());
     }
 
     /// Ends all partitions and restores all links.
     pub fn heal_all(&self) {
-        let now = self.now();
-        let mut state = self.lock();
-        state.trace.line(now, "world", format_args!("! heal all links"));
+        let mut state = self.noted("heal all links");
         state.network.cut.clear();
         state.network.links.clear();
         state.network.corrupt_next.clear();
@@ -73,45 +67,37 @@ impl World {
         state.network.default_link.repeat_per_million = 0;
         state.network.default_link.omit_per_million = 0;
         state.end_stalls(None);
-        state.release_held(now);
+        state.release_held(self.now());
     }
 
     /// Resets all connections between two nodes.
     pub fn reset_connections(&self, a: &str, b: &str) {
-        let now = self.now();
-        let mut state = self.lock();
-        state.trace.line(now, "world", format_args!("! reset {a} - {b}"));
+        let mut state = self.noted(format_args!("reset {a} - {b}"));
         let (a, b) = (state.ix(a), state.ix(b));
-        state.reset(now, a, b);
+        state.reset(self.now(), a, b);
     }
 
     /// What `from` sends over the connections that it has with `to` stands still until [`World::end_stall`]; new connections
     /// pass.
     pub fn stall(&self, from: &str, to: &str) {
-        let now = self.now();
-        let mut state = self.lock();
-        state.trace.line(now, "world", format_args!("! {from} -> {to} stands still"));
+        let mut state = self.noted(format_args!("{from} -> {to} stands still"));
         let (from, to) = (state.ix(from), state.ix(to));
         state.stall(from, to);
     }
 
     /// What stood still arrives.
     pub fn end_stall(&self, from: &str, to: &str) {
-        let now = self.now();
-        let mut state = self.lock();
-        state.trace.line(now, "world", format_args!("! {from} -> {to} goes on"));
+        let mut state = self.noted(format_args!("{from} -> {to} goes on"));
         let pair = (state.ix(from), state.ix(to));
         state.end_stalls(Some(pair));
-        state.release_held(now);
+        state.release_held(self.now());
     }
 
     /// `from` loses its connections with `to`; what it sent over them still arrives, and only then does `to` lose them.
     pub fn abandon_connections(&self, from: &str, to: &str) {
-        let now = self.now();
-        let mut state = self.lock();
-        state.trace.line(now, "world", format_args!("! {from} gives up its connections with {to}"));
+        let mut state = self.noted(format_args!("{from} gives up its connections with {to}"));
         let (from, to) = (state.ix(from), state.ix(to));
-        state.abandon(now, from, to);
+        state.abandon(self.now(), from, to);
     }
 
     /// Says to `to` again how a chunk was opened, with its first `records` records, over a connection of its own that ends
@@ -166,9 +152,7 @@ impl World {
 
     /// Sets one direction's properties.
     pub fn set_link(&self, from: &str, to: &str, link: Link) {
-        let now = self.now();
-        let mut state = self.lock();
-        state.trace.line(now, "world", format_args!("! link {from} -> {to}: {link:?}"));
+        let mut state = self.noted(format_args!("link {from} -> {to}: {link:?}"));
         let pair = (state.ix(from), state.ix(to));
         state.network.links.insert(pair, link);
     }

@@ -119,6 +119,21 @@ impl State {
         }
     }
 
+    /// Gives a machine a call, whose answer is for `slot`; `None` if its process is not there.
+    fn call(
+        &mut self,
+        name: &str,
+        request: Box<dyn Any + Send>,
+        slot: Option<Arc<Mutex<Slot>>>,
+    ) -> Option<()> {
+        self.next_call += 1;
+        let (call, ix) = (CallId(self.next_call), self.ix(name));
+        let node = Some(&mut self.nodes[usize::from(ix)]).filter(|node| node.runs())?;
+        node.calls.extend(slot.map(|slot| (call, slot)));
+        self.deliver(ix, Item::Call { call, request });
+        Some(())
+    }
+
     pub(crate) fn ix(&self, name: &str) -> NodeIx {
         *self.by_name.get(name).unwrap_or_else(|| panic!("no node is called {name:?}"))
     }
@@ -179,6 +194,10 @@ impl World {
     pub fn remains(&self) -> impl Fn() -> bool + Send + use<> {
         let inner = Arc::downgrade(&self.inner);
         move || inner.strong_count() > 0
+    }
+
+    fn observers(&self) -> MutexGuard<'_, Observers> {
+        self.inner.observers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn is_watched(&self) -> bool {
@@ -276,8 +295,14 @@ impl World {
 
     /// Writes a line into the trace.
     pub fn note(&self, text: impl Display) {
-        let now = self.now();
-        self.lock().trace.line(now, "world", format_args!("! {text}"));
+        drop(self.noted(text));
+    }
+
+    /// The same, of what is about to be done to the state.
+    fn noted(&self, text: impl Display) -> MutexGuard<'_, State> {
+        let mut state = self.lock();
+        state.trace.line(self.now(), "world", format_args!("! {text}"));
+        state
     }
 
     /// Writes into the trace that a promise is broken.
@@ -291,27 +316,11 @@ impl World {
         self.lock().trace.recorder.as_ref().map_or(0, |recorder| recorder.len())
     }
 
-    /// What has been injected so far.
-    pub fn fault_counts(&self) -> FaultCounts {
-        self.lock().faults
-    }
-
     /// Calls the machine `name` as its hosting process would, and waits for the answer; `None` if the process is not there
     /// or dies. `Q` and `R` are the machine's request and response types.
     pub async fn call<Q: Send + 'static, R: Send + 'static>(&self, name: &str, request: Q) -> Option<R> {
         let slot = Arc::new(Mutex::new(Slot::default()));
-        {
-            let mut state = self.lock();
-            state.next_call += 1;
-            let call = CallId(state.next_call);
-            let ix = state.ix(name);
-            let node = &mut state.nodes[usize::from(ix)];
-            if !node.runs() {
-                return None;
-            }
-            node.calls.insert(call, slot.clone());
-            state.deliver(ix, Item::Call { call, request: Box::new(request) });
-        }
+        self.lock().call(name, Box::new(request), Some(slot.clone()))?;
         let answer: Option<Box<dyn Any + Send>> = poll_fn(|context| {
             let mut slot = slot.lock().unwrap_or_else(PoisonError::into_inner);
             match slot.value.take() {
@@ -334,13 +343,7 @@ impl World {
 
     /// Tells the machine `name` what has no answer, as its hosting process would; nothing if the process is not there.
     pub fn tell<Q: Send + 'static>(&self, name: &str, request: Q) {
-        let mut state = self.lock();
-        state.next_call += 1;
-        let call = CallId(state.next_call);
-        let ix = state.ix(name);
-        if state.nodes[usize::from(ix)].runs() {
-            state.deliver(ix, Item::Call { call, request: Box::new(request) });
-        }
+        self.lock().call(name, Box::new(request), None);
     }
 
     /// Ends all nodes and tasks, and lets the executor drop them: a runtime that is dropped with tasks pending leaks them.
@@ -361,7 +364,7 @@ impl World {
             state.events.wake_pump();
         }
         self.inner.watched.store(false, Ordering::Relaxed);
-        *self.inner.observers.lock().unwrap_or_else(PoisonError::into_inner) = Observers::default();
+        *self.observers() = Observers::default();
         self.inner.handle.kill(self.inner.tasks.id());
         madsim::time::sleep(Duration::from_secs(20)).await;
     }

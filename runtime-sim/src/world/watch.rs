@@ -41,8 +41,7 @@ impl World {
         let watch: MachineWatch = Box::new(move |now, name, machine| {
             watch(now, name, machine.downcast_ref().expect("it was chosen by its type"));
         });
-        let mut observers = self.inner.observers.lock().unwrap_or_else(PoisonError::into_inner);
-        observers.machines.push((TypeId::of::<M>(), watch));
+        self.observers().machines.push((TypeId::of::<M>(), watch));
         self.inner.watched.store(true, Ordering::Relaxed);
     }
 
@@ -65,39 +64,31 @@ impl World {
                 watch(name, &machine);
             }
         });
-        self.inner.observers.lock().unwrap_or_else(PoisonError::into_inner).ends.push(watch);
+        self.observers().ends.push(watch);
     }
 
     /// Shows each message when its receiver is about to handle it: true time, sender, receiver.
     pub fn observe_messages(&self, watch: impl FnMut(Time, &str, &str, &Message) + Send + 'static) {
-        let mut observers = self.inner.observers.lock().unwrap_or_else(PoisonError::into_inner);
-        observers.messages.push(Box::new(watch));
-        drop(observers);
+        self.observers().messages.push(Box::new(watch));
         self.lock().watches_messages = true;
     }
 
     /// Shows each message when its receiver is about to handle it, as the receiver sees it: receiver, its process, and the
     /// connection that it came by.
     pub fn observe_arrivals(&self, watch: impl FnMut(&str, ProcessId, &Peer, &Message) + Send + 'static) {
-        let mut observers = self.inner.observers.lock().unwrap_or_else(PoisonError::into_inner);
-        observers.arrivals.push(Box::new(watch));
-        drop(observers);
+        self.observers().arrivals.push(Box::new(watch));
         self.lock().watches_messages = true;
     }
 
     /// Shows each message as it is sent, whether or not it arrives: true time, sender, its process, and to whom.
     pub fn observe_sends(&self, watch: impl FnMut(Time, &str, ProcessId, &Peer, &Message) + Send + 'static) {
-        let mut observers = self.inner.observers.lock().unwrap_or_else(PoisonError::into_inner);
-        observers.sends.push(Box::new(watch));
-        drop(observers);
+        self.observers().sends.push(Box::new(watch));
         self.lock().watches_effects = true;
     }
 
     /// Shows each disk operation as it is asked for, before it is carried out: true time, and the node's name.
     pub fn observe_disks(&self, watch: impl FnMut(Time, &str, &DiskRequest) + Send + 'static) {
-        let mut observers = self.inner.observers.lock().unwrap_or_else(PoisonError::into_inner);
-        observers.disks.push(Box::new(watch));
-        drop(observers);
+        self.observers().disks.push(Box::new(watch));
         self.lock().watches_effects = true;
     }
 
@@ -122,7 +113,7 @@ impl World {
         let now = self.now();
         let name = self.lock().nodes[usize::from(node)].name.clone();
         let machine = machine.look();
-        let mut observers = self.inner.observers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut observers = self.observers();
         for (_, watch) in observers.machines.iter_mut().filter(|(kind, _)| *kind == TypeId::of::<M>()) {
             watch(now, &name, &*machine as &dyn Any);
         }
@@ -148,7 +139,7 @@ impl World {
         (to, process, peer): (&str, ProcessId, &Peer),
         message: &Message,
     ) {
-        let mut observers = self.inner.observers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut observers = self.observers();
         for watch in &mut observers.messages {
             watch(now, from, to, message);
         }
@@ -158,16 +149,10 @@ impl World {
     }
 
     pub(crate) fn show_disk(&self, now: Time, node: &str, request: &DiskRequest) {
-        let mut observers = self.inner.observers.lock().unwrap_or_else(PoisonError::into_inner);
-        for watch in &mut observers.disks {
-            watch(now, node, request);
-        }
+        self.observers().disks.iter_mut().for_each(|watch| watch(now, node, request));
     }
 
     pub(crate) fn show_send(&self, now: Time, from: &str, process: ProcessId, to: &Peer, message: &Message) {
-        let mut observers = self.inner.observers.lock().unwrap_or_else(PoisonError::into_inner);
-        for watch in &mut observers.sends {
-            watch(now, from, process, to, message);
-        }
+        self.observers().sends.iter_mut().for_each(|watch| watch(now, from, process, to, message));
     }
 }
