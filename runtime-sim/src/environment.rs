@@ -134,7 +134,7 @@ where
         let now = self.world.now();
         let mut guard = self.world.lock();
         let state = &mut *guard;
-        state.nodes[usize::from(self.node)].inputs += 1;
+
         state.inputs += 1;
         if let Some(text) = state.outgrows() {
             state.outgrown = true;

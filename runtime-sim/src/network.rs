@@ -22,7 +22,7 @@
 //! - **Omitted records**: a writer leaves a record out and goes on with the next ([`Link::omit_per_million`]).
 //! - **Intruder** (`network/intruder.rs`): somebody who hears everything that is sent in the clear shows chunkservers no token, a changed
 //!   one, another chunk's or server's, an old one, or a grant that was never given.
-//! - **Unary calls** ([`crate::Options::unary_master_calls`]): each request to a master is a connection of its own, which the
+//! - **Unary calls**, as in gRPC: each request to a master is a connection of its own, which the
 //!   reply ends; a broken one is answered `MasterError::Unavailable`.
 //!
 //! Not modelled: backpressure (machines bound what they send), reordered messages within a connection (TCP).
@@ -184,7 +184,7 @@ impl State {
                 self.push(now, link, 1, from, parcel, sent);
             }
             Peer::Dial(address) => {
-                let unary = if self.options.unary_master_calls { master_request(message) } else { None };
+                let unary = master_request(message);
                 let known = if unary.is_some() {
                     None
                 } else {

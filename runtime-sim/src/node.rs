@@ -219,7 +219,6 @@ pub(crate) struct Node {
     pub(crate) spawn: Option<Spawn>,
     pub(crate) rng: Rng,
     pub(crate) disk_rng: Rng,
-    pub(crate) inputs: u64,
 }
 
 impl Node {

@@ -22,9 +22,7 @@ pub struct Options {
     pub clock_offset_ms_max: u64,
     /// Each node's clock drifts by a rate drawn from `-this..=this`.
     pub clock_drift_ppm_max: u32,
-    /// Each request to a master travels on its own, as a gRPC unary call does: no order between calls, and a broken
-    /// transport is answered with `MasterError::Unavailable`. Off, clients keep one connection as chunkservers do.
-    pub unary_master_calls: bool,
+
     /// What volumes are made of, by node and number: memory forgets everything when the power goes.
     pub media: BTreeMap<(String, u16), Medium>,
     /// Chunks are opened with tokens; without it everybody may do everything.
@@ -47,7 +45,7 @@ impl Default for Options {
             disk: DiskFaults::default(),
             clock_offset_ms_max: 1_000_000,
             clock_drift_ppm_max: 200,
-            unary_master_calls: true,
+
             media: BTreeMap::new(),
             members: None,
             simulated_limit: Span::from_ms(3_600_000),

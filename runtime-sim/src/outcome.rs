@@ -1,6 +1,5 @@
 //! What a run leaves behind.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
@@ -17,8 +16,7 @@ pub struct Outcome<T> {
     pub result: Result<T, Failure>,
     /// Inputs that machines handled.
     pub inputs: u64,
-    /// The same by node.
-    pub inputs_by_node: BTreeMap<String, u64>,
+
     /// Hash over all inputs and effects, their bytes among them; 0 with the trace off.
     pub trace_hash: u64,
     /// The trace lines, if they were to be kept.

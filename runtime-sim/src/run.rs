@@ -1,7 +1,6 @@
 //! One seed, one fresh thread, one world.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Once;
@@ -11,7 +10,7 @@ use cairn_core::time::Span;
 use madsim::runtime::Runtime;
 
 use crate::options::Options;
-use crate::outcome::{Failure, FaultCounts, Outcome};
+use crate::outcome::{Failure, Outcome};
 use crate::pump::pump;
 use crate::story::noticed;
 use crate::world::World;
@@ -67,29 +66,19 @@ where
         let failure = PANIC.take().unwrap_or_else(unknown);
         Failure { limit: world.lock().outgrown, ..failure }
     });
-    let simulated = Span(world.now().0);
+    let mut state = world.lock();
     let mut outcome = Outcome {
         seed,
         result,
-        inputs: 0,
-        inputs_by_node: BTreeMap::new(),
-        trace_hash: 0,
-        trace: String::new(),
-        record: None,
-        simulated,
+        inputs: state.inputs,
+        trace_hash: state.trace.hash(),
+        trace: state.trace.take(),
+        record: state.trace.take_record(world.now()),
+        simulated: Span(world.now().0),
         cpu: Duration::ZERO,
-        faults: FaultCounts::default(),
+        faults: state.faults,
     };
-    {
-        let mut state = world.lock();
-        outcome.inputs_by_node =
-            state.nodes.iter().map(|node| (node.name.to_string(), node.inputs)).collect();
-        outcome.inputs = outcome.inputs_by_node.values().sum();
-        outcome.trace_hash = state.trace.hash();
-        outcome.trace = state.trace.take();
-        outcome.record = state.trace.take_record(world.now());
-        outcome.faults = state.faults;
-    }
+    drop(state);
     // A second panic, from a task that the first left half done, tells nothing new.
     let _ = catch_unwind(AssertUnwindSafe(|| runtime.block_on(world.shut_down())));
     drop(world);

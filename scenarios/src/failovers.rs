@@ -1,15 +1,13 @@
 //! For how long nobody can change anything when the leader of several masters dies, or can't do its work.
 
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
-
 use cairn_core::config::{ChunkserverConfig, ClientConfig, MasterConfig};
 use cairn_core::message::MasterRequest;
 use cairn_core::time::Span;
 use runtime_sim::{DiskFaults, World};
 use serde::Serialize;
 
-use crate::cluster::{self, Cluster, lock};
+use crate::cluster::{self, Cluster};
+use crate::parallel;
 use crate::shape::{ServerShape, Shape};
 use crate::workload::operation::Storage;
 use crate::workload::perform::master;
@@ -122,27 +120,16 @@ fn shape(masters: usize) -> Shape {
 /// # Errors
 /// A world ended early, and why.
 pub fn measure(masters: usize, death: Death, deaths: u64, jobs: usize) -> Result<Gaps, String> {
-    let (next, found) = (AtomicU64::new(0), Mutex::new(Vec::new()));
-    let shape = shape(masters);
-    let work = || -> Result<(), String> {
-        loop {
-            let seed = next.fetch_add(1, Ordering::Relaxed);
-            if seed * IN_A_WORLD >= deaths {
-                return Ok(());
-            }
-            let (shape, count) = (shape.clone(), IN_A_WORLD.min(deaths - seed * IN_A_WORLD));
-            let options = cluster::options(&shape);
-            let told =
-                runtime_sim::run(seed, options, async move |world| gaps(&world, &shape, death, count).await);
-            let gaps = told.result.map_err(|failure| format!("world {seed}: {failure}"))?;
-            lock(&found).extend(gaps.map_err(|text| format!("world {seed}: {text}"))?);
-        }
+    let world = |seed: u64| -> Result<Vec<Span>, String> {
+        let (shape, count) = (shape(masters), IN_A_WORLD.min(deaths - seed * IN_A_WORLD));
+        let options = cluster::options(&shape);
+        let told =
+            runtime_sim::run(seed, options, async move |world| gaps(&world, &shape, death, count).await);
+        let gaps = told.result.map_err(|failure| format!("world {seed}: {failure}"))?;
+        gaps.map_err(|text| format!("world {seed}: {text}"))
     };
-    std::thread::scope(|scope| {
-        let workers: Vec<_> = (0..jobs.max(1)).map(|_| scope.spawn(work)).collect();
-        workers.into_iter().try_for_each(|worker| worker.join().expect("worlds keep their panics"))
-    })?;
-    let mut gaps = std::mem::take(&mut *lock(&found));
+    let worlds = parallel::each(0..deaths.div_ceil(IN_A_WORLD), jobs, world);
+    let mut gaps = worlds.into_iter().collect::<Result<Vec<_>, String>>()?.concat();
     gaps.sort_unstable();
     let at = |part: usize| gaps.get((gaps.len() * part / 100).min(gaps.len().saturating_sub(1)));
     let ms = |part| at(part).copied().unwrap_or_default().as_ms();

@@ -1,18 +1,23 @@
 //! Work on several things at once.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::Mutex;
+
+use crate::cluster::lock;
 
 /// Does `work` for each item, `jobs` of them at once. The results are in the order of the items.
 ///
 /// # Panics
 /// Work that panics ends the caller, too.
-pub(crate) fn each<T: Sync, R: Send>(items: &[T], jobs: usize, work: impl Fn(&T) -> R + Sync) -> Vec<R> {
-    let next = AtomicUsize::new(0);
-    let (next, work) = (&next, &work);
+pub(crate) fn each<T, R: Send>(
+    items: impl IntoIterator<Item = T, IntoIter: Send>,
+    jobs: usize,
+    work: impl Fn(T) -> R + Sync,
+) -> Vec<R> {
+    let (items, work) = (&Mutex::new(items.into_iter().enumerate()), &work);
     let mut done: Vec<(usize, R)> = std::thread::scope(|scope| {
         let take = || {
-            let i = next.fetch_add(1, Ordering::Relaxed);
-            items.get(i).map(|item| (i, work(item)))
+            let (i, item) = lock(items).next()?;
+            Some((i, work(item)))
         };
         let workers: Vec<_> = (0..jobs.max(1))
             .map(|_| scope.spawn(move || std::iter::from_fn(take).collect::<Vec<_>>()))

@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::PoisonError;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use runtime_sim::{FaultCounts, TraceMode};
 use serde::Serialize;
 
-use crate::census;
+use crate::cluster::lock;
 use crate::plan::Plan;
 use crate::profile::Profile;
 use crate::run::{Report, run};
 use crate::violation::Violation;
+use crate::{census, parallel};
 
 /// What to run.
 #[derive(Clone, Copy, Debug)]
@@ -26,8 +26,6 @@ pub struct Sweep {
     pub jobs: usize,
     /// Which storm.
     pub profile: Profile,
-    /// End at the first failure.
-    pub stop_at_failure: bool,
 }
 
 /// A seed that broke a promise.
@@ -98,27 +96,12 @@ pub fn sweep(what: Sweep, progress: impl Fn(&Report) + Sync) -> Summary {
 /// Runs all seeds with their trace hashed or kept; `progress` is told of every report.
 pub fn sweep_traced(what: Sweep, trace: TraceMode, progress: impl Fn(&Report) + Sync) -> Summary {
     let started = Instant::now();
-    let next = AtomicU64::new(0);
-    let stop = AtomicBool::new(false);
+
     let sum = Mutex::new(Sum { seeds: what.seeds, ..Sum::default() });
-    std::thread::scope(|scope| {
-        for _ in 0..what.jobs.max(1) {
-            scope.spawn(|| {
-                loop {
-                    let i = next.fetch_add(1, Ordering::Relaxed);
-                    if i >= what.seeds || stop.load(Ordering::Relaxed) {
-                        break;
-                    }
-                    let plan = Plan::draw(what.first + i, what.profile);
-                    let report = run(&plan, None, trace);
-                    if what.stop_at_failure && !report.violations.is_empty() {
-                        stop.store(true, Ordering::Relaxed);
-                    }
-                    progress(&report);
-                    sum.lock().unwrap_or_else(PoisonError::into_inner).add(report, what.profile);
-                }
-            });
-        }
+    parallel::each(0..what.seeds, what.jobs, |i| {
+        let report = run(&Plan::draw(what.first + i, what.profile), None, trace);
+        progress(&report);
+        lock(&sum).add(report, what.profile);
     });
     sum.into_inner().unwrap_or_else(PoisonError::into_inner).finish(started.elapsed())
 }

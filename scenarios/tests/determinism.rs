@@ -56,7 +56,7 @@ fn keeping_the_trace_changes_nothing() {
 #[test]
 fn neither_other_seeds_nor_jobs_change_a_run() {
     let swept = |first, seeds, jobs| {
-        let what = Sweep { first, seeds, jobs, profile: Profile::All, stop_at_failure: false };
+        let what = Sweep { first, seeds, jobs, profile: Profile::All };
         let hashes = Mutex::new(BTreeMap::new());
         sweep_traced(what, TraceMode::Hash, |report| {
             hashes.lock().unwrap().insert(report.seed, report.trace_hash);

@@ -30,13 +30,8 @@ fn storm(profile: Profile, seeds: u64) {
         );
         return;
     }
-    let what = Sweep {
-        first: 1,
-        seeds: number("SEEDS").map_or(seeds, |all| share(profile, all)),
-        jobs: 1,
-        profile,
-        stop_at_failure: false,
-    };
+    let what =
+        Sweep { first: 1, seeds: number("SEEDS").map_or(seeds, |all| share(profile, all)), jobs: 1, profile };
     let summary = sweep(what, |_| {});
     let failing: Vec<String> = summary
         .failing

@@ -153,7 +153,7 @@ impl World {
                 spawn: Some(spawn),
                 rng,
                 disk_rng: Rng::stream(self.seed(), &format!("disk {name}")),
-                inputs: 0,
+
                 name: name.clone(),
             };
             state.nodes.push(node);

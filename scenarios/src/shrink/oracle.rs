@@ -1,14 +1,14 @@
 //! Whether a candidate still fails as the first run did: the same checker complains with the defect, none without it.
 
 use std::ops::Range;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
 use runtime_sim::TraceMode;
 
 use super::ShrinkError;
 use crate::defects::Defect;
+use crate::parallel;
 use crate::plan::Plan;
 use crate::run::run;
 use crate::violation::Violation;
@@ -42,7 +42,7 @@ impl Oracle {
         {
             return Err(ShrinkError::FailsWithoutDefect(violation));
         }
-        Ok(Oracle { defect, wanted, jobs: jobs.max(1), runs: 2, suspects: Vec::new() })
+        Ok(Oracle { defect, wanted, jobs, runs: 2, suspects: Vec::new() })
     }
 
     /// The first of `candidates` that fails, however many are run at once.
@@ -53,45 +53,31 @@ impl Oracle {
         deadline: Option<Instant>,
     ) -> Option<(usize, Plan)> {
         let candidates = &candidates[..candidates.len().min(runs_left as usize)];
-        let next = AtomicUsize::new(0);
         let failing = AtomicUsize::new(usize::MAX);
-        let told: Mutex<Vec<Option<Told>>> = Mutex::new(candidates.iter().map(|_| None).collect());
-        std::thread::scope(|scope| {
-            for _ in 0..self.jobs {
-                scope.spawn(|| {
-                    loop {
-                        let i = next.fetch_add(1, Ordering::SeqCst);
-                        let late = deadline.is_some_and(|at| Instant::now() >= at);
-                        // Those before the first failure that is known have to be run: one of them may fail as well.
-                        if i >= candidates.len() || i > failing.load(Ordering::SeqCst) || late {
-                            break;
-                        }
-                        let answer = self.ask(&candidates[i].1);
-                        if matches!(answer, Told::Fails) {
-                            failing.fetch_min(i, Ordering::SeqCst);
-                        }
-                        told.lock().unwrap_or_else(PoisonError::into_inner)[i] = Some(answer);
-                    }
-                });
+        // Those before the first failure that is known have to be run: one of them may fail as well.
+        let is_due =
+            |i: &usize| *i <= failing.load(Ordering::SeqCst) && deadline.is_none_or(|at| Instant::now() < at);
+        let told = parallel::each((0..candidates.len()).take_while(is_due), self.jobs, |i| {
+            let answer = self.ask(&candidates[i].1);
+            if matches!(answer, Told::Fails) {
+                failing.fetch_min(i, Ordering::SeqCst);
             }
+            answer
         });
-        let told = told.into_inner().unwrap_or_else(PoisonError::into_inner);
         // What was run beyond the first failure depends on the jobs, and so does not count.
-        for ((_, plan), told) in candidates.iter().zip(told) {
+        for ((number, plan), told) in candidates.iter().zip(told) {
             match told {
-                Some(Told::Holds) => self.runs += 1,
-                Some(Told::Fails) => {
+                Told::Holds => self.runs += 1,
+                Told::Fails => {
                     self.runs += 2;
-                    let i = failing.into_inner();
-                    return candidates.get(i).cloned();
+                    return Some((*number, plan.clone()));
                 }
-                Some(Told::FailsAnyway(violation)) => {
+                Told::FailsAnyway(violation) => {
                     self.runs += 2;
                     if self.suspects.len() < SUSPECTS {
                         self.suspects.push((plan.clone(), violation));
                     }
                 }
-                None => return None,
             }
         }
         None
@@ -105,25 +91,11 @@ impl Oracle {
     /// In how many of these worlds the same checker complains.
     pub(super) fn fails_in(&mut self, plan: &Plan, worlds: Range<u64>) -> u64 {
         self.runs += worlds.end - worlds.start;
-        let next = AtomicU64::new(worlds.start);
-        let failing = AtomicU64::new(0);
-        std::thread::scope(|scope| {
-            for _ in 0..self.jobs {
-                scope.spawn(|| {
-                    loop {
-                        let world = next.fetch_add(1, Ordering::SeqCst);
-                        if world >= worlds.end {
-                            break;
-                        }
-                        let plan = Plan { seed: plan.seed.wrapping_add(world), ..plan.clone() };
-                        if first_violation(&plan, self.defect).is_some_and(|found| self.is_wanted(&found)) {
-                            failing.fetch_add(1, Ordering::SeqCst);
-                        }
-                    }
-                });
-            }
-        });
-        failing.into_inner()
+        let fails = |world: u64| {
+            let plan = Plan { seed: plan.seed.wrapping_add(world), ..plan.clone() };
+            u64::from(first_violation(&plan, self.defect).is_some_and(|found| self.is_wanted(&found)))
+        };
+        parallel::each(worlds, self.jobs, fails).into_iter().sum()
     }
 
     fn ask(&self, plan: &Plan) -> Told {

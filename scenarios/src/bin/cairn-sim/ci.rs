@@ -18,7 +18,7 @@ pub(crate) struct Arguments {
 pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
     let mut held = true;
     for &(profile, first, seeds) in CI {
-        let what = Sweep { first, seeds, jobs: shared::jobs(a.jobs), profile, stop_at_failure: false };
+        let what = Sweep { first, seeds, jobs: shared::jobs(a.jobs), profile };
         held &= sweep::told(what)?;
     }
     let used = census::all();

@@ -28,13 +28,7 @@ pub(crate) struct Arguments {
 
 /// Always true: what the hashes are compared with is elsewhere.
 pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
-    let what = Sweep {
-        first: a.first,
-        seeds: a.seeds,
-        jobs: shared::jobs(a.jobs),
-        profile: a.profile,
-        stop_at_failure: false,
-    };
+    let what = Sweep { first: a.first, seeds: a.seeds, jobs: shared::jobs(a.jobs), profile: a.profile };
     let hashes = Mutex::new(BTreeMap::new());
     sweep_traced(what, TraceMode::Hash, |report| {
         let broken = report.violations.first().map(|violation| format!(" {}", violation.checker));

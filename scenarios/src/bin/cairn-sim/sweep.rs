@@ -48,13 +48,7 @@ const PARTS: u64 = 10;
 
 /// Whether every promise held.
 pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
-    let what = Sweep {
-        first: a.first,
-        seeds: a.seeds,
-        jobs: shared::jobs(a.jobs),
-        profile: a.profile,
-        stop_at_failure: false,
-    };
+    let what = Sweep { first: a.first, seeds: a.seeds, jobs: shared::jobs(a.jobs), profile: a.profile };
     let demanding = a.require_marks || a.profile == Profile::All && a.seeds >= MARKS_AFTER;
     let summary = watched(what);
     if a.json {
