@@ -186,49 +186,6 @@ fn is_log(name: &str) -> bool {
     name.starts_with("journal-") || name.starts_with("master-")
 }
 
-enum Effected {
-    Send(Peer, Message),
-    Close(Peer),
-    Disk(OpId, DiskRequest),
-    Halt(String),
-}
-
-fn handled<M: cairn_core::machine::Machine>(
-    machine: &mut M,
-    now: Time,
-    input: Input<M::Request>,
-) -> Vec<Effected> {
-    let mut effects = Effects::default();
-    machine.handle(now, input, &mut effects);
-    let kept = |effect| match effect {
-        Effect::Send { to, message } => Some(Effected::Send(to, message)),
-        Effect::Close { peer } => Some(Effected::Close(peer)),
-        Effect::Disk { op, request } => Some(Effected::Disk(op, request)),
-        Effect::Halt { reason, .. } => Some(Effected::Halt(reason)),
-        Effect::Reply { .. } | Effect::Note { .. } => None,
-    };
-    effects.drain().filter_map(kept).collect()
-}
-
-/// An input of either machine.
-enum Given {
-    Message(Peer, Message),
-    Lost(Peer),
-    Disk(OpId, cairn_core::disk::DiskResult),
-    Wake,
-}
-
-impl Given {
-    fn input<Q>(self) -> Input<Q> {
-        match self {
-            Given::Message(from, message) => Input::Message { from, message },
-            Given::Lost(peer) => Input::PeerLost { peer },
-            Given::Disk(op, result) => Input::DiskDone { op, result },
-            Given::Wake => Input::Wake,
-        }
-    }
-}
-
 impl Node {
     pub(super) fn new(machine: Machine) -> Node {
         Node { machine, disk: Disk::default(), pending: Vec::new(), process: 1, boot: 1, ticks: 0 }
@@ -320,55 +277,20 @@ impl Node {
     }
 
     fn step(&mut self, happening: Happening, all: bool) -> Reaction {
-        let mut reaction = Reaction::default();
         if let Machine::Writer(writer) = &mut self.machine {
-            reaction.sends = match happening {
+            let sends = match happening {
                 Happening::Message(_, message) => writer.on_message(&message),
                 Happening::Act(act) => writer.act(act),
                 _ => Vec::new(),
             };
-            return reaction;
+            return Reaction { sends, ..Reaction::default() };
         }
-        let first = match happening {
-            Happening::Message(from, message) => Given::Message(from, message),
-            Happening::Lost(peer) => Given::Lost(peer),
-            Happening::Completed(at) => {
-                let Pending { op, request, snapshot } = self.pending.remove(at);
-                Given::Disk(op, self.disk.perform(&request, &snapshot))
-            }
-            Happening::Wake | Happening::Act(_) => Given::Wake,
-            Happening::Tick => {
-                self.ticks += 1;
-                Given::Wake
-            }
-        };
-        let mut given = VecDeque::from([first]);
-        while let Some(input) = given.pop_front() {
-            for effect in self.handle(input) {
-                match effect {
-                    Effected::Send(to, message) => reaction.sends.push((to, message)),
-                    Effected::Close(peer) => reaction.closes.push(peer),
-                    Effected::Disk(op, request) if all || self.disk.is_plain(&request) => {
-                        let snapshot = self.disk.snapshot(&request);
-                        given.push_back(Given::Disk(op, self.disk.perform(&request, &snapshot)));
-                    }
-                    Effected::Disk(op, request) => {
-                        let snapshot = self.disk.snapshot(&request);
-                        self.pending.push(Pending { op, request, snapshot });
-                    }
-                    Effected::Halt(reason) => reaction.fault = Some(format!("halted: {reason}")),
-                }
-            }
-        }
-        reaction
-    }
-
-    fn handle(&mut self, input: Given) -> Vec<Effected> {
-        let now = Time(NOW.0 + TICK.0 * self.ticks);
+        self.ticks += u64::from(matches!(happening, Happening::Tick));
+        let (now, disk) = (Time(NOW.0 + TICK.0 * self.ticks), (&mut self.disk, &mut self.pending));
         match &mut self.machine {
-            Machine::Master(master) => handled(&mut **master, now, input.input()),
-            Machine::Server(server) => handled(&mut **server, now, input.input()),
-            Machine::Writer(_) | Machine::Down => Vec::new(),
+            Machine::Master(master) => react(&mut **master, now, happening, disk, all),
+            Machine::Server(server) => react(&mut **server, now, happening, disk, all),
+            Machine::Writer(_) | Machine::Down => Reaction::default(),
         }
     }
 
@@ -459,6 +381,47 @@ impl Node {
         }
         left
     }
+}
+
+/// Gives a machine its input, and then the ends of those disk operations whose order can't matter, or of `all`.
+fn react<M: cairn_core::machine::Machine>(
+    machine: &mut M,
+    now: Time,
+    happening: Happening,
+    (disk, pending): (&mut Disk, &mut Vec<Pending>),
+    all: bool,
+) -> Reaction {
+    let first = match happening {
+        Happening::Message(from, message) => Input::Message { from, message },
+        Happening::Lost(peer) => Input::PeerLost { peer },
+        Happening::Completed(at) => {
+            let Pending { op, request, snapshot } = pending.remove(at);
+            Input::DiskDone { op, result: disk.perform(&request, &snapshot) }
+        }
+        Happening::Wake | Happening::Act(_) | Happening::Tick => Input::Wake,
+    };
+    let (mut inputs, mut reaction) = (VecDeque::from([first]), Reaction::default());
+    while let Some(input) = inputs.pop_front() {
+        let mut effects = Effects::default();
+        machine.handle(now, input, &mut effects);
+        for effect in effects.drain() {
+            match effect {
+                Effect::Send { to, message } => reaction.sends.push((to, message)),
+                Effect::Close { peer } => reaction.closes.push(peer),
+                Effect::Disk { op, request } => {
+                    let snapshot = disk.snapshot(&request);
+                    if all || disk.is_plain(&request) {
+                        inputs.push_back(Input::DiskDone { op, result: disk.perform(&request, &snapshot) });
+                    } else {
+                        pending.push(Pending { op, request, snapshot });
+                    }
+                }
+                Effect::Halt { reason, .. } => reaction.fault = Some(format!("halted: {reason}")),
+                Effect::Reply { .. } | Effect::Note { .. } => {}
+            }
+        }
+    }
+    reaction
 }
 
 fn caught(node: &mut Node, work: impl FnOnce(&mut Node) -> Reaction) -> Reaction {

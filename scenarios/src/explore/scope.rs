@@ -51,6 +51,7 @@ const BASE: Scope = Scope {
     prompt: false,
 };
 
+const ALONE: Scope = Scope { replication: 1, quorum: 1, ..BASE };
 const PAIR: Scope = Scope { replication: 2, ..BASE };
 const TRIO: Scope = Scope { prompt: true, ..BASE };
 
@@ -59,28 +60,22 @@ pub const SCOPES: &[Scope] = &[
     Scope {
         name: "alone-kill",
         about: "N=1 W=1: one record, one kill, also while it recovers",
-        replication: 1,
-        quorum: 1,
         budget: Budget { kills: 1, ..NOTHING },
         die_in_recovery: true,
         heartbeats: true,
-        ..BASE
+        ..ALONE
     },
     Scope {
         name: "spare",
         about: "N=1 W=1, and a server that is no member: one record, nothing goes wrong, the seal at any time",
-        replication: 1,
-        quorum: 1,
         spares: 1,
-        ..BASE
+        ..ALONE
     },
     Scope {
         name: "alone-gap",
         about: "N=1 W=1: two records, the second one comes first, both are sent again at any time",
-        replication: 1,
-        quorum: 1,
         writers: &[Script { resends: 1, backwards: true, ..TWO }],
-        ..BASE
+        ..ALONE
     },
     Scope {
         name: "pair-calm",
@@ -122,12 +117,10 @@ pub const SCOPES: &[Scope] = &[
     Scope {
         name: "alone",
         about: "N=1 W=1: one record, one kill, one power cut, also while it recovers, one reset connection",
-        replication: 1,
-        quorum: 1,
         budget: Budget { kills: 1, cuts: 1, resets: 1, ..NOTHING },
         die_in_recovery: true,
         heartbeats: true,
-        ..BASE
+        ..ALONE
     },
     Scope { name: "calm", about: "N=3 W=2: one record, nothing goes wrong, the seal at any time", ..BASE },
     Scope {

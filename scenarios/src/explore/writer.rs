@@ -8,9 +8,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_core::id::{Address, ClientId, Durability, Peer, RequestId, UploadId, WriterId};
 use cairn_core::message::{
-    AppendMessage, Grant, Identity, MasterReply, MasterRequest, Message, SealedChunk, StorageOptions,
+    AppendMessage, Grant, MasterReply, MasterRequest, Message, SealedChunk, StorageOptions,
 };
 use cairn_core::payload::Payload;
+
+use crate::cluster::root;
 
 /// Bytes of one record.
 pub(super) const RECORD: u64 = 8;
@@ -102,7 +104,7 @@ impl Writer {
             client: ClientId(u64::from(self.number) + 1),
             stale_ms: 0,
             request: RequestId(request),
-            identity: Identity { user: "root".into(), groups: vec!["root".into()] },
+            identity: root(),
             body,
         };
         (Peer::Dial(Address::new("master")), message)
