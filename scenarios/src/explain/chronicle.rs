@@ -124,12 +124,7 @@ impl Chronicle {
         }
         for (chunk, replica) in now {
             let servers = self.replicas.entry(*chunk).or_default();
-            if !servers.contains_key(name) {
-                servers.insert(name.to_owned(), Vec::new());
-            }
-            if let Some(changes) = servers.get_mut(name) {
-                note(changes, after, Some(*replica));
-            }
+            note(servers.entry(name.to_owned()).or_default(), after, Some(*replica));
         }
     }
 

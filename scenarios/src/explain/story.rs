@@ -177,20 +177,11 @@ impl<'a> Teller<'a> {
     fn flush(&mut self) {
         if let Some(stream) = self.stream.take() {
             let Stream { id, writer, records, sent, acknowledged } = stream;
+            let sends = format!("{writer} sends {}, up to byte {sent}", count(records, "record"));
             let told = match (records, acknowledged) {
                 (0, end) => format!("{writer} hears that bytes up to {end} are committed."),
-                (n, 0) => {
-                    format!(
-                        "{writer} sends {}, up to byte {sent}; none is acknowledged yet.",
-                        count(n, "record")
-                    )
-                }
-                (n, end) => {
-                    format!(
-                        "{writer} sends {}, up to byte {sent}, and hears that those up to {end} are committed.",
-                        count(n, "record")
-                    )
-                }
+                (_, 0) => format!("{sends}; none is acknowledged yet."),
+                (_, end) => format!("{sends}, and hears that those up to {end} are committed."),
             };
             self.push(id, Tone::Plain, told);
         }
@@ -359,62 +350,26 @@ impl<'a> Teller<'a> {
     }
 
     fn ordered(&mut self, id: HappeningId, other: String, order: &ToServer) {
-        match order {
+        let (verb, what) = match order {
             ToServer::Fence { version, .. } => {
-                self.item(
-                    id,
-                    Tone::Plain,
-                    "The master asks ",
-                    other,
-                    &format!(" to take no more bytes under version {} and to vote (fence).", version.0),
-                );
+                ("asks", format!("to take no more bytes under version {} and to vote (fence)", version.0))
             }
             ToServer::Complete { length, .. } => {
-                self.item(
-                    id,
-                    Tone::Plain,
-                    "The master asks ",
-                    other,
-                    &format!(" to fetch what is missing up to byte {length} (complete)."),
-                );
+                ("asks", format!("to fetch what is missing up to byte {length} (complete)"))
             }
             ToServer::Seal { sealed, .. } => {
                 self.sealed(id, sealed.length, sealed.version.0);
-                self.item(
-                    id,
-                    Tone::Plain,
-                    "The master tells ",
-                    other,
-                    &format!(" that the chunk is sealed with {} bytes.", sealed.length),
-                );
+                ("tells", format!("that the chunk is sealed with {} bytes", sealed.length))
             }
-            ToServer::Copy { sealed, .. } => {
-                self.item(
-                    id,
-                    Tone::Plain,
-                    "The master asks ",
-                    other,
-                    &format!(" to copy the chunk ({} bytes).", sealed.length),
-                );
-            }
-            ToServer::Derive { .. } => {
-                self.item(id, Tone::Plain, "The master asks ", other, " to make the chunk out of its group.")
-            }
-            ToServer::Verify { .. } => {
-                self.item(id, Tone::Plain, "The master asks ", other, " to check its replica.")
-            }
+            ToServer::Copy { sealed, .. } => ("asks", format!("to copy the chunk ({} bytes)", sealed.length)),
+            ToServer::Derive { .. } => ("asks", "to make the chunk out of its group".into()),
+            ToServer::Verify { .. } => ("asks", "to check its replica".into()),
             ToServer::Drop { reason, .. } => {
-                let reason = format!("{reason:?}").to_lowercase();
-                self.item(
-                    id,
-                    Tone::Plain,
-                    "The master tells ",
-                    other,
-                    &format!(" to drop its replica ({reason})."),
-                );
+                ("tells", format!("to drop its replica ({reason:?})").to_lowercase())
             }
-            _ => {}
-        }
+            _ => return,
+        };
+        self.item(id, Tone::Plain, &format!("The master {verb} "), other, &format!(" {what}."));
     }
 
     /// An acknowledgement: do enough members hold it?
@@ -447,18 +402,12 @@ impl<'a> Teller<'a> {
     /// A seal: does it keep what was acknowledged?
     fn sealed(&mut self, id: HappeningId, length: u64, version: u32) {
         if self.sealed.is_none() {
+            let seals = format!("The master seals the chunk with {length} bytes (version {version})");
             if length < self.acknowledged {
-                let text = format!(
-                    "The master seals the chunk with {length} bytes (version {version}), but bytes up to {} were acknowledged.",
-                    self.acknowledged
-                );
+                let text = format!("{seals}, but bytes up to {} were acknowledged.", self.acknowledged);
                 self.step(id, Tone::Odd, text);
             } else {
-                self.step(
-                    id,
-                    Tone::Plain,
-                    format!("The master seals the chunk with {length} bytes (version {version})."),
-                );
+                self.step(id, Tone::Plain, format!("{seals}."));
             }
             self.sealed = Some(length);
             let chunk = self.subjects.about[id as usize].chunk;

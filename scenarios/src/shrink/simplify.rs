@@ -2,7 +2,8 @@
 
 use super::{Search, edit};
 use crate::nemesis::Target;
-use crate::plan::Plan;
+use crate::plan::{Plan, Strike};
+use crate::workload::generate::Step;
 use crate::workload::operation::{Operation, Storage};
 
 /// Worlds in which simpler values are tried: a plan that needs a value is as short with it.
@@ -67,38 +68,23 @@ impl Search<'_> {
     }
 
     fn plainer_strike(&mut self, i: usize) -> Option<usize> {
-        let plan = &self.best;
-        let mut candidates = Vec::new();
-        let mut with = |edit: &dyn Fn(&mut crate::plan::Strike)| {
-            let mut changed = plan.clone();
-            edit(&mut changed.strikes[i]);
-            if changed != *plan {
-                candidates.push(changed);
-            }
-        };
-        with(&|s| s.cue = None);
-        with(&|s| s.for_ms = 20);
-        with(&|s| s.for_ms /= 2);
+        let edits: [fn(&mut Strike); 3] = [|s| s.cue = None, |s| s.for_ms = 20, |s| s.for_ms /= 2];
+        let with = |edit: fn(&mut Strike)| edited(&self.best, |plan| edit(&mut plan.strikes[i]));
+        let candidates: Vec<Plan> = edits.into_iter().filter_map(with).collect();
         self.take_first(WORLDS, "plainer faults", &candidates)
     }
 
     fn plainer_step(&mut self, i: usize) -> Option<usize> {
-        let plan = &self.best;
-        let mut candidates = Vec::new();
-        for edit in [
-            (|s: &mut crate::workload::generate::Step| s.pause_ms = 0) as fn(&mut _),
+        let edits: [fn(&mut Step); 4] = [
+            |s| s.pause_ms = 0,
             |s| s.pause_ms /= 2,
             |s| length_of(&mut s.operation, |_| 9),
             |s| length_of(&mut s.operation, |n| n / 2),
-        ] {
-            let mut changed = plan.clone();
-            if let Some(step) = changed.users.iter_mut().flatten().nth(i) {
-                edit(step);
-            }
-            if changed != *plan {
-                candidates.push(changed);
-            }
-        }
+        ];
+        let with = |edit: fn(&mut Step)| {
+            edited(&self.best, |plan| plan.users.iter_mut().flatten().nth(i).into_iter().for_each(edit))
+        };
+        let candidates: Vec<Plan> = edits.into_iter().filter_map(with).collect();
         self.take_first(WORLDS, "plainer operations", &candidates)
     }
 }
