@@ -13,7 +13,7 @@ use cairn_core::rng::Rng;
 use crate::checker::logs::{Ledger, records};
 use crate::generate::{Habits, Step};
 use crate::operation::{Operation, Outcome, Storage};
-use crate::perform::{master, read_bytes, unexpected};
+use crate::perform::{master, open, read_bytes, unexpected};
 
 /// How often a writer looks where a file ends before it appends wherever that is.
 const LOOKS: u32 = 5;
@@ -163,10 +163,7 @@ pub async fn read_log<C: Caller>(client: &C, path: &str) -> Result<(u64, Vec<u8>
 
 /// Follows a file from its beginning for as long as the client lives, and has the ledger know what it reads.
 pub async fn follow<C: Caller>(client: &C, path: &str, ledger: &Ledger) -> Result<(), ClientError> {
-    let handle = match client.call(ClientRequest::Open { path: path.to_owned() }).await? {
-        ClientResponse::Opened { handle, .. } => handle,
-        other => return Err(unexpected("Open", &other)),
-    };
+    let (handle, _) = open(client, path).await?;
     let (mut offset, mut hasher) = (0, crc32fast::Hasher::new());
     loop {
         let parts = match client.call(ClientRequest::Follow { handle, offset, length: 1 << 20 }).await? {

@@ -33,31 +33,38 @@ const LOOKS: u32 = 3;
 /// Entries of one page of the trash.
 const TRASH_PAGE: u32 = 1_000;
 
+/// A file that is to be stored.
+#[derive(Clone, Copy)]
+pub(crate) struct NewFile<'a> {
+    pub(crate) path: &'a str,
+    pub(crate) content: Content,
+    pub(crate) replace: bool,
+    pub(crate) storage: Storage,
+}
+
 /// Carries `operation` out.
 pub async fn perform<C: Caller>(client: &C, operation: &Operation) -> Outcome {
     match operation {
         Operation::Put { path, content, replace, piece, storage } => {
+            let file = NewFile { path, content: *content, replace: *replace, storage: *storage };
             // Each user has a few habits that no plan has to name.
             match content.number % 8 {
-                _ if is_shared(operation) => put(client, path, *content, *replace, *piece, *storage).await,
-                3 if content.length >= 16 => put_joined(client, path, *content, *replace, *storage).await,
-                5 => put_noted(client, path, *content, *replace, *piece, *storage).await,
-                7 => put_edited(client, path, *content, *replace, *storage).await,
-                _ => put(client, path, *content, *replace, *piece, *storage).await,
+                _ if is_shared(operation) => put(client, file, *piece).await,
+                3 if content.length >= 16 => put_joined(client, file).await,
+                5 => put_noted(client, file, *piece).await,
+                7 => put_edited(client, file).await,
+                _ => put(client, file, *piece).await,
             }
         }
         Operation::Abandon { path, content, piece, storage, politely } => {
-            abandon(client, path, *content, *piece, *storage, *politely).await
+            let file = NewFile { path, content: *content, replace: true, storage: *storage };
+            abandon(client, file, *piece, *politely).await
         }
-        Operation::Get { path } | Operation::Peek { path } => match read_whole(client, path).await {
-            Ok(outcome) => outcome,
-            Err(error) => without_change(error),
-        },
+        Operation::Get { path } | Operation::Peek { path } => {
+            read_whole(client, path).await.unwrap_or_else(without_change)
+        }
         Operation::GetRange { path, offset, length } => {
-            match read_range(client, path, *offset, *length).await {
-                Ok(outcome) => outcome,
-                Err(error) => without_change(error),
-            }
+            read_range(client, path, *offset, *length).await.unwrap_or_else(without_change)
         }
         Operation::Append { path, first, lengths, storage, at_once, alone } => {
             append(client, path, (*first, lengths), *storage, (*at_once, *alone)).await
@@ -74,10 +81,9 @@ pub async fn perform<C: Caller>(client: &C, operation: &Operation) -> Outcome {
             Ok(other) => Outcome::Broken(format!("Stat {path} was answered {other:?}")),
             Err(error) => without_change(error),
         },
-        Operation::List { path } => match list(client, path, PAGE).await {
-            Ok(names) => Outcome::Names(names),
-            Err(error) => without_change(error),
-        },
+        Operation::List { path } => {
+            list(client, path, PAGE).await.map_or_else(without_change, Outcome::Names)
+        }
         Operation::Mkdir { path, parents } => {
             let request = MasterRequest::Mkdir { path: path.clone(), parents: *parents, mode: 0o755 };
             change(master(client, request).await)
@@ -166,10 +172,7 @@ pub(crate) fn unexpected(what: &str, answer: &impl std::fmt::Debug) -> ClientErr
 }
 
 fn change(result: Result<MasterReply, ClientError>) -> Outcome {
-    match result {
-        Ok(_) => Outcome::Done,
-        Err(error) => changing(error),
-    }
+    result.map_or_else(changing, |_| Outcome::Done)
 }
 
 /// What a client asks again for as long as it may: an earlier sending may have been carried out.
@@ -283,14 +286,8 @@ async fn or_abort<C: Caller, T>(
     written
 }
 
-pub(crate) async fn put<C: Caller>(
-    client: &C,
-    path: &str,
-    content: Content,
-    replace: bool,
-    piece: u32,
-    storage: Storage,
-) -> Outcome {
+pub(crate) async fn put<C: Caller>(client: &C, file: NewFile<'_>, piece: u32) -> Outcome {
+    let NewFile { path, content, replace, storage } = file;
     // Until `Close` is called nothing can become visible, so every failure before it is definite.
     let handle = match create(client, path, replace, storage).await {
         Ok(handle) => handle,
@@ -308,13 +305,8 @@ pub(crate) async fn put<C: Caller>(
 }
 
 /// The same, made of two files that are joined: each half may end anywhere in a chunk.
-async fn put_joined<C: Caller>(
-    client: &C,
-    path: &str,
-    content: Content,
-    replace: bool,
-    storage: Storage,
-) -> Outcome {
+async fn put_joined<C: Caller>(client: &C, file: NewFile<'_>) -> Outcome {
+    let NewFile { path, content, replace, storage } = file;
     let middle = u64::from(content.length / 3 + 1);
     let parts = [(0, middle), (middle, u64::from(content.length))];
     let sources = [0, 1].map(|half| format!("{PARTS}/{}.{half}", content.number));
@@ -341,13 +333,8 @@ async fn put_joined<C: Caller>(
 }
 
 /// The same, written into a file that is there, in an order of its own: with bytes that are written over, and some that are cut off.
-async fn put_edited<C: Caller>(
-    client: &C,
-    path: &str,
-    content: Content,
-    replace: bool,
-    storage: Storage,
-) -> Outcome {
+async fn put_edited<C: Caller>(client: &C, file: NewFile<'_>) -> Outcome {
+    let NewFile { path, content, replace, storage } = file;
     let draft = format!("{PARTS}/{}.draft", content.number);
     if let Err(error) = edit_draft(client, &draft, content, storage).await {
         let _ = master(client, MasterRequest::Delete { path: draft, recursive: false }).await;
@@ -430,15 +417,9 @@ async fn put_bytes<C: Caller>(
 }
 
 /// The same, with a note that is put beside the file where it is, if it still is the one that was stored.
-async fn put_noted<C: Caller>(
-    client: &C,
-    path: &str,
-    content: Content,
-    replace: bool,
-    piece: u32,
-    storage: Storage,
-) -> Outcome {
-    let outcome = put(client, path, content, replace, piece, storage).await;
+async fn put_noted<C: Caller>(client: &C, file: NewFile<'_>, piece: u32) -> Outcome {
+    let NewFile { path, content, .. } = file;
+    let outcome = put(client, file, piece).await;
     let Ok(MasterReply::Status(stored)) = master(client, MasterRequest::Stat { path: path.to_owned() }).await
     else {
         return outcome;
@@ -454,15 +435,9 @@ async fn put_noted<C: Caller>(
     }
 }
 
-async fn abandon<C: Caller>(
-    client: &C,
-    path: &str,
-    content: Content,
-    piece: u32,
-    storage: Storage,
-    politely: bool,
-) -> Outcome {
-    let handle = match create(client, path, true, storage).await {
+async fn abandon<C: Caller>(client: &C, file: NewFile<'_>, piece: u32, politely: bool) -> Outcome {
+    let NewFile { path, content, replace, storage } = file;
+    let handle = match create(client, path, replace, storage).await {
         Ok(handle) => handle,
         Err(error) => return without_change(error),
     };
@@ -470,10 +445,7 @@ async fn abandon<C: Caller>(
     if politely && let Err(error) = client.call(ClientRequest::Abort { handle }).await {
         return Outcome::Failed(error);
     }
-    match written {
-        Ok(()) => Outcome::Done,
-        Err(error) => Outcome::Failed(error),
-    }
+    written.map_or_else(Outcome::Failed, |()| Outcome::Done)
 }
 
 pub(crate) async fn open<C: Caller>(client: &C, path: &str) -> Result<(HandleId, u64), ClientError> {

@@ -12,7 +12,7 @@ use super::{Blank, Deed, Stroke};
 use crate::content::Content;
 use crate::contents::Change;
 use crate::operation::{Outcome, Storage, is_definite};
-use crate::perform::{Caller, changing, master, open, put, read, read_bytes, unexpected};
+use crate::perform::{Caller, NewFile, changing, master, open, put, read, read_bytes, unexpected};
 
 /// Everything is compared after so many deeds.
 const COMPARE_EVERY: u32 = 10;
@@ -107,7 +107,8 @@ impl Editor {
             let (path, number) =
                 (format!("{}-form{}", self.home, self.deeds), crc32fast::hash(self.home.as_bytes()));
             let form = Content { number, length: 500 + number % 3_000 };
-            match put(client, &path, form, false, PIECE, self.storage).await {
+            let file = NewFile { path: &path, content: form, replace: false, storage: self.storage };
+            match put(client, file, PIECE).await {
                 Outcome::Stored { .. } => self.form = Some((path, form)),
                 outcome => return Err(Trouble::Failed(unexpected("the first file", &outcome))),
             }
@@ -432,11 +433,13 @@ impl Editor {
         let keep_ms = |kept: bool| kept.then_some(if self.has_open { KEEP_MS } else { SOON_MS });
         let request = match deed {
             Deed::Store { path, content, replace } => {
-                let outcome = put(client, &at(path), *content, *replace, PIECE, self.storage).await;
+                let (path, storage) = (&at(path), self.storage);
+                let outcome =
+                    put(client, NewFile { path, content: *content, replace: *replace, storage }, PIECE).await;
                 if let Outcome::Stored { length, crc } = outcome
                     && (length, crc) != (content.length.into(), content.crc())
                 {
-                    return broken(&at(path), format!("{length} bytes were stored, not {}", content.brief()));
+                    return broken(path, format!("{length} bytes were stored, not {}", content.brief()));
                 }
                 return Ok((outcome, None));
             }
