@@ -9,7 +9,7 @@ use cairn_core::master::{Master, checkpoint, segment_index};
 use cairn_core::time::Span;
 use runtime_sim::World;
 
-use super::health;
+use crate::checker::health;
 use crate::cluster::{ANSWER_WITHIN, Cluster, lock, log_segments};
 use crate::masters::{Records, read_records};
 use crate::violation::Violations;

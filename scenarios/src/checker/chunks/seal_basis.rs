@@ -8,8 +8,8 @@ use cairn_core::id::{ChunkId, ChunkVersion, ServerId};
 use cairn_core::master::Master;
 use cairn_core::message::{FromServer, Grant, Message, ToServer, Vote};
 
+use super::grants::{granted, remember};
 use super::registered::{Registered, Session};
-use crate::checker::grants::{granted, remember};
 use crate::cluster::{Cluster, lock};
 use crate::masters::is_master;
 use crate::per_node::PerNode;

@@ -10,7 +10,7 @@ use cairn_core::rng::Rng;
 use cairn_core::time::Span;
 use runtime_sim::ClientHandle;
 
-use super::{health, replication};
+use crate::checker::{health, replication};
 use crate::cluster::{Cluster, MASTER, Place};
 use crate::nemesis::{hang_lists, hide_volume, restore_disks};
 use crate::violation::Violations;

@@ -9,7 +9,7 @@ use cairn_core::message::{AppendMessage, Grant, MasterRequest, Message, ReadMess
 use cairn_core::time::Span;
 use runtime_sim::{Damage, DamageKind};
 
-use crate::checker::grants::{granted, remember};
+use super::grants::{granted, remember};
 use crate::cluster::{Cluster, chunk_path, is_journal};
 use crate::journaled::durable_bytes;
 use crate::violation::Violations;

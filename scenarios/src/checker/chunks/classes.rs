@@ -11,7 +11,7 @@ use cairn_core::master::catalog::Catalog;
 use cairn_core::message::{ClusterStatus, Keeping, MasterRequest, Medium, StorageClass};
 use cairn_core::time::{Span, Time, UnixMs};
 
-use super::stored;
+use crate::checker::stored;
 use crate::cluster::{Cluster, lock};
 use crate::workload::operation::is_definite;
 use crate::workload::perform::master;

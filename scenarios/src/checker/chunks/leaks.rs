@@ -42,6 +42,6 @@ pub fn check(cluster: &Cluster) -> Result<(), String> {
 }
 
 /// After `--accept-backup` a longer log may have gone on with a chunk that this one lacks. It stays, and operators are told of it.
-pub(super) fn is_stray(cluster: &Cluster, chunk: ChunkId) -> bool {
+pub(crate) fn is_stray(cluster: &Cluster, chunk: ChunkId) -> bool {
     cluster.catalog(|catalog| catalog.adopted().is_some() && !catalog.gave_out(chunk)).unwrap_or(false)
 }

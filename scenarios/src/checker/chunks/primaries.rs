@@ -9,7 +9,7 @@ use cairn_core::id::{ChunkId, ProcessId};
 use cairn_core::message::{FromServer, Grant, Message, ReplicaState, ToServer};
 use cairn_core::time::{Span, Time};
 
-use crate::checker::grants::{granted, remember};
+use super::grants::{granted, remember};
 use crate::cluster::{Cluster, lock};
 use crate::per_node::PerNode;
 use crate::violation::Violations;

@@ -13,7 +13,7 @@ use cairn_core::message::{
 use cairn_core::time::{Span, Time};
 use runtime_sim::{Damage, DamageKind};
 
-use crate::checker::grants::{granted, remember};
+use super::grants::{granted, remember};
 use crate::cluster::{Cluster, chunk_path, is_journal, lock};
 use crate::journaled::durable_bytes;
 use crate::violation::Violations;

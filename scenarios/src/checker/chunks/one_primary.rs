@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use cairn_core::id::{ChunkId, ChunkVersion, ServerId};
 use cairn_core::message::{AppendMessage, Grant, Message};
 
-use crate::checker::grants::granted;
+use super::grants::granted;
 use crate::cluster::Cluster;
 use crate::violation::Violations;
 

@@ -7,7 +7,8 @@ use cairn_core::message::{MasterRequest, SnapshotStatus};
 use cairn_core::time::Span;
 use runtime_sim::ClientHandle;
 
-use super::{health, schedules};
+use super::schedules;
+use crate::checker::health;
 use crate::cluster::{Cluster, lock};
 use crate::nemesis::Fault;
 use crate::plan::Plan;

@@ -8,7 +8,7 @@ use cairn_core::message::MasterRequest;
 use cairn_core::rng::Rng;
 use cairn_core::time::Span;
 
-use super::{health, namespace};
+use crate::checker::{health, namespace};
 use crate::cluster::{Cluster, MASTER};
 use crate::violation::Violations;
 use crate::workload::perform::master;

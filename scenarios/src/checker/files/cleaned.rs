@@ -13,7 +13,7 @@ use cairn_core::master::catalog::Catalog;
 use cairn_core::message::{ChunkUsers, MasterReply, MasterRequest, SnapshotStatus, UserKind};
 use cairn_core::time::Span;
 
-use super::stored;
+use crate::checker::stored;
 use crate::cluster::Cluster;
 use crate::violation::Violations;
 use crate::workload::perform::master;

@@ -1,0 +1,21 @@
+//! What must hold of chunks: grants, commits, seals, and where their replicas are.
+
+pub mod ack_durability;
+pub mod beliefs;
+pub mod classes;
+pub mod commits;
+pub mod drops;
+pub(crate) mod grants;
+pub mod groups;
+pub mod identical;
+pub mod leaks;
+pub mod one_primary;
+pub mod placement;
+pub mod primaries;
+mod registered;
+pub mod replication;
+pub mod seal_basis;
+pub mod sessions;
+pub mod tokens;
+pub mod versions;
+pub mod votes;

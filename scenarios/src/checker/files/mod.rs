@@ -1,0 +1,12 @@
+//! What must hold of files, as users see them.
+
+pub mod cleaned;
+pub mod half_freed;
+pub mod linearizability;
+pub mod locks;
+pub mod logs;
+pub mod open_files;
+pub(crate) mod schedules;
+pub mod slow_writer;
+pub mod snapshots;
+pub mod trash;

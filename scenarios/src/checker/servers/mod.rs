@@ -1,0 +1,17 @@
+//! What must hold of a chunkserver and its disks.
+
+pub mod alarms;
+pub(crate) mod changes;
+pub mod claims;
+pub mod comeback;
+pub mod full;
+pub mod group_ends;
+pub mod halts;
+pub mod journals;
+pub mod known_damage;
+pub mod marked_log;
+pub mod purges;
+pub mod quarantine;
+pub mod quick;
+pub mod removed;
+pub mod taken_away;
