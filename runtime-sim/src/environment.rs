@@ -134,7 +134,6 @@ where
         let now = self.world.now();
         let mut guard = self.world.lock();
         let state = &mut *guard;
-
         state.inputs += 1;
         if let Some(text) = state.outgrows() {
             state.outgrown = true;

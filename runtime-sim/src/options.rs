@@ -22,7 +22,6 @@ pub struct Options {
     pub clock_offset_ms_max: u64,
     /// Each node's clock drifts by a rate drawn from `-this..=this`.
     pub clock_drift_ppm_max: u32,
-
     /// What volumes are made of, by node and number: memory forgets everything when the power goes.
     pub media: BTreeMap<(String, u16), Medium>,
     /// Chunks are opened with tokens; without it everybody may do everything.
@@ -45,7 +44,6 @@ impl Default for Options {
             disk: DiskFaults::default(),
             clock_offset_ms_max: 1_000_000,
             clock_drift_ppm_max: 200,
-
             media: BTreeMap::new(),
             members: None,
             simulated_limit: Span::from_ms(3_600_000),

@@ -16,7 +16,6 @@ pub struct Outcome<T> {
     pub result: Result<T, Failure>,
     /// Inputs that machines handled.
     pub inputs: u64,
-
     /// Hash over all inputs and effects, their bytes among them; 0 with the trace off.
     pub trace_hash: u64,
     /// The trace lines, if they were to be kept.

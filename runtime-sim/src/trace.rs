@@ -155,40 +155,30 @@ pub(crate) fn input<Q: Hash + 'static>(
     input: &Input<Q>,
 ) -> Range<usize> {
     trace.absorb(input);
+    let other = other.unwrap_or("?");
+    let mut write = |what: fmt::Arguments<'_>| trace.write(now, own, what);
     match input {
-        Input::Wake => trace.write(now, own, format_args!("<- wake")),
-        Input::Message { from, message } => {
-            trace.write(now, own, format_args!("<- {:<8} {from} {}", other.unwrap_or("?"), shown(message)))
-        }
+        Input::Wake => write(format_args!("<- wake")),
+        Input::Message { from, message } => write(format_args!("<- {other:<8} {from} {}", shown(message))),
         Input::DiskDone { op, result } => match result {
             Ok(DiskOk::Data(data)) => {
-                trace.write(now, own, format_args!("<- disk     {op} at={} len={}", data.offset, data.len()))
+                write(format_args!("<- disk     {op} at={} len={}", data.offset, data.len()))
             }
-            Ok(DiskOk::Entries(entries)) => {
-                trace.write(now, own, format_args!("<- disk     {op} entries={}", entries.len()))
-            }
-            Ok(DiskOk::Stamp(stamp)) => {
-                trace.write(now, own, format_args!("<- disk     {op} stamp={stamp:?}"))
-            }
-            Ok(DiskOk::Space { free, .. }) => {
-                trace.write(now, own, format_args!("<- disk     {op} free={free}"))
-            }
-            Ok(DiskOk::Done) => trace.write(now, own, format_args!("<- disk     {op} done")),
-            Err(error) => trace.write(now, own, format_args!("<- disk     {op} error: {error}")),
+            Ok(DiskOk::Entries(entries)) => write(format_args!("<- disk     {op} entries={}", entries.len())),
+            Ok(DiskOk::Stamp(stamp)) => write(format_args!("<- disk     {op} stamp={stamp:?}")),
+            Ok(DiskOk::Space { free, .. }) => write(format_args!("<- disk     {op} free={free}")),
+            Ok(DiskOk::Done) => write(format_args!("<- disk     {op} done")),
+            Err(error) => write(format_args!("<- disk     {op} error: {error}")),
         },
         Input::Call { call, request } => match (request as &dyn Any).downcast_ref::<ClientRequest>() {
             Some(ClientRequest::Write { handle, data }) => {
-                trace.write(now, own, format_args!("<- user     {call} Write {handle} len={}", data.len()))
+                write(format_args!("<- user     {call} Write {handle} len={}", data.len()))
             }
-            Some(request) => trace.write(now, own, format_args!("<- user     {call} {request:?}")),
-            None => trace.write(now, own, format_args!("<- host     {call}")),
+            Some(request) => write(format_args!("<- user     {call} {request:?}")),
+            None => write(format_args!("<- host     {call}")),
         },
-        Input::Proven { peer, by } => {
-            trace.write(now, own, format_args!("<- {:<8} {peer} is {by}", other.unwrap_or("?")))
-        }
-        Input::PeerLost { peer } => {
-            trace.write(now, own, format_args!("<- {:<8} {peer} lost", other.unwrap_or("?")))
-        }
+        Input::Proven { peer, by } => write(format_args!("<- {other:<8} {peer} is {by}")),
+        Input::PeerLost { peer } => write(format_args!("<- {other:<8} {peer} lost")),
     }
 }
 

@@ -96,7 +96,6 @@ pub fn sweep(what: Sweep, progress: impl Fn(&Report) + Sync) -> Summary {
 /// Runs all seeds with their trace hashed or kept; `progress` is told of every report.
 pub fn sweep_traced(what: Sweep, trace: TraceMode, progress: impl Fn(&Report) + Sync) -> Summary {
     let started = Instant::now();
-
     let sum = Mutex::new(Sum { seeds: what.seeds, ..Sum::default() });
     parallel::each(0..what.seeds, what.jobs, |i| {
         let report = run(&Plan::draw(what.first + i, what.profile), None, trace);

@@ -5,7 +5,7 @@ use scenarios::explore::{Outcome, Scope, explore};
 
 fn run(scope: &str, defect: Option<Defect>) -> Outcome {
     let scope = Scope::by_name(scope).expect("a scope");
-    explore(scope, defect, 2_000_000, |_| {})
+    explore(scope, defect, 2_000_000)
 }
 
 #[test]

@@ -298,11 +298,7 @@ impl Volume {
     }
 
     fn rename(&mut self, from: &str, to: &str) -> DiskResult {
-        let node = match self.names.get(from) {
-            Some(node @ Node::File(_)) => node,
-            Some(Node::Directory) => return Err(io("is a directory")),
-            None => return Err(DiskError::NotFound),
-        };
+        let node = Node::File(self.file(from)?);
         match self.names.get(to) {
             Some(Node::Directory) => return Err(io("is a directory")),
             Some(Node::File(_)) if from == to => return Ok(DiskOk::Done),

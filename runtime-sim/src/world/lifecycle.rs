@@ -153,7 +153,6 @@ impl World {
                 spawn: Some(spawn),
                 rng,
                 disk_rng: Rng::stream(self.seed(), &format!("disk {name}")),
-
                 name: name.clone(),
             };
             state.nodes.push(node);

@@ -190,7 +190,7 @@ fn broken(run: &Run, places: &[u32]) -> Vec<Broken> {
         let at = happenings.iter().position(
             |h| matches!(&h.what, What::Broken { text, checker } if (text, checker) == (&violation.text, &violation.checker)),
         );
-        let (number, promise, when) = promise.map_or_else(Default::default, |p| (p.number, p.sentence, p.when));
+        let (number, promise, when) = promise.map_or_else(Default::default, |p| (p.number.to_string(), p.sentence, p.when));
         let id = at.map_or(-1, |at| i64::from(places[at]));
         Broken { checker: violation.checker.clone(), text: violation.text.clone(), number, promise, when, id }
     });
@@ -199,7 +199,6 @@ fn broken(run: &Run, places: &[u32]) -> Vec<Broken> {
 
 fn facts(plan: &Plan, run: &Run) -> Vec<(String, String)> {
     let shape = &plan.shape;
-    let racks: BTreeSet<_> = shape.servers.iter().map(|server| server.rack.as_str()).collect();
     let volumes: u32 = shape.servers.iter().map(|server| u32::from(server.volumes)).sum();
     let storages: Vec<_> = (shape.storages.iter())
         .map(|s| {
@@ -222,7 +221,7 @@ fn facts(plan: &Plan, run: &Run) -> Vec<(String, String)> {
                 "1 master, {} with {} on {}",
                 count(shape.servers.len() as u64, "chunkserver"),
                 count(volumes.into(), "volume"),
-                count(racks.len() as u64, "rack")
+                count(shape.racks().len() as u64, "rack")
             ),
         ),
         fact("Users", format!("{} on {}", shape.users, count(shape.clients as u64, "client"))),

@@ -1,25 +1,11 @@
 //! The promise behind a checker's name, as the page tells it.
 
-use serde::Serialize;
-
-use crate::workload::invariant::{invariants, watched_by};
-
-/// A promise.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Promise {
-    /// Its number.
-    pub number: String,
-    /// What must hold.
-    pub sentence: String,
-    /// When it must.
-    pub when: String,
-}
+use crate::workload::invariant::{Invariant, invariants, watched_by};
 
 /// What `checker` watches over; `None` for what is not in the table, such as panics. A promise about others says them.
-pub fn promise(checker: &str) -> Option<Promise> {
-    let found = watched_by(checker)?;
-    let mut sentence = found.sentence;
-    let mut words = sentence.split(' ');
+pub fn promise(checker: &str) -> Option<Invariant> {
+    let mut found = watched_by(checker)?;
+    let mut words = found.sentence.split(' ');
     if let (Some("Invariants"), Some(first), Some("to"), Some(last)) =
         (words.next(), words.next(), words.next(), words.next())
         && let (Ok(first), Ok(last)) = (first.parse::<u32>(), last.parse::<u32>())
@@ -28,9 +14,9 @@ pub fn promise(checker: &str) -> Option<Promise> {
             .filter(|other| (first..=last).contains(&other.number))
             .map(|other| format!("{}: {}", other.number, other.sentence))
             .collect();
-        sentence += &format!(" ({})", others.join(" "));
+        found.sentence += &format!(" ({})", others.join(" "));
     }
-    Some(Promise { number: found.number.to_string(), sentence, when: found.when })
+    Some(found)
 }
 
 #[cfg(test)]

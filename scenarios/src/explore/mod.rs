@@ -28,4 +28,4 @@ mod writer;
 
 pub use invariant::Broken;
 pub use scope::{SCOPES, Scope};
-pub use search::{Counterexample, Outcome, Progress, explore};
+pub use search::{Counterexample, Outcome, explore};

@@ -42,17 +42,6 @@ pub struct Outcome {
     pub counterexample: Option<Counterexample>,
 }
 
-/// What is on screen meanwhile.
-#[derive(Clone, Copy, Debug)]
-pub struct Progress {
-    /// Different states so far.
-    pub states: u64,
-    /// Steps from the start.
-    pub depth: u32,
-    /// States at this depth.
-    pub width: u64,
-}
-
 /// Every state met, and how it was reached first.
 #[derive(Default)]
 struct Seen {
@@ -81,12 +70,7 @@ impl Level {
 }
 
 /// Explores a scope to its end, to the first broken promise, or until `limit` states were met.
-pub fn explore(
-    scope: &Scope,
-    defect: Option<Defect>,
-    limit: u64,
-    mut progress: impl FnMut(Progress),
-) -> Outcome {
+pub fn explore(scope: &Scope, defect: Option<Defect>, limit: u64) -> Outcome {
     let started = Instant::now();
     switch(defect);
     let (mut explorer, start) = Explorer::start(*scope);
@@ -101,14 +85,14 @@ pub fn explore(
         counterexample: None,
     };
     let mut seen = Seen::default();
-    let found = run(&mut explorer, start.clone(), limit, &mut outcome, &mut seen, &mut progress);
+    let found = run(&mut explorer, start.clone(), limit, &mut outcome, &mut seen);
     outcome.states = seen.parents.len() as u64;
     outcome.counterexample = found.map(|(at, last, broken)| {
         let steps = retrace(&mut explorer, start, &seen, at, last);
         Counterexample { broken, steps }
     });
     switch(None);
-    outcome.node_states = explorer.world.sizes().0 as u64;
+    outcome.node_states = explorer.world.node_count() as u64;
     outcome.wall_ms = started.elapsed().as_millis() as u64;
     outcome
 }
@@ -122,7 +106,6 @@ fn run(
     limit: u64,
     outcome: &mut Outcome,
     seen: &mut Seen,
-    progress: &mut impl FnMut(Progress),
 ) -> Option<Found> {
     let mut holdings = Holdings::default();
     let (mut level, mut next) = (Level::default(), Level::default());
@@ -131,11 +114,6 @@ fn run(
     seen.fingerprints.insert(fingerprint(&level.words[..]));
     seen.parents.push((0, 0));
     while level.len() > 0 {
-        progress(Progress {
-            states: seen.parents.len() as u64,
-            depth: outcome.depth,
-            width: level.len() as u64,
-        });
         next.first = seen.parents.len() as u32;
         for at in 0..level.len() {
             let state = level.get(at);

@@ -75,9 +75,9 @@ impl World {
         World { names, maker, prompt, tables: Tables::default() }
     }
 
-    /// Different node states and messages.
-    pub(super) fn sizes(&self) -> (usize, usize) {
-        (self.tables.nodes.len(), self.tables.messages.len())
+    /// How many different nodes were met.
+    pub(super) fn node_count(&self) -> usize {
+        self.tables.nodes.len()
     }
 
     pub(super) fn node(&self, number: u32) -> &Arc<Node> {

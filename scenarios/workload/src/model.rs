@@ -35,15 +35,6 @@ impl Model {
         self.worlds.iter().any(|w| w.pending.len() >= PENDING_MAX)
     }
 
-    /// Paths of files that may exist.
-    pub fn files(&self) -> Vec<String> {
-        let mut paths: Vec<String> =
-            self.worlds.iter().flat_map(|w| w.tree.files().map(|(path, _)| path.to_owned())).collect();
-        paths.sort();
-        paths.dedup();
-        paths
-    }
-
     /// Files that must exist with these contents, whatever became of the rest.
     pub fn certain_files(&self) -> Vec<(String, Content)> {
         let mut expanded = self.expanded();

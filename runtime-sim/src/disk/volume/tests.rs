@@ -147,7 +147,6 @@ fn a_file_is_let_go_when_no_name_stands_for_it_any_more() {
 fn what_was_read_does_not_change_with_the_file() {
     static OLD: [u8; 8192] = [1; 8192];
     let (mut volume, mut rng) = (Volume::new(DiskFaults::default(), None), Rng::new(1));
-
     perform(&mut volume, &mut rng, write("file", &OLD)).unwrap();
     for synced in [false, true] {
         if synced {

@@ -47,7 +47,7 @@ pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
     };
     let mut outcomes = Vec::new();
     for scope in scopes {
-        let outcome = explore(scope, defect, a.states, |_| {});
+        let outcome = explore(scope, defect, a.states);
         if !a.json {
             print(&outcome)?;
         }

@@ -187,7 +187,6 @@ fn rule_8_a_later_decision_changes_nothing() {
         let asked = rig.begin_to_seal().await;
         rig.pass(100).await;
         rig.world.heal(&[&r0], &["master"]);
-
         let Some(first) = rig.sealed_within(asked, 20_000).await else {
             return Err("it is not sealed".into());
         };
