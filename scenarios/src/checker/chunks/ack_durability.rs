@@ -1,0 +1,169 @@
+//! Whatever a writer was told is committed, and whatever somebody reads of a file as it grows, W members hold as their durability demands
+//! (invariant 3).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use cairn_core::id::{ChunkId, ChunkUuid, ChunkVersion, Durability};
+use cairn_core::message::{AppendMessage, Grant, MasterRequest, Message, ReadMessage, ToServer, WriterMark};
+use cairn_core::time::Span;
+use runtime_sim::{Damage, DamageKind};
+
+use super::grants::{granted, remember};
+use crate::cluster::{Cluster, chunk_path, is_journal};
+use crate::journaled::durable_bytes;
+use crate::violation::Violations;
+
+const NAME: &str = "ack-durability";
+
+/// How many of an acknowledged range's last bytes are compared between the members.
+const TAIL_BYTES: u64 = 512;
+
+/// A volume that was emptied, or a page cache that was lost, so shortly ago held what had been acknowledged.
+const LOST_LATELY: Span = Span::from_ms(30_000);
+
+#[derive(Default)]
+struct Memory {
+    grants: BTreeMap<(ChunkId, ChunkVersion), Grant>,
+    /// Chunks whose replicas may be cut, completed or dropped by now: an acknowledgement that was held up in the network
+    /// says nothing about them.
+    settled: BTreeSet<ChunkId>,
+    /// The last reads of those who follow files, by client and number.
+    followed: BTreeMap<(String, u64), (ChunkId, ChunkVersion)>,
+}
+
+/// Looks at the disks whenever a commit reaches a writer.
+pub fn watch(cluster: &Cluster, violations: &Violations) {
+    let (cluster, violations) = (cluster.clone(), violations.clone());
+    let mut memory = Memory::default();
+    cluster.world.clone().observe_messages(move |_, from, to, message| match message {
+        Message::ToServer(
+            ToServer::Fence { chunk, .. } | ToServer::Complete { chunk, .. } | ToServer::Drop { chunk, .. },
+        )
+        | Message::MasterRequest {
+            body: MasterRequest::SealChunk { chunk, .. } | MasterRequest::SealTail { chunk, .. },
+            ..
+        } => {
+            memory.settled.insert(*chunk);
+        }
+        Message::Append(
+            AppendMessage::Committed { chunk, version, end, .. }
+            | AppendMessage::Placed { chunk, version, mark: WriterMark { end, .. } },
+        ) if to.starts_with("client") => {
+            if *end == 0 || memory.settled.contains(chunk) {
+                return;
+            }
+            if let Some(grant) = memory.grants.get(&(*chunk, *version)) {
+                violations.add_err(NAME, check(&cluster, grant, *end, false));
+            }
+        }
+        Message::Read(ReadMessage::Next { read, chunk, version, .. }) => {
+            memory.followed.insert((from.to_owned(), *read), (*chunk, *version));
+        }
+        // Whoever was killed and is back gives its reads the same numbers again.
+        Message::Read(ReadMessage::Request { read, .. }) => {
+            memory.followed.remove(&(from.to_owned(), *read));
+        }
+        Message::Read(ReadMessage::Reply { read, result }) => {
+            let Some(what) = memory.followed.remove(&(to.to_owned(), *read)) else { return };
+            if let (Ok(payload), Some(grant)) = (result, memory.grants.get(&what))
+                && !payload.is_empty()
+                && !memory.settled.contains(&what.0)
+            {
+                violations.add_err(NAME, check(&cluster, grant, payload.end(), false));
+            }
+        }
+        _ => {
+            if let Some(grant) = granted(message) {
+                remember(&mut memory.grants, (grant.chunk, grant.version), grant);
+            }
+        }
+    });
+}
+
+/// `with_journals`: what only a journal has counts, too. It is much dearer to find out.
+fn check(cluster: &Cluster, grant: &Grant, end: u64, with_journals: bool) -> Result<(), String> {
+    let start = end.saturating_sub(TAIL_BYTES);
+    let mut tails: Vec<(String, Bytes)> = Vec::new();
+    let path = chunk_path(grant.cluster, grant.chunk);
+    for address in &grant.addresses {
+        let found = match with_journals {
+            true => durable_bytes(cluster, &address.0, grant.chunk, &path, start..end),
+            false => tail(cluster, &address.0, grant.durability, &path, start, end - start),
+        };
+        if let Some(tail) = found {
+            tails.push((address.0.to_string(), tail));
+        }
+    }
+    let like = |tail: &[u8]| tails.iter().filter(|(_, other)| other == tail).count();
+    let agreeing = tails.iter().map(|(_, tail)| like(tail)).max().unwrap_or_default();
+    // Nearly always; to find out what harm stands is much dearer.
+    if agreeing >= usize::from(grant.quorum) {
+        return Ok(());
+    }
+    if grant.durability == Durability::Sync && !with_journals {
+        return check(cluster, grant, end, true);
+    }
+    let name = ChunkUuid::new(grant.cluster, grant.chunk).to_string();
+    let now = cluster.world.now();
+    // A file that was removed while it was written is noticed by the next write to it.
+    let lost = |d: &Damage| match d.kind {
+        DamageKind::Wipe => true,
+        DamageKind::HandEdit => d.path.contains(&name),
+        _ => false,
+    };
+    let injected = cluster.world.damage_injected();
+    let lost: Vec<String> = injected
+        .iter()
+        .filter(|d| lost(d) && now.since(d.at) < LOST_LATELY)
+        .map(|d| d.node.clone())
+        .collect();
+    // What was promised of an unsealed chunk is in the journal, and behind harm nothing of that can be made out from here.
+    let mut damaged: BTreeSet<String> = cluster
+        .world
+        .damage_standing()
+        .into_iter()
+        .filter(|d| d.path.contains(&name) || is_journal(&d.path))
+        .map(|d| d.node)
+        .collect();
+    damaged.extend(lost);
+    let rotten = |d: &&Damage| is_journal(&d.path) && now.since(d.at) < LOST_LATELY;
+    damaged.extend(injected.iter().filter(rotten).map(|d| d.node.clone()));
+    if grant.durability == Durability::Async {
+        let cut = |node: &str| cluster.power_cut_at(node).is_some_and(|at| now.since(at) < LOST_LATELY);
+        damaged.extend(grant.addresses.iter().filter(|a| cut(&a.0)).map(|a| a.0.to_string()));
+    }
+    damaged.retain(|node| grant.addresses.iter().any(|a| *a.0 == **node));
+    // Which bytes are the right ones, of as many that agree, is not known: any will do that only harm contradicts.
+    let agree_but_for_harm = |most: &[u8]| {
+        let agrees = |node: &String| tails.iter().any(|(other, tail)| other == node && tail == most);
+        like(most) + damaged.iter().filter(|node| !agrees(node)).count() >= usize::from(grant.quorum)
+    };
+    if agree_but_for_harm(&[]) || tails.iter().any(|(_, tail)| agree_but_for_harm(tail)) {
+        return Ok(());
+    }
+    let holders: Vec<_> = tails.iter().map(|(node, _)| node.as_str()).collect();
+    Err(format!(
+        "{} {} was acknowledged up to {end} ({}), {} of {:?} must hold that, {agreeing} agree among {holders:?}",
+        grant.chunk, grant.version, grant.durability, grant.quorum, grant.addresses,
+    ))
+}
+
+/// The bytes `start..start + length` as `node` would have them after what its durability must survive.
+fn tail(
+    cluster: &Cluster,
+    node: &str,
+    durability: Durability,
+    path: &str,
+    start: u64,
+    length: u64,
+) -> Option<Bytes> {
+    let range = start..start + length;
+    (0..cluster.volumes(node)).find_map(|volume| {
+        let bytes = match durability {
+            Durability::Sync => cluster.world.durable_part(node, volume, path, range.clone())?,
+            Durability::Async => cluster.world.file_part(node, volume, path, range.clone())?,
+        };
+        (bytes.len() as u64 == length).then_some(bytes)
+    })
+}

@@ -1,0 +1,237 @@
+//! What is said last of a directory or file holds for all below of which nothing nearer is said. After healing the disks have as many copies of each
+//! chunk as the most demanding of its files is to have, of those that are to be on SSDs as many as can be, and nothing that is to last is in
+//! memory. What a snapshot has is never kept less well than it was (invariant 56).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+
+use cairn_core::error::ClientError;
+use cairn_core::id::ChunkId;
+use cairn_core::master::catalog::Catalog;
+use cairn_core::message::{ClusterStatus, Keeping, MasterRequest, Medium, StorageClass};
+use cairn_core::time::{Span, Time, UnixMs};
+
+use crate::checker::stored;
+use crate::cluster::{Cluster, lock};
+use crate::workload::operation::is_definite;
+use crate::workload::perform::master;
+
+/// What its violations are called.
+pub const NAME: &str = "classes";
+
+/// Within this time most goals follow what was said.
+const FRESH: Span = Span::from_ms(3_000);
+
+/// What operators said, in the order of their asking.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Said(Arc<Mutex<Vec<Word>>>, Arc<Mutex<Held>>);
+
+/// How the chunks of each snapshot are kept. A snapshot is known by its path and its time.
+type Held = BTreeMap<(ChunkId, String, UnixMs), Keeping>;
+
+fn in_snapshots(catalog: &Catalog) -> Held {
+    let mut held = Held::new();
+    for snapshot in stored::snapshots(catalog) {
+        let path = stored::top(&snapshot);
+        for part in stored::files_below(catalog, path.clone()).into_iter().flat_map(|(.., parts)| parts) {
+            let id = part.chunk.chunk;
+            held.extend(catalog.chunk(id).map(|chunk| ((id, path.clone(), snapshot.at), chunk.keeping())));
+        }
+    }
+    held
+}
+
+#[derive(Clone, Debug)]
+struct Word {
+    path: String,
+    /// `None`: as what is above it.
+    keeping: Option<Keeping>,
+    asked: Time,
+    /// When it held; without an answer it may hold now, later or never.
+    heard: Option<Time>,
+    refused: bool,
+}
+
+/// Says how a directory or file is to be kept.
+pub(crate) fn say(cluster: &Cluster, path: &str, keeping: Option<Keeping>, cold_after_ms: Option<u64>) {
+    let Some(client) = cluster.clients.first().cloned() else { return };
+    let (said, world, path) = (cluster.said.clone(), cluster.world.clone(), path.to_owned());
+    let word = Word { path: path.clone(), keeping, asked: world.now(), heard: None, refused: false };
+    for (chunk, keeping) in cluster.catalog(in_snapshots).unwrap_or_default() {
+        lock(&said.1).entry(chunk).or_insert(keeping);
+    }
+    let number = {
+        let mut words = lock(&said.0);
+        words.push(word);
+        words.len() - 1
+    };
+    let (class, replicas) = (keeping.map(|keeping| keeping.class), keeping.map_or(0, |k| k.replicas));
+    cluster.world.spawn(async move {
+        let request = match cold_after_ms {
+            Some(after_ms) => MasterRequest::SetColdAfter { path, replicas, after_ms },
+            None => MasterRequest::SetClass { path, class, replicas },
+        };
+        let answer = master(&client, request).await;
+        let word = &mut lock(&said.0)[number];
+        match answer {
+            Ok(_) => word.heard = Some(world.now()),
+            Err(ClientError::Master(error)) => word.refused = is_definite(&error),
+            Err(_) => {}
+        }
+    });
+}
+
+impl Said {
+    /// What may hold of a path that always leads to the same directory.
+    fn may_hold(&self, path: &str) -> Vec<Option<Keeping>> {
+        let words = lock(&self.0);
+        let of: Vec<&Word> = words.iter().filter(|word| word.path == path && !word.refused).collect();
+        let is_over = |heard: Time| of.iter().any(|later| later.heard.is_some() && later.asked > heard);
+        let last = of.iter().filter(|word| !word.heard.is_some_and(is_over)).map(|word| word.keeping);
+        let none = of.iter().all(|word| word.heard.is_none()).then_some(None);
+        last.chain(none).collect()
+    }
+
+    /// Whether something was said a short while ago, so that goals are just changing.
+    pub(super) fn is_fresh(&self, now: Time) -> bool {
+        lock(&self.0).iter().any(|word| now.since(word.asked) < FRESH)
+    }
+
+    /// Whether somebody wanted something to be kept so that may have another name by now.
+    fn was_said(&self, keeping: Keeping) -> bool {
+        lock(&self.0).iter().any(|word| word.keeping == Some(keeping) && !is_settled(&word.path))
+    }
+}
+
+/// Whether nobody renames, replaces or deletes it: the root and users' homes.
+fn is_settled(path: &str) -> bool {
+    path.rfind('/') == Some(0)
+}
+
+/// Says what is not as it must be.
+pub fn check(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
+    if status.classes_pending {
+        return Err("files are still looked for that are not kept as their class says".into());
+    }
+    let (held, mut wanted) = cluster.catalog(Wanted::of).ok_or("the master is down")?;
+    let paths: BTreeSet<String> = lock(&cluster.said.0).iter().map(|word| word.path.clone()).collect();
+    for path in paths.iter().chain(held.keys()) {
+        let holds = held.get(path).copied();
+        let may = cluster.said.may_hold(path);
+        let is_right = match is_settled(path) {
+            true => may.contains(&holds),
+            false => holds.is_none_or(|keeping| cluster.said.was_said(keeping)),
+        };
+        if !is_right {
+            return Err(format!(
+                "whoever asks how {path} is kept is told {holds:?}, and was promised {may:?}"
+            ));
+        }
+    }
+    let kept = if paths.is_empty() { Held::new() } else { cluster.catalog(in_snapshots).unwrap_or_default() };
+    for (key @ (chunk, snapshot, _), now) in &kept {
+        // Every code survives what three replicas do.
+        let class = if now.class == StorageClass::Cold && now.replicas <= 3 {
+            StorageClass::Standard
+        } else {
+            now.class
+        };
+        if let Some(was) =
+            lock(&cluster.said.1).get(key).filter(|was| class < was.class || now.replicas < was.replicas)
+        {
+            return Err(format!("{chunk} of {snapshot} was kept as {was:?}, and is as {now:?}"));
+        }
+        wanted.entry(*chunk).and_modify(|wanted| wanted.is_all = false);
+    }
+    let mut places: BTreeMap<ChunkId, Vec<(String, u16)>> = BTreeMap::new();
+    for name in cluster.server_names() {
+        for (volume, path, _, chunk) in cluster.chunk_files(&name) {
+            if medium(cluster, &name, volume) == Medium::Ram {
+                return Err(format!("{name} has {path} in memory, where nothing is to last"));
+            }
+            places.entry(chunk).or_default().push((name.clone(), volume));
+        }
+    }
+    let of = |chunk| places.get(chunk).map_or(&[][..], Vec::as_slice);
+    wanted.iter().try_for_each(|(chunk, wanted)| wanted.check(cluster, of(chunk), *chunk))
+}
+
+fn medium(cluster: &Cluster, server: &str, volume: u16) -> Medium {
+    let place = cluster.server_names().iter().position(|name| name == server);
+    let shape = place.and_then(|place| cluster.shape.servers.get(place));
+    shape.and_then(|shape| shape.media.get(usize::from(volume)).copied()).unwrap_or(Medium::Hdd)
+}
+
+/// What the most demanding file wants of a chunk.
+struct Wanted {
+    keeping: Keeping,
+    path: String,
+    /// Nobody else has a part of it: nothing in the trash and no snapshot.
+    is_all: bool,
+    /// It has parity.
+    is_coded: bool,
+}
+
+impl Wanted {
+    /// What was said of directories and files, and what follows from that for all chunks.
+    fn of(catalog: &Catalog) -> (BTreeMap<String, Keeping>, BTreeMap<ChunkId, Wanted>) {
+        let mut wanted: BTreeMap<ChunkId, (Wanted, u64, u64)> = BTreeMap::new();
+        let held: BTreeMap<String, Keeping> =
+            catalog.all_classes(&stored::root()).into_iter().map(|said| (said.from, said.keeping)).collect();
+        if !catalog.has_classes() {
+            return (held, BTreeMap::new());
+        }
+        for (path, status, parts) in stored::files_below(catalog, String::new()) {
+            let stored = Keeping { class: StorageClass::Standard, replicas: status.replication };
+            let keeping = nearest(&held, &path).unwrap_or(stored);
+            for part in parts {
+                let new = || (Wanted { keeping, path: path.clone(), is_all: false, is_coded: false }, 0, 0);
+                let (known, parts, bytes) = wanted.entry(part.chunk.chunk).or_insert_with(new);
+                if keeping.replicas > known.keeping.replicas {
+                    known.path = path.clone();
+                }
+                known.keeping.replicas = known.keeping.replicas.max(keeping.replicas);
+                known.keeping.class = known.keeping.class.max(keeping.class);
+                (*parts, *bytes) = (*parts + 1, *bytes + part.length);
+            }
+        }
+        let judged = wanted.into_iter().filter_map(|(id, (mut wanted, parts, bytes))| {
+            let chunk = catalog.chunk(id)?;
+            wanted.is_all = chunk.refs == if chunk.in_parts { bytes } else { parts };
+            wanted.is_coded = chunk.is_coded();
+            Some((id, wanted))
+        });
+        (held, judged.collect())
+    }
+
+    fn check(&self, cluster: &Cluster, places: &[(String, u16)], chunk: ChunkId) -> Result<(), String> {
+        let servers: BTreeSet<&String> = places.iter().map(|(server, _)| server).collect();
+        let (have, path) = (servers.len(), &self.path);
+        let Keeping { class, replicas } = self.keeping;
+        let is_coded = self.is_coded && class == StorageClass::Cold;
+        let most = if is_coded { 1 } else { usize::from(replicas).min(cluster.server_count()) };
+        if have < most || have > most && self.is_all {
+            return Err(format!(
+                "{path} is to be kept {replicas} times, and of {chunk} in it there are {have} copies"
+            ));
+        }
+        let is = |server: &str, volume: u16, wanted| medium(cluster, server, volume) == wanted;
+        let lags = |(server, volume): &&(String, u16)| {
+            is(server, *volume, Medium::Hdd)
+                && (0..cluster.volumes(server)).any(|other| is(server, other, Medium::Ssd))
+        };
+        match places.iter().find(lags).filter(|_| class == StorageClass::Hot) {
+            Some((server, _)) => Err(format!(
+                "{path} is to be on SSDs, and {server} reads {chunk} of it from a spinning disk beside one"
+            )),
+            None => Ok(()),
+        }
+    }
+}
+
+/// What is said nearest above a file, or of itself.
+fn nearest(held: &BTreeMap<String, Keeping>, path: &str) -> Option<Keeping> {
+    let ends = path.match_indices('/').map(|(at, _)| at).skip(1).chain([path.len()]);
+    let above: Vec<&str> = ends.map(|end| &path[..end]).collect();
+    above.into_iter().rev().chain(["/"]).find_map(|path| held.get(path).copied())
+}

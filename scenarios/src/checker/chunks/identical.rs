@@ -1,0 +1,39 @@
+//! Sealed replicas of a chunk are byte for byte what was sealed, unless harm was done to them (invariant 20).
+
+use cairn_core::chunkserver::Chunkserver;
+use cairn_core::message::ReplicaState;
+
+use crate::cluster::{Cluster, chunk_path};
+use crate::violation::Violations;
+
+const NAME: &str = "identical";
+
+/// Compares every replica that its server calls sealed with what the log says, on disk.
+pub fn check(cluster: &Cluster, violations: &Violations) {
+    let Some(id) = cluster.catalog(|catalog| catalog.cluster()) else { return };
+    let harmed = cluster.world.damage_standing();
+    for server in cluster.server_names() {
+        let replicas = cluster
+            .world
+            .inspect(&server, |machine: &Chunkserver| {
+                let sealed = machine.replicas().filter(|r| r.state == ReplicaState::Sealed);
+                sealed.map(|r| (r.chunk, r.version, r.volume_index)).collect::<Vec<_>>()
+            })
+            .unwrap_or_default();
+        for (chunk, version, volume) in replicas {
+            let sealed = cluster.catalog(|catalog| catalog.sealed(chunk)).flatten();
+            let Some(sealed) = sealed.filter(|s| s.version == version) else { continue };
+            let path = chunk_path(id, chunk);
+            if harmed.iter().any(|d| d.node == server && d.volume == volume && d.path.starts_with(&path)) {
+                continue;
+            }
+            let found = cluster.world.file_sum(&server, volume, &path);
+            if found != Some((sealed.length, sealed.crc)) {
+                violations.add(
+                    NAME,
+                    format!("{server} volume {volume} calls {chunk} {version} sealed, and has {found:?} of {sealed:?}"),
+                );
+            }
+        }
+    }
+}

@@ -1,0 +1,47 @@
+//! Once all uploads are over, no disk holds a chunk that the catalog does not know, nothing waits to be purged, and no upload
+//! or open chunk is left (invariant 6).
+
+use std::collections::BTreeSet;
+
+use cairn_core::id::ChunkId;
+use cairn_core::master::catalog::Catalog;
+
+use crate::cluster::{Cluster, is_purged};
+
+/// What its violations are called.
+pub const NAME: &str = "leaks";
+
+/// Says what was left over.
+pub fn check(cluster: &Cluster) -> Result<(), String> {
+    let known =
+        |catalog: &Catalog| catalog.chunks_after(None).map(|(id, _)| id).collect::<BTreeSet<ChunkId>>();
+    let (counts, known) =
+        cluster.catalog(|catalog| (catalog.counts(), known(catalog))).ok_or("the master is down")?;
+    let (uploads, open) = (counts.uploads, counts.open_chunks);
+    if uploads > 0 || open > 0 {
+        return Err(format!("{uploads} uploads and {open} open chunks are left"));
+    }
+    for server in cluster.server_names() {
+        for (volume, path, length, chunk) in cluster.chunk_files(&server) {
+            if !known.contains(&chunk) && !is_stray(cluster, chunk) {
+                return Err(format!(
+                    "{server} volume {volume} keeps {path} of {length} bytes, unknown to the catalog"
+                ));
+            }
+        }
+        for volume in 0..cluster.volumes(&server) {
+            let is_left = |path: &str| path.starts_with("staging/") || is_purged(path);
+            if let Some((path, _)) =
+                cluster.world.files(&server, volume).into_iter().find(|(path, _)| is_left(path))
+            {
+                return Err(format!("{server} volume {volume} keeps {path}"));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// After `--accept-backup` a longer log may have gone on with a chunk that this one lacks. It stays, and operators are told of it.
+pub(crate) fn is_stray(cluster: &Cluster, chunk: ChunkId) -> bool {
+    cluster.catalog(|catalog| catalog.adopted().is_some() && !catalog.gave_out(chunk)).unwrap_or(false)
+}

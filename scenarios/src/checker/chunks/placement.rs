@@ -1,0 +1,160 @@
+//! A new chunk goes to distinct servers, no fewer than its quorum, with the quorum that was asked for, and, while nothing is
+//! wrong, to as many racks as it can; a copy goes to a server of its own, and to no rack more crowded than need be; of too
+//! many replicas none goes that is alone in its rack while another rack has several (invariant 28).
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+
+use cairn_core::id::{ChunkId, ServerId};
+use cairn_core::master::{CopyPlaces, Master};
+use cairn_core::message::{Grant, MasterReply, MasterRequest, Message, ToServer};
+
+use super::classes;
+use super::registered::Registered;
+use crate::cluster::{Cluster, lock};
+use crate::masters::is_master;
+use crate::per_node::PerNode;
+use crate::violation::Violations;
+
+pub(super) const NAME: &str = "placement";
+
+/// Looks at every grant, and at every copy that is ordered; drops are judged where it is known what servers say (`beliefs`).
+pub fn watch(cluster: &Cluster, violations: &Violations) {
+    watch_orders(cluster, violations.clone());
+    let (seen, violations) = (cluster.clone(), violations.clone());
+    let (mut wary, mut shuns) = (BTreeSet::new(), false);
+    cluster.world.observe_messages(move |_, from, to, message| match message {
+        Message::MasterRequest { body: MasterRequest::OpenChunk { avoid, .. }, .. } if !avoid.is_empty() => {
+            wary.insert(from.to_owned());
+        }
+        // A tail is chosen for all who append: what one of them avoids, nobody gets.
+        Message::MasterRequest { body: MasterRequest::OpenTail { avoid, .. }, .. } => {
+            shuns |= !avoid.is_empty();
+        }
+        Message::MasterReply {
+            result: Ok(reply @ (MasterReply::Grant(grant) | MasterReply::Tail { grant, .. })),
+            ..
+        } => {
+            let is_wary = wary.contains(to) || (shuns && matches!(reply, MasterReply::Tail { .. }));
+            if let Err(text) = check(&seen, grant, is_wary) {
+                violations.add(NAME, format!("{} is granted to {:?}: {text}", grant.chunk, grant.addresses));
+            }
+        }
+        _ => {}
+    });
+}
+
+fn watch_orders(cluster: &Cluster, violations: Violations) {
+    let registered: Arc<Mutex<PerNode<Registered>>> = Arc::default();
+    let heard = registered.clone();
+    cluster.world.observe_arrivals(move |to, process, peer, message| {
+        if is_master(to) {
+            let mut masters = lock(&heard);
+            let registered = masters.of(to);
+            registered.begins(process);
+            registered.hear(peer, message);
+        }
+    });
+    let seen = cluster.clone();
+    cluster.world.observe_sends(move |_, from, _, to, message| {
+        if !is_master(from) {
+            return;
+        }
+        let mut masters = lock(&registered);
+        let registered = masters.of(from);
+        registered.tell(to, message);
+        let Some(target) = registered.at(to) else { return };
+        let Message::ToServer(ToServer::Copy { sealed, .. }) = message else { return };
+        if let Some(Some(text)) = seen.master_called(from, |master: &Master| hasty(master, sealed.chunk)) {
+            violations.add(classes::NAME, format!("{} is to move to {target}: {text}", sealed.chunk));
+        }
+        // Where a member of a group goes depends on the others.
+        let is_member = |master: &Master| {
+            let catalog = master.catalog();
+            catalog.chunk(sealed.chunk).is_some_and(|chunk| chunk.group.is_some())
+                || catalog.begun_groups().values().any(|group| group.data.contains(&sealed.chunk))
+        };
+        let places = |master: &Master| {
+            crowded(&master.copy_places(sealed.chunk), target).filter(|_| !is_member(master))
+        };
+        if let Some(Some(text)) = seen.master_called(from, places) {
+            violations.add(NAME, format!("a copy of {} is to go to {target}: {text}", sealed.chunk));
+        }
+    });
+}
+
+/// Which chunk should have been copied before this one moved, if it moves.
+fn hasty(master: &Master, chunk: ChunkId) -> Option<String> {
+    master.copy_places(chunk).leaves?;
+    let lacks = |id: ChunkId, goal: u8| {
+        let good = master.good_replicas(id);
+        (1..goal).contains(&good) && !master.copy_places(id).free.is_empty()
+    };
+    let mut sealed = master.catalog().chunks_after(None).filter(|(_, other)| other.open().is_none());
+    let (other, _) = sealed.find(|(id, other)| *id != chunk && lacks(*id, other.replicas()))?;
+    Some(format!("{other} is below its goal, and could be copied"))
+}
+
+/// What is wrong with a copy that was just ordered.
+fn crowded(places: &CopyPlaces<'_>, target: ServerId) -> Option<String> {
+    let crowd = |rack: &str| places.taken.iter().filter(|(id, r)| *id != target && *r == rack).count();
+    let (_, own) = places.taken.iter().find(|(id, _)| *id == target)?;
+    if let Some(leaves) = places.leaves {
+        let racks = |without: ServerId| {
+            let racks = places.taken.iter().filter(|(id, _)| *id != without).map(|(_, rack)| *rack);
+            racks.collect::<BTreeSet<&str>>().len()
+        };
+        let (before, after) = (racks(target), racks(leaves));
+        return (after < before && leaves != target)
+            .then(|| format!("it would be in {after} racks then, and was in {before}"));
+    }
+    let better = places.free.iter().find(|(_, rack)| crowd(rack) < crowd(own));
+    better.map(|(id, rack)| {
+        format!("there are {} replicas in {own}, {} in {rack}, where {id} is free", crowd(own), crowd(rack))
+    })
+}
+
+/// What is wrong with a drop of a good replica that was just ordered.
+pub(super) fn bared(master: &Master, chunk: ChunkId, target: ServerId) -> Option<String> {
+    let own = master.rack_of(target)?;
+    let good = master.good_places(chunk);
+    if good.len() < usize::from(master.good_replicas(chunk)) {
+        // Another one has just been told to go: it counted when this was ordered.
+        return None;
+    }
+    let others = |rack: &str| good.iter().filter(|(id, r)| *id != target && *r == rack).count();
+    let (_, crowded) = good.iter().find(|(id, rack)| *id != target && others(rack) > 1)?;
+    (others(own) == 0).then(|| format!("it is alone in {own}, {} are in {crowded}", others(crowded)))
+}
+
+/// `wary`: the client has asked for a chunk that is not on servers of its choice.
+fn check(cluster: &Cluster, grant: &Grant, wary: bool) -> Result<(), String> {
+    let members = grant.members.len();
+    let servers: BTreeSet<_> = grant.members.iter().map(|member| member.server).collect();
+    if servers.len() < members {
+        return Err("one server holds two replicas".into());
+    }
+    let asked = cluster.master(|master| {
+        let mut uploads = master.catalog().uploads();
+        uploads.find(|(_, upload)| upload.chunks.contains(&grant.chunk)).map(|(_, upload)| upload.options)
+    });
+    if let Some(Some(options)) = asked
+        && (grant.quorum, grant.replication) != (options.quorum, options.replication)
+    {
+        return Err(format!("as w={}/{}, not as asked for", grant.quorum, grant.replication));
+    }
+    if members < usize::from(grant.quorum) {
+        return Err("they are fewer than its quorum".into());
+    }
+    // What is cut off, slow or full is rightly passed over.
+    if wary || cluster.was_struck() {
+        return Ok(());
+    }
+    let racks = cluster.shape.racks();
+    let used: BTreeSet<&str> =
+        grant.addresses.iter().filter_map(|address| cluster.rack_of(&address.0)).collect();
+    if used.len() < racks.len().min(members) {
+        return Err(format!("they are in {} of {} racks", used.len(), racks.len()));
+    }
+    Ok(())
+}

@@ -1,0 +1,121 @@
+//! After healing, every chunk has its goal of good replicas on disks, bytes and sidecar, none in a page cache only, and the
+//! master says exactly that (invariant 5).
+
+use std::collections::BTreeMap;
+
+use cairn_core::chunkserver::sidecar::Sidecar;
+use cairn_core::id::ChunkId;
+use cairn_core::master::Master;
+use cairn_core::message::SealedChunk;
+
+use crate::cluster::{Cluster, sidecar};
+use crate::nemesis::is_hidden;
+
+/// What its violations are called.
+pub const NAME: &str = "replication";
+
+/// What the catalog says of a sealed chunk.
+#[derive(Clone, Copy, Debug)]
+struct Wanted {
+    sealed: SealedChunk,
+    goal: u8,
+    claimed: u8,
+}
+
+/// Says what is not as it must be, by counting good bytes on disks.
+pub fn check(cluster: &Cluster) -> Result<(), String> {
+    let (chunks, open) = cluster.master(wanted).ok_or("the master is down")?;
+    if let Some(chunk) = open {
+        return Err(format!("{chunk} is still open"));
+    }
+    let good = on_disks(cluster, &chunks, &cluster.server_names(), true)?;
+    let servers = cluster.server_count() as u8;
+    for (chunk, wanted) in &chunks {
+        let have = good.get(chunk).copied().unwrap_or(0);
+        if have < wanted.goal.min(servers) {
+            return Err(format!("{chunk} has {have} good replicas on disks of {} ({wanted:?})", wanted.goal));
+        }
+        if have != wanted.claimed {
+            return Err(format!(
+                "{chunk}: the master claims {} good replicas, disks have {have}",
+                wanted.claimed
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Says which chunk of a server would be below its goal if that server were not there, nor perhaps another one.
+pub fn check_without(cluster: &Cluster, server: &str, another: Option<&str>) -> Result<(), String> {
+    let (chunks, _) = cluster.master(wanted).ok_or("the master is down")?;
+    let mut others = cluster.server_names();
+    others.retain(|name| name != server && Some(name.as_str()) != another);
+    let good = on_disks(cluster, &chunks, &others, false)?;
+    let have = |chunk: &ChunkId| good.get(chunk).copied().unwrap_or(0);
+    let held = cluster.chunks_on(server);
+    let lacks = |(chunk, wanted): &(&ChunkId, &Wanted)| held.contains(chunk) && have(chunk) < wanted.goal;
+    match chunks.iter().find(lacks) {
+        Some((chunk, Wanted { goal, .. })) => Err(format!(
+            "said to be needed no more, but without it {chunk} has {} of {goal} replicas",
+            have(chunk)
+        )),
+        None => Ok(()),
+    }
+}
+
+/// How many of `servers` have each chunk as it was sealed, on volumes that can be read; refuses those in a page cache if they
+/// must be `durable`.
+fn on_disks(
+    cluster: &Cluster,
+    chunks: &BTreeMap<ChunkId, Wanted>,
+    servers: &[String],
+    durable: bool,
+) -> Result<BTreeMap<ChunkId, u8>, String> {
+    let mut good: BTreeMap<ChunkId, u8> = BTreeMap::new();
+    for server in servers {
+        let mut counted = Vec::new();
+        for (volume, path, length, chunk) in cluster.chunk_files(server) {
+            if is_hidden(cluster, server, volume) {
+                continue;
+            }
+            let Some(Wanted { sealed, .. }) = chunks.get(&chunk) else { continue };
+            if length == sealed.length
+                && !counted.contains(&chunk)
+                && is_good(cluster, (server, volume), &path, sealed)
+            {
+                let sum = || cluster.world.durable_sum(server, volume, &path, length);
+                if durable && sum() != Some((length, sealed.crc)) {
+                    return Err(format!("{server} has {chunk} in its page cache only"));
+                }
+                counted.push(chunk);
+                *good.entry(chunk).or_default() += 1;
+            }
+        }
+    }
+    Ok(good)
+}
+
+/// Whether bytes and sidecar at `path` are what was sealed.
+fn is_good(cluster: &Cluster, (server, volume): (&str, u16), path: &str, sealed: &SealedChunk) -> bool {
+    let world = &cluster.world;
+    let describes = |bytes: &[u8]| Sidecar::decode(bytes).is_ok_and(|found| found.sealed == *sealed);
+    world.file_sum(server, volume, path) == Some((sealed.length, sealed.crc))
+        && world.with_file(server, volume, &sidecar(path), describes) == Some(true)
+}
+
+/// Every sealed chunk that has bytes, and one that is open, if any is.
+fn wanted(master: &Master) -> (BTreeMap<ChunkId, Wanted>, Option<ChunkId>) {
+    let (mut chunks, mut open) = (BTreeMap::new(), None);
+    for (id, chunk) in master.catalog().chunks_after(None) {
+        let Some(sealed) = chunk.sealed(id) else {
+            open = Some(id);
+            continue;
+        };
+        let claimed = master.good_replicas(id);
+        // An empty chunk has no bytes that could be lost, and no extent refers to it.
+        if sealed.length > 0 {
+            chunks.insert(id, Wanted { sealed, goal: chunk.replicas(), claimed });
+        }
+    }
+    (chunks, open)
+}

@@ -1,0 +1,188 @@
+//! A seal rests on enough votes that stand (invariant 36): M − W + 1 of the M members that were granted have voted no more than
+//! what is sealed, under an incarnation that is still there, and min(W, 2) servers hold it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+
+use cairn_core::id::{ChunkId, ChunkVersion, ServerId};
+use cairn_core::master::Master;
+use cairn_core::message::{FromServer, Grant, Message, ToServer, Vote};
+
+use super::grants::{granted, remember};
+use super::registered::{Registered, Session};
+use crate::cluster::{Cluster, lock};
+use crate::masters::is_master;
+use crate::per_node::PerNode;
+use crate::violation::Violations;
+
+const NAME: &str = "seal-basis";
+
+/// A version of a chunk.
+type Version = (ChunkId, ChunkVersion);
+
+/// What outlives a master: the log has it.
+#[derive(Debug, Default)]
+struct Known {
+    grants: BTreeMap<Version, Grant>,
+    /// What servers hold that stand in for lost members.
+    stand_ins: BTreeMap<Version, BTreeMap<ServerId, u64>>,
+}
+
+/// What one master was told.
+#[derive(Debug, Default)]
+struct Heard {
+    registered: Registered,
+    /// Lengths that members voted and still stand by.
+    votes: BTreeMap<Version, BTreeMap<ServerId, u64>>,
+    /// Those that stood when the master decided.
+    decided: BTreeMap<Version, BTreeMap<ServerId, u64>>,
+}
+
+impl Heard {
+    fn on_vote(&mut self, known: &mut Known, server: ServerId, told: &FromServer) {
+        let FromServer::Vote { chunk, version, incarnation, vote, .. } = told else { return };
+        let what = (*chunk, *version);
+        let Some(grant) = known.grants.get(&what) else { return };
+        let Some(member) = grant.members.iter().find(|member| member.server == server) else {
+            if let Vote::Prefix { length, .. } = vote {
+                known.stand_ins.entry(what).or_default().insert(server, *length);
+            }
+            return;
+        };
+        let votes = self.votes.entry(what).or_default();
+        let length = match vote {
+            Vote::Prefix { length, .. } if *length <= grant.capacity => Some(*length),
+            Vote::Absent => Some(0),
+            _ => None,
+        };
+        match length.filter(|_| member.incarnation().stands(grant.durability, *incarnation)) {
+            // A shorter one never takes a longer one back.
+            Some(length) => {
+                let known = votes.entry(server).or_default();
+                *known = length.max(*known);
+            }
+            None => drop(votes.remove(&server)),
+        }
+    }
+
+    /// A server's session begins: what it voted under an incarnation that is gone counts no more.
+    fn on_session(&mut self, known: &Known, server: ServerId) {
+        let Heard { registered, votes, .. } = self;
+        let session = &registered.sessions[&server];
+        for (what, votes) in votes {
+            if !known.grants.get(what).is_some_and(|grant| stands(grant, server, session)) {
+                votes.remove(&server);
+            }
+        }
+    }
+
+    /// The master has decided: says what is wrong with that.
+    fn on_decided(&mut self, known: &Known, (chunk, version): Version) -> Option<String> {
+        let what = (chunk, version);
+        let votes = self.votes.get(&what).cloned().unwrap_or_default();
+        let (count, needed) = (votes.len(), needed(known.grants.get(&what)?));
+        self.decided.insert(what, votes);
+        (count < needed).then(|| {
+            format!("{chunk} {version} is being sealed on {count} votes that stand, {needed} are needed")
+        })
+    }
+
+    /// The log has it: the same with what was decided.
+    fn on_sealed(&self, known: &Known, (chunk, version): Version, length: u64) -> Option<String> {
+        let what = (chunk, version);
+        let (grant, votes) = (known.grants.get(&what)?, self.decided.get(&what)?);
+        let (contained, needed) = (votes.values().filter(|vote| **vote <= length).count(), needed(grant));
+        let stand_ins = known.stand_ins.get(&what).into_iter().flat_map(BTreeMap::values);
+        let holders = votes.values().chain(stand_ins).filter(|held| **held >= length).count();
+        let safe = usize::from(grant.quorum.min(2));
+        if contained < needed {
+            return Some(format!(
+                "{chunk} {version} is sealed at {length} bytes: of the votes {votes:?} {needed} must be in that"
+            ));
+        }
+        (length > 0 && holders < safe).then(|| {
+            format!(
+                "{chunk} {version} is sealed at {length} bytes: of the voters {votes:?} {safe} must have them"
+            )
+        })
+    }
+}
+
+/// Votes that a seal needs.
+fn needed(grant: &Grant) -> usize {
+    (grant.members.len() + 1).saturating_sub(usize::from(grant.quorum))
+}
+
+fn stands(grant: &Grant, server: ServerId, session: &Session) -> bool {
+    let member = grant.members.iter().find(|member| member.server == server);
+    member.is_some_and(|member| {
+        let now = session.incarnation(member.volume);
+        now.is_some_and(|now| member.incarnation().stands(grant.durability, now))
+    })
+}
+
+/// Counts votes as the master hears them, and looks at what it decides.
+pub fn watch(cluster: &Cluster, violations: &Violations) {
+    let memory: Arc<Mutex<(Known, PerNode<Heard>)>> = Arc::default();
+    let heard = memory.clone();
+    cluster.world.observe_arrivals(move |to, process, peer, message| {
+        if !is_master(to) {
+            return;
+        }
+        let (known, masters) = &mut *lock(&heard);
+        let master = masters.of(to);
+        if master.registered.begins(process) {
+            master.votes.clear();
+            master.decided.clear();
+        }
+        if let Some((server, told)) = master.registered.hear(peer, message) {
+            master.on_vote(known, server, told);
+        }
+    });
+    let (told, seen, found) = (memory.clone(), cluster.clone(), violations.clone());
+    cluster.world.observe_sends(move |_, from, _, to, message| {
+        if !is_master(from) {
+            return;
+        }
+        let (known, masters) = &mut *lock(&told);
+        if let Some(grant) = granted(message) {
+            remember(&mut known.grants, (grant.chunk, grant.version), grant);
+        }
+        match message {
+            // Whom the chunk was granted to may never have heard of it.
+            Message::ToServer(ToServer::Fence { chunk, version, .. })
+                if !known.grants.contains_key(&(*chunk, *version)) =>
+            {
+                let grant = seen.master_called(from, |master| master.catalog().grant(*chunk)).flatten();
+                known.grants.extend(grant.map(|grant| ((grant.chunk, grant.version), grant)));
+            }
+            Message::ToServer(ToServer::Seal { base, sealed }) => {
+                if let Some(text) = masters.of(from).on_sealed(known, (sealed.chunk, *base), sealed.length) {
+                    found.add(NAME, text);
+                }
+            }
+            message => {
+                let master = masters.of(from);
+                if let Some(server) = master.registered.tell(to, message) {
+                    master.on_session(known, server);
+                }
+            }
+        }
+    });
+    let violations = violations.clone();
+    let mut all: PerNode<BTreeSet<Version>> = PerNode::default();
+    cluster.world.observe(move |_, name, master: &Master| {
+        let deciding = all.of(name);
+        if deciding.is_empty() && master.decided_seals().next().is_none() {
+            return;
+        }
+        let now: BTreeSet<Version> = master.decided_seals().collect();
+        let (known, masters) = &mut *lock(&memory);
+        for what in now.difference(deciding) {
+            if let Some(text) = masters.of(name).on_decided(known, *what) {
+                violations.add(NAME, text);
+            }
+        }
+        *deciding = now;
+    });
+}

@@ -1,0 +1,230 @@
+//! A vote is a durable promise: no shorter than anything its voter was ever READY for, on disk under `sync`, and not taken
+//! back by a restart (invariant 16). Under `async` it is given by one boot (chunk protocol, rules 1 and 4): with the power goes
+//! the promise, and the master does not count it any more.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+
+use cairn_core::chunkserver::Chunkserver;
+use cairn_core::id::{ChunkId, ChunkVersion, Durability, Incarnation, ProcessId};
+use cairn_core::message::{
+    AppendMessage, FromServer, Grant, Message, ReplicaState, SealedChunk, ToServer, Vote,
+};
+use cairn_core::time::{Span, Time};
+use runtime_sim::{Damage, DamageKind};
+
+use super::grants::{granted, remember};
+use crate::cluster::{Cluster, chunk_path, is_journal, lock};
+use crate::journaled::durable_bytes;
+use crate::violation::Violations;
+
+const NAME: &str = "votes";
+
+/// A volume that was emptied so shortly ago may have held what is missing.
+const WIPED_LATELY: Span = Span::from_ms(30_000);
+
+#[derive(Clone, Copy)]
+struct Promise {
+    version: ChunkVersion,
+    incarnation: Incarnation,
+    durability: Durability,
+    length: u64,
+}
+
+#[derive(Default)]
+struct Member {
+    ready: u64,
+    vote: Option<Promise>,
+}
+
+#[derive(Default)]
+struct Memory {
+    grants: BTreeMap<ChunkId, Grant>,
+    members: BTreeMap<(ChunkId, String), Member>,
+    /// Chunks whose replicas may be cut or dropped by now.
+    settled: BTreeSet<ChunkId>,
+    /// Votes in answer to the present input, and whom they are given as.
+    given: BTreeMap<String, Vec<(ChunkId, Incarnation)>>,
+    /// When the process before the current one began, and the current one.
+    starts: BTreeMap<String, (BTreeSet<ProcessId>, Time, Time)>,
+}
+
+impl Memory {
+    /// Rot in the last group of a journal can't be told from a torn write: the documented limit. A journal is written anew
+    /// at each start, so that only what struck the last two processes counts.
+    fn lost_journal(&self, cluster: &Cluster, server: &str) -> bool {
+        let since = self.starts.get(server).map_or(Time::ZERO, |start| start.1);
+        let misled = |d: &Damage| d.at >= since && d.kind != DamageKind::BitFlip && is_journal(&d.path);
+        cluster.is_journal_torn(server, since) || cluster.was_harmed(server, misled)
+    }
+}
+
+/// Compares READY, votes, disks, and what restarted servers still have.
+pub fn watch(cluster: &Cluster, violations: &Violations) {
+    let world = cluster.world.clone();
+    let (cluster, violations) = (cluster.clone(), violations.clone());
+    let memory = Arc::new(Mutex::new(Memory::default()));
+    let (seen, remembered, told) = (cluster.clone(), memory.clone(), violations.clone());
+    world.observe_sends(move |_, from, _, _, message| {
+        let Message::FromServer(FromServer::Vote { chunk, incarnation, vote, .. }) = message else { return };
+        let memory = &mut *lock(&remembered);
+        if *vote != Vote::OtherIncarnation {
+            memory.given.entry(from.to_owned()).or_default().push((*chunk, *incarnation));
+        }
+        let Vote::Prefix { length, .. } = vote else { return };
+        // What happens to the disk while the vote is on its way is another story.
+        let Some(grant) = memory.grants.get(chunk) else { return };
+        if grant.durability == Durability::Sync
+            && !memory.settled.contains(chunk)
+            && !on_disk(&seen, from, grant, *length)
+        {
+            told.add(NAME, format!("{from} votes {length} bytes of {chunk}, which its disk has not"));
+        }
+    });
+    let (seen, remembered, told) = (cluster.clone(), memory.clone(), violations.clone());
+    world.observe_chunkserver(move |_, name, server| {
+        let memory = &mut *lock(&remembered);
+        let Some(given) = memory.given.remove(name) else { return };
+        for (chunk, incarnation) in given {
+            let durability = memory.grants.get(&chunk).map_or(Durability::Sync, |grant| grant.durability);
+            if !(0..seen.volumes(name)).any(|v| incarnation.stands(durability, server.incarnation(v))) {
+                told.add(NAME, format!("{name} votes on {chunk} as {incarnation:?}, which it is not"));
+            }
+        }
+    });
+    world.observe_messages(move |now, from, _, message| {
+        let memory = &mut *lock(&memory);
+        if let Some(old) = granted(message).and_then(|grant| remember(&mut memory.grants, grant.chunk, grant))
+        {
+            memory.members.retain(|(chunk, _), _| *chunk != old);
+        }
+        match message {
+            Message::ToServer(
+                ToServer::Seal { sealed: SealedChunk { chunk, .. }, .. }
+                | ToServer::Copy { sealed: SealedChunk { chunk, .. }, .. }
+                | ToServer::Drop { chunk, .. },
+            ) => {
+                memory.settled.insert(*chunk);
+            }
+            Message::Append(AppendMessage::Ready { chunk, version, ends }) => {
+                let Some(own) = ends.first() else { return };
+                let member = memory.members.entry((*chunk, from.to_owned())).or_default();
+                member.ready = member.ready.max(*own);
+                let short = member.vote.filter(|v| v.length < *own && v.version == *version);
+                if let Some(vote) = short
+                    && !memory.lost_journal(&cluster, from)
+                {
+                    violations.add(
+                        NAME,
+                        format!(
+                            "{from} is READY for {own} bytes of {chunk} {version}, but voted {}",
+                            vote.length
+                        ),
+                    );
+                }
+            }
+            Message::FromServer(FromServer::Vote { chunk, version, incarnation, vote, .. }) => {
+                let length = match vote {
+                    Vote::Prefix { length, .. } => *length,
+                    Vote::Absent => 0,
+                    _ => return,
+                };
+                let grant = memory.grants.get(chunk);
+                if grant.is_some_and(|grant| grant.members.iter().all(|m| m.volume != incarnation.volume)) {
+                    // It stands in for a lost member: on a new disk it may be that member's server, which owes nothing any more.
+                    return;
+                }
+                let member = memory.members.entry((*chunk, from.to_owned())).or_default();
+                let ready = member.ready;
+                let durability = grant.map_or(Durability::Async, |grant| grant.durability);
+                let (version, incarnation) = (*version, *incarnation);
+                let weightier =
+                    |v: Promise| v.length > length && v.incarnation.stands(v.durability, incarnation);
+                if !member.vote.is_some_and(weightier) {
+                    member.vote = Some(Promise { version, incarnation, durability, length });
+                }
+                if length < ready && memory.lost_journal(&cluster, from) {
+                    // What nobody can notice took the rest for good: from now on the vote counts.
+                    memory.members.entry((*chunk, from.to_owned())).or_default().ready = length;
+                } else if length < ready {
+                    violations.add(
+                        NAME,
+                        format!(
+                            "{from} voted {length} bytes of {chunk} {version}, but was READY for {ready}"
+                        ),
+                    );
+                }
+            }
+            Message::FromServer(FromServer::Register { process, .. }) => {
+                let start = memory.starts.entry(from.to_owned()).or_default();
+                if start.0.insert(*process) {
+                    (start.1, start.2) = (start.2, now);
+                }
+                for (chunk, vote) in taken_back(&cluster, (from, *process), memory) {
+                    violations.add(
+                        NAME,
+                        format!(
+                            "{from} voted {} bytes of {chunk} {}, and forgot them in a restart",
+                            vote.length, vote.version
+                        ),
+                    );
+                }
+            }
+            _ => {}
+        }
+    });
+}
+
+/// Votes that stand and of which a server that started again has less, or nothing.
+fn taken_back(
+    cluster: &Cluster,
+    (server, process): (&str, ProcessId),
+    memory: &Memory,
+) -> Vec<(ChunkId, Promise)> {
+    let found = cluster.world.inspect(server, |machine: &Chunkserver| {
+        let replicas: BTreeMap<ChunkId, _> = machine.replicas().map(|r| (r.chunk, r)).collect();
+        let now: Vec<Incarnation> =
+            (0..cluster.volumes(server)).map(|volume| machine.incarnation(volume)).collect();
+        (replicas, now)
+    });
+    let Some((replicas, now)) = found else { return Vec::new() };
+    // A process that died may ask to be registered when the next one has not read its disks yet.
+    if now.iter().any(|now| now.process != process) {
+        return Vec::new();
+    }
+    let unharmed = !cluster.disk_errors().contains(server) && !cluster.was_harmed(server, |_| true);
+    let own = memory.members.iter().filter(|((_, of), _)| of == server);
+    let fallen = own.filter_map(|((chunk, _), member)| {
+        let vote = member.vote?;
+        let is_less = match replicas.get(chunk) {
+            Some(replica) => {
+                let stands = vote.incarnation.stands(vote.durability, now[usize::from(replica.volume_index)]);
+                let fenced = replica.state == ReplicaState::Fenced && replica.version == vote.version;
+                stands && fenced && replica.ready < vote.length
+            }
+            None => {
+                let stands = now.iter().any(|now| vote.incarnation.stands(vote.durability, *now));
+                unharmed && stands && vote.length > 0
+            }
+        };
+        // What was sealed is not voted on again: what is beyond may be cut.
+        (is_less && !memory.settled.contains(chunk)).then_some((*chunk, vote))
+    });
+    let fallen: Vec<_> = fallen.collect();
+    if fallen.is_empty() || memory.lost_journal(cluster, server) { Vec::new() } else { fallen }
+}
+
+fn on_disk(cluster: &Cluster, server: &str, grant: &Grant, end: u64) -> bool {
+    let path = chunk_path(grant.cluster, grant.chunk);
+    let there =
+        |volume| cluster.world.durable_length(server, volume, &path).is_some_and(|length| length >= end);
+    let now = cluster.world.now();
+    end == 0
+        || (0..cluster.volumes(server)).any(there)
+        || durable_bytes(cluster, server, grant.chunk, &path, 0..end).is_some()
+        || cluster.was_harmed(server, |d| {
+            let wiped = d.kind == DamageKind::Wipe && now.since(d.at) < WIPED_LATELY;
+            // Behind the harm nothing of a journal can be made out from here.
+            wiped || d.path == path || is_journal(&d.path)
+        })
+}

@@ -1,0 +1,136 @@
+//! A snapshot is of one moment: what is read in it could have been read while it was made, so it has all that was acknowledged before, and it
+//! always reads the same (invariant 57). What it alone kept is free soon after it is deleted.
+
+use std::sync::{Arc, Mutex};
+
+use cairn_core::message::{MasterRequest, SnapshotStatus};
+use cairn_core::time::Span;
+use runtime_sim::ClientHandle;
+
+use super::schedules;
+use crate::checker::health;
+use crate::cluster::{Cluster, lock};
+use crate::nemesis::Fault;
+use crate::plan::Plan;
+use crate::violation::Violations;
+use crate::workload::linearizability::history::Recorder;
+use crate::workload::operation::{Operation, Outcome};
+use crate::workload::perform::{master, perform};
+use crate::workload::shared::looks;
+
+const NAME: &str = "snapshots";
+
+/// Within this time what snapshots kept is free, besides what the search for it takes.
+const WITHIN: Span = Span::from_ms(60_000);
+/// A search is followed by a rest that is four times as long, and then by the last one.
+const SEARCHES: u64 = 6;
+const STEP: Span = Span::from_ms(500);
+
+/// What was seen in one.
+type Seen = (String, Vec<(Operation, Outcome)>);
+
+/// All that were made.
+#[derive(Clone, Default)]
+pub struct Snapshots(Arc<Mutex<Vec<Seen>>>);
+
+/// Makes the snapshots of a plan, each at its time, and reads in each what users share.
+pub fn follow(cluster: &Cluster, plan: &Plan, names: &[String], recorder: &Recorder) -> Snapshots {
+    let snapshots = Snapshots::default();
+    let strikes = plan.strikes.iter().filter(|strike| strike.fault == Fault::Snapshot);
+    for (number, strike) in strikes.enumerate() {
+        let (world, at) = (cluster.world.clone(), Span::from_ms(strike.at_ms));
+        let client = cluster.clients[number % cluster.clients.len()].clone();
+        let (recorder, seen, looks) = (recorder.clone(), snapshots.clone(), looks(names));
+        cluster.world.spawn(async move {
+            world.sleep(at).await;
+            let name = format!("{number}");
+            // Whatever is read in it is of a moment after this one.
+            let asked: Vec<_> =
+                looks.iter().map(|look| recorder.ask("snapshot", look, world.now())).collect();
+            let request = MasterRequest::CreateSnapshot { path: "/".into(), name: name.clone() };
+            if master(&client, request).await.is_err() {
+                return;
+            }
+            let mut of_this = Vec::new();
+            for (look, asked) in looks.into_iter().zip(asked) {
+                let outcome = perform(&client, &within(&look, &name)).await;
+                recorder.answer(asked, &outcome);
+                of_this.push((look, outcome));
+            }
+            lock(&seen.0).push((name, of_this));
+        });
+    }
+    snapshots
+}
+
+/// The same in a snapshot of the root.
+fn within(look: &Operation, name: &str) -> Operation {
+    let mut look = look.clone();
+    for path in look.paths_mut() {
+        *path = format!("/.snapshot/{name}{path}");
+    }
+    look
+}
+
+/// Reads all of them again, and deletes them. `are_all`: nobody else wants to keep any.
+pub async fn check(
+    cluster: &Cluster,
+    plan: &Plan,
+    snapshots: &Snapshots,
+    are_all: bool,
+    violations: &Violations,
+) {
+    let Some(client) = cluster.clients.first() else { return };
+    schedules::check(cluster, plan, violations).await;
+    let all = std::mem::take(&mut *lock(&snapshots.0));
+    for (name, looks) in &all {
+        for (look, was) in looks {
+            let now = perform(client, &within(look, name)).await;
+            let is_lost = matches!(now, Outcome::Failed(_) | Outcome::Unknown(_) | Outcome::Broken(_));
+            let is_known = !matches!(was, Outcome::Failed(_) | Outcome::Unknown(_));
+            if is_lost || is_known && now.brief() != was.brief() {
+                let (look, was, now) = (look.brief(), was.brief(), now.brief());
+                violations.add(NAME, format!("{look} in snapshot {name}: {was}, and now {now}"));
+            }
+        }
+    }
+    violations.add_err(NAME, delete_all(client, cluster, are_all).await);
+}
+
+/// Those whose makers never heard of them, too.
+async fn delete_all(client: &ClientHandle, cluster: &Cluster, are_all: bool) -> Result<(), String> {
+    let mut until = cluster.world.now() + WITHIN;
+    loop {
+        let status = health::status(client).await?;
+        if status.snapshots > 0 {
+            until = until.max(cluster.world.now() + WITHIN + search(cluster, status.snapshots));
+            let all = schedules::list(client).await?;
+            for SnapshotStatus { path, name, .. } in all.into_iter().filter(|one| are_all || one.path == "/")
+            {
+                // What was not heard is asked for again.
+                let _ = master(client, MasterRequest::DeleteSnapshot { path, name }).await;
+            }
+        }
+        if !are_all || status.snapshots == 0 && status.snapshot_bytes == 0 {
+            return Ok(());
+        }
+        if cluster.world.now() > until {
+            return Err(format!(
+                "{} bytes are still kept for snapshots, of which there are {}",
+                status.snapshot_bytes, status.snapshots
+            ));
+        }
+        cluster.world.sleep(STEP).await;
+    }
+}
+
+/// How long masters may search so many snapshots, with their pauses: each step looks at a few names and chunks.
+fn search(cluster: &Cluster, snapshots: u64) -> Span {
+    let config = &cluster.shape.master;
+    let looks = cluster.master(|master| {
+        let counts = master.catalog().counts();
+        2 * (counts.files + counts.directories) + 4 * counts.chunks
+    });
+    let steps = looks.unwrap_or(0) * snapshots / u64::from(config.step_budget);
+    Span::from_ms(steps * config.heartbeat_ms / 4 * SEARCHES)
+}

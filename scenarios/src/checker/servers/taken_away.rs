@@ -1,0 +1,239 @@
+//! What the master says can go can go: without a chunkserver that is said to be needed no more, every chunk that it has is at its goal. It
+//! is missed if it dies together with another one that has the same. No chunk is granted to one that is being emptied (invariant 43).
+
+use cairn_core::chunkserver::Chunkserver;
+use cairn_core::id::ServerId;
+use cairn_core::master::catalog::{Catalog, Event};
+use cairn_core::master::command::{Change, Command};
+use cairn_core::message::MasterRequest;
+use cairn_core::rng::Rng;
+use cairn_core::time::Span;
+use runtime_sim::ClientHandle;
+
+use crate::checker::{health, replication};
+use crate::cluster::{Cluster, MASTER, Place};
+use crate::nemesis::{hang_lists, hide_volume, restore_disks};
+use crate::violation::Violations;
+use crate::workload::content::Content;
+use crate::workload::operation::{Operation, Storage};
+use crate::workload::perform::{master, perform};
+
+/// What its violations are called.
+pub const NAME: &str = "taken-away";
+
+/// While a server is being emptied, the number of chunks that need it falls at least once within this time.
+const PATIENCE: Span = Span::from_ms(60_000);
+const LOOK_EVERY: Span = Span::from_ms(20);
+
+/// What is written meanwhile.
+const PATH: &str = "/meanwhile";
+const CHUNKS: u64 = 10;
+
+/// Takes a server away, perhaps, and looks at whom chunks were granted to. Whether a server is gone.
+pub async fn check(cluster: &Cluster, seed: u64, violations: &Violations) -> bool {
+    let is_gone = take_away(cluster, seed, violations).await;
+    check_log(cluster, violations);
+    is_gone
+}
+
+/// Empties a server and takes it away. Meanwhile files are written, and another server is slow to tell that it has lost
+/// something, or a chunk is missing for a while, or the master is started again. One run in three does so, and none of a
+/// single user, which is to be read. Whether a server is gone.
+async fn take_away(cluster: &Cluster, seed: u64, violations: &Violations) -> bool {
+    let rng = &mut Rng::stream(seed, NAME);
+    if cluster.shape.users == 1 || !rng.chance(1, 3) {
+        return false;
+    }
+    let mut names = cluster.server_names();
+    rng.shuffle(&mut names);
+    let Some(storage) = cluster.shape.storages.iter().min_by_key(|s| s.chunk_bytes).copied() else {
+        return false;
+    };
+    let goal = cluster.catalog(|catalog| catalog.chunks_after(None).map(|(_, chunk)| chunk.goal).max());
+    let (Some(Some(goal)), [leaver, other, ..]) = (goal, &names[..]) else { return false };
+    if usize::from(goal.max(storage.replication)) >= names.len() {
+        // Nobody could take its place.
+        return false;
+    }
+    let world = &cluster.world;
+    let Some(server) = world.inspect(leaver, |machine: &Chunkserver| machine.server()) else { return false };
+    let client = &cluster.clients[0];
+    cluster.note_strike();
+    change_minds(cluster, client, server, storage, rng).await;
+    if rng.chance(1, 2) {
+        world.kill(MASTER);
+        world.restart(MASTER);
+    } else {
+        let noticed_ms = cluster.shape.master.heartbeat_ms;
+        // Everything else that the server has is copied by then.
+        let hidden_ms = 10_000 + rng.below(20_000);
+        let late_ms = rng.below(cluster.shape.master.dead_after_ms);
+        if !(rng.chance(1, 2) && hide_something(cluster, leaver, hidden_ms, late_ms)) {
+            lose_something(cluster, leaver, other, noticed_ms + 500 + rng.below(4_000));
+        }
+        // Before it hears that a process is gone, the master can't know that its replicas may be.
+        world.sleep(Span::from_ms(noticed_ms)).await;
+    }
+    let mut judged = until_needed_no_more(cluster, client, (leaver, server)).await;
+    if judged == Ok(Went::CanGo) && rng.chance(1, 2) {
+        judged = die_together(cluster, client, (leaver, server)).await;
+    }
+    if let Err(text) = judged {
+        violations.add(NAME, format!("{leaver}: {text}"));
+    }
+    world.kill(leaver);
+    true
+}
+
+/// An operator can't decide while somebody writes: grants are on their way when their servers are told to go.
+async fn change_minds(
+    cluster: &Cluster,
+    client: &ClientHandle,
+    server: ServerId,
+    storage: Storage,
+    rng: &mut Rng,
+) {
+    let world = &cluster.world;
+    let (writer, piece) = (client.clone(), cluster.shape.client.frame_bytes);
+    let content = Content { number: u32::MAX - 1, length: (storage.chunk_bytes * CHUNKS) as u32 };
+    let put = Operation::Put { path: PATH.to_owned(), content, replace: true, piece, storage };
+    let writing = world.spawn(async move { perform(&writer, &put).await });
+    for draining in [true, false, true, false, true, false, true] {
+        world.sleep(Span(rng.below(20_000_000))).await;
+        let _ = master(client, MasterRequest::Drain { server, draining }).await;
+    }
+    // Whatever became of it: its chunks are there to be copied.
+    let _ = writing.await;
+}
+
+/// Lists of `server`'s directories hang from now on for so long: a start takes at least that.
+fn hang_lists_for(cluster: &Cluster, server: &str, late_ms: u64) {
+    hang_lists(cluster, server, true);
+    let (cluster, server) = (cluster.clone(), server.to_owned());
+    cluster.world.clone().spawn(async move {
+        cluster.world.sleep(Span::from_ms(late_ms)).await;
+        hang_lists(&cluster, &server, false);
+    });
+}
+
+/// `other` loses a replica that `leaver` has too, and tells so when its lists have hung for a while.
+fn lose_something(cluster: &Cluster, leaver: &str, other: &str, late_ms: u64) {
+    let held = cluster.chunks_on(leaver);
+    let files = cluster.chunk_files(other);
+    if let Some((volume, path, ..)) = files.iter().find(|(.., chunk)| held.contains(chunk)) {
+        hang_lists_for(cluster, other, late_ms);
+        cluster.world.kill(other);
+        cluster.world.remove_file(other, *volume, path);
+        cluster.world.restart(other);
+    }
+}
+
+/// A chunk of `leaver` is missing for a while: nobody who has it can read the volume where it lies. Then all are started again with
+/// their disks, and `leaver` is the last to be back. Whether there is such a chunk on servers that have other volumes, too.
+fn hide_something(cluster: &Cluster, leaver: &str, hidden_ms: u64, late_ms: u64) -> bool {
+    let can_hide = |holders: &Vec<Place>| {
+        holders.iter().any(|(server, ..)| server == leaver)
+            && holders.iter().all(|(server, ..)| cluster.volumes(server) > 1)
+    };
+    let Some(holders) = cluster.places().into_values().find(can_hide) else { return false };
+    for (server, volume, _) in &holders {
+        hide_volume(cluster, server, *volume);
+    }
+    let (cluster, leaver) = (cluster.clone(), leaver.to_owned());
+    cluster.world.clone().spawn(async move {
+        cluster.world.sleep(Span::from_ms(hidden_ms)).await;
+        hang_lists_for(&cluster, &leaver, late_ms);
+        holders.iter().for_each(|(server, ..)| restore_disks(&cluster, server, true));
+    });
+    true
+}
+
+/// What became of a server that was being emptied.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Went {
+    /// It is there, and needed no more.
+    CanGo,
+    /// It was down for so long that the master took it for gone: if it comes back, it stays.
+    IsGone,
+}
+
+/// One that can go dies together with another that has the same chunk: then it is missed. Both come back, and it can go again.
+async fn die_together(
+    cluster: &Cluster,
+    client: &ClientHandle,
+    (leaver, server): (&str, ServerId),
+) -> Result<Went, String> {
+    let is_relied_on =
+        |other: &String| other != leaver && replication::check_without(cluster, leaver, Some(other)).is_err();
+    let Some(other) = cluster.server_names().into_iter().find(is_relied_on) else { return Ok(Went::CanGo) };
+    let (world, dead_after_ms) = (&cluster.world, cluster.shape.master.dead_after_ms);
+    world.kill(leaver);
+    world.kill(&other);
+    // The master hears the last of both, and finds them dead in the same moment when it wakes.
+    world.sleep(Span::from_ms(dead_after_ms / 2)).await;
+    world.pause(MASTER);
+    world.sleep(Span::from_ms(dead_after_ms * 2)).await;
+    world.resume(MASTER);
+    loop {
+        let servers = health::status(client).await?.servers;
+        match servers.iter().find(|shown| shown.server == server) {
+            Some(shown) if shown.live => world.sleep(LOOK_EVERY).await,
+            Some(_) => break,
+            None => {
+                return Err(format!(
+                    "missed by nobody, although {other} died with it and has the same chunk"
+                ));
+            }
+        }
+    }
+    world.restart(leaver);
+    world.restart(&other);
+    until_needed_no_more(cluster, client, (leaver, server)).await
+}
+
+async fn until_needed_no_more(
+    cluster: &Cluster,
+    client: &ClientHandle,
+    (leaver, server): (&str, ServerId),
+) -> Result<Went, String> {
+    let world = &cluster.world;
+    let (mut least, mut since) = (u64::MAX, world.now());
+    let mut was_draining = false;
+    loop {
+        // A master that was just started may not answer in time.
+        let servers = health::status(client).await.map(|status| status.servers).unwrap_or_default();
+        let shown = servers.iter().find(|shown| shown.server == server);
+        match shown.and_then(|shown| shown.needed_for) {
+            Some(0) => return replication::check_without(cluster, leaver, None).map(|()| Went::CanGo),
+            Some(left) if left < least => (least, since) = (left, world.now()),
+            left if world.now().since(since) > PATIENCE => {
+                return Err(format!("still needed after {} s, for {left:?} chunks", PATIENCE.as_ms() / 1000));
+            }
+            _ => {}
+        }
+        // A master that starts does not know yet.
+        let known = cluster.master(|master| master.is_ready().then(|| master.catalog().is_draining(server)));
+        if let Some(Some(is_draining)) = known {
+            if was_draining && !is_draining {
+                return replication::check_without(cluster, leaver, None).map(|()| Went::IsGone);
+            }
+            was_draining = is_draining;
+        }
+        world.sleep(LOOK_EVERY).await;
+    }
+}
+
+/// Replays the log, and looks at what was granted.
+fn check_log(cluster: &Cluster, violations: &Violations) {
+    let mut catalog = Catalog::default();
+    for (index, (op, payload)) in cluster.records(&cluster.leader()) {
+        let Ok(command) = Command::decode(op, &payload) else { continue };
+        let applied = catalog.apply(&command);
+        let Change::GrantChunk { members, .. } = &command.change else { continue };
+        let leaver = members.iter().map(|member| member.server).find(|server| catalog.is_draining(*server));
+        if let (Some(Event::ChunkGranted(chunk)), Some(server)) = (applied.events.first(), leaver) {
+            let text = format!("record {index} grants {chunk} to {server}, which is being emptied");
+            violations.add(NAME, text);
+        }
+    }
+}
