@@ -46,6 +46,7 @@ use self::people::editors::{Desk, EDITORS, Editors};
 use self::people::hoard::Hoard;
 use self::people::meeting::{Meeting, Record};
 use self::people::mounts::{Hosts, Work};
+use self::people::team::Round;
 use self::people::users::{Crowd, USERS, User};
 use self::people::writers::{Logs, WRITERS, Writers};
 pub(crate) use self::plan::Kind;
@@ -117,14 +118,10 @@ fn command(args: &ChaosArgs, network: &str) -> String {
     if args.masters > 1 {
         text.push_str(&format!(" --masters {}", args.masters));
     }
-    if args.closed {
-        text.push_str(" --closed");
-    }
-    if args.fill_up {
-        text.push_str(" --fill-up");
-    }
-    if args.mount {
-        text.push_str(" --mount");
+    for (is_given, flag) in
+        [(args.closed, " --closed"), (args.fill_up, " --fill-up"), (args.mount, " --mount")]
+    {
+        text.extend(is_given.then_some(flag));
     }
     if !args.faults.is_empty() {
         let names: Vec<String> = args.faults.iter().map(Kind::to_string).collect();
@@ -306,23 +303,25 @@ impl Storm<'_> {
         let (round, seed) = (self.report.rounds, self.args.seed);
         let strikes = self.stage.draw(&mut Rng::stream(seed, &format!("round {round}")));
         self.log.say(&format!("round {round}"))?;
+        let (habits, violations) = (&self.habits, &self.violations);
+        let round = Round { entry: cluster.entry(), seed, number: round, habits, violations };
         let hosts = match &self.places {
-            Some(at) => Some(Hosts::start(&cluster.entry(), at, (seed, round), &self.violations).await?),
+            Some(at) => Some(Hosts::start(&round, at).await?),
             None => None,
         };
-        let crowd = Crowd::start(&cluster.entry(), seed, round, &self.habits, &self.violations);
-        let meeting = Meeting::start(&cluster.entry(), seed, round, &self.habits, &self.violations).await;
-        let writers = Writers::start(&cluster.entry(), seed, round, &self.habits, &self.violations);
-        let editors = Editors::start(&cluster.entry(), seed, round, &self.habits, &self.violations).await;
+        let crowd = Crowd::start(&round);
+        let meeting = Meeting::start(&round).await;
+        let writers = Writers::start(&round);
+        let editors = Editors::start(&round).await;
         let (end, violations) = (Instant::now() + self.stage.length, self.violations.clone());
         let archiving = self.archive.take().map(|archive| tokio::spawn(archive.in_a_storm(end, violations)));
         self.report.rounds += 1;
-        let clients = [crowd.killers(), writers.killers(), editors.killers()].concat();
+        let clients = [&crowd.killers[..], writers.killers(), editors.killers()].concat();
         let struck = self.striker.storm(cluster, &strikes, self.stage.length, &clients, self.log).await;
         let healed = self.striker.heal(cluster, self.log).await;
         self.log.say("healed")?;
         // Whoever walked away from a half-written file leaves a client that rightly keeps it alive: it ends here.
-        let (users, figures) = crowd.stop(&self.violations).await;
+        let (users, figures) = crowd.disperse(&self.violations).await;
         self.users.extend(users);
         self.met = Some(meeting.stop(&self.violations).await);
         self.report.figures.add(figures);

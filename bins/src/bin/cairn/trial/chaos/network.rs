@@ -309,23 +309,26 @@ async fn pump(
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
 
+    /// Says back what it hears, on every connection.
+    pub(in crate::trial::chaos) async fn echo(listener: TcpListener) {
+        while let Ok((mut stream, _)) = listener.accept().await {
+            tokio::spawn(async move {
+                let (mut read, mut write) = stream.split();
+                tokio::io::copy(&mut read, &mut write).await
+            });
+        }
+    }
+
     /// A server that says everything back, behind a proxy.
-    async fn echo() -> (Network, TcpStream) {
+    async fn proxied() -> (Network, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut network = Network::new(Wires::Loopback, 1);
         let proxy = network.open(Party::Server(0)).await.unwrap();
         network.locate(Party::Server(0), Some((listener.local_addr().unwrap(), u32::MAX)));
-        tokio::spawn(async move {
-            while let Ok((mut stream, _)) = listener.accept().await {
-                tokio::spawn(async move {
-                    let (mut read, mut write) = stream.split();
-                    tokio::io::copy(&mut read, &mut write).await
-                });
-            }
-        });
+        tokio::spawn(echo(listener));
         (network, TcpStream::connect(proxy).await.unwrap())
     }
 
@@ -340,7 +343,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_cut_holds_one_direction_back_and_loses_nothing() {
-        let (mut network, mut stream) = echo().await;
+        let (mut network, mut stream) = proxied().await;
         assert_eq!(say(&mut stream, 7).await.unwrap(), 7);
         let number = network.begin(cut(Party::Server(0), Party::Users, true)).await.unwrap();
         stream.write_u8(8).await.unwrap();
@@ -354,7 +357,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_reset_breaks_what_is_connected_and_nothing_later() {
-        let (network, mut stream) = echo().await;
+        let (network, mut stream) = proxied().await;
         let proxy = stream.peer_addr().unwrap();
         assert_eq!(say(&mut stream, 7).await.unwrap(), 7);
         network.reset(Party::Server(0), Party::Users);
@@ -369,7 +372,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn garbling_flips_bits_and_slowness_takes_time() {
-        let (mut network, mut stream) = echo().await;
+        let (mut network, mut stream) = proxied().await;
         let trouble = network.begin(Trouble::Garbled(Party::Server(0), 1)).await.unwrap();
         stream.write_all(&[0; 4096]).await.unwrap();
         let mut echoed = [0; 4096];

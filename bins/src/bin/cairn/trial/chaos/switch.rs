@@ -89,10 +89,8 @@ impl Switch {
         let mut middle: Vec<String> =
             parties.iter().flat_map(|party| middle(*party)).chain(rules()).collect();
         middle.push(format!("rule add pref {PRIORITY_FOREIGN} from {HOMES} blackhole"));
-        let mut batches = vec![Batch { at: Some(SWITCH.into()), lines: middle }];
-        batch(names, std::mem::take(&mut batches)).await?;
-        batches.extend(parties.iter().map(|party| Batch { at: namespace_of(*party), lines: end(*party) }));
-        batch(names, batches).await?;
+        batch(names, [(Some(SWITCH.into()), middle)].into()).await?;
+        batch(names, parties.iter().map(|party| (namespace_of(*party), end(*party))).collect()).await?;
         let sockets = Sockets::within(&names.join(SWITCH))?;
         Ok(Switch { names: names.to_owned(), parties, sockets })
     }
@@ -116,7 +114,7 @@ impl Switch {
 
     /// From now on packets of the pairs `begin` (from, to) get lost, and those of `end` do not any more.
     pub(super) async fn drop_packets(&self, begin: &[(Party, Party)], end: &[(Party, Party)]) -> Result<()> {
-        let mut lines: BTreeMap<Option<String>, Vec<String>> = BTreeMap::new();
+        let mut lines = Batches::new();
         for (verb, pairs) in [("add", begin), ("delete", end)] {
             for (from, to) in pairs {
                 let mut rule = |at, source, target| {
@@ -128,7 +126,7 @@ impl Switch {
                 rule(namespace_of(*to), stand_in(*from), home(*to));
             }
         }
-        batch(&self.names, lines.into_iter().map(|(at, lines)| Batch { at, lines }).collect()).await
+        batch(&self.names, lines).await
     }
 }
 
@@ -172,16 +170,13 @@ fn rules() -> [String; 2] {
     [format!("rule add pref {PRIORITY_LOCAL} lookup local"), "rule delete pref 0 lookup local".into()]
 }
 
-/// Lines for `ip` in a namespace; without a name in this process's own.
-struct Batch {
-    at: Option<String>,
-    lines: Vec<String>,
-}
+/// Lines for `ip` by namespaces; without a name in this process's own.
+type Batches = BTreeMap<Option<String>, Vec<String>>;
 
 /// Runs them side by side.
-async fn batch(names: &Path, batches: Vec<Batch>) -> Result<()> {
+async fn batch(names: &Path, batches: Batches) -> Result<()> {
     let mut running: Vec<Child> = Vec::new();
-    for Batch { at, lines } in batches {
+    for (at, lines) in batches {
         let mut ip = match at {
             Some(name) => {
                 let mut enter = command("nsenter", names);
@@ -217,26 +212,17 @@ mod tests {
     use std::time::Duration;
 
     use tokio::io::AsyncReadExt;
-    use tokio::net::{TcpListener, TcpSocket, TcpStream};
+    use tokio::net::{TcpSocket, TcpStream};
 
     use super::*;
     use crate::trial::chaos::arena::Arena;
     use crate::trial::chaos::enclosure::tests::in_namespaces;
+    use crate::trial::chaos::network::tests::echo;
 
     /// Longer than the first attempts to send again take.
     const SILENCE: Duration = Duration::from_millis(700);
     const MASTER: Party = Party::Master(0);
     const USERS: Party = Party::Users;
-
-    /// Says back what it hears, on every connection.
-    async fn echo(listener: TcpListener) {
-        while let Ok((mut stream, _)) = listener.accept().await {
-            tokio::spawn(async move {
-                let (mut read, mut write) = stream.split();
-                tokio::io::copy(&mut read, &mut write).await
-            });
-        }
-    }
 
     async fn hears(stream: &mut TcpStream, byte: u8) -> bool {
         tokio::time::timeout(SILENCE, stream.read_u8()).await.is_ok_and(|heard| heard.unwrap() == byte)

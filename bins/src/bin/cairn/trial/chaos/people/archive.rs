@@ -4,14 +4,13 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use cairn_core::error::ClientError;
 use cairn_core::message::{ExtentPlan, Identity, StorageClass};
 use cairn_core::rng::Rng;
 use runtime_real::client::Cluster;
 use workload::content::Content;
 use workload::violation::Violations;
 
-use super::hoard::throw_away;
+use super::belongings::Belongings;
 use crate::names::show::extents;
 use crate::trial::chaos::check::{self, Checked};
 use crate::trial::chaos::cluster::{Processes, client_within};
@@ -34,8 +33,6 @@ const GIVES_UP_MS: u64 = 4_000;
 /// Between two operations.
 const PAUSE: Duration = Duration::from_millis(150);
 
-type Files = Vec<(String, Content)>;
-
 /// What came of cold files.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::trial::chaos) struct Cold {
@@ -49,11 +46,7 @@ pub(in crate::trial::chaos) struct Cold {
 pub(in crate::trial::chaos) struct Archive {
     entry: Entry,
     rng: Rng,
-    names: u32,
-    files: Files,
-    snapshot: Option<(String, Files)>,
-    /// Files and snapshots that are to go, or of which nobody knows whether they were made.
-    unwanted: (Vec<String>, Vec<String>),
+    own: Belongings,
     /// What the master said last that it had derived.
     derived: u64,
     pub(in crate::trial::chaos) figures: Cold,
@@ -72,10 +65,7 @@ impl Archive {
         let mut archive = Archive {
             entry: cluster.entry(),
             rng: Rng::stream(seed, "archive"),
-            names: 0,
-            files: Vec::new(),
-            snapshot: None,
-            unwanted: Default::default(),
+            own: Belongings::below(HOME),
             derived: 0,
             figures: Cold::default(),
         };
@@ -103,9 +93,9 @@ impl Archive {
             let _ = match self.rng.below(40) {
                 0 => self.turn_class(&client).await,
                 1 => self.keep_snapshot(&client).await,
-                2..4 if self.files.len() < MOST_FILES => self.copy(&client).await,
-                4..12 if self.files.len() < MOST_FILES => self.store(&client).await,
-                12..17 if self.files.len() > FIRST_FILES => self.delete_one(&client).await,
+                2..4 if self.own.files.len() < MOST_FILES => self.copy(&client).await,
+                4..12 if self.own.files.len() < MOST_FILES => self.store(&client).await,
+                12..17 if self.own.files.len() > FIRST_FILES => self.delete_one(&client).await,
                 17..22 => self.read(&client, &violations).await,
                 _ => self.read(&root, &violations).await,
             };
@@ -123,25 +113,20 @@ impl Archive {
         violations: &Violations,
     ) -> Checked {
         let client = cluster.client();
-        if let Err(error) = self.throw_away(&client).await {
+        if let Err(error) = self.own.throw_away(&client).await {
             violations.add("progress", format!("cold files can't be deleted in peace: {error}"));
         }
         if let Err(text) = check::until(start, || self.is_as_its_class_says(&client)).await {
             violations.add(NAME, text);
         }
-        let kept = self.snapshot.iter().flat_map(|(_, files)| files);
-        let files: Files = self.files.iter().chain(kept).cloned().collect();
-        let checked = check::on_disks(cluster, start, &files, violations).await;
+        let checked = check::on_disks(cluster, start, &self.own.all(), violations).await;
         self.count_derived(&client).await;
         checked
     }
 
     /// Leaves nothing.
     pub(in crate::trial::chaos) async fn delete(&mut self, client: &Cluster, violations: &Violations) {
-        self.unwanted.1.extend(self.snapshot.take().map(|(name, _)| name));
-        if let Err(error) = self.throw_away(client).await.and(client.delete(HOME, true).await) {
-            violations.add("progress", format!("{HOME} can't be deleted in peace: {error}"));
-        }
+        self.own.delete(client, violations).await;
     }
 
     async fn is_as_its_class_says(&self, client: &Cluster) -> Result<(), String> {
@@ -162,7 +147,7 @@ impl Archive {
                 }
             }
             let mut left = BTreeSet::new();
-            for (path, content) in self.files.iter().filter(|(path, _)| path.starts_with(COLD)) {
+            for (path, content) in self.own.files.iter().filter(|(path, _)| path.starts_with(COLD)) {
                 let all = extents(client, path, content.length.into()).await?;
                 let is_left =
                     |extent: &&ExtentPlan| extent.length == CHUNK_BYTES && extent.replicas.len() > 1;
@@ -185,21 +170,8 @@ impl Archive {
         self.derived = cold.derived;
     }
 
-    fn name(&mut self) -> u32 {
-        self.names += 1;
-        self.names
-    }
-
-    fn learn(&mut self, file: (String, Content), done: Result<(), ClientError>) -> Result<()> {
-        match done {
-            Ok(()) => self.files.push(file),
-            Err(_) => self.unwanted.0.push(file.0),
-        }
-        Ok(done?)
-    }
-
     async fn store(&mut self, client: &Cluster) -> Result<()> {
-        let (number, length) = (self.name(), self.rng.between(LEAST_BYTES, 2 * LEAST_BYTES));
+        let (number, length) = (self.own.name(), self.rng.between(LEAST_BYTES, 2 * LEAST_BYTES));
         let path = format!("{}/{number}", if number % 3 == 0 { FICKLE } else { COLD });
         let content = Content { number, length: length as u32 };
         let done = async {
@@ -208,19 +180,19 @@ impl Archive {
             writer.close().await.map(drop)
         };
         let done = done.await;
-        self.learn((path, content), done)
+        Ok(self.own.learn((path, content), done)?)
     }
 
     /// Within its directory, so that what is always cold shares no chunk with what is not.
     async fn copy(&mut self, client: &Cluster) -> Result<()> {
-        let Some((from, content)) = self.rng.pick(&self.files).cloned() else { return Ok(()) };
-        let path = format!("{}/{}", if from.starts_with(COLD) { COLD } else { FICKLE }, self.name());
+        let Some((from, content)) = self.rng.pick(&self.own.files).cloned() else { return Ok(()) };
+        let path = format!("{}/{}", if from.starts_with(COLD) { COLD } else { FICKLE }, self.own.name());
         let done = client.concat([from], &path, false, 0o644).await;
-        self.learn((path, content), done.map(drop))
+        Ok(self.own.learn((path, content), done.map(drop))?)
     }
 
     async fn read(&mut self, client: &Cluster, violations: &Violations) -> Result<()> {
-        let Some((path, content)) = self.rng.pick(&self.files) else { return Ok(()) };
+        let Some((path, content)) = self.rng.pick(&self.own.files) else { return Ok(()) };
         let is_away = |extent: &ExtentPlan| {
             let own = extent.group.as_ref().and_then(|group| group.members.get(usize::from(group.place)));
             own.is_some_and(|own| own.replicas.is_empty())
@@ -241,24 +213,15 @@ impl Archive {
 
     /// In place of the last one.
     async fn keep_snapshot(&mut self, client: &Cluster) -> Result<()> {
-        self.unwanted.1.extend(self.snapshot.take().map(|(name, _)| name));
-        let name = format!("s{}", self.name());
-        let there = |path: &str| path.replace(HOME, &format!("{HOME}/.snapshot/{name}"));
-        let had = self.files.iter().map(|(path, content)| (there(path), *content)).collect();
-        match client.create_snapshot(HOME, &name).await {
-            Ok(()) => self.snapshot = Some((name, had)),
-            Err(_) => self.unwanted.1.push(name),
-        }
-        Ok(self.throw_away(client).await?)
+        self.own.give_up_snapshots();
+        // One that may not have been made goes, too.
+        let _ = self.own.snapshot(client).await;
+        Ok(self.own.throw_away(client).await?)
     }
 
     async fn delete_one(&mut self, client: &Cluster) -> Result<()> {
-        let (path, _) = self.files.swap_remove(self.rng.below(self.files.len() as u64) as usize);
-        self.unwanted.0.push(path);
-        Ok(self.throw_away(client).await?)
-    }
-
-    async fn throw_away(&mut self, client: &Cluster) -> Result<(), ClientError> {
-        throw_away(client, HOME, &mut self.unwanted).await
+        let (path, _) = self.own.files.swap_remove(self.rng.below(self.own.files.len() as u64) as usize);
+        self.own.unwanted.push(path);
+        Ok(self.own.throw_away(client).await?)
     }
 }

@@ -6,19 +6,16 @@ use std::time::Instant;
 use bytes::Bytes;
 use cairn_core::rng::Rng;
 use runtime_real::client::{ClientError, Cluster, File, MasterError};
-use tokio::sync::{Notify, watch};
-use tokio::task::JoinSet;
+use tokio::sync::Notify;
 use workload::content::Content;
 use workload::contents::{Change, Contents};
-use workload::generate::Habits;
 use workload::operation::{Operation, Outcome, Storage, is_definite};
 use workload::perform::perform;
 use workload::violation::Violations;
 
-use super::users::{all_ended, is_over};
+use super::team::{Round, Team, Worker};
 use crate::trial::chaos::check::{self, Checked};
 use crate::trial::chaos::cluster::{Processes, client};
-use crate::trial::closed::Entry;
 
 /// How many edit.
 pub(in crate::trial::chaos) const EDITORS: usize = 2;
@@ -54,33 +51,21 @@ impl Edits {
 
 /// Editors at work.
 pub(in crate::trial::chaos) struct Editors {
-    tasks: JoinSet<(Vec<Owned>, Edits)>,
-    killed: Vec<Arc<Notify>>,
-    stop: watch::Sender<bool>,
+    team: Team<(Vec<Owned>, Edits)>,
     dir: String,
 }
 
 impl Editors {
-    /// Makes a directory for the editors of round number `round`, and sends them there.
-    pub(in crate::trial::chaos) async fn start(
-        entry: &Entry,
-        seed: u64,
-        round: usize,
-        habits: &Habits,
-        violations: &Violations,
-    ) -> Editors {
-        let dir = format!("/edited{round}");
-        let outcome = perform(&client(entry), &Operation::Mkdir { path: dir.clone(), parents: false }).await;
-        if outcome != Outcome::Done {
-            violations.add("progress", format!("{dir} can't be made in peace: {}", outcome.brief()));
-        }
-        let (stop, stopped) = watch::channel(false);
-        let mut editors = Editors { tasks: JoinSet::new(), killed: Vec::new(), stop, dir };
+    /// Makes a directory for the editors of a round, and sends them there.
+    pub(in crate::trial::chaos) async fn start(round: &Round<'_>) -> Editors {
+        let (dir, habits) = (format!("/edited{}", round.number), round.habits);
+        round.mkdir(&dir).await;
+        let mut team = Team::new();
         for editor in 0..EDITORS {
-            let mut rng = Rng::stream(seed, &format!("editor{editor} of round {round}"));
-            let home = format!("{}/{editor}", editors.dir);
-            let life = Life {
-                entry: entry.clone(),
+            let mut rng = round.rng(&format!("editor{editor} of round {}", round.number));
+            let home = format!("{dir}/{editor}");
+            let life = |worker| Life {
+                worker,
                 file: Owned::new(format!("{home}-0"), &habits.storages, &mut rng),
                 others: Vec::new(),
                 rng,
@@ -89,27 +74,21 @@ impl Editors {
                 home,
                 written: editor as u32 + 1,
                 edits: Edits::default(),
-                stopped: stopped.clone(),
-                violations: violations.clone(),
             };
-            let killed = Arc::<Notify>::default();
-            editors.killed.push(killed.clone());
-            editors.tasks.spawn(life.lead(killed));
+            team.send(round, |worker| life(worker).lead());
         }
-        editors
+        Editors { team, dir }
     }
 
-    /// As of [`Crowd::killers`](super::users::Crowd::killers).
+    /// As of [`Team::killers`].
     pub(in crate::trial::chaos) fn killers(&self) -> &[Arc<Notify>] {
-        &self.killed
+        &self.team.killers
     }
 
     /// Lets everybody sync what they have written, and end.
     pub(in crate::trial::chaos) async fn stop(mut self, violations: &Violations) -> (Desk, Edits) {
-        // Nobody may be left to listen.
-        let _ = self.stop.send(true);
         let (mut files, mut edits) = (Vec::new(), Edits::default());
-        for (owned, told) in all_ended(&mut self.tasks, violations).await {
+        for (owned, told) in self.team.stop(violations).await {
             files.extend(owned);
             edits.add(told);
         }
@@ -136,7 +115,7 @@ impl Owned {
 }
 
 struct Life {
-    entry: Entry,
+    worker: Worker,
     rng: Rng,
     storages: Vec<Storage>,
     pause_ms: u64,
@@ -149,13 +128,12 @@ struct Life {
     /// The number of the last bytes that were written: no two changes bring the same.
     written: u32,
     edits: Edits,
-    stopped: watch::Receiver<bool>,
-    violations: Violations,
 }
 
 impl Life {
-    async fn lead(mut self, killed: Arc<Notify>) -> (Vec<Owned>, Edits) {
-        let mut client = client(&self.entry);
+    async fn lead(mut self) -> (Vec<Owned>, Edits) {
+        let killed = self.worker.killed.clone();
+        let mut client = client(&self.worker.entry);
         loop {
             let is_over = tokio::select! {
                 biased;
@@ -163,12 +141,12 @@ impl Life {
                     // What a dead client has sent may come in later than what the next one sends: nobody touches that file any more.
                     self.doubt();
                     self.begin_file();
-                    client = self::client(&self.entry);
+                    client = self::client(&self.worker.entry);
                     continue;
                 }
                 is_over = self.sit(&client) => is_over,
             };
-            if is_over || self.violations.any() {
+            if is_over || self.worker.violations.any() {
                 self.others.push(self.file);
                 return (self.others, self.edits);
             }
@@ -193,13 +171,13 @@ impl Life {
     }
 
     fn violation(&self, text: &str) {
-        self.violations.add(NAME, format!("{}: {text}", self.file.path));
+        self.worker.violations.add(NAME, format!("{}: {text}", self.file.path));
     }
 
     /// Opens the file, changes it for a while, and closes it. Returns whether the storm is over.
     async fn sit(&mut self, client: &Cluster) -> bool {
         let pause = self.rng.below(self.pause_ms + 1);
-        if is_over(&mut self.stopped, pause).await {
+        if self.worker.is_over(pause).await {
             return true;
         }
         let (path, storage) = (self.file.path.clone(), self.file.storage);
@@ -214,7 +192,7 @@ impl Life {
         self.file.is_made = true;
         for _ in 0..self.rng.between(1, SITTING) {
             let pause = self.rng.below(self.pause_ms + 1);
-            let is_over = is_over(&mut self.stopped, pause).await;
+            let is_over = self.worker.is_over(pause).await;
             let stepped = if is_over { file.sync().await } else { self.step(client, &file).await };
             match stepped {
                 Ok(()) if is_over => self.done(),
@@ -226,7 +204,7 @@ impl Life {
                     return is_over;
                 }
             }
-            if is_over || self.violations.any() {
+            if is_over || self.worker.violations.any() {
                 return true;
             }
         }

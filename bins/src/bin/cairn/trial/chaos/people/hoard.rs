@@ -2,13 +2,14 @@
 
 use std::time::{Duration, Instant};
 
-use cairn_core::error::{ClientError, MasterError};
+use cairn_core::error::ClientError;
 use cairn_core::message::ServerStatus;
 use cairn_core::rng::Rng;
 use runtime_real::client::Cluster;
 use workload::content::Content;
 use workload::violation::Violations;
 
+use super::belongings::Belongings;
 use crate::trial::chaos::arena::MIN_FREE_BYTES;
 use crate::trial::chaos::check::{self, Checked};
 use crate::trial::chaos::cluster::{Processes, client_within};
@@ -31,18 +32,11 @@ const GIVES_UP_MS: u64 = 4_000;
 /// Between an error and the next attempt.
 const PAUSE: Duration = Duration::from_millis(300);
 
-type Files = Vec<(String, Content)>;
-
 /// All that this user has.
 pub(in crate::trial::chaos) struct Hoard {
     client: Cluster,
     rng: Rng,
-    names: u32,
-    files: Files,
-    /// With what each has, the oldest first.
-    snapshots: Vec<(String, Files)>,
-    /// Files and snapshots that are to go, or of which nobody knows whether they were made.
-    unwanted: (Vec<String>, Vec<String>),
+    own: Belongings,
 }
 
 impl Hoard {
@@ -52,8 +46,7 @@ impl Hoard {
         if client.status().await?.cold.is_some_and(|cold| cold.code.is_some()) {
             client.set_cold_after(HOME, Duration::ZERO, 0).await?;
         }
-        let (rng, unwanted) = (Rng::stream(seed, "hoard"), Default::default());
-        Ok(Hoard { client, rng, names: 0, files: Vec::new(), snapshots: Vec::new(), unwanted })
+        Ok(Hoard { client, rng: Rng::stream(seed, "hoard"), own: Belongings::below(HOME) })
     }
 
     /// Fills and deletes in turns until `end`, whatever fails.
@@ -89,7 +82,7 @@ impl Hoard {
                     break;
                 }
             }
-            full = self.files.len();
+            full = self.own.files.len();
         }
         violations.add(NAME, "the cluster is full of nothing".to_owned());
         String::new()
@@ -102,21 +95,12 @@ impl Hoard {
         start: Instant,
         violations: &Violations,
     ) -> Checked {
-        let mut files = self.files.clone();
-        for (snapshot, had) in &self.snapshots {
-            let there = |path: &str| path.replace(HOME, &format!("{HOME}/.snapshot/{snapshot}"));
-            files.extend(had.iter().map(|(path, content)| (there(path), *content)));
-        }
-        check::on_disks(cluster, start, &files, violations).await
+        check::on_disks(cluster, start, &self.own.all(), violations).await
     }
 
     /// Leaves nothing.
     pub(in crate::trial::chaos) async fn delete(mut self, violations: &Violations) {
-        self.unwanted.1.extend(self.snapshots.drain(..).map(|(name, _)| name));
-        let deleted = async { self.throw_away().await.and(self.client.delete(HOME, true).await) };
-        if let Err(error) = deleted.await {
-            violations.add("progress", format!("{HOME} can't be deleted in peace: {error}"));
-        }
+        self.own.delete(&self.client, violations).await;
     }
 
     async fn until(
@@ -145,7 +129,7 @@ impl Hoard {
 
     async fn store(&mut self) -> Result<(), ClientError> {
         match self.rng.below(10) {
-            0 => self.snapshot().await,
+            0 => self.own.snapshot(&self.client).await,
             1..4 => self.copy().await,
             4..6 => self.store_large().await,
             _ => self.store_small().await,
@@ -158,23 +142,14 @@ impl Hoard {
     }
 
     fn draw(&mut self, most_bytes: u64) -> (String, Content) {
-        self.names += 1;
-        let length = self.rng.between(most_bytes / 8, most_bytes) as u32;
-        (format!("{HOME}/{}", self.names), Content { number: self.names, length })
-    }
-
-    fn learn(&mut self, file: (String, Content), done: Result<(), ClientError>) -> Result<(), ClientError> {
-        match done {
-            Ok(()) => self.files.push(file),
-            Err(_) => self.unwanted.0.push(file.0),
-        }
-        done
+        let (number, length) = (self.own.name(), self.rng.between(most_bytes / 8, most_bytes) as u32);
+        (format!("{HOME}/{number}"), Content { number, length })
     }
 
     async fn store_large(&mut self) -> Result<(), ClientError> {
         let (path, content) = self.draw(LARGE);
         let done = self.client.write(&path, content.bytes(0, LARGE)).await;
-        self.learn((path, content), done.map(drop))
+        self.own.learn((path, content), done.map(drop))
     }
 
     async fn store_small(&mut self) -> Result<(), ClientError> {
@@ -191,66 +166,30 @@ impl Hoard {
                 ((path, content), done)
             });
         }
-        let all = writing.join_all().await.into_iter().map(|(file, done)| self.learn(file, done));
+        let all = writing.join_all().await.into_iter().map(|(file, done)| self.own.learn(file, done));
         all.collect::<Vec<_>>().into_iter().collect()
     }
 
     async fn copy(&mut self) -> Result<(), ClientError> {
-        let Some((from, content)) = self.rng.pick(&self.files).cloned() else { return Ok(()) };
+        let Some((from, content)) = self.rng.pick(&self.own.files).cloned() else { return Ok(()) };
         let (path, _) = self.draw(SMALL);
         let done = self.client.concat([from], &path, false, 0o644).await;
-        self.learn((path, content), done.map(drop))
-    }
-
-    async fn snapshot(&mut self) -> Result<(), ClientError> {
-        self.names += 1;
-        let name = format!("s{}", self.names);
-        let done = self.client.create_snapshot(HOME, &name).await;
-        match done {
-            Ok(()) => self.snapshots.push((name, self.files.clone())),
-            Err(_) => self.unwanted.1.push(name),
-        }
-        done
+        self.own.learn((path, content), done.map(drop))
     }
 
     /// Deletes nine of ten files, and all snapshots. A new one keeps what is left, half of which goes then: it alone has that.
     async fn thin_out(&mut self) -> Result<(), ClientError> {
-        self.unwanted.1.extend(self.snapshots.drain(..).map(|(name, _)| name));
+        self.own.give_up_snapshots();
         self.give_up(10);
-        self.throw_away().await?;
-        self.snapshot().await?;
+        self.own.throw_away(&self.client).await?;
+        self.own.snapshot(&self.client).await?;
         self.give_up(2);
-        self.throw_away().await
+        self.own.throw_away(&self.client).await
     }
 
     /// Keeps one file of so many.
     fn give_up(&mut self, of: u64) {
-        let gone = self.files.extract_if(.., |_| !self.rng.chance(1, of));
-        self.unwanted.0.extend(gone.map(|(path, _)| path));
+        let gone = self.own.files.extract_if(.., |_| !self.rng.chance(1, of));
+        self.own.unwanted.extend(gone.map(|(path, _)| path));
     }
-
-    async fn throw_away(&mut self) -> Result<(), ClientError> {
-        throw_away(&self.client, HOME, &mut self.unwanted).await
-    }
-}
-
-/// Deletes snapshots of `home`, then files, whether they are there or not. What can't be deleted now stays in its list.
-pub(super) async fn throw_away(
-    client: &Cluster,
-    home: &str,
-    (files, snapshots): &mut (Vec<String>, Vec<String>),
-) -> Result<(), ClientError> {
-    let or_gone = |done: Result<(), ClientError>| match done {
-        Err(ClientError::Master(MasterError::NotFound(_))) => Ok(()),
-        done => done,
-    };
-    while let Some(name) = snapshots.last() {
-        or_gone(client.delete_snapshot(home, name).await)?;
-        snapshots.pop();
-    }
-    while let Some(path) = files.last() {
-        or_gone(client.remove_file(path).await)?;
-        files.pop();
-    }
-    Ok(())
 }

@@ -3,12 +3,9 @@
 
 use std::time::Instant;
 
-use cairn_core::rng::Rng;
 use cairn_core::time::Time;
 use runtime_real::client::Cluster;
-use tokio::sync::watch;
-use tokio::task::JoinSet;
-use workload::generate::{Habits, Step};
+use workload::generate::Step;
 use workload::linearizability::history::Recorder;
 use workload::linearizability::objects::judge;
 use workload::linearizability::search::STEPS_MAX;
@@ -17,17 +14,16 @@ use workload::perform::perform;
 use workload::shared::{ROOT, Sharing, looks, names, steps};
 use workload::violation::Violations;
 
-use super::users::{USERS, all_ended, is_over};
+use super::team::{Round, Team};
+use super::users::USERS;
 use crate::trial::chaos::cluster::client;
-use crate::trial::closed::Entry;
 
 /// How many meet.
 const GUESTS: usize = 3;
 
 /// Users at work on the same names.
 pub(in crate::trial::chaos) struct Meeting {
-    guests: JoinSet<()>,
-    stop: watch::Sender<bool>,
+    guests: Team<()>,
     record: Record,
 }
 
@@ -67,23 +63,13 @@ impl Record {
 }
 
 impl Meeting {
-    /// Makes the directory, which must not be there, and sends the guests of round number `round` to the master at `address`.
-    pub(in crate::trial::chaos) async fn start(
-        entry: &Entry,
-        seed: u64,
-        round: usize,
-        habits: &Habits,
-        violations: &Violations,
-    ) -> Meeting {
-        let outcome =
-            perform(&client(entry), &Operation::Mkdir { path: ROOT.to_owned(), parents: false }).await;
-        if outcome != Outcome::Done {
-            violations.add("progress", format!("{ROOT} can't be made in peace: {}", outcome.brief()));
-        }
-        let mut rng = Rng::stream(seed, &format!("meeting {round}"));
+    /// Makes the directory, which must not be there, and sends the guests of a round there.
+    pub(in crate::trial::chaos) async fn start(round: &Round<'_>) -> Meeting {
+        round.mkdir(ROOT).await;
+        let (mut rng, habits) = (round.rng(&format!("meeting {}", round.number)), round.habits);
         let chunk_bytes = habits.storages.iter().map(|storage| storage.chunk_bytes).min();
         let sharing = Sharing::draw(&mut rng, chunk_bytes.unwrap_or(65_536));
-        let first = (round + 1) * USERS;
+        let first = (round.number + 1) * USERS;
         let plans: Vec<Vec<Step>> =
             (0..GUESTS).map(|guest| steps(&mut rng, &sharing, habits, first + guest)).collect();
         let record = Record {
@@ -91,31 +77,27 @@ impl Meeting {
             names: names(plans.iter().flatten()),
             began: Instant::now(),
         };
-        let (stop, stopped) = watch::channel(false);
-        let mut guests = JoinSet::new();
+        let mut guests = Team::new();
         for (guest, plan) in plans.into_iter().enumerate() {
-            let (record, client, mut stopped) = (record.clone(), client(entry), stopped.clone());
-            let violations = violations.clone();
-            guests.spawn(async move {
+            let (record, client) = (record.clone(), client(&round.entry));
+            guests.send(round, |mut worker| async move {
                 let who = format!("guest{guest}");
                 for step in plan {
-                    if is_over(&mut stopped, step.pause_ms).await || violations.any() {
+                    if !worker.goes_on(step.pause_ms).await {
                         break;
                     }
                     if let Outcome::Broken(text) = record.note(&client, &who, &step.operation).await {
-                        violations.add("no-wrong-bytes", text);
+                        worker.violations.add("no-wrong-bytes", text);
                     }
                 }
             });
         }
-        Meeting { guests, stop, record }
+        Meeting { guests, record }
     }
 
     /// Lets everybody end what they are doing.
     pub(in crate::trial::chaos) async fn stop(mut self, violations: &Violations) -> Record {
-        // Nobody may be left to listen.
-        let _ = self.stop.send(true);
-        all_ended(&mut self.guests, violations).await;
+        self.guests.stop(violations).await;
         self.record
     }
 }

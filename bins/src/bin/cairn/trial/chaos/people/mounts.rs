@@ -8,19 +8,15 @@ use std::process::Stdio;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Context, Result};
-use cairn_core::rng::Rng;
 use cairn_mount::{MountOptions, Mounted};
 use runtime_real::client::Cluster;
 use rustix::mount::{UnmountFlags, unmount};
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
-use tokio::sync::watch;
-use tokio::task::JoinSet;
 use workload::violation::Violations;
 
-use super::users::{all_ended, is_over};
+use super::team::{Round, Team};
 use crate::trial::chaos::cluster::client;
-use crate::trial::closed::Entry;
 
 /// What its violations are called.
 const NAME: &str = "mounts";
@@ -105,25 +101,22 @@ impl Drop for Place {
 
 /// Hosts at work.
 pub(in crate::trial::chaos) struct Hosts {
-    programs: JoinSet<()>,
-    stop: watch::Sender<bool>,
+    programs: Team<()>,
     mounts: Vec<(Mounted, Place)>,
     work: Work,
 }
 
 impl Hosts {
-    /// Mounts a directory for round number `round` below `places`, and starts programs there.
-    pub(in crate::trial::chaos) async fn start(
-        entry: &Entry,
-        places: &Path,
-        (seed, round): (u64, usize),
-        violations: &Violations,
-    ) -> Result<Hosts> {
-        let work =
-            Work { dir: format!("/mounted{round}"), told: Arc::default(), violations: violations.clone() };
+    /// Mounts a directory for a round below `places`, and starts programs there.
+    pub(in crate::trial::chaos) async fn start(round: &Round<'_>, places: &Path) -> Result<Hosts> {
+        let Round { entry, number, violations, .. } = round;
+        let work = Work {
+            dir: format!("/mounted{number}"),
+            told: Arc::default(),
+            violations: (*violations).clone(),
+        };
         client(entry).mkdir(&*work.dir, false, 0o755).await?;
-        let (stop, stopped) = watch::channel(false);
-        let mut hosts = Hosts { programs: JoinSet::new(), stop, mounts: Vec::new(), work };
+        let mut hosts = Hosts { programs: Team::new(), mounts: Vec::new(), work };
         for host in 0..HOSTS {
             let at = places.join(format!("mount-{host}"));
             std::fs::create_dir_all(&at)?;
@@ -133,10 +126,10 @@ impl Hosts {
             let mounted = cairn_mount::mount(client(entry), &at, options).await.context("mounting")?;
             hosts.mounts.push((mounted, Place(at.clone())));
             for is_writer in [true, false] {
-                let mut rng = Rng::stream(seed, &format!("host {host} of round {round}, {is_writer}"));
-                let (work, at, mut stopped) = (hosts.work.clone(), at.clone(), stopped.clone());
-                hosts.programs.spawn(async move {
-                    while !is_over(&mut stopped, rng.below(PAUSE_MS)).await && !work.violations.any() {
+                let mut rng = round.rng(&format!("host {host} of round {number}, {is_writer}"));
+                let (work, at) = (hosts.work.clone(), at.clone());
+                hosts.programs.send(round, |mut worker| async move {
+                    while worker.goes_on(rng.below(PAUSE_MS)).await {
                         // One host saves the document, and the other one reads it.
                         let is_document = (host == 0) == is_writer && rng.chance(1, 2);
                         if is_writer {
@@ -153,9 +146,7 @@ impl Hosts {
 
     /// Lets the programs end, and unmounts.
     pub(in crate::trial::chaos) async fn stop(mut self) -> Work {
-        // Nobody may be left to listen.
-        let _ = self.stop.send(true);
-        all_ended(&mut self.programs, &self.work.violations).await;
+        self.programs.stop(&self.work.violations).await;
         for (mounted, _place) in self.mounts {
             self.work.note(mounted.unmount().await);
         }

@@ -6,21 +6,19 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use cairn_core::rng::Rng;
 use runtime_real::client::Cluster;
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use workload::appending::{follow, read_log, steps};
 use workload::checker::logs::{Ledger, NAME};
-use workload::generate::{Habits, Step};
+use workload::generate::Step;
 use workload::operation::{Operation, Outcome};
 use workload::perform::perform;
 use workload::violation::Violations;
 
-use super::users::{all_ended, attempt, is_over};
+use super::team::{Round, Team, Worker};
 use crate::trial::chaos::check::{self, Checked};
 use crate::trial::chaos::cluster::{Processes, client};
-use crate::trial::closed::Entry;
 
 /// How many append.
 pub(in crate::trial::chaos) const WRITERS: usize = 3;
@@ -61,49 +59,29 @@ impl Records {
 
 /// Writers and followers at work.
 pub(in crate::trial::chaos) struct Writers {
-    tasks: JoinSet<Records>,
-    killed: Vec<Arc<Notify>>,
+    team: Team<Records>,
     followers: JoinSet<()>,
-    stop: watch::Sender<bool>,
     logs: Logs,
 }
 
 impl Writers {
-    /// Sends the writers of round number `round` to the master at `address`, and a follower for each of their files.
-    pub(in crate::trial::chaos) fn start(
-        entry: &Entry,
-        seed: u64,
-        round: usize,
-        habits: &Habits,
-        violations: &Violations,
-    ) -> Writers {
-        let (stop, stopped) = watch::channel(false);
-        let logs = Logs { ledger: Ledger::default() };
-        let mut writers =
-            Writers { tasks: JoinSet::new(), killed: Vec::new(), followers: JoinSet::new(), stop, logs };
+    /// Sends the writers of a round off, and a follower for each of their files.
+    pub(in crate::trial::chaos) fn start(round: &Round<'_>) -> Writers {
+        let (mut team, mut followers, ledger) = (Team::new(), JoinSet::new(), Ledger::default());
         let mut paths = BTreeSet::new();
         for writer in 0..WRITERS {
-            let rng = &mut Rng::stream(seed, &format!("writer{writer} of round {round}"));
-            let mut steps = steps(rng, habits, writer);
+            let rng = &mut round.rng(&format!("writer{writer} of round {}", round.number));
+            let mut steps = steps(rng, round.habits, writer);
             for path in steps.iter_mut().flat_map(|step| step.operation.paths_mut()) {
                 // Each round has files of its own, so that none grows for as long as the storm.
-                path.push_str(&format!("-{round}"));
+                path.push_str(&format!("-{}", round.number));
                 paths.insert(path.clone());
             }
-            let life = Life {
-                entry: entry.clone(),
-                steps,
-                ledger: writers.logs.ledger.clone(),
-                killed: Arc::default(),
-                stopped: stopped.clone(),
-                violations: violations.clone(),
-            };
-            writers.killed.push(life.killed.clone());
-            writers.tasks.spawn(life.lead());
+            team.send(round, |worker| live(worker, ledger.clone(), steps));
         }
         for path in paths {
-            let (client, ledger) = (client(entry), writers.logs.ledger.clone());
-            writers.followers.spawn(async move {
+            let (client, ledger) = (client(&round.entry), ledger.clone());
+            followers.spawn(async move {
                 loop {
                     // The file is not there yet, or could not be reached for too long: the follower begins anew.
                     let _ = follow(&client, &path, &ledger).await;
@@ -111,20 +89,18 @@ impl Writers {
                 }
             });
         }
-        writers
+        Writers { team, followers, logs: Logs { ledger } }
     }
 
-    /// As of [`Crowd::killers`](super::users::Crowd::killers).
+    /// As of [`Team::killers`].
     pub(in crate::trial::chaos) fn killers(&self) -> &[Arc<Notify>] {
-        &self.killed
+        &self.team.killers
     }
 
     /// Lets the writers end what they are doing, and the followers read all of it.
     pub(in crate::trial::chaos) async fn stop(mut self, violations: &Violations) -> (Logs, Records) {
-        // Nobody may be left to listen.
-        let _ = self.stop.send(true);
         let mut records = Records::default();
-        for told in all_ended(&mut self.tasks, violations).await {
+        for told in self.team.stop(violations).await {
             records.add(told);
         }
         let start = Instant::now();
@@ -141,40 +117,28 @@ impl Writers {
     }
 }
 
-struct Life {
-    entry: Entry,
-    steps: Vec<Step>,
-    ledger: Ledger,
-    killed: Arc<Notify>,
-    stopped: watch::Receiver<bool>,
-    violations: Violations,
-}
-
-impl Life {
-    async fn lead(mut self) -> Records {
-        let mut records = Records::default();
-        let mut client = client(&self.entry);
-        for step in std::mem::take(&mut self.steps) {
-            if is_over(&mut self.stopped, step.pause_ms).await || self.violations.any() {
-                break;
-            }
-            let operation = step.operation;
-            let least = self.ledger.begin(&operation);
-            let Some(outcome) = attempt(&client, &operation, &self.killed).await else {
-                // The ledger knows what was begun: it may be there or not.
-                client = self::client(&self.entry);
-                continue;
-            };
-            records.count(&outcome);
-            if let Outcome::Broken(text) = &outcome {
-                self.violations.add("no-wrong-bytes", text);
-            }
-            if let Err(text) = self.ledger.learn(&operation, &outcome, least) {
-                self.violations.add(NAME, text);
-            }
+async fn live(mut worker: Worker, ledger: Ledger, steps: Vec<Step>) -> Records {
+    let mut records = Records::default();
+    let mut client = client(&worker.entry);
+    for step in steps {
+        if !worker.goes_on(step.pause_ms).await {
+            break;
         }
-        records
+        let operation = step.operation;
+        let least = ledger.begin(&operation);
+        let Some(outcome) = worker.attempt(&mut client, &operation).await else {
+            // The ledger knows what was begun: it may be there or not.
+            continue;
+        };
+        records.count(&outcome);
+        if let Outcome::Broken(text) = &outcome {
+            worker.violations.add("no-wrong-bytes", text);
+        }
+        if let Err(text) = ledger.learn(&operation, &outcome, least) {
+            worker.violations.add(NAME, text);
+        }
     }
+    records
 }
 
 /// The files of one round, and what is known of them.

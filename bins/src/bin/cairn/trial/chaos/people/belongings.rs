@@ -1,0 +1,94 @@
+//! Files with known bytes below one directory, whose owner remembers which are there, and which are to go.
+
+use cairn_core::error::{ClientError, MasterError};
+use runtime_real::client::Cluster;
+use workload::content::Content;
+use workload::violation::Violations;
+
+type Files = Vec<(String, Content)>;
+
+#[derive(Default)]
+pub(super) struct Belongings {
+    home: &'static str,
+    names: u32,
+    pub(super) files: Files,
+    /// With what each has, the oldest first.
+    snapshots: Vec<(String, Files)>,
+    /// Files and snapshots that are to go, or of which nobody knows whether they were made.
+    pub(super) unwanted: Vec<String>,
+    unwanted_snapshots: Vec<String>,
+}
+
+impl Belongings {
+    pub(super) fn below(home: &'static str) -> Belongings {
+        Belongings { home, ..Belongings::default() }
+    }
+
+    /// A number that nothing has yet.
+    pub(super) fn name(&mut self) -> u32 {
+        self.names += 1;
+        self.names
+    }
+
+    /// The files, also as the snapshots have them.
+    pub(super) fn all(&self) -> Files {
+        let mut files = self.files.clone();
+        for (snapshot, had) in &self.snapshots {
+            let there = |path: &str| path.replace(self.home, &format!("{}/.snapshot/{snapshot}", self.home));
+            files.extend(had.iter().map(|(path, content)| (there(path), *content)));
+        }
+        files
+    }
+
+    /// Notes how the making of a file has ended, and returns that.
+    pub(super) fn learn(
+        &mut self,
+        file: (String, Content),
+        done: Result<(), ClientError>,
+    ) -> Result<(), ClientError> {
+        match done {
+            Ok(()) => self.files.push(file),
+            Err(_) => self.unwanted.push(file.0),
+        }
+        done
+    }
+
+    pub(super) async fn snapshot(&mut self, client: &Cluster) -> Result<(), ClientError> {
+        let name = format!("s{}", self.name());
+        let done = client.create_snapshot(self.home, &name).await;
+        match done {
+            Ok(()) => self.snapshots.push((name, self.files.clone())),
+            Err(_) => self.unwanted_snapshots.push(name),
+        }
+        done
+    }
+
+    pub(super) fn give_up_snapshots(&mut self) {
+        self.unwanted_snapshots.extend(self.snapshots.drain(..).map(|(name, _)| name));
+    }
+
+    /// Deletes unwanted snapshots, then files, whether they are there or not. What can't be deleted now stays in its list.
+    pub(super) async fn throw_away(&mut self, client: &Cluster) -> Result<(), ClientError> {
+        let or_gone = |done: Result<(), ClientError>| match done {
+            Err(ClientError::Master(MasterError::NotFound(_))) => Ok(()),
+            done => done,
+        };
+        while let Some(name) = self.unwanted_snapshots.last() {
+            or_gone(client.delete_snapshot(self.home, name).await)?;
+            self.unwanted_snapshots.pop();
+        }
+        while let Some(path) = self.unwanted.last() {
+            or_gone(client.remove_file(path).await)?;
+            self.unwanted.pop();
+        }
+        Ok(())
+    }
+
+    /// Leaves nothing.
+    pub(super) async fn delete(&mut self, client: &Cluster, violations: &Violations) {
+        self.give_up_snapshots();
+        if let Err(error) = self.throw_away(client).await.and(client.delete(self.home, true).await) {
+            violations.add("progress", format!("{} can't be deleted in peace: {error}", self.home));
+        }
+    }
+}
