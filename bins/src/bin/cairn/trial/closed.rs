@@ -40,21 +40,13 @@ pub(crate) struct Founded {
 }
 
 impl Founded {
-    /// Puts an authority into the directories of masters, and root's invitation: any of them may come to lead.
+    /// Puts an authority into the directories of masters, that of the first one if it has one, and root's invitation: any of them may come to lead.
     pub(crate) fn new<P: AsRef<Path>>(directories: &[P]) -> Result<Founded> {
-        Founded::of(&Authority::create()?, directories)
-    }
-
-    /// The same where the first master may have an authority.
-    pub(crate) fn again<P: AsRef<Path>>(directories: &[P]) -> Result<Founded> {
         let there = directories.first().map(|first| Authority::load(&first.as_ref().join(AUTHORITY)));
-        match there.transpose()?.flatten() {
-            Some(authority) => Founded::of(&authority, directories),
-            None => Founded::new(directories),
-        }
-    }
-
-    fn of<P: AsRef<Path>>(authority: &Authority, directories: &[P]) -> Result<Founded> {
+        let authority = match there.transpose()?.flatten() {
+            Some(authority) => authority,
+            None => Authority::create()?,
+        };
         let secret = random_secret();
         let until = SystemTime::now().duration_since(UNIX_EPOCH)? + VALID;
         let invitation = RootInvitation::new(&secret, until.as_millis() as u64);

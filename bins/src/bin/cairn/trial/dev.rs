@@ -1,8 +1,6 @@
 //! `cairn dev`: a whole cluster in this process, on real sockets and real disks, to play with.
 
 use std::path::{Path, PathBuf};
-use std::pin::Pin;
-use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
@@ -11,6 +9,7 @@ use cairn_core::config::{ChunkserverConfig, MasterConfig};
 use cairn_gateway::{AccessKey, Gateway, GatewayOptions};
 use cairn_mount::Mounted;
 use cairn_trust::Identity;
+use futures_util::future::select_all;
 use runtime_real::client::Cluster;
 use runtime_real::config::{ChunkserverOptions, ClientOptions, MasterOptions};
 use runtime_real::daemon::{ChunkserverDaemon, Handle, StartError};
@@ -113,7 +112,8 @@ async fn bring_up(cluster: &mut Running, dir: &Path, args: &DevArgs) -> Result<(
     let chunkservers =
         (1..).take_while(|index| *index <= args.chunkservers || chunkserver(dir, *index).exists());
     let chunkservers: Vec<u16> = chunkservers.collect();
-    let founded = if args.closed { Some(found(dir, count)?) } else { None };
+    let directories: Vec<PathBuf> = (0..count).map(|index| dir.join(master_name(index))).collect();
+    let founded = args.closed.then(|| Founded::new(&directories)).transpose()?;
     for index in 0..count {
         // Where the others look for it.
         let listen = known.get(usize::from(index)).map(String::as_str);
@@ -145,11 +145,7 @@ async fn bring_up(cluster: &mut Running, dir: &Path, args: &DevArgs) -> Result<(
     for index in chunkservers {
         cluster.servers.push(start_chunkserver(dir, index, &masters, line.clone()).await?);
     }
-    tokio::select! {
-        biased;
-        reason = first_failure(cluster) => return Err(Failure::new(Exit::Usage, reason).into()),
-        together = unite(&client, &masters) => together?,
-    }
+    unless_failed(cluster, unite(&client, &masters)).await?;
     if masters.len() > 1 {
         std::fs::write(dir.join(MASTERS), masters.join("\n"))
             .context("writing down where the masters are")?;
@@ -165,11 +161,7 @@ async fn bring_up(cluster: &mut Running, dir: &Path, args: &DevArgs) -> Result<(
         }
         anyhow::Ok(())
     };
-    tokio::select! {
-        biased;
-        reason = first_failure(cluster) => return Err(Failure::new(Exit::Usage, reason).into()),
-        registered = registered => registered?,
-    }
+    unless_failed(cluster, registered).await?;
     if let Some(listen) = &args.s3 {
         cluster.s3 = Some(serve_s3(client.with_identity(bins::root()), listen).await?);
     }
@@ -253,12 +245,6 @@ fn check_dir(dir: &Path) -> Result<()> {
 fn make(dir: PathBuf) -> Result<PathBuf> {
     std::fs::create_dir_all(&dir).map_err(|error| Failure::usage(format!("{}: {error}", dir.display())))?;
     Ok(dir)
-}
-
-/// Gives masters an authority, unless they have one.
-fn found(dir: &Path, masters: u16) -> Result<Founded> {
-    let directories: Vec<PathBuf> = (0..masters).map(|index| dir.join(master_name(index))).collect();
-    Founded::again(&directories)
 }
 
 fn master_name(index: u16) -> String {
@@ -360,17 +346,17 @@ async fn wait_ready(daemon: &Handle) -> Result<()> {
     Err(Failure::new(Exit::Usage, failed).into())
 }
 
+/// Waits for `work` as long as all daemons run.
+async fn unless_failed(cluster: &Running, work: impl Future<Output = Result<()>>) -> Result<()> {
+    tokio::select! {
+        biased;
+        reason = first_failure(cluster) => Err(Failure::new(Exit::Usage, reason).into()),
+        done = work => done,
+    }
+}
+
 async fn first_failure(cluster: &Running) -> String {
-    let mut waiting: Vec<Pin<Box<dyn Future<Output = String> + Send + '_>>> =
-        cluster.all().map(|daemon| Box::pin(daemon.failed()) as _).collect();
-    std::future::poll_fn(|context| {
-        waiting
-            .iter_mut()
-            .map(|failed| failed.as_mut().poll(context))
-            .find(Poll::is_ready)
-            .unwrap_or(Poll::Pending)
-    })
-    .await
+    select_all(cluster.all().map(|daemon| Box::pin(daemon.failed()))).await.0
 }
 
 fn greet(out: Output, dir: &Path, args: &DevArgs, cluster: &Running) -> Result<()> {
@@ -446,5 +432,5 @@ fn greet(out: Output, dir: &Path, args: &DevArgs, cluster: &Running) -> Result<(
             "endpoint": format!("http://{}", gateway.address()), "access_key": key.id, "secret_key": key.secret,
         })),
     });
-    if out.json { out.result("", &value) } else { out.result(&text, &value) }
+    out.result(&text, &value)
 }

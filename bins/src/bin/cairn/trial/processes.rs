@@ -6,6 +6,7 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use cairn_core::id::Address;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use tokio::process::{Child, Command};
 
@@ -26,44 +27,40 @@ impl Daemon {
     /// A master whose directory is `dir/name`, on a port of its own that it keeps over restarts.
     pub(crate) fn master(dir: &Path, name: &str, config: Option<&Path>) -> Result<Daemon> {
         let port = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
-        std::fs::create_dir_all(dir.join(name))?;
-        let mut arguments: Vec<String> = vec!["daemon".into(), "master".into()];
-        arguments.extend(["--data".into(), path(&dir.join(name))?]);
-        arguments.extend(["--listen".into(), format!("127.0.0.1:{port}")]);
-        Daemon::new(name, arguments, dir, config)
+        Daemon::new(dir, name, &["master", "--listen", &format!("127.0.0.1:{port}")], config)?
+            .in_directory(dir)
     }
 
     /// Chunkserver number `index`, with its directory `dir/cs<index>`.
     pub(crate) fn chunkserver(dir: &Path, index: u16, master: &str, config: Option<&Path>) -> Result<Daemon> {
-        let name = format!("cs{index}");
-        std::fs::create_dir_all(dir.join(&name))?;
-        let mut arguments: Vec<String> = vec!["daemon".into(), "chunkserver".into()];
-        arguments.extend(["--data".into(), path(&dir.join(&name))?]);
-        arguments.extend(["--listen".into(), "127.0.0.1:0".into(), "--master".into(), master.into()]);
-        Daemon::new(&name, arguments, dir, config)
+        let arguments = ["chunkserver", "--listen", "127.0.0.1:0", "--master", master];
+        Daemon::new(dir, &format!("cs{index}"), &arguments, config)?.in_directory(dir)
     }
 
     /// An S3 gateway.
     pub(crate) fn gateway(dir: &Path, master: &str) -> Result<Daemon> {
-        let arguments = ["daemon", "gateway", "--listen", "127.0.0.1:0", "--master", master];
-        Daemon::new("gateway", arguments.map(String::from).to_vec(), dir, None)
+        Daemon::new(dir, "gateway", &["gateway", "--listen", "127.0.0.1:0", "--master", master], None)
     }
 
-    fn new(name: &str, mut arguments: Vec<String>, dir: &Path, config: Option<&Path>) -> Result<Daemon> {
+    fn new(dir: &Path, name: &str, own: &[&str], config: Option<&Path>) -> Result<Daemon> {
         let ports = dir.join(format!("{name}.ports"));
-        arguments.extend([
-            "--end-with-parent".into(),
-            std::process::id().to_string(),
-            "--http-listen".into(),
-            "127.0.0.1:0".into(),
-            "--ports-file".into(),
-            path(&ports)?,
-        ]);
+        let (parent, ports_file) = (std::process::id().to_string(), path(&ports)?);
+        let common =
+            ["--end-with-parent", &parent, "--http-listen", "127.0.0.1:0", "--ports-file", &ports_file];
+        let mut arguments: Vec<String> =
+            [&["daemon"], own, &common].concat().into_iter().map(String::from).collect();
         if let Some(config) = config {
             arguments.extend(["--config".into(), path(config)?]);
         }
         let log = dir.join(format!("{name}.log"));
         Ok(Daemon { name: name.into(), launcher: Vec::new(), arguments, log, ports, child: None })
+    }
+
+    /// Makes a directory of its name in `dir`, and keeps its data there.
+    fn in_directory(self, dir: &Path) -> Result<Daemon> {
+        let data = dir.join(&self.name);
+        std::fs::create_dir_all(&data)?;
+        self.on_volume(&data)
     }
 
     /// Keeps its chunks in another directory, before it is started.
@@ -107,6 +104,11 @@ impl Daemon {
         let text = std::fs::read_to_string(&self.ports)?;
         let address = text.lines().find_map(|line| line.strip_prefix("listen=")).unwrap_or_default();
         address.parse().with_context(|| format!("{}: {text:?} names no address", self.ports.display()))
+    }
+
+    /// Whether the cluster knows the running process by this address.
+    pub(crate) fn is_at(&self, address: &Address) -> bool {
+        self.address().is_ok_and(|own| own.to_string() == *address.0)
     }
 
     /// The address given with `--listen`.
@@ -214,11 +216,6 @@ impl Daemon {
                 bail!("{} did not end within 20 s of SIGTERM; its log is {}", self.name, self.log.display())
             }
         }
-    }
-
-    /// Peak resident memory in bytes.
-    pub(crate) fn peak_memory(&self) -> Option<u64> {
-        peak_memory(self.pid()?)
     }
 }
 

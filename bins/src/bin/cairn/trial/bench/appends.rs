@@ -11,6 +11,7 @@ use runtime_real::client::{Cluster, FileAppender};
 use super::{Figure, blocking, log_ceiling, median};
 use crate::args::StorageArgs;
 
+const LOG: &str = "/log";
 /// Bytes of a record.
 pub(super) const RECORD: usize = 256;
 /// Writers at once.
@@ -29,9 +30,8 @@ pub(super) async fn measure(
     storage: StorageArgs,
 ) -> Result<Vec<Figure>> {
     let dir = &dir.join("ceiling");
-    let log = Log { cluster, path: "/log", storage };
-    let mut figures = vec![together(&log, dir, records.div_ceil(ROUNDS)).await?];
-    let appender = log.open().await?;
+    let mut figures = vec![together(cluster, storage, dir, records.div_ceil(ROUNDS)).await?];
+    let appender = open(cluster, storage).await?;
     let count = records.div_ceil(ALONE);
     let (mut ours, mut bare) = (Vec::new(), Vec::new());
     // In turns, so that both see the same noise.
@@ -40,32 +40,20 @@ pub(super) async fn measure(
         bare.extend(blocking(move || log_ceiling::alone(&dir, count, RECORD)).await?);
         ours.extend(one_by_one(&appender, count).await?);
     }
-    let healthy = percentile(&mut ours, 99);
-    let mut latency = |name: &str, value, ceiling| {
-        figures.push(Figure { name: name.into(), value, unit: "µs", ceiling: Some(ceiling) });
-    };
-    latency("append one record at a time, median", percentile(&mut ours, 50), percentile(&mut bare, 50));
-    latency("the same, 99th percentile", healthy, percentile(&mut bare, 99));
+    for (name, of_100) in [("append one record at a time, median", 50), ("the same, 99th percentile", 99)] {
+        let (ours, bare) = (percentile(&mut ours, of_100), percentile(&mut bare, of_100));
+        figures.push(Figure::new(name, ours, "µs").beside(bare));
+    }
     appender.close().await?;
-    cluster.delete(log.path, false).await?;
+    cluster.delete(LOG, false).await?;
     Ok(figures)
 }
 
-/// The file.
-struct Log<'a> {
-    cluster: &'a Cluster,
-    path: &'a str,
-    storage: StorageArgs,
-}
-
-impl Log<'_> {
-    /// Opens it for one more writer, whose first record finds its way before anything is measured.
-    async fn open(&self) -> Result<FileAppender> {
-        let open = self.storage.apply_to_log(self.cluster.append(self.path)).durability(Durability::Sync);
-        let appender = open.await?;
-        appender.append(record()).await?;
-        Ok(appender)
-    }
+/// Opens the file for one more writer, whose first record finds its way before anything is measured.
+async fn open(cluster: &Cluster, storage: StorageArgs) -> Result<FileAppender> {
+    let appender = storage.apply_to_log(cluster.append(LOG)).durability(Durability::Sync).await?;
+    appender.append(record()).await?;
+    Ok(appender)
 }
 
 pub(super) fn record() -> Bytes {
@@ -73,7 +61,7 @@ pub(super) fn record() -> Bytes {
 }
 
 /// Many writers, each of which waits for its record before it sends the next.
-async fn together(log: &Log<'_>, dir: &Path, records: u32) -> Result<Figure> {
+async fn together(cluster: &Cluster, storage: StorageArgs, dir: &Path, records: u32) -> Result<Figure> {
     let each = records.div_ceil(WRITERS);
     let records = each * WRITERS;
     let (mut ours, mut bare) = (Vec::new(), Vec::new());
@@ -83,7 +71,7 @@ async fn together(log: &Log<'_>, dir: &Path, records: u32) -> Result<Figure> {
         bare.push(blocking(grouped).await?);
         let mut writers = Vec::new();
         for _ in 0..WRITERS {
-            writers.push(log.open().await?);
+            writers.push(open(cluster, storage).await?);
         }
         let started = Instant::now();
         let mut tasks = tokio::task::JoinSet::new();
@@ -101,12 +89,8 @@ async fn together(log: &Log<'_>, dir: &Path, records: u32) -> Result<Figure> {
             writer?.close().await?;
         }
     }
-    Ok(Figure {
-        name: format!("append {RECORD}-byte records, {WRITERS} writers at once"),
-        value: median(ours),
-        unit: "records/s",
-        ceiling: Some(median(bare)),
-    })
+    let name = format!("append {RECORD}-byte records, {WRITERS} writers at once");
+    Ok(Figure::new(name, median(ours), "records/s").beside(median(bare)))
 }
 
 /// How long each of `count` records takes.

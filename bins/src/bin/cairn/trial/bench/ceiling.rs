@@ -10,6 +10,8 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, anyhow};
 
+use super::work::pieces;
+
 const BUFFER: usize = 1024 * 1024;
 
 /// Bytes a second of a bare relay client → A → B → C on loopback, each hop writing a file; with `sync`, each file is
@@ -166,18 +168,7 @@ pub(super) fn connect(port: u16) -> Result<TcpStream> {
 }
 
 fn write_pattern(to: &mut impl Write, bytes: u64) -> Result<()> {
-    let buffer = pattern();
-    let mut left = bytes;
-    while left > 0 {
-        let part = left.min(BUFFER as u64) as usize;
-        to.write_all(&buffer[..part])?;
-        left -= part as u64;
-    }
-    Ok(())
-}
-
-fn pattern() -> Vec<u8> {
-    (0..BUFFER).map(|i| (i * 31 % 251) as u8).collect()
+    Ok(pieces(bytes).try_for_each(|piece| to.write_all(&piece))?)
 }
 
 #[cfg(test)]

@@ -71,8 +71,8 @@ pub(super) async fn measure(out: Output, dir: &Path, size: u64) -> Result<()> {
     };
     let servers = cluster.status().await?.servers;
     let busiest = servers.iter().max_by_key(|server| on(&server.address).len()).context("a chunkserver")?;
-    let is_it = |daemon: &&mut Daemon| daemon.address().is_ok_and(|at| at.to_string() == *busiest.address.0);
-    let victim = daemons.iter_mut().find(is_it).context("the process of a chunkserver")?;
+    let victim = daemons.iter_mut().find(|daemon| daemon.is_at(&busiest.address));
+    let victim = victim.context("the process of a chunkserver")?;
     // Who asks the master for a chunk that is away has it repaired; this reader knows all places by then.
     let reader = cluster.open(PATH).await?;
     let its = on(&busiest.address);
@@ -103,7 +103,7 @@ pub(super) async fn measure(out: Output, dir: &Path, size: u64) -> Result<()> {
         .await?;
     let servers = cluster.status().await?.servers;
     let fullest = servers.iter().max_by_key(|server| server.replicas).context("a chunkserver")?;
-    let is_it = |daemon: &Daemon| daemon.address().is_ok_and(|at| at.to_string() == *fullest.address.0);
+    let is_it = |daemon: &Daemon| daemon.is_at(&fullest.address);
     daemons.remove(daemons.iter().position(is_it).context("the process of a chunkserver")?).kill().await?;
     let is_dead = |status: &ClusterStatus| {
         !status.servers.iter().any(|server| server.server == fullest.server && server.live)
@@ -137,12 +137,8 @@ fn sums(chunk: usize) -> Vec<Figure> {
     let row = |(how, adder): (&str, Option<Adder>)| {
         let adder = adder?;
         let value = rate(&|terms| drop(black_box(adder.sum(terms, terms[0].1.len()))));
-        Some(Figure {
-            name: format!("sum of {TERMS} chunks, {how}, beside a copy in memory"),
-            value,
-            unit: "B/s",
-            ceiling: Some(copy),
-        })
+        let name = format!("sum of {TERMS} chunks, {how}, beside a copy in memory");
+        Some(Figure::new(name, value, "B/s").beside(copy))
     };
     [("vector instructions", cairn_node::sum::vector()), ("plain", Some(Adder::PLAIN))]
         .into_iter()

@@ -46,23 +46,15 @@ pub(super) async fn measure(
     }
     file.sync().await?;
     let ours = f64::from(writes) / started.elapsed().as_secs_f64();
-    let mut figures = vec![Figure {
-        name: "write 4 KiB at random places of a file, one sync at the end".into(),
-        value: ours,
-        unit: "writes/s",
-        ceiling: Some(bare),
-    }];
+    let name = "write 4 KiB at random places of a file, one sync at the end";
+    let mut figures = vec![Figure::new(name, ours, "writes/s").beside(bare)];
 
     let count = alone.len();
     let mut bare = blocking(move || log_ceiling::alone(&dir, count, SMALL)).await?;
     let mut ours = one_by_one(&file, &alone).await?;
     file.close().await?;
-    figures.push(Figure {
-        name: "the same, a sync after each, median".into(),
-        value: percentile(&mut ours, 50),
-        unit: "µs",
-        ceiling: Some(percentile(&mut bare, 50)),
-    });
+    let (ours, bare) = (percentile(&mut ours, 50), percentile(&mut bare, 50));
+    figures.push(Figure::new("the same, a sync after each, median", ours, "µs").beside(bare));
 
     let (mut changed, mut whole) = (Vec::new(), Vec::new());
     // In turns, so that both see the same noise.
@@ -70,12 +62,8 @@ pub(super) async fn measure(
         whole.push(read_all(cluster, WHOLE, length).await?);
         changed.push(read_all(cluster, CHANGED, length).await?);
     }
-    figures.push(Figure {
-        name: "hot read of that file (beside: one of the same length that was never changed)".into(),
-        value: median(changed),
-        unit: "B/s",
-        ceiling: Some(median(whole)),
-    });
+    let name = "hot read of that file (beside: one of the same length that was never changed)";
+    figures.push(Figure::new(name, median(changed), "B/s").beside(median(whole)));
     cluster.delete(CHANGED, false).await?;
     cluster.delete(WHOLE, false).await?;
     Ok(figures)

@@ -11,6 +11,7 @@ mod mount;
 mod s3;
 mod slow;
 mod tls;
+mod work;
 
 pub(crate) use mount::Call;
 
@@ -22,9 +23,10 @@ use bins::exit::Failure;
 use bytes::Bytes;
 use cairn_core::id::Durability;
 use cairn_core::message::Identity;
-use runtime_real::client::{Cluster, CreateFile};
+use runtime_real::client::Cluster;
 use serde_json::{Value, json};
 
+use self::work::{read_all, store};
 use crate::args::{BenchArgs, BenchOf, StorageArgs};
 use crate::output::{self, Output};
 use crate::trial::closed::{self, Entry, Founded};
@@ -44,6 +46,20 @@ struct Figure {
     value: f64,
     unit: &'static str,
     ceiling: Option<f64>,
+}
+
+impl Figure {
+    fn new(name: impl Into<String>, value: f64, unit: &'static str) -> Figure {
+        Figure { name: name.into(), value, unit, ceiling: None }
+    }
+
+    fn beside(self, ceiling: f64) -> Figure {
+        Figure { ceiling: Some(ceiling), ..self }
+    }
+
+    fn ratio(&self) -> Option<f64> {
+        self.ceiling.map(|ceiling| self.value / ceiling)
+    }
 }
 
 pub(crate) async fn run(out: Output, args: BenchArgs) -> Result<()> {
@@ -123,7 +139,7 @@ async fn finish(mut daemons: Vec<Daemon>) -> Result<Vec<(String, u64)>> {
     for daemon in &mut daemons {
         // Figures of a cluster that lost somebody are not what they seem.
         anyhow::ensure!(daemon.is_running(), "{} ended by itself: {}", daemon.name, daemon.last_words()?);
-        memory.push((daemon.name.clone(), daemon.peak_memory().unwrap_or(0)));
+        memory.push((daemon.name.clone(), daemon.pid().and_then(peak_memory).unwrap_or(0)));
         daemon.kill().await?;
     }
     Ok(memory)
@@ -183,79 +199,24 @@ async fn transfers(
 ) -> Result<()> {
     let sync = durability == Durability::Sync;
     let ceilings = dir.join("ceiling");
-    let relay = blocking({
-        let dir = ceilings.clone();
-        move || ceiling::relay(&dir, bytes, sync)
-    })
-    .await?;
+    let into = ceilings.clone();
+    let relay = blocking(move || ceiling::relay(&into, bytes, sync)).await?;
     let path = format!("/bench-{}", durability);
-    figures.push(Figure {
-        name: format!("upload, RF {SERVERS}, {}", durability),
-        value: store(storage.apply(cluster.create(&path)).durability(durability), bytes).await?,
-        unit: "B/s",
-        ceiling: Some(relay),
-    });
+    let ours = store(storage.apply(cluster.create(&path)).durability(durability), bytes).await?;
+    figures.push(Figure::new(format!("upload, RF {SERVERS}, {durability}"), ours, "B/s").beside(relay));
 
-    hot_reads(cluster, &ceilings, &path, bytes, durability, figures).await?;
-    cluster.delete(&path, false).await?;
-    Ok(())
-}
-
-/// Stores a file. Returns how many bytes went in a second.
-async fn store(create: CreateFile, bytes: u64) -> Result<f64> {
-    let piece = Bytes::from((0..1024 * 1024).map(|i| (i * 31 % 251) as u8).collect::<Vec<u8>>());
-    let started = Instant::now();
-    let mut writer = create.await?;
-    let mut left = bytes;
-    while left > 0 {
-        let part = left.min(piece.len() as u64);
-        writer.write_bytes(piece.slice(..part as usize)).await?;
-        left -= part;
-    }
-    writer.close().await?;
-    Ok(bytes as f64 / started.elapsed().as_secs_f64())
-}
-
-/// In turns with the ceiling, so that both see the same noise, among it the writing back of what was just uploaded.
-async fn hot_reads(
-    cluster: &Cluster,
-    ceilings: &Path,
-    path: &str,
-    bytes: u64,
-    durability: Durability,
-    figures: &mut Vec<Figure>,
-) -> Result<()> {
-    let file = blocking({
-        let dir = ceilings.to_path_buf();
-        move || ceiling::stream_file(&dir, bytes)
-    })
-    .await?;
+    // In turns with the ceiling, so that both see the same noise, among it the writing back of what was just uploaded.
+    let file = blocking(move || ceiling::stream_file(&ceilings, bytes)).await?;
     let (mut ours, mut bare) = (Vec::new(), Vec::new());
     for _ in 0..READ_ROUNDS {
         let source = file.clone();
         bare.push(blocking(move || ceiling::stream(&source, bytes)).await?);
-        ours.push(read_all(cluster, path, bytes).await?);
+        ours.push(read_all(cluster, &path, bytes).await?);
     }
     std::fs::remove_file(file)?;
-    figures.push(Figure {
-        name: format!("hot read, {durability}"),
-        value: median(ours),
-        unit: "B/s",
-        ceiling: Some(median(bare)),
-    });
+    figures.push(Figure::new(format!("hot read, {durability}"), median(ours), "B/s").beside(median(bare)));
+    cluster.delete(&path, false).await?;
     Ok(())
-}
-
-/// Reads a file in order. Returns how many bytes came in a second.
-async fn read_all(cluster: &Cluster, path: &str, bytes: u64) -> Result<f64> {
-    let mut reader = cluster.open(path).await?;
-    let started = Instant::now();
-    let mut read = 0;
-    while let Some(bytes) = reader.next_bytes().await? {
-        read += bytes.len() as u64;
-    }
-    anyhow::ensure!(read == bytes, "read {read} of {bytes} bytes");
-    Ok(bytes as f64 / started.elapsed().as_secs_f64())
 }
 
 fn median(mut values: Vec<f64>) -> f64 {
@@ -299,12 +260,9 @@ async fn small_files(
         }
     })
     .await?;
-    figures.push(Figure {
-        name: format!("create 4 KiB files, {PARALLEL} at once"),
-        value: f64::from(count) / started.elapsed().as_secs_f64(),
-        unit: "files/s",
-        ceiling: Some(best),
-    });
+    let made = f64::from(count) / started.elapsed().as_secs_f64();
+    let name = format!("create 4 KiB files, {PARALLEL} at once");
+    figures.push(Figure::new(name, made, "files/s").beside(best));
     Ok(())
 }
 
@@ -323,12 +281,7 @@ async fn listing(cluster: &Cluster, entries: u32, figures: &mut Vec<Figure>) -> 
     })
     .await?;
     let made = f64::from(entries) / started.elapsed().as_secs_f64();
-    figures.push(Figure {
-        name: format!("make directories, {PARALLEL} at once"),
-        value: made,
-        unit: "dirs/s",
-        ceiling: None,
-    });
+    figures.push(Figure::new(format!("make directories, {PARALLEL} at once"), made, "dirs/s"));
     let started = Instant::now();
     let mut listed = 0;
     crate::names::pages(cluster, "/names", |page| {
@@ -337,12 +290,8 @@ async fn listing(cluster: &Cluster, entries: u32, figures: &mut Vec<Figure>) -> 
     })
     .await?;
     anyhow::ensure!(listed == entries as usize, "listed {listed} of {entries}");
-    figures.push(Figure {
-        name: format!("list {entries} entries"),
-        value: f64::from(entries) / started.elapsed().as_secs_f64(),
-        unit: "entries/s",
-        ceiling: None,
-    });
+    let rate = f64::from(entries) / started.elapsed().as_secs_f64();
+    figures.push(Figure::new(format!("list {entries} entries"), rate, "entries/s"));
     Ok(())
 }
 
@@ -380,9 +329,7 @@ fn report(out: Output, beside: &str, figures: &[Figure], memory: &[(String, u64)
             figure.name.clone(),
             show(figure.value, figure.unit),
             figure.ceiling.map_or_else(|| "-".into(), |ceiling| show(ceiling, figure.unit)),
-            figure
-                .ceiling
-                .map_or_else(|| "-".into(), |ceiling| format!("{:.0} %", figure.value / ceiling * 100.0)),
+            figure.ratio().map_or_else(|| "-".into(), |ratio| format!("{:.0} %", ratio * 100.0)),
         ]
     });
     let mut text = output::table(&["", "CAIRN", beside, "RATIO"], rows.collect(), &[1, 2, 3]);
@@ -394,7 +341,7 @@ fn report(out: Output, beside: &str, figures: &[Figure], memory: &[(String, u64)
         .map(|figure| {
             json!({
                 "name": figure.name, "value": figure.value, "unit": figure.unit, "ceiling": figure.ceiling,
-                "ratio": figure.ceiling.map(|ceiling| figure.value / ceiling),
+                "ratio": figure.ratio(),
             })
         })
         .collect();

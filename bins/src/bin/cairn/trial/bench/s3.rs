@@ -1,9 +1,7 @@
 //! The S3 gateway beside the client that it uses: the same files, in turns, in one run.
 
-use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::LazyLock;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
@@ -19,15 +17,14 @@ use rusty_s3::actions::S3Action;
 use rusty_s3::{Bucket, Credentials, UrlStyle};
 use tokio::net::TcpStream;
 
-use super::{Figure, SMALL, median};
+use super::work::{Times, get, pieces, store};
+use super::{Figure, SMALL};
 use crate::args::StorageArgs;
 use crate::trial::closed::Entry;
 use crate::trial::processes::Daemon;
 
 /// Turns of the large file, of which the medians count. Odd.
 const ROUNDS: usize = 5;
-/// The parts in which both clients hand over their bytes.
-const PIECE: usize = 1024 * 1024;
 
 type Body = StreamBody<stream::BoxStream<'static, Result<Frame<Bytes>, std::convert::Infallible>>>;
 
@@ -73,32 +70,6 @@ impl Client {
     }
 }
 
-fn pieces(length: u64) -> impl Iterator<Item = Bytes> + Send + 'static {
-    static ALL: LazyLock<Bytes> = LazyLock::new(|| (0..PIECE).map(|i| (i * 31 % 251) as u8).collect());
-    let piece = ALL.clone();
-    (0..length.div_ceil(PIECE as u64)).map(move |at| {
-        let left = (length - at * PIECE as u64).min(PIECE as u64);
-        piece.slice(..left as usize)
-    })
-}
-
-pub(super) async fn put(cluster: &Cluster, storage: StorageArgs, path: &str, length: u64) -> Result<()> {
-    let mut writer = storage.apply(cluster.create(path)).await?;
-    for piece in pieces(length) {
-        writer.write_bytes(piece).await?;
-    }
-    writer.close().await?;
-    Ok(())
-}
-
-pub(super) async fn get(cluster: &Cluster, path: &str) -> Result<u64> {
-    let (mut reader, mut read) = (cluster.open(path).await?, 0);
-    while let Some(bytes) = reader.next_bytes().await? {
-        read += bytes.len() as u64;
-    }
-    Ok(read)
-}
-
 pub(super) async fn measure(
     cluster: &Cluster,
     dir: &Path,
@@ -113,74 +84,41 @@ pub(super) async fn measure(
     let mut client = Client::connect(&gateway.address()?.to_string(), &key).await.context("the gateway")?;
     cluster.mkdir("/bench", true, 0o755).await?;
 
-    let mut times: BTreeMap<&str, Vec<f64>> = BTreeMap::new();
-    let mut note = |name, begun: Instant| times.entry(name).or_default().push(begun.elapsed().as_secs_f64());
+    let put = |path: &str, length| store(storage.apply(cluster.create(path)), length);
+    let mut times = Times::default();
     for _ in 0..ROUNDS {
-        let begun = Instant::now();
-        put(cluster, storage, "/bench/native", bytes).await?;
-        note("put", begun);
-        let begun = Instant::now();
-        client.request(Method::PUT, "s3", bytes).await?;
-        note("s3 put", begun);
-        let begun = Instant::now();
-        let read = get(cluster, "/bench/native").await?;
-        note("get", begun);
-        let begun = Instant::now();
-        let read = (read, client.request(Method::GET, "s3", 0).await?);
-        note("s3 get", begun);
+        times.of("put", put("/bench/native", bytes)).await?;
+        times.of("s3 put", client.request(Method::PUT, "s3", bytes)).await?;
+        let read = times.of("get", get(cluster, "/bench/native")).await?;
+        let read = (read, times.of("s3 get", client.request(Method::GET, "s3", 0)).await?);
         anyhow::ensure!(read == (bytes, bytes), "read {read:?} of {bytes} bytes");
         // The disk need not have room for all turns.
         let old = [cluster.delete("/bench/native", false).await?, cluster.delete("/bench/s3", false).await?];
         cluster.purge_trash(&old).await?;
     }
     for number in 0..files {
-        let begun = Instant::now();
-        cluster.stat("/bench").await?;
-        note("round trip", begun);
-        let begun = Instant::now();
-        put(cluster, storage, &format!("/bench/native-{number}"), SMALL as u64).await?;
-        note("small put", begun);
-        let begun = Instant::now();
-        client.request(Method::PUT, &format!("s3-{number}"), SMALL as u64).await?;
-        note("s3 small put", begun);
+        times.of("round trip", cluster.stat("/bench")).await?;
+        times.of("small put", put(&format!("/bench/native-{number}"), SMALL as u64)).await?;
+        times.of("s3 small put", client.request(Method::PUT, &format!("s3-{number}"), SMALL as u64)).await?;
     }
     // Not at once: chunkservers may still be writing what they acknowledged from their journals.
     for number in 0..files {
-        let begun = Instant::now();
-        get(cluster, &format!("/bench/native-{number}")).await?;
-        note("small get", begun);
-        let begun = Instant::now();
-        client.request(Method::GET, &format!("s3-{number}"), 0).await?;
-        note("s3 small get", begun);
+        times.of("small get", get(cluster, &format!("/bench/native-{number}"))).await?;
+        times.of("s3 small get", client.request(Method::GET, &format!("s3-{number}"), 0)).await?;
     }
 
-    let mut of = |name: &str| times.remove(name).map(median);
+    let both = |name: &str| times.median(&format!("s3 {name}")).zip(times.median(name));
     let mut figures = Vec::new();
-    for (name, ours, native) in [("put", "s3 put", "put"), ("get", "s3 get", "get")] {
-        if let (Some(ours), Some(native)) = (of(ours), of(native)) {
-            let (value, ceiling) = (bytes as f64 / ours, Some(bytes as f64 / native));
-            figures.push(Figure { name: name.into(), value, unit: "B/s", ceiling });
-        }
+    for what in ["put", "get"] {
+        let Some((ours, native)) = both(what) else { continue };
+        figures.push(Figure::new(what, bytes as f64 / ours, "B/s").beside(bytes as f64 / native));
     }
-    for (name, ours, native) in
-        [("put of 4 KiB", "s3 small put", "small put"), ("get of 4 KiB", "s3 small get", "small get")]
-    {
-        if let (Some(ours), Some(native)) = (of(ours), of(native)) {
-            figures.push(Figure {
-                name: name.into(),
-                value: ours * 1e6,
-                unit: "µs",
-                ceiling: Some(native * 1e6),
-            });
-        }
+    for what in ["put", "get"] {
+        let Some((ours, native)) = both(&format!("small {what}")) else { continue };
+        figures.push(Figure::new(format!("{what} of 4 KiB"), ours * 1e6, "µs").beside(native * 1e6));
     }
-    if let Some(trip) = of("round trip") {
-        figures.push(Figure {
-            name: "round trip to the master".into(),
-            value: trip * 1e6,
-            unit: "µs",
-            ceiling: None,
-        });
+    if let Some(trip) = times.median("round trip") {
+        figures.push(Figure::new("round trip to the master", trip * 1e6, "µs"));
     }
     Ok((figures, gateway))
 }

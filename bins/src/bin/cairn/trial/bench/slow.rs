@@ -6,13 +6,14 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use cairn_core::id::Durability;
-use cairn_core::message::{MasterReply, MasterRequest};
 use runtime_real::client::{Cluster, FileAppender};
 use rustix::process::Signal;
 
 use super::appends::{RECORD, percentile, record};
+use super::work::get;
 use super::{Figure, SERVERS, SMALL};
 use crate::args::StorageArgs;
+use crate::names::show::locate;
 use crate::trial::processes::Daemon;
 
 /// With fewer records it is not measured.
@@ -69,12 +70,8 @@ pub(super) async fn measure(
                 Work::Put => "create a 4 KiB file".to_owned(),
                 Work::Get => "read a 4 KiB file".to_owned(),
             };
-            figures.push(Figure {
-                name: format!("{what}, 99th percentile, {member} slow (beside: none slow)"),
-                value: slow,
-                unit: "µs",
-                ceiling: Some(*healthy),
-            });
+            let name = format!("{what}, 99th percentile, {member} slow (beside: none slow)");
+            figures.push(Figure::new(name, slow, "µs").beside(*healthy));
         }
         user.until_rested().await?;
     }
@@ -105,10 +102,7 @@ impl User<'_> {
                 match work {
                     Work::Append => drop(self.appender.append(record()).await?),
                     Work::Put => self.put(&format!("{FILES}/new")).await?,
-                    Work::Get => {
-                        let mut reader = self.cluster.open(format!("{FILES}/{}", number % TO_READ)).await?;
-                        while reader.next_bytes().await?.is_some() {}
-                    }
+                    Work::Get => drop(get(self.cluster, &format!("{FILES}/{}", number % TO_READ)).await?),
                 }
                 times.push(started.elapsed());
             }
@@ -131,18 +125,12 @@ impl User<'_> {
         let deadline = Instant::now() + Duration::from_secs(60);
         loop {
             self.appender.append(record()).await?;
-            let request = MasterRequest::Locate { path: LOG.into(), offset: 0, length: 0 };
-            let tail = match self.cluster.master(request).await? {
-                MasterReply::Located(plan) => plan.tail,
-                other => anyhow::bail!("unexpected answer {other:?}"),
-            };
+            let tail = locate(self.cluster, LOG, 0, 0).await?.tail;
             let replicas = tail.map(|tail| tail.replicas).unwrap_or_default();
             if replicas.len() >= members {
                 let Some(replica) = replicas.get(place) else { return Ok(None) };
-                let has_address = |daemon: &&Daemon| {
-                    daemon.address().is_ok_and(|address| address.to_string() == *replica.address.0)
-                };
-                return daemons.iter().find(has_address).context("a replica on no chunkserver").map(Some);
+                let daemon = daemons.iter().find(|daemon| daemon.is_at(&replica.address));
+                return daemon.context("a replica on no chunkserver").map(Some);
             }
             anyhow::ensure!(
                 Instant::now() < deadline,

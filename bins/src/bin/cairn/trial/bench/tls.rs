@@ -1,16 +1,14 @@
 //! A closed cluster beside an open one: the same files, in turns, in one run.
 
-use std::collections::BTreeMap;
 use std::path::Path;
-use std::time::Instant;
 
 use anyhow::Result;
 use runtime_real::client::Cluster;
 
 use super::mount::{Mount, Tree};
-use super::s3::{get, put};
-use super::{Figure, SMALL, appends, compare, connect, edits, median, small_files, start};
-use crate::args::{BenchArgs, StorageArgs};
+use super::work::{Times, get, store};
+use super::{Figure, SMALL, appends, compare, connect, edits, small_files, start};
+use crate::args::BenchArgs;
 use crate::output::Output;
 use crate::trial::closed::Entry;
 use crate::trial::processes::Daemon;
@@ -24,50 +22,36 @@ pub(super) async fn measure(out: Output, dir: &Path, args: &BenchArgs) -> Result
     let (mut daemons, open) = start(&dir.join("open"), false).await?;
     let (closed_daemons, closed) = start(&dir.join("closed"), true).await?;
     daemons.extend(closed_daemons);
-    let both = [("open", connect(&open).await?), ("closed", connect(&closed).await?)];
-    let mut times: BTreeMap<(&str, &str), Vec<f64>> = BTreeMap::new();
+    let both = [connect(&open).await?, connect(&closed).await?];
+    let mut times: [Times; 2] = Default::default();
     for _ in 0..ROUNDS {
-        for (which, cluster) in &both {
-            large(cluster, bytes, storage, |what, begun| {
-                times.entry((which, what)).or_default().push(begun.elapsed().as_secs_f64());
-            })
-            .await?;
+        for (cluster, times) in both.iter().zip(&mut times) {
+            times.of("put", store(storage.apply(cluster.create("/bench")), bytes)).await?;
+            let read = times.of("get", get(cluster, "/bench")).await?;
+            anyhow::ensure!(read == bytes, "read {read} of {bytes} bytes");
+            let old = cluster.delete("/bench", false).await?;
+            cluster.purge_trash(&[old]).await?;
         }
     }
     for number in 0..files {
-        for (which, cluster) in &both {
-            let mut note = |what, begun: Instant| {
-                times.entry((which, what)).or_default().push(begun.elapsed().as_secs_f64());
-            };
+        for (cluster, times) in both.iter().zip(&mut times) {
             let path = format!("/bench-{number}");
-            let begun = Instant::now();
-            cluster.stat("/").await?;
-            note("round trip to the master", begun);
-            let begun = Instant::now();
-            put(cluster, storage, &path, SMALL as u64).await?;
-            note("put of 4 KiB", begun);
-            let begun = Instant::now();
-            get(cluster, &path).await?;
-            note("get of 4 KiB", begun);
+            times.of("round trip to the master", cluster.stat("/")).await?;
+            times.of("put of 4 KiB", store(storage.apply(cluster.create(&path)), SMALL as u64)).await?;
+            times.of("get of 4 KiB", get(cluster, &path)).await?;
         }
     }
-    let mut of = |which, what| times.remove(&(which, what)).map(median);
     let mut figures = Vec::new();
     for what in ["put", "get", "put of 4 KiB", "get of 4 KiB", "round trip to the master"] {
-        let (Some(closed), Some(open)) = (of("closed", what), of("open", what)) else { continue };
+        let [Some(open), Some(closed)] = times.each_ref().map(|times| times.median(what)) else { continue };
         // All as rates, so that a ratio says the same in each line.
         let (amount, unit) =
             if matches!(what, "put" | "get") { (bytes as f64, "B/s") } else { (1.0, "a second") };
-        figures.push(Figure {
-            name: what.into(),
-            value: amount / closed,
-            unit,
-            ceiling: Some(amount / open),
-        });
+        figures.push(Figure::new(what, amount / closed, unit).beside(amount / open));
     }
     let mut rates: [Vec<Vec<Figure>>; 2] = Default::default();
     for _ in 0..SHARED_ROUNDS {
-        for ((_, cluster), rates) in both.iter().zip(&mut rates) {
+        for (cluster, rates) in both.iter().zip(&mut rates) {
             rates.push(shared(cluster, dir, args).await?);
         }
     }
@@ -114,22 +98,4 @@ async fn shared(cluster: &Cluster, dir: &Path, args: &BenchArgs) -> Result<Vec<F
         );
     }
     Ok(figures)
-}
-
-async fn large(
-    cluster: &Cluster,
-    bytes: u64,
-    storage: StorageArgs,
-    mut note: impl FnMut(&'static str, Instant),
-) -> Result<()> {
-    let begun = Instant::now();
-    put(cluster, storage, "/bench", bytes).await?;
-    note("put", begun);
-    let begun = Instant::now();
-    let read = get(cluster, "/bench").await?;
-    note("get", begun);
-    anyhow::ensure!(read == bytes, "read {read} of {bytes} bytes");
-    let old = cluster.delete("/bench", false).await?;
-    cluster.purge_trash(&[old]).await?;
-    Ok(())
 }

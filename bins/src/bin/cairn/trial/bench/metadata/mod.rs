@@ -41,14 +41,20 @@ struct Report {
 }
 
 impl Report {
-    fn say(&mut self, key: &str, value: f64, text: &str) -> Result<()> {
+    /// Tells a figure with so many decimals, and behind it what it is.
+    fn say(&mut self, key: &str, value: f64, decimals: usize, text: &str) -> Result<()> {
         self.figures.insert(key.into(), json!(value));
-        self.out.say(text)
+        self.out.say(&format!("{value:8.decimals$} {text}"))
+    }
+
+    /// Tells how long something took that has just ended.
+    fn took(&mut self, key: &str, started: Instant, text: &str) -> Result<()> {
+        self.say(&format!("{key}_seconds"), started.elapsed().as_secs_f64(), 2, &format!("s     {text}"))
     }
 
     fn wait(&mut self, key: &str, waited: Duration, while_what: &str) -> Result<()> {
         let ms = waited.as_secs_f64() * 1e3;
-        self.say(key, ms, &format!("{ms:8.1} ms    the longest that a `stat` waited while {while_what}"))
+        self.say(key, ms, 1, &format!("ms    the longest that a `stat` waited while {while_what}"))
     }
 }
 
@@ -84,21 +90,13 @@ pub(crate) async fn measure(out: Output, dir: &Path, stock: Stock) -> Result<()>
     let maker = identity.clone();
     let (rate, names) = tokio::task::spawn_blocking(move || make(&into, &maker, stock)).await??;
     let changes = if packed { "a thousand with each change" } else { "four changes each" };
-    report.say(
-        "files_per_second",
-        rate,
-        &format!("{rate:8.0} files/s made: {changes}, without log and network"),
-    )?;
+    report.say("files_per_second", rate, 0, &format!("files/s made: {changes}, without log and network"))?;
 
     let started = Instant::now();
     master.start().await?;
     calls.wait(&MasterRequest::ClusterStatus, PATIENCE).await?;
     let seconds = started.elapsed().as_secs_f64();
-    report.say(
-        "start_seconds",
-        seconds,
-        &format!("{seconds:8.1} s     until a master that starts with them serves"),
-    )?;
+    report.say("start_seconds", seconds, 1, "s     until a master that starts with them serves")?;
     let each = |bytes: u64| bytes.saturating_sub(empty) as f64 / files as f64;
     let alone = each(memory(&master)?);
 
@@ -110,7 +108,7 @@ pub(crate) async fn measure(out: Output, dir: &Path, stock: Stock) -> Result<()>
     }
     let replicas = (stock.chunks() * servers.len() as u64) as f64;
     let rate = replicas / started.elapsed().as_secs_f64();
-    report.say("replicas_per_second", rate, &format!("{rate:8.0} replicas/s reported for the first time"))?;
+    report.say("replicas_per_second", rate, 0, "replicas/s reported for the first time")?;
     // Of a few chunks it can't be measured.
     if !packed {
         // What was told after the first report need not be in the second one; from then on it goes without saying.
@@ -122,15 +120,16 @@ pub(crate) async fn measure(out: Output, dir: &Path, stock: Stock) -> Result<()>
         report.say(
             "report_percent",
             share,
-            &format!("{share:8.2} %     of a core for 100,000 unchanged replicas, reported every 30 s"),
+            2,
+            "%     of a core for 100,000 unchanged replicas, reported every 30 s",
         )?;
     }
     let bytes = each(memory(&master)?);
     let chunk = if packed { "its part of a chunk" } else { "its chunk" };
-    report.say("bytes_each", bytes, &format!(
-        "{bytes:8.0} bytes of memory a file: with its name of {names:.0} bytes, {chunk}, and the places of three replicas; {alone:.0} \
-         without these"
-    ))?;
+    let text = format!(
+        "bytes of memory a file: with its name of {names:.0} bytes, {chunk}, and the places of three replicas; {alone:.0} without these"
+    );
+    report.say("bytes_each", bytes, 0, &text)?;
 
     calls.wait(&MasterRequest::Stat { path: "/".into() }, PATIENCE).await?;
     rates(&calls, &mut report, files).await?;
@@ -155,7 +154,7 @@ fn make(dir: &Path, identity: &Identity, stock: Stock) -> Result<(f64, f64)> {
 
 async fn rates(calls: &Calls, report: &mut Report, files: u64) -> Result<()> {
     let empty = calls.empty_rate().await?;
-    report.say("empty_calls", empty, &format!("{empty:8.0} calls/s that do nothing"))?;
+    report.say("empty_calls", empty, 0, "calls/s that do nothing")?;
     let mkdir =
         |number| MasterRequest::Mkdir { path: format!("/made-{number}"), parents: false, mode: 0o755 };
     let create = |number| MasterRequest::CreateFile {
@@ -168,7 +167,7 @@ async fn rates(calls: &Calls, report: &mut Report, files: u64) -> Result<()> {
     for (name, request) in kinds {
         let rate = calls.rate_of(request).await.with_context(|| name.to_owned())?;
         let share = rate / empty * 100.0;
-        report.say(name, rate, &format!("{rate:8.0} {name}/s, {share:.0} % of that"))?;
+        report.say(name, rate, 0, &format!("{name}/s, {share:.0} % of that"))?;
     }
     let (mut entries, mut after, started) = (0, None, Instant::now());
     loop {
@@ -182,7 +181,7 @@ async fn rates(calls: &Calls, report: &mut Report, files: u64) -> Result<()> {
     }
     ensure!(entries as u64 == files / 10, "{entries} entries were listed");
     let rate = entries as f64 / started.elapsed().as_secs_f64();
-    report.say("listed", rate, &format!("{rate:8.0} entries/s listed, of a directory with {entries}"))
+    report.say("listed", rate, 0, &format!("entries/s listed, of a directory with {entries}"))
 }
 
 /// The name of the last checkpoint in a master's directory.
@@ -209,8 +208,7 @@ async fn look_at_all(calls: &Calls, report: &mut Report, snapshots: u64) -> Resu
     for (key, request, what) in looks {
         let started = Instant::now();
         let (_, waited) = calls.longest_wait(root.ask(request)).await?;
-        let seconds = started.elapsed().as_secs_f64();
-        report.say(&format!("{key}_seconds"), seconds, &format!("{seconds:8.2} s     to find {what}"))?;
+        report.took(key, started, &format!("to find {what}"))?;
         report.wait(&format!("wait_{key}"), waited, "that was looked for")?;
     }
     if snapshots == 0 {
@@ -225,12 +223,7 @@ async fn look_at_all(calls: &Calls, report: &mut Report, snapshots: u64) -> Resu
         until(calls, |status| status.snapshot_bytes == 0).await
     };
     let ((), waited) = calls.longest_wait(forget).await?;
-    let seconds = started.elapsed().as_secs_f64();
-    report.say(
-        "forget_seconds",
-        seconds,
-        &format!("{seconds:8.2} s     until all snapshots are deleted, and what they kept"),
-    )?;
+    report.took("forget", started, "until all snapshots are deleted, and what they kept")?;
     report.wait("wait_forget", waited, "that was done")
 }
 
@@ -254,12 +247,7 @@ async fn go_back(calls: &Calls, report: &mut Report) -> Result<()> {
         Ok(())
     };
     let ((), waited) = calls.longest_wait(diff).await?;
-    let seconds = started.elapsed().as_secs_f64();
-    report.say(
-        "diff_seconds",
-        seconds,
-        &format!("{seconds:8.2} s     to tell {lines} differences from the first snapshot"),
-    )?;
+    report.took("diff", started, &format!("to tell {lines} differences from the first snapshot"))?;
     report.wait("wait_diff", waited, "they were looked for")?;
     for (keep_as, what) in BEFORE.into_iter().zip(["these are", "a tenth of all files is"]) {
         if keep_as == BEFORE[1] {
@@ -269,12 +257,7 @@ async fn go_back(calls: &Calls, report: &mut Report) -> Result<()> {
             MasterRequest::RestoreSnapshot { path: TREE.into(), name: "0".into(), keep_as: keep_as.into() };
         let started = Instant::now();
         let (_, waited) = calls.longest_wait(calls.ask(request)).await?;
-        let seconds = started.elapsed().as_secs_f64();
-        report.say(
-            &format!("restore_{keep_as}_seconds"),
-            seconds,
-            &format!("{seconds:8.2} s     until {what} restored"),
-        )?;
+        report.took(&format!("restore_{keep_as}"), started, &format!("until {what} restored"))?;
         report.wait(&format!("wait_restore_{keep_as}"), waited, "that was done")?;
     }
     Ok(())

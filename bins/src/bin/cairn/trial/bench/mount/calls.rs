@@ -9,6 +9,7 @@ use anyhow::{Context, Result};
 use clap::ValueEnum;
 use rustix::fs::{Advice, fadvise};
 
+use crate::trial::bench::work::PATTERN;
 use crate::trial::bench::{Figure, PARALLEL, SMALL};
 
 const PIECE: usize = 1 << 20;
@@ -55,11 +56,11 @@ impl Call {
         if self == Call::Read {
             fadvise(File::open(&large)?, 0, None, Advice::DontNeed)?;
         }
-        let piece: Vec<u8> = (0..PIECE).map(|i| (i * 31 % 251) as u8).collect();
+        let piece = &*PATTERN;
         let small = &piece[..SMALL];
         let started = Instant::now();
         let done = match self {
-            Call::Write => write(&large, &piece, amount, true),
+            Call::Write => write(&large, piece, amount, true),
             Call::Read => read(&large, amount),
             Call::Create => at_once(amount, |number| write(&at("f", number), small, SMALL as u64, false)),
             Call::CreateSynced => {

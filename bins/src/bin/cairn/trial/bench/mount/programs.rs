@@ -89,7 +89,7 @@ impl Tree {
 
     async fn rate(&self, name: &str, command: &mut Command) -> Result<Figure> {
         let value = f64::from(self.files) / seconds(command).await?;
-        Ok(Figure { name: name.into(), value, unit: "files/s", ceiling: None })
+        Ok(Figure::new(name, value, "files/s"))
     }
 }
 
@@ -109,7 +109,7 @@ pub(super) async fn database(dir: &Path) -> Result<Option<Figure>> {
     }
     let value = seconds(&mut initdb).await? * 1e3;
     remove(&data).await?;
-    Ok(Some(Figure { name: "initdb".into(), value, unit: "ms", ceiling: None }))
+    Ok(Some(Figure::new("initdb", value, "ms")))
 }
 
 /// A directory to work in, for every user.

@@ -1,0 +1,75 @@
+//! What several measurements do with files, and how long that takes.
+
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+use std::time::Instant;
+
+use anyhow::Result;
+use bytes::Bytes;
+use runtime_real::client::{Cluster, CreateFile, FileReader};
+
+use super::median;
+
+/// What large files consist of, again and again.
+pub(super) static PATTERN: LazyLock<Bytes> =
+    LazyLock::new(|| (0..1 << 20).map(|i| (i * 31 % 251) as u8).collect());
+
+/// So many bytes, in the parts in which they are handed over.
+pub(super) fn pieces(length: u64) -> impl Iterator<Item = Bytes> + Send + 'static {
+    let piece = PATTERN.clone();
+    (0..length)
+        .step_by(piece.len())
+        .map(move |at| piece.slice(..(length - at).min(piece.len() as u64) as usize))
+}
+
+/// Stores a file. Returns how many bytes went in a second.
+pub(super) async fn store(create: CreateFile, bytes: u64) -> Result<f64> {
+    let pieces = pieces(bytes);
+    let started = Instant::now();
+    let mut writer = create.await?;
+    for piece in pieces {
+        writer.write_bytes(piece).await?;
+    }
+    writer.close().await?;
+    Ok(bytes as f64 / started.elapsed().as_secs_f64())
+}
+
+/// Reads a file in order. Returns how many bytes came in a second, from when it was open.
+pub(super) async fn read_all(cluster: &Cluster, path: &str, bytes: u64) -> Result<f64> {
+    let mut reader = cluster.open(path).await?;
+    let started = Instant::now();
+    let read = drain(&mut reader).await?;
+    anyhow::ensure!(read == bytes, "read {read} of {bytes} bytes");
+    Ok(bytes as f64 / started.elapsed().as_secs_f64())
+}
+
+/// Opens a file, reads it, and tells how long it is.
+pub(super) async fn get(cluster: &Cluster, path: &str) -> Result<u64> {
+    drain(&mut cluster.open(path).await?).await
+}
+
+async fn drain(reader: &mut FileReader) -> Result<u64> {
+    let mut read = 0;
+    while let Some(bytes) = reader.next_bytes().await? {
+        read += bytes.len() as u64;
+    }
+    Ok(read)
+}
+
+/// How long things took each time, by their names.
+#[derive(Default)]
+pub(super) struct Times(BTreeMap<&'static str, Vec<f64>>);
+
+impl Times {
+    pub(super) async fn of<T>(&mut self, name: &'static str, work: impl Future<Output = T>) -> T {
+        let begun = Instant::now();
+        let done = work.await;
+        self.0.entry(name).or_default().push(begun.elapsed().as_secs_f64());
+        done
+    }
+
+    /// In seconds, if it was ever done.
+    pub(super) fn median(&self, name: &str) -> Option<f64> {
+        self.0.get(name).cloned().map(median)
+    }
+}
