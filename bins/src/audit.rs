@@ -4,15 +4,14 @@ use std::io::Write;
 use std::iter::Peekable;
 use std::path::Path;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use cairn_core::access;
 use cairn_core::master::command::Command;
-use cairn_core::master::segment_index;
 use runtime_real::audit::{AUDIT, before};
 use serde_json::{Value, json};
 
 use crate::exit::Failure;
-use crate::inspect::{cluster, files, read_segment, tell};
+use crate::inspect::{cluster, read_log, tell};
 use crate::text::escaped;
 
 /// An event of the trail.
@@ -29,18 +28,11 @@ struct Event {
 pub(crate) fn audit(out: &mut impl Write, dir: &Path, json: bool) -> Result<()> {
     let cluster = cluster(dir)?;
     let mut trail = read_trail(dir)?.into_iter().peekable();
-    let segments = files(dir, segment_index)?;
-    for (number, (first, path)) in segments.iter().enumerate() {
-        let name = path.display().to_string();
-        let bytes = std::fs::read(path).with_context(|| name.clone())?;
-        let is_last = number + 1 == segments.len();
-        read_segment(&name, &bytes, (cluster, *first), is_last, |index, op, payload| {
-            let command = Command::decode(op, payload).with_context(|| format!("{name}, record {index}"))?;
-            let Some(event) = change(&command)? else { return Ok(()) };
-            print_before(out, &mut trail, event.at, json)?;
-            print(out, &event, json)
-        })?;
-    }
+    let segments = read_log(dir, cluster, |_, command| {
+        let Some(event) = change(&command)? else { return Ok(()) };
+        print_before(out, &mut trail, event.at, json)?;
+        print(out, &event, json)
+    })?;
     print_before(out, &mut trail, u64::MAX, json)?;
     if let Some((first, _)) = segments.first().filter(|(first, _)| *first > 1) {
         tell(&format!(

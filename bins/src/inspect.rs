@@ -215,28 +215,35 @@ fn entry(
 
 fn log(out: &mut impl Write, what: &Inspected) -> Result<()> {
     let cluster = cluster(&what.dir)?;
-    let segments = files(&what.dir, segment_index)?;
     let mut records = 0;
+    let segments = read_log(&what.dir, cluster, |index, Command { origin, at, change }| {
+        records += 1;
+        let line = match what.json {
+            true => json!({ "index": index, "at": at.0, "origin": origin, "change": change }).to_string(),
+            false => format!("{index} {} {change:?}", at.0),
+        };
+        Ok(writeln!(out, "{line}")?)
+    })?;
+    tell(&format!("{}: sound; {records} records in {} files", what.dir.display(), segments.len()));
+    Ok(())
+}
+
+/// Hands every record of the log in `dir` to `take`, with its number. Returns the segments, each with the number of its first record.
+pub(crate) fn read_log(
+    dir: &Path,
+    cluster: ClusterId,
+    mut take: impl FnMut(u64, Command) -> Result<()>,
+) -> Result<Vec<(u64, PathBuf)>> {
+    let segments = files(dir, segment_index)?;
     for (number, (first, path)) in segments.iter().enumerate() {
         let name = path.display().to_string();
         let bytes = std::fs::read(path).with_context(|| name.clone())?;
         let is_last = number + 1 == segments.len();
         read_segment(&name, &bytes, (cluster, *first), is_last, |index, op, payload| {
-            let Command { origin, at, change } =
-                Command::decode(op, payload).with_context(|| format!("{name}, record {index}"))?;
-            records += 1;
-            match what.json {
-                true => {
-                    let line = json!({ "index": index, "at": at.0, "origin": origin, "change": change });
-                    writeln!(out, "{line}")?;
-                }
-                false => writeln!(out, "{index} {} {change:?}", at.0)?,
-            }
-            Ok(())
+            take(index, Command::decode(op, payload).with_context(|| format!("{name}, record {index}"))?)
         })?;
     }
-    tell(&format!("{}: sound; {records} records in {} files", what.dir.display(), segments.len()));
-    Ok(())
+    Ok(segments)
 }
 
 /// Reads a segment of the log that should be the one of this cluster that begins with this record. Returns where what is complete
