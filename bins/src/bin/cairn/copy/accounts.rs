@@ -8,8 +8,8 @@ use runtime_real::account;
 /// All whom this machine knows, from its password and group files or, as those in LDAP, from the system.
 #[derive(Debug)]
 pub(crate) struct Accounts {
-    users: Register,
-    groups: Register,
+    pub(super) users: Register,
+    pub(super) groups: Register,
 }
 
 impl Accounts {
@@ -20,31 +20,11 @@ impl Accounts {
             groups: Register::new(read("/etc/group"), account::group_name, account::group_id),
         }
     }
-
-    /// The name of a user, or the number of one without a name.
-    pub(crate) fn user(&self, id: u32) -> String {
-        self.users.name(id)
-    }
-
-    /// The name of a group, or the number of one without a name.
-    pub(crate) fn group(&self, id: u32) -> String {
-        self.groups.name(id)
-    }
-
-    /// The number of a user whom this machine knows.
-    pub(crate) fn user_id(&self, name: &str) -> Option<u32> {
-        self.users.id(name)
-    }
-
-    /// The number of a group that this machine knows.
-    pub(crate) fn group_id(&self, name: &str) -> Option<u32> {
-        self.groups.id(name)
-    }
 }
 
 /// Names and numbers of one kind. Each is looked for once: a tree has many files of few owners, and a directory service is slow.
 #[derive(Debug)]
-struct Register {
+pub(super) struct Register {
     file: String,
     /// The system's answers, for what is not in the file.
     name_of: fn(u32) -> Option<String>,
@@ -65,7 +45,8 @@ impl Register {
         })
     }
 
-    fn name(&self, id: u32) -> String {
+    /// The name, or the number of one without a name.
+    pub(super) fn name(&self, id: u32) -> String {
         let look = || {
             let here = self.entries().find(|entry| entry.1 == id).map(|entry| entry.0.to_owned());
             here.or_else(|| (self.name_of)(id)).unwrap_or_else(|| id.to_string())
@@ -73,7 +54,8 @@ impl Register {
         self.names.borrow_mut().entry(id).or_insert_with(look).clone()
     }
 
-    fn id(&self, name: &str) -> Option<u32> {
+    /// The number of one whom this machine knows.
+    pub(super) fn id(&self, name: &str) -> Option<u32> {
         let look = || {
             let here = self.entries().find(|entry| entry.0 == name).map(|entry| entry.1);
             here.or_else(|| (self.id_of)(name)).or_else(|| name.parse().ok())
@@ -98,9 +80,9 @@ mod tests {
             users: register("root:x:0:0::/root:/bin/sh\n+::::::\nann:x:1000:100::/home/ann:/bin/sh\n"),
             groups: register("root:x:0:\nstaff:x:50:bob,ann\n"),
         };
-        assert_eq!((accounts.user(1000), accounts.group(50)), ("ann".into(), "staff".into()));
-        assert_eq!((accounts.user(7), accounts.user_id("7")), ("7".into(), Some(7)));
-        assert_eq!((accounts.user_id("ann"), accounts.group_id("wheel")), (Some(1000), None));
-        assert_eq!((accounts.user(70_000), accounts.user_id("eve")), ("eve".into(), Some(70_000)));
+        assert_eq!((accounts.users.name(1000), accounts.groups.name(50)), ("ann".into(), "staff".into()));
+        assert_eq!((accounts.users.name(7), accounts.users.id("7")), ("7".into(), Some(7)));
+        assert_eq!((accounts.users.id("ann"), accounts.groups.id("wheel")), (Some(1000), None));
+        assert_eq!((accounts.users.name(70_000), accounts.users.id("eve")), ("eve".into(), Some(70_000)));
     }
 }

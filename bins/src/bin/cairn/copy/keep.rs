@@ -72,7 +72,7 @@ impl<'a> Keep<'a> {
         let settled = match &self.accounts {
             None => true,
             Some(accounts) => self.creator.get().is_some_and(|(owner, group)| {
-                *owner == accounts.user(local.uid()) && *group == accounts.group(local.gid())
+                *owner == accounts.users.name(local.uid()) && *group == accounts.groups.name(local.gid())
             }),
         };
         let mode = self.mode(local) & if settled { ALL } else { OWNER } as u16;
@@ -90,7 +90,7 @@ impl<'a> Keep<'a> {
         if let Some(accounts) = &self.accounts {
             let ours = || async { (stored.owner.clone(), stored.group.clone()) };
             self.creator.get_or_init(ours).await;
-            let (owner, group) = (accounts.user(local.uid()), accounts.group(local.gid()));
+            let (owner, group) = (accounts.users.name(local.uid()), accounts.groups.name(local.gid()));
             if !self.give(stored, owner, group).await? {
                 self.disowned.set(self.disowned.get() + 1);
                 mode &= STICKY as u16;
@@ -145,7 +145,7 @@ impl<'a> Keep<'a> {
         let mode = u32::from(status.mode);
         let mode = match (&self.accounts, replaced) {
             (Some(accounts), _) => {
-                let (user, group) = (accounts.user_id(&status.owner), accounts.group_id(&status.group));
+                let (user, group) = (accounts.users.id(&status.owner), accounts.groups.id(&status.group));
                 if give(file, user, group)? {
                     mode
                 } else {

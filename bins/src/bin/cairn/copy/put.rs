@@ -115,13 +115,7 @@ impl Copier<'_> {
     }
 
     /// Stores an open source with its attributes, and tells of it.
-    pub(super) async fn store_source(
-        &self,
-        source: Source,
-        metadata: &Metadata,
-        from: &Path,
-        to: &str,
-    ) -> Result<()> {
+    async fn store_source(&self, source: Source, metadata: &Metadata, from: &Path, to: &str) -> Result<()> {
         let mut stored = self.stream(source, &shown(from), to, self.keep.first_mode(metadata)).await?;
         if self.keep.is_unfinished(metadata) {
             self.keep.finish(&stored, metadata).await?;

@@ -18,7 +18,7 @@ use super::tally::{Claims, Tally};
 use super::walk::walk;
 use crate::args::{ConcatArgs, CpArgs, without_slash};
 use crate::names::class::Scratch;
-use crate::names::{base_name, check_target, contents_of, into_directory, join, snapshot};
+use crate::names::{base_name, check_target, contents_of, if_there, into_directory, join, snapshot};
 use crate::output::{Output, status_json};
 
 pub(crate) async fn concat(cluster: &Cluster, out: Output, args: ConcatArgs) -> Result<()> {
@@ -186,7 +186,7 @@ fn or_local(error: anyhow::Error, source: &str, target: &str) -> anyhow::Error {
 /// Copies a directory as it is now: from a snapshot, to a name of its own, which the copy gives up when it is whole.
 async fn at_once(copier: &Copier<'_>, from: &str, to: &str) -> Result<()> {
     let cluster = copier.cluster;
-    if is_there(cluster, to).await? {
+    if if_there(cluster, to).await?.is_some() {
         return Err(ClientError::Master(MasterError::AlreadyExists(to.to_owned())).into());
     }
     let (above, name) = to.rsplit_once('/').unwrap_or(("", to));
@@ -224,13 +224,5 @@ async fn remove(cluster: &Cluster, path: &str) -> Result<(), ClientError> {
     match cluster.delete(path, true).await {
         Err(ClientError::Master(MasterError::NotFound(_))) => Ok(()),
         trashed => cluster.purge_trash(&[trashed?]).await,
-    }
-}
-
-async fn is_there(cluster: &Cluster, path: &str) -> Result<bool> {
-    match cluster.stat(path).await {
-        Ok(_) => Ok(true),
-        Err(ClientError::Master(MasterError::NotFound(_))) => Ok(false),
-        Err(error) => Err(error.into()),
     }
 }

@@ -103,24 +103,20 @@ fn place(at: &Path) -> Result<PathBuf> {
 
 /// Mounts, and serves until it is unmounted or the process is told to end.
 pub(crate) async fn mount(cluster: &Cluster, masters: &[String], out: Output, args: MountArgs) -> Result<()> {
-    let (mut no_programs, mut read_only, mut keeps_deleted) = (false, args.read_only, false);
-    let mut everybody = args.allow_other;
-    let has = |wanted: &str| args.options.iter().any(|option| option == wanted);
-    let no_loans = has("noloans") || has("sync");
-    for option in args.options.iter().filter(|option| !option.is_empty()) {
-        match option.as_str() {
-            "allow_other" => everybody = true,
-            "noexec" => no_programs = true,
-            "ro" => read_only = true,
-            "trash" => keeps_deleted = true,
-            known if is_known(known) => {}
-            other => return Err(Failure::usage(format!("-o {other}: there is no such option")).into()),
-        }
+    if let Some(other) = args.options.iter().find(|option| !option.is_empty() && !is_known(option)) {
+        return Err(Failure::usage(format!("-o {other}: there is no such option")).into());
     }
+    let has = |wanted: &str| args.options.iter().any(|option| option == wanted);
     let at = place(&args.at)?;
-    let source = cairn_mount::source(masters, &args.path);
-    let path = args.path.clone();
-    let options = MountOptions { path, source, everybody, no_programs, read_only, keeps_deleted, no_loans };
+    let options = MountOptions {
+        path: args.path.clone(),
+        source: cairn_mount::source(masters, &args.path),
+        everybody: args.allow_other || has("allow_other"),
+        no_programs: has("noexec"),
+        read_only: args.read_only || has("ro"),
+        keeps_deleted: has("trash"),
+        no_loans: has("noloans") || has("sync"),
+    };
     let arguments: Vec<_> = std::env::args_os().collect();
     if helper::is_called(&arguments) && is_served(&at, &options.source)? {
         // `mount -a` asks for all that its table has, again and again.

@@ -215,10 +215,7 @@ pub(crate) async fn chmod(cluster: &Cluster, out: Output, args: ChmodArgs) -> Re
 }
 
 pub(crate) async fn chown(cluster: &Cluster, out: Output, args: ChownArgs) -> Result<()> {
-    let (owner, group) = match args.owner.split_once(':') {
-        Some((owner, group)) => (owner, group),
-        None => (args.owner.as_str(), ""),
-    };
+    let (owner, group) = args.owner.split_once(':').unwrap_or((&args.owner, ""));
     if owner.is_empty() && group.is_empty() {
         return Err(Failure::usage("give OWNER, OWNER:GROUP or :GROUP").into());
     }

@@ -50,18 +50,16 @@ pub(crate) async fn mkdir(cluster: &Cluster, out: Output, args: MkdirArgs) -> Re
 
 /// `base` itself, or `name` inside of it if it is a directory.
 pub(crate) async fn into_directory(cluster: &Cluster, base: &str, name: &str) -> Result<String> {
-    match cluster.stat(without_slash(base)).await {
-        Ok(status) if status.directory => Ok(join(base, name)),
-        Ok(_) if base.ends_with('/') => {
+    match if_there(cluster, without_slash(base)).await? {
+        Some(status) if status.directory => Ok(join(base, name)),
+        _ if !base.ends_with('/') => Ok(base.to_owned()),
+        Some(_) => {
             Err(ClientError::Master(MasterError::NotADirectory(without_slash(base).to_owned())).into())
         }
-        Ok(_) => Ok(base.to_owned()),
-        Err(ClientError::Master(MasterError::NotFound(_))) if base.ends_with('/') => {
+        None => {
             Err(Failure::usage(format!("{base}: no such directory; make it with `cairn mkdir -p` first"))
                 .into())
         }
-        Err(ClientError::Master(MasterError::NotFound(_))) => Ok(base.to_owned()),
-        Err(error) => Err(error.into()),
     }
 }
 
@@ -136,9 +134,14 @@ pub(crate) async fn check_target(
 
 /// Whether there is a directory at `path`.
 pub(crate) async fn is_directory(cluster: &Cluster, path: &str) -> Result<bool> {
-    match cluster.stat(without_slash(path)).await {
-        Ok(status) => Ok(status.directory),
-        Err(ClientError::Master(MasterError::NotFound(_))) => Ok(false),
+    Ok(if_there(cluster, without_slash(path)).await?.is_some_and(|status| status.directory))
+}
+
+/// What is at `path`, if anything.
+pub(crate) async fn if_there(cluster: &Cluster, path: &str) -> Result<Option<FileStatus>> {
+    match cluster.stat(path).await {
+        Ok(status) => Ok(Some(status)),
+        Err(ClientError::Master(MasterError::NotFound(_))) => Ok(None),
         Err(error) => Err(error.into()),
     }
 }

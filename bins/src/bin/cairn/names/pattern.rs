@@ -26,9 +26,6 @@ pub(super) fn is_pattern(text: &str) -> bool {
 /// Puts in the place of each pattern what it matches, in order, and returns that. What matches nothing stays, as does what exists just so.
 pub(crate) async fn expand(cluster: &Cluster, paths: &mut Vec<String>) -> Result<BTreeSet<String>> {
     let mut matched = BTreeSet::new();
-    if !paths.iter().any(|path| is_pattern(path)) {
-        return Ok(matched);
-    }
     let mut all = Vec::with_capacity(paths.len());
     for path in std::mem::take(paths) {
         if !is_pattern(&path) || !path.starts_with('/') || exists(cluster, &path).await? {

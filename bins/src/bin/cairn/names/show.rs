@@ -19,7 +19,7 @@ use crate::names::class;
 use crate::operate::cold;
 use crate::output::{self, Output, status_json};
 
-async fn locate(cluster: &Cluster, path: &str, offset: u64, length: u64) -> Result<FilePlan> {
+pub(crate) async fn locate(cluster: &Cluster, path: &str, offset: u64, length: u64) -> Result<FilePlan> {
     match cluster.master(MasterRequest::Locate { path: path.to_owned(), offset, length }).await? {
         MasterReply::Located(plan) => Ok(plan),
         other => Err(anyhow::anyhow!("unexpected answer {other:?}")),
@@ -145,22 +145,15 @@ fn stat_text(
 pub(crate) async fn checksum(cluster: &Cluster, out: Output, args: ChecksumArgs) -> Result<()> {
     let different = Cell::new(0);
     let sum = async |path: &String| {
-        let status = cluster.stat_target(path).await?;
-        if status.directory {
-            return Err(Failure::usage(format!("{path}: is a directory; name files")).into());
-        }
-        let (mut good, mut crc) = (true, status.crc);
-        if status.known_crc().is_none() {
-            // Nobody keeps a sum of what is not over yet, and only who may read a file is told the one that is kept.
+        let status = file_at(cluster, path).await?;
+        // Nobody keeps a sum of what is not over yet, and only who may read a file is told the one that is kept.
+        let (kept, mut read) = (status.known_crc(), None);
+        if kept.is_none() || args.verify {
             let bar = out.progress(path, Some(status.length));
-            crc = read_crc(cluster, path, &bar).await.with_context(|| format!("reading {path}"))?;
-        } else if args.verify {
-            let bar = out.progress(path, Some(status.length));
-            crc = read_crc(cluster, path, &bar).await.with_context(|| format!("reading {path}"))?;
-            drop(bar);
-            good = crc == status.crc;
-            crc = status.crc;
+            read = Some(read_crc(cluster, path, &bar).await.with_context(|| format!("reading {path}"))?);
         }
+        let crc = kept.or(read).unwrap_or(status.crc);
+        let good = read.is_none_or(|read| read == crc);
         different.set(different.get() + u32::from(!good));
         let text = format!("{crc:08x}  {path}{}", if good { "" } else { "  DIFFERS FROM THE STORED BYTES" });
         let value = json!({
@@ -179,6 +172,16 @@ pub(crate) async fn checksum(cluster: &Cluster, out: Output, args: ChecksumArgs)
     }
 }
 
+/// What a path leads to, which must be no directory.
+async fn file_at(cluster: &Cluster, path: &str) -> Result<FileStatus> {
+    match cluster.stat_target(path).await? {
+        status if status.directory => {
+            Err(Failure::usage(format!("{path}: is a directory; name files")).into())
+        }
+        status => Ok(status),
+    }
+}
+
 /// Reads a whole file and sums it.
 pub(crate) async fn read_crc(cluster: &Cluster, path: &str, bar: &indicatif::ProgressBar) -> Result<u32> {
     let mut reader = cluster.open(path).await?;
@@ -192,10 +195,7 @@ pub(crate) async fn read_crc(cluster: &Cluster, path: &str, bar: &indicatif::Pro
 
 pub(crate) async fn sha256sum(cluster: &Cluster, out: Output, args: Paths) -> Result<()> {
     let sum = async |path: &String| {
-        let status = cluster.stat_target(path).await?;
-        if status.directory {
-            return Err(Failure::usage(format!("{path}: is a directory; name files")).into());
-        }
+        let status = file_at(cluster, path).await?;
         let bar = out.progress(path, Some(status.length));
         let mut reader = cluster.open(path).await?;
         let mut hasher = Sha256::new();

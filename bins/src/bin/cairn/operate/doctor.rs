@@ -49,8 +49,6 @@ enum State {
 struct Doctor {
     out: Output,
     problems: usize,
-    /// Devices of the chunkserver's directories.
-    disks: Vec<(u64, PathBuf)>,
 }
 
 impl Doctor {
@@ -276,7 +274,7 @@ fn settings(named: Option<PathBuf>, packaged: &str) -> Option<PathBuf> {
 }
 
 pub(crate) async fn doctor(out: Output, args: DoctorArgs) -> Result<()> {
-    let mut doctor = Doctor { out, problems: 0, disks: Vec::new() };
+    let mut doctor = Doctor { out, problems: 0 };
     let master = settings(args.master_settings, MASTER);
     let chunkserver = settings(args.chunkserver_settings, CHUNKSERVER);
     if master.is_none() && chunkserver.is_none() {
@@ -334,15 +332,16 @@ async fn examine_chunkserver(doctor: &mut Doctor, file: &Path) -> Result<()> {
         Ok(()) => doctor.good(about, format!("the settings in {} can be used", file.display()))?,
         Err(error) => doctor.problem(about, error, "correct the settings")?,
     }
-    let mut process = None;
+    // Devices of the chunkserver's directories.
+    let (mut process, mut disks) = (None, Vec::<(u64, PathBuf)>::new());
     for path in &options.data {
         process = doctor.directory(about, path, options.tuning.reserve_bytes)?.or(process);
         let Ok(metadata) = std::fs::metadata(path) else { continue };
-        if let Some((_, other)) = doctor.disks.iter().find(|(device, _)| *device == metadata.dev()) {
+        if let Some((_, other)) = disks.iter().find(|(device, _)| *device == metadata.dev()) {
             let finding = format!("{} and {} are on one disk", path.display(), other.display());
             doctor.advise(about, finding, "give each disk one directory: they fail together")?;
         }
-        doctor.disks.push((metadata.dev(), path.clone()));
+        disks.push((metadata.dev(), path.clone()));
     }
     doctor.listen(about, "listen", &options.listen, process.is_some())?;
     doctor.listen(about, "http_listen", &options.http_listen, process.is_some())?;
