@@ -1,22 +1,16 @@
 //! A master's directory that is lost, and a cluster that goes on from its backup.
 
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
 
-use crate::cluster::{Daemons, Done, Target, command, eventually};
+use crate::cluster::{Daemons, Target};
+use crate::programs::{MASTER, eventually, run, says, until};
+use crate::secure::{line, secure};
 
 /// More than half of a log's chunk.
 const HALF: usize = 600_000;
 
-fn tool(home: &Path, arguments: &[&str]) -> Done {
-    let mut command = command(env!("CARGO_BIN_EXE_cairn-master"), home);
-    Done::of(command.args(arguments).output().expect("the program runs"))
-}
-
 fn store(cluster: &Daemons, name: &str, bytes: &[u8]) {
-    let file = cluster.home().join("file");
-    std::fs::write(&file, bytes).unwrap();
-    cluster.cairn(&["put", file.to_str().unwrap(), name]).ok();
+    cluster.cairn(&["put", &cluster.local("file", bytes), name]).ok();
 }
 
 #[test]
@@ -31,11 +25,10 @@ fn a_cluster_goes_on_from_a_backup_of_its_running_master() {
     for number in 0..30 {
         cluster.cairn(&["mkdir", "-p", &format!("/a/directory/with/a/longer/name/{number}")]).ok();
         let backup = format!("backup-{number}");
-        let said = tool(&home, &["backup", "master", &backup]).ok();
+        let said = run(MASTER, &home, &["backup", "master", &backup]).ok();
         assert!(said.contains("2 files") && said.contains(&format!("{} directories", number + 7)), "{said}");
     }
-    let said = tool(&home, &["backup", "master", "backup-29"]).failed(2);
-    assert!(said.contains("is there already"), "{said}");
+    run(MASTER, &home, &["backup", "master", "backup-29"]).refused(2, "is there already");
     store(&cluster, "/after", b"stored after the backup");
     // The log's chunk is full, and sealed.
     cluster.cairn_with(&["append", "/log"], lines("b").as_bytes()).ok();
@@ -44,15 +37,15 @@ fn a_cluster_goes_on_from_a_backup_of_its_running_master() {
     std::fs::rename(&directory, home.join("lost")).unwrap();
     // A new disk is not quite empty.
     std::fs::create_dir_all(directory.join("lost+found")).unwrap();
-    let said = tool(&home, &["restore", "backup-29", "master"]).ok();
-    assert!(said.contains("--accept-backup"), "{said}");
+    says(&run(MASTER, &home, &["restore", "backup-29", "master"]).ok(), "--accept-backup");
     cluster.master_daemon.start();
-    eventually("the chunkservers say that the log was longer", || {
+    until("the chunkservers say that the log was longer", || {
         let status = cluster.cairn(&["status", "--timeout", "2"]);
-        String::from_utf8_lossy(&status.out).contains("OUTDATED").then_some(())
+        String::from_utf8_lossy(&status.out).contains("OUTDATED")
     });
     assert_eq!(cluster.master_daemon.terminate(), 0);
-    tool(
+    run(
+        MASTER,
         &home,
         &["--data", "master", "--listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0", "--accept-backup"],
     )
@@ -87,44 +80,41 @@ fn a_cluster_goes_on_from_a_backup_of_its_running_master() {
 fn damaged_backups_are_named_and_not_restored() {
     let cluster = Daemons::start(1);
     let home = cluster.home().to_path_buf();
-    tool(&home, &["backup", "master", "backup"]).ok();
+    run(MASTER, &home, &["backup", "master", "backup"]).ok();
     let log = home.join(format!("backup/master-{:020}.log", 1));
     let mut bytes = std::fs::read(&log).unwrap();
     bytes[70] ^= 1;
     std::fs::write(&log, bytes).unwrap();
-    let said = tool(&home, &["restore", "backup", "again"]).failed(1);
+    let said = run(MASTER, &home, &["restore", "backup", "again"]).failed(1);
     assert!(said.contains("master-0") && said.contains("byte"), "{said}");
     assert!(!home.join("again/cairn-master").exists(), "no master must start on it");
-    let said = tool(&home, &["restore", "file", "again"]).failed(2);
-    assert!(said.contains("name the directory of a master"), "{said}");
+    run(MASTER, &home, &["restore", "file", "again"]).refused(2, "name the directory of a master");
 }
 
 #[test]
 fn a_backup_of_a_closed_cluster_has_its_authority() {
     let mut cluster = Daemons::start(1);
     let home = cluster.home().to_path_buf();
-    let said = tool(&home, &["--data", "master", "--listen", cluster.master(), "secure"]).ok();
-    cluster.master_daemon.kill();
-    cluster.master_daemon.start();
-    cluster.cairn(&["join", said.split_whitespace().next_back().unwrap()]).ok();
+    let said = secure(&cluster);
+    cluster.master_daemon.restart();
+    cluster.cairn(&["join", line(&said)]).ok();
     assert_eq!(cluster.master_daemon.terminate(), 0);
-    tool(&home, &["backup", "master", "backup"]).ok();
+    run(MASTER, &home, &["backup", "master", "backup"]).ok();
     let file = |directory: &str| home.join(directory).join("cairn-master-authority");
     assert!(std::fs::read(file("backup")).unwrap() == std::fs::read(file("master")).unwrap());
     assert_eq!(std::fs::metadata(file("backup")).unwrap().permissions().mode() & 0o777, 0o600);
     assert!(!home.join("backup/cairn-master-invitation").exists(), "it may have been used since");
 
     std::fs::rename(home.join("master"), home.join("lost")).unwrap();
-    let said = tool(&home, &["restore", "backup", "master"]).ok();
-    assert!(said.contains("cairn-master --data master --closed --accept-backup"), "{said}");
+    let said = run(MASTER, &home, &["restore", "backup", "master"]).ok();
+    says(&said, "cairn-master --data master --closed --accept-backup");
     let accept =
         ["--data", "master", "--listen", "127.0.0.1:0", "--http-listen", "", "--closed", "--accept-backup"];
-    tool(&home, &accept).ok();
+    run(MASTER, &home, &accept).ok();
     cluster.master_daemon.add_arguments(&["--closed"]);
     cluster.master_daemon.start();
     cluster.cairn(&["invite", "servers"]).ok();
 
     std::fs::remove_file(file("backup")).unwrap();
-    let said = tool(&home, &["restore", "backup", "again"]).ok();
-    assert!(said.contains("has no cairn-master-authority"), "{said}");
+    says(&run(MASTER, &home, &["restore", "backup", "again"]).ok(), "has no cairn-master-authority");
 }

@@ -2,11 +2,12 @@
 
 use serde_json::Value;
 
-use crate::cluster::{Daemons, Target, eventually, noise};
+use crate::cluster::{Daemons, Target, noise};
+use crate::programs::{eventually, until};
 
 /// How many replicas each chunk of a file has, and of which media.
 fn replicas(cluster: &Daemons, path: &str) -> Vec<Vec<String>> {
-    let status = cluster.cairn(&["stat", "--json", path]).json().remove(0);
+    let status = cluster.json(&["stat", path]);
     let of = |chunk: &Value| {
         let places = chunk["replicas"].as_array().unwrap().iter();
         places.map(|place| place["medium"].as_str().unwrap_or_default().to_owned()).collect()
@@ -19,8 +20,8 @@ fn a_class_gives_files_more_or_fewer_replicas() {
     let cluster = Daemons::start(4);
     let bytes = noise(5, 3 << 20);
     cluster.cairn(&["mkdir", "/d"]).ok();
-    cluster.cairn_with(&["put", "-", "/d/f"], &bytes).ok();
-    cluster.cairn_with(&["put", "-", "/other"], &bytes).ok();
+    cluster.put("/d/f", &bytes);
+    cluster.put("/other", &bytes);
     let shown = cluster.cairn(&["class", "show", "/d/f"]).ok();
     assert_eq!(shown.trim(), "/d/f: standard, 3 replicas, as it was stored");
 
@@ -38,16 +39,14 @@ fn a_class_gives_files_more_or_fewer_replicas() {
 
     cluster.cairn(&["class", "unset", "/d"]).ok();
     assert!(cluster.cairn(&["class", "list"]).ok().contains("Nothing has a class"));
-    eventually("it is as it was stored", || {
-        replicas(&cluster, "/d/f").iter().all(|chunk| chunk.len() == 3).then_some(())
-    });
-    let refused = cluster.cairn(&["class", "set", "standard", "--replicas", "5", "/d"]).failed(2);
-    assert!(refused.contains("at most 4 are possible"), "{refused}");
-    assert!(cluster.cairn(&["class", "set", "hot", "/none"]).failed(2).contains("no such file"));
-    assert!(cluster.cairn(&["class", "set", "warm", "/d"]).failed(2).contains("standard"));
-    assert!(cluster.cairn(&["class", "set", "hot", "--replicas", "9", "/d"]).failed(2).contains("9"));
-    let refused = cluster.cairn(&["--user", "somebody", "class", "set", "hot", "/d"]).failed(3);
-    assert!(refused.contains("ownership"), "{refused}");
+    until("it is as it was stored", || replicas(&cluster, "/d/f").iter().all(|chunk| chunk.len() == 3));
+    cluster
+        .cairn(&["class", "set", "standard", "--replicas", "5", "/d"])
+        .refused(2, "at most 4 are possible");
+    cluster.cairn(&["class", "set", "hot", "/none"]).refused(2, "no such file");
+    cluster.cairn(&["class", "set", "warm", "/d"]).refused(2, "standard");
+    cluster.cairn(&["class", "set", "hot", "--replicas", "9", "/d"]).refused(2, "9");
+    cluster.cairn(&["--user", "somebody", "class", "set", "hot", "/d"]).refused(3, "ownership");
 }
 
 #[test]
@@ -68,8 +67,8 @@ fn scratch_files_are_in_memory_and_others_are_not() {
     cluster.cairn(&["class", "set", "scratch", "/scratch"]).ok();
     for (length, name) in [(3 << 20, "large"), (3_000, "small")] {
         let bytes = noise(6, length);
-        cluster.cairn_with(&["put", "-", &format!("/scratch/{name}")], &bytes).ok();
-        cluster.cairn_with(&["put", "-", &format!("/{name}")], &bytes).ok();
+        cluster.put(&format!("/scratch/{name}"), &bytes);
+        cluster.put(&format!("/{name}"), &bytes);
         let is_in = |path: &str, medium: &str, count: usize| {
             let chunks = replicas(&cluster, path);
             chunks
@@ -88,9 +87,9 @@ fn scratch_files_are_in_memory_and_others_are_not() {
         let on_disks = |chunk: &Vec<String>| chunk.iter().filter(|kind| *kind == "hdd").count() >= 2;
         assert!(replicas(&cluster, path).iter().all(on_disks), "{path} is safe when the command returns");
     }
-    eventually("what is to last leaves memory", || {
+    until("what is to last leaves memory", || {
         let chunks = replicas(&cluster, "/kept");
-        chunks.iter().all(|chunk| chunk.len() == 3 && chunk.iter().all(|kind| kind == "hdd")).then_some(())
+        chunks.iter().all(|chunk| chunk.len() == 3 && chunk.iter().all(|kind| kind == "hdd"))
     });
     assert!(cluster.cairn(&["cat", "/kept"]).bytes() == noise(6, 3 << 20));
 }

@@ -2,99 +2,16 @@
 //! is in a temporary directory, on ports that the system chose, and ends with the test.
 
 use std::io::{BufRead, BufReader};
-use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Command, Stdio};
 
 use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 
-/// How long anything may take before the test gives up on it.
-const PATIENCE: Duration = Duration::from_secs(90);
-
-/// A command with nothing of this machine's own settings.
-pub(crate) fn command(program: &str, home: &Path) -> Command {
-    let mut command = Command::new(program);
-    command.env_clear().env("HOME", home).env("XDG_DATA_HOME", home.join("data")).current_dir(home);
-    command.stdin(Stdio::null());
-    command
-}
-
-/// An exit code as shells count: 128 and its number for a signal.
-pub(crate) fn code(status: ExitStatus) -> i32 {
-    status.code().or(status.signal().map(|signal| 128 + signal)).expect("it has ended")
-}
-
-/// What a command did.
-#[derive(Debug)]
-pub(crate) struct Done {
-    pub(crate) code: i32,
-    pub(crate) out: Vec<u8>,
-    pub(crate) err: String,
-}
-
-impl Done {
-    pub(crate) fn of(output: Output) -> Done {
-        Done {
-            code: code(output.status),
-            out: output.stdout,
-            err: String::from_utf8_lossy(&output.stderr).into_owned(),
-        }
-    }
-
-    /// Its standard output, provided that it succeeded.
-    #[track_caller]
-    pub(crate) fn ok(self) -> String {
-        String::from_utf8(self.bytes()).expect("text")
-    }
-
-    /// Its standard output as bytes, provided that it succeeded.
-    #[track_caller]
-    pub(crate) fn bytes(self) -> Vec<u8> {
-        assert_eq!(self.code, 0, "{}", self.err);
-        self.out
-    }
-
-    /// Its JSON lines, provided that it succeeded.
-    #[track_caller]
-    pub(crate) fn json(self) -> Vec<Value> {
-        self.ok().lines().map(|line| serde_json::from_str(line).expect("JSON")).collect()
-    }
-
-    /// Its error, provided that it failed with `code`.
-    #[track_caller]
-    pub(crate) fn failed(self, code: i32) -> String {
-        assert_eq!(self.code, code, "stdout: {}\nstderr: {}", String::from_utf8_lossy(&self.out), self.err);
-        self.err.trim_end().to_owned()
-    }
-}
-
-/// Waits until `condition` holds.
-#[track_caller]
-pub(crate) fn eventually<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        if let Some(found) = condition() {
-            return found;
-        }
-        assert!(Instant::now() < deadline, "{what}: not within {PATIENCE:?}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
-}
-
-/// A process that is killed with the test.
-#[derive(Debug)]
-pub(crate) struct Killed(pub(crate) Child);
-
-impl Drop for Killed {
-    fn drop(&mut self) {
-        // It may have ended before.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
+use crate::programs::{
+    CAIRN, CHUNKSERVER, Done, GATEWAY, Killed, MASTER, Run, command, eventually, send_signal, until,
+};
 
 /// Whom commands talk to, and from where.
 pub(crate) trait Target {
@@ -103,13 +20,13 @@ pub(crate) trait Target {
 
     /// `cairn` with these arguments, as root.
     fn cairn_command(&self, arguments: &[&str]) -> Command {
-        let mut command = command(env!("CARGO_BIN_EXE_cairn"), self.home());
+        let mut command = command(CAIRN, self.home());
         command.args(arguments).env("CAIRN_MASTER", self.master()).env("CAIRN_USER", "root");
         command
     }
 
     fn cairn(&self, arguments: &[&str]) -> Done {
-        Done::of(self.cairn_command(arguments).output().expect("cairn runs"))
+        self.cairn_command(arguments).done()
     }
 
     /// The same with `input` on standard input.
@@ -121,8 +38,19 @@ pub(crate) trait Target {
         std::thread::scope(|scope| {
             // A command that fails early closes the pipe.
             scope.spawn(move || drop(std::io::Write::write_all(&mut stdin, input)));
-            Done::of(child.wait_with_output().expect("cairn ends"))
+            Done::after(child)
         })
+    }
+
+    /// The same command, as `launcher` execs it.
+    fn cairn_through(&self, launcher: &[&str], arguments: &[&str]) -> Command {
+        let cairn = self.cairn_command(arguments);
+        let mut outer = Command::new(launcher[0]);
+        // It is found by `PATH`, and passes nothing else of this machine on.
+        outer.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
+        outer.args(&launcher[1..]).arg(CAIRN).args(arguments).current_dir(self.home());
+        outer.envs(cairn.get_envs().filter_map(|(name, value)| Some((name, value?))));
+        outer
     }
 
     /// A local file with these bytes.
@@ -130,6 +58,18 @@ pub(crate) trait Target {
         let path = self.home().join(name);
         std::fs::write(&path, bytes).expect("temporary file");
         path.to_str().expect("UTF-8").to_owned()
+    }
+
+    /// A file of the cluster with these bytes.
+    #[track_caller]
+    fn put(&self, path: &str, bytes: &[u8]) {
+        self.cairn_with(&["put", "-", path], bytes).ok();
+    }
+
+    /// What a command says in JSON: its first line.
+    #[track_caller]
+    fn json(&self, arguments: &[&str]) -> Value {
+        self.cairn(&[&["--json"], arguments].concat()).json().remove(0)
     }
 
     /// `text` without what differs from run to run.
@@ -171,7 +111,7 @@ impl Dev {
 
     /// The same with more options.
     pub(crate) fn start_with(home: TempDir, options: &[&str]) -> Dev {
-        let mut command = command(env!("CARGO_BIN_EXE_cairn"), home.path());
+        let mut command = command(CAIRN, home.path());
         command.args(["dev", "--json", "--listen", "127.0.0.1:0"]).args(options);
         let log = std::fs::File::options().create(true).append(true).open(home.path().join("dev.log"));
         command.stdout(Stdio::piped()).stderr(log.expect("log"));
@@ -187,8 +127,7 @@ impl Dev {
 
     /// Ends it by a signal, such as that of Ctrl-C; returns the exit code and what is left.
     pub(crate) fn end(mut self, signal: Signal) -> (i32, TempDir) {
-        let pid = rustix::process::Pid::from_child(&self.process.0);
-        rustix::process::kill_process(pid, signal).expect("a running process");
+        send_signal(&self.process.0, signal);
         let code = self.process.0.wait().expect("it ends").code().unwrap_or(-1);
         (code, self.home)
     }
@@ -218,6 +157,12 @@ pub(crate) struct Daemon {
 }
 
 impl Daemon {
+    fn new(home: &Path, name: &str, program: &'static str, arguments: &[&str]) -> Daemon {
+        let (name, listen, address) = (name.to_owned(), "127.0.0.1:0".to_owned(), String::new());
+        let arguments = arguments.iter().map(|argument| (*argument).to_owned()).collect();
+        Daemon { name, program, arguments, listen, address, home: home.to_owned(), process: None }
+    }
+
     /// Starts it and returns the address it listens on.
     pub(crate) fn start(&mut self) -> String {
         let ports = self.home.join(format!("{}.ports", self.name));
@@ -227,12 +172,8 @@ impl Daemon {
         let log_path = self.home.join(format!("{}.log", self.name));
         let log = std::fs::File::options().create(true).append(true).open(&log_path).expect("log");
         let mut command = command(self.program, &self.home);
-        command.args(&self.arguments).args([
-            "--http-listen",
-            "127.0.0.1:0",
-            "--end-with-parent",
-            &std::process::id().to_string(),
-        ]);
+        command.args(&self.arguments).args(["--http-listen", "127.0.0.1:0"]);
+        command.args(["--end-with-parent", &std::process::id().to_string()]);
         command.args(["--listen", &self.listen]).arg("--ports-file").arg(&ports);
         command.stdout(log.try_clone().expect("log")).stderr(log);
         let process = self.process.insert(Killed(command.spawn().expect("the daemon runs")));
@@ -255,8 +196,7 @@ impl Daemon {
     fn start_with(&mut self, argument: &str, value: &str) {
         let at = self.arguments.iter().position(|given| given == argument).expect("it has that");
         self.arguments[at + 1] = value.to_owned();
-        self.kill();
-        self.start();
+        self.restart();
     }
 
     /// Adds to its command line, from its next start on.
@@ -279,17 +219,21 @@ impl Daemon {
         self.process = None;
     }
 
+    /// kill -9, and the next start.
+    pub(crate) fn restart(&mut self) {
+        self.kill();
+        self.start();
+    }
+
     /// Sends it a signal after which it goes on.
     pub(crate) fn signal(&self, signal: Signal) {
-        let pid = rustix::process::Pid::from_child(&self.process.as_ref().expect("it runs").0);
-        rustix::process::kill_process(pid, signal).expect("a running process");
+        send_signal(&self.process.as_ref().expect("it runs").0, signal);
     }
 
     /// SIGTERM; returns its exit code.
     pub(crate) fn terminate(&mut self) -> i32 {
         let mut process = self.process.take().expect("it runs");
-        let pid = rustix::process::Pid::from_child(&process.0);
-        rustix::process::kill_process(pid, rustix::process::Signal::TERM).expect("a running process");
+        send_signal(&process.0, Signal::TERM);
         process.0.wait().expect("it ends").code().unwrap_or(-1)
     }
 }
@@ -320,16 +264,15 @@ impl Daemons {
         let server = "media: hdd\ntuning: { reserve_bytes: 1048576, reconnect_ms: 100 }\n";
         std::fs::write(home.path().join("master.yaml"), master).expect("temporary file");
         std::fs::write(home.path().join("server.yaml"), server).expect("temporary file");
-        let mut master_daemon =
-            daemon(home.path(), "master", env!("CARGO_BIN_EXE_cairn-master"), "master.yaml", &[]);
+        let mut master_daemon = daemon(home.path(), "master", MASTER, "master.yaml", &[]);
         let master = master_daemon.start();
         // It keeps its port from now on: the others know it.
         master_daemon.listen.clone_from(&master);
         let servers = (1..=servers)
             .map(|index| {
                 let name = format!("cs{index}");
-                let program = env!("CARGO_BIN_EXE_cairn-chunkserver");
-                let mut server = daemon(home.path(), &name, program, "server.yaml", &["--master", &master]);
+                let mut server =
+                    daemon(home.path(), &name, CHUNKSERVER, "server.yaml", &["--master", &master]);
                 server.start();
                 server
             })
@@ -342,8 +285,7 @@ impl Daemons {
     /// Two more masters, which the cluster has yet to take in. Everybody is told of all three.
     pub(crate) fn more_masters(&mut self) -> [Daemon; 2] {
         let masters = ["m2", "m3"].map(|name| {
-            let program = env!("CARGO_BIN_EXE_cairn-master");
-            let mut master = daemon(self.home.path(), name, program, "master.yaml", &["--join"]);
+            let mut master = daemon(self.home.path(), name, MASTER, "master.yaml", &["--join"]);
             master.listen = master.start();
             master
         });
@@ -355,21 +297,23 @@ impl Daemons {
         masters
     }
 
+    /// The same, and they are taken in.
+    pub(crate) fn add_masters(&mut self) -> [Daemon; 2] {
+        let masters = self.more_masters();
+        for master in &masters {
+            self.cairn(&["admin", "masters", "add", master.address()]).ok();
+        }
+        masters
+    }
+
     /// An S3 gateway, which is started.
     pub(crate) fn gateway(&self, name: &str) -> Daemon {
         self.gateway_with(name, &[])
     }
 
     pub(crate) fn gateway_with(&self, name: &str, flags: &[&str]) -> Daemon {
-        let mut gateway = Daemon {
-            name: name.into(),
-            program: env!("CARGO_BIN_EXE_cairn-gateway"),
-            arguments: [&["--master", &self.master], flags].concat().into_iter().map(String::from).collect(),
-            listen: "127.0.0.1:0".into(),
-            address: String::new(),
-            home: self.home.path().to_owned(),
-            process: None,
-        };
+        let arguments = [&["--master", &self.master], flags].concat();
+        let mut gateway = Daemon::new(self.home(), name, GATEWAY, &arguments);
         gateway.start();
         gateway
     }
@@ -379,17 +323,19 @@ impl Daemons {
         (done.code == 0).then(|| serde_json::from_slice(&done.out).expect("JSON"))
     }
 
+    /// Waits until the master says what is wanted.
+    #[track_caller]
+    pub(crate) fn wait_for(&self, what: &str, is_so: impl Fn(&Value) -> bool) {
+        until(what, || self.status().is_some_and(|status| is_so(&status)));
+    }
+
     /// Waits until every server is live and every chunk at its replication factor.
     #[track_caller]
     pub(crate) fn wait_settled(&self) {
-        eventually("every server live, every chunk replicated", || {
-            let status = self.status()?;
-            let live = status["servers"].as_array()?.iter().filter(|server| server["live"] == true).count();
-            let settled = status["starting"] == false
-                && status["under_replicated"] == 0
-                && status["missing"] == 0
-                && live == self.servers.len();
-            settled.then_some(())
+        self.wait_for("every server live, every chunk replicated", |status| {
+            status["starting"] == false
+                && is_replicated(status)
+                && servers(status, true) == self.servers.len()
         });
     }
 
@@ -426,10 +372,16 @@ impl Target for Daemons {
 fn daemon(home: &Path, name: &str, program: &'static str, config: &str, more: &[&str]) -> Daemon {
     let data = home.join(name);
     std::fs::create_dir_all(&data).expect("temporary directory");
-    let text = |path: PathBuf| path.to_str().expect("UTF-8").to_owned();
-    let mut arguments = vec!["--data".to_owned(), text(data), "--config".to_owned(), text(home.join(config))];
-    arguments.extend(more.iter().map(|argument| (*argument).to_owned()));
-    let listen = "127.0.0.1:0".to_owned();
-    let (name, address) = (name.to_owned(), String::new());
-    Daemon { name, program, arguments, listen, address, home: home.to_owned(), process: None }
+    let config = home.join(config);
+    let [data, config] = [&data, &config].map(|path| path.to_str().expect("UTF-8"));
+    Daemon::new(home, name, program, &[&["--data", data, "--config", config], more].concat())
+}
+
+/// How many chunkservers are live, or are not, by what the master says.
+pub(crate) fn servers(status: &Value, live: bool) -> usize {
+    status["servers"].as_array().into_iter().flatten().filter(|server| server["live"] == live).count()
+}
+
+pub(crate) fn is_replicated(status: &Value) -> bool {
+    status["under_replicated"] == 0 && status["missing"] == 0
 }

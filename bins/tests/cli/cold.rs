@@ -2,8 +2,9 @@
 
 use serde_json::Value;
 
-use crate::cluster::{Daemons, Done, Target, command, eventually, noise};
-use crate::secure::{cairn, join_servers, line, secure};
+use crate::cluster::{Daemons, Target, noise};
+use crate::programs::{CAIRN, Run, command, eventually, says, until};
+use crate::secure::{cairn, close, line};
 
 const MIB: usize = 1 << 20;
 
@@ -16,16 +17,11 @@ fn on_disks(cluster: &Daemons, servers: impl IntoIterator<Item = usize>) -> usiz
 }
 
 fn chunks(cluster: &Daemons, path: &str) -> Vec<Value> {
-    cluster.cairn(&["stat", "--json", path]).json()[0]["chunks"].as_array().unwrap().clone()
+    cluster.json(&["stat", path])["chunks"].as_array().unwrap().clone()
 }
 
 fn holder(cluster: &Daemons, chunk: &Value) -> usize {
     cluster.servers.iter().position(|server| chunk["replicas"][0]["address"] == server.address()).unwrap()
-}
-
-#[track_caller]
-fn says(text: &str, words: &str) {
-    assert!(text.contains(words), "no {words:?} in {text}");
 }
 
 #[test]
@@ -34,12 +30,12 @@ fn cold_files_take_half_the_space_survive_two_servers_and_give_it_back() {
     let files = [("/d/kept", noise(1, 4 * MIB)), ("/d/gone", noise(2, 4 * MIB))];
     cluster.cairn(&["mkdir", "/d"]).ok();
     for (path, bytes) in &files {
-        cluster.cairn_with(&["put", "-", path], bytes).ok();
+        cluster.put(path, bytes);
     }
     for (class, age, why) in
         [("hot", "1d", "not with `hot`"), ("scratch", "0", "not with `scratch`"), ("cold", "30", "30d")]
     {
-        says(&cluster.cairn(&["class", "set", class, "--cold-after", age, "/d"]).failed(2), why);
+        cluster.cairn(&["class", "set", class, "--cold-after", age, "/d"]).refused(2, why);
     }
     cluster.cairn(&["class", "set", "standard", "--cold-after", "30d", "--wait", "/d"]).ok();
     assert_eq!(
@@ -51,10 +47,10 @@ fn cold_files_take_half_the_space_survive_two_servers_and_give_it_back() {
     says(&set.err, "coded 4+2: it takes 1.5 times its length");
     set.ok();
     says(&cluster.cairn(&["class", "show", "/d"]).ok(), "8.0 of 8.0 MiB coded");
-    eventually("half the space", || (on_disks(&cluster, 0..7) == 12).then_some(()));
+    until("half the space", || on_disks(&cluster, 0..7) == 12);
     says(&cluster.cairn(&["stat", "/d/kept"]).ok(), "4+2, all 6 there");
     says(&cluster.cairn(&["status"]).ok(), "8.0 MiB coded in 2 groups, 0 not whole");
-    let df = cluster.cairn(&["df", "--json"]).json().remove(0);
+    let df = cluster.json(&["df"]);
     let mib = ["file_bytes", "saved_bytes", "parity_bytes", "dead_member_bytes"]
         .map(|key| df[key].as_u64().unwrap() >> 20);
     assert_eq!(mib, [24, 16, 4, 0]);
@@ -68,41 +64,32 @@ fn cold_files_take_half_the_space_survive_two_servers_and_give_it_back() {
     lost.iter().for_each(|server| cluster.servers[*server].kill());
     assert!(files.iter().all(|(path, bytes)| cluster.cairn(&["cat", path]).bytes() == *bytes));
     let others = || (0..7).filter(|server| !lost.contains(server));
-    eventually("all is computed again", || (on_disks(&cluster, others()) >= 12).then_some(()));
+    until("all is computed again", || on_disks(&cluster, others()) >= 12);
     eventually("members share a server", || {
         String::from_utf8(cluster.cairn(&["fsck"]).out).ok()?.contains("shared-server").then_some(())
     });
     says(&cluster.cairn(&["status"]).ok(), "it takes 6 chunkservers, 5 are live");
     lost.iter().for_each(|server| drop(cluster.servers[*server].start()));
-    eventually("all is as before", || {
-        (on_disks(&cluster, 0..7) == 12 && cluster.cairn(&["fsck"]).code == 0).then_some(())
-    });
+    until("all is as before", || on_disks(&cluster, 0..7) == 12 && cluster.cairn(&["fsck"]).code == 0);
 
     cluster.cairn(&["rm", "/d/gone"]).ok();
     cluster.cairn(&["trash", "empty"]).ok();
-    eventually("its space is back", || (on_disks(&cluster, 0..7) == 6).then_some(()));
+    until("its space is back", || on_disks(&cluster, 0..7) == 6);
     cluster.cairn(&["class", "set", "standard", "--wait", "--timeout", "90", "/d"]).ok();
     assert!(chunks(&cluster, "/d/kept").iter().all(|chunk| chunk["replicas"].as_array().unwrap().len() == 3));
-    eventually("parity goes", || {
-        (on_disks(&cluster, 0..7) == 12 && cluster.status()?["cold"]["groups"] == 0).then_some(())
-    });
+    cluster.wait_for("parity goes", |status| on_disks(&cluster, 0..7) == 12 && status["cold"]["groups"] == 0);
     assert!(cluster.cairn(&["cat", "/d/kept"]).bytes() == files[0].1);
 }
 
 #[test]
 fn members_read_cold_files_without_a_server_and_a_drain_says_what_it_takes() {
     let mut cluster = Daemons::start_with(5, "dead_after_ms: 60000");
-    let said = secure(&cluster);
-    cluster.master_daemon.add_arguments(&["--closed"]);
-    cluster.master_daemon.kill();
-    cluster.master_daemon.start();
-    cluster.cairn(&["join", line(&said)]).ok();
-    join_servers(&mut cluster);
+    close(&mut cluster);
     let ann = cluster.home().join("ann");
     std::fs::create_dir(&ann).unwrap();
     cairn(&ann, cluster.master(), &["join", line(&cluster.cairn(&["invite", "ann"]).ok())]).ok();
     let bytes = noise(3, 2 * MIB);
-    cluster.cairn_with(&["put", "-", "/f"], &bytes).ok();
+    cluster.put("/f", &bytes);
     cluster.cairn(&["class", "set", "cold", "--wait", "--timeout", "90", "/f"]).ok();
 
     // Long before a server is dead, root adds chunks up, and for others they are computed again.
@@ -111,7 +98,7 @@ fn members_read_cold_files_without_a_server_and_a_drain_says_what_it_takes() {
     assert!(cluster.cairn(&["--timeout", "30", "cat", "/f"]).bytes() == bytes);
     assert!(cairn(&ann, cluster.master(), &["--timeout", "30", "cat", "/f"]).bytes() == bytes);
     cluster.servers[away].start();
-    eventually("it is back", || (cluster.status()?["health"] == "replicated").then_some(()));
+    cluster.wait_for("it is back", |status| status["health"] == "replicated");
 
     let [first, second] = [0, 1].map(|server| cluster.servers[server].address());
     cluster.cairn(&["drain", first]).ok();
@@ -121,16 +108,16 @@ fn members_read_cold_files_without_a_server_and_a_drain_says_what_it_takes() {
     says(&refused, "up to 4.0 MiB more");
     cluster.cairn(&["drain", second, "--force", "--wait", "--timeout", "90"]).ok();
     cluster.servers[..2].iter_mut().for_each(|server| server.kill());
-    eventually("three replicas, and no parity", || (on_disks(&cluster, 2..5) == 6).then_some(()));
+    until("three replicas, and no parity", || on_disks(&cluster, 2..5) == 6);
     assert!(cluster.cairn(&["cat", "/f"]).bytes() == bytes);
 }
 
 #[test]
 fn coding_reading_and_a_repair_are_measured() {
     let home = tempfile::tempdir().unwrap();
-    let mut bench = command(env!("CARGO_BIN_EXE_cairn"), home.path());
+    let mut bench = command(CAIRN, home.path());
     bench.env("TMPDIR", home.path()).args(["bench", "cold", "--json", "--size", "1MiB"]);
-    let told = Done::of(bench.output().unwrap()).json().remove(0);
+    let told = bench.done().json().remove(0);
     let figures = told["figures"].as_array().unwrap();
     assert!(
         figures.len() >= 5 && figures.iter().all(|figure| figure["ratio"].as_f64() > Some(0.0)),

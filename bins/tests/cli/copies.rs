@@ -40,8 +40,8 @@ fn sources_of_one_name_do_not_replace_each_other() {
         dev.local(&format!("{directory}/file"), directory.as_bytes());
     }
     dev.cairn(&["mkdir", "/all", "/all/a", "/all/b"]).ok();
-    let said = dev.cairn(&["put", "-f", "a/file", "b/file", "/all"]).failed(1);
-    assert!(said.contains("b/file: not copied to /all/file, where this command has put a/file"), "{said}");
+    dev.cairn(&["put", "-f", "a/file", "b/file", "/all"])
+        .refused(1, "b/file: not copied to /all/file, where this command has put a/file");
     assert_eq!(dev.cairn(&["cat", "/all/file"]).ok(), "a");
     dev.cairn(&["put", "-f", "b/file", "b/file", "/all"]).ok();
     assert_eq!(dev.cairn(&["cat", "/all/file"]).ok(), "b");
@@ -58,15 +58,15 @@ fn one_that_is_missing_does_not_stop_the_others() {
     dev.cairn(&["mkdir", "/b", "/b", "/a"]).failed(3);
     assert_eq!(dev.cairn(&["ls"]).ok(), "a/\nb/\n");
     for name in ["/a/x", "/a/y"] {
-        dev.cairn_with(&["put", "-", name], name.as_bytes()).ok();
+        dev.put(name, name.as_bytes());
     }
     let paths = ["/a/x", "/a/none", "/a/y"];
     let try_all = |command: &[&str], code| dev.cairn(&[command, &paths].concat()).failed(code);
     let said = try_all(&["chmod", "640"], 2);
     assert!(said.ends_with("cairn: 1 of 3 entries were not changed; see above"), "{said}");
-    assert_eq!(dev.cairn(&["stat", "--json", "/a/y"]).json()[0]["mode"], "0640");
+    assert_eq!(dev.json(&["stat", "/a/y"])["mode"], "0640");
     try_all(&["chown", "ann"], 2);
-    assert_eq!(dev.cairn(&["stat", "--json", "/a/y"]).json()[0]["owner"], "ann");
+    assert_eq!(dev.json(&["stat", "/a/y"])["owner"], "ann");
     let done = dev.cairn(&[&["cat"][..], &paths].concat());
     assert_eq!((done.code, done.out.as_slice()), (2, &b"/a/x/a/y"[..]));
     assert_eq!(dev.cairn(&["get", "/a/x", "/a/none", "/a/y", "."]).code, 2);
@@ -80,7 +80,7 @@ fn one_that_is_missing_does_not_stop_the_others() {
 #[test]
 fn a_link_is_followed_to_what_is_replaced() {
     let dev = Dev::start();
-    dev.cairn_with(&["put", "-", "/file"], b"new").ok();
+    dev.put("/file", b"new");
     dev.local("real", b"old");
     std::os::unix::fs::symlink("real", dev.home().join("link")).unwrap();
     std::os::unix::fs::symlink("nowhere", dev.home().join("dangling")).unwrap();
@@ -96,10 +96,10 @@ fn what_a_command_has_put_somewhere_it_does_not_replace() {
     let dev = Dev::start();
     dev.cairn(&["mkdir", "/one", "/two", "/one/d", "/two/d", "/dir", "/moved", "/trees", "/mixed"]).ok();
     for path in ["/one/x", "/two/x", "/one/d/f", "/two/d/f"] {
-        dev.cairn_with(&["put", "-", path], path.as_bytes()).ok();
+        dev.put(path, path.as_bytes());
     }
-    let said = dev.cairn(&["cp", "-f", "/one/x", "/two/x", "/dir"]).failed(3);
-    assert!(said.contains("/two/x: not copied to /dir/x, where this command has put /one/x"), "{said}");
+    dev.cairn(&["cp", "-f", "/one/x", "/two/x", "/dir"])
+        .refused(3, "/two/x: not copied to /dir/x, where this command has put /one/x");
     assert_eq!(dev.cairn(&["cat", "/dir/x"]).ok(), "/one/x");
     // What was there before is replaced.
     dev.cairn(&["cp", "-f", "/two/x", "/two/x", "/dir"]).ok();
@@ -115,8 +115,8 @@ fn what_a_command_has_put_somewhere_it_does_not_replace() {
     std::fs::create_dir(dev.home().join("back")).unwrap();
     dev.cairn(&["get", "-r", "-f", "/one/d", "/two/d", "back"]).failed(3);
 
-    let said = dev.cairn(&["mv", "-f", "/one/x", "/two/x", "/moved"]).failed(3);
-    assert!(said.contains("/two/x: not moved to /moved/x, where this command has put /one/x"), "{said}");
+    dev.cairn(&["mv", "-f", "/one/x", "/two/x", "/moved"])
+        .refused(3, "/two/x: not moved to /moved/x, where this command has put /one/x");
     assert_eq!(dev.cairn(&["cat", "/moved/x", "/two/x"]).ok(), "/one/x/two/x");
 }
 
@@ -125,10 +125,10 @@ fn who_may_not_give_a_copy_away_keeps_its_time() {
     let dev = Dev::start();
     dev.cairn(&["mkdir", "-m", "777", "/open"]).ok();
     dev.cairn(&["mkdir", "/tree"]).ok();
-    dev.cairn_with(&["put", "-", "/tree/file"], b"old").ok();
+    dev.put("/tree/file", b"old");
     dev.cairn(&["touch", "-d", "2001-02-03", "/tree/file", "/tree"]).ok();
     dev.cairn(&["--user", "bob", "cp", "-r", "-p", "/tree", "/open/copy"]).ok();
-    let about = |path: &str| dev.cairn(&["stat", "--json", path]).json().remove(0);
+    let about = |path: &str| dev.json(&["stat", path]);
     for (source, copy) in [("/tree", "/open/copy"), ("/tree/file", "/open/copy/file")] {
         let (source, copy) = (about(source), about(copy));
         assert_eq!((&copy["modified_ms"], &copy["owner"]), (&source["modified_ms"], &"bob".into()));

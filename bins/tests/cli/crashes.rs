@@ -3,7 +3,8 @@
 use std::io::Write;
 use std::process::Stdio;
 
-use crate::cluster::{Daemons, Done, Target, eventually, noise};
+use crate::cluster::{Daemons, Target, is_replicated, noise, servers};
+use crate::programs::{Done, eventually};
 
 #[test]
 fn nothing_acknowledged_is_lost_when_all_daemons_die_at_once() {
@@ -11,7 +12,7 @@ fn nothing_acknowledged_is_lost_when_all_daemons_die_at_once() {
     let files: Vec<(String, Vec<u8>)> =
         (0..6).map(|i| (format!("/f{i}"), noise(i, 1 << (12 + 2 * i)))).collect();
     for (path, bytes) in &files {
-        cluster.cairn_with(&["put", "-", path], bytes).ok();
+        cluster.put(path, bytes);
     }
     cluster.master_daemon.kill();
     cluster.servers.iter_mut().for_each(|server| server.kill());
@@ -29,7 +30,7 @@ fn nothing_acknowledged_is_lost_when_all_daemons_die_at_once() {
 #[test]
 fn a_killed_chunkserver_is_shown_at_once() {
     let mut cluster = Daemons::start_with(3, "dead_after_ms: 60000");
-    cluster.cairn_with(&["put", "-", "/file"], b"bytes").ok();
+    cluster.put("/file", b"bytes");
     // Two of three replicas acknowledge a write. Without the third, the loss would be shown as DEGRADED.
     cluster.wait_settled();
     cluster.servers[1].kill();
@@ -65,24 +66,18 @@ fn an_upload_survives_the_loss_of_a_chunkserver_and_the_cluster_repairs_itself()
     cluster.servers[victim].kill();
     stdin.write_all(&bytes[bytes.len() / 2..]).unwrap();
     drop(stdin);
-    Done::of(put.wait_with_output().unwrap()).ok();
+    Done::after(put).ok();
     assert!(cluster.cairn(&["cat", "/file"]).bytes() == bytes, "the file differs");
 
     // Without the lost server, the others take over its replicas.
-    eventually("the others repair", || {
-        let status = cluster.status()?;
-        let repaired = status["under_replicated"] == 0 && status["missing"] == 0;
-        let dead = status["servers"].as_array()?.iter().any(|server| server["live"] == false);
-        (repaired && dead).then_some(())
-    });
+    cluster.wait_for("the others repair", |status| is_replicated(status) && servers(status, false) > 0);
     // Nobody has to look after the lost one any more: it is named once, without a row.
     let text = cluster.cairn(&["status"]).ok();
     let lost = cluster.servers[victim].address();
     assert!(text.contains(&format!("3 live of 4; dead, and not needed any more: {lost}\n")), "{text}");
     assert!(!text.contains(" DEAD ") && text.matches(lost).count() == 1, "{text}");
     // The master forgets no file over a kill, and learns again where the chunks are.
-    cluster.master_daemon.kill();
-    cluster.master_daemon.start();
+    cluster.master_daemon.restart();
     cluster.servers[victim].start();
     cluster.wait_settled();
     assert!(cluster.cairn(&["cat", "/file"]).bytes() == bytes, "the file differs after the restarts");
@@ -94,14 +89,11 @@ fn a_client_that_dies_leaves_no_file() {
     let mut put = cluster.cairn_command(&["put", "-", "/file"]);
     let mut put = put.stdin(Stdio::piped()).spawn().unwrap();
     put.stdin.as_mut().unwrap().write_all(&noise(8, 3 * 1024 * 1024)).unwrap();
-    eventually("the upload is under way", || {
-        let status = cluster.status()?;
-        (status["uploads"] == 1).then_some(())
-    });
+    cluster.wait_for("the upload is under way", |status| status["uploads"] == 1);
     put.kill().unwrap();
     put.wait().unwrap();
     cluster.cairn(&["stat", "/file"]).failed(2);
-    cluster.cairn_with(&["put", "-", "/file"], b"the name is free").ok();
+    cluster.put("/file", b"the name is free");
     assert_eq!(cluster.cairn(&["cat", "/file"]).ok(), "the name is free");
 }
 
@@ -109,7 +101,7 @@ fn a_client_that_dies_leaves_no_file() {
 fn daemons_end_in_good_order_and_start_again() {
     let mut cluster = Daemons::start(3);
     let bytes = noise(9, 100_000);
-    cluster.cairn_with(&["put", "-", "/file"], &bytes).ok();
+    cluster.put("/file", &bytes);
     for server in &mut cluster.servers {
         assert_eq!(server.terminate(), 0);
     }
@@ -127,12 +119,9 @@ fn too_few_chunkservers_refuse_the_write() {
     let mut cluster = Daemons::start(3);
     cluster.servers[0].kill();
     cluster.servers[1].kill();
-    eventually("the master misses them", || {
-        let status = cluster.status()?;
-        let live = status["servers"].as_array()?.iter().filter(|server| server["live"] == true).count();
-        (live == 1).then_some(())
-    });
-    let refused = cluster.cairn_with(&["put", "--timeout", "2", "-", "/file"], b"bytes").failed(4);
-    assert!(refused.contains("not enough chunkservers"), "{refused}");
+    cluster.wait_for("the master misses them", |status| servers(status, true) == 1);
+    cluster
+        .cairn_with(&["put", "--timeout", "2", "-", "/file"], b"bytes")
+        .refused(4, "not enough chunkservers");
     cluster.cairn(&["stat", "/file"]).failed(2);
 }

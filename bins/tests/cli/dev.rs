@@ -1,13 +1,13 @@
 //! `cairn dev`, started on the same directory with other options each time.
 
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
+use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-use crate::cluster::{Dev, Killed, Target, command};
+use crate::cluster::{Dev, Target};
+use crate::programs::{CAIRN, Killed, command, page, says};
 
 /// Starts a cluster with these options, has it show what was stored, and ends it.
 fn day(home: TempDir, options: &[&str], masters: usize, is_first: bool) -> TempDir {
@@ -43,18 +43,14 @@ fn other_options_show_the_same_files() {
 #[test]
 fn its_greeting_leads_to_a_page_and_to_python() {
     let home = tempfile::tempdir().unwrap();
-    let mut dev = command(env!("CARGO_BIN_EXE_cairn"), home.path());
+    let mut dev = command(CAIRN, home.path());
     dev.args(["dev", "--ephemeral", "--listen", "127.0.0.1:0", "--s3"]).stdout(Stdio::piped());
     let mut dev = Killed(dev.spawn().unwrap());
     let lines = BufReader::new(dev.0.stdout.take().unwrap()).lines().map(Result::unwrap);
     let greeting: Vec<String> = lines.take_while(|line| !line.starts_with("Ctrl-C")).collect();
-    let page = greeting.iter().find_map(|line| line.strip_prefix("How it does is shown at http://"));
-    let address = page.unwrap().split('/').next().unwrap();
-    let mut stream = TcpStream::connect(address).unwrap();
-    write!(stream, "GET / HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    assert!(answer.contains("</html>"), "{answer}");
+    let link = greeting.iter().find_map(|line| line.strip_prefix("How it does is shown at http://"));
+    let address = link.unwrap().split('/').next().unwrap();
+    says(&page(address, "/"), "</html>");
     assert!(
         greeting.iter().any(|line| line.trim_start().starts_with("python3 -c 'import pandas")),
         "{greeting:?}"

@@ -5,12 +5,11 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use crate::cluster::{Done, command};
+use crate::programs::{CAIRN, Done, Run, command};
 
 fn doctor(home: &Path) -> Done {
-    let mut command = command(env!("CARGO_BIN_EXE_cairn"), home);
     let settings = ["--master-settings", "master.yaml", "--chunkserver-settings", "chunkserver.yaml"];
-    Done::of(command.args(["--json", "doctor"]).args(settings).output().expect("the program runs"))
+    command(CAIRN, home).args(["--json", "doctor"]).args(settings).done()
 }
 
 /// What it finds of this state, each as `about: finding`.

@@ -1,12 +1,13 @@
 //! Chunkservers are emptied and taken away.
 
-use crate::cluster::{Daemons, Target, eventually, noise};
+use crate::cluster::{Daemons, Target, noise};
+use crate::programs::eventually;
 
 #[test]
 fn an_emptied_chunkserver_can_be_thrown_away() {
     let mut cluster = Daemons::start(4);
     let bytes = noise(3, 3 * 1024 * 1024);
-    cluster.cairn_with(&["put", "-", "/file"], &bytes).ok();
+    cluster.put("/file", &bytes);
     cluster.wait_settled();
     let (leaver, replicas) = cluster.busiest(&cluster.status().unwrap()).unwrap();
     assert!(replicas > 0);

@@ -1,6 +1,7 @@
 //! Files that are changed in place, and small ones that share chunks.
 
-use crate::cluster::{Dev, Target, eventually, noise};
+use crate::cluster::{Dev, Target, noise};
+use crate::programs::eventually;
 
 #[test]
 fn bytes_are_written_anywhere_and_files_cut() {
@@ -31,8 +32,8 @@ fn bytes_are_written_anywhere_and_files_cut() {
     dev.cairn(&["checksum", "--verify", "/f"]).ok();
 
     dev.cairn(&["truncate", "-c", "-s", "5", "/none"]).ok();
-    assert!(dev.cairn_with(&["write", "--at", "5", "/none"], b"x").failed(2).contains("no such file"));
-    assert!(dev.cairn(&["truncate", "-s", "much", "/f"]).failed(2).contains("is not a size"));
+    dev.cairn_with(&["write", "--at", "5", "/none"], b"x").refused(2, "no such file");
+    dev.cairn(&["truncate", "-s", "much", "/f"]).refused(2, "is not a size");
 }
 
 #[test]
@@ -45,13 +46,13 @@ fn small_files_share_chunks_that_are_cleaned() {
     }
     let from = home.path().to_str().unwrap();
     dev.cairn(&["put", "-r", "-T", from, "/many"]).ok();
-    let chunks = dev.cairn(&["status", "--json"]).json()[0]["chunks"].as_u64().unwrap();
+    let chunks = dev.json(&["status"])["chunks"].as_u64().unwrap();
     assert!(chunks < 100, "{chunks} chunks for 300 small files");
     dev.cairn(&["checksum", "--verify", "/many/007", "/many/299"]).ok();
     let most: Vec<String> = (0..280).map(|number| format!("/many/{number:03}")).collect();
     dev.cairn(&[&["rm"], &most.iter().map(String::as_str).collect::<Vec<_>>()[..]].concat()).ok();
     dev.cairn(&["trash", "empty"]).ok();
-    let dead = || dev.cairn(&["df", "--json"]).json()[0]["dead_bytes"].as_u64();
+    let dead = || dev.json(&["df"])["dead_bytes"].as_u64();
     // Their pack ends a while after its writer.
     eventually("some of the shared chunks is dead", || dead().filter(|dead| *dead > 500_000));
     dev.cairn(&["clean"]).ok();
@@ -65,7 +66,7 @@ fn small_files_share_chunks_that_are_cleaned() {
 fn a_file_in_many_parts_is_written_together_and_its_holes_stay() {
     let dev = Dev::start();
     let mut bytes = noise(5, 2 << 20);
-    dev.cairn_with(&["put", "-", "/image"], &bytes).ok();
+    dev.put("/image", &bytes);
     dev.cairn(&["truncate", "--size", "64MiB", "/image"]).ok();
     bytes.resize(64 << 20, 0);
     tokio::runtime::Runtime::new().unwrap().block_on(async {
@@ -79,21 +80,21 @@ fn a_file_in_many_parts_is_written_together_and_its_holes_stay() {
         }
         file.sync().await.unwrap();
     });
-    let parts = || dev.cairn(&["stat", "--json", "/image"]).json()[0]["extents"].as_u64().unwrap();
+    let parts = || dev.json(&["stat", "/image"])["extents"].as_u64().unwrap();
     let before = parts();
-    let said = dev.cairn(&["clean", "--json"]).json().remove(0);
+    let said = dev.json(&["clean"]);
     assert!(parts() <= before - 500, "{before} parts, then {}", parts());
     assert!(said["gathered_bytes"].as_u64().unwrap() < 3 << 20, "{said}");
     assert!(dev.cairn(&["cat", "/image"]).bytes() == bytes);
-    assert_eq!(dev.cairn(&["clean", "--json"]).json()[0]["gathered_parts"], 0, "it comes to an end");
+    assert_eq!(dev.json(&["clean"])["gathered_parts"], 0, "it comes to an end");
 }
 
 #[test]
 fn a_file_that_was_changed_does_not_grow() {
     let dev = Dev::start();
-    dev.cairn_with(&["put", "-", "/f"], b"abcdef").ok();
+    dev.put("/f", b"abcdef");
     dev.cairn_with(&["write", "--at", "2", "/f"], b"X").ok();
-    let status = dev.cairn(&["stat", "--json", "/f"]).json().remove(0);
+    let status = dev.json(&["stat", "/f"]);
     assert!(status["growing"] == false && status["crc32"].is_null(), "{status}");
     assert!(dev.cairn(&["checksum", "/f"]).ok().starts_with(&format!("{:08x}", crc32fast::hash(b"abXdef"))));
 }

@@ -4,7 +4,8 @@ use std::path::Path;
 
 use rustix::process::Signal;
 
-use crate::cluster::{Dev, Done, Target, eventually, noise};
+use crate::cluster::{Dev, Target, noise};
+use crate::programs::{Run, until};
 
 #[test]
 fn a_file_of_several_chunks_comes_back_whole_and_in_parts() {
@@ -63,7 +64,7 @@ fn standard_input_and_output() {
     let dev = Dev::start();
     for (name, length) in [("/empty", 0), ("/one", 1), ("/many", 300_000)] {
         let bytes = noise(3, length);
-        dev.cairn_with(&["put", "-", name], &bytes).ok();
+        dev.put(name, &bytes);
         assert!(dev.cairn(&["get", name, "-"]).bytes() == bytes, "{name} differs");
     }
     assert_eq!(dev.cairn(&["cat", "/one", "/empty", "/one"]).bytes().len(), 2);
@@ -130,7 +131,7 @@ fn trees_go_in_and_out() {
 fn the_longest_names_come_back() {
     let dev = Dev::start();
     let name = "n".repeat(255);
-    dev.cairn_with(&["put", "-", &format!("/{name}")], b"bytes").ok();
+    dev.put(&format!("/{name}"), b"bytes");
     dev.cairn(&["get", &format!("/{name}"), "."]).ok();
     assert_eq!(std::fs::read(dev.home().join(&name)).unwrap(), b"bytes");
 }
@@ -142,7 +143,7 @@ fn zeros_take_no_room() {
     let mib = 1024 * 1024;
     let mut bytes = vec![0; 9 * mib + 5];
     bytes[4 * mib..5 * mib].copy_from_slice(&noise(7, mib));
-    dev.cairn_with(&["put", "-", "/image"], &bytes).ok();
+    dev.put("/image", &bytes);
     for command in [&["get", "/image", "copy"][..], &["get", "-f", "/image", "copy"]] {
         dev.cairn(command).ok();
         let copy = dev.home().join("copy");
@@ -155,7 +156,7 @@ fn zeros_take_no_room() {
 #[test]
 fn a_file_does_not_take_the_place_of_a_directory() {
     let dev = Dev::start();
-    dev.cairn_with(&["put", "-", "/file"], b"bytes").ok();
+    dev.put("/file", b"bytes");
     let inner = dev.home().join("target/file");
     std::fs::create_dir_all(&inner).unwrap();
     let refused = dev.cairn(&["get", "-f", "/file", "target"]).failed(3);
@@ -192,8 +193,7 @@ fn one_bad_entry_of_a_tree_does_not_stop_the_others() {
     dev.cairn(&["put", "tree/named", "/named"]).ok();
     assert_eq!(dev.cairn(&["cat", "/named"]).ok(), "a");
     // `.` is the directory itself, whether it needs a name or not.
-    let in_tree =
-        |arguments: &[&str]| Done::of(dev.cairn_command(arguments).current_dir(&tree).output().unwrap());
+    let in_tree = |arguments: &[&str]| dev.cairn_command(arguments).current_dir(&tree).done();
     in_tree(&["put", "-r", ".", "/dot"]).ok();
     in_tree(&["mkdir", "/into"]).ok();
     in_tree(&["put", "-r", ".", "/into"]).ok();
@@ -226,9 +226,9 @@ fn more_replicas_than_chunkservers_are_noted() {
     assert_eq!(enough.json()[0]["replicas_lacking"], 0);
 
     // Nothing repairs that: waiting has an end, and the headline says what is missing.
-    eventually("the master has started", || {
-        let status = dev.cairn(&["status", "--json"]).json().remove(0);
-        (status["health"] == "degraded").then_some(())
+    until("the master has started", || {
+        let status = dev.json(&["status"]);
+        status["health"] == "degraded"
     });
     let waited = dev.cairn(&["status", "--wait", "--timeout", "1"]);
     let text = String::from_utf8(waited.out.clone()).unwrap();
@@ -238,14 +238,14 @@ fn more_replicas_than_chunkservers_are_noted() {
         ),
         "{text}"
     );
-    assert!(waited.failed(4).contains("not fully replicated after"));
+    waited.refused(4, "not fully replicated after");
 }
 
 #[test]
 fn a_cluster_ends_at_ctrl_c_and_keeps_its_files() {
     let dev = Dev::start();
     let bytes = noise(6, 200_000);
-    dev.cairn_with(&["put", "-", "/kept"], &bytes).ok();
+    dev.put("/kept", &bytes);
     let (code, home) = dev.end(Signal::INT);
     assert_eq!(code, 0, "{}", std::fs::read_to_string(home.path().join("dev.log")).unwrap_or_default());
     let dev = Dev::start_in(home);

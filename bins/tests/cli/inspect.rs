@@ -4,12 +4,11 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use crate::cluster::{Daemons, Done, Target, command, eventually};
+use crate::cluster::{Daemons, Target};
+use crate::programs::{Done, MASTER, Run, command, says, until};
 
 fn inspect(directory: &Path, arguments: &[&str]) -> Done {
-    let master = env!("CARGO_BIN_EXE_cairn-master");
-    let mut command = command(master, directory);
-    Done::of(command.args(arguments).arg(directory).output().expect("the program runs"))
+    command(MASTER, directory).args(arguments).arg(directory).done()
 }
 
 fn checkpoints(directory: &Path) -> Vec<std::path::PathBuf> {
@@ -26,18 +25,15 @@ fn checkpoints_and_logs_are_printed_and_verified() {
         Daemons::start_with(3, "dead_after_ms: 1500, checkpoint_bytes: 4096, log_segment_bytes: 2048");
     let directory = cluster.data("master");
     assert!(inspect(&directory, &["log"]).ok().contains("Format"));
-    let file = cluster.home().join("file");
-    std::fs::write(&file, b"four").unwrap();
-    cluster.cairn(&["put", file.to_str().unwrap(), "/kept file"]).ok();
+    cluster.cairn(&["put", &cluster.local("file", b"four"), "/kept file"]).ok();
     // Whatever is written is in a checkpoint sooner or later, and the log before it goes.
-    eventually("two checkpoints after the file, and a log without its beginning", || {
+    until("two checkpoints after the file, and a log without its beginning", || {
         cluster.cairn(&["mkdir", "-p", "/some/directory/that/is/removed"]).ok();
         cluster.cairn(&["rm", "-r", "/some"]).ok();
         let begins = directory.join(format!("master-{:020}.log", 1)).exists();
-        (checkpoints(&directory).len() == 2 && !begins).then_some(())
+        checkpoints(&directory).len() == 2 && !begins
     });
-    let printed = inspect(&directory, &["image"]).ok();
-    assert!(printed.contains("/kept"), "{printed}");
+    says(&inspect(&directory, &["image"]).ok(), "/kept");
     let lines = inspect(&directory, &["image", "--json"]).json();
     let kept = lines.iter().find(|line| line["path"] == "/kept file").expect("the file");
     assert_eq!((&kept["length"], &kept["extents"][0]["length"]), (&Value::from(4), &Value::from(4)));

@@ -2,11 +2,12 @@
 
 use std::io::Write;
 use std::os::unix::process::ExitStatusExt;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
-use crate::cluster::{Daemons, Dev, Done, Target, eventually, noise};
+use crate::cluster::{Daemons, Dev, Target, noise};
+use crate::programs::{Done, eventually, send_signal, until};
 
 /// A `put` from a pipe that stays open, once the cluster has some of its bytes.
 fn put_half(cluster: &impl Target, path: &str) -> (Child, std::process::ChildStdin) {
@@ -15,9 +16,9 @@ fn put_half(cluster: &impl Target, path: &str) -> (Child, std::process::ChildStd
     let mut put = put.spawn().unwrap();
     let mut stdin = put.stdin.take().unwrap();
     stdin.write_all(&noise(1, 6 * 1024 * 1024)).unwrap();
-    eventually("the upload has chunks", || {
-        let status = cluster.cairn(&["status", "--json"]).json().remove(0);
-        (status["uploads"] == 1 && status["chunks"].as_u64() > Some(0)).then_some(())
+    until("the upload has chunks", || {
+        let status = cluster.json(&["status"]);
+        status["uploads"] == 1 && status["chunks"].as_u64() > Some(0)
     });
     (put, stdin)
 }
@@ -29,13 +30,13 @@ fn an_interrupted_put_gives_its_upload_up() {
         [(Signal::HUP, "hung up"), (Signal::INT, "interrupted"), (Signal::TERM, "terminated")]
     {
         let (put, stdin) = put_half(&dev, "/file");
-        kill_process(Pid::from_child(&put), signal).unwrap();
+        send_signal(&put, signal);
         let output = put.wait_with_output().unwrap();
         // It dies of the signal itself, as shells want it.
         assert_eq!(output.status.signal(), Some(signal.as_raw()));
         assert_eq!(Done::of(output).err, format!("cairn: {said}\n"));
         drop(stdin);
-        let status = dev.cairn(&["status", "--json"]).json().remove(0);
+        let status = dev.json(&["status"]);
         assert_eq!((&status["uploads"], &status["open_chunks"]), (&0.into(), &0.into()), "{status}");
     }
     assert_eq!(dev.cairn(&["ls"]).ok(), "");
@@ -44,17 +45,12 @@ fn an_interrupted_put_gives_its_upload_up() {
 #[test]
 fn what_was_started_to_survive_its_terminal_does() {
     let dev = Dev::start();
-    let cairn = dev.cairn_command(&["put", "-", "/file"]);
-    let mut put = Command::new("nohup");
-    put.arg(cairn.get_program()).args(cairn.get_args()).current_dir(dev.home());
-    put.envs(cairn.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    let mut put = dev.cairn_through(&["nohup"], &["put", "-", "/file"]);
     let mut put = put.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
     let mut stdin = put.stdin.take().unwrap();
     stdin.write_all(b"before").unwrap();
-    eventually("the upload has begun", || {
-        (dev.cairn(&["status", "--json"]).json()[0]["uploads"] == 1).then_some(())
-    });
-    kill_process(Pid::from_child(&put), Signal::HUP).unwrap();
+    until("the upload has begun", || dev.json(&["status"])["uploads"] == 1);
+    send_signal(&put, Signal::HUP);
     stdin.write_all(b" and after").unwrap();
     drop(stdin);
     assert!(put.wait().unwrap().success());
@@ -73,7 +69,7 @@ fn a_put_that_fails_gives_its_upload_up() {
     // It may have given up before it has read everything.
     let _ = (0..64).try_for_each(|_| stdin.write_all(&bytes));
     drop(stdin);
-    Done::of(put.wait_with_output().unwrap()).failed(4);
+    Done::after(put).failed(4);
     let status = cluster.status().unwrap();
     assert_eq!(status["uploads"], 0, "{status}");
 }
@@ -82,7 +78,7 @@ fn a_put_that_fails_gives_its_upload_up() {
 fn an_interrupted_get_leaves_no_temporary_file() {
     let dev = Dev::start();
     let bytes = noise(3, 64 * 1024 * 1024);
-    dev.cairn_with(&["put", "-", "/file"], &bytes).ok();
+    dev.put("/file", &bytes);
     let local = dev.home().join("local");
     std::fs::create_dir(&local).unwrap();
     let mut get = dev.cairn_command(&["get", "/file", local.to_str().unwrap()]);
@@ -91,8 +87,8 @@ fn an_interrupted_get_leaves_no_temporary_file() {
         let first = std::fs::read_dir(&local).unwrap().next()?;
         Some(first.unwrap().file_name() != "file" && get.try_wait().unwrap().is_none())
     });
-    kill_process(Pid::from_child(&get), Signal::INT).unwrap();
-    let done = Done::of(get.wait_with_output().unwrap());
+    send_signal(&get, Signal::INT);
+    let done = Done::after(get);
     let left: Vec<_> = std::fs::read_dir(&local).unwrap().map(|entry| entry.unwrap().file_name()).collect();
     if begun && done.code != 0 {
         assert_eq!(done.code, 130, "{}", done.err);

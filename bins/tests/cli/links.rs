@@ -31,11 +31,11 @@ fn every_command_follows_the_links_that_it_is_given() {
     dev.cairn(&["chmod", "600", "/t/latest"]).ok();
     assert_eq!(dev.cairn(&["ls", "/t/current"]).ok(), "both\nf\nlatest\nnew\n");
     assert_eq!(dev.cairn(&["cat", "/t/v1/latest"]).ok(), "One\ntwo");
-    assert_eq!(dev.cairn(&["stat", "--json", "/t/v1/f"]).json()[0]["mode"], "0600");
-    assert!(dev.cairn(&["ls", "/t/circle"]).failed(2).contains("circle"));
+    assert_eq!(dev.json(&["stat", "/t/v1/f"])["mode"], "0600");
+    dev.cairn(&["ls", "/t/circle"]).refused(2, "circle");
 
     dev.cairn(&["cp", "-r", "/t", "/copy"]).ok();
-    assert_eq!(dev.cairn(&["stat", "--json", "/copy/current"]).json()[0]["type"], "link");
+    assert_eq!(dev.json(&["stat", "/copy/current"])["type"], "link");
     dev.cairn(&["rm", "-r", "/t/current/"]).ok();
     dev.cairn(&["mv", "/t/latest", "/t/moved"]).ok();
     assert_eq!(dev.cairn(&["ls", "/t"]).ok().split_whitespace().count(), 4);
@@ -53,19 +53,19 @@ fn no_link_leads_a_change_to_what_nobody_meant() {
     }
     dev.cairn(&["put", "-r", "-T", tree.to_str().unwrap(), "/a"]).ok();
 
-    assert!(dev.cairn(&["rm", "-r", "/a/star/x"]).failed(2).contains("--literal"));
+    dev.cairn(&["rm", "-r", "/a/star/x"]).refused(2, "--literal");
     dev.cairn(&["stat", "/data1/x"]).ok();
 
     dev.cairn(&["mkdir", "/a/before/new"]).ok();
     assert_eq!(dev.cairn(&["ls", "/r/old"]).ok(), "new/\n");
 
-    let mode = || dev.cairn(&["stat", "--json", "/r/v2"]).json()[0]["mode"].clone();
+    let mode = || dev.json(&["stat", "/r/v2"])["mode"].clone();
     let before = mode();
     dev.cairn(&["chmod", "711", "/a/cur*"]);
     assert_eq!(mode(), before);
 
     dev.cairn(&["mv", "/a/current", "/planted"]).ok();
     dev.cairn(&["--user", "root", "chown", "eve", "/plant*"]).ok();
-    assert!(dev.cairn(&["chmod", "711", "/planted"]).failed(2).contains("eve"));
+    dev.cairn(&["chmod", "711", "/planted"]).refused(2, "eve");
     assert_eq!(mode(), before);
 }

@@ -3,9 +3,10 @@
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Stdio};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
-use crate::cluster::{Daemons, Dev, Done, Killed, Target, eventually};
+use crate::cluster::{Daemons, Dev, Target};
+use crate::programs::{Done, Killed, eventually, send_signal, until};
 
 /// `cairn append` that waits for input.
 fn appending(cluster: &impl Target, arguments: &[&str]) -> Child {
@@ -16,7 +17,7 @@ fn appending(cluster: &impl Target, arguments: &[&str]) -> Child {
 /// Ends the input of one, and waits for it.
 fn end(mut child: Child) -> Done {
     drop(child.stdin.take());
-    Done::of(child.wait_with_output().unwrap())
+    Done::after(child)
 }
 
 #[test]
@@ -95,13 +96,13 @@ fn conditions_are_kept() {
 
     let mut alone = appending(&dev, &["--exclusive", "/log"]);
     writeln!(alone.stdin.as_mut().unwrap(), "mine").unwrap();
-    eventually("the file is taken", || dev.cairn(&["cat", "/log"]).ok().ends_with("mine\n").then_some(()));
-    assert!(append(&[], b"no\n").failed(3).contains("exclusive writer number 1"));
+    until("the file is taken", || dev.cairn(&["cat", "/log"]).ok().ends_with("mine\n"));
+    append(&[], b"no\n").refused(3, "exclusive writer number 1");
     let mut next = appending(&dev, &["--exclusive", "/log"]);
     writeln!(next.stdin.as_mut().unwrap(), "now mine").unwrap();
-    eventually("it is taken over", || dev.cairn(&["cat", "/log"]).ok().ends_with("now mine\n").then_some(()));
+    until("it is taken over", || dev.cairn(&["cat", "/log"]).ok().ends_with("now mine\n"));
     writeln!(alone.stdin.as_mut().unwrap(), "too late").unwrap();
-    assert!(end(alone).failed(3).contains("exclusive writer number 2"));
+    end(alone).refused(3, "exclusive writer number 2");
     end(next).ok();
     append(&[], b"all\n").ok();
     let text = dev.cairn(&["cat", "/log"]).bytes();
@@ -114,10 +115,10 @@ fn what_was_read_before_a_signal_is_appended() {
     let mut writer = appending(&dev, &["/log"]);
     writer.stdin.as_mut().unwrap().write_all(b"first\nsecond\n").unwrap();
     // The file is not there before its first writer is.
-    eventually("it is on its way", || dev.cairn(&["cat", "/log"]).out.ends_with(b"second\n").then_some(()));
+    until("it is on its way", || dev.cairn(&["cat", "/log"]).out.ends_with(b"second\n"));
     writer.stdin.as_mut().unwrap().write_all(b"third\n").unwrap();
-    kill_process(Pid::from_child(&writer), Signal::TERM).unwrap();
-    let done = Done::of(writer.wait_with_output().unwrap());
+    send_signal(&writer, Signal::TERM);
+    let done = Done::after(writer);
     assert_eq!(done.code, 143, "{}", done.err);
     let text = dev.cairn(&["cat", "/log"]).ok();
     assert!(["first\nsecond\n", "first\nsecond\nthird\n"].contains(&&*text), "{text:?}");
@@ -144,7 +145,7 @@ fn a_name_is_followed_from_one_file_to_the_next() {
         assert_eq!(read.next().unwrap().unwrap(), line);
     }
     dev.cairn(&["rm", "/log"]).ok();
-    dev.cairn_with(&["put", "-", "/log"], b"five\n").ok();
+    dev.put("/log", b"five\n");
     assert_eq!(read.next().unwrap().unwrap(), "five");
 }
 
@@ -155,11 +156,11 @@ fn who_loses_the_permission_is_shut_out_while_appending() {
     dev.cairn(&["chmod", "666", "/log"]).ok();
     let mut eve = appending(&dev, &["--user", "eve", "/log"]);
     writeln!(eve.stdin.as_mut().unwrap(), "one").unwrap();
-    eventually("the line is there", || (dev.cairn(&["cat", "/log"]).ok() == "one\n").then_some(()));
+    until("the line is there", || dev.cairn(&["cat", "/log"]).ok() == "one\n");
     dev.cairn(&["chmod", "600", "/log"]).ok();
     eventually("she is refused", || {
         let _ = writeln!(eve.stdin.as_mut().unwrap(), "more");
         eve.try_wait().unwrap().map(drop)
     });
-    assert!(end(eve).failed(3).contains("permission denied"));
+    end(eve).refused(3, "permission denied");
 }

@@ -2,7 +2,8 @@
 
 use serde_json::Value;
 
-use crate::cluster::{Daemon, Daemons, Target, eventually, noise};
+use crate::cluster::{Daemon, Daemons, Target, noise};
+use crate::programs::{eventually, until};
 
 /// The masters that have everything and a vote, once there are `count` and no others.
 fn sound(cluster: &Daemons, count: usize) -> Vec<Value> {
@@ -26,7 +27,7 @@ fn nth<'a>(cluster: &'a mut Daemons, others: &'a mut [Daemon; 2], at: usize) -> 
 fn whichever_master_is_lost_the_cluster_goes_on() {
     let mut cluster = Daemons::start(3);
     let bytes = noise(5, 3_000_000);
-    cluster.cairn_with(&["put", "-", "/file"], &bytes).ok();
+    cluster.put("/file", &bytes);
     let mut others = cluster.more_masters();
     let addresses = others.each_ref().map(|master| master.address().to_owned());
     cluster.cairn(&["--user", "somebody", "admin", "masters", "add", &addresses[0]]).failed(3);
@@ -55,9 +56,7 @@ fn whichever_master_is_lost_the_cluster_goes_on() {
     let first = leader(&masters).to_owned();
     cluster.cairn(&["admin", "masters", "remove", &first]).ok();
     assert!(sound(&cluster, 2).iter().all(|master| master["address"] != *first));
-    assert!(
-        cluster.cairn(&["admin", "masters", "remove", &first]).failed(2).contains("is none of the masters")
-    );
+    cluster.cairn(&["admin", "masters", "remove", &first]).refused(2, "is none of the masters");
     cluster.cairn(&["mkdir", "/after"]).ok();
 }
 
@@ -68,8 +67,7 @@ fn a_blank_directory_becomes_a_cluster_only_if_no_other_master_is_named_or_when_
     let first = id(&cluster).expect("it serves");
     // Nothing listens on port 1. Whoever leaves the flag in a unit file has a master that starts.
     cluster.master_daemon.add_arguments(&["--masters", "127.0.0.1:1", "--new-cluster"]);
-    cluster.master_daemon.kill();
-    cluster.master_daemon.start();
+    cluster.master_daemon.restart();
     cluster.wait_settled();
     assert_eq!(id(&cluster), Some(first.clone()));
     assert!(cluster.master_daemon.log().contains("--new-cluster changes nothing"));
@@ -83,7 +81,7 @@ fn a_blank_directory_becomes_a_cluster_only_if_no_other_master_is_named_or_when_
     std::fs::create_dir(&data).unwrap();
     cluster.master_daemon.start();
     let waits = "this master waits to be taken into a cluster";
-    eventually("it says that it waits", || cluster.master_daemon.log().contains(waits).then_some(()));
+    until("it says that it waits", || cluster.master_daemon.log().contains(waits));
     assert!(cluster.cairn(&["--timeout", "1", "status"]).failed(4).contains(waits));
     assert!(cluster.master_daemon.log().contains("start it once with --new-cluster"));
     assert!(!data.join("cairn-master").exists());
@@ -91,7 +89,7 @@ fn a_blank_directory_becomes_a_cluster_only_if_no_other_master_is_named_or_when_
     cluster.master_daemon.kill();
     cluster.master_daemon.add_arguments(&["--new-cluster"]);
     cluster.master_daemon.start();
-    eventually("a new cluster is made", || data.join("cairn-master").exists().then_some(()));
+    until("a new cluster is made", || data.join("cairn-master").exists());
 
     cluster.master_daemon.kill();
     std::fs::remove_dir_all(&data).unwrap();
@@ -106,16 +104,13 @@ fn a_blank_directory_becomes_a_cluster_only_if_no_other_master_is_named_or_when_
 fn a_command_finds_masters_that_it_was_not_told_of_and_reads_while_none_leads() {
     let mut cluster = Daemons::start(3);
     let first = cluster.master().to_owned();
-    let mut others = cluster.more_masters();
-    for master in &others {
-        cluster.cairn(&["admin", "masters", "add", master.address()]).ok();
-    }
+    let mut others = cluster.add_masters();
     let bytes = noise(6, 3_000_000);
     cluster.cairn_with(&["--master", &first, "put", "-", "/file"], &bytes).ok();
     cluster.master_daemon.kill();
     cluster.cairn(&["--master", &first, "mkdir", "/found"]).ok();
-    assert!(cluster.cairn(&["--stale", "5s", "rm", "/file"]).failed(2).contains("only read"));
-    assert!(cluster.cairn(&["--stale", "soon", "ls", "/"]).failed(2).contains("give a time"));
+    cluster.cairn(&["--stale", "5s", "rm", "/file"]).refused(2, "only read");
+    cluster.cairn(&["--stale", "soon", "ls", "/"]).refused(2, "give a time");
 
     // The one that is left knows that /found counts once something later does.
     cluster.cairn(&["chmod", "700", "/found"]).ok();

@@ -4,6 +4,7 @@ mod bytes;
 mod directories;
 mod loans;
 mod processes;
+mod writes;
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
@@ -12,9 +13,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
-use crate::cluster::{Dev, Done, Killed, Target, command, eventually, noise};
+use crate::cluster::{Daemons, Dev, Target, noise};
+use crate::programs::{CAIRN, Killed, Run, command, eventually, send_signal, until};
 
 /// The bit of CAP_SYS_ADMIN, which mounting takes.
 const ADMIN: u64 = 1 << 21;
@@ -32,18 +34,24 @@ pub(crate) fn may_mount() -> bool {
     may
 }
 
+/// A cluster, where it may be mounted.
+fn mountable() -> Option<Dev> {
+    may_mount().then(Dev::start)
+}
+
+/// The same of separate processes.
+fn mountable_daemons() -> Option<Daemons> {
+    may_mount().then(|| Daemons::start(3))
+}
+
 /// A mount that goes with the test.
-pub(crate) struct Mount {
+struct Mount {
     unmount: Command,
     at: PathBuf,
 }
 
 impl Mount {
-    fn of(dev: &Dev, arguments: &[&str]) -> Mount {
-        Mount::at(dev, "my mount", arguments)
-    }
-
-    pub(crate) fn at(cluster: &impl Target, name: &str, arguments: &[&str]) -> Mount {
+    fn at(cluster: &impl Target, name: &str, arguments: &[&str]) -> Mount {
         let at = cluster.home().join(name);
         fs::create_dir_all(&at).unwrap();
         cluster.cairn(&[&["mount", at.to_str().unwrap()], arguments].concat()).ok();
@@ -54,7 +62,7 @@ impl Mount {
         Mount { unmount: cluster.cairn_command(&["umount", "--lazy", at.to_str().unwrap()]), at }
     }
 
-    pub(crate) fn path(&self, name: &str) -> PathBuf {
+    fn path(&self, name: &str) -> PathBuf {
         self.at.join(name)
     }
 }
@@ -83,10 +91,7 @@ fn names(directory: &Path) -> Vec<String> {
 
 #[test]
 fn any_program_reads_what_is_there() {
-    if !may_mount() {
-        return;
-    }
-    let dev = Dev::start();
+    let Some(dev) = mountable() else { return };
     let large = noise(1, 3 * 1024 * 1024 + 17);
     let source = dev.local("large", &large);
     fs::set_permissions(&source, PermissionsExt::from_mode(0o640)).unwrap();
@@ -97,7 +102,7 @@ fn any_program_reads_what_is_there() {
     let many: Vec<String> = (0..1_234).map(|n| format!("/many/{n:04}")).collect();
     dev.cairn(&[vec!["mkdir"], many.iter().map(String::as_str).collect()].concat()).ok();
 
-    let mount = Mount::of(&dev, &["--read-only"]);
+    let mount = Mount::at(&dev, "my mount", &["--read-only"]);
     assert_eq!(names(&mount.at), ["dir", "many"]);
     assert_eq!(names(&mount.path("dir")), ["empty", "größer als ein Paket"]);
     let listed: Vec<String> = names(&mount.path("many")).iter().map(|name| format!("/many/{name}")).collect();
@@ -115,7 +120,7 @@ fn any_program_reads_what_is_there() {
     }
     let metadata = fs::metadata(&path).unwrap();
     assert_eq!((metadata.len(), metadata.mode()), (large.len() as u64, 0o100_640));
-    let stored = dev.cairn(&["--json", "stat", "/dir/größer als ein Paket"]).json().remove(0);
+    let stored = dev.json(&["stat", "/dir/größer als ein Paket"]);
     assert_eq!(
         metadata.mtime() * 1_000 + metadata.mtime_nsec() / 1_000_000,
         stored["modified_ms"].as_i64().unwrap()
@@ -127,13 +132,10 @@ fn any_program_reads_what_is_there() {
 
 #[test]
 fn what_changes_in_the_cluster_shows_and_open_files_stay() {
-    if !may_mount() {
-        return;
-    }
-    let dev = Dev::start();
-    dev.cairn_with(&["put", "-", "/file"], b"first").ok();
+    let Some(dev) = mountable() else { return };
+    dev.put("/file", b"first");
     dev.cairn_with(&["append", "/log"], b"one\n").ok();
-    let mount = Mount::of(&dev, &[]);
+    let mount = Mount::at(&dev, "my mount", &[]);
     let mut old = File::open(mount.path("file")).unwrap();
     let mut log = BufReader::new(File::open(mount.path("log")).unwrap());
     let mut line = String::new();
@@ -148,9 +150,9 @@ fn what_changes_in_the_cluster_shows_and_open_files_stay() {
     let mut text = String::new();
     old.read_to_string(&mut text).unwrap();
     assert_eq!(text, "first");
-    eventually("it has no name any more", || (old.metadata().unwrap().nlink() == 0).then_some(()));
+    until("it has no name any more", || old.metadata().unwrap().nlink() == 0);
     assert_eq!(fs::read_to_string(mount.path("log")).unwrap(), "one\ntwo\n");
-    eventually("the next line", || (log.read_line(&mut line).unwrap() > 0).then_some(()));
+    until("the next line", || log.read_line(&mut line).unwrap() > 0);
     assert_eq!(line, "one\ntwo\n");
 }
 
@@ -169,11 +171,8 @@ fn served(mut command: Command) -> Killed {
 
 #[test]
 fn a_mount_ends_in_good_order_and_what_a_killed_one_left_is_cleared() {
-    if !may_mount() {
-        return;
-    }
-    let dev = Dev::start();
-    dev.cairn_with(&["put", "-", "/file"], b"here").ok();
+    let Some(dev) = mountable() else { return };
+    dev.put("/file", b"here");
     let at = dev.home().join("mnt");
     let place = at.to_str().unwrap();
     fs::create_dir(&at).unwrap();
@@ -181,13 +180,11 @@ fn a_mount_ends_in_good_order_and_what_a_killed_one_left_is_cleared() {
     assert!(message.ends_with("has no cluster mounted"), "{message}");
 
     let mut process = in_foreground(&dev, &at);
-    let message = dev.cairn(&["mount", place]).failed(3);
-    assert!(message.contains("mounted already"), "{message}");
+    dev.cairn(&["mount", place]).refused(3, "mounted already");
     let used = File::open(at.join("file")).unwrap();
-    let message = dev.cairn(&["umount", place]).failed(3);
-    assert!(message.contains("in use"), "{message}");
+    dev.cairn(&["umount", place]).refused(3, "in use");
     drop(used);
-    kill_process(Pid::from_child(&process.0), Signal::TERM).unwrap();
+    send_signal(&process.0, Signal::TERM);
     assert_eq!(process.0.wait().unwrap().code(), Some(0));
     assert_eq!(names(&at), [""; 0]);
 
@@ -201,19 +198,18 @@ fn a_mount_ends_in_good_order_and_what_a_killed_one_left_is_cleared() {
 
     // As mount(8) does, which may ask for what is there already.
     let helper = dev.home().join("mount.cairn");
-    std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_cairn"), &helper).unwrap();
+    std::os::unix::fs::symlink(CAIRN, &helper).unwrap();
+    let call = |path: &str, rest: &[&str]| {
+        command(helper.to_str().unwrap(), dev.home())
+            .arg(format!("{}:{path}", dev.master()))
+            .args(rest)
+            .done()
+    };
     for _ in 0..2 {
-        let mut call = command(helper.to_str().unwrap(), dev.home());
-        Done::of(
-            call.args([&format!("{}:/", dev.master()), place, "-o", "rw,_netdev,user=root"])
-                .output()
-                .unwrap(),
-        )
-        .ok();
+        call("/", &[place, "-o", "rw,_netdev,user=root"]).ok();
         assert_eq!(fs::read(mount.path("file")).unwrap(), b"here");
     }
-    let mut call = command(helper.to_str().unwrap(), dev.home());
-    Done::of(call.args([&format!("{}:/gone", dev.master()), "/nowhere"]).output().unwrap()).failed(1);
+    call("/gone", &["/nowhere"]).failed(1);
 }
 
 #[test]
@@ -225,7 +221,7 @@ fn nothing_hangs_on_a_dead_cluster() {
     let at = home.path().join("mnt");
     fs::create_dir(&at).unwrap();
     let dev = Dev::start_in(home);
-    dev.cairn_with(&["put", "-", "/file"], b"here").ok();
+    dev.put("/file", b"here");
     let process = in_foreground(&dev, &at);
     let (_, _home) = dev.end(Signal::KILL);
     let started = Instant::now();
@@ -234,22 +230,21 @@ fn nothing_hangs_on_a_dead_cluster() {
     let error = fs::read(at.join("file")).unwrap_err();
     assert_eq!(error.raw_os_error(), Some(rustix::io::Errno::IO.raw_os_error()), "{error}");
     assert!(started.elapsed() < Duration::from_secs(60), "{:?}", started.elapsed());
-    kill_process(Pid::from_child(&process.0), Signal::TERM).unwrap();
-    eventually("the mount is gone", || {
-        fs::metadata(at.join("file")).is_err_and(|error| error.kind() == ErrorKind::NotFound).then_some(())
+    send_signal(&process.0, Signal::TERM);
+    until("the mount is gone", || {
+        fs::metadata(at.join("file")).is_err_and(|error| error.kind() == ErrorKind::NotFound)
     });
 }
 
 #[test]
 fn what_cannot_be_kept_is_refused() {
-    let home = tempfile::tempdir().unwrap();
-    let dev = Dev::start_in(home);
+    let dev = Dev::start();
     let at = dev.local("file", b"x");
     let directory = dev.home().to_str().unwrap();
-    assert!(dev.cairn(&["mount", directory, "-o", "big"]).failed(2).contains("no such option"));
-    assert!(dev.cairn(&["mount", &at]).failed(2).contains("is no directory"));
-    assert!(dev.cairn(&["mount", directory, "--path", "/nowhere"]).failed(2).contains("/nowhere"));
-    assert!(dev.cairn(&["mount", directory, "--log", "no/such/log"]).failed(2).contains("no/such/log"));
+    dev.cairn(&["mount", directory, "-o", "big"]).refused(2, "no such option");
+    dev.cairn(&["mount", &at]).refused(2, "is no directory");
+    dev.cairn(&["mount", directory, "--path", "/nowhere"]).refused(2, "/nowhere");
+    dev.cairn(&["mount", directory, "--log", "no/such/log"]).refused(2, "no/such/log");
     assert!(fs::metadata(directory).is_ok());
 }
 
@@ -259,9 +254,9 @@ fn programs_in_mounts_come_through_a_storm() {
         return;
     }
     let home = tempfile::tempdir().unwrap();
-    let mut storm = command(env!("CARGO_BIN_EXE_cairn"), home.path());
+    let mut storm = command(CAIRN, home.path());
     storm.args(["chaos", "--mount", "--minutes", "0.1", "--chunkservers", "3", "--faults", "kill,reset"]);
-    let said = Done::of(storm.args(["--network", "proxies", "--dir", "storm"]).output().unwrap()).ok();
+    let said = storm.args(["--network", "proxies", "--dir", "storm"]).done().ok();
     assert!(said.contains("in mounts: ") && said.ends_with("clean\n"), "{said}");
     assert_eq!(names(&home.path().join("storm")), [""; 0]);
 }

@@ -3,6 +3,7 @@
 use serde_json::Value;
 
 use crate::cluster::{Dev, Target};
+use crate::programs::{page, says};
 
 /// The command's JSON keys, sorted; its first line's.
 fn keys(value: &Value) -> String {
@@ -16,7 +17,7 @@ fn a_life_of_names() {
     let dev = Dev::start();
     dev.cairn(&["mkdir", "-p", "/a/b/c", "/d"]).ok();
     dev.cairn(&["mkdir", "-p", "/a/b/c"]).ok();
-    dev.cairn_with(&["put", "-", "/a/file"], b"12345").ok();
+    dev.put("/a/file", b"12345");
     assert_eq!(dev.cairn(&["ls"]).ok(), "a/\nd/\n");
     assert_eq!(dev.cairn(&["ls", "/a", "/d"]).ok(), "/a:\nb/\nfile\n/d:\n");
 
@@ -45,7 +46,7 @@ fn a_life_of_names() {
 
     // A taken name can be given way to; a directory is restored into, as `mv` does.
     dev.cairn(&["rm", "/e/file"]).ok();
-    dev.cairn_with(&["put", "-", "/e/file"], b"newer").ok();
+    dev.put("/e/file", b"newer");
     let refused = dev.cairn(&["restore", "/e/file"]).failed(3);
     let expected = "cairn: /e/file: already exists (use --to PATH to bring it back to another path)";
     assert_eq!(refused, expected);
@@ -59,12 +60,8 @@ fn a_life_of_names() {
 fn modes_are_kept_and_checked() {
     let dev = Dev::start();
     dev.cairn(&["mkdir", "-m", "750", "/private"]).ok();
-    dev.cairn_with(&["put", "-", "/private/file"], b"secret").ok();
-    let bob = |arguments: &[&str]| {
-        let mut all = vec!["--user", "bob"];
-        all.extend(arguments);
-        dev.cairn(&all)
-    };
+    dev.put("/private/file", b"secret");
+    let bob = |arguments: &[&str]| dev.cairn(&[&["--user", "bob"], arguments].concat());
     let refused = bob(&["cat", "/private/file"]).failed(3);
     insta::assert_snapshot!(refused, @"cairn: /private: permission denied (needs search permission)");
     bob(&["--groups", "root", "cat", "/private/file"]).ok();
@@ -94,11 +91,7 @@ fn json_keys_are_the_documented_ones() {
     dev.cairn(&["mkdir", "/dir"]).ok();
     let source = dev.local("source", b"bytes");
     let target = dev.home().join("target");
-    let run = |arguments: &[&str]| {
-        let mut all = vec!["--json"];
-        all.extend(arguments);
-        keys(&dev.cairn(&all).json()[0])
-    };
+    let run = |arguments: &[&str]| keys(&dev.json(arguments));
     let file =
         "chunk_bytes crc32 extents group growing id length mode modified_ms owner path replication type";
     let put = "chunk_bytes crc32 extents group growing id length mode modified_ms owner path replicas_lacking replication type";
@@ -173,20 +166,12 @@ fn json_keys_are_the_documented_ones() {
 
 #[test]
 fn health_and_metrics_are_served() {
-    use std::io::{Read, Write};
     let dev = Dev::start();
-    let get = |address: &str, path: &str| {
-        let mut stream = std::net::TcpStream::connect(address).unwrap();
-        write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).unwrap();
-        answer
-    };
     let servers = dev.greeting["chunkservers_http"].as_array().unwrap();
     for address in std::iter::once(&dev.greeting["master_http"]).chain(servers) {
         let address = address.as_str().unwrap();
-        assert!(get(address, "/health").starts_with("HTTP/1.1 200"), "{}", get(address, "/health"));
-        assert!(get(address, "/metrics").contains("# TYPE cairn_"), "{}", get(address, "/metrics"));
+        page(address, "/health");
+        says(&page(address, "/metrics"), "# TYPE cairn_");
     }
 }
 
@@ -208,14 +193,13 @@ fn what_a_pattern_deletes_is_named_and_a_literal_path_is_no_pattern() {
 fn what_was_deleted_with_its_directory_can_be_found() {
     let dev = Dev::start();
     dev.cairn(&["mkdir", "-p", "/a/b"]).ok();
-    dev.cairn_with(&["put", "-", "/a/b/alone"], b"1").ok();
-    dev.cairn_with(&["put", "-", "/a/b/together"], b"2").ok();
+    dev.put("/a/b/alone", b"1");
+    dev.put("/a/b/together", b"2");
     dev.cairn(&["rm", "/a/b/alone"]).ok();
     dev.cairn(&["rm", "-r", "/a"]).ok();
-    let said = dev.cairn(&["restore", "/a/b/alone"]).failed(2);
-    assert!(said.contains("/a, where it was, is gone: use --to PATH"), "{said}");
-    let said = dev.cairn(&["restore", "/a/b/together"]).failed(2);
-    assert!(said.contains("was deleted with all of /a; `cairn restore /a` brings that back"), "{said}");
+    dev.cairn(&["restore", "/a/b/alone"]).refused(2, "/a, where it was, is gone: use --to PATH");
+    dev.cairn(&["restore", "/a/b/together"])
+        .refused(2, "was deleted with all of /a; `cairn restore /a` brings that back");
     assert_eq!(dev.cairn(&["restore", "/a/b/alone", "--to", "/"]).ok(), "/alone\n");
     dev.cairn(&["restore", "/a"]).ok();
     assert_eq!(dev.cairn(&["cat", "/a/b/together"]).ok(), "2");
@@ -225,11 +209,11 @@ fn what_was_deleted_with_its_directory_can_be_found() {
 fn cp_names_the_command_for_what_is_on_this_machine() {
     let dev = Dev::start();
     let local = dev.local("here", b"bytes");
-    let said = dev.cairn(&["cp", &local, "cairn:/x"]).failed(2);
-    assert!(said.contains(&format!("in the cluster; `cairn put {local} /x` stores")), "{said}");
+    dev.cairn(&["cp", &local, "cairn:/x"])
+        .refused(2, &format!("in the cluster; `cairn put {local} /x` stores"));
     dev.cairn(&["put", &local, "/x"]).ok();
     let target = format!("{}/back", dev.home().display());
-    let said = dev.cairn(&["cp", "cairn:/x", &target]).failed(2);
-    assert!(said.contains(&format!("`cairn get /x {target}` copies to this machine")), "{said}");
+    dev.cairn(&["cp", "cairn:/x", &target])
+        .refused(2, &format!("`cairn get /x {target}` copies to this machine"));
     assert_eq!(dev.cairn(&["cp", "/nowhere", "/y"]).failed(2), "cairn: /nowhere: no such file or directory");
 }

@@ -4,7 +4,7 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::cluster::{Done, command};
+use crate::programs::{CHUNKSERVER, Done, MASTER, Run, command};
 
 fn source(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path)
@@ -15,14 +15,14 @@ fn source(path: &str) -> PathBuf {
 fn a_daemon_with_wrong_settings_is_not_started_again() {
     let home = tempfile::tempdir().unwrap();
     std::fs::write(home.path().join("wrong.yaml"), "listne: 127.0.0.1:0\n").unwrap();
-    for program in [env!("CARGO_BIN_EXE_cairn-master"), env!("CARGO_BIN_EXE_cairn-chunkserver")] {
+    for program in [MASTER, CHUNKSERVER] {
         let name = Path::new(program).file_name().unwrap().to_str().unwrap();
         let unit = std::fs::read_to_string(source(&format!("packaging/{name}.service"))).unwrap();
         let value = |key: &str| unit.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('='));
         let start = value("ExecStart").unwrap().strip_prefix(&format!("/usr/bin/{name} ")).unwrap();
         let arguments =
             start.split(' ').map(|word| if word.ends_with(".yaml") { "wrong.yaml" } else { word });
-        let done = Done::of(command(program, home.path()).args(arguments).output().unwrap());
+        let done = command(program, home.path()).args(arguments).done();
         assert!(done.err.contains("wrong.yaml: line 1"), "{}", done.err);
         let final_codes = value("RestartPreventExitStatus").unwrap();
         assert!(final_codes.split(' ').any(|code| code == done.code.to_string()), "{name}: {}", done.code);
@@ -41,7 +41,7 @@ fn a_purge_removes_the_links_of_enable() {
     let left = |action: &str| {
         let mut script = Command::new("sh");
         script.arg(source("packaging/debian/postrm")).arg(action).env("DPKG_ROOT", root.path());
-        Done::of(script.output().unwrap()).ok();
+        script.done().ok();
         std::fs::read_dir(&wants).unwrap().count()
     };
     assert_eq!((left("remove"), left("purge")), (3, 1));

@@ -2,9 +2,10 @@
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
-use crate::cluster::{Dev, Done, Target, eventually, noise};
+use crate::cluster::{Dev, Target, noise};
+use crate::programs::{Done, Run, eventually};
 
 fn mode(path: &Path) -> u32 {
     std::fs::metadata(path).unwrap().permissions().mode() & 0o7777
@@ -16,12 +17,7 @@ fn chmod(path: &Path, mode: u32) {
 
 /// `cairn` in a shell with this umask.
 fn masked(dev: &Dev, umask: &str, arguments: &[&str]) -> Done {
-    let cairn = dev.cairn_command(arguments);
-    let mut shell = Command::new("sh");
-    shell.args(["-c", &format!("umask {umask} && exec \"$@\""), "sh"]).arg(cairn.get_program());
-    shell.args(cairn.get_args()).current_dir(dev.home()).env_clear();
-    shell.envs(cairn.get_envs().filter_map(|(name, value)| Some((name, value?))));
-    Done::of(shell.output().unwrap())
+    dev.cairn_through(&["sh", "-c", &format!("umask {umask} && exec \"$@\""), "sh"], arguments).done()
 }
 
 /// Modes of all that is in a directory of the cluster, by name.
@@ -99,7 +95,7 @@ fn who_may_not_read_a_file_is_not_told_its_checksum() {
 #[test]
 fn a_playground_is_its_users_own() {
     let dev = Dev::start();
-    dev.cairn_with(&["put", "-", "/secret"], b"secret").ok();
+    dev.put("/secret", b"secret");
     let volume = Path::new(dev.greeting["dir"].as_str().unwrap()).join("chunkserver-1");
     assert_eq!((mode(&volume), mode(&volume.join("cairn-volume"))), (0o700, 0o600));
 }
@@ -117,7 +113,7 @@ fn what_is_preserved_comes_back_as_it_was() {
         chmod(&path, bits);
     }
     dev.cairn(&["put", "-r", "--preserve", "tree", "/tree"]).ok();
-    assert_eq!(dev.cairn(&["stat", "--json", "/tree/sub"]).json()[0]["modified_ms"], 981_173_106_123_u64);
+    assert_eq!(dev.json(&["stat", "/tree/sub"])["modified_ms"], 981_173_106_123_u64);
     // Trees keep their times anyway; without the option the umask counts.
     masked(&dev, "022", &["get", "-r", "/tree", "copy"]).ok();
     masked(&dev, "077", &["get", "-r", "-p", "/tree", "back"]).ok();

@@ -2,11 +2,11 @@
 
 use std::process::Stdio;
 
-use rustix::process::{Pid, Signal, kill_process};
-
 use rustix::fs::{FileType, Mode};
+use rustix::process::Signal;
 
-use crate::cluster::{Dev, Done, Target, eventually, noise};
+use crate::cluster::{Dev, Target, noise};
+use crate::programs::{Done, Run, code, eventually, send_signal};
 
 const FILES: usize = 12;
 
@@ -23,8 +23,7 @@ fn full(dev: &Dev, arguments: &[&str]) -> Done {
 }
 
 fn to(dev: &Dev, arguments: &[&str], out: Stdio) -> Done {
-    let child = dev.cairn_command(arguments).stdout(out).stderr(Stdio::piped()).spawn().unwrap();
-    Done::of(child.wait_with_output().unwrap())
+    dev.cairn_command(arguments).stdout(out).done()
 }
 
 fn tree(dev: &Dev) {
@@ -82,39 +81,34 @@ fn output_that_is_lost_is_told_when_all_is_done() {
 #[test]
 fn a_pipe_without_its_reader_is_no_place_for_a_file() {
     let dev = Dev::start();
-    dev.cairn_with(&["put", "-", "/file"], &noise(1, 4 * 1024 * 1024)).ok();
+    dev.put("/file", &noise(1, 4 * 1024 * 1024));
     let pipe = dev.home().join("pipe");
     rustix::fs::mknodat(rustix::fs::CWD, &pipe, rustix::fs::FileType::Fifo, 0o600.into(), 0).unwrap();
     let mut get = dev.cairn_command(&["get", "/file", "pipe"]);
     let get = get.stderr(Stdio::piped()).spawn().unwrap();
     drop(std::fs::File::open(&pipe).unwrap());
-    let said = Done::of(get.wait_with_output().unwrap()).failed(1);
-    assert!(said.contains("writing pipe: Broken pipe"), "{said}");
+    Done::after(get).refused(1, "writing pipe: Broken pipe");
 }
 
 #[test]
 fn a_signal_ends_a_command_whose_reader_does_not_read() {
     let dev = Dev::start();
-    dev.cairn_with(&["put", "-", "/file"], &noise(2, 4 * 1024 * 1024)).ok();
+    dev.put("/file", &noise(2, 4 * 1024 * 1024));
     let (mut reader, writer) = std::io::pipe().unwrap();
     let mut cat = dev.cairn_command(&["cat", "/file"]).stdout(writer).stderr(Stdio::null()).spawn().unwrap();
     let mut first = [0; 1];
     std::io::Read::read_exact(&mut reader, &mut first).unwrap();
-    kill_process(Pid::from_child(&cat), Signal::TERM).unwrap();
+    send_signal(&cat, Signal::TERM);
     let status = eventually("it ends", || cat.try_wait().unwrap());
-    assert_eq!(crate::cluster::code(status), 143);
+    assert_eq!(code(status), 143);
 }
 
 #[test]
 fn closed_streams_are_not_empty_files() {
     let dev = Dev::start();
-    dev.cairn_with(&["put", "-", "/file"], b"bytes").ok();
+    dev.put("/file", b"bytes");
     let closed = |stream: &str, arguments: &[&str]| {
-        let cairn = dev.cairn_command(arguments);
-        let mut shell = std::process::Command::new("sh");
-        shell.args(["-c", &format!("exec \"$@\" {stream}"), "sh"]).arg(cairn.get_program()).args(arguments);
-        shell.envs(cairn.get_envs().filter_map(|(name, value)| Some((name, value?)))).current_dir(dev.home());
-        Done::of(shell.output().unwrap())
+        dev.cairn_through(&["sh", "-c", &format!("exec \"$@\" {stream}"), "sh"], arguments).done()
     };
     let said = closed("<&-", &["put", "-f", "-", "/file"]).failed(2);
     assert_eq!(said, "cairn: standard input is closed");

@@ -1,14 +1,15 @@
 //! What goes wrong at the command line: one sentence that says what to do, and the documented exit code.
 
-use std::process::{Output, Stdio};
+use std::process::Stdio;
 
-use crate::cluster::{Dev, Done, Target, command};
+use crate::cluster::{Dev, Target};
+use crate::programs::{CAIRN, Done, Run, command};
 
 #[test]
 fn wrong_paths_and_names() {
     let dev = Dev::start();
     dev.cairn(&["mkdir", "-p", "/dir/sub"]).ok();
-    dev.cairn_with(&["put", "-", "/file"], b"bytes").ok();
+    dev.put("/file", b"bytes");
     let long = format!("/{}", "n".repeat(256));
     let mut said = String::new();
     let mut try_it = |arguments: &[&str]| {
@@ -48,9 +49,7 @@ fn wrong_paths_and_names() {
 
 fn alone(arguments: &[&str], set: &[(&str, &str)]) -> Done {
     let home = tempfile::tempdir().unwrap();
-    let mut cairn = command(env!("CARGO_BIN_EXE_cairn"), home.path());
-    let output: Output = cairn.args(arguments).envs(set.iter().copied()).output().unwrap();
-    let mut done = Done::of(output);
+    let mut done = command(CAIRN, home.path()).args(arguments).envs(set.iter().copied()).done();
     done.err = done.err.replace(home.path().to_str().unwrap(), "[home]");
     done
 }
@@ -63,13 +62,11 @@ fn a_cluster_that_is_not_there() {
     assert!(said.contains("unavailable") || said.contains("timed out"), "{said}");
     assert_eq!(said.lines().count(), 1, "{said}");
     // Who looks how things are does not wait a minute for that.
-    let said = alone(&["--master", &address, "status"], &[]).failed(4);
-    assert!(said.contains("did not answer within 5000 ms"), "{said}");
+    alone(&["--master", &address, "status"], &[]).refused(4, "did not answer within 5000 ms");
     let said = alone(&["--master", "nonsense", "ls"], &[]).failed(2);
     insta::assert_snapshot!(said, @r#"cairn: masters: "nonsense" is not a master's address: give host:port (the port is missing)"#);
     for address in ["http://127.0.0.1:7400", "127.0.0.1:70000"] {
-        let said = alone(&["--master", address, "ls"], &[]).failed(2);
-        assert!(said.contains("is not a master's address: give host:port"), "{said}");
+        alone(&["--master", address, "ls"], &[]).refused(2, "is not a master's address: give host:port");
     }
     alone(&["--timeout", "0", "ls"], &[]).failed(2);
 }
@@ -99,10 +96,7 @@ fn the_http_port_is_not_the_master() {
 fn completions_end_with_their_output() {
     let to = |stdout: Stdio| {
         let home = tempfile::tempdir().unwrap();
-        let mut cairn = command(env!("CARGO_BIN_EXE_cairn"), home.path());
-        let child =
-            cairn.args(["completions", "bash"]).stdout(stdout).stderr(Stdio::piped()).spawn().unwrap();
-        Done::of(child.wait_with_output().unwrap())
+        command(CAIRN, home.path()).args(["completions", "bash"]).stdout(stdout).done()
     };
     let full = std::fs::File::options().write(true).open("/dev/full").unwrap();
     let said = to(full.into()).failed(1);

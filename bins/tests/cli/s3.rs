@@ -17,7 +17,8 @@ use runtime_real::client::{Cluster, Identity};
 use rusty_s3::actions::{CreateMultipartUpload, ListParts, S3Action};
 use rusty_s3::{Bucket, Credentials, Method, UrlStyle};
 
-use crate::cluster::{Daemon, Daemons, Killed, Target, command, eventually, noise};
+use crate::cluster::{Daemon, Daemons, Target, noise};
+use crate::programs::{GATEWAY, Killed, command, eventually, until};
 
 /// A user of one bucket through one gateway.
 struct Client {
@@ -191,17 +192,29 @@ impl Client {
 }
 
 fn key(cluster: &Daemons, user: &str) -> Credentials {
-    let key = cluster.cairn(&["admin", "s3-key", "create", user, "--json"]).json().remove(0);
+    let key = cluster.json(&["admin", "s3-key", "create", user]);
     Credentials::new(key["access_key"].as_str().unwrap(), key["secret_key"].as_str().unwrap())
 }
 
-/// Runs a test with the owner of a new bucket.
-fn with_bucket(name: &str, test: impl FnOnce(&Client)) {
+/// A cluster, a gateway to it, and a key of ann's.
+fn start() -> (Daemons, Daemon, Credentials) {
     let cluster = Daemons::start(2);
     let (gateway, ann) = (cluster.gateway("gateway"), key(&cluster, "ann"));
-    let client = Client::new(&gateway, name, Some(&ann));
+    (cluster, gateway, ann)
+}
+
+/// The owner of a new bucket.
+fn new_bucket(gateway: &Daemon, name: &str, key: &Credentials) -> Client {
+    let client = Client::new(gateway, name, Some(key));
     assert_eq!(client.call("PUT", &format!("/{name}"), &[], b"").status, 200);
-    test(&client);
+    client
+}
+
+/// The same of one that root makes for ann as a directory.
+fn hers(cluster: &Daemons, gateway: &Daemon, name: &str, ann: &Credentials) -> Client {
+    cluster.cairn(&["mkdir", &format!("/{name}")]).ok();
+    cluster.cairn(&["chown", "ann", &format!("/{name}")]).ok();
+    Client::new(gateway, name, Some(ann))
 }
 
 /// Has somebody ask the cluster by the client library.
@@ -228,7 +241,7 @@ fn objects_are_files_through_any_gateway_whoever_dies() {
     let bytes = noise(3, 3_000_000);
     assert_eq!(here.put("2026/a b.raw", "", &bytes).0, 200);
     assert!(cluster.cairn(&["cat", "/photos/2026/a b.raw"]).bytes() == bytes, "the file differs");
-    cluster.cairn_with(&["put", "-", "/photos/file"], b"by the other door").ok();
+    cluster.put("/photos/file", b"by the other door");
     assert_eq!(there.get("file"), (200, b"by the other door".to_vec()));
 
     // Of two that make the same lock through two gateways, one has it.
@@ -244,8 +257,7 @@ fn objects_are_files_through_any_gateway_whoever_dies() {
     let parts = [noise(1, 5 << 20), noise(2, 100)];
     for number in [2_u16, 1] {
         here.part("big", &upload, number, &parts[usize::from(number) - 1]);
-        cluster.servers[usize::from(number)].kill();
-        cluster.servers[usize::from(number)].start();
+        cluster.servers[usize::from(number)].restart();
     }
     let listed = there.ask(there.bucket.list_parts(Some(&ann), "big", &upload), &[], b"").text();
     let listed = ListParts::parse_response(&listed).unwrap().parts;
@@ -268,13 +280,9 @@ fn objects_are_files_through_any_gateway_whoever_dies() {
 #[test]
 fn a_gateway_that_may_lag_lists_while_most_masters_are_gone() {
     let mut cluster = Daemons::start(2);
-    let mut others = cluster.more_masters();
-    for master in &others {
-        cluster.cairn(&["admin", "masters", "add", master.address()]).ok();
-    }
+    let mut others = cluster.add_masters();
     let (gateway, ann) = (cluster.gateway_with("gateway", &["--stale", "5s"]), key(&cluster, "ann"));
-    let client = Client::new(&gateway, "photos", Some(&ann));
-    assert_eq!(client.call("PUT", "/photos", &[], b"").status, 200);
+    let client = new_bucket(&gateway, "photos", &ann);
     assert_eq!(client.put("may", "", b"roses").0, 200);
     assert_eq!(client.get("may"), (200, b"roses".to_vec()), "objects are as they are now");
 
@@ -294,8 +302,8 @@ fn nobody_gets_more_than_their_key_allows() {
     let cluster = Daemons::start(2);
     let gateway = cluster.gateway("gateway");
     cluster.cairn(&["mkdir", "/shared"]).ok();
-    cluster.cairn_with(&["put", "-", "/shared/open"], b"for all").ok();
-    cluster.cairn_with(&["put", "-", "/shared/closed"], b"for root").ok();
+    cluster.put("/shared/open", b"for all");
+    cluster.put("/shared/closed", b"for root");
     cluster.cairn(&["chmod", "600", "/shared/closed"]).ok();
     let bob = key(&cluster, "bob");
     let named = Client::new(&gateway, "shared", Some(&bob));
@@ -315,7 +323,7 @@ fn nobody_gets_more_than_their_key_allows() {
     assert!(listed.contains(bob.key()) && !listed.contains(bob.secret()), "{listed}");
     cluster.cairn(&["--user", "bob", "admin", "s3-key", "list"]).failed(3);
     cluster.cairn(&["admin", "s3-key", "revoke", bob.key()]).ok();
-    eventually("the key is refused", || (named.get("open").0 == 403).then_some(()));
+    until("the key is refused", || named.get("open").0 == 403);
 }
 
 #[test]
@@ -323,18 +331,18 @@ fn who_makes_the_directory_of_the_keys_first_does_not_become_root() {
     let cluster = Daemons::start(2);
     let create = ["admin", "s3-key", "create", "ann"];
     let empty = cluster.cairn(&["admin", "s3-key", "create", ""]);
-    assert!(empty.failed(2).contains("a name"));
+    empty.refused(2, "a name");
     // Who is not root can't make a key, nor leave a directory in the way.
     cluster.cairn(&["--user", "eve", "admin", "s3-key", "create", "root"]).failed(2);
     // Those who have no key act under this name.
-    assert!(cluster.cairn(&["admin", "s3-key", "create", "nobody"]).failed(2).contains("without a key"));
+    cluster.cairn(&["admin", "s3-key", "create", "nobody"]).refused(2, "without a key");
 
     cluster.cairn(&["--user", "eve", "mkdir", "-p", "/.s3/keys"]).ok();
     let planted = br#"{"secret":"known","user":"root","groups":["root"]}"#;
     cluster.cairn_with(&["--user", "eve", "put", "-", "/.s3/keys/PLANTEDPLANTED"], planted).ok();
-    assert!(cluster.cairn(&create).failed(2).contains("/.s3 belongs to eve"));
+    cluster.cairn(&create).refused(2, "/.s3 belongs to eve");
     let refused_start = || {
-        let mut command = command(env!("CARGO_BIN_EXE_cairn-gateway"), cluster.home());
+        let mut command = command(GATEWAY, cluster.home());
         command.args(["--master", cluster.master(), "--listen", "127.0.0.1:0", "--http-listen", ""]);
         let stderr = std::fs::File::create(cluster.home().join("refused.log")).unwrap();
         let mut gateway = Killed(command.stderr(stderr).spawn().unwrap());
@@ -345,20 +353,20 @@ fn who_makes_the_directory_of_the_keys_first_does_not_become_root() {
 
     // Each part of the way counts, as does the mode.
     cluster.cairn(&["chown", "root", "/.s3"]).ok();
-    assert!(cluster.cairn(&create).failed(2).contains("/.s3/keys belongs to eve"));
+    cluster.cairn(&create).refused(2, "/.s3/keys belongs to eve");
     cluster.cairn(&["chown", "root", "/.s3/keys"]).ok();
     assert!(refused_start().contains("/.s3/keys/PLANTEDPLANTED belongs to eve"));
     cluster.cairn(&["admin", "s3-key", "revoke", "PLANTEDPLANTED"]).ok();
     cluster.cairn(&["chmod", "777", "/.s3/keys"]).ok();
-    assert!(cluster.cairn(&create).failed(2).contains("has the mode 777"));
+    cluster.cairn(&create).refused(2, "has the mode 777");
     cluster.cairn(&["chmod", "700", "/.s3/keys"]).ok();
     let (gateway, ann) = (cluster.gateway("gateway"), key(&cluster, "ann"));
     assert_eq!(Client::new(&gateway, "missing", Some(&ann)).get("object").0, 404);
 
     // What comes later is not believed either.
     let eves = br#"{"secret":"known","user":"","groups":[]}"#;
-    cluster.cairn_with(&["put", "-", "/.s3/keys/NAMELESSNAMELESS"], eves).ok();
-    cluster.cairn_with(&["put", "-", "/.s3/keys/PLANTEDPLANTED"], planted).ok();
+    cluster.put("/.s3/keys/NAMELESSNAMELESS", eves);
+    cluster.put("/.s3/keys/PLANTEDPLANTED", planted);
     cluster.cairn(&["chown", "eve", "/.s3/keys/PLANTEDPLANTED"]).ok();
     for (id, status) in [("NAMELESSNAMELESS", 403), ("PLANTEDPLANTED", 503)] {
         let key = Credentials::new(id, "known");
@@ -377,12 +385,12 @@ fn nobody_but_root_can_rename_a_directory_on_the_way_to_the_keys() {
     create("root").ok();
     for path in ["/", "/srv", "/srv/exports"] {
         cluster.cairn(&["chown", "eve", path]).ok();
-        assert!(create("root").failed(2).contains(&format!(" {path} belongs to eve")));
+        create("root").refused(2, &format!(" {path} belongs to eve"));
         // Nor is a key believed that is there.
         cluster.cairn(&["admin", "s3-key", "list", "--root", "/srv/exports"]).failed(2);
         cluster.cairn(&["chown", "root", path]).ok();
         cluster.cairn(&["chmod", "775", path]).ok();
-        assert!(create("root").failed(2).contains(&format!("`cairn chmod 1775 {path}`")));
+        create("root").refused(2, &format!("`cairn chmod 1775 {path}`"));
         cluster.cairn(&["chmod", "1777", path]).ok();
         create("root").ok();
     }
@@ -393,11 +401,8 @@ fn nobody_but_root_can_rename_a_directory_on_the_way_to_the_keys() {
 
 #[test]
 fn what_is_not_signed_or_not_known_is_not_done() {
-    let cluster = Daemons::start(2);
-    let (gateway, ann) = (cluster.gateway("gateway"), key(&cluster, "ann"));
-    cluster.cairn(&["mkdir", "/notes"]).ok();
-    cluster.cairn(&["chown", "ann", "/notes"]).ok();
-    let notes = Client::new(&gateway, "notes", Some(&ann));
+    let (cluster, gateway, ann) = start();
+    let notes = hers(&cluster, &gateway, "notes", &ann);
     assert_eq!(notes.put("kept", "", b"kept").0, 200);
     // Who was given a link for an upload can't read with it.
     assert_eq!(notes.put("mine", "x-amz-copy-source: /notes/kept\r\n", b"").0, 403);
@@ -450,13 +455,12 @@ fn only_a_bucket_without_objects_is_deleted_as_one() {
         let client = Client::new(&gateway, bucket, Some(&root));
         client.ask(client.bucket.delete_bucket(&root), &[], b"").status
     };
-    cluster.cairn_with(&["put", "-", "/report"], b"no bucket").ok();
+    cluster.put("/report", b"no bucket");
     assert_eq!(delete("report"), 404);
     assert_eq!(cluster.cairn(&["cat", "/report"]).ok(), "no bucket");
 
-    let diary = Client::new(&gateway, "diary", Some(&root));
-    assert_eq!(diary.ask(diary.bucket.create_bucket(&root), &[], b"").status, 200);
-    let private = || cluster.cairn(&["stat", "--json", "/diary/2026"]).json().remove(0)["mode"].clone();
+    let diary = new_bucket(&gateway, "diary", &root);
+    let private = || cluster.json(&["stat", "/diary/2026"])["mode"].clone();
     let remove = |name: &str| diary.ask(diary.bucket.delete_object(Some(&root), name), &[], b"").status;
     assert_eq!(diary.put("2026/may/1", "", b"rain").0, 200);
     cluster.cairn(&["chmod", "700", "/diary/2026"]).ok();

@@ -1,15 +1,13 @@
 //! A closed cluster of separate processes: who gets in, who does not, and how an open one becomes one.
 
 use std::path::Path;
-use std::process::Command;
 
-use crate::cluster::{Daemons, Done, Target, code, command, eventually, noise};
+use crate::cluster::{Daemons, Target, noise};
+use crate::programs::{CAIRN, Done, MASTER, Run, command, eventually, run, says, until};
 
 /// `cairn` as somebody with settings of their own, and nothing else.
 pub(crate) fn cairn(home: &Path, master: &str, arguments: &[&str]) -> Done {
-    let mut command: Command = command(env!("CARGO_BIN_EXE_cairn"), home);
-    command.args(arguments).env("CAIRN_MASTER", master);
-    Done::of(command.output().expect("cairn runs"))
+    command(CAIRN, home).args(arguments).env("CAIRN_MASTER", master).done()
 }
 
 /// The invitation in what a command printed.
@@ -19,9 +17,7 @@ pub(crate) fn line(said: &str) -> &str {
 
 /// Gives the master of an open cluster an authority, which counts from its next start on. Returns what is said: the line for root.
 pub(crate) fn secure(cluster: &Daemons) -> String {
-    let mut secure = command(env!("CARGO_BIN_EXE_cairn-master"), cluster.home());
-    secure.arg("--data").arg(cluster.data("master")).args(["--listen", cluster.master(), "secure"]);
-    Done::of(secure.output().expect("it runs")).ok()
+    run(MASTER, cluster.home(), &["--data", "master", "--listen", cluster.master(), "secure"]).ok()
 }
 
 /// Starts all chunkservers again, as members.
@@ -29,31 +25,31 @@ pub(crate) fn join_servers(cluster: &mut Daemons) {
     let invited = cluster.cairn(&["invite", "servers"]).ok();
     for server in &mut cluster.servers {
         server.add_arguments(&["--join", line(&invited)]);
-        server.kill();
-        server.start();
+        server.restart();
     }
     cluster.wait_settled();
 }
 
-fn audit(cluster: &Daemons) -> String {
-    let mut command = command(env!("CARGO_BIN_EXE_cairn-master"), cluster.home());
-    let done = command.arg("--data").arg(cluster.data("master")).arg("audit").output().expect("it runs");
-    assert_eq!(code(done.status), 0, "{}", String::from_utf8_lossy(&done.stderr));
-    String::from_utf8(done.stdout).expect("text")
+/// Gives an open cluster members, of whom this account is root, and closes it.
+pub(crate) fn close(cluster: &mut Daemons) {
+    let said = secure(cluster);
+    cluster.master_daemon.add_arguments(&["--closed"]);
+    cluster.master_daemon.restart();
+    cluster.cairn(&["join", line(&said)]).ok();
+    join_servers(cluster);
 }
 
 #[test]
 fn an_open_cluster_is_closed_while_in_use_and_serves_its_members_alone() {
     let mut cluster = Daemons::start(3);
     let bytes = noise(7, 2_500_000);
-    cluster.cairn_with(&["put", "-", "/before"], &bytes).ok();
+    cluster.put("/before", &bytes);
     let elsewhere = tempfile::tempdir().unwrap();
     let plain = |cluster: &Daemons, arguments: &[&str]| cairn(elsewhere.path(), cluster.master(), arguments);
 
     // Members are made. Nothing changes for the others.
     let said = secure(&cluster);
-    cluster.master_daemon.kill();
-    cluster.master_daemon.start();
+    cluster.master_daemon.restart();
     assert!(plain(&cluster, &["cat", "/before"]).bytes() == bytes);
     cluster.cairn(&["join", line(&said)]).ok();
     let again = cluster.cairn(&["join", "--save", "again", line(&said)]).failed(3);
@@ -65,8 +61,7 @@ fn an_open_cluster_is_closed_while_in_use_and_serves_its_members_alone() {
 
     // Closed, it has only its members.
     cluster.master_daemon.add_arguments(&["--closed"]);
-    cluster.master_daemon.kill();
-    cluster.master_daemon.start();
+    cluster.master_daemon.restart();
     cluster.wait_settled();
     assert!(cluster.cairn(&["cat", "/before"]).bytes() == bytes);
     let refused = plain(&cluster, &["cat", "/before"]).failed(3);
@@ -82,17 +77,14 @@ fn an_open_cluster_is_closed_while_in_use_and_serves_its_members_alone() {
     cluster.cairn(&["chmod", "600", "/before"]).ok();
     // A line for another key of hers changes no groups.
     cluster.cairn(&["invite", "ann"]).ok();
-    let members = cluster.cairn(&["members"]).ok();
-    assert!(members.contains("staff"), "{members}");
+    says(&cluster.cairn(&["members"]).ok(), "staff");
     let as_ann = |cluster: &Daemons, arguments: &[&str]| cairn(&ann, cluster.master(), arguments);
     as_ann(&cluster, &["mkdir", "/ann/own"]).ok();
     as_ann(&cluster, &["put", "/proc/self/status", "/ann/own/file"]).ok();
     let listed = cluster.cairn(&["stat", "--json", "/ann/own/file"]).json();
     assert_eq!((&listed[0]["owner"], &listed[0]["group"]), (&"ann".into(), &"staff".into()));
-    let denied = as_ann(&cluster, &["cat", "/before"]).failed(3);
-    assert!(denied.contains("permission denied"), "{denied}");
-    let posing = as_ann(&cluster, &["--user", "root", "cat", "/before"]).failed(3);
-    assert!(posing.contains("root"), "{posing}");
+    as_ann(&cluster, &["cat", "/before"]).refused(3, "permission denied");
+    as_ann(&cluster, &["--user", "root", "cat", "/before"]).refused(3, "root");
     as_ann(&cluster, &["invite", "eve"]).failed(3);
     as_ann(&cluster, &["fsck"]).failed(3);
 
@@ -103,24 +95,21 @@ fn an_open_cluster_is_closed_while_in_use_and_serves_its_members_alone() {
     cluster.cairn(&["invite", "ann", "--groups", "staff,audit"]).ok();
     assert!(as_ann(&cluster, &["cat", "/before"]).bytes() == bytes);
     // Root may act for others, as the gateway does.
-    let denied = cluster.cairn(&["--user", "eve", "cat", "/before"]).failed(3);
-    assert!(denied.contains("permission denied"), "{denied}");
+    cluster.cairn(&["--user", "eve", "cat", "/before"]).refused(3, "permission denied");
 
     // What lies on a chunkserver's disk opens nothing for users.
     let stolen = cluster.data("cs1").join("cairn-volume-member");
-    let stolen =
-        cairn(&ann, cluster.master(), &["--identity", stolen.to_str().unwrap(), "ls", "/"]).failed(3);
-    assert!(stolen.contains("chunkserver"), "{stolen}");
+    cairn(&ann, cluster.master(), &["--identity", stolen.to_str().unwrap(), "ls", "/"])
+        .refused(3, "chunkserver");
 
     // Whoever is out is out at once.
     cluster.cairn(&["revoke", "ann"]).ok();
     let revoked = as_ann(&cluster, &["ls", "/ann"]).failed(3);
     assert!(revoked.contains("revoked") && revoked.contains("cairn join"), "{revoked}");
-    let last = cluster.cairn(&["revoke", "root"]).failed(3);
-    assert!(last.contains("root"), "{last}");
+    cluster.cairn(&["revoke", "root"]).refused(3, "root");
 
     let trail = eventually("the refusals are in the audit trail", || {
-        let trail = audit(&cluster);
+        let trail = run(MASTER, cluster.home(), &["--data", "master", "audit"]).ok();
         trail.contains("was revoked").then_some(trail)
     });
     let through = "user \"eve\" through root at ";
@@ -134,21 +123,17 @@ fn an_open_cluster_is_closed_while_in_use_and_serves_its_members_alone() {
 #[test]
 fn a_closed_cluster_needs_members_first() {
     let home = tempfile::tempdir().unwrap();
-    let master = |arguments: &[&str]| {
-        let mut command = command(env!("CARGO_BIN_EXE_cairn-master"), home.path());
-        Done::of(command.args(["--data", "."]).args(arguments).output().unwrap())
-    };
-    let said = master(&["--closed", "--listen", "0.0.0.0:0"]).failed(2);
-    assert!(said.contains("secure"), "{said}");
+    let master =
+        |arguments: &[&str]| command(MASTER, home.path()).args(["--data", "."]).args(arguments).done();
+    master(&["--closed", "--listen", "0.0.0.0:0"]).refused(2, "secure");
     let said = master(&["--listen", "0.0.0.0:0"]).failed(2);
     assert!(said.contains("secure") && said.contains("insecure_any_interface"), "{said}");
-    assert!(master(&["--listen", "127.0.0.1:0", "secure"]).failed(2).contains("--address"));
+    master(&["--listen", "127.0.0.1:0", "secure"]).refused(2, "--address");
     let first = master(&["secure", "--address", "m1.example:7400"]).ok();
     let second = master(&["secure", "--address", "m1.example:7400"]).ok();
     assert!(first != second && first.starts_with("cairn join cairn1-"), "{first}");
     for wrong in ["cairn1-", "nonsense", &first.trim()[..60]] {
-        let said = cairn(home.path(), "127.0.0.1:1", &["join", wrong]).failed(2);
-        assert!(said.contains("no invitation"), "{said}");
+        cairn(home.path(), "127.0.0.1:1", &["join", wrong]).refused(2, "no invitation");
     }
 }
 
@@ -156,13 +141,11 @@ fn a_closed_cluster_needs_members_first() {
 fn small_files_of_members_share_chunks_which_the_master_cleans() {
     let mut cluster = Daemons::start(3);
     let said = secure(&cluster);
-    cluster.master_daemon.kill();
-    cluster.master_daemon.start();
+    cluster.master_daemon.restart();
     cluster.cairn(&["join", line(&said)]).ok();
     join_servers(&mut cluster);
     cluster.master_daemon.add_arguments(&["--closed"]);
-    cluster.master_daemon.kill();
-    cluster.master_daemon.start();
+    cluster.master_daemon.restart();
     cluster.wait_settled();
     let home = tempfile::tempdir().unwrap();
     let ann = |arguments: &[&str]| cairn(home.path(), cluster.master(), arguments);
@@ -181,9 +164,9 @@ fn small_files_of_members_share_chunks_which_the_master_cleans() {
     let part = || ann(&["stat", "--json", "/many/199"]).json()[0]["chunks"][0].clone();
     let before = part();
     assert_eq!(before["crc32"], "00000000", "the checksum of the chunk is of its neighbours, too");
-    eventually("what is left has moved", || {
+    until("what is left has moved", || {
         assert_eq!(ann(&["clean", "--json"]).json()[0]["asked"], true);
-        (part()["chunk"] != before["chunk"]).then_some(())
+        part()["chunk"] != before["chunk"]
     });
     for number in 190..200 {
         assert!(ann(&["cat", &format!("/many/{number}")]).bytes() == small(number));

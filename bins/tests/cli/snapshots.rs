@@ -1,6 +1,7 @@
 //! How directories were.
 
-use crate::cluster::{Daemons, Dev, Target, eventually, noise};
+use crate::cluster::{Daemons, Dev, Target, noise};
+use crate::programs::until;
 
 #[test]
 fn what_was_deleted_and_changed_is_in_the_snapshot() {
@@ -8,12 +9,12 @@ fn what_was_deleted_and_changed_is_in_the_snapshot() {
     let cairn = |args: &[&str]| cluster.cairn(args);
     let bytes = noise(7, 3 << 20);
     cairn(&["mkdir", "-p", "/data/sub"]).ok();
-    cluster.cairn_with(&["put", "-", "/data/sub/big"], &bytes).ok();
-    cluster.cairn_with(&["put", "-", "/data/small"], b"old").ok();
+    cluster.put("/data/sub/big", &bytes);
+    cluster.put("/data/small", b"old");
     // What was acknowledged is in it, though the log is open.
     cluster.cairn_with(&["append", "/data/log"], b"a line\n").ok();
     assert_eq!(cairn(&["snapshot", "create", "/data", "first"]).ok().trim(), "/data/.snapshot/first");
-    assert!(cairn(&["snapshot", "create", "/data", "first"]).failed(3).contains("already exists"));
+    cairn(&["snapshot", "create", "/data", "first"]).refused(3, "already exists");
 
     cairn(&["rm", "/data/sub/big"]).ok();
     cluster.cairn_with(&["put", "-f", "-", "/data/small"], b"new").ok();
@@ -31,18 +32,15 @@ fn what_was_deleted_and_changed_is_in_the_snapshot() {
     assert!(cairn(&["cat", "/data/sub/big"]).bytes() == bytes);
 
     // Nobody changes it, and it does not go by accident.
-    let refused = cluster.cairn_with(&["put", "-f", "-", "/data/.snapshot/first/small"], b"x").failed(2);
-    assert!(refused.contains("nobody changes"), "{refused}");
-    assert!(cairn(&["rm", "-r", "/data"]).failed(2).contains("--snapshots"));
-    assert!(
-        cairn(&["--user", "eve", "snapshot", "delete", "/data", "first"]).failed(3).contains("ownership")
-    );
+    cluster.cairn_with(&["put", "-f", "-", "/data/.snapshot/first/small"], b"x").refused(2, "nobody changes");
+    cairn(&["rm", "-r", "/data"]).refused(2, "--snapshots");
+    cairn(&["--user", "eve", "snapshot", "delete", "/data", "first"]).refused(3, "ownership");
     cairn(&["rm", "/data/sub/big"]).ok();
     cairn(&["trash", "empty"]).ok();
     let kept = || cairn(&["df", "--json"]).json()[0]["snapshot_bytes"].as_u64().unwrap_or_default();
-    eventually("df tells what only the snapshot has", || (kept() >= 9 << 20).then_some(()));
+    until("df tells what only the snapshot has", || kept() >= 9 << 20);
     cairn(&["rm", "-r", "--snapshots", "/data"]).ok();
-    eventually("its space comes back", || (kept() == 0).then_some(()));
+    until("its space comes back", || kept() == 0);
 }
 
 #[test]
@@ -51,18 +49,16 @@ fn a_tree_is_copied_as_of_one_moment() {
     let cairn = |args: &[&str]| cluster.cairn(args);
     cairn(&["mkdir", "-p", "/a/sub"]).ok();
     for path in ["/a/f", "/a/sub/g"] {
-        cluster.cairn_with(&["put", "-", path], path.as_bytes()).ok();
+        cluster.put(path, path.as_bytes());
     }
     cairn(&["cp", "-r", "--at-once", "/a", "/b"]).ok();
     assert_eq!(cairn(&["cat", "/b/f", "/b/sub/g"]).ok(), "/a/f/a/sub/g");
-    assert!(cairn(&["cp", "-r", "--at-once", "-T", "/a", "/b"]).failed(3).contains("already exists"));
+    cairn(&["cp", "-r", "--at-once", "-T", "/a", "/b"]).refused(3, "already exists");
     assert_eq!(cairn(&["snapshot", "list"]).ok(), "There are no snapshots.\n");
     assert_eq!(cairn(&["find", "/", "-name", "*copying*"]).ok(), "");
 
     cairn(&["snapshot", "keep", "/a", "--hourly", "2"]).ok();
-    eventually("one is made by itself", || {
-        cairn(&["snapshot", "list", "/a"]).ok().contains("hourly-").then_some(())
-    });
+    until("one is made by itself", || cairn(&["snapshot", "list", "/a"]).ok().contains("hourly-"));
     cairn(&["snapshot", "keep", "/a"]).ok();
 }
 
@@ -79,8 +75,7 @@ fn a_copy_of_one_moment_is_whole_or_not_there() {
     dev.cairn(&["chown", "ann", "/open/a/secret"]).ok();
     dev.cairn(&["chmod", "600", "/open/a/secret"]).ok();
     let copy = ["--user", "bob", "cp", "-r", "-p", "--at-once", "/open/a", "/open/b"];
-    let said = dev.cairn(&copy).failed(3);
-    assert!(said.contains("/open/b: was not made: 1 of 5 entries were not copied"), "{said}");
+    dev.cairn(&copy).refused(3, "/open/b: was not made: 1 of 5 entries were not copied");
     assert_eq!(dev.cairn(&["ls", "/open"]).ok(), "a/\n");
     assert_eq!(dev.cairn(&["snapshot", "list"]).ok(), "There are no snapshots.\n");
     assert_eq!(dev.cairn(&["trash"]).ok(), "The trash is empty.\n");
@@ -96,7 +91,7 @@ fn a_directory_goes_back_to_a_snapshot_and_forth_again() {
     let cairn = |args: &[&str]| dev.cairn(args);
     cairn(&["mkdir", "-p", "/data/sub"]).ok();
     for path in ["/data/a", "/data/sub/b"] {
-        dev.cairn_with(&["put", "-", path], path.as_bytes()).ok();
+        dev.put(path, path.as_bytes());
     }
     let names: Vec<_> =
         (0..3).map(|_| cairn(&["--json", "snapshot", "create", "/data"]).json().remove(0)).collect();
@@ -104,8 +99,8 @@ fn a_directory_goes_back_to_a_snapshot_and_forth_again() {
     dev.cairn_with(&["append", "/data/a"], b" and more\n").ok();
     cairn(&["mv", "/data/sub", "/data/moved"]).ok();
     assert_eq!(cairn(&["snapshot", "diff", "/data", "good"]).ok(), "M a\nR sub -> moved\n");
-    let refused = cairn(&["sync", "--delete", "cairn:/data/.snapshot/good", "cairn:/data"]).failed(2);
-    assert!(refused.contains("cairn snapshot restore /data good"), "{refused}");
+    cairn(&["sync", "--delete", "cairn:/data/.snapshot/good", "cairn:/data"])
+        .refused(2, "cairn snapshot restore /data good");
 
     let restored = cairn(&["--json", "snapshot", "restore", "/data", "good"]).json().remove(0);
     assert_eq!(cairn(&["cat", "/data/a", "/data/sub/b"]).ok(), "/data/a/data/sub/b");
@@ -116,7 +111,7 @@ fn a_directory_goes_back_to_a_snapshot_and_forth_again() {
 
     // What can't be undone is not done by a command that fails.
     cairn(&["rm", "--snapshots", "/data"]).failed(3);
-    assert!(cairn(&["rm", "-r", "--snapshots", "/data", "/typo"]).failed(2).contains("nothing was deleted"));
+    cairn(&["rm", "-r", "--snapshots", "/data", "/typo"]).refused(2, "nothing was deleted");
     assert_eq!(cairn(&["ls", "/data/.snapshot"]).ok().lines().count(), 5);
     cairn(&["rm", "-rf", "--snapshots", "/typo", "/data"]).ok();
     assert_eq!(cairn(&["snapshot", "list"]).ok(), "There are no snapshots.\n");

@@ -6,10 +6,12 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-use crate::cluster::{Daemons, Done, Killed, Target, command, eventually};
+use crate::cluster::{Daemons, Target};
+use crate::programs::{CHUNKSERVER, Done, Killed, MASTER, Run, command, eventually, run, send_signal, until};
 
-const MASTER: &str = env!("CARGO_BIN_EXE_cairn-master");
-const CHUNKSERVER: &str = env!("CARGO_BIN_EXE_cairn-chunkserver");
+fn name_of(program: &str) -> &str {
+    program.rsplit('/').next().unwrap()
+}
 
 #[test]
 fn settings_are_checked_without_a_start() {
@@ -19,11 +21,10 @@ fn settings_are_checked_without_a_start() {
     for program in [MASTER, CHUNKSERVER] {
         let done = check(program, &["--data", "/not/there"]);
         assert!(done.code == 0 && done.err.ends_with("The settings can be used.\n"), "{done:?}");
-        let said = check(program, &["--listen", "0.0.0.0:0"]).failed(2);
-        assert!(said.contains("insecure_any_interface"), "{said}");
+        check(program, &["--listen", "0.0.0.0:0"]).refused(2, "insecure_any_interface");
     }
     let file = refused.file("m.yaml", "undelete: 5\n");
-    assert!(check(MASTER, &["--config", &file]).failed(2).contains("m.yaml: line 1"));
+    check(MASTER, &["--config", &file]).refused(2, "m.yaml: line 1");
 }
 
 struct Refused {
@@ -86,7 +87,7 @@ fn directories_that_are_none() {
     let mut all = String::new();
     let file = case.file("file", "");
     for program in [MASTER, CHUNKSERVER] {
-        let name = Path::new(program).file_name().unwrap().to_str().unwrap().to_owned();
+        let name = name_of(program);
         all.push_str(&format!(
             "{name} missing: {}\n",
             case.said(program, &["--data", &case.path("missing")])
@@ -105,7 +106,7 @@ fn a_daemon_without_its_parent() {
     for program in [MASTER, CHUNKSERVER] {
         let mut orphan = command(program, case.home.path());
         orphan.args(["--data", &data, "--end-with-parent", &i32::MAX.to_string()]);
-        let said = case.scrub(&Done::of(orphan.output().unwrap()).failed(2));
+        let said = case.scrub(&orphan.done().failed(2));
         assert!(said.ends_with("process 2147483647, which started this one, has ended"), "{said}");
     }
     assert!(std::fs::read_dir(&data).unwrap().next().is_none());
@@ -132,7 +133,7 @@ fn directories_of_something_else() {
     let other = case.dir("other");
     std::fs::write(Path::new(&other).join("holiday.jpg"), "not Cairn's").unwrap();
     for program in [MASTER, CHUNKSERVER] {
-        let name = Path::new(program).file_name().unwrap().to_str().unwrap().to_owned();
+        let name = name_of(program);
         all.push_str(&format!(
             "{name} in a foreign directory: {}\n",
             case.said(program, &["--data", &other])
@@ -151,53 +152,33 @@ fn directories_of_the_other_role_and_of_another_cluster() {
     let volume = other.data("cs1");
     let volume = volume.to_str().unwrap();
     let said = ends(CHUNKSERVER, case.home.path(), &["--data", volume, "--master", one.master()]).failed(2);
-    all.push_str(&format!(
-        "a volume of another cluster: {}\n",
-        without_ids(&said.replace(volume, "[volume]").replace(one.master(), "[one]"))
-    ));
+    let mut note = |what: &str, said: String| all.push_str(&format!("{what}: {}\n", without_ids(&said)));
+    note("a volume of another cluster", said.replace(volume, "[volume]").replace(one.master(), "[one]"));
 
     other.master_daemon.kill();
     let log = other.data("master");
     let log = log.to_str().unwrap();
     let said = ends(CHUNKSERVER, case.home.path(), &["--data", log, "--master", one.master()]).failed(2);
-    all.push_str(&format!(
-        "a chunkserver on a master's directory: {}\n",
-        without_ids(&said.replace(log, "[log]"))
-    ));
+    note("a chunkserver on a master's directory", said.replace(log, "[log]"));
     let said = ends(MASTER, case.home.path(), &["--data", volume]).failed(2);
-    all.push_str(&format!(
-        "a master on a chunkserver's directory: {}\n",
-        without_ids(&said.replace(volume, "[volume]"))
-    ));
+    note("a master on a chunkserver's directory", said.replace(volume, "[volume]"));
     insta::assert_snapshot!(all);
 }
 
 /// The last line, numbers of eight and more hexadecimal digits replaced.
 fn without_ids(text: &str) -> String {
     let line = text.lines().last().unwrap_or_default();
-    let mut kept = String::new();
-    let mut word = String::new();
-    for c in line.chars().chain(['\n']) {
-        if c.is_ascii_hexdigit() {
-            word.push(c);
-            continue;
-        }
-        if word.len() >= 8 {
-            kept.push_str("[id]")
-        } else {
-            kept.push_str(&word)
-        }
-        word.clear();
-        kept.push(c);
-    }
-    kept.trim_end().to_owned()
+    let parts = line.as_bytes().chunk_by(|one, next| one.is_ascii_hexdigit() == next.is_ascii_hexdigit());
+    let is_id = |part: &[u8]| part[0].is_ascii_hexdigit() && part.len() >= 8;
+    let kept = parts.flat_map(|part| if is_id(part) { &b"[id]"[..] } else { part });
+    String::from_utf8(kept.copied().collect()).unwrap().trim_end().to_owned()
 }
 
 #[test]
 fn blank_directories_where_formatted_ones_are_required() {
     let case = Refused::new();
     for program in [MASTER, CHUNKSERVER] {
-        let blank = case.dir(Path::new(program).file_name().unwrap().to_str().unwrap());
+        let blank = case.dir(name_of(program));
         let said = case.said(program, &["--data", &blank, "--require-formatted"]);
         assert!(said.contains("mount what belongs there"), "{said}");
         assert_eq!(std::fs::read_dir(&blank).unwrap().count(), 0);
@@ -259,8 +240,8 @@ fn ports() {
     let busy = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let busy = busy.local_addr().unwrap().to_string();
     for program in [MASTER, CHUNKSERVER] {
-        let name = Path::new(program).file_name().unwrap().to_str().unwrap().to_owned();
-        let data = case.dir(&name);
+        let name = name_of(program);
+        let data = case.dir(name);
         let said = |listen: &str| {
             case.said(program, &["--data", &data, "--listen", listen]).replace(&busy, "[busy]")
         };
@@ -320,14 +301,13 @@ fn a_chunkserver_waits_for_its_master_and_ends_when_told() {
     daemon.arg("--ports-file").arg(&ports);
     daemon.stderr(std::fs::File::create(home.path().join("log")).unwrap());
     let mut process = Killed(daemon.spawn().unwrap());
-    eventually("it binds its ports", || ports.exists().then_some(()));
+    until("it binds its ports", || ports.exists());
     assert!(process.0.try_wait().unwrap().is_none());
     let log = || std::fs::read_to_string(home.path().join("log")).unwrap();
     let unreachable = "no session with the master at 127.0.0.1:1: ";
-    eventually("it says that nobody is there", || log().contains(unreachable).then_some(()));
+    until("it says that nobody is there", || log().contains(unreachable));
     let started = Instant::now();
-    let pid = rustix::process::Pid::from_child(&process.0);
-    rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
+    send_signal(&process.0, Signal::TERM);
     let status = eventually("it ends", || process.0.try_wait().unwrap());
     assert_eq!(status.code(), Some(0), "{}", log());
     let bound = std::fs::read_to_string(&ports).unwrap();
@@ -352,13 +332,13 @@ fn a_daemon_reads_its_settings_again_and_goes_on() {
     let said = |text: &str, expected: &str| {
         std::fs::write(&file, text).unwrap();
         cluster.master_daemon.signal(Signal::HUP);
-        eventually(expected, || cluster.master_daemon.log().contains(expected).then_some(()));
+        until(expected, || cluster.master_daemon.log().contains(expected));
     };
     said(&before, "SIGHUP: log_filter and log_format were read again\n");
     said(&format!("{before}log_format: json\ndisk_threads: 3\n"), "needs a restart: disk_threads\"");
     said("log_filter: (((\n", "everything stays as it is\"");
     cluster.servers[0].signal(Signal::HUP);
-    eventually("chunkservers, too", || cluster.servers[0].log().contains("read again").then_some(()));
+    until("chunkservers, too", || cluster.servers[0].log().contains("read again"));
     cluster.cairn(&["mkdir", "/after"]).ok();
     assert_eq!((cluster.master_daemon.terminate(), cluster.servers[0].terminate()), (0, 0));
 }
@@ -368,8 +348,7 @@ fn a_directory_that_is_not_named_is_not_made_up() {
     let home = tempfile::tempdir().unwrap();
     std::fs::write(home.path().join("m.yaml"), "data:\n#  - /srv/cairn\nlisten: 127.0.0.1:0\n").unwrap();
     for program in [MASTER, CHUNKSERVER] {
-        let mut check = command(program, home.path());
-        let said = Done::of(check.args(["--config", "m.yaml", "--check"]).output().unwrap()).failed(2);
+        let said = run(program, home.path(), &["--config", "m.yaml", "--check"]).failed(2);
         assert!(
             said.ends_with(
                 "m.yaml: line 1: data: no directory is named; name it, or leave the line out for the default"
@@ -383,8 +362,7 @@ fn a_directory_that_is_not_named_is_not_made_up() {
 fn a_closed_cluster_is_not_told_to_close_itself() {
     let home = tempfile::tempdir().unwrap();
     let check = |program: &str, arguments: &[&str]| {
-        let mut check = command(program, home.path());
-        Done::of(check.args(["--check", "--data", "."]).args(arguments).output().unwrap())
+        command(program, home.path()).args(["--check", "--data", "."]).args(arguments).done()
     };
     let monitored = ["--closed", "--listen", "0.0.0.0:7400", "--http-listen", "0.0.0.0:7401"];
     let said = check(MASTER, &monitored).failed(2);

@@ -1,15 +1,15 @@
 //! What went through a cluster, in the terminal, over HTTP, and in a file.
 
 use std::fs::File;
-use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::io::Read;
 use std::os::unix::process::ExitStatusExt;
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use serde_json::Value;
 
-use crate::cluster::{Daemons, Killed, Target, eventually, noise};
+use crate::cluster::{Daemons, Target, noise};
+use crate::programs::{Killed, eventually, page, send_signal};
 
 const MIB: u64 = 1024 * 1024;
 
@@ -17,13 +17,7 @@ const MIB: u64 = 1024 * 1024;
 fn get(cluster: &Daemons, path: &str) -> String {
     let ports = std::fs::read_to_string(cluster.home().join("master.ports")).unwrap();
     let address = ports.lines().find_map(|line| line.strip_prefix("http=")).unwrap();
-    let mut stream = TcpStream::connect(address).unwrap();
-    write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap();
-    assert!(head.starts_with("HTTP/1.1 200 "), "{answer}");
-    body.to_owned()
+    page(address, path)
 }
 
 fn numbers(values: &Value) -> impl Iterator<Item = u64> {
@@ -34,11 +28,11 @@ fn numbers(values: &Value) -> impl Iterator<Item = u64> {
 fn everybody_is_told_the_same_of_what_went_through() {
     let mut cluster = Daemons::start(3);
     eventually("the master has looked once, from when on it counts", || {
-        let state = cluster.cairn(&["stats", "--json"]).json().remove(0);
+        let state = cluster.json(&["stats"]);
         numbers(&state["history"]["written_bytes_per_second"]).next()
     });
     let bytes = noise(5, 3 * MIB as usize);
-    cluster.cairn_with(&["put", "-", "/file"], &bytes).ok();
+    cluster.put("/file", &bytes);
     assert!(cluster.cairn(&["cat", "/file"]).bytes() == bytes, "the file differs");
     let status = eventually("heartbeats tell of it", || {
         let status = cluster.status()?;
@@ -48,7 +42,7 @@ fn everybody_is_told_the_same_of_what_went_through() {
         (sum("written_bytes") >= 9 * MIB && sum("read_bytes") >= 3 * MIB).then(|| status.clone())
     });
     let state = eventually("it is in the past", || {
-        let state = cluster.cairn(&["stats", "--json"]).json().remove(0);
+        let state = cluster.json(&["stats"]);
         let written = numbers(&state["history"]["written_bytes_per_second"]).sum::<u64>();
         (written * 5 + 100 >= 9 * MIB).then_some(state)
     });
@@ -68,8 +62,8 @@ fn everybody_is_told_the_same_of_what_went_through() {
     assert!(get(&cluster, "/").ends_with("</html>\n"));
 
     cluster.cairn(&["stats", "--html", "page.html"]).ok();
-    let page = std::fs::read_to_string(cluster.home().join("page.html")).unwrap();
-    assert!(page.contains(r#""headline":"fully replicated""#) && page.contains(r#""minutes":1440"#));
+    let html = std::fs::read_to_string(cluster.home().join("page.html")).unwrap();
+    assert!(html.contains(r#""headline":"fully replicated""#) && html.contains(r#""minutes":1440"#));
     let refused = cluster.cairn(&["stats", "--html", "page.html"]).failed(3);
     assert_eq!(refused, "cairn: page.html exists already (-f replaces it)");
     cluster.cairn(&["stats", "--html", "page.html", "-f"]).ok();
@@ -111,7 +105,7 @@ fn a_terminal_shows_one_state_after_the_other_until_ctrl_c() {
     while shown.windows(begun.len()).filter(|part| part == begun).count() < 3 {
         assert!(more(&mut shown), "it ended: {}", String::from_utf8_lossy(&shown));
     }
-    kill_process(Pid::from_child(&shows.0), Signal::INT).unwrap();
+    send_signal(&shows.0, Signal::INT);
     while more(&mut shown) {}
     assert_eq!(shows.0.wait().unwrap().signal(), Some(Signal::INT.as_raw()));
     let shown = String::from_utf8(shown).unwrap();

@@ -6,14 +6,14 @@ use std::io::{BufRead, BufReader, Lines};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::cluster::{Done, Killed, command, eventually};
+use crate::programs::{CAIRN, Done, Killed, Run, command, eventually, send_signal, until};
 
 fn storm(home: &Path, arguments: &[&str]) -> Command {
-    let mut command = command(env!("CARGO_BIN_EXE_cairn"), home);
+    let mut command = command(CAIRN, home);
     command.args(["chaos", "--chunkservers", "3", "--dir"]).arg(home.join("storm")).args(arguments);
     command
 }
@@ -31,7 +31,7 @@ fn skip(why: &str) {
 fn outcome(network: &str, faults: &str) -> Option<Value> {
     let home = tempfile::tempdir().unwrap();
     let arguments = ["--json", "--minutes", "0.1", "--seed", "1", "--faults", faults, "--network", network];
-    let done = Done::of(storm(home.path(), &arguments).output().unwrap());
+    let done = storm(home.path(), &arguments).done();
     if network == "namespaces" && done.code == 2 {
         skip(&done.failed(2));
         return None;
@@ -58,7 +58,7 @@ fn a_storm_around_several_masters_ends_clean() {
     let home = tempfile::tempdir().unwrap();
     let arguments =
         ["--json", "--minutes", "0.2", "--masters", "3", "--faults", "kill-leader,wipe-master,kill"];
-    let told = Done::of(storm(home.path(), &arguments).output().unwrap()).json().remove(0);
+    let told = storm(home.path(), &arguments).done().json().remove(0);
     assert_eq!(told["clean"], true, "{told}");
     // For how long nobody could change anything is measured only where the machine has time for it.
     assert!(told["failover_ms"].is_array() && told["faults"]["kill-leader"].as_u64() > Some(0), "{told}");
@@ -68,7 +68,7 @@ fn a_storm_around_several_masters_ends_clean() {
 fn a_cluster_that_got_full_in_a_storm_has_room_again() {
     let home = tempfile::tempdir().unwrap();
     let arguments = ["--json", "--minutes", "0.1", "--fill-up", "--faults", "kill,reset"];
-    let done = Done::of(storm(home.path(), &arguments).output().unwrap());
+    let done = storm(home.path(), &arguments).done();
     if done.code == 2 {
         return skip(&done.failed(2));
     }
@@ -99,7 +99,7 @@ impl Raging {
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
         // Something is cut off by now.
         if !lines.any(|line| line.unwrap().contains("  cut ")) {
-            skip(&Done::of(child.wait_with_output().unwrap()).failed(2));
+            skip(&Done::after(child).failed(2));
             return None;
         }
         Some(Raging { home, process: Killed(child), lines })
@@ -110,7 +110,7 @@ impl Raging {
     }
 
     fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.process.0), signal).unwrap();
+        send_signal(&self.process.0, signal);
     }
 
     /// Those of its processes and namespaces that are there.
@@ -173,11 +173,9 @@ fn nothing_is_left_after(signal: Signal, network: &str) {
         assert!(is_empty(&dir));
         assert!(processes.iter().all(|process| !process.exists()), "{processes:?}");
     }
-    eventually("every process of the storm is gone", || {
-        processes.iter().all(|process| !process.exists()).then_some(())
-    });
-    eventually("nobody else is in its namespaces", || {
-        self::processes().iter().all(|process| namespaces(process).is_disjoint(&spaces)).then_some(())
+    until("every process of the storm is gone", || processes.iter().all(|process| !process.exists()));
+    until("nobody else is in its namespaces", || {
+        self::processes().iter().all(|process| namespaces(process).is_disjoint(&spaces))
     });
     assert_eq!(seen_outside(&dir), [""; 0]);
     // Something mounted in it could not be removed.
@@ -220,7 +218,7 @@ fn without_the_right_to_namespaces_a_storm_is_refused_or_does_without() {
     let home = tempfile::tempdir().unwrap();
     let refused = storm(home.path(), &["--network", "namespaces"]);
     let Some(mut refused) = forbidden(&["net"], &refused) else { return };
-    let said = Done::of(refused.output().unwrap()).failed(2);
+    let said = refused.done().failed(2);
     assert!(said.starts_with("cairn: network namespaces are not permitted here (unshare: "), "{said}");
     assert!(said.contains("take --network proxies"), "{said}");
     assert!(!home.path().join("storm").exists());
@@ -228,7 +226,7 @@ fn without_the_right_to_namespaces_a_storm_is_refused_or_does_without() {
     let arguments = ["--minutes", "0.1", "--seed", "1", "--faults", "kill,full-disk,unmount"];
     for (kinds, full_disks) in [(&["net"][..], true), (&["net", "mnt"], false)] {
         let storm = storm(home.path(), &arguments);
-        let said = Done::of(forbidden(kinds, &storm).unwrap().output().unwrap()).ok();
+        let said = forbidden(kinds, &storm).unwrap().done().ok();
         assert!(said.contains("proxies on loopback: network namespaces are not permitted ("), "{said}");
         assert!(said.contains("network: proxies; faults: ") && said.ends_with("clean\n"), "{said}");
         assert_eq!(!said.contains("no full disks: "), full_disks, "{said}");

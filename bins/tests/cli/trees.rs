@@ -7,9 +7,10 @@ use std::time::{Duration, SystemTime};
 
 use cairn_core::message::{FileKind, MasterRequest, StorageOptions};
 use runtime_real::client::{Cluster, Identity};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
-use crate::cluster::{Dev, Done, Target, eventually, noise};
+use crate::cluster::{Dev, Target, noise};
+use crate::programs::{Done, eventually, send_signal, until};
 
 /// A tree with a few files in directories, each older than a day.
 fn tree(dev: &Dev, files: usize) -> std::path::PathBuf {
@@ -106,8 +107,7 @@ fn only_what_changed_is_copied_in_every_direction() {
 fn sync_refuses_what_could_destroy() {
     let dev = Dev::start();
     tree(&dev, 1);
-    let said = dev.cairn(&["sync", "tree", "/tree"]).failed(2);
-    assert!(said.contains("say which one is in the cluster"), "{said}");
+    dev.cairn(&["sync", "tree", "/tree"]).refused(2, "say which one is in the cluster");
     // A source that is not there does not empty the target.
     dev.cairn(&["sync", "tree", "cairn:/tree"]).ok();
     dev.cairn(&["sync", "nothing", "cairn:/tree", "--delete"]).failed(2);
@@ -116,8 +116,8 @@ fn sync_refuses_what_could_destroy() {
     // A file in the place of a directory is replaced only if that was asked for.
     std::fs::remove_dir_all(dev.home().join("tree/d0")).unwrap();
     std::fs::write(dev.home().join("tree/d0"), b"a file").unwrap();
-    let said = dev.cairn(&["sync", "tree", "cairn:/tree"]).failed(3);
-    assert!(said.contains("/tree/d0: is a directory there; --delete replaces it"), "{said}");
+    dev.cairn(&["sync", "tree", "cairn:/tree"])
+        .refused(3, "/tree/d0: is a directory there; --delete replaces it");
     dev.cairn(&["sync", "tree", "cairn:/tree", "--delete"]).ok();
     assert_eq!(dev.cairn(&["cat", "/tree/d0"]).ok(), "a file");
 }
@@ -145,8 +145,7 @@ fn what_sync_leaves_out_or_did_not_find_is_not_deleted() {
     // Most of it is somewhere else.
     std::fs::create_dir(top.join("d1")).unwrap();
     std::fs::write(top.join("d1/new"), b"new").unwrap();
-    let said = dev.cairn(&sync).failed(3);
-    assert!(said.contains("take away 12 of the 12 files of /tree"), "{said}");
+    dev.cairn(&sync).refused(3, "take away 12 of the 12 files of /tree");
     assert!(dev.cairn(&["stat", "/tree/d1/new"]).code == 2, "nothing is copied either");
     dev.cairn(&[&sync[..], &["--max-delete", "11"]].concat()).failed(3);
     assert_eq!(dev.cairn(&["find", "/tree", "-type", "f"]).ok().lines().count(), 12);
@@ -163,9 +162,9 @@ fn what_may_not_be_deleted_is_named() {
     tree(&dev, 1);
     dev.cairn(&["mkdir", "-m", "777", "/open"]).ok();
     dev.cairn(&["mkdir", "-m", "700", "/open/closed"]).ok();
-    dev.cairn_with(&["put", "-", "/open/closed/file"], b"secret").ok();
-    let said = dev.cairn(&["--user", "bob", "sync", "tree", "cairn:/open", "--delete"]).failed(3);
-    assert!(said.contains("/open/closed: permission denied"), "{said}");
+    dev.put("/open/closed/file", b"secret");
+    dev.cairn(&["--user", "bob", "sync", "tree", "cairn:/open", "--delete"])
+        .refused(3, "/open/closed: permission denied");
     assert_eq!(dev.cairn(&["cat", "/open/closed/file"]).ok(), "secret");
 }
 
@@ -182,16 +181,13 @@ fn what_vanishes_while_sync_runs_is_left_out() {
         target.push('+');
         let mut sync = dev.cairn_command(&["sync", "spool", &format!("cairn:{target}")]);
         let sync = sync.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        let pid = Pid::from_child(&sync);
-        eventually("the first file is stored", || {
-            (!dev.cairn(&["ls", &target]).out.is_empty()).then_some(())
-        });
+        until("the first file is stored", || !dev.cairn(&["ls", &target]).out.is_empty());
         // It stands still meanwhile. If it was quicker than this test, there is another try.
-        kill_process(pid, Signal::STOP).unwrap();
+        send_signal(&sync, Signal::STOP);
         let is_in_time = dev.cairn(&["stat", &format!("{target}/299")]).code == 2;
         std::fs::remove_file(spool.join("299")).unwrap();
-        kill_process(pid, Signal::CONT).unwrap();
-        let said = Done::of(sync.wait_with_output().unwrap()).ok();
+        send_signal(&sync, Signal::CONT);
+        let said = Done::after(sync).ok();
         (is_in_time && !said.contains("300 files copied")).then_some(said)
     });
     assert!(said.contains("299 files copied") && said.contains("1 vanished meanwhile"), "{said}");

@@ -11,7 +11,7 @@ fn copies_share_their_data_and_go_their_own_ways() {
     dev.cairn(&["cp", "/a", "/d"]).ok();
     dev.cairn(&["cp", "-r", "/d", "/e"]).ok();
     dev.cairn(&["concat", "/a", "/d/a", "/joined"]).ok();
-    let used = dev.cairn(&["df", "--json"]).json().remove(0);
+    let used = dev.json(&["df"]);
     let (files, shared) = (used["file_bytes"].as_u64().unwrap(), used["shared_bytes"].as_u64().unwrap());
     assert_eq!((files - shared, files), (3 * bytes.len() as u64, 15 * bytes.len() as u64));
     dev.cairn(&["rm", "/a", "/d/a"]).ok();
@@ -27,8 +27,8 @@ fn copies_share_their_data_and_go_their_own_ways() {
 
     let said = dev.cairn(&["cp", "/joined", "/e/a"]).failed(3);
     assert_eq!(said, "cairn: /e/a: already exists (use -f to replace a file)");
-    assert!(dev.cairn(&["cp", "/e", "/f"]).failed(2).contains("is a directory (use -r)"));
-    assert!(dev.cairn(&["cp", "-r", "/e", "/e/f"]).failed(2).contains("into itself"));
+    dev.cairn(&["cp", "/e", "/f"]).refused(2, "is a directory (use -r)");
+    dev.cairn(&["cp", "-r", "/e", "/e/f"]).refused(2, "into itself");
 }
 
 #[test]
@@ -71,8 +71,8 @@ fn what_fingers_type() {
     );
     assert_eq!(ok("ls /logs"), "");
     // What exists just so is no pattern.
-    dev.cairn_with(&["put", "-", "/x*"], b"star").ok();
-    dev.cairn_with(&["put", "-", "/xy"], b"other").ok();
+    dev.put("/x*", b"star");
+    dev.put("/xy", b"other");
     assert_eq!(ok("cat /x*"), "star");
 }
 

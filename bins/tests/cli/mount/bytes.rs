@@ -8,8 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use rustix::fs::{FallocateFlags, OFlags, SeekFrom, fallocate, seek};
 use rustix::io::Errno;
 
-use super::{Mount, may_mount, refusal};
-use crate::cluster::{Daemons, Dev, Target, eventually, noise};
+use super::{Mount, mountable, mountable_daemons, refusal};
+use crate::cluster::{Target, noise};
+use crate::programs::{eventually, until};
 
 const MIB: usize = 1 << 20;
 
@@ -24,10 +25,7 @@ fn appending(mount: &Mount, name: &str, flags: OFlags) -> File {
 
 #[test]
 fn who_follows_a_log_gets_its_bytes_as_far_as_its_length_says() {
-    if !may_mount() {
-        return;
-    }
-    let dev = Dev::start();
+    let Some(dev) = mountable() else { return };
     let (here, there) = (Mount::at(&dev, "here", &[]), Mount::at(&dev, "there", &[]));
     let mut log = appending(&here, "log", OFlags::DSYNC);
     let whole: Vec<u8> =
@@ -64,10 +62,7 @@ fn who_follows_a_log_gets_its_bytes_as_far_as_its_length_says() {
 
 #[test]
 fn what_is_written_is_seen_here_and_stored_when_it_is_synced() {
-    if !may_mount() {
-        return;
-    }
-    let dev = Dev::start();
+    let Some(dev) = mountable() else { return };
     let mount = Mount::at(&dev, "here", &[]);
     for (name, flags) in [("sync", OFlags::SYNC), ("dsync", OFlags::DSYNC)] {
         let mut log = appending(&mount, name, flags);
@@ -90,10 +85,7 @@ fn what_is_written_is_seen_here_and_stored_when_it_is_synced() {
 
 #[test]
 fn records_of_one_mib_are_whole_wherever_their_buffers_begin() {
-    if !may_mount() {
-        return;
-    }
-    let dev = Dev::start();
+    let Some(dev) = mountable() else { return };
     let mounts = [Mount::at(&dev, "here", &[]), Mount::at(&dev, "there", &[])];
     std::thread::scope(|scope| {
         for (mark, (mount, skip)) in [(0, 1), (1, 4_095), (1, 0)].into_iter().enumerate() {
@@ -112,10 +104,7 @@ fn records_of_one_mib_are_whole_wherever_their_buffers_begin() {
 
 #[test]
 fn a_write_keeps_the_time_at_which_it_was_made() {
-    if !may_mount() {
-        return;
-    }
-    let dev = Dev::start();
+    let Some(dev) = mountable() else { return };
     let (here, there) = (Mount::at(&dev, "here", &[]), Mount::at(&dev, "there", &[]));
     let times = |seen: fs::Metadata| (seen.mtime(), seen.mtime_nsec(), seen.ctime(), seen.ctime_nsec());
     for (name, is_append) in [("placed", false), ("added", true)] {
@@ -124,7 +113,7 @@ fn a_write_keeps_the_time_at_which_it_was_made() {
         file.write_all(b"bytes").unwrap();
         let written = file.metadata().unwrap();
         let is_later = |time: std::time::SystemTime| time.elapsed().is_ok_and(|since| since.as_millis() > 5);
-        eventually("the clock goes on", || is_later(written.modified().unwrap()).then_some(()));
+        until("the clock goes on", || is_later(written.modified().unwrap()));
         drop(file);
         for mount in [&here, &there] {
             assert_eq!(times(fs::metadata(mount.path(name)).unwrap()), times(written.clone()), "{name}");
@@ -134,10 +123,7 @@ fn a_write_keeps_the_time_at_which_it_was_made() {
 
 #[test]
 fn open_files_go_on_after_the_cluster_took_nothing() {
-    if !may_mount() {
-        return;
-    }
-    let mut cluster = Daemons::start(3);
+    let Some(mut cluster) = mountable_daemons() else { return };
     let mount = Mount::at(&cluster, "here", &["--timeout", "2"]);
     let mut placed =
         File::options().read(true).write(true).create_new(true).open(mount.path("placed")).unwrap();
@@ -168,10 +154,7 @@ fn open_files_go_on_after_the_cluster_took_nothing() {
 
 #[test]
 fn holes_are_made_and_found() {
-    if !may_mount() {
-        return;
-    }
-    let dev = Dev::start();
+    let Some(dev) = mountable() else { return };
     let mount = Mount::at(&dev, "here", &[]);
     let file = File::options().read(true).write(true).create_new(true).open(mount.path("image")).unwrap();
     let (middle, end) = (20 * MIB as u64, 64 * MIB as u64);
@@ -191,7 +174,7 @@ fn holes_are_made_and_found() {
 
     // What a file has twice is no hole for that.
     let part = [vec![0; 8_192], vec![1]].concat();
-    dev.cairn_with(&["put", "-", "/part"], &part).ok();
+    dev.put("/part", &part);
     dev.cairn(&["concat", "/part", "/part", "/twice"]).ok();
     assert_eq!(seek(File::open(mount.path("twice")).unwrap(), SeekFrom::Hole(0)), Ok(2 * 8_193));
 
@@ -208,12 +191,9 @@ fn holes_are_made_and_found() {
 
 #[test]
 fn attributes_of_a_new_file_wait_for_close_unless_they_take_rights_away() {
-    if !may_mount() {
-        return;
-    }
-    let dev = Dev::start();
+    let Some(dev) = mountable() else { return };
     let (here, there) = (Mount::at(&dev, "here", &[]), Mount::at(&dev, "there", &[]));
-    let records = || dev.cairn(&["--json", "status"]).json()[0]["log_index"].as_u64().unwrap();
+    let records = || dev.json(&["status"])["log_index"].as_u64().unwrap();
     let long_ago = std::time::UNIX_EPOCH + std::time::Duration::from_secs(1_000_000);
     let new =
         |name: &str| File::options().write(true).create_new(true).mode(0o600).open(here.path(name)).unwrap();
@@ -242,10 +222,7 @@ fn attributes_of_a_new_file_wait_for_close_unless_they_take_rights_away() {
 
 #[test]
 fn a_log_is_read_to_its_end_though_another_machine_got_there_first() {
-    if !may_mount() {
-        return;
-    }
-    let dev = Dev::start();
+    let Some(dev) = mountable() else { return };
     let (here, there) = (Mount::at(&dev, "here", &[]), Mount::at(&dev, "there", &[]));
     let (mut mine, mut theirs) =
         (appending(&here, "log", OFlags::empty()), appending(&there, "log", OFlags::SYNC));
@@ -263,10 +240,7 @@ fn a_log_is_read_to_its_end_though_another_machine_got_there_first() {
 
 #[test]
 fn what_was_just_written_is_read_without_any_chunkserver() {
-    if !may_mount() {
-        return;
-    }
-    let mut cluster = Daemons::start(3);
+    let Some(mut cluster) = mountable_daemons() else { return };
     let here = Mount::at(&cluster, "here", &["--timeout", "5"]);
     let bytes = noise(1, 10_000);
     // The kernel keeps nothing of what is appended.
@@ -278,12 +252,9 @@ fn what_was_just_written_is_read_without_any_chunkserver() {
 
 #[test]
 fn short_reads_in_a_row_get_the_present_bytes() {
-    if !may_mount() {
-        return;
-    }
-    let dev = Dev::start();
+    let Some(dev) = mountable() else { return };
     let mut bytes = noise(1, 7 * MIB + 77);
-    dev.cairn_with(&["put", "-", "/long"], &bytes).ok();
+    dev.put("/long", &bytes);
     let here = Mount::at(&dev, "here", &[]);
     // With `O_APPEND` the kernel passes each read on as it is.
     let reader = File::options().read(true).append(true).open(here.path("long")).unwrap();

@@ -10,8 +10,9 @@ use rustix::fs::{
 };
 use rustix::io::Errno;
 
-use super::{Mount, may_mount, names, refusal};
-use crate::cluster::{Dev, Target, eventually};
+use super::{Mount, mountable, names, refusal};
+use crate::cluster::Target;
+use crate::programs::until;
 
 fn make(directory: &File, name: &str) -> rustix::io::Result<()> {
     openat(directory, name, OFlags::CREATE | OFlags::WRONLY | OFlags::CLOEXEC, Mode::RUSR).map(drop)
@@ -19,13 +20,10 @@ fn make(directory: &File, name: &str) -> rustix::io::Result<()> {
 
 #[test]
 fn programs_stay_in_their_directory_when_another_takes_its_name() {
-    if !may_mount() {
-        return;
-    }
-    let dev = Dev::start();
+    let Some(dev) = mountable() else { return };
     for (path, text) in [("/top/site", "old"), ("/next/site", "new")] {
         dev.cairn(&["mkdir", "-p", path]).ok();
-        dev.cairn_with(&["put", "-", &format!("{path}/data")], text.as_bytes()).ok();
+        dev.put(&format!("{path}/data"), text.as_bytes());
     }
     let (mount, below) = (Mount::at(&dev, "all", &[]), Mount::at(&dev, "below", &["--path", "/top/site"]));
     let site = File::open(mount.path("top/site")).unwrap();
@@ -60,16 +58,13 @@ fn programs_stay_in_their_directory_when_another_takes_its_name() {
     assert_eq!(make(&deleted, "lost"), Err(Errno::NOENT));
     assert_eq!(mkdirat(&deleted, "lost", Mode::RWXU), Err(Errno::NOENT));
     assert_eq!(unlinkat(&deleted, "theirs", AtFlags::REMOVEDIR), Err(Errno::NOENT));
-    eventually("it has no name", || (deleted.metadata().unwrap().nlink() == 0).then_some(()));
+    until("it has no name", || deleted.metadata().unwrap().nlink() == 0);
     assert_eq!(names(&mount.path("aside/site")), ["again", "theirs"]);
 }
 
 #[test]
 fn snapshots_are_listed_and_read_and_never_changed() {
-    if !may_mount() {
-        return;
-    }
-    let dev = Dev::start();
+    let Some(dev) = mountable() else { return };
     let mount = Mount::at(&dev, "here", &[]);
     fs::create_dir_all(mount.path("p/sub")).unwrap();
     for (snapshot, text) in [("monday", "one"), ("tuesday", "two")] {
@@ -115,10 +110,7 @@ fn snapshots_are_listed_and_read_and_never_changed() {
 /// As sqlite's journal does, which is rolled back by whoever can open it.
 #[test]
 fn a_file_that_comes_and_goes_elsewhere_is_not_opened_when_it_is_gone() {
-    if !may_mount() {
-        return;
-    }
-    let dev = Dev::start();
+    let Some(dev) = mountable() else { return };
     let (here, there) = (Mount::at(&dev, "here", &[]), Mount::at(&dev, "there", &[]));
     for _ in 0..10 {
         fs::write(there.path("journal"), b"hot").unwrap();
@@ -130,10 +122,7 @@ fn a_file_that_comes_and_goes_elsewhere_is_not_opened_when_it_is_gone() {
 
 #[test]
 fn all_extended_attributes_that_were_taken_are_listed() {
-    if !may_mount() {
-        return;
-    }
-    let dev = Dev::start();
+    let Some(dev) = mountable() else { return };
     let mount = Mount::at(&dev, "mnt", &[]);
     let file = File::create(mount.path("file")).unwrap();
     let set = |name: &str, value: &[u8]| fsetxattr(&file, name, value, XattrFlags::empty());
@@ -144,10 +133,7 @@ fn all_extended_attributes_that_were_taken_are_listed() {
 
 #[test]
 fn who_rewinds_a_directory_before_reading_it_sees_what_has_come() {
-    if !may_mount() {
-        return;
-    }
-    let dev = Dev::start();
+    let Some(dev) = mountable() else { return };
     let mount = Mount::at(&dev, "mnt", &[]);
     fs::create_dir(mount.path("d")).unwrap();
     let mut open = rustix::fs::Dir::new(File::open(mount.path("d")).unwrap()).unwrap();

@@ -7,15 +7,16 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use rustix::io::Errno;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
-use super::{Mount, may_mount, names, refusal, served};
-use crate::cluster::{Dev, Killed, Target, eventually, noise};
+use super::{Mount, mountable, names, refusal, served};
+use crate::cluster::{Dev, Target, noise};
+use crate::programs::{Killed, eventually, send_signal, until};
 
 const FILES: u64 = 200;
 
 fn records(dev: &Dev) -> u64 {
-    dev.cairn(&["--json", "status"]).json()[0]["log_index"].as_u64().unwrap()
+    dev.json(&["status"])["log_index"].as_u64().unwrap()
 }
 
 /// A mount whose process can be struck, and where it is.
@@ -42,10 +43,7 @@ fn unpack(top: &Path) {
 
 #[test]
 fn another_machine_sees_all_of_a_new_tree_at_once() {
-    if !may_mount() {
-        return;
-    }
-    let dev = Dev::start();
+    let Some(dev) = mountable() else { return };
     let (one, other) = (Mount::at(&dev, "one", &[]), Mount::at(&dev, "other", &["-o", "noloans"]));
     let before = records(&dev);
     unpack(&other.path("slow"));
@@ -68,10 +66,7 @@ fn another_machine_sees_all_of_a_new_tree_at_once() {
 
 #[test]
 fn a_tree_that_another_machine_has_made_is_removed_in_few_records() {
-    if !may_mount() {
-        return;
-    }
-    let dev = Dev::start();
+    let Some(dev) = mountable() else { return };
     let (one, other) = (Mount::at(&dev, "one", &[]), Mount::at(&dev, "other", &["-o", "noloans"]));
     for n in 0..FILES {
         fs::create_dir_all(other.path(&format!("old/{}", n / 20))).unwrap();
@@ -85,10 +80,7 @@ fn a_tree_that_another_machine_has_made_is_removed_in_few_records() {
 
 #[test]
 fn what_was_synced_outlives_a_mount_and_others_hear_for_whom_they_wait() {
-    if !may_mount() {
-        return;
-    }
-    let dev = Dev::start();
+    let Some(dev) = mountable() else { return };
     let (at, process, _mount) = borrowing(&dev);
     fs::create_dir(at.join("new")).unwrap();
     fs::write(at.join("new/before"), b"closed before").unwrap();
@@ -97,9 +89,7 @@ fn what_was_synced_outlives_a_mount_and_others_hear_for_whom_they_wait() {
     file.sync_all().unwrap();
     drop(process);
     let _waits = Killed(dev.cairn_command(&["ls", "/new"]).stdout(Stdio::null()).spawn().unwrap());
-    let recall = eventually("somebody waits", || {
-        dev.cairn(&["--json", "status"]).json()[0]["recalls"].get(0).cloned()
-    });
+    let recall = eventually("somebody waits", || dev.json(&["status"])["recalls"].get(0).cloned());
     assert!(recall["host"].as_str().is_some_and(|host| !host.is_empty()), "{recall}");
     assert_eq!(dev.cairn(&["cat", "/new/synced"]).ok(), "synced");
     assert_eq!(dev.cairn(&["cat", "/new/before"]).ok(), "closed before");
@@ -107,27 +97,21 @@ fn what_was_synced_outlives_a_mount_and_others_hear_for_whom_they_wait() {
 
 #[test]
 fn a_mount_that_thaws_shows_what_others_did_and_tells_what_it_has_lost() {
-    if !may_mount() {
-        return;
-    }
-    let dev = Dev::start();
+    let Some(dev) = mountable() else { return };
     let (at, process, _mount) = borrowing(&dev);
-    let pid = Pid::from_child(&process.0);
     fs::create_dir(at.join("new")).unwrap();
     // The first bytes wait for a pack and a chunk, so they are most likely caught here.
     fs::write(at.join("new/file"), b"closed").unwrap();
-    kill_process(pid, Signal::STOP).unwrap();
+    send_signal(&process.0, Signal::STOP);
     dev.cairn(&["mkdir", "/new/theirs"]).ok();
     let seen = dev.cairn_command(&["cat", "/new/file"]).output().unwrap().stdout;
-    kill_process(pid, Signal::CONT).unwrap();
+    send_signal(&process.0, Signal::CONT);
     assert_eq!(refusal(fs::create_dir(at.join("new/theirs"))), Errno::EXIST);
     if seen != b"closed" {
         let mounted = File::open(&at).unwrap();
         assert_eq!(refusal(mounted.sync_all()), Errno::STALE);
         assert_eq!(refusal(mounted.sync_all()), Errno::STALE);
         eventually("syncs go on", || mounted.sync_all().ok());
-        eventually("it shows what is there", || {
-            (fs::read(at.join("new/file")).unwrap_or_default() == seen).then_some(())
-        });
+        until("it shows what is there", || fs::read(at.join("new/file")).unwrap_or_default() == seen);
     }
 }

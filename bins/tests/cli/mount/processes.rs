@@ -11,17 +11,15 @@ use std::time::{Duration, Instant};
 use nix::libc;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
-use super::{Mount, may_mount};
-use crate::cluster::{Daemons, Dev, Done, Killed, Target, command, eventually};
+use super::{Mount, mountable, mountable_daemons};
+use crate::cluster::Target;
+use crate::programs::{Killed, Run, command, eventually, send_signal, until};
 
 #[test]
 fn only_a_deadly_signal_ends_a_call() {
-    if !may_mount() {
-        return;
-    }
-    let cluster = Daemons::start(3);
+    let Some(cluster) = mountable_daemons() else { return };
     cluster.cairn(&["mkdir", "/one", "/other"]).ok();
     let mount = Mount::at(&cluster, "here", &[]);
     cluster.master_daemon.signal(Signal::STOP);
@@ -35,13 +33,13 @@ fn only_a_deadly_signal_ends_a_call() {
     });
     // As a timer does, for longer than a healthy cluster takes.
     let began = Instant::now();
-    eventually("the timer has run", || {
+    until("the timer has run", || {
         for (shell, _) in [&patient, &dying] {
-            kill_process(Pid::from_child(&shell.0), Signal::USR1).unwrap();
+            send_signal(&shell.0, Signal::USR1);
         }
-        (began.elapsed() > Duration::from_secs(3)).then_some(())
+        began.elapsed() > Duration::from_secs(3)
     });
-    kill_process(Pid::from_child(&dying.0.0), Signal::TERM).unwrap();
+    send_signal(&dying.0.0, Signal::TERM);
     assert_eq!(dying.0.0.wait().unwrap().signal(), Some(libc::SIGTERM));
     cluster.master_daemon.signal(Signal::CONT);
     let mut said = String::new();
@@ -61,10 +59,7 @@ fn lock_byte(file: &File, byte: i64) -> rustix::io::Result<()> {
 
 #[test]
 fn locks_of_an_open_file_end_with_its_last_descriptor() {
-    if !may_mount() {
-        return;
-    }
-    let dev = Dev::start();
+    let Some(dev) = mountable() else { return };
     let (here, there) = (Mount::at(&dev, "here", &[]), Mount::at(&dev, "there", &[]));
     let open = |mount: &Mount| File::options().append(true).create(true).open(mount.path("image")).unwrap();
     let (first, beside, other) = (open(&here), open(&here), open(&there));
@@ -86,10 +81,7 @@ fn locks_of_an_open_file_end_with_its_last_descriptor() {
 
 #[test]
 fn a_process_has_the_groups_that_it_tells() {
-    if !may_mount() {
-        return;
-    }
-    let dev = Dev::start();
+    let Some(dev) = mountable() else { return };
     fs::set_permissions(dev.home(), PermissionsExt::from_mode(0o755)).unwrap();
     let mount = Mount::at(&dev, "here", &["--allow-other"]);
     let (shared, team) = (mount.path("shared"), 54_400);
@@ -110,7 +102,7 @@ fn a_process_has_the_groups_that_it_tells() {
         };
         // SAFETY: between fork and exec it makes system calls, and nothing else.
         unsafe { shell.pre_exec(become_it) };
-        Done::of(shell.args(["-c", &format!("cd \"$0\" && {script}")]).arg(&shared).output().unwrap())
+        shell.args(["-c", &format!("cd \"$0\" && {script}")]).arg(&shared).done()
     };
     run(vec![team], "echo x > one").ok();
     // More than masters take.
@@ -135,11 +127,8 @@ fn a_process_has_the_groups_that_it_tells() {
 
 #[test]
 fn a_mount_of_one_user_says_what_that_one_may() {
-    if !may_mount() {
-        return;
-    }
-    let dev = Dev::start();
-    dev.cairn_with(&["put", "-", "/roots"], b"bytes").ok();
+    let Some(dev) = mountable() else { return };
+    dev.put("/roots", b"bytes");
     dev.cairn(&["chmod", "644", "/roots"]).ok();
     let mount = Mount::at(&dev, "here", &["--user", "ann"]);
     let may = |name: &str, what| rustix::fs::access(mount.path(name), what);

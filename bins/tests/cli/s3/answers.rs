@@ -6,16 +6,13 @@ use std::time::{Duration, Instant};
 use rusty_s3::UrlStyle;
 use rusty_s3::actions::S3Action;
 
-use super::{Client, Reply, key, with_bucket};
-use crate::cluster::{Daemons, Target, noise};
+use super::{Client, Reply, hers, new_bucket, start};
+use crate::cluster::noise;
 
 #[test]
 fn an_object_that_is_replaced_while_it_is_read_is_the_old_or_the_new_one() {
-    let cluster = Daemons::start(2);
-    let (gateway, ann) = (cluster.gateway("gateway"), key(&cluster, "ann"));
-    cluster.cairn(&["mkdir", "/live"]).ok();
-    cluster.cairn(&["chown", "ann", "/live"]).ok();
-    let client = Client::new(&gateway, "live", Some(&ann));
+    let (cluster, gateway, ann) = start();
+    let client = hers(&cluster, &gateway, "live", &ann);
     client.put("latest.json", "", &[0; 500]);
     let is_over = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -38,10 +35,8 @@ fn an_object_that_is_replaced_while_it_is_read_is_the_old_or_the_new_one() {
 
 #[test]
 fn parts_of_objects_are_given_as_asked() {
-    let cluster = Daemons::start(2);
-    let (gateway, ann) = (cluster.gateway("gateway"), key(&cluster, "ann"));
-    let client = Client::new(&gateway, "ranges", Some(&ann));
-    client.ask(client.bucket.create_bucket(&ann), &[], b"");
+    let (_cluster, gateway, ann) = start();
+    let client = new_bucket(&gateway, "ranges", &ann);
     let old = client.ask(client.bucket.put_object(Some(&ann), "k"), &[], b"0123456789");
     let etag = old.header("etag").unwrap();
     let get = |headers: &[(&str, &str)]| -> Reply {
@@ -90,43 +85,38 @@ fn parts_of_objects_are_given_as_asked() {
 
 #[test]
 fn an_object_is_described_as_s3_does() {
-    with_bucket("told", |client| {
-        let upload = client.begin("k", &[("x-amz-tagging", "a=b&c=d")]);
-        let etags = [(1, noise(1, 5 << 20)), (2, noise(2, 7))]
-            .map(|(number, bytes)| client.part("k", &upload, number, &bytes));
-        client.complete("k", &upload, &[&etags[0], &etags[1]], &[]);
-        let head = client.call("HEAD", "/told/k", &[], b"");
-        assert_eq!(head.header("x-amz-tagging-count"), Some("2"));
-        let asked = [("x-amz-object-attributes", "ETag,ObjectParts"), ("x-amz-part-number-marker", "1")];
-        let told = client.call("GET", "/told/k?attributes", &asked, b"").text();
-        assert!(
-            told.contains(&format!("<ETag>{}<", head.header("etag").unwrap().trim_matches('"'))),
-            "{told}"
-        );
-        assert!(told.contains("<Size>7</Size>") && told.matches("<Part>").count() == 1, "{told}");
-        assert!(!client.call("GET", "/told?delimiter=", &[], b"").text().contains("Delimiter"));
-        assert_eq!(client.call("PUT", "/a.-b", &[], b"").code(), "400 InvalidBucketName");
+    let (_cluster, gateway, ann) = start();
+    let client = new_bucket(&gateway, "told", &ann);
+    let upload = client.begin("k", &[("x-amz-tagging", "a=b&c=d")]);
+    let etags = [(1, noise(1, 5 << 20)), (2, noise(2, 7))]
+        .map(|(number, bytes)| client.part("k", &upload, number, &bytes));
+    client.complete("k", &upload, &[&etags[0], &etags[1]], &[]);
+    let head = client.call("HEAD", "/told/k", &[], b"");
+    assert_eq!(head.header("x-amz-tagging-count"), Some("2"));
+    let asked = [("x-amz-object-attributes", "ETag,ObjectParts"), ("x-amz-part-number-marker", "1")];
+    let told = client.call("GET", "/told/k?attributes", &asked, b"").text();
+    assert!(told.contains(&format!("<ETag>{}<", head.header("etag").unwrap().trim_matches('"'))), "{told}");
+    assert!(told.contains("<Size>7</Size>") && told.matches("<Part>").count() == 1, "{told}");
+    assert!(!client.call("GET", "/told?delimiter=", &[], b"").text().contains("Delimiter"));
+    assert_eq!(client.call("PUT", "/a.-b", &[], b"").code(), "400 InvalidBucketName");
 
-        // Who asks whether others can read it is told.
-        client.call("PUT", "/open", &[("x-amz-acl", "authenticated-read")], b"");
-        client.call("PUT", "/open/plain", &[], b"");
-        client.call("PUT", "/open/private", &[("x-amz-acl", "private")], b"");
-        let is_open =
-            |path| client.call("GET", &format!("{path}?acl"), &[], b"").text().contains("AuthenticatedUsers");
-        assert_eq!(
-            ["/open", "/open/plain", "/open/private", "/told", "/told/k"].map(is_open),
-            [true, true, false, false, false]
-        );
-    });
+    // Who asks whether others can read it is told.
+    client.call("PUT", "/open", &[("x-amz-acl", "authenticated-read")], b"");
+    client.call("PUT", "/open/plain", &[], b"");
+    client.call("PUT", "/open/private", &[("x-amz-acl", "private")], b"");
+    let is_open =
+        |path| client.call("GET", &format!("{path}?acl"), &[], b"").text().contains("AuthenticatedUsers");
+    assert_eq!(
+        ["/open", "/open/plain", "/open/private", "/told", "/told/k"].map(is_open),
+        [true, true, false, false, false]
+    );
 }
 
 #[test]
 fn buckets_are_listed_by_prefix_and_page() {
-    let cluster = Daemons::start(2);
-    let (gateway, ann) = (cluster.gateway("gateway"), key(&cluster, "ann"));
+    let (_cluster, gateway, ann) = start();
     for bucket in ["apples", "pears", "plums"] {
-        let client = Client::new(&gateway, bucket, Some(&ann));
-        assert_eq!(client.ask(client.bucket.create_bucket(&ann), &[], b"").status, 200);
+        new_bucket(&gateway, bucket, &ann);
     }
     // A host name that stands for no bucket: the path names none either.
     let port = gateway.address().rsplit_once(':').unwrap().1;
@@ -154,8 +144,7 @@ fn buckets_are_listed_by_prefix_and_page() {
 
 #[test]
 fn an_operator_finds_what_a_user_complains_about() {
-    let cluster = Daemons::start(2);
-    let (gateway, ann) = (cluster.gateway("gateway"), key(&cluster, "ann"));
+    let (_cluster, gateway, ann) = start();
     let client = Client::new(&gateway, "missing", Some(&ann));
     let mut action = client.bucket.get_object(Some(&ann), "report");
     action.query_mut().insert("response-content-type", "text/plain");
@@ -173,8 +162,7 @@ fn an_operator_finds_what_a_user_complains_about() {
 
 #[test]
 fn whoever_asks_hears_in_time_that_there_is_no_master() {
-    let mut cluster = Daemons::start(2);
-    let (gateway, ann) = (cluster.gateway("gateway"), key(&cluster, "ann"));
+    let (mut cluster, gateway, ann) = start();
     let client = Client::new(&gateway, "any", Some(&ann));
     assert_eq!(client.get("thing").0, 404);
     cluster.master_daemon.kill();

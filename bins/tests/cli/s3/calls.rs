@@ -1,6 +1,6 @@
 //! The table of calls in `docs/s3.md` is true: each call is made as it stands there, by all kinds of users.
 
-use super::{Client, Reply, key};
+use super::{Client, Reply, key, new_bucket, start};
 use crate::cluster::{Daemons, Target};
 
 const MANUAL: &str = include_str!("../../../../docs/s3.md");
@@ -115,10 +115,8 @@ fn every_call_is_answered_as_the_manual_says() {
 
 #[test]
 fn uploads_are_listed_by_delimiter_and_page() {
-    let cluster = Daemons::start(2);
-    let (gateway, ann) = (cluster.gateway("gateway"), key(&cluster, "ann"));
-    let client = Client::new(&gateway, "parts", Some(&ann));
-    client.call("PUT", "/parts", &[], b"");
+    let (_cluster, gateway, ann) = start();
+    let client = new_bucket(&gateway, "parts", &ann);
     for name in ["a/1", "a/2", "b", "c/1"] {
         client.begin(name, &[]);
     }

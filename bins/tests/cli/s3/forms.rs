@@ -8,8 +8,8 @@ use chrono::{DateTime, TimeDelta, Utc};
 use rusty_s3::Credentials;
 use sha2::{Digest, Sha256};
 
-use super::{Client, Reply, early_status, key};
-use crate::cluster::{Daemon, Daemons, noise};
+use super::{Client, Reply, early_status, new_bucket, start};
+use crate::cluster::{Daemon, noise};
 
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().fold(String::new(), |mut text, byte| {
@@ -118,10 +118,8 @@ pub(super) fn post_now(client: &Client, fields: &[(&str, &str)]) -> Reply {
 
 #[test]
 fn a_form_is_good_for_as_long_as_its_policy() {
-    let cluster = Daemons::start(2);
-    let (gateway, ann) = (cluster.gateway("gateway"), key(&cluster, "ann"));
-    let album = Client::new(&gateway, "album", Some(&ann));
-    assert_eq!(album.ask(album.bucket.create_bucket(&ann), &[], b"").status, 200);
+    let (_cluster, gateway, ann) = start();
+    let album = new_bucket(&gateway, "album", &ann);
     let post = |signed_at: DateTime<Utc>, ends_at: DateTime<Utc>, file: &str| {
         let reply = post(&album, (signed_at, ends_at), &[("key", "in/${filename}")], file);
         (reply.status.to_string(), reply.text())
@@ -141,10 +139,8 @@ fn a_form_is_good_for_as_long_as_its_policy() {
 
 #[test]
 fn an_object_in_chunks_is_stored_as_they_come() {
-    let cluster = Daemons::start(2);
-    let (gateway, ann) = (cluster.gateway("gateway"), key(&cluster, "ann"));
-    let client = Client::new(&gateway, "chunks", Some(&ann));
-    assert_eq!(client.ask(client.bucket.create_bucket(&ann), &[], b"").status, 200);
+    let (_cluster, gateway, ann) = start();
+    let client = new_bucket(&gateway, "chunks", &ann);
     let bytes = noise(5, 3_000_000);
     let put = |sum: u32| {
         let trailer = format!("0\r\nx-amz-checksum-crc32:{}\r\n\r\n", base64(&sum.to_be_bytes()));

@@ -5,19 +5,10 @@ use std::path::Path;
 use cairn_gateway::Keys;
 use rusty_s3::Credentials;
 
-use super::{Client, ask, key};
-use crate::cluster::{Daemons, Target, eventually};
-use crate::secure::{cairn, join_servers, line, secure};
-
-/// Gives an open cluster members, of whom this account is root, and closes it.
-fn close(cluster: &mut Daemons) {
-    let said = secure(cluster);
-    cluster.master_daemon.add_arguments(&["--closed"]);
-    cluster.master_daemon.kill();
-    cluster.master_daemon.start();
-    cluster.cairn(&["join", line(&said)]).ok();
-    join_servers(cluster);
-}
+use super::{Client, ask, key, start};
+use crate::cluster::{Daemons, Target};
+use crate::programs::until;
+use crate::secure::{cairn, close, line};
 
 /// Has a user join, again or for the first time.
 fn invite(cluster: &Daemons, name: &str, groups: &str) {
@@ -30,7 +21,7 @@ fn invite(cluster: &Daemons, name: &str, groups: &str) {
 fn a_key_is_as_good_as_its_users_membership() {
     let mut cluster = Daemons::start(3);
     cluster.cairn(&["mkdir", "/shared"]).ok();
-    cluster.cairn_with(&["put", "-", "/shared/plans"], b"of the staff").ok();
+    cluster.put("/shared/plans", b"of the staff");
     cluster.cairn(&["chown", "root:staff", "/shared/plans"]).ok();
     cluster.cairn(&["chmod", "640", "/shared/plans"]).ok();
     // Made while everybody was believed.
@@ -40,19 +31,18 @@ fn a_key_is_as_good_as_its_users_membership() {
     let gateway = cluster.gateway("gateway");
     let plans = |key: &Credentials| Client::new(&gateway, "shared", Some(key)).get("plans").0;
     assert_eq!((plans(&ann), plans(&bob)), (200, 403), "groups are the member's, and bob is none");
-    let refused = cluster.cairn(&["admin", "s3-key", "create", "eve"]).failed(2);
-    assert!(refused.contains("cairn invite eve"), "{refused}");
+    cluster.cairn(&["admin", "s3-key", "create", "eve"]).refused(2, "cairn invite eve");
     let refused = cluster.cairn(&["admin", "s3-key", "create", "ann", "--group", "root"]).failed(2);
     assert!(refused.contains("cairn invite ann"), "{refused}");
 
     cluster.cairn(&["revoke", "ann"]).ok();
-    eventually("ann's key is refused", || (plans(&ann) == 403).then_some(()));
+    until("ann's key is refused", || plans(&ann) == 403);
     // Whoever comes after her under her name does not get her keys.
     invite(&cluster, "ann", "staff");
     let (new, other) = (key(&cluster, "ann"), cluster.gateway("other"));
     let plans = |key: &Credentials| Client::new(&other, "shared", Some(key)).get("plans").0;
     assert_eq!([&ann, &bob, &new].map(plans), [403, 403, 200]);
-    let listed = cluster.cairn(&["admin", "s3-key", "list", "--json"]).json().remove(0);
+    let listed = cluster.json(&["admin", "s3-key", "list"]);
     let is_void = |id: &str| {
         let keys = listed["keys"].as_array().unwrap();
         keys.iter().find(|key| key["access_key"] == id).unwrap()["void"].as_bool().unwrap()
@@ -75,11 +65,10 @@ fn has_bytes(directory: &Path, wanted: &[u8]) -> bool {
 
 #[test]
 fn secrets_are_on_no_chunkserver_and_keys_of_earlier_releases_go_on() {
-    let cluster = Daemons::start(2);
-    let (gateway, ann) = (cluster.gateway("gateway"), key(&cluster, "ann"));
+    let (cluster, gateway, ann) = start();
     let secret = ann.secret().as_bytes();
     cluster.cairn(&["mkdir", "/shared"]).ok();
-    cluster.cairn_with(&["put", "-", "/shared/file"], b"for all").ok();
+    cluster.put("/shared/file", b"for all");
     assert_eq!(Client::new(&gateway, "shared", Some(&ann)).get("file").0, 200);
     assert!(!["cs1", "cs2"].iter().any(|server| has_bytes(&cluster.data(server), secret)));
     let path = format!("/.s3/keys/{}", ann.key());
@@ -88,7 +77,7 @@ fn secrets_are_on_no_chunkserver_and_keys_of_earlier_releases_go_on() {
     // As earlier releases wrote them.
     let old = Credentials::new("OLDOLDOLD", "remembered");
     let written = br#"{"secret":"remembered","user":"ann","groups":["ann"]}"#;
-    cluster.cairn_with(&["put", "-", "/.s3/keys/OLDOLDOLD"], written).ok();
+    cluster.put("/.s3/keys/OLDOLDOLD", written);
     cluster.cairn(&["chmod", "600", "/.s3/keys/OLDOLDOLD"]).ok();
     let reads = || Client::new(&gateway, "shared", Some(&old)).get("file").0;
     assert_eq!(reads(), 200);
@@ -96,7 +85,7 @@ fn secrets_are_on_no_chunkserver_and_keys_of_earlier_releases_go_on() {
     for _ in 0..2 {
         ask(&cluster, "root", async |cluster| Keys::new(cluster, "/").rewrite().await).unwrap();
     }
-    let status = cluster.cairn(&["stat", "--json", "/.s3/keys/OLDOLDOLD"]).json().remove(0);
+    let status = cluster.json(&["stat", "/.s3/keys/OLDOLDOLD"]);
     assert_eq!((&status["length"], &status["mode"]), (&0.into(), &"0600".into()), "{status}");
     let trash = cluster.cairn(&["trash", "--json"]).ok();
     assert!(!trash.contains("OLDOLDOLD"), "{trash}");

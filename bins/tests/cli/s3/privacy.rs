@@ -2,7 +2,7 @@
 
 use runtime_real::client::{Cluster, Replaces};
 
-use super::{Client, ask, key};
+use super::{Client, ask, key, new_bucket};
 use crate::cluster::{Daemons, Target, noise};
 
 const PRIVATE: (&str, &str) = ("x-amz-acl", "private");
@@ -52,7 +52,7 @@ fn private_buckets_and_objects_are_their_owners_alone() {
         let mut tags = seen.bucket.get_object(Some(&bob), name);
         rusty_s3::S3Action::query_mut(&mut tags).insert("tagging", "");
         assert_eq!(seen.ask(tags, &[], b"").status, 403, "{name}");
-        let status = cluster.cairn(&["stat", "--json", &in_secret(name)]).json().remove(0);
+        let status = cluster.json(&["stat", &in_secret(name)]);
         assert_eq!(status["mode"], "0600", "{name}");
     }
     // Its hash would tell whoever guesses it that they are right.
@@ -112,12 +112,11 @@ fn only_a_buckets_owner_opens_it_to_the_world() {
         ask(&cluster, user, note).unwrap();
     };
     cluster.cairn(&["mkdir", "/old"]).ok();
-    cluster.cairn_with(&["put", "-", "/old/file"], b"old").ok();
+    cluster.put("/old/file", b"old");
     note("root", "/old");
     let (gateway, ann) = (cluster.gateway("gateway"), key(&cluster, "ann"));
     assert_eq!(Client::new(&gateway, "old", None).get("file").0, 200);
-    let hers = Client::new(&gateway, "photos", Some(&ann));
-    assert_eq!(hers.ask(hers.bucket.create_bucket(&ann), &[], b"").status, 200);
+    let hers = new_bucket(&gateway, "photos", &ann);
     cluster.cairn(&["--user", "ann", "chmod", "777", "/photos"]).ok();
     assert_eq!(hers.put("cat.jpg", "", b"cat").0, 200);
     let public = |user: &str, more: &[&str]| {
@@ -133,6 +132,6 @@ fn only_a_buckets_owner_opens_it_to_the_world() {
     public("bob", &["--off"]).failed(3);
     public("ann", &["--off"]).ok();
     assert_eq!(nobody(), 403);
-    let status = cluster.cairn(&["stat", "--json", "/photos"]).json().remove(0);
+    let status = cluster.json(&["stat", "/photos"]);
     assert_eq!(status["mode"], "0700", "it is closed to those with keys again, too");
 }

@@ -2,25 +2,16 @@
 
 use std::time::Instant;
 
+use rusty_s3::UrlStyle;
 use rusty_s3::actions::{ObjectIdentifier, S3Action};
-use rusty_s3::{Credentials, UrlStyle};
 
-use super::{Client, key};
-use crate::cluster::{Daemon, Daemons, Target, noise};
-
-/// A bucket of ann's, and who uses it.
-fn hers(cluster: &Daemons, gateway: &Daemon, bucket: &str) -> (Client, Credentials) {
-    let ann = key(cluster, "ann");
-    cluster.cairn(&["mkdir", &format!("/{bucket}")]).ok();
-    cluster.cairn(&["chown", "ann", &format!("/{bucket}")]).ok();
-    (Client::new(gateway, bucket, Some(&ann)), ann)
-}
+use super::{Client, hers, start};
+use crate::cluster::{Daemon, Target, noise};
 
 #[test]
 fn a_delete_of_the_old_object_leaves_the_new_one() {
-    let cluster = Daemons::start(2);
-    let gateway = cluster.gateway("gateway");
-    let (client, ann) = hers(&cluster, &gateway, "race");
+    let (cluster, gateway, ann) = start();
+    let client = hers(&cluster, &gateway, "race", &ann);
     let put = |bytes: &[u8]| client.ask(client.bucket.put_object(Some(&ann), "x"), &[], bytes);
     // Each round the new object comes a little later: somewhere it comes between a look and a deletion.
     for round in 0..80 {
@@ -45,9 +36,8 @@ fn a_delete_of_the_old_object_leaves_the_new_one() {
 
 #[test]
 fn many_are_deleted_in_one_step_each_only_if_it_is_meant() {
-    let cluster = Daemons::start(2);
-    let gateway = cluster.gateway("gateway");
-    let (client, ann) = hers(&cluster, &gateway, "many");
+    let (cluster, gateway, ann) = start();
+    let client = hers(&cluster, &gateway, "many", &ann);
     let tree = cluster.home().join("tree");
     std::fs::create_dir(&tree).unwrap();
     (0..300).for_each(|number| std::fs::write(tree.join(number.to_string()), b"").unwrap());
@@ -78,9 +68,8 @@ fn many_are_deleted_in_one_step_each_only_if_it_is_meant() {
 
 #[test]
 fn an_upload_is_completed_once_however_often_it_is_asked() {
-    let cluster = Daemons::start(2);
-    let gateway = cluster.gateway("gateway");
-    let (client, ann) = hers(&cluster, &gateway, "backups");
+    let (cluster, gateway, ann) = start();
+    let client = hers(&cluster, &gateway, "backups", &ann);
     let parts = [noise(1, 5 << 20), noise(2, 7)];
     let upload = client.begin("a b", &[]);
     let etags = [1, 2].map(|number| client.part("a b", &upload, number, &parts[usize::from(number) - 1]));
@@ -107,10 +96,9 @@ fn an_upload_is_completed_once_however_often_it_is_asked() {
 
 #[test]
 fn a_host_name_stands_for_a_bucket_only_below_a_domain() {
-    let cluster = Daemons::start(2);
-    let mut gateway = cluster.gateway("gateway");
-    let (plain, ann) = hers(&cluster, &gateway, "photos");
-    hers(&cluster, &gateway, "other");
+    let (cluster, mut gateway, ann) = start();
+    let plain = hers(&cluster, &gateway, "photos", &ann);
+    hers(&cluster, &gateway, "other", &ann);
     let port = |gateway: &Daemon| gateway.address().rsplit_once(':').unwrap().1.to_owned();
     let by = |gateway: &Daemon, style, host: &str, bucket: &str, key| {
         let endpoint = format!("http://{host}:{}", port(gateway));
@@ -133,8 +121,7 @@ fn a_host_name_stands_for_a_bucket_only_below_a_domain() {
     assert_eq!(plain.call("PUT", "/marker?x-id=PutObject", &[], b"").code(), "400 InvalidRequest");
 
     gateway.add_arguments(&["--domain", "s3.example,more.s3.example"]);
-    gateway.kill();
-    gateway.start();
+    gateway.restart();
     let in_host = by(&gateway, UrlStyle::VirtualHost, "s3.example", "photos", &ann);
     assert_eq!(in_host.put("other/y.jpg", "", b"mine").0, 200);
     assert_eq!(in_host.get("other/y.jpg"), (200, b"mine".to_vec()));

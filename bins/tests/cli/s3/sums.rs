@@ -1,6 +1,6 @@
 //! No checksum that a client names is passed over.
 
-use super::with_bucket;
+use super::{new_bucket, start};
 
 /// Those of `hello`, and others.
 const CRC32: [&str; 2] = ["NhCmhg==", "AAAAAQ=="];
@@ -10,70 +10,64 @@ const OF_SHA1: &str = "a0+JpU4tJ+zX6NoFtKuP2dHYsRk=";
 
 #[test]
 fn an_upload_is_completed_only_with_the_checksums_of_its_bytes() {
-    with_bucket("sums", |client| {
-        let algorithm = |name| ("x-amz-checksum-algorithm", name);
-        let (full, composite) =
-            (("x-amz-checksum-type", "FULL_OBJECT"), ("x-amz-checksum-type", "COMPOSITE"));
-        let (crc32, sha1) = (|sum| ("x-amz-checksum-crc32", sum), |sum| ("x-amz-checksum-sha1", sum));
-        let counted = format!("{OF_SHA1}-1");
-        for (begun, right, wrong) in [
-            (&[][..], crc32(CRC32[0]), crc32(CRC32[1])),
-            (&[], sha1(&*counted), sha1(SHA1[1])),
-            (&[algorithm("CRC32"), full], crc32(CRC32[0]), sha1(SHA1[1])),
-            (&[algorithm("CRC32"), full], full, composite),
-            (&[algorithm("SHA1")], sha1(OF_SHA1), sha1(SHA1[0])),
-        ] {
-            client.put("k", "", b"old");
-            let upload = client.begin("k", begun);
-            client.part("k", &upload, 1, b"hello");
-            let complete = |[crc32, sha1]: [&str; 2], whole| {
-                let sums =
-                    format!("<ChecksumCRC32>{crc32}</ChecksumCRC32><ChecksumSHA1>{sha1}</ChecksumSHA1>");
-                let body = format!(
-                    "<CompleteMultipartUpload><Part><PartNumber>1</PartNumber>{sums}</Part></CompleteMultipartUpload>"
-                );
-                client.call("POST", &format!("/sums/k?uploadId={upload}"), &[whole], body.as_bytes()).code()
-            };
-            assert_eq!(complete([CRC32[1], SHA1[0]], right), "400 InvalidPart", "{begun:?}");
-            assert_eq!(complete([CRC32[0], SHA1[1]], right), "400 InvalidPart", "{begun:?}");
-            assert_eq!(complete([CRC32[0], SHA1[0]], wrong), "400 BadDigest", "{begun:?} {wrong:?}");
-            assert_eq!(client.get("k").1, b"old");
-            assert_eq!(complete([CRC32[0], SHA1[0]], right), "200", "{begun:?} {right:?}");
-            assert_eq!(client.get("k").1, b"hello");
-        }
-        for (impossible, code) in [("SHA1", "400 InvalidRequest"), ("CRC7", "400 InvalidArgument")] {
-            assert_eq!(
-                client.call("POST", "/sums/k?uploads", &[algorithm(impossible), full], b"").code(),
-                code
+    let (_cluster, gateway, ann) = start();
+    let client = new_bucket(&gateway, "sums", &ann);
+    let algorithm = |name| ("x-amz-checksum-algorithm", name);
+    let (full, composite) = (("x-amz-checksum-type", "FULL_OBJECT"), ("x-amz-checksum-type", "COMPOSITE"));
+    let (crc32, sha1) = (|sum| ("x-amz-checksum-crc32", sum), |sum| ("x-amz-checksum-sha1", sum));
+    let counted = format!("{OF_SHA1}-1");
+    for (begun, right, wrong) in [
+        (&[][..], crc32(CRC32[0]), crc32(CRC32[1])),
+        (&[], sha1(&*counted), sha1(SHA1[1])),
+        (&[algorithm("CRC32"), full], crc32(CRC32[0]), sha1(SHA1[1])),
+        (&[algorithm("CRC32"), full], full, composite),
+        (&[algorithm("SHA1")], sha1(OF_SHA1), sha1(SHA1[0])),
+    ] {
+        client.put("k", "", b"old");
+        let upload = client.begin("k", begun);
+        client.part("k", &upload, 1, b"hello");
+        let complete = |[crc32, sha1]: [&str; 2], whole| {
+            let sums = format!("<ChecksumCRC32>{crc32}</ChecksumCRC32><ChecksumSHA1>{sha1}</ChecksumSHA1>");
+            let body = format!(
+                "<CompleteMultipartUpload><Part><PartNumber>1</PartNumber>{sums}</Part></CompleteMultipartUpload>"
             );
-        }
-    });
+            client.call("POST", &format!("/sums/k?uploadId={upload}"), &[whole], body.as_bytes()).code()
+        };
+        assert_eq!(complete([CRC32[1], SHA1[0]], right), "400 InvalidPart", "{begun:?}");
+        assert_eq!(complete([CRC32[0], SHA1[1]], right), "400 InvalidPart", "{begun:?}");
+        assert_eq!(complete([CRC32[0], SHA1[0]], wrong), "400 BadDigest", "{begun:?} {wrong:?}");
+        assert_eq!(client.get("k").1, b"old");
+        assert_eq!(complete([CRC32[0], SHA1[0]], right), "200", "{begun:?} {right:?}");
+        assert_eq!(client.get("k").1, b"hello");
+    }
+    for (impossible, code) in [("SHA1", "400 InvalidRequest"), ("CRC7", "400 InvalidArgument")] {
+        assert_eq!(client.call("POST", "/sums/k?uploads", &[algorithm(impossible), full], b"").code(), code);
+    }
 }
 
 #[test]
 fn checksums_count_in_links_of_documents_and_for_copies() {
-    with_bucket("sums", |client| {
-        let link =
-            |sum: &str| client.call("PUT", &format!("/sums/k?x-amz-checksum-crc32={sum}"), &[], b"hello");
-        assert_eq!(link(CRC32[1]).code(), "400 BadDigest");
-        // The first is of no bytes, as in links that were made before these were known.
-        assert_eq!([link("AAAAAA==").status, link(CRC32[0]).status], [200; 2]);
+    let (_cluster, gateway, ann) = start();
+    let client = new_bucket(&gateway, "sums", &ann);
+    let link = |sum: &str| client.call("PUT", &format!("/sums/k?x-amz-checksum-crc32={sum}"), &[], b"hello");
+    assert_eq!(link(CRC32[1]).code(), "400 BadDigest");
+    // The first is of no bytes, as in links that were made before these were known.
+    assert_eq!([link("AAAAAA==").status, link(CRC32[0]).status], [200; 2]);
 
-        let (zeros, delete) = ("0".repeat(64), b"<Delete><Object><Key>k</Key></Object></Delete>");
-        for (header, code) in [
-            (("content-md5", "AAAAAAAAAAAAAAAAAAAAAA=="), "400 BadDigest"),
-            (("x-amz-checksum-crc32", CRC32[0]), "400 BadDigest"),
-            (("x-amz-content-sha256", &*zeros), "400 XAmzContentSHA256Mismatch"),
-        ] {
-            assert_eq!(client.call("POST", "/sums?delete", &[header], delete).code(), code);
-            let tags = b"<Tagging><TagSet></TagSet></Tagging>";
-            assert_eq!(client.call("PUT", "/sums/k?tagging", &[header], tags).code(), code);
-            assert_eq!(client.call("PUT", "/sums/k", &[header], b"jello").code(), code);
-            assert_eq!(client.get("k").1, b"hello");
-        }
+    let (zeros, delete) = ("0".repeat(64), b"<Delete><Object><Key>k</Key></Object></Delete>");
+    for (header, code) in [
+        (("content-md5", "AAAAAAAAAAAAAAAAAAAAAA=="), "400 BadDigest"),
+        (("x-amz-checksum-crc32", CRC32[0]), "400 BadDigest"),
+        (("x-amz-content-sha256", &*zeros), "400 XAmzContentSHA256Mismatch"),
+    ] {
+        assert_eq!(client.call("POST", "/sums?delete", &[header], delete).code(), code);
+        let tags = b"<Tagging><TagSet></TagSet></Tagging>";
+        assert_eq!(client.call("PUT", "/sums/k?tagging", &[header], tags).code(), code);
+        assert_eq!(client.call("PUT", "/sums/k", &[header], b"jello").code(), code);
+        assert_eq!(client.get("k").1, b"hello");
+    }
 
-        let copy = [("x-amz-copy-source", "/sums/k"), ("x-amz-checksum-algorithm", "SHA1")];
-        assert!(client.call("PUT", "/sums/copy", &copy, b"").text().contains(SHA1[0]));
-        assert_eq!(client.call("HEAD", "/sums/copy", &[], b"").header("x-amz-checksum-sha1"), Some(SHA1[0]));
-    });
+    let copy = [("x-amz-copy-source", "/sums/k"), ("x-amz-checksum-algorithm", "SHA1")];
+    assert!(client.call("PUT", "/sums/copy", &copy, b"").text().contains(SHA1[0]));
+    assert_eq!(client.call("HEAD", "/sums/copy", &[], b"").header("x-amz-checksum-sha1"), Some(SHA1[0]));
 }

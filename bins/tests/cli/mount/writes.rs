@@ -7,15 +7,13 @@ use std::time::{Duration, SystemTime};
 
 use rustix::fs::{FlockOperation, flock};
 
-use crate::cluster::{Dev, Target, eventually, noise};
-use crate::mount::{Mount, may_mount};
+use super::{Mount, mountable};
+use crate::cluster::{Target, noise};
+use crate::programs::eventually;
 
 #[test]
 fn what_programs_write_is_there_for_everybody() {
-    if !may_mount() {
-        return;
-    }
-    let dev = Dev::start();
+    let Some(dev) = mountable() else { return };
     let mount = Mount::at(&dev, "here", &[]);
     let (text, large) = (mount.path("text"), noise(5, 2_500_000));
     fs::write(&text, b"one two three").unwrap();
@@ -39,7 +37,7 @@ fn what_programs_write_is_there_for_everybody() {
     fs::write(mount.path("new"), b"saved").unwrap();
     fs::set_permissions(mount.path("new"), PermissionsExt::from_mode(0o600)).unwrap();
     fs::rename(mount.path("new"), &text).unwrap();
-    let status = dev.cairn(&["--json", "stat", "/text"]).json().remove(0);
+    let status = dev.json(&["stat", "/text"]);
     assert_eq!((status["length"].as_u64(), status["mode"].as_str()), (Some(5), Some("0600")));
     let long_ago = SystemTime::UNIX_EPOCH + Duration::from_secs(1_000_000);
     let file = File::options().write(true).open(&text).unwrap();
@@ -52,10 +50,7 @@ fn what_programs_write_is_there_for_everybody() {
 
 #[test]
 fn names_come_and_go_under_open_files() {
-    if !may_mount() {
-        return;
-    }
-    let dev = Dev::start();
+    let Some(dev) = mountable() else { return };
     let mount = Mount::at(&dev, "here", &[]);
     let mut open = File::create_new(mount.path("file")).unwrap();
     open.write_all(b"before").unwrap();
@@ -98,10 +93,7 @@ fn names_come_and_go_under_open_files() {
 
 #[test]
 fn two_machines_lock_and_add_to_one_file() {
-    if !may_mount() {
-        return;
-    }
-    let dev = Dev::start();
+    let Some(dev) = mountable() else { return };
     let (here, there) = (Mount::at(&dev, "here", &[]), Mount::at(&dev, "there", &[]));
     let open = |mount: &Mount| File::options().append(true).create(true).open(mount.path("log")).unwrap();
     let (mut one, mut other) = (open(&here), open(&there));

@@ -1,0 +1,155 @@
+//! Running the programs, waiting for them, and looking at what they did.
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::os::unix::process::ExitStatusExt;
+use std::path::Path;
+use std::process::{Child, Command, ExitStatus, Output, Stdio};
+use std::time::{Duration, Instant};
+
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+
+pub(crate) const CAIRN: &str = env!("CARGO_BIN_EXE_cairn");
+pub(crate) const MASTER: &str = env!("CARGO_BIN_EXE_cairn-master");
+pub(crate) const CHUNKSERVER: &str = env!("CARGO_BIN_EXE_cairn-chunkserver");
+pub(crate) const GATEWAY: &str = env!("CARGO_BIN_EXE_cairn-gateway");
+
+/// How long anything may take before the test gives up on it.
+const PATIENCE: Duration = Duration::from_secs(90);
+
+/// A command with nothing of this machine's own settings.
+pub(crate) fn command(program: &str, home: &Path) -> Command {
+    let mut command = Command::new(program);
+    command.env_clear().env("HOME", home).env("XDG_DATA_HOME", home.join("data")).current_dir(home);
+    command.stdin(Stdio::null());
+    command
+}
+
+/// Runs a program with nothing of this machine's own settings.
+pub(crate) fn run(program: &str, home: &Path, arguments: &[&str]) -> Done {
+    command(program, home).args(arguments).done()
+}
+
+pub(crate) trait Run {
+    /// Runs it to its end.
+    fn done(&mut self) -> Done;
+}
+
+impl Run for Command {
+    fn done(&mut self) -> Done {
+        Done::of(self.output().expect("the program runs"))
+    }
+}
+
+/// An exit code as shells count: 128 and its number for a signal.
+pub(crate) fn code(status: ExitStatus) -> i32 {
+    status.code().or(status.signal().map(|signal| 128 + signal)).expect("it has ended")
+}
+
+/// What a command did.
+#[derive(Debug)]
+pub(crate) struct Done {
+    pub(crate) code: i32,
+    pub(crate) out: Vec<u8>,
+    pub(crate) err: String,
+}
+
+impl Done {
+    pub(crate) fn of(output: Output) -> Done {
+        Done {
+            code: code(output.status),
+            out: output.stdout,
+            err: String::from_utf8_lossy(&output.stderr).into_owned(),
+        }
+    }
+
+    /// Waits for one that runs.
+    pub(crate) fn after(child: Child) -> Done {
+        Done::of(child.wait_with_output().expect("it ends"))
+    }
+
+    /// Its standard output, provided that it succeeded.
+    #[track_caller]
+    pub(crate) fn ok(self) -> String {
+        String::from_utf8(self.bytes()).expect("text")
+    }
+
+    /// Its standard output as bytes, provided that it succeeded.
+    #[track_caller]
+    pub(crate) fn bytes(self) -> Vec<u8> {
+        assert_eq!(self.code, 0, "{}", self.err);
+        self.out
+    }
+
+    /// Its JSON lines, provided that it succeeded.
+    #[track_caller]
+    pub(crate) fn json(self) -> Vec<Value> {
+        self.ok().lines().map(|line| serde_json::from_str(line).expect("JSON")).collect()
+    }
+
+    /// Its error, provided that it failed with `code`.
+    #[track_caller]
+    pub(crate) fn failed(self, code: i32) -> String {
+        assert_eq!(self.code, code, "stdout: {}\nstderr: {}", String::from_utf8_lossy(&self.out), self.err);
+        self.err.trim_end().to_owned()
+    }
+
+    /// It must have failed with `code`, and with these words in its error.
+    #[track_caller]
+    pub(crate) fn refused(self, code: i32, words: &str) {
+        says(&self.failed(code), words);
+    }
+}
+
+#[track_caller]
+pub(crate) fn says(text: &str, words: &str) {
+    assert!(text.contains(words), "no {words:?} in {text}");
+}
+
+/// Waits until `condition` holds.
+#[track_caller]
+pub(crate) fn until(what: &str, mut condition: impl FnMut() -> bool) {
+    eventually(what, || condition().then_some(()));
+}
+
+/// Waits until `condition` finds something.
+#[track_caller]
+pub(crate) fn eventually<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        if let Some(found) = condition() {
+            return found;
+        }
+        assert!(Instant::now() < deadline, "{what}: not within {PATIENCE:?}");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
+/// A process that is killed with the test.
+#[derive(Debug)]
+pub(crate) struct Killed(pub(crate) Child);
+
+impl Drop for Killed {
+    fn drop(&mut self) {
+        // It may have ended before.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+pub(crate) fn send_signal(child: &Child, signal: Signal) {
+    kill_process(Pid::from_child(child), signal).expect("a running process");
+}
+
+/// The body of a page that is served.
+#[track_caller]
+pub(crate) fn page(address: &str, path: &str) -> String {
+    let mut stream = TcpStream::connect(address).unwrap();
+    write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").unwrap();
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).unwrap();
+    let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+    assert!(head.starts_with("HTTP/1.1 200 "), "{answer}");
+    body.to_owned()
+}
