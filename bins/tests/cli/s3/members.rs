@@ -7,8 +7,8 @@ use rusty_s3::Credentials;
 
 use super::{Client, ask, key, start};
 use crate::cluster::{Daemons, Target};
+use crate::operations::secure::{cairn, close, line};
 use crate::programs::until;
-use crate::secure::{cairn, close, line};
 
 /// Has a user join, again or for the first time.
 fn invite(cluster: &Daemons, name: &str, groups: &str) {

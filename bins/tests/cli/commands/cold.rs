@@ -3,8 +3,8 @@
 use serde_json::Value;
 
 use crate::cluster::{Daemons, Target, noise};
+use crate::operations::secure::{cairn, close, line};
 use crate::programs::{CAIRN, Run, command, eventually, says, until};
-use crate::secure::{cairn, close, line};
 
 const MIB: usize = 1 << 20;
 

@@ -3,8 +3,8 @@
 use std::os::unix::fs::PermissionsExt;
 
 use crate::cluster::{Daemons, Target};
+use crate::operations::secure::{line, secure};
 use crate::programs::{MASTER, eventually, run, says, until};
-use crate::secure::{line, secure};
 
 /// More than half of a log's chunk.
 const HALF: usize = 600_000;

@@ -1,8 +1,8 @@
 //! Where whoever is invited looks for the masters, and where they keep what they get.
 
 use crate::cluster::{Daemons, Target};
+use crate::operations::secure::{line, secure};
 use crate::programs::{MASTER, Run, run};
-use crate::secure::{line, secure};
 
 /// The masters that an invitation names.
 fn masters(said: &str) -> Vec<String> {

@@ -1,0 +1,17 @@
+//! What users do with files and names.
+
+mod classes;
+mod cold;
+mod copies;
+mod edits;
+mod files;
+mod interrupted;
+mod links;
+mod logs;
+mod names;
+mod private;
+mod readers;
+mod refusals;
+mod snapshots;
+mod trees;
+mod verbs;

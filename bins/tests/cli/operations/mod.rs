@@ -1,0 +1,13 @@
+//! What operators do with daemons, and what happens to these.
+
+mod backups;
+mod crashes;
+mod doctor;
+mod drain;
+mod inspect;
+mod invitations;
+mod masters;
+mod packages;
+pub(crate) mod secure;
+mod starts;
+mod stats;

@@ -1,0 +1,5 @@
+//! Clusters to try things on.
+
+mod bench;
+mod dev;
+mod storms;
