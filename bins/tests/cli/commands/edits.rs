@@ -1,0 +1,100 @@
+//! Files that are changed in place, and small ones that share chunks.
+
+use crate::cluster::{Dev, Target, noise};
+use crate::programs::eventually;
+
+#[test]
+fn bytes_are_written_anywhere_and_files_cut() {
+    let dev = Dev::start();
+    let mut bytes = noise(3, 3 << 20);
+    dev.cairn_with(&["put", "--chunk-size", "1MiB", "-", "/f"], &bytes).ok();
+    dev.cairn_with(&["write", "--at", "1000000", "/f"], &noise(4, 200_000)).ok();
+    bytes[1_000_000..1_200_000].copy_from_slice(&noise(4, 200_000));
+    assert!(dev.cairn(&["cat", "/f"]).bytes() == bytes);
+    dev.cairn(&["truncate", "--size", "-1MiB", "/f"]).ok();
+    dev.cairn(&["truncate", "--size", "+10", "/f", "/new"]).ok();
+    bytes.truncate(2 << 20);
+    bytes.extend([0; 10]);
+    assert!(dev.cairn(&["cat", "/f"]).bytes() == bytes);
+    assert_eq!(dev.cairn(&["cat", "/new"]).bytes(), [0; 10]);
+    // Beyond the end there are zeros before it.
+    dev.cairn_with(&["write", "--at", "20", "/new"], b"end").ok();
+    assert_eq!(dev.cairn(&["cat", "/new"]).bytes(), [&[0; 20][..], b"end"].concat());
+    dev.cairn(&["cp", "/f", "/copy"]).ok();
+    dev.cairn_with(&["write", "--at", "0", "/f"], b"other").ok();
+    assert!(dev.cairn(&["cat", "/copy"]).bytes() == bytes, "a copy goes its own way");
+    dev.cairn_with(&["append", "/f"], b"a record\n").ok();
+    dev.cairn(&["truncate", "-s", "+0", "/f"]).ok();
+    assert!(dev.cairn(&["cat", "/f"]).bytes().ends_with(b"\0a record\n"), "what was appended counts");
+    dev.cairn(&["checksum", "--verify", "/f"]).ok();
+    dev.cairn(&["truncate", "-s", "5", "/f"]).ok();
+    assert_eq!(dev.cairn(&["cat", "/f"]).bytes(), b"other");
+    dev.cairn(&["checksum", "--verify", "/f"]).ok();
+
+    dev.cairn(&["truncate", "-c", "-s", "5", "/none"]).ok();
+    dev.cairn_with(&["write", "--at", "5", "/none"], b"x").refused(2, "no such file");
+    dev.cairn(&["truncate", "-s", "much", "/f"]).refused(2, "is not a size");
+}
+
+#[test]
+fn small_files_share_chunks_that_are_cleaned() {
+    let dev = Dev::start();
+    let home = tempfile::tempdir().unwrap();
+    let small = |number: u64| noise(number, 2_000 + number as usize);
+    for number in 0..300 {
+        std::fs::write(home.path().join(format!("{number:03}")), small(number)).unwrap();
+    }
+    let from = home.path().to_str().unwrap();
+    dev.cairn(&["put", "-r", "-T", from, "/many"]).ok();
+    let chunks = dev.json(&["status"])["chunks"].as_u64().unwrap();
+    assert!(chunks < 100, "{chunks} chunks for 300 small files");
+    dev.cairn(&["checksum", "--verify", "/many/007", "/many/299"]).ok();
+    let most: Vec<String> = (0..280).map(|number| format!("/many/{number:03}")).collect();
+    dev.cairn(&[&["rm"], &most.iter().map(String::as_str).collect::<Vec<_>>()[..]].concat()).ok();
+    dev.cairn(&["trash", "empty"]).ok();
+    let dead = || dev.json(&["df"])["dead_bytes"].as_u64();
+    // Their pack ends a while after its writer.
+    eventually("some of the shared chunks is dead", || dead().filter(|dead| *dead > 500_000));
+    dev.cairn(&["clean"]).ok();
+    eventually("it is given back", || dead().filter(|dead| *dead < 100_000));
+    for number in 280..300 {
+        assert!(dev.cairn(&["cat", &format!("/many/{number}")]).bytes() == small(number));
+    }
+}
+
+#[test]
+fn a_file_in_many_parts_is_written_together_and_its_holes_stay() {
+    let dev = Dev::start();
+    let mut bytes = noise(5, 2 << 20);
+    dev.put("/image", &bytes);
+    dev.cairn(&["truncate", "--size", "64MiB", "/image"]).ok();
+    bytes.resize(64 << 20, 0);
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let cluster = runtime_real::client::Cluster::connect([dev.master()]);
+        let file = cluster.edit("/image").await.unwrap();
+        // Every other block of the data, the last one first; and a few in the hole.
+        for at in (0..256).rev().map(|block| block * 8_192).chain((1..30).map(|block| block << 21)) {
+            let block = noise(at as u64, 4_096);
+            bytes[at..at + 4_096].copy_from_slice(&block);
+            file.write_at(at as u64, block).await.unwrap();
+        }
+        file.sync().await.unwrap();
+    });
+    let parts = || dev.json(&["stat", "/image"])["extents"].as_u64().unwrap();
+    let before = parts();
+    let said = dev.json(&["clean"]);
+    assert!(parts() <= before - 500, "{before} parts, then {}", parts());
+    assert!(said["gathered_bytes"].as_u64().unwrap() < 3 << 20, "{said}");
+    assert!(dev.cairn(&["cat", "/image"]).bytes() == bytes);
+    assert_eq!(dev.json(&["clean"])["gathered_parts"], 0, "it comes to an end");
+}
+
+#[test]
+fn a_file_that_was_changed_does_not_grow() {
+    let dev = Dev::start();
+    dev.put("/f", b"abcdef");
+    dev.cairn_with(&["write", "--at", "2", "/f"], b"X").ok();
+    let status = dev.json(&["stat", "/f"]);
+    assert!(status["growing"] == false && status["crc32"].is_null(), "{status}");
+    assert!(dev.cairn(&["checksum", "/f"]).ok().starts_with(&format!("{:08x}", crc32fast::hash(b"abXdef"))));
+}

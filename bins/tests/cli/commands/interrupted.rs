@@ -1,0 +1,99 @@
+//! Commands that are ended in the middle leave nothing behind, here or there.
+
+use std::io::Write;
+use std::os::unix::process::ExitStatusExt;
+use std::process::{Child, Stdio};
+
+use rustix::process::Signal;
+
+use crate::cluster::{Daemons, Dev, Target, noise};
+use crate::programs::{Done, eventually, send_signal, until};
+
+/// A `put` from a pipe that stays open, once the cluster has some of its bytes.
+fn put_half(cluster: &impl Target, path: &str) -> (Child, std::process::ChildStdin) {
+    let mut put = cluster.cairn_command(&["put", "--timeout", "5", "--replication", "1", "-", path]);
+    put.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut put = put.spawn().unwrap();
+    let mut stdin = put.stdin.take().unwrap();
+    stdin.write_all(&noise(1, 6 * 1024 * 1024)).unwrap();
+    until("the upload has chunks", || {
+        let status = cluster.json(&["status"]);
+        status["uploads"] == 1 && status["chunks"].as_u64() > Some(0)
+    });
+    (put, stdin)
+}
+
+#[test]
+fn an_interrupted_put_gives_its_upload_up() {
+    let dev = Dev::start();
+    for (signal, said) in
+        [(Signal::HUP, "hung up"), (Signal::INT, "interrupted"), (Signal::TERM, "terminated")]
+    {
+        let (put, stdin) = put_half(&dev, "/file");
+        send_signal(&put, signal);
+        let output = put.wait_with_output().unwrap();
+        // It dies of the signal itself, as shells want it.
+        assert_eq!(output.status.signal(), Some(signal.as_raw()));
+        assert_eq!(Done::of(output).err, format!("cairn: {said}\n"));
+        drop(stdin);
+        let status = dev.json(&["status"]);
+        assert_eq!((&status["uploads"], &status["open_chunks"]), (&0.into(), &0.into()), "{status}");
+    }
+    assert_eq!(dev.cairn(&["ls"]).ok(), "");
+}
+
+#[test]
+fn what_was_started_to_survive_its_terminal_does() {
+    let dev = Dev::start();
+    let mut put = dev.cairn_through(&["nohup"], &["put", "-", "/file"]);
+    let mut put = put.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+    let mut stdin = put.stdin.take().unwrap();
+    stdin.write_all(b"before").unwrap();
+    until("the upload has begun", || dev.json(&["status"])["uploads"] == 1);
+    send_signal(&put, Signal::HUP);
+    stdin.write_all(b" and after").unwrap();
+    drop(stdin);
+    assert!(put.wait().unwrap().success());
+    assert_eq!(dev.cairn(&["cat", "/file"]).ok(), "before and after");
+    // A cluster in one process ends in good order when its terminal goes.
+    assert_eq!(dev.end(Signal::HUP).0, 0);
+}
+
+#[test]
+fn a_put_that_fails_gives_its_upload_up() {
+    let mut cluster = Daemons::start(1);
+    let (put, mut stdin) = put_half(&cluster, "/file");
+    // Nobody is left who could take the bytes.
+    cluster.servers[0].kill();
+    let bytes = noise(2, 1024 * 1024);
+    // It may have given up before it has read everything.
+    let _ = (0..64).try_for_each(|_| stdin.write_all(&bytes));
+    drop(stdin);
+    Done::after(put).failed(4);
+    let status = cluster.status().unwrap();
+    assert_eq!(status["uploads"], 0, "{status}");
+}
+
+#[test]
+fn an_interrupted_get_leaves_no_temporary_file() {
+    let dev = Dev::start();
+    let bytes = noise(3, 64 * 1024 * 1024);
+    dev.put("/file", &bytes);
+    let local = dev.home().join("local");
+    std::fs::create_dir(&local).unwrap();
+    let mut get = dev.cairn_command(&["get", "/file", local.to_str().unwrap()]);
+    let mut get = get.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let begun = eventually("the temporary file is there, or all is done", || {
+        let first = std::fs::read_dir(&local).unwrap().next()?;
+        Some(first.unwrap().file_name() != "file" && get.try_wait().unwrap().is_none())
+    });
+    send_signal(&get, Signal::INT);
+    let done = Done::after(get);
+    let left: Vec<_> = std::fs::read_dir(&local).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+    if begun && done.code != 0 {
+        assert_eq!(done.code, 130, "{}", done.err);
+        assert!(left.is_empty(), "{left:?}");
+    } else {
+        assert_eq!(left, ["file"]);
+    }
+}

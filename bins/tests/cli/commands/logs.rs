@@ -1,0 +1,166 @@
+//! Files to which many append.
+
+use std::io::{BufRead, BufReader, Write};
+use std::process::{Child, Stdio};
+
+use rustix::process::Signal;
+
+use crate::cluster::{Daemons, Dev, Target};
+use crate::programs::{Done, Killed, eventually, send_signal, until};
+
+/// `cairn append` that waits for input.
+fn appending(cluster: &impl Target, arguments: &[&str]) -> Child {
+    let mut command = cluster.cairn_command(&[&["append"], arguments].concat());
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
+}
+
+/// Ends the input of one, and waits for it.
+fn end(mut child: Child) -> Done {
+    drop(child.stdin.take());
+    Done::after(child)
+}
+
+#[test]
+fn records_of_many_writers_are_whole_and_survive_kills() {
+    let mut cluster = Daemons::start(4);
+    let mut writers: Vec<Child> = (0..4).map(|_| appending(&cluster, &["-p", "/logs/all"])).collect();
+    let say = |writers: &mut Vec<Child>, from: u32| {
+        for line in from..from + 500 {
+            for (writer, child) in writers.iter_mut().enumerate() {
+                writeln!(child.stdin.as_mut().unwrap(), "writer {writer} line {line:05}").unwrap();
+            }
+        }
+    };
+    say(&mut writers, 0);
+    let has = |lines: usize| {
+        let text = cluster.cairn(&["cat", "/logs/all"]);
+        (text.code == 0 && text.out.iter().filter(|byte| **byte == b'\n').count() >= lines).then_some(())
+    };
+    eventually("records arrive", || has(1));
+    cluster.servers[0].kill();
+    say(&mut writers, 500);
+    cluster.master_daemon.kill();
+    say(&mut writers, 1000);
+    cluster.master_daemon.start();
+    cluster.servers[0].start();
+    for writer in writers {
+        assert_eq!(end(writer).ok(), "");
+    }
+    let text = cluster.cairn(&["cat", "/logs/all"]).ok();
+    let lines: Vec<&str> = text.lines().collect();
+    assert_eq!(lines.len(), 4 * 1500);
+    for writer in 0..4 {
+        let own = lines.iter().filter_map(|line| line.strip_prefix(&format!("writer {writer} line ")));
+        assert!(own.eq((0..1500).map(|line| format!("{line:05}"))), "writer {writer}");
+    }
+}
+
+#[test]
+fn a_reader_follows_what_is_appended() {
+    let dev = Dev::start();
+    dev.cairn_with(&["append", "/log"], b"one\ntwo\nthree\n").ok();
+    assert_eq!(dev.cairn(&["tail", "-n", "2", "/log"]).ok(), "two\nthree\n");
+    assert_eq!(dev.cairn(&["tail", "-n", "+2", "/log"]).ok(), "two\nthree\n");
+    assert_eq!(dev.cairn(&["tail", "-c", "4", "/log"]).ok(), "ree\n");
+    let mut follower = dev.cairn_command(&["tail", "-f", "-n", "1", "/log"]);
+    let mut follower = Killed(follower.stdout(Stdio::piped()).spawn().unwrap());
+    let mut read = BufReader::new(follower.0.stdout.take().unwrap()).lines();
+    assert_eq!(read.next().unwrap().unwrap(), "three");
+    let mut writer = appending(&dev, &["/log"]);
+    for line in ["four", "five"] {
+        writeln!(writer.stdin.as_mut().unwrap(), "{line}").unwrap();
+        assert_eq!(read.next().unwrap().unwrap(), line);
+    }
+    // It goes on with the file under another name.
+    dev.cairn(&["mv", "/log", "/old"]).ok();
+    writeln!(writer.stdin.as_mut().unwrap(), "six").unwrap();
+    assert_eq!(read.next().unwrap().unwrap(), "six");
+    end(writer).ok();
+    let stat = dev.cairn(&["stat", "--json", "/old"]).json();
+    assert_eq!((&stat[0]["length"], &stat[0]["growing"]), (&28.into(), &true.into()));
+    dev.cairn(&["cp", "/old", "/copy"]).ok();
+    assert_eq!(dev.cairn(&["cat", "/copy"]).ok(), "one\ntwo\nthree\nfour\nfive\nsix\n");
+}
+
+#[test]
+fn conditions_are_kept() {
+    let dev = Dev::start();
+    let append = |arguments: &[&str], input: &[u8]| {
+        dev.cairn_with(&[&["append", "--json"], arguments, &["/log"]].concat(), input)
+    };
+    assert_eq!(append(&["--whole"], b"a\nb\n").json()[0]["offset"], 0);
+    assert_eq!(append(&["--expect-length", "4"], b"c\nd\n").json()[0]["offset"], 4);
+    let refused = append(&["--expect-length", "4"], b"e\n").failed(3);
+    assert_eq!(refused, "cairn: /log has 8 bytes, not as many as expected; nothing was appended");
+    assert_eq!(append(&["--delimiter", "\\0"], b"x\0y").json()[0]["records"], 2);
+
+    let mut alone = appending(&dev, &["--exclusive", "/log"]);
+    writeln!(alone.stdin.as_mut().unwrap(), "mine").unwrap();
+    until("the file is taken", || dev.cairn(&["cat", "/log"]).ok().ends_with("mine\n"));
+    append(&[], b"no\n").refused(3, "exclusive writer number 1");
+    let mut next = appending(&dev, &["--exclusive", "/log"]);
+    writeln!(next.stdin.as_mut().unwrap(), "now mine").unwrap();
+    until("it is taken over", || dev.cairn(&["cat", "/log"]).ok().ends_with("now mine\n"));
+    writeln!(alone.stdin.as_mut().unwrap(), "too late").unwrap();
+    end(alone).refused(3, "exclusive writer number 2");
+    end(next).ok();
+    append(&[], b"all\n").ok();
+    let text = dev.cairn(&["cat", "/log"]).bytes();
+    assert_eq!(String::from_utf8(text).unwrap(), "a\nb\nc\nd\nx\0ymine\nnow mine\nall\n");
+}
+
+#[test]
+fn what_was_read_before_a_signal_is_appended() {
+    let dev = Dev::start();
+    let mut writer = appending(&dev, &["/log"]);
+    writer.stdin.as_mut().unwrap().write_all(b"first\nsecond\n").unwrap();
+    // The file is not there before its first writer is.
+    until("it is on its way", || dev.cairn(&["cat", "/log"]).out.ends_with(b"second\n"));
+    writer.stdin.as_mut().unwrap().write_all(b"third\n").unwrap();
+    send_signal(&writer, Signal::TERM);
+    let done = Done::after(writer);
+    assert_eq!(done.code, 143, "{}", done.err);
+    let text = dev.cairn(&["cat", "/log"]).ok();
+    assert!(["first\nsecond\n", "first\nsecond\nthird\n"].contains(&&*text), "{text:?}");
+}
+
+#[test]
+fn a_name_is_followed_from_one_file_to_the_next() {
+    let dev = Dev::start();
+    let mut follower = dev.cairn_command(&["tail", "-F", "/log"]);
+    let mut follower = Killed(follower.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap());
+    let mut notes = BufReader::new(follower.0.stderr.take().unwrap()).lines();
+    assert_eq!(notes.next().unwrap().unwrap(), "cairn: /log: is not there yet");
+    let mut read = BufReader::new(follower.0.stdout.take().unwrap()).lines();
+    let mut writer = appending(&dev, &["/log"]);
+    writeln!(writer.stdin.as_mut().unwrap(), "one").unwrap();
+    assert_eq!(read.next().unwrap().unwrap(), "one");
+    // Its writer goes on with the file that was moved, and so does its reader until there is another one.
+    dev.cairn(&["mv", "/log", "/log.1"]).ok();
+    writeln!(writer.stdin.as_mut().unwrap(), "two").unwrap();
+    assert_eq!(read.next().unwrap().unwrap(), "two");
+    end(writer).ok();
+    dev.cairn_with(&["append", "/log"], b"three\nfour\n").ok();
+    for line in ["three", "four"] {
+        assert_eq!(read.next().unwrap().unwrap(), line);
+    }
+    dev.cairn(&["rm", "/log"]).ok();
+    dev.put("/log", b"five\n");
+    assert_eq!(read.next().unwrap().unwrap(), "five");
+}
+
+#[test]
+fn who_loses_the_permission_is_shut_out_while_appending() {
+    let dev = Dev::start();
+    dev.cairn(&["touch", "/log"]).ok();
+    dev.cairn(&["chmod", "666", "/log"]).ok();
+    let mut eve = appending(&dev, &["--user", "eve", "/log"]);
+    writeln!(eve.stdin.as_mut().unwrap(), "one").unwrap();
+    until("the line is there", || dev.cairn(&["cat", "/log"]).ok() == "one\n");
+    dev.cairn(&["chmod", "600", "/log"]).ok();
+    eventually("she is refused", || {
+        let _ = writeln!(eve.stdin.as_mut().unwrap(), "more");
+        eve.try_wait().unwrap().map(drop)
+    });
+    end(eve).refused(3, "permission denied");
+}

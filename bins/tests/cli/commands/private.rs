@@ -1,0 +1,198 @@
+//! What was private stays private, on its way in, there, and on its way back.
+
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::process::Stdio;
+
+use crate::cluster::{Dev, Target, noise};
+use crate::programs::{Done, Run, eventually};
+
+fn mode(path: &Path) -> u32 {
+    std::fs::metadata(path).unwrap().permissions().mode() & 0o7777
+}
+
+fn chmod(path: &Path, mode: u32) {
+    std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode)).unwrap();
+}
+
+/// `cairn` in a shell with this umask.
+fn masked(dev: &Dev, umask: &str, arguments: &[&str]) -> Done {
+    dev.cairn_through(&["sh", "-c", &format!("umask {umask} && exec \"$@\""), "sh"], arguments).done()
+}
+
+/// Modes of all that is in a directory of the cluster, by name.
+fn modes(dev: &Dev, path: &str) -> Vec<String> {
+    let entries = dev.cairn(&["ls", "--json", path]).json();
+    let text = |entry: &serde_json::Value, key: &str| entry[key].as_str().unwrap().to_owned();
+    entries.iter().map(|entry| format!("{} {}", text(entry, "path"), text(entry, "mode"))).collect()
+}
+
+#[test]
+fn modes_go_in_and_come_back() {
+    let dev = Dev::start();
+    let tree = dev.home().join("tree");
+    std::fs::create_dir_all(tree.join("private")).unwrap();
+    std::fs::create_dir_all(tree.join("sealed/deep")).unwrap();
+    for (name, bits) in [
+        ("private/diary", 0o644),
+        ("sealed/deep/file", 0o444),
+        ("key", 0o600),
+        ("tool", 0o775),
+        ("setuid", 0o4755),
+    ] {
+        std::fs::write(tree.join(name), name).unwrap();
+        chmod(&tree.join(name), bits);
+    }
+    for (name, bits) in [("private", 0o700), ("sealed/deep", 0o555), ("sealed", 0o555), ("", 0o755)] {
+        chmod(&tree.join(name), bits);
+    }
+    dev.cairn(&["--user", "ann", "put", "-r", "tree", "/tree"]).ok();
+    let expected = ["key 0600", "private 0700", "sealed 0555", "setuid 0755", "tool 0775"];
+    assert_eq!(modes(&dev, "/tree"), expected);
+    assert_eq!(modes(&dev, "/tree/sealed"), ["deep 0555"]);
+    dev.cairn(&["--user", "bob", "cat", "/tree/private/diary"]).failed(3);
+
+    masked(&dev, "027", &["--user", "ann", "get", "-r", "/tree", "back"]).ok();
+    let back = dev.home().join("back");
+    let found = ["", "key", "private", "private/diary", "sealed", "sealed/deep", "setuid", "tool"];
+    let found = found.map(|name| mode(&back.join(name)));
+    assert_eq!(found, [0o750, 0o600, 0o700, 0o640, 0o550, 0o550, 0o750, 0o750]);
+    assert_eq!(std::fs::read(back.join("sealed/deep/file")).unwrap(), b"sealed/deep/file");
+    // Standard input has no mode of its own.
+    masked(&dev, "077", &["put", "/dev/null", "/null"]).ok();
+    masked(&dev, "077", &["put", "-", "/typed"]).ok();
+    masked(&dev, "027", &["put", "-p", "-", "/made/typed"]).ok();
+    masked(&dev, "027", &["mkdir", "/asked"]).ok();
+    masked(&dev, "027", &["mkdir", "-m", "755", "/told"]).ok();
+    let made = ["/typed", "/made", "/asked", "/told"].map(|path| dev.cairn(&["stat", "--json", path]).json());
+    assert_eq!(made.map(|stat| stat[0]["mode"].clone()), ["0600", "0750", "0750", "0755"]);
+    // The next day the sealed directories are there, and closed even to their owner.
+    dev.cairn(&["--user", "ann", "put", "-r", "-T", "-f", "tree", "/tree"]).ok();
+    assert_eq!(modes(&dev, "/tree"), expected);
+    dev.cairn(&["--user", "ann", "get", "-r", "-T", "-f", "/tree", "back"]).ok();
+    assert_eq!(mode(&back.join("sealed")), 0o550);
+    for closed in [&tree, &back] {
+        // So that whoever is not root can remove them.
+        for name in ["sealed", "sealed/deep"] {
+            chmod(&closed.join(name), 0o755);
+        }
+    }
+}
+
+#[test]
+fn who_may_not_read_a_file_is_not_told_its_checksum() {
+    let dev = Dev::start();
+    dev.cairn_with(&["--user", "ann", "put", "-", "/diary"], b"dear diary").ok();
+    dev.cairn(&["--user", "ann", "chmod", "600", "/diary"]).ok();
+    let expected = format!("{:08x}", crc32fast::hash(b"dear diary"));
+    for (user, is_told) in [("ann", true), ("bob", false)] {
+        let told = dev.cairn(&["--user", user, "ls", "--json", "/diary"]).json();
+        assert_eq!((&told[0]["length"], &told[0]["owner"]), (&10.into(), &"ann".into()));
+        assert_eq!(told[0]["crc32"] == *expected, is_told, "{user}: {told:?}");
+    }
+}
+
+#[test]
+fn a_playground_is_its_users_own() {
+    let dev = Dev::start();
+    dev.put("/secret", b"secret");
+    let volume = Path::new(dev.greeting["dir"].as_str().unwrap()).join("chunkserver-1");
+    assert_eq!((mode(&volume), mode(&volume.join("cairn-volume"))), (0o700, 0o600));
+}
+
+#[test]
+fn what_is_preserved_comes_back_as_it_was() {
+    let dev = Dev::start();
+    std::fs::create_dir_all(dev.home().join("tree/sub")).unwrap();
+    let names = ["tree/sub/file", "tree/sub", "tree"];
+    std::fs::write(dev.home().join(names[0]), b"old").unwrap();
+    let then = std::time::UNIX_EPOCH + std::time::Duration::from_millis(981_173_106_123);
+    for (name, bits) in std::iter::zip(names, [0o4750, 0o500, 0o777]) {
+        let path = dev.home().join(name);
+        std::fs::File::open(&path).unwrap().set_modified(then).unwrap();
+        chmod(&path, bits);
+    }
+    dev.cairn(&["put", "-r", "--preserve", "tree", "/tree"]).ok();
+    assert_eq!(dev.json(&["stat", "/tree/sub"])["modified_ms"], 981_173_106_123_u64);
+    // Trees keep their times anyway; without the option the umask counts.
+    masked(&dev, "022", &["get", "-r", "/tree", "copy"]).ok();
+    masked(&dev, "077", &["get", "-r", "-p", "/tree", "back"]).ok();
+    let about = |name: &str| {
+        let path = dev.home().join(name);
+        (mode(&path), std::fs::metadata(&path).unwrap().modified().unwrap() == then)
+    };
+    assert_eq!(
+        ["back/sub/file", "back/sub", "back"].map(about),
+        [(0o4750, true), (0o500, true), (0o777, true)]
+    );
+    assert_eq!(
+        ["copy/sub/file", "copy/sub", "copy"].map(about),
+        [(0o750, true), (0o500, true), (0o755, true)]
+    );
+    for tree in ["tree", "copy", "back"] {
+        chmod(&dev.home().join(tree).join("sub"), 0o700);
+    }
+}
+
+#[test]
+fn what_is_there_keeps_its_mode() {
+    let dev = Dev::start();
+    std::fs::create_dir(dev.home().join("tree")).unwrap();
+    let file = dev.local("tree/file", b"new");
+    chmod(&dev.home().join("tree"), 0o755);
+    dev.cairn(&["mkdir", "-m", "700", "/tree"]).ok();
+    dev.cairn(&["put", "-r", "-T", "tree", "/tree"]).ok();
+    assert_eq!(modes(&dev, "/"), ["tree 0700"]);
+
+    let local = dev.home().join("local");
+    std::fs::create_dir(&local).unwrap();
+    chmod(&local, 0o700);
+    std::fs::write(local.join("file"), b"old").unwrap();
+    chmod(&local.join("file"), 0o600);
+    chmod(Path::new(&file), 0o644);
+    dev.cairn(&["put", "-f", &file, "/tree/file"]).ok();
+    dev.cairn(&["get", "-r", "-T", "-f", "/tree", "local"]).ok();
+    assert_eq!(std::fs::read(local.join("file")).unwrap(), b"new");
+    assert_eq!((mode(&local), mode(&local.join("file"))), (0o700, 0o600));
+    // Nor does a private file become as public as what it replaces.
+    dev.cairn(&["chmod", "600", "/tree/file"]).ok();
+    chmod(&local.join("file"), 0o666);
+    dev.cairn(&["get", "-f", "/tree/file", "local/file"]).ok();
+    assert_eq!(mode(&local.join("file")), 0o600);
+}
+
+#[test]
+fn sync_opens_to_nobody_what_is_private_in_the_end() {
+    let dev = Dev::start();
+    std::fs::create_dir_all(dev.home().join("tree/sub")).unwrap();
+    dev.local("tree/sub/file", &noise(5, 32 << 20));
+    for name in ["tree/sub", "tree"] {
+        chmod(&dev.home().join(name), 0o700);
+    }
+    let start = |arguments: &[&str]| {
+        let mut sync = dev.cairn_command(arguments);
+        sync.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap()
+    };
+    // While the file is on its way.
+    let mut sync = start(&["sync", "tree", "cairn:/tree"]);
+    let first = eventually("the directory is there", || {
+        let found = dev.cairn(&["stat", "--json", "/tree"]);
+        (found.code == 0).then(|| found.json()[0]["mode"].clone())
+    });
+    assert_eq!(first, "0700");
+    assert!(sync.wait().unwrap().success());
+
+    let back = ["back", "back/sub"].map(|name| dev.home().join(name));
+    for _ in 0..2 {
+        let (mut sync, mut seen) = (start(&["sync", "cairn:/tree", "back"]), 0);
+        while sync.try_wait().unwrap().is_none() {
+            if std::fs::read_dir(&back[1]).is_ok_and(|mut found| found.next().is_some()) {
+                seen |= mode(&back[0]) | mode(&back[1]);
+            }
+        }
+        assert_eq!((seen & 0o077, mode(&back[0]), mode(&back[1])), (0, 0o700, 0o700), "{seen:o}");
+        // Nor if they were open before.
+        std::fs::remove_file(back[1].join("file")).unwrap();
+        back.iter().for_each(|path| chmod(path, 0o755));
+    }
+}

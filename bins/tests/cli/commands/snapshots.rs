@@ -1,0 +1,118 @@
+//! How directories were.
+
+use crate::cluster::{Daemons, Dev, Target, noise};
+use crate::programs::until;
+
+#[test]
+fn what_was_deleted_and_changed_is_in_the_snapshot() {
+    let cluster = Daemons::start(3);
+    let cairn = |args: &[&str]| cluster.cairn(args);
+    let bytes = noise(7, 3 << 20);
+    cairn(&["mkdir", "-p", "/data/sub"]).ok();
+    cluster.put("/data/sub/big", &bytes);
+    cluster.put("/data/small", b"old");
+    // What was acknowledged is in it, though the log is open.
+    cluster.cairn_with(&["append", "/data/log"], b"a line\n").ok();
+    assert_eq!(cairn(&["snapshot", "create", "/data", "first"]).ok().trim(), "/data/.snapshot/first");
+    cairn(&["snapshot", "create", "/data", "first"]).refused(3, "already exists");
+
+    cairn(&["rm", "/data/sub/big"]).ok();
+    cluster.cairn_with(&["put", "-f", "-", "/data/small"], b"new").ok();
+    cairn(&["mv", "/data/log", "/data/log.1"]).ok();
+    cairn(&["trash", "empty"]).ok();
+    let changes = cairn(&["snapshot", "diff", "/data", "first"]).ok();
+    assert_eq!(changes, "R log -> log.1\nM small\n- sub/big\n");
+    assert!(cairn(&["cat", "/data/.snapshot/first/sub/big"]).bytes() == bytes);
+    assert_eq!(
+        cairn(&["cat", "/data/.snapshot/first/small", "/data/.snapshot/first/log"]).ok(),
+        "olda line\n"
+    );
+    assert!(!cairn(&["find", "/data"]).ok().contains("snapshot"));
+    cairn(&["cp", "/data/.snapshot/first/sub/big", "/data/sub/"]).ok();
+    assert!(cairn(&["cat", "/data/sub/big"]).bytes() == bytes);
+
+    // Nobody changes it, and it does not go by accident.
+    cluster.cairn_with(&["put", "-f", "-", "/data/.snapshot/first/small"], b"x").refused(2, "nobody changes");
+    cairn(&["rm", "-r", "/data"]).refused(2, "--snapshots");
+    cairn(&["--user", "eve", "snapshot", "delete", "/data", "first"]).refused(3, "ownership");
+    cairn(&["rm", "/data/sub/big"]).ok();
+    cairn(&["trash", "empty"]).ok();
+    let kept = || cairn(&["df", "--json"]).json()[0]["snapshot_bytes"].as_u64().unwrap_or_default();
+    until("df tells what only the snapshot has", || kept() >= 9 << 20);
+    cairn(&["rm", "-r", "--snapshots", "/data"]).ok();
+    until("its space comes back", || kept() == 0);
+}
+
+#[test]
+fn a_tree_is_copied_as_of_one_moment() {
+    let cluster = Daemons::start(3);
+    let cairn = |args: &[&str]| cluster.cairn(args);
+    cairn(&["mkdir", "-p", "/a/sub"]).ok();
+    for path in ["/a/f", "/a/sub/g"] {
+        cluster.put(path, path.as_bytes());
+    }
+    cairn(&["cp", "-r", "--at-once", "/a", "/b"]).ok();
+    assert_eq!(cairn(&["cat", "/b/f", "/b/sub/g"]).ok(), "/a/f/a/sub/g");
+    cairn(&["cp", "-r", "--at-once", "-T", "/a", "/b"]).refused(3, "already exists");
+    assert_eq!(cairn(&["snapshot", "list"]).ok(), "There are no snapshots.\n");
+    assert_eq!(cairn(&["find", "/", "-name", "*copying*"]).ok(), "");
+
+    cairn(&["snapshot", "keep", "/a", "--hourly", "2"]).ok();
+    until("one is made by itself", || cairn(&["snapshot", "list", "/a"]).ok().contains("hourly-"));
+    cairn(&["snapshot", "keep", "/a"]).ok();
+}
+
+#[test]
+fn a_copy_of_one_moment_is_whole_or_not_there() {
+    let dev = Dev::start();
+    dev.cairn(&["mkdir", "-m", "777", "/open"]).ok();
+    dev.cairn(&["--user", "bob", "mkdir", "-p", "/open/a/sealed"]).ok();
+    for name in ["sealed/file", "plain", "secret"] {
+        let path = format!("/open/a/{name}");
+        dev.cairn_with(&["--user", "bob", "put", "-", &path], name.as_bytes()).ok();
+    }
+    dev.cairn(&["--user", "bob", "chmod", "555", "/open/a/sealed"]).ok();
+    dev.cairn(&["chown", "ann", "/open/a/secret"]).ok();
+    dev.cairn(&["chmod", "600", "/open/a/secret"]).ok();
+    let copy = ["--user", "bob", "cp", "-r", "-p", "--at-once", "/open/a", "/open/b"];
+    dev.cairn(&copy).refused(3, "/open/b: was not made: 1 of 5 entries were not copied");
+    assert_eq!(dev.cairn(&["ls", "/open"]).ok(), "a/\n");
+    assert_eq!(dev.cairn(&["snapshot", "list"]).ok(), "There are no snapshots.\n");
+    assert_eq!(dev.cairn(&["trash"]).ok(), "The trash is empty.\n");
+
+    dev.cairn(&["chmod", "644", "/open/a/secret"]).ok();
+    dev.cairn(&copy).ok();
+    assert_eq!(dev.cairn(&["cat", "/open/b/secret", "/open/b/sealed/file"]).ok(), "secretsealed/file");
+}
+
+#[test]
+fn a_directory_goes_back_to_a_snapshot_and_forth_again() {
+    let dev = Dev::start();
+    let cairn = |args: &[&str]| dev.cairn(args);
+    cairn(&["mkdir", "-p", "/data/sub"]).ok();
+    for path in ["/data/a", "/data/sub/b"] {
+        dev.put(path, path.as_bytes());
+    }
+    let names: Vec<_> =
+        (0..3).map(|_| cairn(&["--json", "snapshot", "create", "/data"]).json().remove(0)).collect();
+    cairn(&["snapshot", "rename", "/data", names[2]["name"].as_str().unwrap(), "good"]).ok();
+    dev.cairn_with(&["append", "/data/a"], b" and more\n").ok();
+    cairn(&["mv", "/data/sub", "/data/moved"]).ok();
+    assert_eq!(cairn(&["snapshot", "diff", "/data", "good"]).ok(), "M a\nR sub -> moved\n");
+    cairn(&["sync", "--delete", "cairn:/data/.snapshot/good", "cairn:/data"])
+        .refused(2, "cairn snapshot restore /data good");
+
+    let restored = cairn(&["--json", "snapshot", "restore", "/data", "good"]).json().remove(0);
+    assert_eq!(cairn(&["cat", "/data/a", "/data/sub/b"]).ok(), "/data/a/data/sub/b");
+    assert_eq!(cairn(&["snapshot", "diff", "/data", "good"]).ok(), "");
+    cairn(&["snapshot", "restore", "/data", restored["kept_as"].as_str().unwrap(), "--keep-as", "again"])
+        .ok();
+    assert_eq!(cairn(&["cat", "/data/a", "/data/moved/b"]).ok(), "/data/a and more\n/data/sub/b");
+
+    // What can't be undone is not done by a command that fails.
+    cairn(&["rm", "--snapshots", "/data"]).failed(3);
+    cairn(&["rm", "-r", "--snapshots", "/data", "/typo"]).refused(2, "nothing was deleted");
+    assert_eq!(cairn(&["ls", "/data/.snapshot"]).ok().lines().count(), 5);
+    cairn(&["rm", "-rf", "--snapshots", "/typo", "/data"]).ok();
+    assert_eq!(cairn(&["snapshot", "list"]).ok(), "There are no snapshots.\n");
+}

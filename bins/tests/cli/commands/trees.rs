@@ -1,0 +1,235 @@
+//! Trees that are stored, fetched and copied again and again: only what changed moves.
+
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::process::Stdio;
+use std::time::{Duration, SystemTime};
+
+use cairn_core::message::{FileKind, MasterRequest, StorageOptions};
+use runtime_real::client::{Cluster, Identity};
+use rustix::process::Signal;
+
+use crate::cluster::{Dev, Target, noise};
+use crate::programs::{Done, eventually, send_signal, until};
+
+/// A tree with a few files in directories, each older than a day.
+fn tree(dev: &Dev, files: usize) -> std::path::PathBuf {
+    let top = dev.home().join("tree");
+    let old = SystemTime::now() - Duration::from_secs(100_000);
+    for n in 0..files {
+        let directory = top.join(format!("d{}/e{}", n % 3, n % 2));
+        std::fs::create_dir_all(&directory).unwrap();
+        let path = directory.join(format!("f{n}"));
+        std::fs::write(&path, noise(n as u64, 10 + n * 7)).unwrap();
+        std::fs::File::options().append(true).open(&path).unwrap().set_modified(old).unwrap();
+    }
+    top
+}
+
+/// Every path below `top` with contents, mode and time of files.
+fn everything(top: &Path) -> Vec<(String, Vec<u8>, u32, SystemTime)> {
+    let (mut found, mut due) = (Vec::new(), vec![top.to_owned()]);
+    while let Some(directory) = due.pop() {
+        for entry in std::fs::read_dir(directory).unwrap().map(Result::unwrap) {
+            let (path, metadata) = (entry.path(), entry.metadata().unwrap());
+            let name = path.strip_prefix(top).unwrap().to_str().unwrap().to_owned();
+            if metadata.is_dir() {
+                found.push((name, Vec::new(), metadata.permissions().mode(), SystemTime::UNIX_EPOCH));
+                due.push(path);
+            } else {
+                let modified = metadata.modified().unwrap().duration_since(SystemTime::UNIX_EPOCH).unwrap();
+                let in_ms = SystemTime::UNIX_EPOCH + Duration::from_millis(modified.as_millis() as u64);
+                found.push((name, std::fs::read(&path).unwrap(), metadata.permissions().mode(), in_ms));
+            }
+        }
+    }
+    found.sort();
+    found
+}
+
+fn summary(done: Done) -> String {
+    done.ok().lines().last().unwrap_or_default().to_owned()
+}
+
+#[test]
+fn a_tree_goes_round_with_modes_and_times() {
+    let dev = Dev::start();
+    let top = tree(&dev, 40);
+    std::fs::set_permissions(top.join("d0/e0/f0"), PermissionsExt::from_mode(0o640)).unwrap();
+    std::fs::set_permissions(top.join("d1"), PermissionsExt::from_mode(0o750)).unwrap();
+    dev.cairn(&["put", "-r", "tree", "/tree"]).ok();
+    dev.cairn(&["get", "-r", "/tree", "back"]).ok();
+    assert_eq!(everything(&dev.home().join("back")), everything(&top));
+
+    // The second time everything is there, which is not said forty times.
+    let said = dev.cairn(&["put", "-r", "-T", "tree", "/tree"]).failed(1);
+    assert_eq!(said.matches("already exists (use -f").count(), 3, "{said}");
+    assert!(said.contains("40 of them are there already") && said.contains("`cairn sync`"), "{said}");
+    assert_eq!(summary(dev.cairn(&["sync", "tree", "cairn:/tree"])), "0 files copied (0 B), 40 unchanged");
+}
+
+#[test]
+fn only_what_changed_is_copied_in_every_direction() {
+    let dev = Dev::start();
+    let top = tree(&dev, 12);
+    assert_eq!(summary(dev.cairn(&["sync", "tree", "cairn:/new/tree"])), "12 files copied (582 B)");
+    std::fs::write(top.join("d0/e0/f0"), b"other").unwrap();
+    std::fs::remove_file(top.join("d1/e1/f1")).unwrap();
+    std::fs::write(top.join("d2/scratch.tmp"), b"not this").unwrap();
+    // As long and as old as it was, but not the same: only its contents tell.
+    let sly = top.join("d2/e0/f2");
+    let modified = std::fs::metadata(&sly).unwrap().modified().unwrap();
+    std::fs::write(&sly, noise(99, 24)).unwrap();
+    std::fs::File::options().append(true).open(&sly).unwrap().set_modified(modified).unwrap();
+
+    let sync = ["sync", "tree", "cairn:/new/tree", "--exclude", "*.tmp", "--delete"];
+    let dry = dev.cairn(&[&sync[..], &["-n"]].concat()).ok();
+    for line in ["copy    /new/tree/d0/e0/f0", "delete  /new/tree/d1/e1/f1"] {
+        assert!(dry.contains(line), "{dry}");
+    }
+    let planned = "not done, since this is a dry run: 1 files copied (5 B), 1 deleted, 10 unchanged";
+    assert_eq!((dry.lines().count(), dry.lines().last()), (3, Some(planned)));
+    assert_eq!(summary(dev.cairn(&sync)), "1 files copied (5 B), 1 deleted, 10 unchanged");
+    assert_eq!(summary(dev.cairn(&[&sync[..], &["-c"]].concat())), "1 files copied (24 B), 10 unchanged");
+    assert_eq!(dev.cairn(&["ls", "/new/tree/d2"]).ok(), "e0/\ne1/\n");
+
+    // Within the cluster, and out of it; what is only there goes.
+    assert_eq!(summary(dev.cairn(&["sync", "cairn:/new/tree", "cairn:/copy"])), "11 files copied (560 B)");
+    std::fs::create_dir_all(dev.home().join("back/more")).unwrap();
+    let fetched = summary(dev.cairn(&["sync", "cairn:/copy", "back", "--delete"]));
+    assert_eq!(fetched, "11 files copied (560 B), 1 deleted");
+    std::fs::remove_file(top.join("d2/scratch.tmp")).unwrap();
+    assert_eq!(everything(&dev.home().join("back")), everything(&top));
+    assert_eq!(summary(dev.cairn(&["sync", "cairn:/copy", "back"])), "0 files copied (0 B), 11 unchanged");
+}
+
+#[test]
+fn sync_refuses_what_could_destroy() {
+    let dev = Dev::start();
+    tree(&dev, 1);
+    dev.cairn(&["sync", "tree", "/tree"]).refused(2, "say which one is in the cluster");
+    // A source that is not there does not empty the target.
+    dev.cairn(&["sync", "tree", "cairn:/tree"]).ok();
+    dev.cairn(&["sync", "nothing", "cairn:/tree", "--delete"]).failed(2);
+    dev.cairn(&["sync", "cairn:/nothing", "tree", "--delete"]).failed(2);
+    assert_eq!(dev.cairn(&["find", "/tree", "-type", "f"]).ok(), "/tree/d0/e0/f0\n");
+    // A file in the place of a directory is replaced only if that was asked for.
+    std::fs::remove_dir_all(dev.home().join("tree/d0")).unwrap();
+    std::fs::write(dev.home().join("tree/d0"), b"a file").unwrap();
+    dev.cairn(&["sync", "tree", "cairn:/tree"])
+        .refused(3, "/tree/d0: is a directory there; --delete replaces it");
+    dev.cairn(&["sync", "tree", "cairn:/tree", "--delete"]).ok();
+    assert_eq!(dev.cairn(&["cat", "/tree/d0"]).ok(), "a file");
+}
+
+#[test]
+fn what_sync_leaves_out_or_did_not_find_is_not_deleted() {
+    let dev = Dev::start();
+    let top = tree(&dev, 12);
+    let sync = ["sync", "tree", "cairn:/tree", "--delete"];
+    dev.cairn(&sync).ok();
+    // A directory moves to another disk, and a link takes its place.
+    std::fs::rename(top.join("d0"), dev.home().join("elsewhere")).unwrap();
+    std::os::unix::fs::symlink("../elsewhere", top.join("d0")).unwrap();
+    assert_eq!(summary(dev.cairn(&sync)), "0 files copied (0 B), 8 unchanged");
+    assert_eq!(dev.cairn(&["find", "/tree/d0", "-type", "f"]).ok().lines().count(), 4);
+
+    // The disk is not mounted.
+    let mounted = dev.home().join("mounted");
+    std::fs::rename(&top, &mounted).unwrap();
+    std::fs::create_dir(&top).unwrap();
+    let said = dev.cairn(&sync).failed(3);
+    assert!(said.contains("is its disk mounted?") && said.contains("--max-delete 12"), "{said}");
+    let dry = dev.cairn(&[&sync[..], &["-n"]].concat());
+    assert!(dry.err.contains("would be refused") && summary(dry).contains("3 deleted"));
+    // Most of it is somewhere else.
+    std::fs::create_dir(top.join("d1")).unwrap();
+    std::fs::write(top.join("d1/new"), b"new").unwrap();
+    dev.cairn(&sync).refused(3, "take away 12 of the 12 files of /tree");
+    assert!(dev.cairn(&["stat", "/tree/d1/new"]).code == 2, "nothing is copied either");
+    dev.cairn(&[&sync[..], &["--max-delete", "11"]].concat()).failed(3);
+    assert_eq!(dev.cairn(&["find", "/tree", "-type", "f"]).ok().lines().count(), 12);
+
+    // What is excluded stays, also where the directory around it goes.
+    let permitted = [&sync[..], &["--max-delete", "11", "--exclude", "f4"]].concat();
+    dev.cairn(&permitted).ok();
+    assert_eq!(dev.cairn(&["find", "/tree", "-type", "f"]).ok(), "/tree/d1/new\n/tree/d1/e0/f4\n");
+}
+
+#[test]
+fn what_may_not_be_deleted_is_named() {
+    let dev = Dev::start();
+    tree(&dev, 1);
+    dev.cairn(&["mkdir", "-m", "777", "/open"]).ok();
+    dev.cairn(&["mkdir", "-m", "700", "/open/closed"]).ok();
+    dev.put("/open/closed/file", b"secret");
+    dev.cairn(&["--user", "bob", "sync", "tree", "cairn:/open", "--delete"])
+        .refused(3, "/open/closed: permission denied");
+    assert_eq!(dev.cairn(&["cat", "/open/closed/file"]).ok(), "secret");
+}
+
+#[test]
+fn what_vanishes_while_sync_runs_is_left_out() {
+    let dev = Dev::start();
+    let spool = dev.home().join("spool");
+    std::fs::create_dir(&spool).unwrap();
+    let mut target = String::from("/spool");
+    let said = eventually("a file goes that was found and not copied yet", || {
+        for n in 0..300 {
+            std::fs::write(spool.join(format!("{n:03}")), b"mail").unwrap();
+        }
+        target.push('+');
+        let mut sync = dev.cairn_command(&["sync", "spool", &format!("cairn:{target}")]);
+        let sync = sync.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        until("the first file is stored", || !dev.cairn(&["ls", &target]).out.is_empty());
+        // It stands still meanwhile. If it was quicker than this test, there is another try.
+        send_signal(&sync, Signal::STOP);
+        let is_in_time = dev.cairn(&["stat", &format!("{target}/299")]).code == 2;
+        std::fs::remove_file(spool.join("299")).unwrap();
+        send_signal(&sync, Signal::CONT);
+        let said = Done::after(sync).ok();
+        (is_in_time && !said.contains("300 files copied")).then_some(said)
+    });
+    assert!(said.contains("299 files copied") && said.contains("1 vanished meanwhile"), "{said}");
+}
+
+#[test]
+fn what_sync_cannot_copy_keeps_what_has_its_name() {
+    let dev = Dev::start();
+    dev.cairn(&["mkdir", "/a"]).ok();
+    let kinds = [("pipe", FileKind::Fifo), ("socket", FileKind::Socket), ("sub", FileKind::Fifo)];
+    let identity = Identity { user: "root".into(), groups: vec!["root".into()] };
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let cluster = Cluster::builder().masters([dev.master()]).identity(identity).connect();
+        for (name, kind) in kinds {
+            let (path, target, options) = (format!("/a/{name}"), String::new(), StorageOptions::default());
+            cluster
+                .master(MasterRequest::MakeNode { path, mode: 0o644, kind, target, options })
+                .await
+                .unwrap();
+        }
+    });
+    std::fs::create_dir_all(dev.home().join("local/sub")).unwrap();
+    for name in ["pipe", "socket", "sub/file", "other"] {
+        dev.local(&format!("local/{name}"), b"the only copy");
+    }
+    let done = dev.cairn(&["sync", "cairn:/a", "local", "--delete"]);
+    assert!(done.err.contains("/a/pipe: left out, not a file or directory"), "{}", done.err);
+    assert_eq!(summary(done), "0 files copied (0 B), 1 deleted");
+    for (name, stays) in [("pipe", true), ("socket", true), ("sub/file", true), ("other", false)] {
+        assert_eq!(dev.home().join("local").join(name).exists(), stays, "{name}");
+    }
+
+    // The other way.
+    dev.cairn(&["sync", "local", "cairn:/b"]).ok();
+    for name in ["pipe", "sub"] {
+        let path = dev.home().join("local").join(name);
+        std::fs::rename(&path, dev.home().join(name)).unwrap();
+        rustix::fs::mknodat(rustix::fs::CWD, &path, rustix::fs::FileType::Fifo, 0o600.into(), 0).unwrap();
+    }
+    assert_eq!(
+        summary(dev.cairn(&["sync", "local", "cairn:/b", "--delete"])),
+        "0 files copied (0 B), 1 unchanged"
+    );
+    assert_eq!(dev.cairn(&["find", "/b", "-type", "f"]).ok(), "/b/pipe\n/b/socket\n/b/sub/file\n");
+}

@@ -1,0 +1,262 @@
+//! A cluster as a directory of this machine. Where nobody may mount, there is nothing to try.
+
+mod bytes;
+mod directories;
+mod loans;
+mod processes;
+mod writes;
+
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
+use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use rustix::process::Signal;
+
+use crate::cluster::{Daemons, Dev, Target, noise};
+use crate::programs::{CAIRN, Killed, Run, command, eventually, send_signal, until};
+
+/// The bit of CAP_SYS_ADMIN, which mounting takes.
+const ADMIN: u64 = 1 << 21;
+
+pub(crate) fn may_mount() -> bool {
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let effective = status.lines().find_map(|line| line.strip_prefix("CapEff:"));
+    let is_admin = effective
+        .and_then(|bits| u64::from_str_radix(bits.trim(), 16).ok())
+        .is_some_and(|bits| bits & ADMIN != 0);
+    let may = is_admin && File::options().read(true).write(true).open("/dev/fuse").is_ok();
+    if !may {
+        let _ = writeln!(std::io::stderr(), "left out: this machine lets this user mount nothing");
+    }
+    may
+}
+
+/// A cluster, where it may be mounted.
+fn mountable() -> Option<Dev> {
+    may_mount().then(Dev::start)
+}
+
+/// The same of separate processes.
+fn mountable_daemons() -> Option<Daemons> {
+    may_mount().then(|| Daemons::start(3))
+}
+
+/// A mount that goes with the test.
+struct Mount {
+    unmount: Command,
+    at: PathBuf,
+}
+
+impl Mount {
+    fn at(cluster: &impl Target, name: &str, arguments: &[&str]) -> Mount {
+        let at = cluster.home().join(name);
+        fs::create_dir_all(&at).unwrap();
+        cluster.cairn(&[&["mount", at.to_str().unwrap()], arguments].concat()).ok();
+        Mount::to_be(cluster, at)
+    }
+
+    fn to_be(cluster: &impl Target, at: PathBuf) -> Mount {
+        Mount { unmount: cluster.cairn_command(&["umount", "--lazy", at.to_str().unwrap()]), at }
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.at.join(name)
+    }
+}
+
+impl Drop for Mount {
+    fn drop(&mut self) {
+        // A test may have removed it.
+        let _ = self.unmount.output();
+    }
+}
+
+/// Why a call failed.
+#[track_caller]
+fn refusal<T: std::fmt::Debug>(done: std::io::Result<T>) -> rustix::io::Errno {
+    rustix::io::Errno::from_io_error(&done.unwrap_err()).unwrap()
+}
+
+fn names(directory: &Path) -> Vec<String> {
+    let mut names: Vec<String> = fs::read_dir(directory)
+        .unwrap()
+        .map(|entry| entry.unwrap().file_name().into_string().unwrap())
+        .collect();
+    names.sort();
+    names
+}
+
+#[test]
+fn any_program_reads_what_is_there() {
+    let Some(dev) = mountable() else { return };
+    let large = noise(1, 3 * 1024 * 1024 + 17);
+    let source = dev.local("large", &large);
+    fs::set_permissions(&source, PermissionsExt::from_mode(0o640)).unwrap();
+    dev.cairn(&["mkdir", "/dir", "/many"]).ok();
+    dev.cairn(&["put", &source, "/dir/größer als ein Paket"]).ok();
+    dev.cairn(&["put", &dev.local("empty", b""), "/dir/empty"]).ok();
+    // More than one page of a listing.
+    let many: Vec<String> = (0..1_234).map(|n| format!("/many/{n:04}")).collect();
+    dev.cairn(&[vec!["mkdir"], many.iter().map(String::as_str).collect()].concat()).ok();
+
+    let mount = Mount::at(&dev, "my mount", &["--read-only"]);
+    assert_eq!(names(&mount.at), ["dir", "many"]);
+    assert_eq!(names(&mount.path("dir")), ["empty", "größer als ein Paket"]);
+    let listed: Vec<String> = names(&mount.path("many")).iter().map(|name| format!("/many/{name}")).collect();
+    assert_eq!(listed, many);
+
+    let path = mount.path("dir/größer als ein Paket");
+    assert!(fs::read(&path).unwrap() == large, "other bytes than were stored");
+    assert_eq!(fs::read(mount.path("dir/empty")).unwrap(), b"");
+    let file = File::open(&path).unwrap();
+    for offset in [2_000_000_u64, 3, 1_048_570, large.len() as u64 - 5, large.len() as u64 + 9] {
+        let mut piece = [0; 20];
+        let read = file.read_at(&mut piece, offset).unwrap();
+        let expected = &large[large.len().min(offset as usize)..large.len().min(offset as usize + 20)];
+        assert_eq!(&piece[..read], expected, "at {offset}");
+    }
+    let metadata = fs::metadata(&path).unwrap();
+    assert_eq!((metadata.len(), metadata.mode()), (large.len() as u64, 0o100_640));
+    let stored = dev.json(&["stat", "/dir/größer als ein Paket"]);
+    assert_eq!(
+        metadata.mtime() * 1_000 + metadata.mtime_nsec() / 1_000_000,
+        stored["modified_ms"].as_i64().unwrap()
+    );
+    assert_eq!(fs::metadata(mount.path("gone")).unwrap_err().kind(), ErrorKind::NotFound);
+    assert_eq!(fs::write(mount.path("new"), b"x").unwrap_err().kind(), ErrorKind::ReadOnlyFilesystem);
+    assert_eq!(fs::remove_file(&path).unwrap_err().kind(), ErrorKind::ReadOnlyFilesystem);
+}
+
+#[test]
+fn what_changes_in_the_cluster_shows_and_open_files_stay() {
+    let Some(dev) = mountable() else { return };
+    dev.put("/file", b"first");
+    dev.cairn_with(&["append", "/log"], b"one\n").ok();
+    let mount = Mount::at(&dev, "my mount", &[]);
+    let mut old = File::open(mount.path("file")).unwrap();
+    let mut log = BufReader::new(File::open(mount.path("log")).unwrap());
+    let mut line = String::new();
+    log.read_line(&mut line).unwrap();
+
+    dev.cairn_with(&["put", "-f", "-", "/file"], b"second, and longer").ok();
+    dev.cairn_with(&["append", "/log"], b"two\n").ok();
+    // Whoever opens a file sees what was stored before, and an open one is what it was.
+    eventually("the new file", || {
+        (fs::read(mount.path("file")).ok()? == b"second, and longer").then_some(())
+    });
+    let mut text = String::new();
+    old.read_to_string(&mut text).unwrap();
+    assert_eq!(text, "first");
+    until("it has no name any more", || old.metadata().unwrap().nlink() == 0);
+    assert_eq!(fs::read_to_string(mount.path("log")).unwrap(), "one\ntwo\n");
+    until("the next line", || log.read_line(&mut line).unwrap() > 0);
+    assert_eq!(line, "one\ntwo\n");
+}
+
+/// A mount in the foreground, once it is there.
+fn in_foreground(dev: &Dev, at: &Path) -> Killed {
+    served(dev.cairn_command(&["--timeout", "2", "mount", "-f", at.to_str().unwrap()]))
+}
+
+fn served(mut command: Command) -> Killed {
+    let mut process = Killed(command.stdout(Stdio::piped()).spawn().unwrap());
+    let mut said = String::new();
+    BufReader::new(process.0.stdout.take().unwrap()).read_line(&mut said).unwrap();
+    assert!(said.contains("Ctrl-C unmounts it"), "{said}");
+    process
+}
+
+#[test]
+fn a_mount_ends_in_good_order_and_what_a_killed_one_left_is_cleared() {
+    let Some(dev) = mountable() else { return };
+    dev.put("/file", b"here");
+    let at = dev.home().join("mnt");
+    let place = at.to_str().unwrap();
+    fs::create_dir(&at).unwrap();
+    let message = dev.cairn(&["umount", place]).failed(2);
+    assert!(message.ends_with("has no cluster mounted"), "{message}");
+
+    let mut process = in_foreground(&dev, &at);
+    dev.cairn(&["mount", place]).refused(3, "mounted already");
+    let used = File::open(at.join("file")).unwrap();
+    dev.cairn(&["umount", place]).refused(3, "in use");
+    drop(used);
+    send_signal(&process.0, Signal::TERM);
+    assert_eq!(process.0.wait().unwrap().code(), Some(0));
+    assert_eq!(names(&at), [""; 0]);
+
+    drop(in_foreground(&dev, &at));
+    assert!(fs::metadata(&at).is_err());
+    let mount = Mount::to_be(&dev, at.clone());
+    dev.cairn(&["mount", place]).ok();
+    assert_eq!(fs::read(mount.path("file")).unwrap(), b"here");
+    dev.cairn(&["umount", place]).ok();
+    assert_eq!(names(&at), [""; 0]);
+
+    // As mount(8) does, which may ask for what is there already.
+    let helper = dev.home().join("mount.cairn");
+    std::os::unix::fs::symlink(CAIRN, &helper).unwrap();
+    let call = |path: &str, rest: &[&str]| {
+        command(helper.to_str().unwrap(), dev.home())
+            .arg(format!("{}:{path}", dev.master()))
+            .args(rest)
+            .done()
+    };
+    for _ in 0..2 {
+        call("/", &[place, "-o", "rw,_netdev,user=root"]).ok();
+        assert_eq!(fs::read(mount.path("file")).unwrap(), b"here");
+    }
+    call("/gone", &["/nowhere"]).failed(1);
+}
+
+#[test]
+fn nothing_hangs_on_a_dead_cluster() {
+    if !may_mount() {
+        return;
+    }
+    let home = tempfile::tempdir().unwrap();
+    let at = home.path().join("mnt");
+    fs::create_dir(&at).unwrap();
+    let dev = Dev::start_in(home);
+    dev.put("/file", b"here");
+    let process = in_foreground(&dev, &at);
+    let (_, _home) = dev.end(Signal::KILL);
+    let started = Instant::now();
+    // What `df` asks.
+    assert!(rustix::fs::statvfs(&at).is_err());
+    let error = fs::read(at.join("file")).unwrap_err();
+    assert_eq!(error.raw_os_error(), Some(rustix::io::Errno::IO.raw_os_error()), "{error}");
+    assert!(started.elapsed() < Duration::from_secs(60), "{:?}", started.elapsed());
+    send_signal(&process.0, Signal::TERM);
+    until("the mount is gone", || {
+        fs::metadata(at.join("file")).is_err_and(|error| error.kind() == ErrorKind::NotFound)
+    });
+}
+
+#[test]
+fn what_cannot_be_kept_is_refused() {
+    let dev = Dev::start();
+    let at = dev.local("file", b"x");
+    let directory = dev.home().to_str().unwrap();
+    dev.cairn(&["mount", directory, "-o", "big"]).refused(2, "no such option");
+    dev.cairn(&["mount", &at]).refused(2, "is no directory");
+    dev.cairn(&["mount", directory, "--path", "/nowhere"]).refused(2, "/nowhere");
+    dev.cairn(&["mount", directory, "--log", "no/such/log"]).refused(2, "no/such/log");
+    assert!(fs::metadata(directory).is_ok());
+}
+
+#[test]
+fn programs_in_mounts_come_through_a_storm() {
+    if !may_mount() {
+        return;
+    }
+    let home = tempfile::tempdir().unwrap();
+    let mut storm = command(CAIRN, home.path());
+    storm.args(["chaos", "--mount", "--minutes", "0.1", "--chunkservers", "3", "--faults", "kill,reset"]);
+    let said = storm.args(["--network", "proxies", "--dir", "storm"]).done().ok();
+    assert!(said.contains("in mounts: ") && said.ends_with("clean\n"), "{said}");
+    assert_eq!(names(&home.path().join("storm")), [""; 0]);
+}

@@ -1,0 +1,126 @@
+//! Three masters as separate processes: taken in, killed, robbed of their disks, taken out.
+
+use serde_json::Value;
+
+use crate::cluster::{Daemon, Daemons, Target, noise};
+use crate::programs::{eventually, until};
+
+/// The masters that have everything and a vote, once there are `count` and no others.
+fn sound(cluster: &Daemons, count: usize) -> Vec<Value> {
+    eventually("all masters have everything", || {
+        let masters = cluster.status()?["masters"].as_array()?.clone();
+        let is_sound =
+            |master: &Value| master["votes"] == true && master["live"] == true && master["behind"] == 0;
+        (masters.len() == count && masters.iter().all(is_sound)).then_some(masters)
+    })
+}
+
+fn leader(masters: &[Value]) -> &str {
+    masters.iter().find(|master| master["leads"] == true).unwrap()["address"].as_str().unwrap()
+}
+
+fn nth<'a>(cluster: &'a mut Daemons, others: &'a mut [Daemon; 2], at: usize) -> &'a mut Daemon {
+    if at == 0 { &mut cluster.master_daemon } else { &mut others[at - 1] }
+}
+
+#[test]
+fn whichever_master_is_lost_the_cluster_goes_on() {
+    let mut cluster = Daemons::start(3);
+    let bytes = noise(5, 3_000_000);
+    cluster.put("/file", &bytes);
+    let mut others = cluster.more_masters();
+    let addresses = others.each_ref().map(|master| master.address().to_owned());
+    cluster.cairn(&["--user", "somebody", "admin", "masters", "add", &addresses[0]]).failed(3);
+    for address in &addresses {
+        let said = cluster.cairn(&["admin", "masters", "add", address]).ok();
+        assert_eq!(said, format!("{address} has everything, and a vote.\n"));
+    }
+
+    // Each time the one that leads dies; every other time it loses its disk, too.
+    for round in 0..4 {
+        let lost = leader(&sound(&cluster, 3)).to_owned();
+        let at = (0..3).find(|at| *nth(&mut cluster, &mut others, *at).address() == lost).unwrap();
+        nth(&mut cluster, &mut others, at).kill();
+        cluster.cairn(&["mkdir", &format!("/{round}")]).ok();
+        assert!(cluster.cairn(&["cat", "/file"]).bytes() == bytes, "the file differs");
+        if round % 2 == 1 {
+            let data = cluster.data(["master", "m2", "m3"][at]);
+            std::fs::remove_dir_all(&data).unwrap();
+            std::fs::create_dir(&data).unwrap();
+        }
+        nth(&mut cluster, &mut others, at).start();
+    }
+    let masters = sound(&cluster, 3);
+    assert_eq!(cluster.cairn(&["ls", "/"]).ok(), "0/\n1/\n2/\n3/\nfile\n");
+
+    let first = leader(&masters).to_owned();
+    cluster.cairn(&["admin", "masters", "remove", &first]).ok();
+    assert!(sound(&cluster, 2).iter().all(|master| master["address"] != *first));
+    cluster.cairn(&["admin", "masters", "remove", &first]).refused(2, "is none of the masters");
+    cluster.cairn(&["mkdir", "/after"]).ok();
+}
+
+#[test]
+fn a_blank_directory_becomes_a_cluster_only_if_no_other_master_is_named_or_when_told() {
+    let mut cluster = Daemons::start(1);
+    let id = |cluster: &Daemons| cluster.status().map(|status| status["cluster"].clone());
+    let first = id(&cluster).expect("it serves");
+    // Nothing listens on port 1. Whoever leaves the flag in a unit file has a master that starts.
+    cluster.master_daemon.add_arguments(&["--masters", "127.0.0.1:1", "--new-cluster"]);
+    cluster.master_daemon.restart();
+    cluster.wait_settled();
+    assert_eq!(id(&cluster), Some(first.clone()));
+    assert!(cluster.master_daemon.log().contains("--new-cluster changes nothing"));
+
+    // Its disk is replaced. A chunkserver would not obey another cluster.
+    cluster.servers[0].kill();
+    cluster.master_daemon.kill();
+    cluster.master_daemon.drop_argument("--new-cluster");
+    let (data, away) = (cluster.data("master"), cluster.data("away"));
+    std::fs::rename(&data, &away).unwrap();
+    std::fs::create_dir(&data).unwrap();
+    cluster.master_daemon.start();
+    let waits = "this master waits to be taken into a cluster";
+    until("it says that it waits", || cluster.master_daemon.log().contains(waits));
+    assert!(cluster.cairn(&["--timeout", "1", "status"]).failed(4).contains(waits));
+    assert!(cluster.master_daemon.log().contains("start it once with --new-cluster"));
+    assert!(!data.join("cairn-master").exists());
+
+    cluster.master_daemon.kill();
+    cluster.master_daemon.add_arguments(&["--new-cluster"]);
+    cluster.master_daemon.start();
+    until("a new cluster is made", || data.join("cairn-master").exists());
+
+    cluster.master_daemon.kill();
+    std::fs::remove_dir_all(&data).unwrap();
+    std::fs::rename(&away, &data).unwrap();
+    cluster.master_daemon.start();
+    cluster.servers[0].start();
+    cluster.wait_settled();
+    assert_eq!(id(&cluster), Some(first));
+}
+
+#[test]
+fn a_command_finds_masters_that_it_was_not_told_of_and_reads_while_none_leads() {
+    let mut cluster = Daemons::start(3);
+    let first = cluster.master().to_owned();
+    let mut others = cluster.add_masters();
+    let bytes = noise(6, 3_000_000);
+    cluster.cairn_with(&["--master", &first, "put", "-", "/file"], &bytes).ok();
+    cluster.master_daemon.kill();
+    cluster.cairn(&["--master", &first, "mkdir", "/found"]).ok();
+    cluster.cairn(&["--stale", "5s", "rm", "/file"]).refused(2, "only read");
+    cluster.cairn(&["--stale", "soon", "ls", "/"]).refused(2, "give a time");
+
+    // The one that is left knows that /found counts once something later does.
+    cluster.cairn(&["chmod", "700", "/found"]).ok();
+    others[0].kill();
+    let said = eventually("it says that none leads", || {
+        let listed = cluster.cairn_command(&["--stale", "1s", "ls", "/"]).output().unwrap();
+        assert_eq!(String::from_utf8_lossy(&listed.stdout), "file\nfound/\n");
+        String::from_utf8(listed.stderr).ok().filter(|said| said.contains("no master leads"))
+    });
+    assert!(said.contains("this is how things were up to"), "{said}");
+    assert!(cluster.cairn(&["--quiet", "--stale", "1s", "cat", "/file"]).bytes() == bytes);
+    cluster.cairn(&["--timeout", "1", "ls", "/"]).failed(4);
+}

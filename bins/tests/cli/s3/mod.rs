@@ -1,0 +1,476 @@
+//! S3 as a client sees it: two gateways of one cluster, keys, conditions, and what is left when somebody dies.
+
+mod answers;
+mod calls;
+mod forms;
+mod http;
+mod members;
+mod privacy;
+mod replacing;
+mod sums;
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::time::{Duration, SystemTime};
+
+use runtime_real::client::{Cluster, Identity};
+use rusty_s3::actions::{CreateMultipartUpload, ListParts, S3Action};
+use rusty_s3::{Bucket, Credentials, Method, UrlStyle};
+
+use crate::cluster::{Daemon, Daemons, Target, noise};
+use crate::programs::{GATEWAY, Killed, command, eventually, until};
+
+/// A user of one bucket through one gateway.
+struct Client {
+    /// Where the gateway is, whatever host name addresses have.
+    at: String,
+    bucket: Bucket,
+    key: Option<Credentials>,
+}
+
+/// A status and a body.
+type Answer = (u16, Vec<u8>);
+
+/// All that came back.
+struct Reply {
+    status: u16,
+    head: String,
+    body: Vec<u8>,
+}
+
+impl std::fmt::Debug for Reply {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}{}", self.head, self.text())
+    }
+}
+
+impl Reply {
+    /// All that comes until a connection ends.
+    fn read(mut stream: TcpStream) -> Reply {
+        let mut answer = Vec::new();
+        stream.read_to_end(&mut answer).unwrap();
+        let end = answer.windows(4).position(|four| four == b"\r\n\r\n").unwrap();
+        let body = answer.split_off(end + 4);
+        let head = String::from_utf8(answer).unwrap();
+        Reply { status: head[9..12].parse().unwrap(), head, body }
+    }
+
+    /// The status, and the code if it is a refusal: `404 NoSuchKey`.
+    fn code(&self) -> String {
+        let text = self.text();
+        let code = text.split_once("<Code>").and_then(|(_, rest)| rest.split_once('<'));
+        code.map_or(self.status.to_string(), |(code, _)| format!("{} {code}", self.status))
+    }
+
+    fn header(&self, wanted: &str) -> Option<&str> {
+        let headers = self.head.lines().filter_map(|line| line.split_once(": "));
+        headers.into_iter().find(|(name, _)| name.eq_ignore_ascii_case(wanted)).map(|(_, value)| value)
+    }
+
+    fn text(&self) -> String {
+        String::from_utf8_lossy(&self.body).into_owned()
+    }
+}
+
+/// Presigned, `action` is all that a request needs.
+fn send<'a, A: S3Action<'a>>(at: &str, action: &A, headers: &str, body: &[u8]) -> TcpStream {
+    let (method, url) = (A::METHOD, action.sign(Duration::from_secs(600)));
+    let mut stream = TcpStream::connect(at).unwrap();
+    let target = format!("{}?{}", url.path(), url.query().unwrap_or_default());
+    let host = format!("{}:{}", url.host_str().unwrap(), url.port().unwrap());
+    let head = format!("{method} {target} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n{headers}\r\n");
+    stream.write_all(head.as_bytes()).unwrap();
+    // Who is refused need not be heard to the end.
+    let _ = stream.write_all(body);
+    stream
+}
+
+impl Client {
+    fn new(gateway: &Daemon, name: &str, key: Option<&Credentials>) -> Client {
+        let endpoint = format!("http://{}", gateway.address());
+        Client::by(gateway, &endpoint, UrlStyle::Path, (name, key))
+    }
+
+    /// With addresses of another kind.
+    fn by(
+        gateway: &Daemon,
+        endpoint: &str,
+        style: UrlStyle,
+        (name, key): (&str, Option<&Credentials>),
+    ) -> Client {
+        let bucket = Bucket::new(endpoint.parse().unwrap(), style, name.to_owned(), "us-east-1").unwrap();
+        Client { at: gateway.address().to_owned(), bucket, key: key.cloned() }
+    }
+
+    /// Sends a request whose signature covers these headers.
+    fn ask<'a>(&self, mut action: impl S3Action<'a>, headers: &[(&'a str, &'a str)], body: &[u8]) -> Reply {
+        let mut lines = format!("Content-Length: {}\r\n", body.len());
+        for (name, value) in headers {
+            action.headers_mut().insert(*name, *value);
+            lines += &format!("{name}: {value}\r\n");
+        }
+        self.ask_unsigned(&action, &lines, body)
+    }
+
+    fn ask_unsigned<'a>(&self, action: &impl S3Action<'a>, headers: &str, body: &[u8]) -> Reply {
+        Reply::read(send(&self.at, action, headers, body))
+    }
+
+    /// The first lines of any request, signed if there is a key. The query of `target` is not encoded, but its path is.
+    fn request_line(&self, method: &str, target: &str, headers: &[(&str, &str)]) -> String {
+        let mut target = target.to_owned();
+        if let Some(key) = &self.key {
+            let methods = [Method::Head, Method::Get, Method::Post, Method::Put, Method::Delete];
+            let method = methods.into_iter().find(|known| known.to_str() == method).unwrap();
+            let (path, query) = target.split_once('?').unwrap_or((&target, ""));
+            let pairs = query.split('&').filter(|pair| !pair.is_empty());
+            let mut query: Vec<_> = pairs.map(|pair| pair.split_once('=').unwrap_or((pair, ""))).collect();
+            let mut headers = headers.to_vec();
+            query.sort_unstable();
+            headers.sort_unstable();
+            let url = rusty_s3::signing::sign(
+                &SystemTime::now().try_into().unwrap(),
+                method,
+                format!("http://{}{path}", self.at).parse().unwrap(),
+                key.key(),
+                key.secret(),
+                None,
+                "us-east-1",
+                600,
+                query.into_iter(),
+                headers.into_iter(),
+            );
+            target = format!("{}?{}", url.path(), url.query().unwrap());
+        }
+        let lines: String = headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect();
+        format!("{method} {target} HTTP/1.1\r\nHost: {}\r\n{lines}", self.at)
+    }
+
+    /// Sends such a request.
+    fn call(&self, method: &str, target: &str, headers: &[(&str, &str)], body: &[u8]) -> Reply {
+        let (line, length) = (self.request_line(method, target, headers), body.len());
+        let head = format!("{line}Content-Length: {length}\r\nConnection: close\r\n\r\n");
+        let mut stream = TcpStream::connect(&self.at).unwrap();
+        stream.write_all(&[head.as_bytes(), body].concat()).unwrap();
+        Reply::read(stream)
+    }
+
+    fn request<'a>(&self, action: &impl S3Action<'a>, headers: &str, body: &[u8]) -> Answer {
+        let headers = format!("Content-Length: {}\r\n{headers}", body.len());
+        let reply = self.ask_unsigned(action, &headers, body);
+        (reply.status, reply.body)
+    }
+
+    fn put(&self, key: &str, headers: &str, bytes: &[u8]) -> Answer {
+        self.request(&self.bucket.put_object(self.key.as_ref(), key), headers, bytes)
+    }
+
+    fn get(&self, key: &str) -> Answer {
+        self.request(&self.bucket.get_object(self.key.as_ref(), key), "", b"")
+    }
+
+    /// Begins an upload of parts, and returns its id.
+    fn begin(&self, key: &str, headers: &[(&str, &str)]) -> String {
+        let begun = self.ask(self.bucket.create_multipart_upload(self.key.as_ref(), key), headers, b"");
+        assert_eq!(begun.status, 200, "{}", begun.text());
+        CreateMultipartUpload::parse_response(&begun.text()).unwrap().upload_id().to_owned()
+    }
+
+    /// Stores a part, and returns its ETag.
+    fn part(&self, key: &str, upload: &str, number: u16, bytes: &[u8]) -> String {
+        let reply = self.ask(self.bucket.upload_part(self.key.as_ref(), key, number, upload), &[], bytes);
+        assert_eq!(reply.status, 200, "{}", reply.text());
+        reply.header("etag").unwrap().to_owned()
+    }
+
+    fn complete(&self, key: &str, upload: &str, etags: &[&str], headers: &[(&str, &str)]) -> Reply {
+        let parts = etags.iter().copied();
+        let action = self.bucket.complete_multipart_upload(self.key.as_ref(), key, upload, parts);
+        let body = action.clone().body();
+        self.ask(action, headers, body.as_bytes())
+    }
+}
+
+fn key(cluster: &Daemons, user: &str) -> Credentials {
+    let key = cluster.json(&["admin", "s3-key", "create", user]);
+    Credentials::new(key["access_key"].as_str().unwrap(), key["secret_key"].as_str().unwrap())
+}
+
+/// A cluster, a gateway to it, and a key of ann's.
+fn start() -> (Daemons, Daemon, Credentials) {
+    let cluster = Daemons::start(2);
+    let (gateway, ann) = (cluster.gateway("gateway"), key(&cluster, "ann"));
+    (cluster, gateway, ann)
+}
+
+/// The owner of a new bucket.
+fn new_bucket(gateway: &Daemon, name: &str, key: &Credentials) -> Client {
+    let client = Client::new(gateway, name, Some(key));
+    assert_eq!(client.call("PUT", &format!("/{name}"), &[], b"").status, 200);
+    client
+}
+
+/// The same of one that root makes for ann as a directory.
+fn hers(cluster: &Daemons, gateway: &Daemon, name: &str, ann: &Credentials) -> Client {
+    cluster.cairn(&["mkdir", &format!("/{name}")]).ok();
+    cluster.cairn(&["chown", "ann", &format!("/{name}")]).ok();
+    Client::new(gateway, name, Some(ann))
+}
+
+/// Has somebody ask the cluster by the client library.
+fn ask<T>(
+    cluster: &Daemons,
+    user: &str,
+    question: impl AsyncFnOnce(Cluster) -> runtime_real::client::Result<T>,
+) -> runtime_real::client::Result<T> {
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let identity = Identity { user: user.into(), groups: vec![user.into()] };
+        question(Cluster::builder().masters([cluster.master()]).identity(identity).connect()).await
+    })
+}
+
+#[test]
+fn objects_are_files_through_any_gateway_whoever_dies() {
+    let mut cluster = Daemons::start(3);
+    let (mut one, other) = (cluster.gateway("g1"), cluster.gateway("g2"));
+    let ann = key(&cluster, "ann");
+    cluster.cairn(&["mkdir", "/photos"]).ok();
+    cluster.cairn(&["chown", "ann", "/photos"]).ok();
+    let (here, there) = (Client::new(&one, "photos", Some(&ann)), Client::new(&other, "photos", Some(&ann)));
+
+    let bytes = noise(3, 3_000_000);
+    assert_eq!(here.put("2026/a b.raw", "", &bytes).0, 200);
+    assert!(cluster.cairn(&["cat", "/photos/2026/a b.raw"]).bytes() == bytes, "the file differs");
+    cluster.put("/photos/file", b"by the other door");
+    assert_eq!(there.get("file"), (200, b"by the other door".to_vec()));
+
+    // Of two that make the same lock through two gateways, one has it.
+    let only_new = "If-None-Match: *\r\n";
+    let won = std::thread::scope(|scope| {
+        let tries = [&here, &there].map(|client| scope.spawn(|| client.put("lock", only_new, b"mine").0));
+        tries.map(|attempt| attempt.join().unwrap())
+    });
+    assert!(matches!(won, [200, 412] | [412, 200]), "{won:?}");
+
+    // Parts that came through one gateway are joined by the other; a chunkserver dies meanwhile.
+    let upload = here.begin("big", &[]);
+    let parts = [noise(1, 5 << 20), noise(2, 100)];
+    for number in [2_u16, 1] {
+        here.part("big", &upload, number, &parts[usize::from(number) - 1]);
+        cluster.servers[usize::from(number)].restart();
+    }
+    let listed = there.ask(there.bucket.list_parts(Some(&ann), "big", &upload), &[], b"").text();
+    let listed = ListParts::parse_response(&listed).unwrap().parts;
+    let etags: Vec<_> = listed.iter().map(|part| &*part.etag).collect();
+    let told = there.complete("big", &upload, &etags, &[]);
+    assert_eq!(told.status, 200, "{}", told.text());
+    assert!(there.get("big") == (200, parts.concat()), "the object differs");
+
+    // Half an upload is nothing, whoever of both sides dies.
+    let half = here.bucket.put_object(Some(&ann), "half");
+    drop(send(&here.at, &half, "Content-Length: 5000000\r\n", &bytes));
+    let _half = send(&here.at, &half, "Content-Length: 5000000\r\n", &bytes);
+    one.kill();
+    assert_eq!(there.get("half").0, 404);
+    assert_eq!(cluster.cairn(&["ls", "/photos"]).ok(), "2026/\nbig\nfile\nlock\n");
+    one.start();
+    assert_eq!(Client::new(&one, "photos", Some(&ann)).get("lock"), (200, b"mine".to_vec()));
+}
+
+#[test]
+fn a_gateway_that_may_lag_lists_while_most_masters_are_gone() {
+    let mut cluster = Daemons::start(2);
+    let mut others = cluster.add_masters();
+    let (gateway, ann) = (cluster.gateway_with("gateway", &["--stale", "5s"]), key(&cluster, "ann"));
+    let client = new_bucket(&gateway, "photos", &ann);
+    assert_eq!(client.put("may", "", b"roses").0, 200);
+    assert_eq!(client.get("may"), (200, b"roses".to_vec()), "objects are as they are now");
+
+    // The one that is left is needed for what comes next, and so learns that the object counts.
+    cluster.master_daemon.kill();
+    cluster.cairn(&["mkdir", "/later"]).ok();
+    cluster.cairn(&["mkdir", "/last"]).ok();
+    others[0].kill();
+    let head = client.call("HEAD", "/photos/may", &[], b"");
+    assert_eq!((head.status, head.header("content-length")), (200, Some("5")), "{head:?}");
+    let listed = client.call("GET", "/photos?list-type=2", &[], b"");
+    assert!(listed.text().contains("<Key>may</Key>"), "{listed:?}");
+}
+
+#[test]
+fn nobody_gets_more_than_their_key_allows() {
+    let cluster = Daemons::start(2);
+    let gateway = cluster.gateway("gateway");
+    cluster.cairn(&["mkdir", "/shared"]).ok();
+    cluster.put("/shared/open", b"for all");
+    cluster.put("/shared/closed", b"for root");
+    cluster.cairn(&["chmod", "600", "/shared/closed"]).ok();
+    let bob = key(&cluster, "bob");
+    let named = Client::new(&gateway, "shared", Some(&bob));
+    assert_eq!(named.get("open"), (200, b"for all".to_vec()));
+    assert_eq!(named.get("closed").0, 403);
+    assert_eq!(named.put("open", "", b"of bob").0, 403);
+    assert_eq!(Client::new(&gateway, ".s3", Some(&bob)).get("keys").0, 400);
+
+    let forged = Credentials::new(bob.key(), "guessed");
+    assert_eq!(Client::new(&gateway, "shared", Some(&forged)).get("open").0, 403);
+    let nobody = Client::new(&gateway, "shared", None);
+    assert_eq!(nobody.get("open").0, 403);
+    cluster.cairn(&["admin", "s3-public", "shared"]).ok();
+    assert_eq!((nobody.get("open").0, nobody.get("closed").0, nobody.put("new", "", b"").0), (200, 403, 403));
+
+    let listed = cluster.cairn(&["admin", "s3-key", "list"]).ok();
+    assert!(listed.contains(bob.key()) && !listed.contains(bob.secret()), "{listed}");
+    cluster.cairn(&["--user", "bob", "admin", "s3-key", "list"]).failed(3);
+    cluster.cairn(&["admin", "s3-key", "revoke", bob.key()]).ok();
+    until("the key is refused", || named.get("open").0 == 403);
+}
+
+#[test]
+fn who_makes_the_directory_of_the_keys_first_does_not_become_root() {
+    let cluster = Daemons::start(2);
+    let create = ["admin", "s3-key", "create", "ann"];
+    let empty = cluster.cairn(&["admin", "s3-key", "create", ""]);
+    empty.refused(2, "a name");
+    // Who is not root can't make a key, nor leave a directory in the way.
+    cluster.cairn(&["--user", "eve", "admin", "s3-key", "create", "root"]).failed(2);
+    // Those who have no key act under this name.
+    cluster.cairn(&["admin", "s3-key", "create", "nobody"]).refused(2, "without a key");
+
+    cluster.cairn(&["--user", "eve", "mkdir", "-p", "/.s3/keys"]).ok();
+    let planted = br#"{"secret":"known","user":"root","groups":["root"]}"#;
+    cluster.cairn_with(&["--user", "eve", "put", "-", "/.s3/keys/PLANTEDPLANTED"], planted).ok();
+    cluster.cairn(&create).refused(2, "/.s3 belongs to eve");
+    let refused_start = || {
+        let mut command = command(GATEWAY, cluster.home());
+        command.args(["--master", cluster.master(), "--listen", "127.0.0.1:0", "--http-listen", ""]);
+        let stderr = std::fs::File::create(cluster.home().join("refused.log")).unwrap();
+        let mut gateway = Killed(command.stderr(stderr).spawn().unwrap());
+        eventually("the gateway ends", || gateway.0.try_wait().unwrap());
+        std::fs::read_to_string(cluster.home().join("refused.log")).unwrap()
+    };
+    assert!(refused_start().contains("/.s3 belongs to eve"));
+
+    // Each part of the way counts, as does the mode.
+    cluster.cairn(&["chown", "root", "/.s3"]).ok();
+    cluster.cairn(&create).refused(2, "/.s3/keys belongs to eve");
+    cluster.cairn(&["chown", "root", "/.s3/keys"]).ok();
+    assert!(refused_start().contains("/.s3/keys/PLANTEDPLANTED belongs to eve"));
+    cluster.cairn(&["admin", "s3-key", "revoke", "PLANTEDPLANTED"]).ok();
+    cluster.cairn(&["chmod", "777", "/.s3/keys"]).ok();
+    cluster.cairn(&create).refused(2, "has the mode 777");
+    cluster.cairn(&["chmod", "700", "/.s3/keys"]).ok();
+    let (gateway, ann) = (cluster.gateway("gateway"), key(&cluster, "ann"));
+    assert_eq!(Client::new(&gateway, "missing", Some(&ann)).get("object").0, 404);
+
+    // What comes later is not believed either.
+    let eves = br#"{"secret":"known","user":"","groups":[]}"#;
+    cluster.put("/.s3/keys/NAMELESSNAMELESS", eves);
+    cluster.put("/.s3/keys/PLANTEDPLANTED", planted);
+    cluster.cairn(&["chown", "eve", "/.s3/keys/PLANTEDPLANTED"]).ok();
+    for (id, status) in [("NAMELESSNAMELESS", 403), ("PLANTEDPLANTED", 503)] {
+        let key = Credentials::new(id, "known");
+        assert_eq!(Client::new(&gateway, "missing", Some(&key)).get("object").0, status, "{id}");
+    }
+}
+
+#[test]
+fn nobody_but_root_can_rename_a_directory_on_the_way_to_the_keys() {
+    let cluster = Daemons::start(2);
+    let create =
+        |user| cluster.cairn(&["--user", user, "admin", "s3-key", "create", "ann", "--root", "/srv/exports"]);
+    // Who is not root leaves nothing in the way.
+    create("eve").failed(2);
+    assert_eq!(cluster.cairn(&["ls", "/"]).ok(), "");
+    create("root").ok();
+    for path in ["/", "/srv", "/srv/exports"] {
+        cluster.cairn(&["chown", "eve", path]).ok();
+        create("root").refused(2, &format!(" {path} belongs to eve"));
+        // Nor is a key believed that is there.
+        cluster.cairn(&["admin", "s3-key", "list", "--root", "/srv/exports"]).failed(2);
+        cluster.cairn(&["chown", "root", path]).ok();
+        cluster.cairn(&["chmod", "775", path]).ok();
+        create("root").refused(2, &format!("`cairn chmod 1775 {path}`"));
+        cluster.cairn(&["chmod", "1777", path]).ok();
+        create("root").ok();
+    }
+    for path in ["/srv", "/srv/exports", "/srv/exports/.s3"] {
+        cluster.cairn(&["--user", "eve", "mv", path, &format!("{path}-old")]).failed(3);
+    }
+}
+
+#[test]
+fn what_is_not_signed_or_not_known_is_not_done() {
+    let (cluster, gateway, ann) = start();
+    let notes = hers(&cluster, &gateway, "notes", &ann);
+    assert_eq!(notes.put("kept", "", b"kept").0, 200);
+    // Who was given a link for an upload can't read with it.
+    assert_eq!(notes.put("mine", "x-amz-copy-source: /notes/kept\r\n", b"").0, 403);
+    assert_eq!(notes.get("mine").0, 404);
+    assert_eq!(notes.put("kept", "x-amz-write-offset-bytes: 4\r\n", b"more").0, 501);
+    assert_eq!(notes.get("kept"), (200, b"kept".to_vec()));
+
+    let answer = |request: &str| {
+        let mut stream = TcpStream::connect(gateway.address()).unwrap();
+        stream.write_all(request.as_bytes()).unwrap();
+        early_status(stream)
+    };
+    let rename = "PUT /notes/kept?renameObject HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n";
+    assert_eq!(answer(rename), "HTTP/1.1 501");
+    // Nobody's form is refused when its fields are there; its file need not come.
+    let field = |name: &str| format!("--x\r\nContent-Disposition: form-data; name=\"{name}\"\r\n\r\n");
+    let head = "Host: a\r\nContent-Type: multipart/form-data; boundary=x\r\nContent-Length: 700000000";
+    let form = format!("POST /notes HTTP/1.1\r\n{head}\r\n\r\n{}a\r\n{}", field("key"), field("file"));
+    assert_eq!(answer(&form), "HTTP/1.1 403");
+    let delete = "POST /notes?delete HTTP/1.1\r\nHost: a\r\nContent-Length: 7000000\r\n\r\n<Delete>";
+    assert_eq!(answer(delete), "HTTP/1.1 403");
+
+    // Nor must an object come that can't get its place.
+    let eve = key(&cluster, "eve");
+    let early = |key: &Credentials, name: &str, headers: &str| {
+        let action = notes.bucket.put_object(Some(key), name);
+        early_status(send(&notes.at, &action, &format!("Content-Length: 700000000\r\n{headers}"), b"some"))
+    };
+    assert_eq!(early(&eve, "hers", ""), "HTTP/1.1 403");
+    assert_eq!(early(&eve, "some/where/else", ""), "HTTP/1.1 403");
+    assert_eq!(early(&ann, "kept", "If-None-Match: *\r\n"), "HTTP/1.1 412");
+    assert_eq!(early(&ann, "kept/below", ""), "HTTP/1.1 400");
+    let upload = notes.bucket.create_multipart_upload(Some(&eve), "hers");
+    assert_eq!(notes.ask(upload, &[], b"").status, 403);
+}
+
+/// The beginning of an answer that does not wait for the rest of its request.
+fn early_status(mut stream: TcpStream) -> String {
+    stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+    let mut status = [0; 12];
+    stream.read_exact(&mut status).expect("an answer before the rest of the body");
+    String::from_utf8_lossy(&status).into_owned()
+}
+
+#[test]
+fn only_a_bucket_without_objects_is_deleted_as_one() {
+    let cluster = Daemons::start(2);
+    let (gateway, root) = (cluster.gateway("gateway"), key(&cluster, "root"));
+    let delete = |bucket: &str| {
+        let client = Client::new(&gateway, bucket, Some(&root));
+        client.ask(client.bucket.delete_bucket(&root), &[], b"").status
+    };
+    cluster.put("/report", b"no bucket");
+    assert_eq!(delete("report"), 404);
+    assert_eq!(cluster.cairn(&["cat", "/report"]).ok(), "no bucket");
+
+    let diary = new_bucket(&gateway, "diary", &root);
+    let private = || cluster.json(&["stat", "/diary/2026"])["mode"].clone();
+    let remove = |name: &str| diary.ask(diary.bucket.delete_object(Some(&root), name), &[], b"").status;
+    assert_eq!(diary.put("2026/may/1", "", b"rain").0, 200);
+    cluster.cairn(&["chmod", "700", "/diary/2026"]).ok();
+    assert_eq!((delete("diary"), remove("2026/may/1")), (409, 204));
+    // Its owner made it private for what comes next, too.
+    assert_eq!(cluster.cairn(&["ls", "/diary/2026"]).ok(), "");
+    assert_eq!((diary.put("2026/june/1", "", b"sun").0, private()), (200, "0700".into()));
+    // A directory that an object asked for goes with it.
+    let put = diary.ask(diary.bucket.put_object(Some(&root), "2027/"), &[("x-amz-acl", "private")], b"");
+    assert_eq!((put.status, remove("2027/"), remove("2026/june/1")), (200, 204, 204));
+    assert_eq!(cluster.cairn(&["ls", "/diary"]).ok(), "2026/\n");
+    assert_eq!((delete("diary"), delete("diary")), (204, 404));
+}

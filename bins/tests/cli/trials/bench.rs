@@ -1,0 +1,87 @@
+//! `cairn bench`: not how fast it is, but that everything is measured.
+
+use std::io::{BufRead, BufReader};
+use std::process::Stdio;
+
+use serde_json::Value;
+
+use crate::mount::may_mount;
+use crate::programs::{CAIRN, Killed, Run, command};
+
+/// The figures of a run that leaves nothing.
+fn measured(size: &str, arguments: &[&str]) -> Vec<Value> {
+    let home = tempfile::tempdir().unwrap();
+    let dir = home.path().join("bench");
+    let mut bench = command(CAIRN, home.path());
+    bench
+        .env("PATH", "/usr/bin:/bin")
+        .args(["bench", "--json", "--size", size, "--dir"])
+        .arg(&dir)
+        .args(arguments);
+    let told = bench.done().json().remove(0);
+    assert_eq!(std::fs::read_dir(&dir).unwrap().count(), 0);
+    told["figures"].as_array().unwrap().clone()
+}
+
+/// The names of the rows that have a figure beside them.
+fn compared(size: &str, arguments: &[&str]) -> Vec<String> {
+    let figures = measured(size, arguments);
+    let rows = figures.iter().filter(|row| row["ratio"].as_f64() > Some(0.0));
+    rows.map(|row| row["name"].as_str().unwrap().to_owned()).collect()
+}
+
+#[test]
+fn the_gateway_is_measured_beside_the_client() {
+    let rows = compared("3MiB", &["--s3", "--files", "3"]);
+    assert_eq!(rows.len(), 4, "{rows:?}");
+}
+
+#[test]
+fn everything_is_measured_beside_its_ceiling_and_nothing_is_left() {
+    let figures =
+        measured("1MiB", &["--files", "2", "--entries", "10", "--records", "200", "--writes", "40"]);
+    for figure in &figures {
+        assert!(figure["value"].as_f64() > Some(0.0), "{figure}");
+        assert!(figure["ceiling"].is_null() || figure["ratio"].as_f64() > Some(0.0), "{figure}");
+    }
+    let small = figures
+        .iter()
+        .filter(|figure| ["writes/s", "records/s", "µs"].contains(&figure["unit"].as_str().unwrap()));
+    assert_eq!(small.filter(|figure| figure["ceiling"].as_f64() > Some(0.0)).count(), 5, "{figures:?}");
+}
+
+#[test]
+fn the_memory_that_files_cost_a_master_is_measured() {
+    for packed in [&[][..], &["--packed"]] {
+        let home = tempfile::tempdir().unwrap();
+        let mut bench = command(CAIRN, home.path());
+        bench.env("TMPDIR", home.path()).args(["bench", "metadata", "--files", "1000"]).args(packed);
+        let mut child = bench.stdout(Stdio::piped()).spawn().unwrap();
+        let lines = BufReader::new(child.stdout.take().unwrap()).lines();
+        // What comes after that takes a minute.
+        let _bench = Killed(child);
+        assert!(lines.map(Result::unwrap).any(|line| line.contains("bytes of memory a file")), "{packed:?}");
+    }
+}
+
+#[test]
+fn a_mount_is_measured_beside_the_library_or_another_directory() {
+    if !may_mount() {
+        return;
+    }
+    // Without a tree: `initdb` alone makes a thousand files.
+    let few = ["--mount", "--files", "0", "--entries", "20"];
+    let other = tempfile::tempdir().unwrap();
+    for beside in [&[][..], &["--beside", other.path().to_str().unwrap()]] {
+        let rows = compared("1MiB", &[&few, beside].concat());
+        assert_eq!(rows.len(), 3, "{rows:?}");
+    }
+    assert_eq!(std::fs::read_dir(other.path()).unwrap().count(), 0);
+}
+
+#[test]
+fn a_closed_cluster_is_measured_beside_an_open_one() {
+    let rows = compared("1MiB", &["--tls", "--files", "3", "--records", "20", "--writes", "20"]);
+    let mounted = rows.iter().filter(|name| name.starts_with("mounted: ")).count();
+    assert_eq!((rows.len() - mounted, mounted), (8, if may_mount() { 3 } else { 0 }), "{rows:?}");
+}
