@@ -1,18 +1,17 @@
 //! Connections of the data plane that are accepted.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use cairn_core::id::Peer;
 use cairn_core::machine::Machine;
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, mpsc};
-use tokio::time::Instant;
 
 use cairn_node::connection::{self, Broken, Budget};
 use cairn_node::dialer::sink;
+use cairn_node::log_limit::Trouble;
 use cairn_node::mailbox::Mailbox;
-use cairn_node::trouble::Trouble;
 
 use crate::entrance::{self, Door, Place};
 
@@ -31,10 +30,9 @@ pub(crate) async fn accept<M>(
     let mut arrivals = entrance::open(listener, door, "the data plane");
     let places = Arc::new(Semaphore::new(most.max(1) as usize));
     let mut connections = tokio::task::JoinSet::new();
-    let mut crowded = Trouble::default();
-    let nonsense: Arc<Mutex<Trouble>> = Arc::default();
+    let (crowded, nonsense) = (Trouble::default(), Arc::new(Trouble::default()));
     loop {
-        if places.available_permits() == 0 && crowded.is_news(Instant::now()) {
+        if places.available_permits() == 0 && crowded.is_news() {
             tracing::warn!(
                 "{most} connections are open, which is all that `connections` permits: others wait"
             );
@@ -78,13 +76,7 @@ pub(crate) async fn accept<M>(
                     tracing::debug!("{peer} from {from} ended without a word");
                 }
                 // Anybody can send nonsense as often as they like.
-                Err(broken)
-                    if !speaks.load(Ordering::Relaxed)
-                        && !nonsense
-                            .lock()
-                            .unwrap_or_else(PoisonError::into_inner)
-                            .is_news(Instant::now()) =>
-                {
+                Err(broken) if !speaks.load(Ordering::Relaxed) && !nonsense.is_news() => {
                     tracing::debug!("{peer} from {from}: {broken}");
                 }
                 Err(broken) => tracing::warn!("{peer} from {from}: {broken}"),

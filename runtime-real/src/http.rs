@@ -52,7 +52,7 @@ pub(crate) async fn serve(listener: TcpListener, hosted: Arc<dyn Hosted>, observ
     server.http1().timer(TokioTimer::new()).header_read_timeout(REQUEST_WITHIN);
     let (old, new) = (server.clone().http1_only(), server.http2_only());
     let places = Arc::new(Semaphore::new(CONNECTIONS));
-    let mut acceptor = Acceptor::new(listener, "the port of /health and /metrics");
+    let acceptor = Acceptor::new(listener, "the port of /health and /metrics");
     let mut connections = JoinSet::new();
     while let Ok(place) = places.clone().acquire_owned().await {
         while connections.try_join_next().is_some() {}

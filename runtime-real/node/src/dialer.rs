@@ -1,18 +1,17 @@
 //! Connections of the data plane that are dialled on demand.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use cairn_core::id::Peer;
 use cairn_core::machine::Machine;
 use tokio::sync::mpsc;
-use tokio::time::Instant;
 
 use super::connection::{self, Budget};
 use super::environment::Dialer;
+use super::log_limit::Trouble;
 use super::mailbox::{Mailbox, Sink};
 use super::membership::Membership;
 use super::socket;
-use super::trouble::Trouble;
 
 /// Dials for `mailbox`'s node. What is sent while the connection is being made waits for it.
 pub fn dialer<M>(mailbox: Mailbox<M>, budget: Budget, membership: Membership) -> Dialer
@@ -21,7 +20,7 @@ where
     M::Request: Send,
     M::Response: Send,
 {
-    let lacking = Arc::new(Mutex::new(Trouble::default()));
+    let lacking = Arc::new(Trouble::default());
     Box::new(move |address, proven, link| {
         let (queue, waiting) = mpsc::unbounded_channel();
         let (mailbox, budget, lacking) = (mailbox.clone(), budget.clone(), lacking.clone());
@@ -36,8 +35,7 @@ where
                 }
                 Err(error) => {
                     // Nobody else can tell: to the machine the other side is out of reach.
-                    let mut lacking = lacking.lock().unwrap_or_else(PoisonError::into_inner);
-                    if socket::is_lack(&error) && lacking.is_news(Instant::now()) {
+                    if socket::is_lack(&error) && lacking.is_news() {
                         tracing::warn!("can't connect to {address}: {error}");
                     }
                     Err(error.into())

@@ -12,8 +12,8 @@ use cairn_core::message::{FromServer, Message};
 use cairn_core::time::{Time, UnixMs, WallClock};
 use tokio::sync::{mpsc, oneshot};
 
+use super::log_limit::Repeats;
 use super::mailbox::{Event, Mailbox, Sink};
-use super::repeats::Repeats;
 
 /// After so many inputs in a row, a due wake and the other tasks of the runtime get their turn.
 const INPUTS_IN_A_ROW: u32 = 64;

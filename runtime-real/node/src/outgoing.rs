@@ -28,10 +28,10 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
 
 use super::codec::Encoded;
+use super::log_limit::Trouble;
 use super::mailbox::{Caller, Sink};
 use super::membership::Membership;
 use super::post::Post;
-use super::reach::Reach;
 use super::silence::Silence;
 
 /// A request unanswered for so long has an unknown fate.
@@ -65,7 +65,8 @@ pub struct Outgoing<I> {
     membership: Membership,
     channels: HashMap<Address, Channel>,
     sessions: HashMap<Address, Session>,
-    reach: HashMap<Address, Arc<Reach>>,
+    /// Over all sessions with each master.
+    reach: HashMap<Address, Arc<Trouble>>,
     post: Post,
     silence: Silence,
 }
@@ -165,7 +166,7 @@ impl<I: Inbox> Outgoing<I> {
         }
     }
 
-    fn dial(&self, address: Address, reach: Arc<Reach>) -> Session {
+    fn dial(&self, address: Address, reach: Arc<Trouble>) -> Session {
         let channel = channel(&address, &self.membership);
         dial(address, channel, self.inbox.clone(), reach)
     }
@@ -267,7 +268,7 @@ fn dial<I: Inbox>(
     address: Address,
     channel: Result<Channel, Status>,
     inbox: I,
-    reach: Arc<Reach>,
+    reach: Arc<Trouble>,
 ) -> Session {
     let (queue, messages) = mpsc::channel(MAX_QUEUED);
     let over = CancellationToken::new();
@@ -281,10 +282,15 @@ fn dial<I: Inbox>(
             () = over.cancelled() => None,
             ended = converse(address.clone(), channel, messages, deliver, reach.clone()) => Some(ended),
         };
-        match ended {
-            Some(Err(status)) => reach.failed(&address, &failure(&status).to_string()),
-            Some(Ok(())) => reach.failed(&address, "it ended the session"),
-            None => {} // as this node wished
+        // Without an end of its own it has ended as this node wished.
+        if let Some(ended) = ended {
+            let why =
+                ended.map_or_else(|status| failure(&status).to_string(), |()| "it ended the session".into());
+            if reach.is_news() {
+                tracing::warn!("no session with the master at {address}: {why}; trying again");
+            } else {
+                tracing::debug!("no session with the master at {address}: {why}");
+            }
         }
         over.cancel();
         inbox.lost(peer);
@@ -298,7 +304,7 @@ fn converse(
     channel: Result<Channel, Status>,
     messages: mpsc::Receiver<Bytes>,
     deliver: Box<dyn Fn(Message) + Send + Sync>,
-    reach: Arc<Reach>,
+    reach: Arc<Trouble>,
 ) -> Boxed<Result<(), Status>> {
     Box::pin(async move {
         let mut grpc = Grpc::new(channel?).max_decoding_message_size(MAX_CONTROL_BYTES);
@@ -307,7 +313,9 @@ fn converse(
         let path = PathAndQuery::from_static(SESSION_PATH);
         let mut incoming = grpc.streaming(request, path, Encoded).await?.into_inner();
         while let Some(message) = incoming.message().await? {
-            reach.heard(&address);
+            if reach.over().is_some() {
+                tracing::info!("the master at {address} is back");
+            }
             let refused =
                 |why: String| Status::invalid_argument(format!("master's message is refused: {why}"));
             let message = proto::ToServer::decode(message).map_err(|error| refused(error.to_string()))?;

@@ -9,17 +9,17 @@ mod crowd;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use cairn_node::log_limit::Trouble;
 use cairn_node::mailbox::Caller;
-use cairn_node::trouble::Trouble;
 use cairn_trust::{Doorman, Stream, Visitor};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 use tonic::transport::server::Connected;
 
 pub(crate) use self::acceptor::Acceptor;
@@ -88,9 +88,9 @@ pub(crate) fn open(listener: TcpListener, door: Option<Door>, serves: &'static s
     let (let_in, served) = mpsc::channel(WAITING);
     let (turned_away, strangers) = mpsc::channel(WAITING);
     let accepts = tokio::spawn(async move {
-        let mut acceptor = Acceptor::new(listener, serves);
-        let (crowd, mut crowded) = (Crowd::default(), Trouble::default());
-        let unproven: Arc<Mutex<Trouble>> = Arc::default();
+        let acceptor = Acceptor::new(listener, serves);
+        let (crowd, crowded) = (Crowd::default(), Trouble::default());
+        let unproven = Arc::new(Trouble::default());
         let mut handshakes = tokio::task::JoinSet::new();
         loop {
             let (stream, from) = acceptor.accept().await;
@@ -104,7 +104,7 @@ pub(crate) fn open(listener: TcpListener, door: Option<Door>, serves: &'static s
             };
             while handshakes.try_join_next().is_some() {}
             let Some(place) = crowd.enter(from.ip()) else {
-                if crowded.is_news(Instant::now()) {
+                if crowded.is_news() {
                     tracing::warn!(
                         "{serves}: too many who have not said who they are; {from} is turned away"
                     );
@@ -131,7 +131,7 @@ async fn find_out(
     stream: TcpStream,
     from: SocketAddr,
     mut place: Place,
-    unproven: &Mutex<Trouble>,
+    unproven: &Trouble,
 ) -> Option<Entrant> {
     let mut lost = Box::pin(place.lost());
     let admitted = tokio::select! {
@@ -141,7 +141,7 @@ async fn find_out(
     let (stream, visitor) = match admitted {
         Ok(admitted) => admitted,
         Err(error) => {
-            if unproven.lock().unwrap_or_else(PoisonError::into_inner).is_news(Instant::now()) {
+            if unproven.is_news() {
                 tracing::warn!("{from} did not prove who it is: {error}; others are told of in a minute");
             }
             return None;
