@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use cairn_core::chunkserver::Chunkserver;
 use cairn_core::id::Peer;
-use cairn_core::machine::Machine;
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, mpsc};
 
@@ -12,21 +12,18 @@ use cairn_node::connection::{self, Broken, Budget};
 use cairn_node::dialer::sink;
 use cairn_node::log_limit::Trouble;
 use cairn_node::mailbox::Mailbox;
+use cairn_node::outgoing::Inbox as _;
 
 use crate::entrance::{self, Door, Place};
 
 /// Accepts connections until aborted; at most `most` at once, later ones wait unaccepted.
-pub(crate) async fn accept<M>(
+pub(crate) async fn accept(
     listener: TcpListener,
     door: Option<Door>,
-    mailbox: Mailbox<M>,
+    mailbox: Mailbox<Chunkserver>,
     budget: Budget,
     most: u32,
-) where
-    M: Machine + 'static,
-    M::Request: Send,
-    M::Response: Send,
-{
+) {
     let mut arrivals = entrance::open(listener, door, "the data plane");
     let places = Arc::new(Semaphore::new(most.max(1) as usize));
     let mut connections = tokio::task::JoinSet::new();

@@ -16,12 +16,10 @@ use cairn_settings::{ClientOptions, ConfigError};
 use super::{File, FileReader, OpenAppend, OpenEdit, Result, identity, membership, writer::CreateFile};
 use crate::edit::Recent;
 use cairn_node::connection::Budget;
-use cairn_node::dialer::dialer;
 use cairn_node::entropy::random_u64;
-use cairn_node::environment::{self, Clock, Node};
-use cairn_node::mailbox::{Mailbox, mailbox};
+use cairn_node::environment::{self, Node};
+use cairn_node::mailbox::Mailbox;
 use cairn_node::membership::Membership;
-use cairn_node::outgoing::Outgoing;
 use cairn_node::silence::Silence;
 
 /// A cluster, ready to be used. Clones share one client and its connections; they close when the last clone and the last
@@ -125,17 +123,8 @@ impl ClusterBuilder {
             identity: identity.clone(),
             masters: options.masters.iter().map(|master| Address::new(master)).collect(),
         };
-        let (mailbox, events) = mailbox();
-        let outgoing = Outgoing::of(mailbox.clone(), membership.clone());
-        let silence = outgoing.silence();
-        let node = Node::new(
-            "client".into(),
-            Clock::start(),
-            (mailbox.clone(), events),
-            None,
-            dialer(mailbox.clone(), Budget::unlimited(), membership),
-            Box::new(outgoing),
-        );
+        let node = Node::new("client".into(), Budget::unlimited(), membership);
+        let (mailbox, silence) = (node.mailbox.clone(), node.silence());
         let waits: Arc<Mutex<Option<String>>> = Arc::default();
         let told = waits.clone();
         let node = node.telling(move |text| {

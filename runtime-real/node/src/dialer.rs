@@ -2,37 +2,37 @@
 
 use std::sync::Arc;
 
-use cairn_core::id::Peer;
-use cairn_core::machine::Machine;
+use cairn_core::id::{Address, ServerId};
 use tokio::sync::mpsc;
 
 use super::connection::{self, Budget};
-use super::environment::Dialer;
 use super::log_limit::Trouble;
-use super::mailbox::{Mailbox, Sink};
+use super::mailbox::Sink;
 use super::membership::Membership;
 use super::socket;
 
-/// Dials for `mailbox`'s node. What is sent while the connection is being made waits for it.
-pub fn dialer<M>(mailbox: Mailbox<M>, budget: Budget, membership: Membership) -> Dialer
-where
-    M: Machine + 'static,
-    M::Request: Send,
-    M::Response: Send,
-{
-    let lacking = Arc::new(Trouble::default());
-    Box::new(move |address, proven, link| {
+/// Opens one node's outgoing data connections.
+#[derive(Clone)]
+pub(super) struct Dialer {
+    pub(super) budget: Budget,
+    pub(super) membership: Membership,
+    pub(super) lacking: Arc<Trouble>,
+}
+
+impl Dialer {
+    /// Takes messages for `address`; they wait while the connection is being made. Answers go to `deliver`, and `lost` is told of its end.
+    pub(super) fn dial(
+        &self,
+        address: Address,
+        proven: Option<ServerId>,
+        deliver: Sink,
+        lost: Box<dyn FnOnce(Address) + Send>,
+    ) -> Sink {
         let (queue, waiting) = mpsc::unbounded_channel();
-        let (mailbox, budget, lacking) = (mailbox.clone(), budget.clone(), lacking.clone());
-        let membership = membership.clone();
+        let Dialer { budget, membership, lacking } = self.clone();
         tokio::spawn(async move {
             let end = match membership.dial_server(&address.0, proven).await {
-                Ok(stream) => {
-                    let peer = Peer::Dial(address.clone());
-                    let to = mailbox.clone();
-                    let deliver = Box::new(move |message| to.message(peer.clone(), message));
-                    connection::serve(stream, waiting, budget, deliver).await
-                }
+                Ok(stream) => connection::serve(stream, waiting, budget, deliver).await,
                 Err(error) => {
                     // Nobody else can tell: to the machine the other side is out of reach.
                     if socket::is_lack(&error) && lacking.is_news() {
@@ -44,10 +44,10 @@ where
             if let Err(broken) = end {
                 tracing::debug!("connection to {address}: {broken}");
             }
-            mailbox.link_lost(address, link);
+            lost(address);
         });
         sink(queue)
-    })
+    }
 }
 
 /// Takes messages for a connection that [`connection::serve`] serves from the other end of `queue`.

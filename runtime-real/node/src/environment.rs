@@ -6,14 +6,19 @@ use std::time::Instant;
 
 use cairn_core::disk::{DiskError, DiskRequest};
 use cairn_core::driver::{Environment, Next, drive};
-use cairn_core::id::{Address, CallId, ConnId, OpId, Peer, ServerId};
+use cairn_core::id::{Address, CallId, ConnId, OpId, Peer};
 use cairn_core::machine::{Effect, Effects, Input, Level, Machine};
 use cairn_core::message::{FromServer, Message};
 use cairn_core::time::{Time, UnixMs, WallClock};
 use tokio::sync::{mpsc, oneshot};
 
+use super::connection::Budget;
+use super::dialer::Dialer;
 use super::log_limit::Repeats;
-use super::mailbox::{Event, Mailbox, Sink};
+use super::mailbox::{Event, Mailbox, Sink, mailbox};
+use super::membership::Membership;
+use super::outgoing::{Inbox, Outgoing};
+use super::silence::Silence;
 
 /// After so many inputs in a row, a due wake and the other tasks of the runtime get their turn.
 const INPUTS_IN_A_ROW: u32 = 64;
@@ -25,10 +30,6 @@ const CLOCK_STEP_MS: u64 = 20;
 pub struct Clock(Instant);
 
 impl Clock {
-    pub fn start() -> Clock {
-        Clock(Instant::now())
-    }
-
     pub fn now(self) -> Time {
         Time(self.0.elapsed().as_nanos() as u64)
     }
@@ -46,19 +47,7 @@ impl Clock {
 }
 
 /// Carries out disk operations; each is answered in the node's mailbox.
-pub trait Disk: Send {
-    fn submit(&mut self, batch: &mut Vec<(OpId, DiskRequest)>);
-}
-
-/// Opens outgoing data connections. What it returns takes messages for `address`; its end is told with
-/// [`Mailbox::link_lost`].
-pub type Dialer = Box<dyn FnMut(Address, Option<ServerId>, u64) -> Sink + Send>;
-
-/// Takes control messages to nodes that are dialled, and ends conversations with them.
-pub trait Control: Send {
-    fn send(&mut self, address: Address, message: Message);
-    fn close(&mut self, address: &Address);
-}
+type Disk = Box<dyn FnMut(&mut Vec<(OpId, DiskRequest)>) + Send>;
 
 /// Tells a machine whenever the wall clock was set or corrected, before anything that comes after it.
 struct WallWatch<M: Machine> {
@@ -76,8 +65,8 @@ struct Link {
 /// The environment of one machine. See [`run`].
 pub struct Node<M: Machine> {
     name: String,
-    clock: Clock,
-    mailbox: Mailbox<M>,
+    pub clock: Clock,
+    pub mailbox: Mailbox<M>,
     events: mpsc::UnboundedReceiver<Event<M>>,
     in_a_row: u32,
     wall: Option<WallWatch<M>>,
@@ -90,10 +79,10 @@ pub struct Node<M: Machine> {
     next_link: u64,
     calls: HashMap<CallId, oneshot::Sender<M::Response>>,
     next_call: u64,
-    disk: Option<Box<dyn Disk>>,
+    disk: Option<Disk>,
     batch: Vec<(OpId, DiskRequest)>,
     dialer: Dialer,
-    control: Box<dyn Control>,
+    control: Outgoing<Mailbox<M>>,
     warned: Repeats,
     /// Hears of each thing that an operation waits for.
     listener: Option<Listener>,
@@ -101,19 +90,14 @@ pub struct Node<M: Machine> {
     auditor: Option<Listener>,
 }
 
-impl<M: Machine> Node<M> {
-    pub fn new(
-        name: String,
-        clock: Clock,
-        mailbox: (Mailbox<M>, mpsc::UnboundedReceiver<Event<M>>),
-        disk: Option<Box<dyn Disk>>,
-        dialer: Dialer,
-        control: Box<dyn Control>,
-    ) -> Node<M> {
-        let (mailbox, events) = mailbox;
+impl<M: Machine<Request: Send, Response: Send> + 'static> Node<M> {
+    /// One without a disk, which dials others as `membership`. Payloads that come back take their memory from `budget`.
+    pub fn new(name: String, budget: Budget, membership: Membership) -> Node<M> {
+        let (mailbox, events) = mailbox();
         Node {
             name,
-            clock,
+            clock: Clock(Instant::now()),
+            control: Outgoing::of(mailbox.clone(), membership.clone()),
             mailbox,
             events,
             in_a_row: 0,
@@ -125,14 +109,24 @@ impl<M: Machine> Node<M> {
             next_link: 1,
             calls: HashMap::new(),
             next_call: 1,
-            disk,
+            disk: None,
             batch: Vec::new(),
-            dialer,
-            control,
+            dialer: Dialer { budget, membership, lacking: Default::default() },
             warned: Repeats::default(),
             listener: None,
             auditor: None,
         }
+    }
+
+    /// For how long its requests have gone without an answer.
+    pub fn silence(&self) -> Silence {
+        self.control.silence.clone()
+    }
+
+    /// Has `disk` take its disk operations out of each batch.
+    pub fn with_disk(mut self, disk: Disk) -> Node<M> {
+        self.disk = Some(disk);
+        self
     }
 
     /// Has `listener` told of each thing that an operation waits for.
@@ -272,7 +266,11 @@ impl<M: Machine> Node<M> {
                     let link = self.links.entry(address).or_insert_with_key(|address| {
                         let number = self.next_link;
                         self.next_link += 1;
-                        Link { number, sink: (self.dialer)(address.clone(), proven, number) }
+                        let (to, told, peer) =
+                            (self.mailbox.clone(), self.mailbox.clone(), Peer::Dial(address.clone()));
+                        let deliver = Box::new(move |message| to.message(peer.clone(), message));
+                        let lost = Box::new(move |address| told.link_lost(address, number));
+                        Link { number, sink: self.dialer.dial(address.clone(), proven, deliver, lost) }
                     });
                     (link.sink)(message);
                 }
@@ -335,12 +333,7 @@ impl<M: Machine> Node<M> {
     }
 }
 
-impl<M> Environment<M> for Node<M>
-where
-    M: Machine,
-    M::Request: Send + std::fmt::Debug,
-    M::Response: Send,
-{
+impl<M: Machine<Request: Send, Response: Send> + 'static> Environment<M> for Node<M> {
     fn now(&self) -> Time {
         self.clock.now()
     }
@@ -377,7 +370,7 @@ where
         if !self.batch.is_empty()
             && let Some(disk) = &mut self.disk
         {
-            disk.submit(&mut self.batch);
+            disk(&mut self.batch);
         }
     }
 }
@@ -415,11 +408,6 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::connection::Budget;
-    use crate::dialer::dialer;
-    use crate::mailbox::mailbox;
-    use crate::membership::Membership;
-    use crate::outgoing::Outgoing;
 
     /// Always has more to do.
     struct Busy;
@@ -446,17 +434,8 @@ mod tests {
             // With one thread, as for whoever waits on the thread that the machine has.
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
             runtime.block_on(async {
-                let (mailbox, events) = mailbox::<Busy>();
-                let control = Box::new(Outgoing::new(mailbox.clone()));
-                let dialer = dialer(mailbox.clone(), Budget::unlimited(), Membership::None);
-                let node = Node::new(
-                    "busy".into(),
-                    Clock::start(),
-                    (mailbox.clone(), events),
-                    None,
-                    dialer,
-                    control,
-                );
+                let node = Node::new("busy".into(), Budget::unlimited(), Membership::None);
+                let mailbox = node.mailbox.clone();
                 let machine = run(Busy, node);
                 let answered = mailbox.call(()).await.is_ok();
                 mailbox.stop();

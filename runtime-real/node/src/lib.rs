@@ -5,7 +5,6 @@
 pub mod buffer;
 pub mod codec;
 pub mod connection;
-mod control;
 pub mod dialer;
 pub mod entropy;
 pub mod environment;

@@ -15,6 +15,8 @@ use cairn_core::machine::{Input, Machine};
 use cairn_core::message::Message;
 use tokio::sync::{mpsc, oneshot};
 
+use super::outgoing::Inbox;
+
 /// Takes messages towards the other end of a connection; dropped to close it.
 pub type Sink = Box<dyn FnMut(Message) + Send>;
 
@@ -68,35 +70,40 @@ impl<M: Machine> fmt::Debug for Mailbox<M> {
 }
 
 /// Both ends of a new mailbox.
-pub fn mailbox<M: Machine>() -> (Mailbox<M>, mpsc::UnboundedReceiver<Event<M>>) {
+pub(super) fn mailbox<M: Machine>() -> (Mailbox<M>, mpsc::UnboundedReceiver<Event<M>>) {
     let (sender, receiver) = mpsc::unbounded_channel();
     (Mailbox { sender, conns: Arc::new(AtomicU64::new(1)) }, receiver)
 }
 
-impl<M: Machine> Mailbox<M> {
-    /// A message arrived.
-    pub fn message(&self, from: Peer, message: Message) {
+impl<M: Machine<Request: Send, Response: Send> + 'static> Inbox for Mailbox<M> {
+    fn message(&self, from: Peer, message: Message) {
         self.put(Event::Input(Input::Message { from, message }));
     }
 
-    /// A connection ended.
-    pub fn lost(&self, peer: Peer) {
+    fn lost(&self, peer: Peer) {
         self.put(Event::Input(Input::PeerLost { peer }));
     }
 
-    /// An outgoing data connection ended.
-    pub fn link_lost(&self, address: Address, link: u64) {
-        self.put(Event::LinkLost { address, link });
-    }
-
-    /// A connection from `caller` was accepted; `sink` carries answers to it.
-    pub fn new_conn(&self, caller: &Caller, sink: Sink) -> ConnId {
+    fn new_conn(&self, caller: &Caller, sink: Sink) -> ConnId {
         let conn = ConnId(self.conns.fetch_add(1, Ordering::Relaxed));
         self.put(Event::Opened { conn, from: caller.from, sink });
         if let Some(by) = &caller.proof {
             self.put(Event::Input(Input::Proven { peer: Peer::Conn(conn), by: (**by).clone() }));
         }
         conn
+    }
+
+    fn handled(&self) -> oneshot::Receiver<()> {
+        let (here, reached) = oneshot::channel();
+        self.put(Event::Reached(here));
+        reached
+    }
+}
+
+impl<M: Machine> Mailbox<M> {
+    /// An outgoing data connection ended.
+    pub(super) fn link_lost(&self, address: Address, link: u64) {
+        self.put(Event::LinkLost { address, link });
     }
 
     /// A disk operation ended.
@@ -109,13 +116,6 @@ impl<M: Machine> Mailbox<M> {
         let (reply, answer) = oneshot::channel();
         self.put(Event::Call { request, reply });
         answer
-    }
-
-    /// Ends once the machine has handled what was put here before.
-    pub fn reached(&self) -> oneshot::Receiver<()> {
-        let (here, reached) = oneshot::channel();
-        self.put(Event::Reached(here));
-        reached
     }
 
     /// Ends the node's loop at once, as a crash would.

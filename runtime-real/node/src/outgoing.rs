@@ -1,7 +1,6 @@
 //! Outgoing control messages: a client's calls to masters, a chunkserver's session with one.
 
 use std::collections::HashMap;
-use std::future::ready;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -48,7 +47,7 @@ const NO_GRPC: &str = "grpc-status header missing";
 pub const SESSION_PATH: &str = "/cairn.v1.MasterSession/RegisterDataNode";
 
 /// Where a node's inputs go. Calls never block, and what they tell reaches the machine in the order of the calls.
-pub trait Inbox: Clone + Send + Sync + 'static {
+pub trait Inbox: Send + Sync + 'static {
     /// A message arrived.
     fn message(&self, from: Peer, message: Message);
     /// A connection ended.
@@ -61,14 +60,14 @@ pub trait Inbox: Clone + Send + Sync + 'static {
 
 /// One node's outgoing control messages. Dropped, it ends its sessions.
 pub struct Outgoing<I> {
-    inbox: I,
+    inbox: Arc<I>,
     membership: Membership,
     channels: HashMap<Address, Channel>,
     sessions: HashMap<Address, Session>,
     /// Over all sessions with each master.
     reach: HashMap<Address, Arc<Trouble>>,
     post: Post,
-    silence: Silence,
+    pub(super) silence: Silence,
 }
 
 struct Session {
@@ -85,9 +84,9 @@ impl<I: Inbox> Outgoing<I> {
     }
 
     /// For a node that shows its `membership`.
-    pub fn of(inbox: I, membership: Membership) -> Outgoing<I> {
+    pub(super) fn of(inbox: I, membership: Membership) -> Outgoing<I> {
         Outgoing {
-            inbox,
+            inbox: Arc::new(inbox),
             post: Post::new(membership.clone()),
             membership,
             channels: HashMap::new(),
@@ -97,15 +96,16 @@ impl<I: Inbox> Outgoing<I> {
         }
     }
 
-    /// For how long its requests have gone without an answer.
-    pub fn silence(&self) -> Silence {
-        self.silence.clone()
-    }
-
     /// Sends a request or session message to the node at `address`. Must be called on the tokio runtime.
     pub fn send(&mut self, address: Address, message: Message) {
         match message {
-            Message::MasterRequest { request, .. } => self.call(address, request, &message),
+            Message::MasterRequest { client, request, identity, stale_ms, body } => {
+                self.call(
+                    address,
+                    request,
+                    control::request_to_proto(client, request, &identity, stale_ms, &body),
+                );
+            }
             Message::FromServer(message) => self.tell(address, message),
             Message::Masters(letter) => self.post.write(address, letter),
             message => tracing::error!("a message that nobody is dialled for: {message}"),
@@ -117,10 +117,7 @@ impl<I: Inbox> Outgoing<I> {
         self.sessions.remove(address);
     }
 
-    fn call(&mut self, address: Address, request: RequestId, message: &Message) {
-        let Message::MasterRequest { client, identity, stale_ms, body, .. } = message else { return };
-        let proto = control::request_to_proto(*client, request, identity, *stale_ms, body);
-        let inbox = self.inbox.clone();
+    fn call(&mut self, address: Address, request: RequestId, proto: proto::MasterRequest) {
         let channel = match self.channels.get(&address) {
             Some(channel) => Ok(channel.clone()),
             None => channel(&address, &self.membership),
@@ -128,22 +125,7 @@ impl<I: Inbox> Outgoing<I> {
         if let Ok(channel) = &channel {
             self.channels.insert(address.clone(), channel.clone());
         }
-        let silence = self.silence.clone();
-        silence.asked(&address);
-        tokio::spawn(async move {
-            let answered = match channel {
-                Ok(channel) => ask(channel, proto).await,
-                Err(status) => Err(failure(&status)),
-            };
-            let result = answered.map_err(|error| match error {
-                MasterError::Protocol(text) if text.contains(NO_GRPC) => {
-                    MasterError::Protocol(format!("{address} is not a Cairn master's gRPC port"))
-                }
-                error => error,
-            });
-            silence.answered(&address, &result);
-            inbox.message(Peer::Dial(address), Message::MasterReply { request, result });
-        });
+        call(address, channel, self.inbox.clone(), self.silence.clone(), (request, proto));
     }
 
     fn tell(&mut self, address: Address, message: FromServer) {
@@ -157,18 +139,14 @@ impl<I: Inbox> Outgoing<I> {
                 return;
             }
             let reach = self.reach.entry(address.clone()).or_default().clone();
-            self.sessions.insert(address.clone(), self.dial(address.clone(), reach));
+            let channel = channel(&address, &self.membership);
+            self.sessions.insert(address.clone(), dial(address.clone(), channel, self.inbox.clone(), reach));
         }
         let queue = &self.sessions[&address].queue;
         if queue.try_send(control::from_server_to_proto(&message).encode_to_vec().into()).is_err() {
             tracing::warn!("master at {address} does not keep up: ending the session");
             self.sessions.remove(&address);
         }
-    }
-
-    fn dial(&self, address: Address, reach: Arc<Trouble>) -> Session {
-        let channel = channel(&address, &self.membership);
-        dial(address, channel, self.inbox.clone(), reach)
     }
 }
 
@@ -201,8 +179,32 @@ impl Service<Uri> for Dialled {
     }
 }
 
-/// Not generic and boxed, as is [`unary`]: so it is compiled with this package, not with each that uses it.
-fn ask(channel: Channel, request: proto::MasterRequest) -> Boxed<Result<MasterReply, MasterError>> {
+/// Not generic, as is [`dial`]: so their tasks are compiled with this package, not with each that uses it.
+fn call(
+    address: Address,
+    channel: Result<Channel, Status>,
+    inbox: Arc<dyn Inbox>,
+    silence: Silence,
+    (request, proto): (RequestId, proto::MasterRequest),
+) {
+    silence.asked(&address);
+    tokio::spawn(async move {
+        let result = ask(channel, proto).await.map_err(|error| match error {
+            MasterError::Protocol(text) if text.contains(NO_GRPC) => {
+                MasterError::Protocol(format!("{address} is not a Cairn master's gRPC port"))
+            }
+            error => error,
+        });
+        silence.answered(&address, &result);
+        inbox.message(Peer::Dial(address), Message::MasterReply { request, result });
+    });
+}
+
+async fn ask(
+    channel: Result<Channel, Status>,
+    request: proto::MasterRequest,
+) -> Result<MasterReply, MasterError> {
+    let channel = channel.map_err(|status| failure(&status))?;
     macro_rules! dispatch {
         ($($rpc:ident($request:ident)),*) => {
             match request.body {
@@ -210,15 +212,14 @@ fn ask(channel: Channel, request: proto::MasterRequest) -> Boxed<Result<MasterRe
                     let call = (<proto::$request as Rpc>::PATH, Bytes::from(request.encode_to_vec()));
                     (call, reply::<proto::$request> as Reply)
                 })*
-                None => return Box::pin(ready(Err(MasterError::Protocol("empty request".into())))),
+                None => return Err(MasterError::Protocol("empty request".into())),
             }
         };
     }
     let ((path, request), reply) = cairn_core::each_rpc!(dispatch);
-    Box::pin(async move { reply(unary(channel, path, request).await?) })
+    reply(unary(channel, path, request).await?)
 }
 
-type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 type Reply = fn(Bytes) -> Result<MasterReply, MasterError>;
 
 fn reply<R: Rpc>(bytes: Bytes) -> Result<MasterReply, MasterError> {
@@ -259,28 +260,25 @@ fn failure(status: &Status) -> MasterError {
 }
 
 /// The operating system's word, or whatever else began it: each layer above repeats the one below.
-pub(super) fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
+pub fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
     let chain = std::iter::successors(Some(error), |error| error.source());
     chain.last().map_or_else(String::new, ToString::to_string)
 }
 
-fn dial<I: Inbox>(
+fn dial(
     address: Address,
     channel: Result<Channel, Status>,
-    inbox: I,
+    inbox: Arc<dyn Inbox>,
     reach: Arc<Trouble>,
 ) -> Session {
     let (queue, messages) = mpsc::channel(MAX_QUEUED);
     let over = CancellationToken::new();
     let session = Session { queue, over: over.clone(), _end_when_dropped: over.clone().drop_guard() };
     tokio::spawn(async move {
-        let peer = Peer::Dial(address.clone());
-        let (from, to) = (peer.clone(), inbox.clone());
-        let deliver = Box::new(move |message| to.message(from.clone(), message));
         let ended = tokio::select! {
             biased;
             () = over.cancelled() => None,
-            ended = converse(address.clone(), channel, messages, deliver, reach.clone()) => Some(ended),
+            ended = converse(&address, channel, messages, &*inbox, &reach) => Some(ended),
         };
         // Without an end of its own it has ended as this node wished.
         if let Some(ended) = ended {
@@ -293,36 +291,32 @@ fn dial<I: Inbox>(
             }
         }
         over.cancel();
-        inbox.lost(peer);
+        inbox.lost(Peer::Dial(address));
     });
     session
 }
 
 /// One session, from its first message to its end.
-fn converse(
-    address: Address,
+async fn converse(
+    address: &Address,
     channel: Result<Channel, Status>,
     messages: mpsc::Receiver<Bytes>,
-    deliver: Box<dyn Fn(Message) + Send + Sync>,
-    reach: Arc<Trouble>,
-) -> Boxed<Result<(), Status>> {
-    Box::pin(async move {
-        let mut grpc = Grpc::new(channel?).max_decoding_message_size(MAX_CONTROL_BYTES);
-        grpc.ready().await.map_err(|error| Status::unavailable(root_cause(&error)))?;
-        let request = Request::new(ReceiverStream::new(messages));
-        let path = PathAndQuery::from_static(SESSION_PATH);
-        let mut incoming = grpc.streaming(request, path, Encoded).await?.into_inner();
-        while let Some(message) = incoming.message().await? {
-            if reach.over().is_some() {
-                tracing::info!("the master at {address} is back");
-            }
-            let refused =
-                |why: String| Status::invalid_argument(format!("master's message is refused: {why}"));
-            let message = proto::ToServer::decode(message).map_err(|error| refused(error.to_string()))?;
-            let message =
-                control::to_server_from_proto(message).map_err(|error| refused(error.to_string()))?;
-            deliver(Message::ToServer(message));
+    inbox: &dyn Inbox,
+    reach: &Trouble,
+) -> Result<(), Status> {
+    let mut grpc = Grpc::new(channel?).max_decoding_message_size(MAX_CONTROL_BYTES);
+    grpc.ready().await.map_err(|error| Status::unavailable(root_cause(&error)))?;
+    let request = Request::new(ReceiverStream::new(messages));
+    let path = PathAndQuery::from_static(SESSION_PATH);
+    let mut incoming = grpc.streaming(request, path, Encoded).await?.into_inner();
+    while let Some(message) = incoming.message().await? {
+        if reach.over().is_some() {
+            tracing::info!("the master at {address} is back");
         }
-        Ok(())
-    })
+        let refused = |why: String| Status::invalid_argument(format!("master's message is refused: {why}"));
+        let message = proto::ToServer::decode(message).map_err(|error| refused(error.to_string()))?;
+        let message = control::to_server_from_proto(message).map_err(|error| refused(error.to_string()))?;
+        inbox.message(Peer::Dial(address.clone()), Message::ToServer(message));
+    }
+    Ok(())
 }

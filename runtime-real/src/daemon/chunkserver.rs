@@ -1,6 +1,5 @@
 //! A chunkserver as a daemon.
 
-use std::future::Future;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,19 +11,16 @@ use cairn_core::id::Address;
 use cairn_core::message::Medium;
 
 use super::listen::{bind, bind_optional, check_listen};
-use super::{Boxed, Handle, Health, Hosted, Serving, StartError, ended, members};
+use super::{Boxed, Handle, Health, Hosted, StartError, ended, members, serving, with_disks};
 use crate::config::{ChunkserverOptions, ConfigError};
 use crate::descriptors::Share;
 use crate::directory::{DataDir, Kind};
-use crate::disk::Disks;
 use crate::page_cache::PageCache;
 use crate::{data_plane, directory, http};
 use cairn_node::connection::Budget;
-use cairn_node::dialer::dialer;
 use cairn_node::entropy::{process_id, random_u64};
-use cairn_node::environment::{self, Clock, Node};
-use cairn_node::mailbox::{Mailbox, mailbox};
-use cairn_node::outgoing::Outgoing;
+use cairn_node::environment::{self, Node};
+use cairn_node::mailbox::Mailbox;
 
 /// Starts chunkservers.
 #[derive(Debug)]
@@ -54,9 +50,7 @@ impl ChunkserverDaemon {
         let started: Boxed<_> = Box::pin(start(options));
         started
     }
-}
 
-impl ChunkserverDaemon {
     /// Has the volumes of a chunkserver join a closed cluster with the invitation in `options`, whether or not it runs. Returns as whom: it is
     /// that from its next start on.
     pub fn join(options: ChunkserverOptions) -> impl Future<Output = Result<String, StartError>> + Send {
@@ -121,25 +115,12 @@ async fn start(mut options: ChunkserverOptions) -> Result<Handle, StartError> {
         certified: members.server,
         closed: members.server.is_some() && !any && !address.ip().is_loopback(),
     };
-    let (mailbox, events) = mailbox();
-    let done = mailbox.clone();
     let locked = directories.iter().flatten().cloned().collect();
-    let disks = Disks::start(
-        directories,
-        options.disk_threads,
-        Arc::new(move |op, result| done.disk_done(op, result)),
-    )
-    .map_err(|error| StartError::System { what: "starting disk threads", error })?;
     let budget = Budget::new(options.payload_bytes, options.payload_bytes_per_connection);
     let node = format!("chunkserver {}", setup.address);
-    let environment = Node::new(
-        node.clone(),
-        Clock::start(),
-        (mailbox.clone(), events),
-        Some(Box::new(disks)),
-        dialer(mailbox.clone(), budget.clone(), members.membership.clone()),
-        Box::new(Outgoing::of(mailbox.clone(), members.membership)),
-    );
+    let environment = Node::new(node.clone(), budget.clone(), members.membership);
+    let environment = with_disks(environment, directories, options.disk_threads)?;
+    let mailbox = environment.mailbox.clone();
     let machine =
         environment::run(Chunkserver::new(setup).with_adder(cairn_node::sum::quickest()), environment);
     let hosted: Arc<dyn Hosted> = Arc::new(mailbox.clone());
@@ -155,12 +136,12 @@ async fn start(mut options: ChunkserverOptions) -> Result<Handle, StartError> {
         tasks.push(tokio::spawn(http::serve(listener, hosted.clone(), None)).abort_handle());
         address
     });
-    let http = Serving(http_address);
+    let http = serving(http_address);
     super::warn_of_build(&node);
     tracing::info!(node, "data is served on {address}, {http}; volumes: {volumes}");
     let is_writing = Arc::<AtomicBool>::default();
     let machine = cache.kept_for(ended(machine), is_writing.clone());
-    Ok(Handle::new(address, http_address, hosted, machine, tasks, locked).writing(is_writing))
+    Ok(Handle::new(address, http_address, hosted, machine, tasks, locked, is_writing))
 }
 
 /// Locks the data directories. A disk that is missing keeps nobody from serving the others, as long as these say whose they are.

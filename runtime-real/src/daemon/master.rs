@@ -1,6 +1,5 @@
 //! The master as a daemon.
 
-use std::future::Future;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,20 +14,17 @@ use tokio_util::sync::CancellationToken;
 
 use super::listen::{bind, bind_optional, check_listen};
 use super::members::ROOT_INVITATION;
-use super::{Boxed, Handle, Health, Hosted, Serving, StartError, ended, members};
+use super::{Boxed, Handle, Health, Hosted, StartError, ended, members, serving, with_disks};
 use crate::config::{ConfigError, MasterOptions};
 use crate::directory::{DataDir, Kind};
-use crate::disk::Disks;
 use crate::grpc::{Port, Registrar};
 use crate::status::{Observer, observe};
 use crate::{audit, directory, grpc, http, status};
 use cairn_node::connection::Budget;
-use cairn_node::dialer::dialer;
 use cairn_node::entropy::random_u64;
-use cairn_node::environment::{self, Clock, End, Node};
-use cairn_node::mailbox::{Mailbox, mailbox};
+use cairn_node::environment::{self, End, Node};
+use cairn_node::mailbox::Mailbox;
 use cairn_node::membership::Membership;
-use cairn_node::outgoing::Outgoing;
 
 /// How often the gRPC health service asks the machine whether it serves.
 const READINESS_EVERY: Duration = Duration::from_millis(500);
@@ -64,9 +60,7 @@ impl MasterDaemon {
         let started: Boxed<_> = Box::pin(start(options));
         started
     }
-}
 
-impl MasterDaemon {
     /// What a master with these settings shows to others, for a client in its own process.
     pub fn membership(options: &MasterOptions) -> Result<Membership, StartError> {
         members::of_master(options).map(|members| members.membership)
@@ -95,8 +89,8 @@ async fn start(options: MasterOptions) -> Result<Handle, StartError> {
     let members = members::of_master(&options)?;
     let (listener, address) = bind("listen", &options.listen, any || options.closed).await?;
     let http = bind_optional("http_listen", &options.http_listen, any).await?;
-    let clock = Clock::start();
-    let wall = clock.wall();
+    let node = Node::new("master".into(), Budget::unlimited(), members.membership);
+    let (mailbox, wall) = (node.mailbox.clone(), node.clock.wall());
     let advertised = advertised(&options, address);
     let joins = joins(&options, &advertised, directory.is_formatted());
     let seed = random_u64();
@@ -111,27 +105,11 @@ async fn start(options: MasterOptions) -> Result<Handle, StartError> {
         masters: options.masters.iter().map(|master| Address::new(master)).collect(),
         access: members.access,
     };
-    let (mailbox, events) = mailbox();
-    let done = mailbox.clone();
-    let disks = Disks::start(
-        vec![Ok(directory.clone())],
-        options.disk_threads,
-        Arc::new(move |op, result| done.disk_done(op, result)),
-    )
-    .map_err(|error| StartError::System { what: "starting disk threads", error })?;
+    let node = with_disks(node, vec![Ok(directory.clone())], options.disk_threads)?;
     let auditor = audit::keep(directory.path())
         .map_err(|error| StartError::System { what: "starting the audit trail", error })?;
-    let node = Node::new(
-        "master".into(),
-        clock,
-        (mailbox.clone(), events),
-        Some(Box::new(disks)),
-        dialer(mailbox.clone(), Budget::unlimited(), Membership::None),
-        Box::new(Outgoing::of(mailbox.clone(), members.membership)),
-    )
-    .following(wall, MasterCall::Clock)
-    .audited(auditor);
-    let machine = environment::run(Master::new(setup), node);
+    let machine =
+        environment::run(Master::new(setup), node.following(wall, MasterCall::Clock).audited(auditor));
     let hosted: Arc<dyn Hosted> = Arc::new(mailbox.clone());
     let observer = Arc::new(Observer::new());
     let stop = CancellationToken::new();
@@ -153,9 +131,9 @@ async fn start(options: MasterOptions) -> Result<Handle, StartError> {
         address
     });
     super::warn_of_build("master");
-    tracing::info!(node = "master", "gRPC is served on {address}, {}", Serving(http_address));
+    tracing::info!(node = "master", "gRPC is served on {address}, {}", serving(http_address));
     let machine = while_there(machine, directory.clone(), hosted.clone());
-    Ok(Handle::new(address, http_address, hosted, machine, tasks, vec![directory]))
+    Ok(Handle::new(address, http_address, hosted, machine, tasks, vec![directory], Arc::default()))
 }
 
 /// A replaced disk of a closed cluster's master lacks the authority, which only the other masters can give it. Making another one would shut

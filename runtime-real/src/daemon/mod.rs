@@ -13,14 +13,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use cairn_core::disk::DiskError;
 use cairn_core::limits::SIMULATED;
+use cairn_core::machine::Machine;
 use cairn_core::stats::Metrics;
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinHandle};
 
 use crate::config::ConfigError;
 use crate::directory::DataDir;
-use cairn_node::environment::End;
+use crate::disk::Disks;
+use cairn_node::environment::{End, Node};
 
 pub use chunkserver::ChunkserverDaemon;
 pub use master::MasterDaemon;
@@ -96,16 +99,22 @@ pub(crate) trait Hosted: Send + Sync {
     fn stop(&self);
 }
 
-/// For the log: where `/health` and `/metrics` are.
-struct Serving(Option<SocketAddr>);
+/// Gives a node its data directories, with so many threads for each.
+fn with_disks<M: Machine<Request: Send, Response: Send> + 'static>(
+    node: Node<M>,
+    directories: Vec<Result<Arc<DataDir>, DiskError>>,
+    threads: u16,
+) -> Result<Node<M>, StartError> {
+    let mailbox = node.mailbox.clone();
+    let mut disks =
+        Disks::start(directories, threads, Arc::new(move |op, result| mailbox.disk_done(op, result)))
+            .map_err(|error| StartError::System { what: "starting disk threads", error })?;
+    Ok(node.with_disk(Box::new(move |batch| disks.submit(batch))))
+}
 
-impl std::fmt::Display for Serving {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self.0 {
-            Some(address) => write!(f, "/health and /metrics on {address}"),
-            None => f.write_str("/health and /metrics nowhere"),
-        }
-    }
+/// For the log: where `/health` and `/metrics` are.
+fn serving(http: Option<SocketAddr>) -> String {
+    http.map_or("/health and /metrics nowhere".into(), |address| format!("/health and /metrics on {address}"))
 }
 
 /// The end of a machine's task.
@@ -143,6 +152,7 @@ impl Handle {
         machine: impl Future<Output = End> + Send + 'static,
         tasks: Vec<AbortHandle>,
         directories: Vec<Arc<DataDir>>,
+        is_writing: Arc<AtomicBool>,
     ) -> Handle {
         let (tell, ended) = watch::channel(None);
         tokio::spawn(async move {
@@ -153,14 +163,7 @@ impl Handle {
             // Nobody may be waiting any more.
             let _ = tell.send(Some(end));
         });
-        let is_writing = Arc::default();
         Handle { address, http, hosted, ended, tasks, is_writing, _directories: directories }
-    }
-
-    /// With what tells that the page cache is being written.
-    pub(crate) fn writing(mut self, is_writing: Arc<AtomicBool>) -> Handle {
-        self.is_writing = is_writing;
-        self
     }
 
     /// The bound address: gRPC of a master, the data plane of a chunkserver.
@@ -199,16 +202,9 @@ impl Handle {
 
     /// Waits until the daemon ends by itself: why, and whether that is a failure. Pending for ever once it was stopped from outside.
     pub async fn halted(&self) -> (String, bool) {
-        let mut ended = self.ended.clone();
-        loop {
-            match &*ended.borrow_and_update() {
-                Some(End::Halted { reason, failed }) => return (reason.clone(), *failed),
-                Some(End::Stopped) => break,
-                None => {}
-            }
-            if ended.changed().await.is_err() {
-                break;
-            }
+        let end = self.ended.clone().wait_for(Option::is_some).await.ok().and_then(|end| end.clone());
+        if let Some(End::Halted { reason, failed }) = end {
+            return (reason, failed);
         }
         std::future::pending().await
     }

@@ -15,7 +15,6 @@ use cairn_core::id::OpId;
 
 use crate::directory::DataDir;
 use cairn_node::buffer::Pool;
-use cairn_node::environment::Disk;
 use files::Files;
 
 /// Told of every operation's end.
@@ -72,10 +71,9 @@ impl Disks {
         }
         Ok(disks)
     }
-}
 
-impl Disk for Disks {
-    fn submit(&mut self, batch: &mut Vec<(OpId, DiskRequest)>) {
+    /// Takes all operations out of `batch`.
+    pub(crate) fn submit(&mut self, batch: &mut Vec<(OpId, DiskRequest)>) {
         for (op, request) in batch.drain(..) {
             match self.volumes.get(usize::from(volume_of(&request))) {
                 Some(volume) => volume.put(op, request),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use axum::body::{Body, to_bytes};
 use cairn_core::id::Address;
-use cairn_node::outgoing;
+use cairn_node::outgoing::{self, root_cause};
 use cairn_settings::ClientOptions;
 use serde_json::Value;
 use tonic::codegen::Service;
@@ -117,12 +117,6 @@ async fn ask(master: &str, mut channel: Channel, minutes: u32) -> Result<Value, 
         return Err(unavailable(String::from_utf8_lossy(&body).trim().to_owned()));
     }
     serde_json::from_slice(&body).map_err(|error| unavailable(error.to_string()))
-}
-
-/// What began it: each layer above repeats the one below.
-fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
-    let chain = std::iter::successors(Some(error), |error| error.source());
-    chain.last().map_or_else(String::new, ToString::to_string)
 }
 
 #[cfg(test)]
