@@ -25,23 +25,23 @@ use cairn_core::wire::proto;
 use cairn_node::codec::Encoded;
 use cairn_node::mailbox::{Caller, Sink};
 use cairn_node::outgoing::{DEADLINE, Inbox, KEEPALIVE, SESSION_PATH};
+use cairn_node::post::LETTERS_PATH;
 use prost::Message as _;
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
-use tokio::task::AbortHandle;
+use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::body::Body;
 use tonic::codegen::{Service, http};
-use tonic::server::{Grpc, NamedService, StreamingService, UnaryService};
+use tonic::server::{Grpc, StreamingService, UnaryService};
 use tonic::service::Routes;
 use tonic::transport::Server;
 use tonic::{Request, Response, Status, Streaming};
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
-use self::letters::Letters;
 pub(crate) use self::registrar::Registrar;
 use crate::entrance::{self, Door, Entrant};
 
@@ -53,6 +53,11 @@ const MAX_CALLS: usize = 16_384;
 const MAX_CALLS_PER_CONNECTION: u32 = 1_024;
 /// Messages waiting for one chunkserver; one that falls further behind loses its session.
 const MAX_QUEUED: usize = 65_536;
+
+/// The services for clients and for chunkservers, whose health can be asked for.
+const SERVICES: [&str; 2] = ["cairn.v1.Master", "cairn.v1.MasterSession"];
+/// The one for other masters.
+const GROUP: &str = "cairn.v1.MasterGroup";
 
 /// A port, and who answers there.
 #[derive(Debug)]
@@ -72,48 +77,42 @@ impl From<TcpListener> for Port {
 
 /// Serves `port` until `stop`, then lets the calls under way end. The health service tells what `ready` does. `pages` are served
 /// as plain HTTP/2.
-pub(crate) async fn serve<I: Inbox>(
-    port: impl Into<Port>,
-    inbox: I,
+pub(crate) async fn serve(
+    port: Port,
+    inbox: Arc<dyn Inbox>,
     pages: axum::Router,
     ready: watch::Receiver<bool>,
     stop: CancellationToken,
 ) -> io::Result<()> {
-    let Port { listener, door, registrar } = port.into();
+    let Port { listener, door, registrar } = port;
     let mut arrivals = entrance::open(listener, door, "gRPC");
     let (health, health_service) = tonic_health::server::health_reporter();
-    let names = [Calls::<I>::NAME, Sessions::<I>::NAME];
     let serves = *ready.borrow();
-    tell_health(&health, names, serves).await;
-    let report = tokio::spawn(report_health(health, names, ready));
-    let _end_with_this = AbortOnDrop(report.abort_handle());
+    tell_health(&health, serves).await;
+    // Dropped with this future, it ends its task.
+    let mut report = JoinSet::new();
+    report.spawn(report_health(health, ready));
     let reflection = || {
         tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(proto::FILE_DESCRIPTOR_SET)
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
     };
-    let calls = Calls { registrar, ..Calls::new(inbox.clone()) };
-    let letters = Letters { inbox: inbox.clone(), stop: stop.clone() };
-    let sessions = Sessions { inbox, stop: stop.clone(), most: MAX_CONTROL_BYTES };
-    let strangers = strangers::serve(
-        entrants(&mut arrivals.strangers),
-        health_service.clone(),
-        calls.for_strangers(),
-        Sessions { most: strangers::REQUEST_BYTES, ..sessions.clone() },
-        stop.clone(),
-    );
+    let calls = Calls { registrar, ..Calls::new(inbox) };
+    let for_strangers =
+        Services { calls: calls.for_strangers(), stop: stop.clone(), most: strangers::REQUEST_BYTES };
+    let for_strangers = for_strangers.add_to(Routes::new(health_service.clone()), &SERVICES);
+    let strangers = strangers::serve(entrants(&mut arrivals.strangers), for_strangers, stop.clone());
+    let services = Services { calls, stop: stop.clone(), most: MAX_CONTROL_BYTES };
+    let routes = services.add_to(Routes::default().into_axum_router().merge(pages).into(), &SERVICES);
     let served = Server::builder()
         .max_concurrent_streams(MAX_CALLS_PER_CONNECTION)
         .http2_keepalive_interval(Some(KEEPALIVE))
         .http2_keepalive_timeout(Some(KEEPALIVE))
-        .add_routes(Routes::default().into_axum_router().merge(pages).into())
+        .add_routes(services.add_to(routes, &[GROUP]))
         .add_service(health_service)
         .add_service(reflection().build_v1().map_err(io::Error::other)?)
         // What older tools ask for.
         .add_service(reflection().build_v1alpha().map_err(io::Error::other)?)
-        .add_service(calls)
-        .add_service(sessions)
-        .add_service(letters)
         .serve_with_incoming_shutdown(entrants(&mut arrivals.served), stop.cancelled_owned());
     tokio::try_join!(served, strangers).map(drop).map_err(io::Error::other)
 }
@@ -124,23 +123,11 @@ fn entrants(arrivals: &mut mpsc::Receiver<Entrant>) -> impl Stream<Item = io::Re
     ReceiverStream::new(arrivals).map(|entrant| Ok(entrant.seated()))
 }
 
-struct AbortOnDrop(AbortHandle);
-
-impl Drop for AbortOnDrop {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
-}
-
 /// Keeps the told health what `ready` says.
-async fn report_health(
-    health: HealthReporter,
-    services: [&'static str; 2],
-    mut ready: watch::Receiver<bool>,
-) {
+async fn report_health(health: HealthReporter, mut ready: watch::Receiver<bool>) {
     loop {
         let serves = *ready.borrow_and_update();
-        tell_health(&health, services, serves).await;
+        tell_health(&health, serves).await;
         if ready.changed().await.is_err() {
             return;
         }
@@ -148,20 +135,20 @@ async fn report_health(
 }
 
 /// Sets the health of each service, and under the empty name that of the server as a whole.
-async fn tell_health(health: &HealthReporter, services: [&'static str; 2], serves: bool) {
+async fn tell_health(health: &HealthReporter, serves: bool) {
     let status = if serves { ServingStatus::Serving } else { ServingStatus::NotServing };
-    for name in services.into_iter().chain([""]) {
+    for name in SERVICES.into_iter().chain([""]) {
         health.set_service_status(name, status).await;
     }
 }
 
 /// Tells the machine that a connection is over, however its future ends.
-struct Conn<I: Inbox> {
-    inbox: I,
+struct Conn {
+    inbox: Arc<dyn Inbox>,
     id: ConnId,
 }
 
-impl<I: Inbox> Drop for Conn<I> {
+impl Drop for Conn {
     fn drop(&mut self) {
         self.inbox.lost(Peer::Conn(self.id));
     }
@@ -169,17 +156,53 @@ impl<I: Inbox> Drop for Conn<I> {
 
 type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// What is sent back over HTTP/2: errors are in its trailers.
-type Answer = Boxed<Result<http::Response<Body>, Infallible>>;
+/// All of Cairn's own services. They are one type, since a router is compiled anew for each.
+#[derive(Clone)]
+struct Services {
+    calls: Calls,
+    stop: CancellationToken,
+    /// How long a message of a chunkserver or of another master may be.
+    most: usize,
+}
 
-fn unknown_rpc() -> Answer {
-    Box::pin(std::future::ready(Ok(Status::unimplemented("there is no such call").into_http())))
+impl Services {
+    /// Serves those with these names, besides `routes`.
+    fn add_to(&self, routes: Routes, names: &[&str]) -> Routes {
+        let add =
+            |router: axum::Router, name| router.route_service(&format!("/{name}/{{*rest}}"), self.clone());
+        names.iter().fold(routes.into_axum_router(), add).into()
+    }
+}
+
+impl Service<axum::extract::Request> for Services {
+    /// Errors are in its trailers.
+    type Response = http::Response<Body>;
+    type Error = Infallible;
+    type Future = Boxed<Result<Self::Response, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: axum::extract::Request) -> Self::Future {
+        let (services, request) = (self.clone(), request.map(Body::new));
+        let grpc = |most| Grpc::new(Encoded).apply_max_message_size_config(Some(most), None);
+        let (mut short, mut long) = (grpc(self.calls.most), grpc(self.most));
+        match (Format::at(request.uri().path()), request.uri().path()) {
+            (Some(format), _) => {
+                Box::pin(async move { Ok(short.unary(Unary(services.calls, format), request).await) })
+            }
+            (_, SESSION_PATH) => Box::pin(async move { Ok(long.streaming(services, request).await) }),
+            (_, LETTERS_PATH) => Box::pin(async move { Ok(long.client_streaming(services, request).await) }),
+            _ => Box::pin(std::future::ready(Ok(Status::unimplemented("there is no such call").into_http()))),
+        }
+    }
 }
 
 /// The service `Master`: asks the machine of this process.
 #[derive(Clone)]
-pub(crate) struct Calls<I> {
-    inbox: I,
+pub(crate) struct Calls {
+    inbox: Arc<dyn Inbox>,
     free: Arc<Semaphore>,
     registrar: Option<Registrar>,
     /// How large a request may be.
@@ -188,8 +211,8 @@ pub(crate) struct Calls<I> {
     pause: Duration,
 }
 
-impl<I: Inbox> Calls<I> {
-    pub(crate) fn new(inbox: I) -> Calls<I> {
+impl Calls {
+    pub(crate) fn new(inbox: Arc<dyn Inbox>) -> Calls {
         Calls {
             inbox,
             free: Arc::new(Semaphore::new(MAX_CALLS)),
@@ -200,7 +223,7 @@ impl<I: Inbox> Calls<I> {
     }
 
     /// For those who have proven nothing, where members alone are served.
-    fn for_strangers(&self) -> Calls<I> {
+    fn for_strangers(&self) -> Calls {
         let free = Arc::new(Semaphore::new(strangers::CALLS));
         Calls { free, most: strangers::REQUEST_BYTES, pause: strangers::PAUSE, ..self.clone() }
     }
@@ -243,10 +266,6 @@ impl<I: Inbox> Calls<I> {
     }
 }
 
-impl<I> NamedService for Calls<I> {
-    const NAME: &'static str = "cairn.v1.Master";
-}
-
 /// How the messages of one rpc are read and written.
 #[derive(Clone, Copy)]
 struct Format {
@@ -279,9 +298,9 @@ impl Format {
     }
 }
 
-struct Unary<I>(Calls<I>, Format);
+struct Unary(Calls, Format);
 
-impl<I: Inbox> UnaryService<Bytes> for Unary<I> {
+impl UnaryService<Bytes> for Unary {
     type Response = Bytes;
     type Future = Boxed<Result<Response<Bytes>, Status>>;
 
@@ -302,62 +321,10 @@ impl<I: Inbox> UnaryService<Bytes> for Unary<I> {
     }
 }
 
-impl<I: Inbox> Service<http::Request<Body>> for Calls<I> {
-    type Response = http::Response<Body>;
-    type Error = Infallible;
-    type Future = Answer;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, request: http::Request<Body>) -> Answer {
-        let Some(format) = Format::at(request.uri().path()) else { return unknown_rpc() };
-        let (unary, most) = (Unary(self.clone(), format), self.most);
-        Box::pin(async move {
-            let mut grpc = Grpc::new(Encoded).apply_max_message_size_config(Some(most), None);
-            Ok(grpc.unary(unary, request).await)
-        })
-    }
-}
-
-/// The service `MasterSession`.
-#[derive(Clone)]
-struct Sessions<I> {
-    inbox: I,
-    stop: CancellationToken,
-    /// How long a message may be.
-    most: usize,
-}
-
 type ToServers = Pin<Box<dyn Stream<Item = Result<Bytes, Status>> + Send>>;
 
-impl<I> NamedService for Sessions<I> {
-    const NAME: &'static str = "cairn.v1.MasterSession";
-}
-
-impl<I: Inbox> Service<http::Request<Body>> for Sessions<I> {
-    type Response = http::Response<Body>;
-    type Error = Infallible;
-    type Future = Answer;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, request: http::Request<Body>) -> Answer {
-        if request.uri().path() != SESSION_PATH {
-            return unknown_rpc();
-        }
-        let sessions = self.clone();
-        Box::pin(async move {
-            let mut grpc = Grpc::new(Encoded).apply_max_message_size_config(Some(sessions.most), None);
-            Ok(grpc.streaming(sessions, request).await)
-        })
-    }
-}
-
-impl<I: Inbox> StreamingService<Bytes> for Sessions<I> {
+/// The service `MasterSession`.
+impl StreamingService<Bytes> for Services {
     type Response = Bytes;
     type ResponseStream = ToServers;
     type Future = std::future::Ready<Result<Response<ToServers>, Status>>;
@@ -370,8 +337,8 @@ impl<I: Inbox> StreamingService<Bytes> for Sessions<I> {
         // The machine closes the connection by dropping the sink: what is queued still goes out, the guard ends the other
         // direction. When that one ends first, the machine is told and drops the sink.
         let closed = over.clone().drop_guard();
-        let id = self.inbox.new_conn(&by, session_sink(queue, closed));
-        let conn = Conn { inbox: self.inbox.clone(), id };
+        let inbox = self.calls.inbox.clone();
+        let conn = Conn { id: inbox.new_conn(&by, session_sink(queue, closed)), inbox };
         tokio::spawn(receive(incoming, conn, over.clone()));
         // A client that goes away drops this stream, and with it the other direction.
         let gone = over.drop_guard();
@@ -401,7 +368,7 @@ fn from_server(bytes: Bytes) -> Result<FromServer, String> {
     control::from_server_from_proto(message).map_err(|error| error.to_string())
 }
 
-async fn receive<I: Inbox>(mut incoming: Streaming<Bytes>, conn: Conn<I>, over: CancellationToken) {
+async fn receive(mut incoming: Streaming<Bytes>, conn: Conn, over: CancellationToken) {
     let _both = over.clone().drop_guard();
     loop {
         let message = tokio::select! {

@@ -112,9 +112,9 @@ async fn start(options: MasterOptions) -> Result<Handle, StartError> {
         environment::run(Master::new(setup), node.following(wall, MasterCall::Clock).audited(auditor));
     let hosted: Arc<dyn Hosted> = Arc::new(mailbox.clone());
     let observer = Arc::new(Observer::new());
-    let stop = CancellationToken::new();
-    let mut tasks = Vec::new();
-    tasks.push(tokio::spawn(observe(grpc::Calls::new(mailbox.clone()), observer.clone())).abort_handle());
+    let inbox = Arc::new(mailbox.clone());
+    let mut tasks =
+        vec![tokio::spawn(observe(grpc::Calls::new(inbox.clone()), observer.clone())).abort_handle()];
     let registrar = members.authority.map(|authority| {
         let (invitation, machine) = (directory.path().join(ROOT_INVITATION), mailbox.clone());
         Registrar::new(authority, invitation, move |hash, until| {
@@ -124,7 +124,15 @@ async fn start(options: MasterOptions) -> Result<Handle, StartError> {
     let port = Port { listener, door: members.door, registrar };
     let (tell, ready) = watch::channel(false);
     let pages = status::document(observer.clone());
-    tasks.push(tokio::spawn(serve_grpc(port, mailbox, pages, ready, stop)).abort_handle());
+    let served = async move {
+        // Aborting this task ends the connections' tasks too.
+        let stop = CancellationToken::new();
+        let _stop = stop.clone().drop_guard();
+        if let Err(error) = grpc::serve(port, inbox, pages, ready, stop).await {
+            tracing::error!("gRPC: {error}");
+        }
+    };
+    tasks.push(tokio::spawn(served).abort_handle());
     tasks.push(tokio::spawn(watch_readiness(hosted.clone(), tell)).abort_handle());
     let http_address = http.map(|(listener, address)| {
         tasks.push(tokio::spawn(http::serve(listener, hosted.clone(), Some(observer))).abort_handle());
@@ -208,20 +216,6 @@ async fn while_there(machine: JoinHandle<End>, directory: Arc<DataDir>, hosted: 
     End::Halted {
         reason: format!("the master's log is out of reach: {gone}; then start the master again"),
         failed: true,
-    }
-}
-
-async fn serve_grpc(
-    port: Port,
-    mailbox: Mailbox<Master>,
-    pages: axum::Router,
-    ready: watch::Receiver<bool>,
-    stop: CancellationToken,
-) {
-    // Aborting this task ends the connections' tasks too.
-    let _stop = stop.clone().drop_guard();
-    if let Err(error) = grpc::serve(port, mailbox, pages, ready, stop).await {
-        tracing::error!("gRPC: {error}");
     }
 }
 

@@ -4,13 +4,11 @@
 use std::io;
 use std::time::Duration;
 
-use cairn_node::outgoing::Inbox;
 use tokio_stream::Stream;
 use tokio_util::sync::CancellationToken;
+use tonic::service::Routes;
 use tonic::transport::Server;
-use tonic_health::pb::health_server::{Health, HealthServer};
 
-use super::{Calls, Sessions};
 use crate::entrance::Entrant;
 
 /// Calls under way at once, in all.
@@ -24,11 +22,9 @@ const CALLS_EACH: u32 = 4;
 const WINDOW: u32 = 64 * 1024;
 
 /// Serves them until `stop`.
-pub(super) async fn serve<I: Inbox, H: Health>(
+pub(super) async fn serve(
     arrivals: impl Stream<Item = io::Result<Entrant>>,
-    health: HealthServer<H>,
-    calls: Calls<I>,
-    sessions: Sessions<I>,
+    routes: Routes,
     stop: CancellationToken,
 ) -> Result<(), tonic::transport::Error> {
     Server::builder()
@@ -36,9 +32,7 @@ pub(super) async fn serve<I: Inbox, H: Health>(
         .initial_connection_window_size(WINDOW)
         .initial_stream_window_size(WINDOW)
         .http2_max_header_list_size(REQUEST_BYTES as u32)
-        .add_service(health)
-        .add_service(calls)
-        .add_service(sessions)
+        .add_routes(routes)
         .serve_with_incoming_shutdown(arrivals, stop.cancelled_owned())
         .await
 }

@@ -77,6 +77,21 @@ async fn next(events: &mut mpsc::UnboundedReceiver<Event>) -> Event {
     tokio::time::timeout(Duration::from_secs(20), events.recv()).await.expect("in time").expect("open")
 }
 
+async fn next_reply(
+    events: &mut mpsc::UnboundedReceiver<Event>,
+) -> (RequestId, Result<MasterReply, MasterError>) {
+    match next(events).await {
+        Event::Message(_, Message::MasterReply { request, result }) => (request, result),
+        other => panic!("{other:?} is no reply"),
+    }
+}
+
+/// Who dials masters, and what it hears.
+fn dialler() -> (Outgoing<Recorder>, mpsc::UnboundedReceiver<Event>) {
+    let (inbox, events) = Recorder::new();
+    (Outgoing::new(inbox), events)
+}
+
 struct Master {
     recorder: Recorder,
     events: mpsc::UnboundedReceiver<Event>,
@@ -92,7 +107,13 @@ async fn master() -> Master {
     let (recorder, events) = Recorder::new();
     let stop = CancellationToken::new();
     let (ready, told) = watch::channel(true);
-    let served = tokio::spawn(serve(listener, recorder.clone(), axum::Router::new(), told, stop.clone()));
+    let served = tokio::spawn(serve(
+        listener.into(),
+        Arc::new(recorder.clone()),
+        axum::Router::new(),
+        told,
+        stop.clone(),
+    ));
     Master { recorder, events, address, ready, stop, served }
 }
 
@@ -133,8 +154,7 @@ fn registered() -> Message {
 #[tokio::test]
 async fn a_request_is_answered_on_its_own_connection() {
     let mut master = master().await;
-    let (inbox, mut answers) = Recorder::new();
-    let mut outgoing = Outgoing::new(inbox);
+    let (mut outgoing, mut answers) = dialler();
     let asked = request(1, MasterRequest::Stat { path: "/a".into() });
     outgoing.send(master.address.clone(), asked.clone());
     let Event::Message(peer, message) = next(&mut master.events).await else { panic!("a message first") };
@@ -151,8 +171,7 @@ async fn a_request_is_answered_on_its_own_connection() {
 #[tokio::test]
 async fn many_requests_share_a_connection_and_keep_their_answers() {
     let mut master = master().await;
-    let (inbox, mut answers) = Recorder::new();
-    let mut outgoing = Outgoing::new(inbox);
+    let (mut outgoing, mut answers) = dialler();
     for number in 1..=200 {
         outgoing.send(
             master.address.clone(),
@@ -168,9 +187,7 @@ async fn many_requests_share_a_connection_and_keep_their_answers() {
         }
     }
     for _ in 0..200 {
-        let Event::Message(_, Message::MasterReply { request, result }) = next(&mut answers).await else {
-            panic!("only replies come")
-        };
+        let (request, result) = next_reply(&mut answers).await;
         assert_eq!(result, Ok(MasterReply::Trashed(TrashId(request.0 * 10))));
     }
 }
@@ -182,13 +199,10 @@ fn answer(recorder: &Recorder, peer: &Peer, request: RequestId, result: Result<M
 #[tokio::test]
 async fn a_master_that_is_not_there_is_unavailable() {
     let unused = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
-    let (inbox, mut answers) = Recorder::new();
-    let mut outgoing = Outgoing::new(inbox);
+    let (mut outgoing, mut answers) = dialler();
     for address in [unused.to_string().as_str(), "not an address"] {
         outgoing.send(Address::new(address), request(1, MasterRequest::ClusterStatus));
-        let Event::Message(_, Message::MasterReply { result, .. }) = next(&mut answers).await else {
-            panic!("a reply comes")
-        };
+        let (_, result) = next_reply(&mut answers).await;
         assert!(matches!(result, Err(MasterError::Unavailable(_) | MasterError::Protocol(_))), "{result:?}");
     }
 }
@@ -196,31 +210,25 @@ async fn a_master_that_is_not_there_is_unavailable() {
 #[tokio::test]
 async fn a_closed_call_and_a_wrong_reply_are_errors() {
     let mut master = master().await;
-    let (inbox, mut answers) = Recorder::new();
-    let mut outgoing = Outgoing::new(inbox);
+    let (mut outgoing, mut answers) = dialler();
     outgoing.send(master.address.clone(), request(1, MasterRequest::ClusterStatus));
     let Event::Message(peer, _) = next(&mut master.events).await else { panic!("a message first") };
     master.recorder.close(&peer);
-    let Event::Message(_, Message::MasterReply { result, .. }) = next(&mut answers).await else {
-        panic!("a reply")
-    };
+    let (_, result) = next_reply(&mut answers).await;
     assert!(matches!(result, Err(MasterError::Unavailable(_))), "{result:?}");
     assert_eq!(next(&mut master.events).await, Event::Lost(peer));
 
     outgoing.send(master.address.clone(), request(2, MasterRequest::ClusterStatus));
     let Event::Message(peer, _) = next(&mut master.events).await else { panic!("a message first") };
     answer(&master.recorder, &peer, RequestId(2), Ok(MasterReply::Done));
-    let Event::Message(_, Message::MasterReply { result, .. }) = next(&mut answers).await else {
-        panic!("a reply")
-    };
+    let (_, result) = next_reply(&mut answers).await;
     assert!(matches!(result, Err(MasterError::Protocol(_))), "{result:?}");
 }
 
 #[tokio::test]
 async fn a_session_carries_both_directions_until_the_master_closes_it() {
     let mut master = master().await;
-    let (inbox, mut told) = Recorder::new();
-    let mut outgoing = Outgoing::new(inbox);
+    let (mut outgoing, mut told) = dialler();
     let dialled = Peer::Dial(master.address.clone());
     let heartbeat = |sequence| {
         Message::FromServer(FromServer::Heartbeat {
@@ -268,8 +276,7 @@ async fn a_session_carries_both_directions_until_the_master_closes_it() {
 #[tokio::test]
 async fn stopping_ends_sessions_and_the_service() {
     let mut master = master().await;
-    let (inbox, mut told) = Recorder::new();
-    let mut outgoing = Outgoing::new(inbox);
+    let (mut outgoing, mut told) = dialler();
     outgoing.send(master.address.clone(), register());
     let Event::Message(peer, _) = next(&mut master.events).await else { panic!("a message first") };
     master.stop.cancel();
@@ -343,8 +350,7 @@ async fn health_follows_readiness_and_reflection_answers() {
 #[tokio::test]
 async fn a_name_leads_to_the_address_that_answers() {
     let mut master = master().await;
-    let (inbox, _answers) = Recorder::new();
-    let mut outgoing = Outgoing::new(inbox);
+    let (mut outgoing, _answers) = dialler();
     // The master listens on 127.0.0.1 only; `localhost` is ::1, too, where there is IPv6.
     let port = master.address.0.rsplit_once(':').unwrap().1.to_owned();
     outgoing.send(Address::new(&format!("localhost:{port}")), request(1, MasterRequest::ClusterStatus));
@@ -354,12 +360,9 @@ async fn a_name_leads_to_the_address_that_answers() {
 #[tokio::test]
 async fn an_unreachable_master_is_told_in_the_systems_words() {
     let free = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
-    let (inbox, mut answers) = Recorder::new();
-    Outgoing::new(inbox)
-        .send(Address::new(&free.to_string()), request(1, MasterRequest::Stat { path: "/a".into() }));
-    let Event::Message(_, Message::MasterReply { result: Err(error), .. }) = next(&mut answers).await else {
-        panic!("no answer");
-    };
+    let (mut outgoing, mut answers) = dialler();
+    outgoing.send(Address::new(&free.to_string()), request(1, MasterRequest::Stat { path: "/a".into() }));
+    let error = next_reply(&mut answers).await.1.unwrap_err();
     assert_eq!(error.to_string(), "master unavailable: Connection refused (os error 111)");
 }
 
@@ -372,11 +375,9 @@ async fn a_master_of_an_earlier_release_is_named_as_what_it_is() {
     let incoming = tokio_stream::wrappers::TcpListenerStream::new(listener);
     let earlier = tonic::transport::Server::builder().add_service(health).serve_with_incoming(incoming);
     let earlier = tokio::spawn(earlier);
-    let (inbox, mut answers) = Recorder::new();
-    Outgoing::new(inbox).send(address, request(1, MasterRequest::DeleteFiles { files: Vec::new() }));
-    let Event::Message(_, Message::MasterReply { result, .. }) = next(&mut answers).await else {
-        panic!("no answer");
-    };
+    let (mut outgoing, mut answers) = dialler();
+    outgoing.send(address, request(1, MasterRequest::DeleteFiles { files: Vec::new() }));
+    let (_, result) = next_reply(&mut answers).await;
     assert!(
         matches!(&result, Err(MasterError::Protocol(text)) if text.contains("earlier release")),
         "{result:?}"

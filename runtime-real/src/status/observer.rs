@@ -9,7 +9,6 @@ use cairn_core::error::MasterError;
 use cairn_core::id::{ClientId, RequestId};
 use cairn_core::message::{ClusterStatus, Identity, MasterReply, MasterRequest, Message};
 use cairn_node::mailbox::Caller;
-use cairn_node::outgoing::Inbox;
 use serde_json::Value;
 
 use super::cluster_json;
@@ -83,7 +82,7 @@ impl Observer {
 }
 
 /// Looks until aborted.
-pub(crate) async fn observe<I: Inbox>(calls: Calls<I>, observer: Arc<Observer>) {
+pub(crate) async fn observe(calls: Calls, observer: Arc<Observer>) {
     loop {
         let looked = look(&calls).await;
         let pause = if looked.is_ok() { EVERY } else { AGAIN_AFTER };
@@ -92,7 +91,7 @@ pub(crate) async fn observe<I: Inbox>(calls: Calls<I>, observer: Arc<Observer>) 
     }
 }
 
-async fn look<I: Inbox>(calls: &Calls<I>) -> Result<ClusterStatus, MasterError> {
+async fn look(calls: &Calls) -> Result<ClusterStatus, MasterError> {
     let identity = Identity { user: "root".into(), groups: Vec::new() };
     let body = MasterRequest::ClusterStatus;
     let question =
@@ -111,22 +110,22 @@ pub(super) mod tests {
 
     use cairn_core::id::{ConnId, Peer};
     use cairn_node::mailbox::Sink;
+    use cairn_node::outgoing::Inbox;
     use tokio::sync::oneshot;
 
     use super::super::words::tests::cluster;
     use super::*;
 
     /// Answers as a master does whose cluster is in this state, and writes down what it was asked.
-    #[derive(Clone)]
     pub(in crate::status) struct Scripted {
-        state: Arc<Mutex<Result<ClusterStatus, MasterError>>>,
-        asked: Arc<Mutex<Vec<MasterRequest>>>,
-        sinks: Arc<Mutex<HashMap<ConnId, Sink>>>,
+        state: Mutex<Result<ClusterStatus, MasterError>>,
+        asked: Mutex<Vec<MasterRequest>>,
+        sinks: Mutex<HashMap<ConnId, Sink>>,
     }
 
     impl Scripted {
-        pub(in crate::status) fn new(state: Result<ClusterStatus, MasterError>) -> Scripted {
-            Scripted { state: Arc::new(Mutex::new(state)), asked: Arc::default(), sinks: Arc::default() }
+        pub(in crate::status) fn new(state: Result<ClusterStatus, MasterError>) -> Arc<Scripted> {
+            Arc::new(Scripted { state: Mutex::new(state), asked: Mutex::default(), sinks: Mutex::default() })
         }
     }
 

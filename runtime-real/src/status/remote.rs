@@ -50,16 +50,7 @@ pub struct Remote {
 }
 
 impl Remote {
-    /// Nothing is connected before somebody asks.
-    ///
-    /// # Panics
-    /// Outside of a tokio runtime.
-    pub fn new(masters: &[String]) -> Result<Remote, RemoteError> {
-        let masters = masters.to_vec();
-        Remote::of(&ClientOptions { masters, identity: "none".into(), ..ClientOptions::default() })
-    }
-
-    /// For a client with these settings: its masters, and what it proves to them.
+    /// For a client with these settings: its masters, and what it proves to them. Nothing is connected before somebody asks.
     ///
     /// # Panics
     /// Outside of a tokio runtime.
@@ -135,14 +126,22 @@ mod tests {
 
     const PATIENCE: Duration = Duration::from_secs(20);
 
+    fn remote(master: &str) -> Result<Remote, RemoteError> {
+        Remote::of(&ClientOptions {
+            masters: vec![master.into()],
+            identity: "none".into(),
+            ..Default::default()
+        })
+    }
+
     /// What is said by a master whose gRPC port serves these pages besides.
     async fn said(pages: axum::Router) -> Result<Value, RemoteError> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let machine = Scripted::new(Ok(cluster(Vec::new())));
         let (stop, (_ready, told)) = (CancellationToken::new(), watch::channel(true));
-        let served = tokio::spawn(grpc::serve(listener, machine, pages, told, stop.clone()));
-        let said = Remote::new(&[address]).unwrap().document(180, PATIENCE).await;
+        let served = tokio::spawn(grpc::serve(listener.into(), machine, pages, told, stop.clone()));
+        let said = remote(&address).unwrap().document(180, PATIENCE).await;
         stop.cancel();
         served.await.unwrap().unwrap();
         said
@@ -171,11 +170,10 @@ mod tests {
 
     #[tokio::test]
     async fn what_is_no_master_is_named() {
-        assert!(matches!(Remote::new(&["a b".into()]), Err(RemoteError::Address { .. })));
+        assert!(matches!(remote("a b"), Err(RemoteError::Address { .. })));
         // Bound, and gone: nobody listens there.
         let address = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().to_string();
-        let nobody =
-            Remote::new(std::slice::from_ref(&address)).unwrap().document(15, PATIENCE).await.unwrap_err();
+        let nobody = remote(&address).unwrap().document(15, PATIENCE).await.unwrap_err();
         assert!(matches!(&nobody, RemoteError::Unavailable { master, .. } if *master == address), "{nobody}");
     }
 }
