@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use cairn_core::message::Message;
 use cairn_core::wire::frame::{self, FrameError, PREFIX_BYTES, Prefix};
 use cairn_trust::Stream;
@@ -217,21 +217,15 @@ fn put(parts: &mut Vec<Bytes>, message: &Message) -> Result<usize, Broken> {
 }
 
 async fn write_all(stream: &mut (impl AsyncWrite + Unpin), parts: &mut Vec<Bytes>) -> Result<(), Broken> {
-    let mut first = 0;
-    while first < parts.len() {
-        let slices: Vec<IoSlice<'_>> = parts[first..].iter().map(|part| IoSlice::new(part)).collect();
-        let write = stream.write_vectored(&slices);
-        let mut written = tokio::time::timeout(PATIENCE, write).await.map_err(|_| Broken::Stuck)??;
-        if written == 0 {
-            return Err(Broken::Closed);
-        }
-        while written > 0 {
-            let step = written.min(parts[first].len());
-            parts[first].advance(step);
-            written -= step;
-            if parts[first].is_empty() {
-                first += 1;
-            }
+    let mut slices: Vec<IoSlice<'_>> = parts.iter().map(|part| IoSlice::new(part)).collect();
+    let mut left = &mut slices[..];
+    while !left.is_empty() {
+        match tokio::time::timeout(PATIENCE, stream.write_vectored(left))
+            .await
+            .map_err(|_| Broken::Stuck)??
+        {
+            0 => return Err(Broken::Closed),
+            written => IoSlice::advance_slices(&mut left, written),
         }
     }
     parts.clear();

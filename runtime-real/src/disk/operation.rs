@@ -177,29 +177,16 @@ fn write(files: &Files, path: &DiskPath, offset: u64, data: &[Bytes], create: bo
         file.write_all_at(single, offset)?;
         return Ok(DiskOk::Done);
     }
-    let (mut at, mut index, mut within) = (offset, 0, 0);
-    while index < data.len() {
-        if within == data[index].len() {
-            (index, within) = (index + 1, 0);
-            continue;
+    let mut slices: Vec<_> =
+        data.iter().filter(|bytes| !bytes.is_empty()).map(|bytes| IoSlice::new(bytes)).collect();
+    let (mut at, mut left) = (offset, &mut slices[..]);
+    while !left.is_empty() {
+        let written = retry_on_intr(|| rustix::io::pwritev(&*file, &left[..left.len().min(VECTORS)], at))?;
+        if written == 0 {
+            return Err(io::ErrorKind::WriteZero.into());
         }
-        let mut slices = vec![IoSlice::new(&data[index][within..])];
-        slices.extend(data[index + 1..].iter().take(VECTORS - 1).map(|bytes| IoSlice::new(bytes)));
-        let mut written = match rustix::io::pwritev(&*file, &slices, at) {
-            Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-            Ok(written) => written,
-            Err(Errno::INTR) => continue,
-            Err(error) => return Err(error.into()),
-        };
         at += written as u64;
-        while written > 0 {
-            let step = written.min(data[index].len() - within);
-            within += step;
-            written -= step;
-            if within == data[index].len() {
-                (index, within) = (index + 1, 0);
-            }
-        }
+        IoSlice::advance_slices(&mut left, written);
     }
     Ok(DiskOk::Done)
 }

@@ -22,29 +22,23 @@ pub enum Stream {
 }
 
 macro_rules! either {
-    ($self:ident, $stream:ident => $do:expr) => {
+    ($self:ident.$poll:ident $arguments:tt) => {
         match $self.get_mut() {
-            Stream::Plain($stream) => {
-                let $stream = Pin::new($stream);
-                $do
-            }
-            Stream::Private($stream) => {
-                let $stream = Pin::new(&mut **$stream);
-                $do
-            }
+            Stream::Plain(stream) => Pin::new(stream).$poll $arguments,
+            Stream::Private(stream) => Pin::new(&mut **stream).$poll $arguments,
         }
     };
 }
 
 impl AsyncRead for Stream {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        either!(self, stream => stream.poll_read(cx, buf))
+        either!(self.poll_read(cx, buf))
     }
 }
 
 impl AsyncWrite for Stream {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        either!(self, stream => stream.poll_write(cx, buf))
+        either!(self.poll_write(cx, buf))
     }
 
     fn poll_write_vectored(
@@ -52,7 +46,7 @@ impl AsyncWrite for Stream {
         cx: &mut Context<'_>,
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        either!(self, stream => stream.poll_write_vectored(cx, bufs))
+        either!(self.poll_write_vectored(cx, bufs))
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -63,10 +57,10 @@ impl AsyncWrite for Stream {
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        either!(self, stream => stream.poll_flush(cx))
+        either!(self.poll_flush(cx))
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        either!(self, stream => stream.poll_shutdown(cx))
+        either!(self.poll_shutdown(cx))
     }
 }
