@@ -1,7 +1,6 @@
 //! Appending to a file: each record whole, in one place, exactly once, whoever else appends.
 
 use std::collections::VecDeque;
-use std::future::{Future, IntoFuture};
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -10,11 +9,11 @@ use bytes::{Bytes, BytesMut};
 use cairn_core::client::{AppendMode, Caller, ClientRequest, ClientResponse};
 use cairn_core::error::ClientError;
 use cairn_core::id::{Durability, FileId, HandleId};
-use cairn_core::message::StorageOptions;
 use tokio::io::AsyncWrite;
 use tokio::sync::oneshot;
 
-use super::{Cluster, Result, io_error};
+use super::options::Options;
+use super::{Cluster, Result};
 
 /// Parts of a stream that are under way at once.
 const PARTS_WAITING: usize = 4;
@@ -23,26 +22,12 @@ const PARTS_WAITING: usize = 4;
 #[derive(Clone, Debug)]
 #[must_use = "nothing happens until it is awaited"]
 pub struct OpenAppend {
-    cluster: Cluster,
-    path: String,
-    create: bool,
-    mode: u16,
-    options: StorageOptions,
-    exclusive: bool,
+    pub(super) options: Options,
+    pub(super) create: bool,
+    pub(super) exclusive: bool,
 }
 
 impl OpenAppend {
-    pub(super) fn new(cluster: Cluster, path: String) -> OpenAppend {
-        let config = cluster.tuning();
-        let options = StorageOptions {
-            replication: config.replication,
-            quorum: config.quorum,
-            chunk_bytes: config.chunk_bytes,
-            durability: config.durability,
-        };
-        OpenAppend { cluster, path, create: true, mode: 0o644, options, exclusive: false }
-    }
-
     /// Whether a missing file is made; otherwise it is.
     pub fn create(mut self, create: bool) -> OpenAppend {
         self.create = create;
@@ -51,31 +36,31 @@ impl OpenAppend {
 
     /// Permission bits of a new file; otherwise 0644.
     pub fn mode(mut self, mode: u16) -> OpenAppend {
-        self.mode = mode;
+        self.options.mode = mode;
         self
     }
 
     /// Number of replicas of a new file (N); 0 takes the master's default.
     pub fn replication(mut self, replicas: u8) -> OpenAppend {
-        self.options.replication = replicas;
+        self.options.storage.replication = replicas;
         self
     }
 
     /// Replicas that must hold a record of a new file before it is acknowledged (W); 0 takes the master's default.
     pub fn quorum(mut self, replicas: u8) -> OpenAppend {
-        self.options.quorum = replicas;
+        self.options.storage.quorum = replicas;
         self
     }
 
     /// Chunk size of a new file; 0 takes the master's default.
     pub fn chunk_bytes(mut self, bytes: u64) -> OpenAppend {
-        self.options.chunk_bytes = bytes;
+        self.options.storage.chunk_bytes = bytes;
         self
     }
 
     /// Whether records of a new file are acknowledged only when they survive power loss.
     pub fn durability(mut self, durability: Durability) -> OpenAppend {
-        self.options.durability = durability;
+        self.options.storage.durability = durability;
         self
     }
 
@@ -93,15 +78,24 @@ impl IntoFuture for OpenAppend {
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
-            let OpenAppend { cluster, path, create, mode, options, exclusive } = self;
-            let mode = AppendMode { create: create.then_some((mode, options)), exclusive };
+            let OpenAppend { options: Options { cluster, path, mode, storage }, create, exclusive } = self;
+            let mode = AppendMode { create: create.then_some((mode, storage)), exclusive };
             let open = |mut paths: Vec<String>| {
                 cluster.call(ClientRequest::OpenAppend { path: paths.remove(0), mode })
             };
             match cluster.through_links(vec![path], open).await? {
-                ClientResponse::Appending { handle, file, length, term } => {
-                    Ok(FileAppender::new(cluster, handle, file, length, term))
-                }
+                ClientResponse::Appending { handle, file, length, term } => Ok(FileAppender {
+                    frame: cluster.tuning().frame_bytes.max(1) as usize,
+                    cluster,
+                    handle,
+                    file,
+                    length,
+                    term,
+                    gathered: BytesMut::new(),
+                    waiting: VecDeque::new(),
+                    ending: None,
+                    is_closed: false,
+                }),
                 other => unreachable!("{other:?} in answer to OpenAppend"),
             }
         })
@@ -149,22 +143,6 @@ pub struct FileAppender {
 }
 
 impl FileAppender {
-    fn new(cluster: Cluster, handle: HandleId, file: FileId, length: u64, term: u64) -> FileAppender {
-        let frame = cluster.tuning().frame_bytes.max(1) as usize;
-        FileAppender {
-            cluster,
-            handle,
-            file,
-            length,
-            term,
-            gathered: BytesMut::new(),
-            frame,
-            waiting: VecDeque::new(),
-            ending: None,
-            is_closed: false,
-        }
-    }
-
     /// Appends a record of 1 byte to 16 MiB. It is on its way when this returns; await the result to know where it is.
     pub fn append(&self, record: impl Into<Bytes>) -> Appending {
         self.start(record.into(), None)
@@ -262,9 +240,9 @@ impl Drop for FileAppender {
 impl AsyncWrite for FileAppender {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         if self.is_closed {
-            return Poll::Ready(Err(io_error(ClientError::BadHandle)));
+            return Poll::Ready(Err(ClientError::BadHandle.into()));
         }
-        ready!(self.poll_waiting(cx, PARTS_WAITING)).map_err(io_error)?;
+        ready!(self.poll_waiting(cx, PARTS_WAITING))?;
         let taken = bytes.len().min(self.frame - self.gathered.len());
         self.gathered.extend_from_slice(&bytes[..taken]);
         if self.gathered.len() == self.frame {
@@ -274,10 +252,10 @@ impl AsyncWrite for FileAppender {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.poll_all(cx).map_err(io_error)
+        self.poll_all(cx).map_err(io::Error::from)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.poll_close(cx).map_err(io_error)
+        self.poll_close(cx).map_err(io::Error::from)
     }
 }

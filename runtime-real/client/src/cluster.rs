@@ -192,29 +192,24 @@ impl Cluster {
 
     /// Starts a new file; await the result for its [`FileWriter`](super::FileWriter).
     pub fn create(&self, path: impl Into<String>) -> CreateFile {
-        CreateFile::new(self.clone(), path.into())
+        CreateFile { options: self.options(path.into()), replace: false }
     }
 
     /// Opens a file for appends, by any number of writers at once; await the result for its [`FileAppender`](super::FileAppender).
     pub fn append(&self, path: impl Into<String>) -> OpenAppend {
-        OpenAppend::new(self.clone(), path.into())
+        OpenAppend { options: self.options(path.into()), create: true, exclusive: false }
     }
 
     /// Opens a file for changes anywhere in it; await the result for its [`File`](super::File).
     pub fn edit(&self, path: impl Into<String>) -> OpenEdit {
-        OpenEdit::new(self.clone(), path.into())
+        OpenEdit { options: self.options(path.into()), create: false }
     }
 
     /// Opens a file for reading. What is read is the file of this moment, even if it is moved, replaced or deleted meanwhile, for as
     /// long as the trash keeps it.
     pub async fn open(&self, path: impl Into<String>) -> Result<FileReader> {
         let open = |mut paths: Vec<String>| self.call(ClientRequest::Open { path: paths.remove(0) });
-        match self.through_links(vec![path.into()], open).await? {
-            ClientResponse::Opened { handle, length, file } => {
-                Ok(FileReader::new(self.clone(), handle, length, file))
-            }
-            other => unreachable!("{other:?} in answer to Open"),
-        }
+        Ok(FileReader::new(self.clone(), self.through_links(vec![path.into()], open).await?))
     }
 
     /// Writes files together that consist of many small parts, so that they are read as fast as others. `keep` as in [`Cluster::clean`]. No file

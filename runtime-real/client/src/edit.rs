@@ -10,19 +10,19 @@ mod stream;
 pub(crate) use recent::Recent;
 pub use stream::FileStream;
 
-use std::future::{Future, IntoFuture};
 use std::pin::Pin;
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
-use cairn_core::client::{Caller, ClientRequest, ClientResponse, FileEdit};
+use cairn_core::client::{Caller, ClientRequest, FileEdit};
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::FileId;
-use cairn_core::message::{FileKind, FileStatus, MasterReply, MasterRequest, StorageOptions};
+use cairn_core::message::{FileKind, FileStatus, MasterRequest};
 use cairn_core::mount::Held;
 use tokio::sync::Mutex;
 
+use super::options::Options;
 use super::{Cluster, FileReader, Result};
 
 /// Streams write, and holes are read, in pieces of so many bytes.
@@ -38,22 +38,11 @@ const KNOWN: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug)]
 #[must_use = "nothing happens until it is awaited"]
 pub struct OpenEdit {
-    cluster: Cluster,
-    path: String,
-    create: bool,
-    mode: u16,
-    options: StorageOptions,
+    pub(super) options: Options,
+    pub(super) create: bool,
 }
 
 impl OpenEdit {
-    pub(super) fn new(cluster: Cluster, path: String) -> OpenEdit {
-        let config = cluster.tuning();
-        let (replication, quorum) = (config.replication, config.quorum);
-        let (chunk_bytes, durability) = (config.chunk_bytes, config.durability);
-        let options = StorageOptions { replication, quorum, chunk_bytes, durability };
-        OpenEdit { cluster, path, create: false, mode: 0o644, options }
-    }
-
     /// Whether a missing file is made; otherwise it has to be there.
     pub fn create(mut self, create: bool) -> OpenEdit {
         self.create = create;
@@ -62,43 +51,36 @@ impl OpenEdit {
 
     /// Permission bits of a new file; otherwise 0644.
     pub fn mode(mut self, mode: u16) -> OpenEdit {
-        self.mode = mode;
+        self.options.mode = mode;
         self
     }
 
     /// Number of replicas of a new file (N); 0 takes the master's default.
     pub fn replication(mut self, replicas: u8) -> OpenEdit {
-        self.options.replication = replicas;
+        self.options.storage.replication = replicas;
         self
     }
 
     /// Replicas that must hold what is written before [`File::sync`] returns (W); 0 takes the master's default.
     pub fn quorum(mut self, replicas: u8) -> OpenEdit {
-        self.options.quorum = replicas;
+        self.options.storage.quorum = replicas;
         self
     }
 
-    async fn open(self) -> Result<File> {
-        let at = |mut paths: Vec<String>| {
-            OpenEdit { cluster: self.cluster.clone(), path: paths.remove(0), ..self }.open_there()
-        };
-        self.cluster.through_links(vec![self.path.clone()], at).await
-    }
-
-    async fn open_there(self) -> Result<File> {
-        let OpenEdit { cluster, path, create, mode, options } = self;
+    async fn open_at(&self, path: String) -> Result<File> {
+        let (Options { cluster, mode, storage, .. }, create) = (self.options.clone(), self.create);
         let body = match create {
-            true => MasterRequest::CreateFile { path, mode, options },
+            true => MasterRequest::CreateFile { path, mode, options: storage },
             false => MasterRequest::Stat { path },
         };
-        let status = status(cluster.master(body).await?);
+        let status = cluster.file_status(body).await?;
         let user = cluster.identity();
         if !create && status.owner == user.user && status.mode & 0o200 == 0 && user.user != "root" {
             // The master lets owners go on with what they have made read-only.
             let needs = "the right to write".into();
             return Err(ClientError::Master(MasterError::PermissionDenied { path: status.path, needs }));
         }
-        File::open(cluster, status, options.quorum).await
+        File::open(cluster, status, storage.quorum).await
     }
 }
 
@@ -107,7 +89,10 @@ impl IntoFuture for OpenEdit {
     type IntoFuture = Pin<Box<dyn Future<Output = Result<File>> + Send>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(self.open())
+        Box::pin(async move {
+            let Options { cluster, path, .. } = &self.options;
+            cluster.through_links(vec![path.clone()], |mut paths| self.open_at(paths.remove(0))).await
+        })
     }
 }
 
@@ -127,7 +112,7 @@ impl File {
         }
         // How long a file is that somebody appends to, only a question for it tells.
         let status = match status.growing {
-            true => self::status(cluster.master(MasterRequest::StatFile { file: status.node }).await?),
+            true => cluster.file_status(MasterRequest::StatFile { file: status.node }).await?,
             false => status,
         };
         let state = State {
@@ -151,13 +136,6 @@ impl File {
             zeros: std::sync::Mutex::default(),
             ahead: std::sync::Mutex::default(),
         })
-    }
-}
-
-fn status(reply: MasterReply) -> FileStatus {
-    match reply {
-        MasterReply::Status(status) => status,
-        other => unreachable!("{other:?} in answer to a question for a file"),
     }
 }
 
@@ -355,7 +333,7 @@ impl File {
     /// What is stored now.
     async fn look(&self) -> Result<(FileId, u64)> {
         let before = self.state().stored;
-        let status = status(self.cluster.master(MasterRequest::StatFile { file: self.node }).await?);
+        let status = self.cluster.file_status(MasterRequest::StatFile { file: self.node }).await?;
         let mut state = self.state();
         state.hear(before, (status.id, status.length));
         Ok(state.stored)
@@ -398,11 +376,7 @@ impl File {
         {
             return Ok(reader.clone());
         }
-        match self.cluster.call(ClientRequest::OpenFile { file: content }).await? {
-            ClientResponse::Opened { handle, length, file } => {
-                Ok(last.insert(Arc::new(FileReader::new(self.cluster.clone(), handle, length, file))).clone())
-            }
-            other => unreachable!("{other:?} in answer to OpenFile"),
-        }
+        let opened = self.cluster.call(ClientRequest::OpenFile { file: content }).await?;
+        Ok(last.insert(Arc::new(FileReader::new(self.cluster.clone(), opened))).clone())
     }
 }

@@ -3,8 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use cairn_core::client::{ClientRequest, ClientResponse};
-use cairn_core::error::ClientError;
+use cairn_core::client::{Caller, ClientRequest, ClientResponse};
 
 use super::{FileReader, Result};
 
@@ -21,7 +20,7 @@ pub struct FileFollower {
 
 impl FileFollower {
     pub(super) fn new(reader: FileReader) -> FileFollower {
-        FileFollower { position: reader.position(), reader, ready: VecDeque::new() }
+        FileFollower { position: reader.position, reader, ready: VecDeque::new() }
     }
 
     /// Where the next byte is in the file.
@@ -40,9 +39,9 @@ impl FileFollower {
             return Ok(bytes);
         }
         while self.ready.is_empty() {
-            let (handle, offset) = (self.reader.handle(), self.position);
+            let (handle, offset) = (self.reader.handle, self.position);
             let request = ClientRequest::Follow { handle, offset, length: STEP_BYTES };
-            let answer = self.reader.cluster().start(request).await.unwrap_or(Err(ClientError::Closed))?;
+            let answer = self.reader.cluster.call(request).await?;
             let ClientResponse::Data(parts) = answer else { unreachable!("{answer:?} in answer to Follow") };
             self.ready.extend(parts.into_iter().filter(|part| !part.is_empty()));
         }

@@ -35,6 +35,7 @@ pub mod membership;
 mod namespace;
 #[cfg(feature = "object_store")]
 pub mod object_store;
+mod options;
 mod reader;
 mod snapshots;
 mod whole;
@@ -71,6 +72,5 @@ pub use writer::{CreateFile, FileWriter};
 /// What client operations return.
 pub type Result<T> = std::result::Result<T, ClientError>;
 
-fn io_error(error: ClientError) -> std::io::Error {
-    error.into()
-}
+/// A large future is boxed where it is made: so it is compiled with this package, not with each that awaits it.
+type Boxed<'a, T> = std::pin::Pin<Box<dyn Future<Output = Result<T>> + Send + 'a>>;

@@ -4,7 +4,7 @@ use cairn_core::error::{ClientError, MasterError};
 use cairn_core::message::{FileKind, FileStatus};
 use cairn_core::mount::{MAX_LINKS, target_of};
 
-use super::{Cluster, Result};
+use super::{Boxed, Cluster, Result};
 
 /// The permission bits of a directory in which everybody makes names of their own.
 const OPEN_AND_STICKY: u16 = 0o1002;
@@ -35,13 +35,17 @@ impl Cluster {
     /// The path without symbolic links to which a path leads, as `realpath` has it. What is not there, or may not be looked at, stays as it is
     /// written. A link that begins with a slash begins at the cluster's root.
     pub async fn real_path(&self, path: impl Into<String>) -> Result<String> {
-        self.resolve(path.into(), false).await
+        self.resolved(path.into(), false).await
     }
 
     /// The same for who is about to change something there. Refused is a link that somebody else has made where everybody can, such as in `/`:
     /// it may lead to what only this user can harm. Linux does the same (`fs.protected_symlinks`).
     pub async fn trusted_path(&self, path: impl Into<String>) -> Result<String> {
-        self.resolve(path.into(), true).await
+        self.resolved(path.into(), true).await
+    }
+
+    fn resolved(&self, named: String, is_wary: bool) -> Boxed<'_, String> {
+        Box::pin(self.resolve(named, is_wary))
     }
 
     async fn resolve(&self, named: String, is_wary: bool) -> Result<String> {

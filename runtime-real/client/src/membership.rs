@@ -1,14 +1,13 @@
 //! Being a member of a closed cluster: which identity is used for which masters.
 
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_core::access::{Proof, Role, Secret};
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::ServerId;
 use cairn_core::message::{MasterReply, MasterRequest};
-use cairn_settings::{ClientOptions, ConfigError};
+use cairn_settings::{ClientOptions, ConfigError, is_loopback};
 use cairn_trust::{Authority, Credentials, Identity, Invitation, Key, random_secret};
 
 use crate::Cluster;
@@ -18,13 +17,9 @@ use cairn_node::membership::Membership;
 /// other machines: a master may have moved, and nothing may go there in the clear. A cluster on this machine may be another one.
 #[doc(hidden)]
 pub fn of(options: &ClientOptions) -> Membership {
-    match identity(options) {
-        Ok(None) => Membership::None,
-        Ok(Some(identity)) => match Credentials::new(identity) {
-            Ok(credentials) => Membership::Member(credentials),
-            Err(why) => Membership::Unusable(why.into()),
-        },
-        Err(why) => Membership::Unusable(Arc::from(why)),
+    match identity(options).and_then(|identity| identity.map(Credentials::new).transpose()) {
+        Ok(credentials) => credentials.map_or(Membership::None, Membership::Member),
+        Err(why) => Membership::Unusable(why.into()),
     }
 }
 
@@ -46,18 +41,12 @@ pub fn identity(options: &ClientOptions) -> Result<Option<Identity>, String> {
         Ok(Some(identity)) => identity,
         Err(error) => return Err(error.to_string()),
     };
-    let is_for = |master: &String| identity.masters.contains(master) || !is_local(master);
+    let is_for = |master: &String| identity.masters.contains(master) || !is_loopback(master);
     Ok((is_named || options.masters.iter().any(is_for)).then_some(identity))
 }
 
 fn missing(file: &Path) -> String {
     format!("{}: there is no identity; make one with `cairn join`", file.display())
-}
-
-fn is_local(master: &str) -> bool {
-    let host = master.rsplit_once(':').map_or(master, |(host, _)| host);
-    let host = host.trim_start_matches('[').trim_end_matches(']');
-    host == "localhost" || host.parse::<std::net::IpAddr>().is_ok_and(|address| address.is_loopback())
 }
 
 /// The settings of this account, with the identity in `file` if one is named. Where nobody named masters they are those of the cluster that

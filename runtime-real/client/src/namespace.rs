@@ -10,7 +10,7 @@ use cairn_core::message::{
 };
 use cairn_core::time::UnixMs;
 
-use super::{Cluster, Result};
+use super::{Boxed, Cluster, Result};
 
 /// Entries of one page.
 const PAGE: u32 = 1000;
@@ -44,20 +44,14 @@ impl Cluster {
 
     /// Attributes of a file or directory.
     pub async fn stat(&self, path: impl Into<String>) -> Result<FileStatus> {
-        match self.master(MasterRequest::Stat { path: path.into() }).await? {
-            MasterReply::Status(status) => Ok(status),
-            other => unreachable!("{other:?} in answer to Stat"),
-        }
+        self.file_status(MasterRequest::Stat { path: path.into() }).await
     }
 
     /// Makes a symbolic link. Where it leads is not looked at.
     pub async fn symlink(&self, target: impl Into<String>, path: impl Into<String>) -> Result<FileStatus> {
         let (path, target, options) = (path.into(), target.into(), StorageOptions::default());
-        let request = MasterRequest::MakeNode { path, mode: 0o777, kind: FileKind::Link, target, options };
-        match self.master(request).await? {
-            MasterReply::Status(status) => Ok(status),
-            other => unreachable!("{other:?} in answer to MakeNode"),
-        }
+        self.file_status(MasterRequest::MakeNode { path, mode: 0o777, kind: FileKind::Link, target, options })
+            .await
     }
 
     /// Says how a file, or a directory with all that is below it, is kept: what has a class of its own stays as that says. `None`: as what is
@@ -250,11 +244,9 @@ impl Cluster {
         mode: u16,
     ) -> Result<FileStatus> {
         let (sources, to) = (sources.into_iter().map(Into::into).collect(), to.into());
-        let concat = |sources| self.master(MasterRequest::Concat { sources, to: to.clone(), replace, mode });
-        match self.through_links(sources, concat).await? {
-            MasterReply::Status(status) => Ok(status),
-            other => unreachable!("{other:?} in answer to Concat"),
-        }
+        let concat =
+            |sources| self.file_status(MasterRequest::Concat { sources, to: to.clone(), replace, mode });
+        self.through_links(sources, concat).await
     }
 
     /// Gives a finished file its place, and notes with it that Cairn does not read, in one step. With the same path twice only the notes
@@ -267,10 +259,7 @@ impl Cluster {
         notes: impl Into<String>,
     ) -> Result<FileStatus> {
         let (from, to, notes) = (from.into(), to.into(), notes.into());
-        match self.master(MasterRequest::Publish { from, to, replaces, notes }).await? {
-            MasterReply::Status(status) => Ok(status),
-            other => unreachable!("{other:?} in answer to Publish"),
-        }
+        self.file_status(MasterRequest::Publish { from, to, replaces, notes }).await
     }
 
     /// Changes permission bits.
@@ -345,6 +334,17 @@ impl Cluster {
             MasterReply::Strays { strays, next } => Ok((strays, next)),
             other => unreachable!("{other:?} in answer to ListStrays"),
         }
+    }
+
+    /// Asks for something whose answer is how a file is.
+    #[doc(hidden)]
+    pub fn file_status(&self, request: MasterRequest) -> Boxed<'_, FileStatus> {
+        Box::pin(async move {
+            match self.master(request).await? {
+                MasterReply::Status(status) => Ok(status),
+                other => unreachable!("{other:?} in answer to a question for a file"),
+            }
+        })
     }
 
     pub(crate) async fn done(&self, request: MasterRequest) -> Result<()> {

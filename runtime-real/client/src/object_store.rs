@@ -179,10 +179,11 @@ fn failure(location: &Path, error: ClientError) -> Error {
 
 /// Refuses what would be forgotten.
 fn check(attributes: &Attributes, operation: &str) -> object_store::Result<()> {
-    if attributes.is_empty() {
-        return Ok(());
-    }
-    Err(Error::NotImplemented { operation: format!("{operation} with attributes"), implementer: NAME.into() })
+    if attributes.is_empty() { Ok(()) } else { Err(not_implemented(&format!("{operation} with attributes"))) }
+}
+
+fn not_implemented(operation: &str) -> Error {
+    Error::NotImplemented { operation: operation.into(), implementer: NAME.into() }
 }
 
 #[async_trait]
@@ -197,10 +198,7 @@ impl ObjectStore for CairnStore {
         let replace = match options.mode {
             PutMode::Overwrite => true,
             PutMode::Create => false,
-            PutMode::Update(_) => {
-                let operation = "put_opts of a certain version".into();
-                return Err(Error::NotImplemented { operation, implementer: NAME.into() });
-            }
+            PutMode::Update(_) => return Err(not_implemented("put_opts of a certain version")),
         };
         let failure = |error| failure(location, error);
         let mut writer = self.create(location, replace).await?;
@@ -224,8 +222,7 @@ impl ObjectStore for CairnStore {
 
     async fn get_opts(&self, location: &Path, options: GetOptions) -> object_store::Result<GetResult> {
         if options.version.is_some() {
-            let operation = "get_opts of a certain version".into();
-            return Err(Error::NotImplemented { operation, implementer: NAME.into() });
+            return Err(not_implemented("get_opts of a certain version"));
         }
         let (mut reader, status) = self.open(location).await?;
         let meta = meta(location.clone(), &status);

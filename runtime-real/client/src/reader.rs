@@ -12,7 +12,7 @@ use cairn_core::id::{FileId, HandleId};
 use tokio::io::{AsyncRead, AsyncSeek, ReadBuf};
 use tokio::sync::oneshot;
 
-use super::{Cluster, FileFollower, Result, io_error};
+use super::{Cluster, FileFollower, Result};
 
 /// Bytes of one read ahead.
 const AHEAD_BYTES: u64 = 4 * 1024 * 1024;
@@ -32,12 +32,12 @@ struct Ahead {
 /// In order it reads ahead, more the longer the reading goes on; [`FileReader::next_bytes`] hands bytes out without
 /// copying. [`FileReader::read_at`] reads anywhere, also many at once.
 pub struct FileReader {
-    cluster: Cluster,
-    handle: HandleId,
+    pub(super) cluster: Cluster,
+    pub(super) handle: HandleId,
     length: u64,
     id: FileId,
     /// Next byte to hand out.
-    position: u64,
+    pub(super) position: u64,
     ready: VecDeque<Bytes>,
     ahead: VecDeque<Ahead>,
     /// Length of the next read ahead.
@@ -51,7 +51,10 @@ impl std::fmt::Debug for FileReader {
 }
 
 impl FileReader {
-    pub(super) fn new(cluster: Cluster, handle: HandleId, length: u64, id: FileId) -> FileReader {
+    pub(super) fn new(cluster: Cluster, opened: ClientResponse) -> FileReader {
+        let ClientResponse::Opened { handle, length, file: id } = opened else {
+            unreachable!("{opened:?} in answer to Open")
+        };
         FileReader {
             cluster,
             handle,
@@ -77,18 +80,6 @@ impl FileReader {
     /// Reads on from here as the file grows.
     pub fn follow(self) -> FileFollower {
         FileFollower::new(self)
-    }
-
-    pub(super) fn handle(&self) -> HandleId {
-        self.handle
-    }
-
-    pub(super) fn cluster(&self) -> &Cluster {
-        &self.cluster
-    }
-
-    pub(super) fn position(&self) -> u64 {
-        self.position
     }
 
     /// Whether the file has no bytes.
@@ -231,7 +222,7 @@ impl AsyncRead for FileReader {
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = &mut *self;
-        ready!(this.poll_ready(cx)).map_err(io_error)?;
+        ready!(this.poll_ready(cx))?;
         while into.remaining() > 0
             && let Some(first) = this.ready.front_mut()
         {

@@ -1,7 +1,6 @@
 //! Writing a new file: bytes go out as they come, the file appears at close.
 
 use std::collections::VecDeque;
-use std::future::{Future, IntoFuture};
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -10,11 +9,12 @@ use bytes::{Bytes, BytesMut};
 use cairn_core::client::{Caller, ClientRequest, ClientResponse};
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::{Durability, HandleId, UploadId};
-use cairn_core::message::{FileStatus, MasterRequest, StorageOptions};
+use cairn_core::message::{FileStatus, MasterRequest};
 use tokio::io::AsyncWrite;
 use tokio::sync::oneshot;
 
-use super::{Cluster, Result, io_error};
+use super::options::Options;
+use super::{Cluster, Result};
 
 /// Writes not yet taken into the machine's window.
 const WRITES_WAITING: usize = 4;
@@ -25,25 +25,11 @@ const WRITE_BYTES: usize = 4 * 1024 * 1024;
 #[derive(Clone, Debug)]
 #[must_use = "nothing happens until it is awaited"]
 pub struct CreateFile {
-    cluster: Cluster,
-    path: String,
-    replace: bool,
-    mode: u16,
-    options: StorageOptions,
+    pub(super) options: Options,
+    pub(super) replace: bool,
 }
 
 impl CreateFile {
-    pub(super) fn new(cluster: Cluster, path: String) -> CreateFile {
-        let config = cluster.tuning();
-        let options = StorageOptions {
-            replication: config.replication,
-            quorum: config.quorum,
-            chunk_bytes: config.chunk_bytes,
-            durability: config.durability,
-        };
-        CreateFile { cluster, path, replace: false, mode: 0o644, options }
-    }
-
     /// Replace an existing file, at close and at once.
     pub fn replace(mut self, replace: bool) -> CreateFile {
         self.replace = replace;
@@ -52,31 +38,31 @@ impl CreateFile {
 
     /// Permission bits; otherwise 0644.
     pub fn mode(mut self, mode: u16) -> CreateFile {
-        self.mode = mode;
+        self.options.mode = mode;
         self
     }
 
     /// Number of replicas (N); 0 takes the master's default.
     pub fn replication(mut self, replicas: u8) -> CreateFile {
-        self.options.replication = replicas;
+        self.options.storage.replication = replicas;
         self
     }
 
     /// Replicas that must hold bytes before they count as written (W); 0 takes the master's default.
     pub fn quorum(mut self, replicas: u8) -> CreateFile {
-        self.options.quorum = replicas;
+        self.options.storage.quorum = replicas;
         self
     }
 
     /// Chunk size; 0 takes the master's default.
     pub fn chunk_bytes(mut self, bytes: u64) -> CreateFile {
-        self.options.chunk_bytes = bytes;
+        self.options.storage.chunk_bytes = bytes;
         self
     }
 
     /// Whether bytes count as written only when they survive power loss.
     pub fn durability(mut self, durability: Durability) -> CreateFile {
-        self.options.durability = durability;
+        self.options.storage.durability = durability;
         self
     }
 }
@@ -87,11 +73,20 @@ impl IntoFuture for CreateFile {
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
-            let CreateFile { cluster, path, replace, mode, options } = self;
+            let CreateFile { options: Options { cluster, path, mode, storage: options }, replace } = self;
             match cluster.call(ClientRequest::Create { path, replace, mode, options }).await? {
-                ClientResponse::Created { handle, upload, .. } => {
-                    Ok(FileWriter::new(cluster, handle, upload))
-                }
+                ClientResponse::Created { handle, upload, .. } => Ok(FileWriter {
+                    frame: cluster.tuning().frame_bytes.max(1) as usize,
+                    cluster,
+                    handle,
+                    upload,
+                    gathered: BytesMut::new(),
+                    rest: Bytes::new(),
+                    waiting: VecDeque::new(),
+                    closing: None,
+                    status: None,
+                    failed: None,
+                }),
                 other => unreachable!("{other:?} in answer to Create"),
             }
         })
@@ -131,22 +126,6 @@ pub struct FileWriter {
 }
 
 impl FileWriter {
-    fn new(cluster: Cluster, handle: HandleId, upload: UploadId) -> FileWriter {
-        let frame = cluster.tuning().frame_bytes.max(1) as usize;
-        FileWriter {
-            cluster,
-            handle,
-            upload,
-            gathered: BytesMut::new(),
-            rest: Bytes::new(),
-            frame,
-            waiting: VecDeque::new(),
-            closing: None,
-            status: None,
-            failed: None,
-        }
-    }
-
     /// Appends `bytes` without copying them. Returns when there is room for more; errors of earlier writes show here.
     ///
     /// A future of it that is dropped leaves all of the piece in the file or nothing, never a part: if there was room for its beginning, the
@@ -162,7 +141,7 @@ impl FileWriter {
     fn poll_rest(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
         let most = WRITE_BYTES.min(self.cluster.tuning().write_window_bytes.max(1) as usize);
         while !self.rest.is_empty() {
-            ready!(self.poll_room(cx))?;
+            ready!(self.poll_waiting(cx, WRITES_WAITING))?;
             let piece = self.rest.split_to(self.rest.len().min(most));
             self.send(piece);
         }
@@ -221,10 +200,6 @@ impl FileWriter {
         Poll::Ready(Ok(()))
     }
 
-    fn poll_room(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
-        self.poll_waiting(cx, WRITES_WAITING)
-    }
-
     /// Ready when all that was written has been taken.
     fn poll_all(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
         if self.failed.is_none() {
@@ -270,10 +245,10 @@ impl Drop for FileWriter {
 impl AsyncWrite for FileWriter {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         if self.closing.is_some() || self.status.is_some() {
-            return Poll::Ready(Err(io_error(ClientError::BadHandle)));
+            return Poll::Ready(Err(ClientError::BadHandle.into()));
         }
-        ready!(self.poll_rest(cx)).map_err(io_error)?;
-        ready!(self.poll_room(cx)).map_err(io_error)?;
+        ready!(self.poll_rest(cx))?;
+        ready!(self.poll_waiting(cx, WRITES_WAITING))?;
         let frame = self.frame;
         if self.gathered.capacity() == 0 {
             self.gathered.reserve(frame);
@@ -287,10 +262,10 @@ impl AsyncWrite for FileWriter {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.poll_all(cx).map_err(io_error)
+        self.poll_all(cx).map_err(io::Error::from)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.poll_close(cx).map(|closed| closed.map(|_| ()).map_err(io_error))
+        self.poll_close(cx).map_ok(drop).map_err(io::Error::from)
     }
 }

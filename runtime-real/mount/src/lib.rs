@@ -17,7 +17,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use cairn_client::{ClientError, Cluster, FileId, MasterError};
-use cairn_core::message::StorageOptions;
 use cairn_core::mount::{Naming, Nodes, numbered};
 use tokio::sync::watch;
 
@@ -204,17 +203,6 @@ async fn heed_losses(
             files.of(number).iter().for_each(|file| file.lose());
             locked(&nodes).lost(number);
         }
-    }
-}
-
-/// How new files are to be stored.
-fn storage(cluster: &Cluster) -> StorageOptions {
-    let tuning = cluster.tuning();
-    StorageOptions {
-        replication: tuning.replication,
-        quorum: tuning.quorum,
-        chunk_bytes: tuning.chunk_bytes,
-        durability: tuning.durability,
     }
 }
 

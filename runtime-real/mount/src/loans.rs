@@ -18,7 +18,7 @@ pub(crate) async fn begin(cluster: &Cluster) -> Result<()> {
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let host: String = name.chars().filter(|c| c.is_ascii_graphic()).collect();
     let host = if host.is_empty() { "a machine without a name".to_owned() } else { host };
-    ask(cluster, LoanCall::Begin { host, options: crate::storage(cluster) }).await.map(drop)
+    ask(cluster, LoanCall::Begin { host, options: cluster.storage() }).await.map(drop)
 }
 
 /// Waits until the log has all that was done to a file or directory; with `None`, to any.

@@ -7,7 +7,7 @@ use cairn_core::error::{ClientError, MasterError};
 use tokio::sync::MutexGuard;
 
 use super::{File, State};
-use crate::Result;
+use crate::{Boxed, Result};
 
 impl State {
     pub(super) fn fail(&mut self, error: &ClientError) {
@@ -31,7 +31,11 @@ impl Drop for Unanswered<'_> {
 
 impl File {
     /// Sends what was written up to now. Returns the turn for another change.
-    pub(super) async fn sent(&self) -> Result<MutexGuard<'_, ()>> {
+    pub(super) fn sent(&self) -> Boxed<'_, MutexGuard<'_, ()>> {
+        Box::pin(self.send_due())
+    }
+
+    async fn send_due(&self) -> Result<MutexGuard<'_, ()>> {
         let failures = self.state().failures;
         let turn = self.turn.lock().await;
         let mut due = {

@@ -11,13 +11,21 @@ use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite, ReadBuf};
 use tokio::task::{JoinError, JoinHandle};
 
 use super::{File, PIECE_BYTES};
-use crate::{Result, io_error};
+use crate::Result;
 
 type Doing<T> = JoinHandle<Result<T>>;
 
 /// What a task of ours has done.
 fn done<T>(doing: std::result::Result<Result<T>, JoinError>) -> io::Result<T> {
-    doing.map_err(io::Error::other)?.map_err(io_error)
+    doing.map_err(io::Error::other)?.map_err(io::Error::from)
+}
+
+/// Waits for a task, if there is one, and forgets it.
+fn poll_done<T>(doing: &mut Option<Doing<T>>, cx: &mut Context<'_>) -> Poll<io::Result<Option<T>>> {
+    let Some(task) = doing else { return Poll::Ready(Ok(None)) };
+    let ended = ready!(Pin::new(task).poll(cx));
+    *doing = None;
+    Poll::Ready(done(ended).map(Some))
 }
 
 /// A [`File`] as a stream with a position, for what reads and writes through tokio's traits. `flush` and `shutdown` sync the file; an error of a write
@@ -46,22 +54,7 @@ impl FileStream {
 
     /// Waits for the write that was begun last.
     fn poll_written(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let Some(writing) = &mut self.writing else { return Poll::Ready(Ok(())) };
-        let written = ready!(Pin::new(writing).poll(cx));
-        self.writing = None;
-        Poll::Ready(done(written))
-    }
-
-    fn poll_sync(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(self.poll_written(cx))?;
-        let file = &self.file;
-        let syncing = self.syncing.get_or_insert_with(|| {
-            let file = file.clone();
-            tokio::spawn(async move { file.sync().await })
-        });
-        let synced = ready!(Pin::new(syncing).poll(cx));
-        self.syncing = None;
-        Poll::Ready(done(synced))
+        poll_done(&mut self.writing, cx).map_ok(drop)
     }
 }
 
@@ -102,11 +95,14 @@ impl AsyncWrite for FileStream {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.poll_sync(cx)
+        ready!(self.poll_written(cx))?;
+        let file = self.file.clone();
+        self.syncing.get_or_insert_with(|| tokio::spawn(async move { file.sync().await }));
+        poll_done(&mut self.syncing, cx).map_ok(drop)
     }
 
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.poll_sync(cx)
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.poll_flush(cx)
     }
 }
 
@@ -129,11 +125,7 @@ impl AsyncSeek for FileStream {
     }
 
     fn poll_complete(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<u64>> {
-        if let Some(seeking) = &mut self.seeking {
-            let place = ready!(Pin::new(seeking).poll(cx));
-            self.seeking = None;
-            self.position = done(place)?;
-        }
+        self.position = ready!(poll_done(&mut self.seeking, cx))?.unwrap_or(self.position);
         Poll::Ready(Ok(self.position))
     }
 }

@@ -104,7 +104,7 @@ impl Kernel {
         context: &RequestContext,
         request: MasterRequest,
     ) -> Result<Answer<FileStatus>> {
-        Ok(self.ask(context, request).await?.map(status))
+        self.answer(context, self.cluster(context).await.file_status(request)).await
     }
 
     /// Does something to its end, even if whoever asked for it dies.
@@ -146,12 +146,5 @@ impl Kernel {
     /// How the cluster is.
     pub(super) async fn figures(&self, context: &RequestContext) -> Result<ClusterStatus> {
         self.answer(context, self.masters.cluster.status()).await?.map_err(|error| errno(&error))
-    }
-}
-
-pub(super) fn status(reply: MasterReply) -> FileStatus {
-    match reply {
-        MasterReply::Status(status) => status,
-        other => unreachable!("{other:?} in answer to a question for a file"),
     }
 }

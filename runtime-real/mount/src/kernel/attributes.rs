@@ -10,7 +10,7 @@ use fuser::asynchronous::{AttrResponse, RequestContext, Result, SetAttr};
 use fuser::{AccessFlags, Errno, FileHandle, INodeNo, TimeOrNow};
 
 use super::Kernel;
-use super::asking::{SOON, status};
+use super::asking::SOON;
 use super::stale::is_gone;
 use super::words::{BELIEVED, attributes, errno, is_past, is_xattr};
 use crate::files::is_missing;
@@ -45,7 +45,7 @@ impl Kernel {
             None => self.cluster(context).await,
         };
         let file = self.file(number);
-        let asked = self.answer(context, cluster.master(MasterRequest::StatFile { file }));
+        let asked = self.answer(context, cluster.file_status(MasterRequest::StatFile { file }));
         let answer = match number.0 {
             ROOT => match tokio::time::timeout(SOON, asked).await {
                 Ok(answer) => answer?,
@@ -54,7 +54,7 @@ impl Kernel {
             _ => asked.await?,
         };
         match answer {
-            Ok(reply) => Ok(self.seen(number.0, &status(reply)).await),
+            Ok(status) => Ok(self.seen(number.0, &status).await),
             // Somebody else has deleted or replaced it. For who has it open or works in it, it is what it was.
             Err(error) if is_missing(&error) => {
                 let mut nodes = locked(&self.nodes);

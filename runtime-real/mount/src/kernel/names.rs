@@ -113,7 +113,7 @@ impl Kernel {
         mode: u16,
         (kind, target): (FileKind, String),
     ) -> Result<FileStatus> {
-        let options = crate::storage(&self.masters.cluster);
+        let options = self.masters.cluster.storage();
         let request = MasterRequest::MakeNode { path, mode: mode & 0o7777, kind, target, options };
         let made = self.status(context, request).await?;
         let mut status = made.map_err(|error| self.refusal(context, &error, &[self.file(parent)]))?;
