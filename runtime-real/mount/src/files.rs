@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use cairn_client::{ClientError, Cluster, File, FileStatus, MasterError, MasterRequest, Result, TrashId};
+use cairn_client::{ClientError, Cluster, File, FileStatus, MasterError, Result, TrashId};
 use cairn_core::config::MAX_PARTS;
 use cairn_core::payload::MAX_BATCH;
 
@@ -416,7 +416,7 @@ impl Files {
         let Some((cluster, entry, since)) = locked(&self.unlinked).remove(&number) else { return };
         tokio::spawn(async move {
             tokio::time::sleep(ELSEWHERE.saturating_sub(since.elapsed())).await;
-            if let Err(error) = cluster.master(MasterRequest::PurgeTrash { entries: vec![entry] }).await {
+            if let Err(error) = cluster.purge_trash(&[entry]).await {
                 // It goes by itself after some days.
                 tracing::warn!("freeing what was deleted while it was open: {error}");
             }

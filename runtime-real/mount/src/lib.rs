@@ -80,14 +80,16 @@ pub enum MountError {
     },
 }
 
+/// How a mount ended, if it did.
+type Ended = watch::Receiver<Option<Result<(), String>>>;
+
 /// A mount that is served as long as this exists.
 #[derive(Debug)]
 pub struct Mounted {
     unmounter: Unmounter,
     files: Arc<Files>,
     cluster: Cluster,
-    /// How it ended, if it did.
-    ended: watch::Receiver<Option<Result<(), String>>>,
+    ended: Ended,
 }
 
 /// A mount that somebody still uses after it was unmounted is served on for so long.
@@ -117,20 +119,14 @@ pub async fn mount(cluster: Cluster, at: &Path, options: MountOptions) -> Result
     let mounting = move || kernel.mount(&place, &options, runtime, move |end| drop(tell.send(Some(end))));
     let mounted =
         tokio::task::spawn_blocking(mounting).await.unwrap_or_else(|end| Err(std::io::Error::other(end)));
-    match mounted {
-        Ok(unmounter) => {
-            tokio::spawn(tend(files.clone(), locks, ended.clone()));
-            if borrows {
-                tokio::spawn(heed_losses(cluster.clone(), files.clone(), nodes, ended.clone()));
-            }
-            tokio::spawn(masters.await_upgrade(ended.clone()));
-            Ok(Mounted { unmounter, files, cluster, ended })
-        }
-        Err(error) => {
-            let hint = hint(&error);
-            Err(MountError::Kernel { at: at.to_owned(), error, hint })
-        }
+    let unmounter =
+        mounted.map_err(|error| MountError::Kernel { at: at.to_owned(), hint: hint(&error), error })?;
+    tokio::spawn(tend(files.clone(), locks, ended.clone()));
+    if borrows {
+        tokio::spawn(heed_losses(cluster.clone(), files.clone(), nodes, ended.clone()));
     }
+    tokio::spawn(masters.await_upgrade(ended.clone()));
+    Ok(Mounted { unmounter, files, cluster, ended })
 }
 
 /// The cluster, and what its masters understand.
@@ -162,7 +158,7 @@ impl Masters {
     }
 
     /// A mount outlives the upgrade of its masters.
-    async fn await_upgrade(self: Arc<Self>, mut ended: watch::Receiver<Option<Result<(), String>>>) {
+    async fn await_upgrade(self: Arc<Self>, mut ended: Ended) {
         while !self.are_current()
             && tokio::time::timeout(locks::TELL, ended.wait_for(Option::is_some)).await.is_err()
         {
@@ -172,7 +168,7 @@ impl Masters {
 }
 
 /// Does for a mount what nobody asks for, until it has ended.
-async fn tend(files: Arc<Files>, locks: Arc<Locks>, mut ended: watch::Receiver<Option<Result<(), String>>>) {
+async fn tend(files: Arc<Files>, locks: Arc<Locks>, mut ended: Ended) {
     let look = Duration::from_secs(1);
     let mut told = tokio::time::Instant::now();
     while tokio::time::timeout(look, ended.wait_for(Option::is_some)).await.is_err() {
@@ -187,12 +183,7 @@ async fn tend(files: Arc<Files>, locks: Arc<Locks>, mut ended: watch::Receiver<O
 }
 
 /// Stops programs that have files open of which something was lost with a loan, and forgets what was believed of those.
-async fn heed_losses(
-    cluster: Cluster,
-    files: Arc<Files>,
-    nodes: Arc<Mutex<Nodes>>,
-    mut ended: watch::Receiver<Option<Result<(), String>>>,
-) {
+async fn heed_losses(cluster: Cluster, files: Arc<Files>, nodes: Arc<Mutex<Nodes>>, mut ended: Ended) {
     let look = Duration::from_millis(500);
     while tokio::time::timeout(look, ended.wait_for(Option::is_some)).await.is_err() {
         let lost = loans::losses(&cluster).await;
@@ -253,10 +244,7 @@ impl Mounted {
         asked.map_err(|end| end.to_string())?.map_err(|error| error.to_string())?;
         let end = tokio::time::timeout(IN_USE, self.unmounted()).await;
         self.give_back().await?;
-        match end {
-            Ok(end) => end,
-            Err(_) => Err("it is still in use, and ends now for those who use it".to_owned()),
-        }
+        end.unwrap_or_else(|_| Err("it is still in use, and ends now for those who use it".to_owned()))
     }
 }
 

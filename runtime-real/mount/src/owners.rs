@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use cairn_client::{FileStatus, Identity, account};
 
-use crate::process;
+use crate::{locked, process};
 
 /// What the system said is believed for so long.
 const KEPT: Duration = Duration::from_secs(60);
@@ -44,22 +44,18 @@ where
     /// The answer to `about`; `ask` may block.
     async fn get(&self, about: &K, ask: fn(&K) -> V, otherwise: V) -> V {
         let known =
-            self.locked().get(about).filter(|(at, _)| at.elapsed() < KEPT).map(|known| known.1.clone());
+            locked(&self.0).get(about).filter(|(at, _)| at.elapsed() < KEPT).map(|known| known.1.clone());
         if let Some(known) = known {
             return known;
         }
         let asked = about.clone();
         let answer = tokio::task::spawn_blocking(move || ask(&asked)).await.unwrap_or(otherwise);
-        let mut all = self.locked();
+        let mut all = locked(&self.0);
         if all.len() >= MOST {
             all.clear();
         }
         all.insert(about.clone(), (Instant::now(), answer.clone()));
         answer
-    }
-
-    fn locked(&self) -> std::sync::MutexGuard<'_, HashMap<K, (Instant, V)>> {
-        self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 }
 
@@ -93,7 +89,8 @@ impl Owners {
                 let name = |id: &u32| account::group_name(*id).unwrap_or_else(|| id.to_string());
                 let name = self.group_names.get(&id, name, id.to_string()).await;
                 // Files have its number that were given to it before it had a name, or where it has none.
-                let number = Some(id.to_string()).filter(|number| self.groups.locked().contains_key(number));
+                let number =
+                    Some(id.to_string()).filter(|number| locked(&self.groups.0).contains_key(number));
                 identity.groups.extend(std::iter::once(name).chain(number));
             }
         }
@@ -102,7 +99,7 @@ impl Owners {
         identity.groups.retain(|name| met.insert(name.clone()));
         if identity.groups.len() > MOST_GROUPS {
             // Those count that files were seen to have.
-            let seen = self.groups.locked();
+            let seen = locked(&self.groups.0);
             identity.groups[1..].sort_by_key(|name| !seen.contains_key(name));
             identity.groups.truncate(MOST_GROUPS);
         }
@@ -113,7 +110,7 @@ impl Owners {
     pub(crate) async fn give_to(&self, id: u32) -> String {
         let name = tokio::task::spawn_blocking(move || account::group_name(id)).await;
         let name = name.ok().flatten().unwrap_or_else(|| id.to_string());
-        self.groups.locked().insert(name.clone(), (Instant::now(), id));
+        locked(&self.groups.0).insert(name.clone(), (Instant::now(), id));
         name
     }
 }

@@ -1,6 +1,6 @@
 //! As whom the cluster is asked, and for how long programs wait for it.
 
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -23,6 +23,9 @@ const WATCH: Duration = Duration::from_millis(100);
 
 /// What the cluster says.
 pub(super) type Answer<T> = std::result::Result<T, ClientError>;
+
+/// Work for a task. It is boxed, since each type of future would have a type of task compiled for it.
+type Work<T> = Pin<Box<dyn Future<Output = Answer<T>> + Send>>;
 
 /// Whom a mount serves.
 pub(super) enum Serves {
@@ -58,28 +61,38 @@ impl Kernel {
         cluster.with_identity(identity)
     }
 
-    /// What the cluster answers, or that nobody does.
-    pub(super) async fn answer<T>(
+    /// Waits for work that the cluster has a part in, unless nobody answers there, or whoever asks dies.
+    async fn wait_for(
         &self,
         context: &RequestContext,
-        work: impl Future<Output = Answer<T>>,
-    ) -> Result<Answer<T>> {
+        work: Pin<&mut (dyn Future<Output = ()> + Send + '_)>,
+    ) -> Result<()> {
         let patience = if self.is_away.load(Ordering::Relaxed) { SOON } else { Duration::MAX };
         let mut answered = pin!(async {
             tokio::select! {
                 biased;
-                answer = work => Ok(answer),
+                () = work => Ok(()),
                 () = death(context) => Err(Errno::EINTR),
             }
         });
-        let answer = match tokio::time::timeout(patience, &mut answered).await {
-            Ok(answer) => answer?,
+        match tokio::time::timeout(patience, &mut answered).await {
+            Ok(answered) => answered,
             // They may be back, and this one thing takes long.
             Err(_) => match tokio::time::timeout(SOON, self.masters.cluster.ping()).await {
-                Ok(Ok(())) => answered.await?,
-                _ => return Err(Errno::EIO),
+                Ok(Ok(())) => answered.await,
+                _ => Err(Errno::EIO),
             },
-        };
+        }
+    }
+
+    /// What the cluster answers, or that nobody does.
+    pub(super) async fn answer<T: Send>(
+        &self,
+        context: &RequestContext,
+        work: impl Future<Output = Answer<T>> + Send,
+    ) -> Result<Answer<T>> {
+        let mut answer = Err(ClientError::Closed);
+        self.wait_for(context, pin!(async { answer = work.await })).await?;
         let is_away = matches!(
             answer,
             Err(ClientError::Timeout(_)
@@ -111,7 +124,7 @@ impl Kernel {
     pub(super) async fn to_its_end<T: Send + 'static>(
         &self,
         context: &RequestContext,
-        work: impl Future<Output = Answer<T>> + Send + 'static,
+        work: Work<T>,
     ) -> Result<Answer<T>> {
         let task = tokio::spawn(work);
         self.answer(context, async { task.await.unwrap_or(Err(ClientError::Closed)) }).await
@@ -121,7 +134,7 @@ impl Kernel {
     pub(super) async fn on_file<T: Send + 'static>(
         &self,
         context: &RequestContext,
-        work: impl Future<Output = Answer<T>> + Send + 'static,
+        work: Work<T>,
     ) -> Result<T> {
         match self.to_its_end(context, work).await? {
             Ok(done) => Ok(done),

@@ -187,7 +187,7 @@ impl Kernel {
         {
             let wanted = Changes { mode: Some(mode), ..Changes::default() };
             self.set_attributes(context, number, wanted, false).await?;
-            self.notify(move |kernel| kernel.inval_inode(number, -1, 0)).await;
+            self.notify(Box::new(move |kernel| kernel.inval_inode(number, -1, 0))).await;
         }
         Ok(())
     }

@@ -25,7 +25,7 @@ impl Kernel {
         // The kernel takes a short answer for the file's end, or fills it up with zeros.
         self.known(handle.file.number);
         let reading = async move { files.read(thread, &handle.file, offset, size).await };
-        self.on_file(context, reading).await.map(ReadResponse::new).map_err(of_bytes)
+        self.on_file(context, Box::pin(reading)).await.map(ReadResponse::new).map_err(of_bytes)
     }
 
     /// `flags`: those of the call, or none if the kernel writes what was mapped.
@@ -49,7 +49,7 @@ impl Kernel {
         let is_sync = is_direct && has(libc::O_DSYNC);
         let _busy = (!is_direct).then(|| self.pages.busy(number, context.request_id().0));
         let writing = async move { files.write((thread, &handle), place, &data, is_sync).await };
-        let written = self.on_file(context, writing).await;
+        let written = self.on_file(context, Box::pin(writing)).await;
         if written.is_err() {
             self.cached(number, |cached| cached.spoil());
             return written.map(|()| 0).map_err(of_bytes);
@@ -69,7 +69,7 @@ impl Kernel {
             return Ok(());
         }
         let (files, thread) = (self.files.clone(), context.pid());
-        let sent = self.on_file(context, async move { files.settle(thread, number).await }).await;
+        let sent = self.on_file(context, Box::pin(async move { files.settle(thread, number).await })).await;
         self.after_sending(number, sent).map_err(of_bytes)
     }
 
@@ -81,14 +81,15 @@ impl Kernel {
             handle.tell(files.settle(thread, number).await)?;
             handle.file.await_log().await
         };
-        self.after_sending(number, self.on_file(context, syncing).await).map_err(of_bytes)
+        self.after_sending(number, self.on_file(context, Box::pin(syncing)).await).map_err(of_bytes)
     }
 
     /// Waits until the log has what was done to a directory. The mounted one stands for everything.
     pub(super) async fn sync_directory(&self, context: &RequestContext, number: INodeNo) -> Result<()> {
         let (cluster, directory) =
             (self.masters.cluster.clone(), (number.0 != ROOT).then(|| self.file(number)));
-        self.on_file(context, async move { loans::settle(&cluster, directory).await }).await.map_err(of_bytes)
+        let settling = async move { loans::settle(&cluster, directory).await };
+        self.on_file(context, Box::pin(settling)).await.map_err(of_bytes)
     }
 
     /// The kernel may keep bytes that never arrived.
@@ -132,7 +133,7 @@ impl Kernel {
             files.give_way(thread, &file).await?;
             file.resize(thread, size).await
         };
-        match self.on_file(context, cutting).await {
+        match self.on_file(context, Box::pin(cutting)).await {
             Ok(()) => self.cached(handle.file.number, |cached| cached.resized(size)),
             Err(error @ (Errno::EACCES | Errno::EPERM)) => return Err(error),
             Err(error) => return Err(of_bytes(error)),
@@ -166,7 +167,7 @@ impl Kernel {
                 files.settle(thread, number).await?;
                 file.grow(end).await
             };
-            self.on_file(context, growing).await.map_err(of_bytes)?;
+            self.on_file(context, Box::pin(growing)).await.map_err(of_bytes)?;
             self.tell_known(number).await;
         }
         Ok(())
@@ -182,10 +183,10 @@ impl Kernel {
         let handle = self.handle(handle)?;
         let (file, is_hole) = (handle.file.clone(), whence == Whence::Hole);
         let found = match handle.how.reads && self.settle(context, file.number).await.is_ok() {
-            true => self
-                .on_file(context, async move { file.seek(offset, is_hole).await })
-                .await
-                .map_err(of_bytes)?,
+            true => {
+                let seeking = async move { file.seek(offset, is_hole).await };
+                self.on_file(context, Box::pin(seeking)).await.map_err(of_bytes)?
+            }
             // To call all of it data is never wrong.
             false => {
                 let end = self.known(file.number).map_or(0, |known| known.length);

@@ -239,7 +239,8 @@ impl AsyncFilesystem for Kernel {
 
     async fn syncfs(&self, context: &RequestContext, _number: INodeNo) -> Result<()> {
         let files = self.files.clone();
-        self.on_file(context, async move { files.send_all().await }).await.map_err(words::of_bytes)?;
+        let sending = async move { files.send_all().await };
+        self.on_file(context, Box::pin(sending)).await.map_err(words::of_bytes)?;
         self.sync_directory(context, INodeNo(cairn_core::mount::ROOT)).await
     }
 

@@ -95,7 +95,7 @@ impl Kernel {
             || self.locks.has(owner) && (lock.kind == LockKind::Shared || owner.whole)
         {
             let open = handle.file.clone();
-            sent = self.on_file(context, async move { open.send_or_give_up(thread).await }).await;
+            sent = self.on_file(context, Box::pin(async move { open.send_or_give_up(thread).await })).await;
             sent = self.after_sending(number.0, sent).map_err(of_bytes);
         }
         if sent == Err(Errno::EINTR) || sent.is_err() && lock.kind != LockKind::Free {
@@ -104,7 +104,7 @@ impl Kernel {
         let mut pause = AGAIN;
         loop {
             let trying = try_lock(self.files.clone(), self.locks.clone(), (file, id.0), lock.clone());
-            match self.to_its_end(context, trying).await?.map_err(no_lock)? {
+            match self.to_its_end(context, Box::pin(trying)).await?.map_err(no_lock)? {
                 true => break,
                 false if non_blocking => return Err(Errno::EAGAIN),
                 // Here any signal ends the wait, as on a disk. No answer is under way that could grant the lock afterwards.

@@ -217,14 +217,9 @@ impl Kernel {
         if let Some(moved) = moved {
             // Else a crash could leave an empty file in the place of a good one.
             self.settle(context, moved).await?;
-            if replaced.is_some()
-                && self
-                    .files
-                    .check_whole(moved)
-                    .and(loans::check(&self.masters.cluster, FileId(moved)).await)
-                    .is_err()
-            {
-                return Err(Errno::EIO);
+            if replaced.is_some() {
+                let whole = self.files.check_whole(moved);
+                whole.and(loans::check(&self.masters.cluster, FileId(moved)).await).or(Err(Errno::EIO))?;
             }
         }
         let (cluster, keep_ms) = (self.cluster(context).await, self.keep_ms(replaced));

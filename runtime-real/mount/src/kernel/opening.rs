@@ -163,7 +163,8 @@ impl Kernel {
         let mut sent = Ok(());
         if handle.how.writes {
             let handle = handle.clone();
-            sent = self.on_file(context, async move { handle.tell(handle.file.send(thread).await) }).await;
+            let sending = async move { handle.tell(handle.file.send(thread).await) };
+            sent = self.on_file(context, Box::pin(sending)).await;
         }
         // Whoever closes any handle lets go of all that the process has of the file.
         let _turn = self.locks.turn(owner.file).await;

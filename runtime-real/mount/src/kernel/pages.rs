@@ -20,6 +20,9 @@ const FRESH: Duration = Duration::from_millis(100);
 /// For so long it is waited for a moment in which nobody reads a file.
 const IDLE: Duration = Duration::from_millis(100);
 
+/// Something to tell the kernel; boxed, so that one type of task does for all.
+type News = Box<dyn FnOnce(&Notifier) -> std::io::Result<()> + Send>;
+
 #[derive(Default)]
 pub(super) struct Pages {
     turns: Turns,
@@ -121,7 +124,7 @@ impl Kernel {
         let known = self.with_written(number, seen);
         let Some((from, is_awaited)) = outdated(&known) else { return known };
         self.pages.await_idle(number).await;
-        self.notify(move |kernel| kernel.inval_inode(INodeNo(number), from as i64, 0)).await;
+        self.notify(Box::new(move |kernel| kernel.inval_inode(INodeNo(number), from as i64, 0))).await;
         if is_awaited {
             self.extend(number, known.version(), may_send && self.is_appended_to(number)).await;
         }
@@ -155,11 +158,11 @@ impl Kernel {
         let Ok(Ok(Ok(last))) = tokio::time::timeout(LAST_BYTE, reading).await else { return };
         self.pages.await_idle(number).await;
         if is_same() && !last.is_empty() {
-            self.notify(move |kernel| kernel.store(INodeNo(number), length - 1, &last)).await;
+            self.notify(Box::new(move |kernel| kernel.store(INodeNo(number), length - 1, &last))).await;
         }
     }
 
-    pub(super) async fn notify(&self, news: impl FnOnce(&Notifier) -> std::io::Result<()> + Send + 'static) {
+    pub(super) async fn notify(&self, news: News) {
         let notifier = self.notifier.clone();
         // It fails if the kernel has forgotten the file.
         let _ = tokio::task::spawn_blocking(move || notifier.get().map(news)).await;
