@@ -7,10 +7,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use cairn_client::Cluster;
+use futures_util::future::BoxFuture;
 use hyper::body::Incoming;
+use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use hyper_util::server::conn::auto;
+use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -89,20 +90,21 @@ pub struct Gateway {
 impl Gateway {
     /// Serves S3 on `listener`.
     pub async fn start(listener: TcpListener, options: GatewayOptions) -> Result<Gateway, GatewayError> {
-        Gateway::start_as(listener, options, Serving::default()).await
+        Gateway::start_lagging(listener, options, Serving::default(), None).await
     }
 
-    /// The same in a certain manner.
-    pub async fn start_as(
+    /// The same in a certain manner; HEAD and lists are asked of `lagging`, a client of the same cluster, as root, that takes answers of some age.
+    pub fn start_lagging(
         listener: TcpListener,
         options: GatewayOptions,
         serving: Serving,
-    ) -> Result<Gateway, GatewayError> {
-        Gateway::start_lagging(listener, options, serving, None).await
+        lagging: Option<Cluster>,
+    ) -> BoxFuture<'static, Result<Gateway, GatewayError>> {
+        // Boxed, so that the server is compiled with this package, not with each that starts one.
+        Box::pin(Gateway::begin(listener, options, serving, lagging))
     }
 
-    /// The same; HEAD and lists are asked of `lagging`, a client of the same cluster, as root, that takes answers of some age.
-    pub async fn start_lagging(
+    async fn begin(
         listener: TcpListener,
         options: GatewayOptions,
         serving: Serving,
@@ -179,8 +181,8 @@ impl Drop for Gateway {
 
 async fn serve(listener: TcpListener, door: Arc<Door>, stop: CancellationToken) {
     // With HTTP/2 a client can ask for as much as it likes, and take nothing of it for as long as it likes.
-    let mut server = auto::Builder::new(TokioExecutor::new()).http1_only();
-    server.http1().timer(TokioTimer::new()).header_read_timeout(HEADERS_WITHIN).max_buf_size(READ_BYTES);
+    let mut server = http1::Builder::new();
+    server.timer(TokioTimer::new()).header_read_timeout(HEADERS_WITHIN).max_buf_size(READ_BYTES);
     let crowd = Crowd::default();
     // Each connection has one of these: when all are gone, none is left.
     let (open, mut all_ended) = mpsc::channel::<()>(1);
@@ -218,7 +220,7 @@ async fn serve(listener: TcpListener, door: Arc<Door>, stop: CancellationToken) 
                 }
             })
         };
-        let connection = server.serve_connection(TokioIo::new(stream), answers).into_owned();
+        let connection = server.serve_connection(TokioIo::new(stream), answers);
         let (stop, open) = (stop.clone(), open.clone());
         tokio::spawn(async move {
             let _open = open;
