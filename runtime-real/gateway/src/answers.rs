@@ -4,14 +4,13 @@ use async_trait::async_trait;
 use cairn_client::{ClientError, FileKind, FileStatus, MasterError};
 use cairn_core::message::{MasterReply, MasterRequest};
 use s3s::dto::*;
-use s3s::{S3Error, S3Response, S3Result, s3_error};
+use s3s::{S3Response, S3Result, s3_error};
 
 use crate::door::User;
 use crate::errors::refused;
 use crate::notes::{Notes, etag, modified};
 use crate::objects::listing::{Directories, Listed, MOST_LOOKED_AT, Wanted, list};
 use crate::rights::{READ, SEARCH, is_open};
-use crate::store::Store;
 
 /// Entries of a directory that are read at once.
 const PAGE: u32 = 1_000;
@@ -47,7 +46,7 @@ pub(crate) use headers;
 
 /// What an object says of itself, or its asker wants to have said.
 macro_rules! describe {
-    ($output:expr, $input:expr, $status:expr, $notes:expr, $is_whole:expr) => {{
+    ($output:expr, $input:expr, $status:expr, $notes:expr, $span:expr) => {{
         let (status, notes): (&FileStatus, &Notes) = ($status, $notes);
         $output.accept_ranges = Some("bytes".into());
         $output.e_tag = Some(etag(status, notes));
@@ -62,7 +61,10 @@ macro_rules! describe {
         $output.cache_control = $input.response_cache_control.or(headers.cache_control);
         $output.expires = $input.response_expires.or(headers.expires);
         $output.metadata = Some(notes.metadata.clone().into_iter().collect());
-        if $is_whole && !notes.sums.value.is_empty() {
+        $output.parts_count = $span.parts;
+        $output.content_range = $span.header(status);
+        $output.content_length = Some($span.length() as i64);
+        if $span.is_whole && !notes.sums.value.is_empty() {
             tell!(notes.sums, $output);
             $output.checksum_type = Some(notes::checksum_type(notes.sums.is_full));
         }
@@ -105,8 +107,6 @@ impl Encoding {
 
 #[async_trait]
 impl Directories for User {
-    type Error = S3Error;
-
     async fn page(&self, directory: &str, after: Option<&str>) -> S3Result<(Vec<FileStatus>, bool)> {
         let request =
             MasterRequest::List { path: directory.to_owned(), after: after.map(str::to_owned), limit: PAGE };
@@ -149,21 +149,14 @@ pub(crate) struct Page {
     pub(crate) next: Option<String>,
 }
 
-impl Store {
-    pub(crate) async fn page(
-        &self,
-        user: &User,
-        bucket: &str,
-        wanted: Wanted,
-        encoding: &Encoding,
-    ) -> S3Result<Page> {
-        let top = self.root.bucket(bucket);
-        let (listed, next) = list(user, &top, &wanted, MOST_LOOKED_AT).await?;
+impl User {
+    pub(crate) async fn objects(&self, bucket: &str, wanted: Wanted, encoding: &Encoding) -> S3Result<Page> {
+        let (listed, next) = list(self, &self.root.bucket(bucket), &wanted, MOST_LOOKED_AT).await?;
         let (mut contents, mut common) = (Vec::new(), Vec::new());
         for listed in listed {
             match listed {
                 Listed::Common(prefix) => common.push(CommonPrefix { prefix: Some(encoding.of(&prefix)) }),
-                Listed::Object(key, status) => contents.push(object(user, &encoding.of(&key), &status)),
+                Listed::Object(key, status) => contents.push(object(self, &encoding.of(&key), &status)),
             }
         }
         Ok(Page { contents, common, next })

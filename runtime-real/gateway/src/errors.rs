@@ -38,17 +38,23 @@ pub(crate) fn refused(error: ClientError, bucket: &str) -> S3Error {
     }
 }
 
+/// An error of S3 that `s3s` does not know.
+pub(crate) fn custom(code: &'static str, status: StatusCode, message: &'static str) -> S3Error {
+    let mut error = S3Error::with_message(S3ErrorCode::Custom(code.into()), message);
+    error.set_status_code(status);
+    error
+}
+
 /// Why the body of a request did not come as it should. `s3s` keeps the types of its errors to itself, so they are known by their texts.
 pub(crate) fn broken_body(error: StdError) -> S3Error {
     let text = error.to_string();
     match error.downcast::<S3Error>() {
         Ok(error) => *error,
-        Err(_) if text.contains("Sha256Mismatch") => {
-            let code = S3ErrorCode::Custom("XAmzContentSHA256Mismatch".into());
-            let mut error = S3Error::with_message(code, "x-amz-content-sha256 is of other bytes");
-            error.set_status_code(StatusCode::BAD_REQUEST);
-            error
-        }
+        Err(_) if text.contains("Sha256Mismatch") => custom(
+            "XAmzContentSHA256Mismatch",
+            StatusCode::BAD_REQUEST,
+            "x-amz-content-sha256 is of other bytes",
+        ),
         Err(_) if text.contains("SignatureMismatch") => {
             s3_error!(SignatureDoesNotMatch, "the signature of a chunk is of other bytes")
         }
@@ -59,6 +65,11 @@ pub(crate) fn broken_body(error: StdError) -> S3Error {
 /// Whether nothing is there.
 pub(crate) fn is_missing(error: &ClientError) -> bool {
     matches!(error, ClientError::Master(MasterError::NotFound(_)))
+}
+
+/// `None` if nothing is there.
+pub(crate) fn if_there<T>(found: cairn_client::Result<T>) -> cairn_client::Result<Option<T>> {
+    found.map(Some).or_else(|error| if is_missing(&error) { Ok(None) } else { Err(error) })
 }
 
 /// Whether somebody may not do this.

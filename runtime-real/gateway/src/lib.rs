@@ -29,7 +29,15 @@ pub use server::{Gateway, GatewayError, GatewayOptions, Serving};
 
 #[cfg(test)]
 mod tests {
+    use axum::http::Request;
+    use axum::http::request::Parts;
     use cairn_client::{FileId, FileStatus};
+
+    pub(crate) fn request(method: &str, target: &str, headers: &[(&str, &str)]) -> Parts {
+        let request = Request::builder().method(method).uri(target);
+        let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+        request.body(()).unwrap().into_parts().0
+    }
 
     /// An empty file.
     pub(crate) fn status() -> FileStatus {

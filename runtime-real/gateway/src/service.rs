@@ -215,13 +215,8 @@ impl S3 for Store {
         let input = req.input;
         let user = User::of(&req.extensions)?;
         let (limit, encoding) = (limit(input.max_keys)?, Encoding::asked(&input.encoding_type)?);
-        let wanted = Wanted {
-            prefix: input.prefix.clone().unwrap_or_default(),
-            delimiter: input.delimiter.clone(),
-            after: input.marker.clone().unwrap_or_default(),
-            limit: limit as usize,
-        };
-        let page = self.page(&user, &input.bucket, wanted, &encoding).await?;
+        let wanted = Wanted::new(&input.prefix, &input.delimiter, &input.marker, limit);
+        let page = user.objects(&input.bucket, wanted, &encoding).await?;
         answer(ListObjectsOutput {
             name: Some(input.bucket),
             prefix: Some(encoding.of(&input.prefix.unwrap_or_default())),
@@ -242,13 +237,9 @@ impl S3 for Store {
         let user = User::of(&req.extensions)?;
         let (limit, encoding) = (limit(input.max_keys)?, Encoding::asked(&input.encoding_type)?);
         let token = input.continuation_token.as_deref().map(read_token).transpose()?;
-        let wanted = Wanted {
-            prefix: input.prefix.clone().unwrap_or_default(),
-            delimiter: input.delimiter.clone(),
-            after: token.or_else(|| input.start_after.clone()).unwrap_or_default(),
-            limit: limit as usize,
-        };
-        let mut page = self.page(&user, &input.bucket, wanted, &encoding).await?;
+        let wanted =
+            Wanted::new(&input.prefix, &input.delimiter, &token.or(input.start_after.clone()), limit);
+        let mut page = user.objects(&input.bucket, wanted, &encoding).await?;
         if input.fetch_owner != Some(true) {
             page.contents.iter_mut().for_each(|object| object.owner = None);
         }
@@ -317,7 +308,7 @@ impl S3 for Store {
     }
 
     async fn upload_part(&self, req: S3Request<UploadPartInput>) -> Answer<UploadPartOutput> {
-        uploads::put_part(self, req).await
+        uploads::put_part(req).await
     }
 
     async fn upload_part_copy(&self, req: S3Request<UploadPartCopyInput>) -> Answer<UploadPartCopyOutput> {
@@ -356,13 +347,8 @@ impl S3 for Store {
         let input = req.input;
         let user = User::of(&req.extensions)?;
         let (limit, encoding) = (limit(input.max_keys)?, Encoding::asked(&input.encoding_type)?);
-        let wanted = Wanted {
-            prefix: input.prefix.clone().unwrap_or_default(),
-            delimiter: input.delimiter.clone(),
-            after: input.key_marker.clone().unwrap_or_default(),
-            limit: limit as usize,
-        };
-        let page = self.page(&user, &input.bucket, wanted, &encoding).await?;
+        let wanted = Wanted::new(&input.prefix, &input.delimiter, &input.key_marker, limit);
+        let page = user.objects(&input.bucket, wanted, &encoding).await?;
         let next = page.next.map(|next| encoding.of(&next));
         answer(ListObjectVersionsOutput {
             name: Some(input.bucket),

@@ -11,7 +11,7 @@ use s3s::{S3Error, S3ErrorCode, S3Result, TrailingHeaders, s3_error};
 
 use crate::conditions::Conditions;
 use crate::door::User;
-use crate::errors::{broken_body, is_denied, is_missing, refused};
+use crate::errors::{broken_body, if_there, is_denied, is_missing, refused};
 use crate::ids;
 use crate::keys::Keys;
 use crate::names::{Place, Root};
@@ -274,10 +274,23 @@ impl User {
 
     /// Removes what is the gateway's own, for good. What fails here is removed by the next sweep.
     pub(crate) async fn discard(&self, path: &str, recursive: bool) {
-        if let Ok(entry) = self.cluster.delete(path, recursive).await {
-            let _ = self.cluster.purge_trash(&[entry]).await;
-        }
+        let _ = purge(&self.cluster, path, recursive).await;
     }
+}
+
+/// Deletes something for good. Returns whether it was there.
+pub(crate) async fn purge(cluster: &Cluster, path: &str, recursive: bool) -> cairn_client::Result<bool> {
+    let Some(entry) = if_there(cluster.delete(path, recursive).await)? else { return Ok(false) };
+    cluster.purge_trash(&[entry]).await.map(|()| true)
+}
+
+/// What is in a directory, as long as that is there.
+pub(crate) async fn entries(cluster: &Cluster, directory: &str) -> cairn_client::Result<Vec<FileStatus>> {
+    let (mut listing, mut entries) = (cluster.list(directory), Vec::new());
+    while let Some(page) = if_there(listing.next_page().await)?.flatten() {
+        entries.extend(page);
+    }
+    Ok(entries)
 }
 
 pub(crate) fn parent(path: &str) -> &str {

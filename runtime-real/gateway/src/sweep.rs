@@ -6,10 +6,10 @@ use std::time::Duration;
 use cairn_client::{ClientError, FileStatus, MasterError};
 use tokio_util::sync::CancellationToken;
 
-use crate::errors::is_missing;
+use crate::errors::if_there;
 use crate::notes::Notes;
 use crate::rights::keep_open;
-use crate::store::Store;
+use crate::store::{Store, entries, purge};
 use crate::uploads::parts::{PARTS, now_ms};
 
 const EVERY: Duration = Duration::from_secs(3600);
@@ -27,9 +27,8 @@ impl Store {
     pub(crate) async fn prepare(&self) -> cairn_client::Result<()> {
         self.keys.prepare().await?;
         let users = self.root.own("users");
-        match self.cluster.stat(&users).await {
-            Err(error) if is_missing(&error) => {}
-            there => return there.map(drop),
+        if if_there(self.cluster.stat(&users).await)?.is_some() {
+            return Ok(());
         }
         keep_open(&self.cluster, &self.root).await?;
         match self.cluster.mkdir(users, false, 0o711).await {
@@ -38,50 +37,30 @@ impl Store {
         }
     }
 
-    async fn remove(&self, path: &str) -> cairn_client::Result<()> {
-        match self.cluster.delete(path, true).await {
-            Err(error) if is_missing(&error) => Ok(()),
-            deleted => self.cluster.purge_trash(&[deleted?]).await,
-        }
-    }
-
-    async fn entries(&self, directory: &str) -> cairn_client::Result<Vec<FileStatus>> {
-        let (mut listing, mut entries) = (self.cluster.list(directory), Vec::new());
-        loop {
-            match listing.next_page().await {
-                Ok(Some(page)) => entries.extend(page),
-                Ok(None) => return Ok(entries),
-                Err(error) if is_missing(&error) => return Ok(entries),
-                Err(error) => return Err(error),
-            }
-        }
-    }
-
     /// Removes what clients, or gateways that died, have left unfinished.
     async fn clean(&self) -> cairn_client::Result<()> {
         let users = self.root.own("users");
         let is_old = |status: &FileStatus| status.modified.0 + LEFT_AFTER_MS <= now_ms();
         for directory in OLD.map(|name| self.root.own(name)) {
-            for status in self.entries(&directory).await?.iter().filter(|status| is_old(status)) {
-                self.remove(&format!("{directory}/{}", status.path)).await?;
+            for status in entries(&self.cluster, &directory).await?.iter().filter(|status| is_old(status)) {
+                purge(&self.cluster, &format!("{directory}/{}", status.path), true).await?;
             }
         }
-        for home in self.entries(&users).await? {
+        for home in entries(&self.cluster, &users).await? {
             let home = format!("{users}/{}", home.path);
-            for status in self.entries(&home).await? {
+            for status in entries(&self.cluster, &home).await? {
                 let path = format!("{home}/{}", status.path);
                 let joined = Notes::of(&status).upload.and_then(|upload| upload.joined);
                 let is_forgotten = joined.is_some_and(|joined| joined.at + REMEMBERED_MS <= now_ms());
                 let is_left = match status.directory && (is_old(&status) || is_forgotten) {
-                    true => match self.cluster.stat(format!("{path}/{PARTS}")).await {
-                        // They went when the object was stored.
-                        Err(error) if is_missing(&error) => true,
-                        parts => is_old(&parts?),
-                    },
+                    // Parts that are not there went when the object was stored.
+                    true => if_there(self.cluster.stat(format!("{path}/{PARTS}")).await)?
+                        .as_ref()
+                        .is_none_or(is_old),
                     false => is_old(&status),
                 };
                 if is_left {
-                    self.remove(&path).await?;
+                    purge(&self.cluster, &path, true).await?;
                 }
             }
         }
@@ -90,11 +69,7 @@ impl Store {
 
     async fn upgrade(&self) -> cairn_client::Result<()> {
         for path in OLD.map(|name| self.root.own(name)) {
-            let status = match self.cluster.stat(&path).await {
-                Err(error) if is_missing(&error) => continue,
-                status => status?,
-            };
-            if status.mode != UNLISTED {
+            if if_there(self.cluster.stat(&path).await)?.is_some_and(|status| status.mode != UNLISTED) {
                 self.cluster.chmod(&path, UNLISTED).await?;
             }
         }

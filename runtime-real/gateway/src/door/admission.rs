@@ -8,12 +8,12 @@ use std::sync::Arc;
 use axum::http::{Extensions, StatusCode};
 use cairn_client::{Cluster, FileStatus, Identity};
 use s3s::access::{S3Access, S3AccessContext};
-use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
+use s3s::{S3Error, S3Result, s3_error};
 
 use super::hosts::{Hosts, host_of};
 use super::plain::Signer;
 use super::told::Told;
-use crate::errors::{is_missing, refused};
+use crate::errors::{custom, is_missing, refused};
 use crate::fresh::Fresh;
 use crate::keys::NOBODY;
 use crate::names::Root;
@@ -177,12 +177,7 @@ impl S3Access for Admission {
         };
         match call {
             Call::Done(_) | Call::Public(_) => drop(request.extensions_mut().insert(user)),
-            Call::Without(code) => {
-                let mut error =
-                    S3Error::with_message(S3ErrorCode::Custom(code.into()), "the bucket has none");
-                error.set_status_code(StatusCode::NOT_FOUND);
-                return Err(error);
-            }
+            Call::Without(code) => return Err(custom(code, StatusCode::NOT_FOUND, "the bucket has none")),
             Call::Refused => return Err(s3_error!(NotImplemented, "this store does not do {name}")),
         }
         Ok(())

@@ -45,55 +45,54 @@ const OF_SIGNATURES: [&str; 8] = [
     "x-amz-content-sha256",
 ];
 
+/// What a bucket has that can be read, set and deleted, and what can only be read and set.
+const DELETABLE: &[&str] = &[
+    "analytics",
+    "cors",
+    "encryption",
+    "id",
+    "intelligent-tiering",
+    "inventory",
+    "lifecycle",
+    "metrics",
+    "ownershipControls",
+    "policy",
+    "publicAccessBlock",
+    "replication",
+    "tagging",
+    "website",
+];
+const SETTABLE: &[&str] =
+    &["accelerate", "acl", "logging", "notification", "object-lock", "requestPayment", "versioning"];
+/// What lists of a bucket are given.
+const OF_LISTS: &[&str] = &[
+    "continuation-token",
+    "delimiter",
+    "encoding-type",
+    "fetch-owner",
+    "key-marker",
+    "list-type",
+    "marker",
+    "max-keys",
+    "max-uploads",
+    "prefix",
+    "start-after",
+    "upload-id-marker",
+    "version-id-marker",
+];
+
 /// The names that the operations of a method have in their queries: those that choose the operation, which are answered each in its own way
 /// if only by a refusal, and those that it is given.
-fn known(method: &Method, level: Level) -> &'static [&'static str] {
+fn known(method: &Method, level: Level) -> &'static [&'static [&'static str]] {
     match (method.as_str(), level) {
-        ("GET", Level::Root) => &["prefix", "max-buckets", "continuation-token", "bucket-region"],
+        ("GET", Level::Root) => &[&["prefix", "max-buckets", "continuation-token", "bucket-region"]],
         ("GET", Level::Bucket) => &[
-            "accelerate",
-            "acl",
-            "analytics",
-            "cors",
-            "encryption",
-            "id",
-            "intelligent-tiering",
-            "inventory",
-            "lifecycle",
-            "location",
-            "logging",
-            "metadataTable",
-            "metrics",
-            "notification",
-            "object-lock",
-            "ownershipControls",
-            "policy",
-            "policyStatus",
-            "publicAccessBlock",
-            "replication",
-            "requestPayment",
-            "session",
-            "tagging",
-            "uploads",
-            "versioning",
-            "versions",
-            "website",
-            // Of lists.
-            "continuation-token",
-            "delimiter",
-            "encoding-type",
-            "fetch-owner",
-            "key-marker",
-            "list-type",
-            "marker",
-            "max-keys",
-            "max-uploads",
-            "prefix",
-            "start-after",
-            "upload-id-marker",
-            "version-id-marker",
+            DELETABLE,
+            SETTABLE,
+            OF_LISTS,
+            &["location", "metadataTable", "policyStatus", "session", "uploads", "versions"],
         ],
-        ("GET" | "HEAD", Level::Object) => &[
+        ("GET" | "HEAD", Level::Object) => &[&[
             "acl",
             "attributes",
             "legal-hold",
@@ -111,53 +110,17 @@ fn known(method: &Method, level: Level) -> &'static [&'static str] {
             "torrent",
             "uploadId",
             "versionId",
-        ],
-        ("PUT", Level::Bucket) => &[
-            "accelerate",
-            "acl",
-            "analytics",
-            "cors",
-            "encryption",
-            "id",
-            "intelligent-tiering",
-            "inventory",
-            "lifecycle",
-            "logging",
-            "metrics",
-            "notification",
-            "object-lock",
-            "ownershipControls",
-            "policy",
-            "publicAccessBlock",
-            "replication",
-            "requestPayment",
-            "tagging",
-            "versioning",
-            "website",
-        ],
+        ]],
+        ("PUT", Level::Bucket) => &[DELETABLE, SETTABLE],
         ("PUT", Level::Object) => {
-            &["acl", "legal-hold", "partNumber", "retention", "tagging", "uploadId", "versionId"]
+            &[&["acl", "legal-hold", "partNumber", "retention", "tagging", "uploadId", "versionId"]]
         }
-        ("POST", Level::Bucket) => &["delete", "metadataTable"],
-        ("POST", Level::Object) => &["restore", "select", "select-type", "uploadId", "uploads", "versionId"],
-        ("DELETE", Level::Bucket) => &[
-            "analytics",
-            "cors",
-            "encryption",
-            "id",
-            "intelligent-tiering",
-            "inventory",
-            "lifecycle",
-            "metadataTable",
-            "metrics",
-            "ownershipControls",
-            "policy",
-            "publicAccessBlock",
-            "replication",
-            "tagging",
-            "website",
-        ],
-        ("DELETE", Level::Object) => &["tagging", "uploadId", "versionId"],
+        ("POST", Level::Bucket) => &[&["delete", "metadataTable"]],
+        ("POST", Level::Object) => {
+            &[&["restore", "select", "select-type", "uploadId", "uploads", "versionId"]]
+        }
+        ("DELETE", Level::Bucket) => &[DELETABLE, &["metadataTable"]],
+        ("DELETE", Level::Object) => &[&["tagging", "uploadId", "versionId"]],
         _ => &[],
     }
 }
@@ -201,8 +164,14 @@ pub(super) fn is_promise(name: &str, value: &str) -> bool {
 }
 
 /// Whether a name in a query, in lower case, is of the signature in a presigned link.
-pub(super) fn is_of_signature(name: &str) -> bool {
+fn is_of_signature(name: &str) -> bool {
     OF_SIGNATURES.contains(&name)
+}
+
+/// A query without what a presigned link has in it.
+pub(super) fn without_signature(query: &str) -> String {
+    let name = |pair: &str| decoded(pair.split('=').next().unwrap_or_default()).to_ascii_lowercase();
+    query.split('&').filter(|pair| !is_of_signature(&name(pair))).collect::<Vec<_>>().join("&")
 }
 
 /// The query of a request that asks for nothing but what is done. `path` begins with the bucket.
@@ -213,7 +182,7 @@ pub(super) fn check(request: &Parts, path: &str) -> S3Result<Query> {
     let reads = method == Method::GET || method == Method::HEAD;
     for (name, value) in &query {
         let lower = name.to_ascii_lowercase();
-        let is_known = known.contains(&&**name)
+        let is_known = known.iter().any(|names| names.contains(&&**name))
             || is_of_signature(&lower)
             // S3 passes over these: they are for its log, and `x-id` names the operation again.
             || lower.starts_with("x-")
@@ -293,16 +262,11 @@ pub(super) fn take_headers(request: &mut Parts, query: &Query) -> S3Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use axum::http::Request;
-
     use super::*;
+    use crate::tests::request;
 
     fn asked(method: &str, target: &str, headers: &[(&str, &str)]) -> S3Result<Query> {
-        let mut request = Request::builder().method(method).uri(target);
-        for (name, value) in headers {
-            request = request.header(*name, *value);
-        }
-        let (request, ()) = request.body(()).unwrap().into_parts();
+        let request = request(method, target, headers);
         check(&request, request.uri.path())
     }
 
@@ -397,7 +361,7 @@ mod tests {
     #[test]
     fn headers_in_a_link_are_headers() {
         let target = "/b/k?X-Amz-Signature=a&x-amz-meta-colour=blue&x-amz-checksum-crc32=AAAAAA%3D%3D";
-        let (mut request, ()) = Request::builder().uri(target).body(()).unwrap().into_parts();
+        let mut request = request("GET", target, &[]);
         let query = check(&request, "/b/k").unwrap();
         take_headers(&mut request, &query).unwrap();
         assert_eq!(

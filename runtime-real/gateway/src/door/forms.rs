@@ -330,9 +330,8 @@ mod tests {
 
     /// What `s3s` gets and what is stored, of a form that comes in pieces.
     async fn taken(form: &[u8], piece: usize) -> S3Result<(String, Result<Vec<u8>, String>)> {
-        let request =
-            axum::http::Request::post("/b").header("content-type", "multipart/form-data; boundary=xyz");
-        let (mut head, ()) = request.body(()).unwrap().into_parts();
+        let kind = ("content-type", "multipart/form-data; boundary=xyz");
+        let mut head = crate::tests::request("POST", "/b", &[kind]);
         assert!(is_form(&head));
         let pieces: Vec<_> =
             form.chunks(piece).map(|piece| Ok::<_, S3Error>(Bytes::copy_from_slice(piece))).collect();

@@ -36,7 +36,7 @@ use crowd::{Place, Taken};
 use hosts::Hosts;
 use plain::Plain;
 use received::Received;
-use told::{Told, for_log};
+use told::Told;
 
 /// Whoever waits for masters hears so long after that they don't answer. Clients give up after a minute.
 const MASTERS_ANSWER_WITHIN: Duration = Duration::from_secs(20);
@@ -134,10 +134,10 @@ impl Door {
             400.. => _ = self.counts.refused.fetch_add(1, Ordering::Relaxed),
             _ => {}
         }
-        // Names and reasons are users' own: they are written so that they can't break a line.
+        // Names and reasons are users' own: they are written so that they can't break a line. Who reads it must not be able to use a presigned link.
         tracing::info!(
             target: "s3", %peer, id = %told.id, user = ?told.user(), %method, path = ?uri.path(),
-            query = ?for_log(uri.query().unwrap_or_default()), status, ?reason,
+            query = ?asked::without_signature(uri.query().unwrap_or_default()), status, ?reason,
             ms = begin.elapsed().as_millis() as u64,
         );
         Ok((answer, taken))

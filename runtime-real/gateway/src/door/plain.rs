@@ -12,8 +12,8 @@ use s3s::route::S3Route;
 use s3s::service::S3Service;
 use s3s::{Body, HttpRequest, S3Error, S3Request, S3Response, S3Result, TrailingHeaders, s3_error};
 
-use super::asked::is_of_signature;
-use crate::checks::{decoded, pairs};
+use super::asked::without_signature;
+use crate::checks::pairs;
 use crate::conditions;
 use crate::errors::broken_body;
 use crate::sums::{Claim, Hashing};
@@ -34,10 +34,7 @@ fn range(headers: &HeaderMap) -> Option<HeaderValue> {
 
 /// An address without what a presigned link has in it.
 fn unsigned(uri: &Uri) -> S3Result<Uri> {
-    let name = |pair: &str| decoded(pair.split('=').next().unwrap_or_default()).to_ascii_lowercase();
-    let kept = uri.query().unwrap_or_default().split('&').filter(|pair| !is_of_signature(&name(pair)));
-    let query = kept.collect::<Vec<_>>().join("&");
-    let address = format!("{}?{query}", uri.path());
+    let address = format!("{}?{}", uri.path(), without_signature(uri.query().unwrap_or_default()));
     address.parse().map_err(|_| s3_error!(InvalidURI, "the address can't be read"))
 }
 

@@ -67,17 +67,12 @@ pub(super) fn check(request: &Parts, query: &Query) -> S3Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use axum::http::Request;
     use s3s::S3ErrorCode;
 
     use super::*;
 
     fn refused(target: &str, headers: &[(&str, &str)]) -> Option<S3ErrorCode> {
-        let mut request = Request::builder().uri(target);
-        for (name, value) in headers {
-            request = request.header(*name, *value);
-        }
-        let (request, ()) = request.body(()).unwrap().into_parts();
+        let request = crate::tests::request("GET", target, headers);
         let query = crate::checks::pairs(request.uri.query().unwrap_or_default());
         check(&request, &query).err().map(|error| error.code().clone())
     }

@@ -8,9 +8,7 @@ use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE, LOCATION};
 use axum::http::{HeaderName, HeaderValue, StatusCode};
 use s3s::{Body, HttpResponse};
 
-use super::asked::is_of_signature;
 use super::crowd::Place;
-use crate::checks::decoded;
 use crate::ids::draw;
 
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-amz-request-id");
@@ -125,13 +123,6 @@ fn element(xml: &str, name: &str) -> Option<String> {
     Some(signs.iter().fold(text.to_owned(), |text, (written, sign)| text.replace(written, sign)))
 }
 
-/// A query for the log: who reads that must not be able to use a presigned link.
-pub(crate) fn for_log(query: &str) -> String {
-    let name = |pair: &str| decoded(pair.split('=').next().unwrap_or_default());
-    let shown = query.split('&').filter(|pair| !is_of_signature(&name(pair).to_ascii_lowercase()));
-    shown.collect::<Vec<_>>().join("&")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -152,7 +143,7 @@ mod tests {
     fn the_log_has_no_signatures() {
         let query =
             "list-type=2&X-Amz-Signature=abc&X-Amz-Credential=AK%2F1&%58-amz-signature=abc&prefix=a%20b";
-        assert_eq!(for_log(query), "list-type=2&prefix=a%20b");
+        assert_eq!(crate::door::asked::without_signature(query), "list-type=2&prefix=a%20b");
     }
 
     #[test]

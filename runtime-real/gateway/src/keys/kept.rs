@@ -8,8 +8,9 @@ use cairn_client::{ClientError, FileStatus, MasterError, Replaces};
 use serde::{Deserialize, Serialize};
 
 use super::{AccessKey, Keys, invalid, is_id};
-use crate::errors::is_missing;
+use crate::errors::{if_there, is_missing};
 use crate::rights::STICKY;
+use crate::store::purge;
 
 /// How often a key is read again that is being written anew.
 const ATTEMPTS: usize = 8;
@@ -138,19 +139,13 @@ impl Keys {
     pub(super) async fn read(&self, id: &str) -> cairn_client::Result<Option<(AccessKey, FileStatus)>> {
         let path = self.path(id);
         for _ in 0..ATTEMPTS {
-            let status = match self.cluster.stat(&path).await {
-                Err(error) if is_missing(&error) => return Ok(None),
-                status => status?,
-            };
+            let Some(status) = if_there(self.cluster.stat(&path).await)? else { return Ok(None) };
             self.check_directories().await?;
             check_roots_alone(&path, &status)?;
             let key = if status.length == 0 {
                 serde_json::from_str(&status.notes).ok()
             } else {
-                let reader = match self.cluster.open(&path).await {
-                    Err(error) if is_missing(&error) => return Ok(None),
-                    reader => reader?,
-                };
+                let Some(reader) = if_there(self.cluster.open(&path).await)? else { return Ok(None) };
                 if reader.id() != status.id {
                     continue;
                 }
@@ -192,7 +187,7 @@ impl Keys {
             for name in page.iter().map(|status| &*status.path) {
                 let is_left = PASSING.iter().any(|end| name.strip_suffix(end).is_some_and(is_id));
                 if is_left {
-                    self.remove(&self.path(name)).await?;
+                    purge(&self.cluster, &self.path(name), false).await?;
                 } else if is_id(name)
                     && let Some((key, old)) = self.read(name).await?
                     && old.length > 0
@@ -210,23 +205,13 @@ impl Keys {
         self.write(&new, key).await?;
         self.cluster.publish(&new, &path, Replaces::File(old.id), text(key)).await?;
         // What was replaced is the latest that was deleted from there, unless somebody ended the key at this moment.
-        loop {
-            match self.cluster.restore(&path, None, Some(was.clone())).await {
-                Err(error) if is_missing(&error) => return Ok(()),
-                restored => drop(restored?),
-            }
+        while if_there(self.cluster.restore(&path, None, Some(was.clone())).await)?.is_some() {
             let is_it = self.cluster.stat(&was).await?.id == old.id;
-            self.remove(&was).await?;
+            purge(&self.cluster, &was, false).await?;
             if is_it {
-                return Ok(());
+                break;
             }
         }
-    }
-
-    async fn remove(&self, path: &str) -> cairn_client::Result<()> {
-        match self.cluster.delete(path, false).await {
-            Err(error) if is_missing(&error) => Ok(()),
-            deleted => self.cluster.purge_trash(&[deleted?]).await,
-        }
+        Ok(())
     }
 }

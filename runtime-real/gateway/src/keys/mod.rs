@@ -12,14 +12,15 @@ use std::time::Duration;
 use async_trait::async_trait;
 use cairn_client::{ClientError, Cluster, FileStatus, Identity, MasterError, MemberStatus};
 use cairn_core::access::Role;
+use futures_util::future::BoxFuture;
 use s3s::auth::{S3Auth, SecretKey};
 use s3s::{S3Result, s3_error};
 use serde::{Deserialize, Serialize};
 
-use crate::errors::is_missing;
 use crate::fresh::Fresh;
 use crate::ids::draw;
 use crate::names::Root;
+use crate::store::{entries, purge};
 
 /// As whom the gateways read for those without a key.
 pub(crate) const NOBODY: &str = "nobody";
@@ -123,35 +124,27 @@ impl Keys {
     }
 
     /// All keys, each with the groups that its user has now.
-    pub async fn list(&self) -> cairn_client::Result<Vec<AccessKey>> {
-        let (mut listing, mut keys) = (self.cluster.list(self.directory()), Vec::new());
-        loop {
-            match listing.next_page().await {
-                Ok(Some(page)) => {
-                    for status in page.iter().filter(|status| is_id(&status.path)) {
-                        let Some(found) = self.read(&status.path).await? else { continue };
-                        keys.push(self.judged(found).await?);
-                    }
+    pub fn list(&self) -> BoxFuture<'_, cairn_client::Result<Vec<AccessKey>>> {
+        // Boxed, so that the reading of keys is compiled with this package alone.
+        Box::pin(async move {
+            let mut keys = Vec::new();
+            for status in entries(&self.cluster, &self.directory()).await? {
+                if is_id(&status.path)
+                    && let Some(found) = self.read(&status.path).await?
+                {
+                    keys.push(self.judged(found).await?);
                 }
-                Ok(None) => return Ok(keys),
-                Err(error) if is_missing(&error) => return Ok(keys),
-                Err(error) => return Err(error),
             }
-        }
+            Ok(keys)
+        })
     }
 
     /// Ends a key. Gateways may know it for a few seconds more.
     pub async fn revoke(&self, id: &str) -> cairn_client::Result<()> {
-        let unknown =
-            || invalid(format!("there is no access key {id:?}; `cairn admin s3-key list` has them all"));
-        if !is_id(id) {
-            return Err(unknown());
+        if is_id(id) && purge(&self.cluster, &self.path(id), false).await? {
+            return Ok(());
         }
-        let entry = match self.cluster.delete(self.path(id), false).await {
-            Err(error) if is_missing(&error) => return Err(unknown()),
-            deleted => deleted?,
-        };
-        self.cluster.purge_trash(&[entry]).await
+        Err(invalid(format!("there is no access key {id:?}; `cairn admin s3-key list` has them all")))
     }
 
     /// Who belongs to the cluster under a user's name.

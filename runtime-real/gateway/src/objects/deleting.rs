@@ -11,7 +11,7 @@ use crate::answers::{Answer, answer};
 use crate::checks::{MOST_KEYS, check_version};
 use crate::conditions::Conditions;
 use crate::door::User;
-use crate::errors::{is_denied, is_missing, refused};
+use crate::errors::{if_there, is_denied, is_missing, refused};
 use crate::names::Place;
 use crate::notes::Notes;
 use crate::store::{ATTEMPTS, DIRECTORY_MODE, Store, parent};
@@ -125,8 +125,7 @@ impl User {
                 (None, false) => Ok(Left::File(place.path.clone(), None)),
                 (None, true) => self.delete(place).await.map(|()| Left::Nothing(Ok(()))),
                 (Some(etag), true) => {
-                    self.delete_if(place, &only(etag)).await?;
-                    Ok(Left::Nothing(Ok(())))
+                    self.delete_if(place, &only(etag)).await.map(|()| Left::Nothing(Ok(())))
                 }
                 (Some(etag), false) => {
                     let (status, notes) = self.find(place).await?;
@@ -191,10 +190,8 @@ impl User {
     async fn unmark(&self, place: &Place, directory: &FileStatus) -> S3Result<()> {
         let asked = Notes::of(directory).asked;
         let left = asked.map(|_| Notes { asked, ..Notes::default() }.text()).unwrap_or_default();
-        match self.cluster.publish(&place.path, &place.path, Replaces::File(directory.id), left).await {
-            Err(error) if is_missing(&error) => {}
-            done => drop(done.map_err(|error| refused(error, &place.bucket))?),
-        }
+        let done = self.cluster.publish(&place.path, &place.path, Replaces::File(directory.id), left).await;
+        if_there(done).map_err(|error| refused(error, &place.bucket))?;
         self.tidy(&place.bucket, &place.path).await;
         Ok(())
     }

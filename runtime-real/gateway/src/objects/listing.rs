@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use async_trait::async_trait;
 use cairn_client::{FileKind, FileStatus};
+use s3s::S3Result;
 
 use crate::names::can_begin_keys;
 use crate::notes::Notes;
@@ -17,18 +18,12 @@ pub(crate) const MOST_LOOKED_AT: usize = 50_000;
 /// Where directories are read.
 #[async_trait]
 pub(crate) trait Directories: Sync {
-    type Error: Send;
-
     /// Entries of a directory after a name, in the order of their names, and whether there are more. None of one that is not there; a
     /// file has itself.
-    async fn page(
-        &self,
-        directory: &str,
-        after: Option<&str>,
-    ) -> Result<(Vec<FileStatus>, bool), Self::Error>;
+    async fn page(&self, directory: &str, after: Option<&str>) -> S3Result<(Vec<FileStatus>, bool)>;
 
     /// What is at a path, if anything.
-    async fn stat(&self, path: &str) -> Result<Option<FileStatus>, Self::Error>;
+    async fn stat(&self, path: &str) -> S3Result<Option<FileStatus>>;
 }
 
 /// Which keys are wanted.
@@ -70,12 +65,12 @@ struct Level {
 }
 
 /// Lists a bucket, whose directory is `top`, and looks at `most` keys for it. Returns after which key to go on, if there may be more.
-pub(crate) async fn list<D: Directories>(
-    directories: &D,
+pub(crate) async fn list(
+    directories: &dyn Directories,
     top: &str,
     wanted: &Wanted,
     most: usize,
-) -> Result<(Vec<Listed>, Option<String>), D::Error> {
+) -> S3Result<(Vec<Listed>, Option<String>)> {
     let mut found: Vec<Listed> = Vec::new();
     if wanted.limit == 0 {
         return Ok((found, None));
@@ -123,6 +118,17 @@ pub(crate) async fn list<D: Directories>(
 }
 
 impl Wanted {
+    /// As a request has it.
+    pub(crate) fn new(
+        prefix: &Option<String>,
+        delimiter: &Option<String>,
+        after: &Option<String>,
+        limit: i32,
+    ) -> Wanted {
+        let [prefix, after] = [prefix, after].map(|text| text.clone().unwrap_or_default());
+        Wanted { prefix, delimiter: delimiter.clone(), after, limit: limit as usize }
+    }
+
     /// What a key is listed as, if it is one of several.
     pub(crate) fn common<'a>(&self, key: &'a str) -> Option<&'a str> {
         let delimiter = self.delimiter.as_deref().filter(|delimiter| !delimiter.is_empty())?;
@@ -136,21 +142,21 @@ impl Wanted {
     }
 }
 
-struct Walk<'a, D> {
-    directories: &'a D,
+struct Walk<'a> {
+    directories: &'a dyn Directories,
     top: &'a str,
     wanted: &'a Wanted,
     /// The directories on the way to where the walk is.
     levels: Vec<Level>,
 }
 
-impl<D: Directories> Walk<'_, D> {
+impl Walk<'_> {
     fn path(&self, key: &str) -> String {
         format!("{}/{}", self.top, key).trim_end_matches('/').to_owned()
     }
 
     /// Begins to read the directory whose keys begin with `key`.
-    async fn enter(&mut self, key: String) -> Result<(), D::Error> {
+    async fn enter(&mut self, key: String) -> S3Result<()> {
         let mut level = Level { key, due: BTreeMap::new(), last: None, is_read: false };
         let first = |text: &str| {
             text.strip_prefix(&*level.key).map(|rest| rest.split('/').next().unwrap_or(rest).to_owned())
@@ -177,7 +183,7 @@ impl<D: Directories> Walk<'_, D> {
     }
 
     /// The next key, with what is there. A directory is one if it is not looked into, or has a marker.
-    async fn next(&mut self) -> Result<Option<(String, FileStatus)>, D::Error> {
+    async fn next(&mut self) -> S3Result<Option<(String, FileStatus)>> {
         while let Some(level) = self.levels.last_mut() {
             let is_due = |key: &str| {
                 let name = &key[level.key.len()..];
@@ -245,7 +251,6 @@ fn before(name: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
-    use std::convert::Infallible;
 
     use futures_util::FutureExt as _;
     use proptest::prelude::*;
@@ -265,13 +270,7 @@ mod tests {
 
     #[async_trait]
     impl Directories for Bucket {
-        type Error = Infallible;
-
-        async fn page(
-            &self,
-            directory: &str,
-            after: Option<&str>,
-        ) -> Result<(Vec<FileStatus>, bool), Infallible> {
+        async fn page(&self, directory: &str, after: Option<&str>) -> S3Result<(Vec<FileStatus>, bool)> {
             if self.files.contains(directory) {
                 return Ok((vec![status(directory.rsplit('/').next().unwrap(), false)], false));
             }
@@ -288,7 +287,7 @@ mod tests {
             Ok((page.collect(), later.next().is_some()))
         }
 
-        async fn stat(&self, path: &str) -> Result<Option<FileStatus>, Infallible> {
+        async fn stat(&self, path: &str) -> S3Result<Option<FileStatus>> {
             let is_directory = self.directories.contains(path);
             Ok((is_directory || self.files.contains(path)).then(|| status(path, is_directory)))
         }

@@ -10,13 +10,13 @@ use bytes::Bytes;
 use cairn_client::{ClientError, FileReader, FileStatus};
 use futures_util::{Stream, StreamExt as _};
 use s3s::dto::*;
-use s3s::{S3Error, S3ErrorCode, S3Request, S3Response, S3Result, s3_error};
+use s3s::{S3Error, S3Request, S3Response, S3Result, s3_error};
 
 use crate::answers::{Answer, answer, bytes, describe};
 use crate::checks::check_version;
 use crate::conditions::{Conditions, date};
 use crate::door::User;
-use crate::errors::{is_missing, refused};
+use crate::errors::{custom, is_missing, refused};
 use crate::names::Place;
 use crate::notes::{self, Notes, etag, modified};
 use crate::store::Store;
@@ -112,9 +112,8 @@ impl Span {
             }
             (start, before) = (start + count * length, before - count);
         }
-        let code = S3ErrorCode::Custom("InvalidPartNumber".into());
-        let mut error = S3Error::with_message(code, "the object has fewer parts");
-        error.set_status_code(StatusCode::RANGE_NOT_SATISFIABLE);
+        let error =
+            custom("InvalidPartNumber", StatusCode::RANGE_NOT_SATISFIABLE, "the object has fewer parts");
         Err(beyond(error, length))
     }
 
@@ -154,11 +153,8 @@ pub(crate) async fn get(store: &Store, req: S3Request<GetObjectInput>) -> Answer
     Conditions::of(&req.extensions).check_reading(&status, &notes)?;
     let span = Span::of((input.range, input.part_number), &req.headers, (&status, &notes))?;
     let mut output = GetObjectOutput::default();
-    describe!(output, input, &status, &notes, span.is_whole);
+    describe!(output, input, &status, &notes, span);
     output.tag_count = (!notes.tags.is_empty()).then_some(notes.tags.len() as i32);
-    output.parts_count = span.parts;
-    output.content_range = span.header(&status);
-    output.content_length = Some(span.length() as i64);
     // Its bytes may be more by now than its ETag is of.
     output.body =
         reader.map(|reader| StreamingBlob::wrap(Body::new(reader, span.bytes.start, span.length())));
@@ -173,10 +169,7 @@ pub(crate) async fn head(store: &Store, req: S3Request<HeadObjectInput>) -> Answ
     Conditions::of(&req.extensions).check_reading(&status, &notes)?;
     let span = Span::of((input.range, input.part_number), &req.headers, (&status, &notes))?;
     let mut output = HeadObjectOutput::default();
-    describe!(output, input, &status, &notes, span.is_whole);
-    output.parts_count = span.parts;
-    output.content_range = span.header(&status);
-    output.content_length = Some(span.length() as i64);
+    describe!(output, input, &status, &notes, span);
     let mut answer = S3Response::new(output);
     if !notes.tags.is_empty() {
         answer.headers.insert("x-amz-tagging-count", notes.tags.len().into());

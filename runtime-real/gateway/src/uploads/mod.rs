@@ -19,10 +19,6 @@ use crate::objects::reading::Body;
 use crate::store::{Content, Store};
 use crate::sums::{Claim, check_joinable, fields, tell};
 use claims::Whole;
-use parts::check_number;
-
-/// Parts are nobody else's business, whoever may read the whole.
-const PART_MODE: u16 = 0o600;
 
 /// What an address begins with by which a request came. A proxy says whether it was sent encrypted.
 pub(crate) fn origin(headers: &HeaderMap, uri: &Uri) -> String {
@@ -76,21 +72,17 @@ pub(crate) async fn create(
     })
 }
 
-pub(crate) async fn put_part(store: &Store, req: S3Request<UploadPartInput>) -> Answer<UploadPartOutput> {
+pub(crate) async fn put_part(req: S3Request<UploadPartInput>) -> Answer<UploadPartOutput> {
     let trailers = req.extensions.get().cloned();
     let input = req.input;
     let user = User::of(&req.extensions)?;
-    let under = user.upload(&input.upload_id, &input.bucket, &input.key).await?;
-    check_number(input.part_number)?;
-    user.check_place(&store.root.place(&input.bucket, &input.key)?, &Conditions::default()).await?;
+    let under = user.upload_for(&input.upload_id, &input.bucket, &input.key, input.part_number).await?;
     // The checksum of the whole is made of those that the upload was begun with.
     let claim = Claim { algorithm: under.upload.algorithm.clone(), ..Claim::of(&req.headers)? };
     let claim = claim.or(input.checksum_algorithm.as_ref().map(ChecksumAlgorithm::as_str));
     let mut values = claim.values.clone();
     let content = Content { body: input.body, length: input.content_length, claim, trailers };
-    let stored = user.store(content, PART_MODE).await?;
-    let notes = Notes { length: stored.length, etag: stored.etag, sums: stored.sums, ..Notes::default() };
-    user.add_part(&under, input.part_number, &stored.path, &notes).await?;
+    let notes = user.add_part(&under, input.part_number, content).await?;
     let e_tag = Some(ETag::Strong(notes.etag.clone()));
     let mut output = UploadPartOutput { e_tag, ..UploadPartOutput::default() };
     values
@@ -123,9 +115,7 @@ pub(crate) async fn copy_part(
 ) -> Answer<UploadPartCopyOutput> {
     let input = req.input;
     let user = User::of(&req.extensions)?;
-    let under = user.upload(&input.upload_id, &input.bucket, &input.key).await?;
-    check_number(input.part_number)?;
-    user.check_place(&store.root.place(&input.bucket, &input.key)?, &Conditions::default()).await?;
+    let under = user.upload_for(&input.upload_id, &input.bucket, &input.key, input.part_number).await?;
     let from = store.source(&input.copy_source)?;
     let (status, old, reader) = user.open(&from).await?;
     Conditions::of_source(&req.extensions).check_copying(&status, &old)?;
@@ -138,9 +128,7 @@ pub(crate) async fn copy_part(
     let body = reader.map(|reader| StreamingBlob::wrap(Body::new(reader, range.start, length)));
     let claim = Claim { algorithm: under.upload.algorithm.clone(), ..Claim::default() };
     let content = Content { body, length: Some(length as i64), claim, trailers: None };
-    let stored = user.store(content, PART_MODE).await?;
-    let notes = Notes { length, etag: stored.etag, sums: stored.sums, ..Notes::default() };
-    user.add_part(&under, input.part_number, &stored.path, &notes).await?;
+    let notes = user.add_part(&under, input.part_number, content).await?;
     let e_tag = Some(ETag::Strong(notes.etag.clone()));
     let mut result =
         CopyPartResult { e_tag, last_modified: Some(modified(&status)), ..CopyPartResult::default() };

@@ -14,10 +14,10 @@ use s3s::{S3Error, S3Result, s3_error};
 use super::claims::Whole;
 use crate::conditions::Conditions;
 use crate::door::User;
-use crate::errors::{is_missing, refused};
+use crate::errors::{if_there, is_missing, refused};
 use crate::ids::{self, LENGTH, is_name};
 use crate::notes::{Joined, Notes, Upload};
-use crate::store::{ATTEMPTS, OBJECT_MODE};
+use crate::store::{ATTEMPTS, Content, OBJECT_MODE, Stored, purge};
 use crate::sums::{Part, joined_etag, joined_sums};
 
 /// The highest number of a part.
@@ -28,6 +28,8 @@ const LEAST_BYTES: u64 = 5 * 1024 * 1024;
 const JOINED: usize = 1_000;
 /// Parts are noted with their object if so many numbers say how long they are.
 const MOST_RUNS: usize = 200;
+/// Parts are nobody else's business, whoever may read the whole.
+const PART_MODE: u16 = 0o600;
 /// The directory in that of an upload which has the parts.
 pub(crate) const PARTS: &str = "parts";
 
@@ -104,10 +106,7 @@ impl User {
 
     async fn under(&self, id: &str, bucket: &str, key: &str) -> S3Result<Under> {
         let path = self.upload_path(id)?;
-        let status = match self.cluster.stat(&path).await {
-            Err(error) if is_missing(&error) => return Err(gone()),
-            status => status.map_err(|error| refused(error, ""))?,
-        };
+        let status = self.status_at(&path).await?.ok_or_else(gone)?;
         let notes = Notes::of(&status);
         let upload = notes.upload.clone().filter(|upload| (&*upload.bucket, &*upload.key) == (bucket, key));
         let upload = upload.ok_or_else(|| s3_error!(NoSuchUpload, "the upload is to another object"))?;
@@ -121,11 +120,12 @@ impl User {
         Ok(self.file_at(&whole(path, &notes.etag)).await? != Some(FileId(joined.file)))
     }
 
+    async fn status_at(&self, path: &str) -> S3Result<Option<FileStatus>> {
+        if_there(self.cluster.stat(path).await).map_err(|error| refused(error, ""))
+    }
+
     async fn file_at(&self, path: &str) -> S3Result<Option<FileId>> {
-        match self.cluster.stat(path).await {
-            Err(error) if is_missing(&error) => Ok(None),
-            status => status.map(|status| Some(status.id)).map_err(|error| refused(error, "")),
-        }
+        Ok(self.status_at(path).await?.map(|status| status.id))
     }
 
     /// An upload to a key, as long as it is under way.
@@ -195,19 +195,23 @@ impl User {
         Ok(found)
     }
 
-    /// Gives a part its number. A part that is sent again takes the place of the one before.
-    pub(crate) async fn add_part(
-        &self,
-        under: &Under,
-        number: i32,
-        from: &str,
-        notes: &Notes,
-    ) -> S3Result<()> {
+    /// The upload that a part with this number is for, if that could be stored.
+    pub(crate) async fn upload_for(&self, id: &str, bucket: &str, key: &str, number: i32) -> S3Result<Under> {
+        let under = self.upload(id, bucket, key).await?;
+        check_number(number)?;
+        self.check_place(&self.root.place(bucket, key)?, &Conditions::default()).await?;
+        Ok(under)
+    }
+
+    /// Stores a part, and returns what is noted with it. A part that is sent again takes the place of the one before.
+    pub(crate) async fn add_part(&self, under: &Under, number: i32, content: Content) -> S3Result<Notes> {
+        let Stored { path, length, etag, sums } = self.store(content, PART_MODE).await?;
+        let notes = Notes { length, etag, sums, ..Notes::default() };
         let to = format!("{}/part-{number:05}", under.parts());
-        match self.cluster.publish(from, to, Replaces::Anything, notes.text()).await {
-            Ok(_) => Ok(()),
+        match self.cluster.publish(&path, to, Replaces::Anything, notes.text()).await {
+            Ok(_) => Ok(notes),
             Err(error) => {
-                self.discard(from, false).await;
+                self.discard(&path, false).await;
                 Err(if is_missing(&error) {
                     s3_error!(NoSuchUpload, "the upload was completed or given up meanwhile")
                 } else {
@@ -220,13 +224,8 @@ impl User {
     /// Gives an upload up.
     pub(crate) async fn abort(&self, id: &str, bucket: &str, key: &str) -> S3Result<()> {
         let under = self.upload(id, bucket, key).await?;
-        match self.cluster.delete(&under.path, true).await {
-            Err(error) if is_missing(&error) => Err(gone()),
-            deleted => {
-                let entry = deleted.map_err(|error| refused(error, ""))?;
-                self.cluster.purge_trash(&[entry]).await.map_err(|error| refused(error, ""))
-            }
-        }
+        let was_there = purge(&self.cluster, &under.path, true).await.map_err(|error| refused(error, ""))?;
+        if was_there { Ok(()) } else { Err(gone()) }
     }
 
     /// Makes the object of the parts that are named, if it has the length and checksum that are claimed. Returns what is noted with it.
