@@ -140,12 +140,14 @@ mod tests {
         fn stop(&self) {}
     }
 
-    async fn answer(request: &str) -> String {
-        answer_with(request, None).await
+    /// What is answered to a request that begins so, without figures.
+    async fn answer(request: &str, observer: Option<Arc<Observer>>) -> String {
+        let request = format!("{request} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
+        answer_of(Ready(Vec::new()), &request, observer).await
     }
 
-    async fn answer_with(request: &str, observer: Option<Arc<Observer>>) -> String {
-        answer_of(Ready(Vec::new()), request, observer).await
+    fn is(said: &str, status: &str, body: &str) -> bool {
+        said.starts_with(&format!("HTTP/1.1 {status} ")) && said.ends_with(body)
     }
 
     async fn answer_of(hosted: Ready, request: &str, observer: Option<Arc<Observer>>) -> String {
@@ -173,11 +175,8 @@ mod tests {
             ("GET //metrics", "404", "there are /health and /metrics\n"),
             ("nonsense", "400", "\r\n\r\n"),
         ] {
-            let said = answer(&format!("{request} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")).await;
-            assert!(
-                said.starts_with(&format!("HTTP/1.1 {status} ")) && said.ends_with(body),
-                "{request}: {said}"
-            );
+            let said = answer(request, None).await;
+            assert!(is(&said, status, body), "{request}: {said}");
         }
     }
 
@@ -188,7 +187,7 @@ mod tests {
             put(&mut figures, MetricKind::Gauge, LOG_FULL, "", full);
             let request = "GET /health HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n";
             let said = answer_of(Ready(figures), request, None).await;
-            assert!(said.starts_with(&format!("HTTP/1.1 {status} ")) && said.ends_with(says), "{said}");
+            assert!(is(&said, status, says), "{said}");
         }
     }
 
@@ -208,12 +207,8 @@ mod tests {
             ("GET /health", "200", &[], "ok\n"),
             ("GET /favicon.ico", "404", &[], "there are /, /status.json, /health and /metrics\n"),
         ] {
-            let line = format!("{request} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
-            let said = answer_with(&line, Some(Arc::new(Observer::new()))).await;
-            assert!(
-                said.starts_with(&format!("HTTP/1.1 {status} ")) && said.ends_with(body),
-                "{request}: {said}"
-            );
+            let said = answer(request, Some(Arc::new(Observer::new()))).await;
+            assert!(is(&said, status, body), "{request}: {said}");
             let head = said.split_once("\r\n\r\n").unwrap().0;
             assert!(headers.iter().all(|header| head.contains(header)), "{request}: {head}");
         }
@@ -234,7 +229,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn half_a_request_does_not_hold_a_connection_for_ever() {
-        let said = answer("GET /health HTTP/1.1\r\nHo").await;
+        let said = answer_of(Ready(Vec::new()), "GET /health HTTP/1.1\r\nHo", None).await;
         assert!(said.is_empty() || said.starts_with("HTTP/1.1 408"), "{said}");
     }
 }

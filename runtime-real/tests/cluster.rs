@@ -1,17 +1,17 @@
 //! A whole cluster in this process, on real disks and sockets: one master, three chunkservers, clients.
 
+mod rig;
+
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::Durability;
+use rig::{LIMIT, await_ready, eventually, fetch, store};
 use runtime_real::client::Cluster;
 use runtime_real::config::{ChunkserverOptions, MasterOptions};
 use runtime_real::daemon::{ChunkserverDaemon, Handle, MasterDaemon, StartError};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncSeekExt, AsyncWriteExt};
-
-const LIMIT: Duration = Duration::from_secs(60);
 
 struct Fixture {
     master: Option<Handle>,
@@ -23,18 +23,10 @@ struct Fixture {
 impl Fixture {
     async fn start(servers: usize) -> Fixture {
         let directory = TempDir::new().unwrap();
-        let data = directory.path().join("master");
-        std::fs::create_dir(&data).unwrap();
-        let mut options = MasterOptions {
-            data,
-            listen: "127.0.0.1:0".into(),
-            http_listen: "127.0.0.1:0".into(),
-            ..MasterOptions::default()
-        };
+        let mut options = rig::master_options(directory.path());
         options.tuning.heartbeat_ms = 200;
         options.tuning.block_report_ms = 500;
         options.tuning.startup_grace_ms = 500;
-        options.tuning.min_free_bytes = 0;
         let master = MasterDaemon::start(options.clone()).await.unwrap();
         // A restarted master must be found where it was.
         options.listen = master.address().to_string();
@@ -45,7 +37,7 @@ impl Fixture {
             fixture.servers.push(server);
         }
         for server in &fixture.servers {
-            assert!(tokio::time::timeout(LIMIT, server.ready()).await.expect("ready in time"));
+            await_ready(server).await;
         }
         fixture
     }
@@ -59,17 +51,8 @@ impl Fixture {
     }
 
     fn server_options(&self, number: usize) -> ChunkserverOptions {
-        let data = self.volume(number);
-        std::fs::create_dir_all(&data).unwrap();
-        let mut options = ChunkserverOptions {
-            data: vec![data],
-            listen: "127.0.0.1:0".into(),
-            http_listen: "127.0.0.1:0".into(),
-            masters: vec![self.master_options.listen.clone()],
-            rack: format!("rack{number}"),
-            ..ChunkserverOptions::default()
-        };
-        options.tuning.reserve_bytes = 0;
+        let mut options = rig::server_options(&self.volume(number), &self.master_options.listen);
+        options.rack = format!("rack{number}");
         options.tuning.reconnect_ms = 50;
         options
     }
@@ -82,36 +65,13 @@ impl Fixture {
         let master = self.master.take().expect("running");
         assert!(master.shutdown().await, "the master halts when asked to");
         let master = MasterDaemon::start(self.master_options.clone()).await.unwrap();
-        assert!(tokio::time::timeout(LIMIT, master.ready()).await.expect("ready in time"));
+        await_ready(&master).await;
         self.master = Some(master);
     }
 }
 
 fn pattern(length: usize) -> Vec<u8> {
     (0..length as u64).map(|i| (i.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as u8).collect()
-}
-
-/// Asks again and again until there is an answer.
-async fn eventually<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>) -> T {
-    let answer = async {
-        loop {
-            match ask().await {
-                Some(answer) => break answer,
-                None => tokio::time::sleep(Duration::from_millis(20)).await,
-            }
-        }
-    };
-    tokio::time::timeout(LIMIT, answer).await.expect(what)
-}
-
-/// One plain HTTP request; the response with its head.
-async fn fetch(address: std::net::SocketAddr, path: &str) -> String {
-    let mut stream = tokio::net::TcpStream::connect(address).await.unwrap();
-    let request = format!("GET {path} HTTP/1.1\r\nHost: cairn\r\nConnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).await.unwrap();
-    let mut text = String::new();
-    stream.read_to_string(&mut text).await.unwrap();
-    text
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -173,9 +133,7 @@ async fn names_are_listed_renamed_deleted_and_restored() {
     let cluster = fixture.client();
     cluster.mkdir("/d", false, 0o755).await.unwrap();
     for name in ["/d/one", "/d/two"] {
-        let mut file = cluster.create(name).replication(1).await.unwrap();
-        file.write_all(name.as_bytes()).await.unwrap();
-        file.close().await.unwrap();
+        store(cluster.create(name).replication(1), name.as_bytes()).await;
     }
     // Dropped without close: it never was.
     drop(cluster.create("/d/three").replication(1).await.unwrap());
@@ -243,9 +201,7 @@ async fn a_volume_that_was_unmounted_is_out_of_service_until_a_start_finds_it_ag
     let mut fixture = Fixture::start(1).await;
     let cluster = fixture.client();
     let bytes = pattern(300_000);
-    let mut file = cluster.create("/f").replication(1).await.unwrap();
-    file.write_all(&bytes).await.unwrap();
-    file.close().await.unwrap();
+    store(cluster.create("/f").replication(1), &bytes).await;
 
     let place = fixture.volume(0);
     let away = unmount(&place);
@@ -265,7 +221,7 @@ async fn a_volume_that_was_unmounted_is_out_of_service_until_a_start_finds_it_ag
 
     mount(&place, &away);
     let server = fixture.server(0).await;
-    assert!(tokio::time::timeout(LIMIT, server.ready()).await.expect("ready in time"));
+    await_ready(&server).await;
     assert!(cluster.open("/f").await.unwrap().read_at(0, 300_000).await.unwrap() == bytes);
 }
 
@@ -290,7 +246,7 @@ async fn a_master_whose_directory_was_unmounted_stops() {
         }
     });
     let master = started.await.unwrap();
-    assert!(tokio::time::timeout(LIMIT, master.ready()).await.expect("ready in time"));
+    await_ready(&master).await;
     cluster.stat("/before").await.unwrap();
 }
 
@@ -309,7 +265,7 @@ async fn blank_directories_are_refused_where_formatted_ones_are_required() {
     assert!(fixture.master.take().expect("running").shutdown().await);
     let options = MasterOptions { require_formatted: true, ..fixture.master_options.clone() };
     let master = MasterDaemon::start(options.clone()).await.unwrap();
-    assert!(tokio::time::timeout(LIMIT, master.ready()).await.expect("ready in time"));
+    await_ready(&master).await;
     let blank = fixture.volume(2);
     std::fs::create_dir(&blank).unwrap();
     let refused =
@@ -354,11 +310,8 @@ async fn a_port_and_a_directory_are_free_again_after_a_stop() {
 async fn files_are_deleted_if_they_are_still_those_that_were_seen() {
     let fixture = Fixture::start(1).await;
     let cluster = fixture.client();
-    let put = async |path: &str| {
-        let mut file = cluster.create(path).replication(1).replace(true).await.unwrap();
-        file.write_all(path.as_bytes()).await.unwrap();
-        file.close().await.unwrap().id
-    };
+    let put =
+        async |path: &str| store(cluster.create(path).replication(1).replace(true), path.as_bytes()).await.id;
     let (old, other) = (put("/a").await, put("/b").await);
     let new = put("/a").await;
     let changed = MasterError::Changed("/a".into());

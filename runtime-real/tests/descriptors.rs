@@ -1,27 +1,19 @@
 //! Daemons without a free descriptor. Alone in its process, since the limit is one for all of it.
 
+mod rig;
+
 use std::fs::File;
-use std::net::{SocketAddr, TcpListener};
+use std::net::TcpListener;
 use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
 use runtime_real::client::Cluster;
-use runtime_real::config::{ChunkserverOptions, MasterOptions};
 use runtime_real::daemon::{ChunkserverDaemon, MasterDaemon};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 const PATIENCE: Duration = Duration::from_secs(30);
-
-async fn is_healthy(port: SocketAddr) -> bool {
-    let mut stream = TcpStream::connect(port).await.unwrap();
-    stream.write_all(b"GET /health HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").await.unwrap();
-    let mut said = String::new();
-    stream.read_to_string(&mut said).await.unwrap();
-    said.ends_with("ok\n")
-}
 
 /// CPU time of this process, from `/proc/self/stat`: opened before there are no descriptors left.
 fn worked(stat: &File) -> Duration {
@@ -38,29 +30,13 @@ fn worked(stat: &File) -> Duration {
 #[tokio::test(flavor = "multi_thread")]
 async fn who_waits_for_a_descriptor_is_served_when_there_is_one() {
     let home = tempfile::tempdir().unwrap();
-    let dir = |name: &str| {
-        let path = home.path().join(name);
-        std::fs::create_dir(&path).unwrap();
-        path
-    };
-    let any = || "127.0.0.1:0".to_owned();
-    let options =
-        MasterOptions { data: dir("m"), listen: any(), http_listen: any(), ..MasterOptions::default() };
-    let master = MasterDaemon::start(options).await.unwrap();
-    let options = ChunkserverOptions {
-        data: vec![dir("c")],
-        listen: any(),
-        http_listen: any(),
-        masters: vec![master.address().to_string()],
-        ..ChunkserverOptions::default()
-    };
+    let master = MasterDaemon::start(rig::master_options(home.path())).await.unwrap();
+    let options = rig::server_options(&home.path().join("volume"), master.address());
     let chunkserver = ChunkserverDaemon::start(options).await.unwrap();
     assert!(master.ready().await && chunkserver.ready().await);
     let cluster = Cluster::connect([master.address().to_string()]);
     // What a volume writes when it joins a cluster is written.
-    let mut file = cluster.create("/a").replication(1).quorum(1).await.unwrap();
-    file.write_all(b"a").await.unwrap();
-    file.close().await.unwrap();
+    rig::store(cluster.create("/a").replication(1).quorum(1), b"a").await;
 
     // Those who will wait are connected by the kernel before anybody accepts them: their ends are made first.
     let stat = File::open("/proc/self/stat").unwrap();
@@ -98,7 +74,9 @@ async fn who_waits_for_a_descriptor_is_served_when_there_is_one() {
         timeout(PATIENCE, stream.read_to_string(&mut said)).await.expect("it is served").unwrap();
         assert!(said.ends_with("ok\n"), "{said}");
     }
-    assert!(is_healthy(ports[0]).await && is_healthy(ports[1]).await);
+    for port in &ports[..2] {
+        assert!(rig::fetch(*port, "/health").await.ends_with("ok\n"));
+    }
     let cluster = Cluster::connect([master.address().to_string()]);
     timeout(PATIENCE, cluster.mkdir("/b", false, 0o755)).await.expect("gRPC is served").unwrap();
     assert!(chunkserver.shutdown().await && master.shutdown().await);

@@ -1,43 +1,23 @@
 //! The suite that the crate `object_store` has for its own stores, on a whole cluster.
 
+mod rig;
+
 use std::sync::Arc;
-use std::time::Duration;
 
 use cairn_core::config::ClientConfig;
 use object_store::ObjectStore;
 use object_store::integration;
 use runtime_real::client::Cluster;
 use runtime_real::client::object_store::CairnStore;
-use runtime_real::config::{ChunkserverOptions, MasterOptions};
 use runtime_real::daemon::{ChunkserverDaemon, MasterDaemon};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cairn_is_an_object_store() {
     let home = tempfile::tempdir().unwrap();
-    let directory = |name: &str| {
-        let path = home.path().join(name);
-        std::fs::create_dir(&path).unwrap();
-        path
-    };
-    let (listen, http_listen) = (String::from("127.0.0.1:0"), String::new());
-    let mut options = MasterOptions {
-        data: directory("master"),
-        listen: listen.clone(),
-        http_listen: http_listen.clone(),
-        ..MasterOptions::default()
-    };
-    options.tuning.min_free_bytes = 0;
-    let master = MasterDaemon::start(options).await.unwrap();
-    let mut options = ChunkserverOptions {
-        data: vec![directory("chunkserver")],
-        masters: vec![master.address().to_string()],
-        listen,
-        http_listen,
-        ..ChunkserverOptions::default()
-    };
-    options.tuning.reserve_bytes = 0;
+    let master = MasterDaemon::start(rig::master_options(home.path())).await.unwrap();
+    let options = rig::server_options(&home.path().join("volume"), master.address());
     let server = ChunkserverDaemon::start(options).await.unwrap();
-    assert!(tokio::time::timeout(Duration::from_secs(60), server.ready()).await.expect("ready in time"));
+    rig::await_ready(&server).await;
 
     let tuning = ClientConfig { replication: 1, quorum: 1, ..ClientConfig::default() };
     let cluster = Cluster::builder().masters([master.address().to_string()]).tuning(tuning).connect();

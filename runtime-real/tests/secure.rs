@@ -1,7 +1,8 @@
 //! A closed cluster in this process, on real sockets: what strangers get, and what can be seen of members.
 
+mod rig;
+
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use cairn_core::access::{Role, Token};
 use cairn_core::error::ChunkError;
@@ -11,6 +12,7 @@ use cairn_core::wire::frame;
 use cairn_node::connection::{Budget, serve};
 use cairn_node::membership::Membership;
 use cairn_trust::{Authority, Credentials, Invitation, RootInvitation, Stream, random_secret};
+use rig::{LIMIT, await_ready, eventually};
 use runtime_real::audit::AUDIT;
 use runtime_real::client::{Cluster, membership};
 use runtime_real::config::{ChunkserverOptions, DataPlane, MasterOptions};
@@ -19,8 +21,8 @@ use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
+use tokio_util::io::InspectReader;
 
-const LIMIT: Duration = Duration::from_secs(60);
 const SECRET: &[u8] = b"what nobody else may read ";
 
 /// Passes a chunkserver's connections on, and keeps what it saw.
@@ -40,54 +42,15 @@ impl Wire {
                 let (near, _) = listener.accept().await.unwrap();
                 let (to, seen) = (to.lock().unwrap().clone(), all.clone());
                 tokio::spawn(async move {
-                    let far = TcpStream::connect(to).await.unwrap();
-                    let (mut near, mut far) = (Tapped(near, seen), far);
+                    let mut far = TcpStream::connect(to).await.unwrap();
+                    let mut near =
+                        InspectReader::new(near, |read| seen.lock().unwrap().extend_from_slice(read));
                     // Either end may reset it.
                     let _ = copy_bidirectional(&mut near, &mut far).await;
                 });
             }
         });
         Wire { address, seen }
-    }
-}
-
-/// A connection of which all that is read is kept.
-struct Tapped(TcpStream, Arc<Mutex<Vec<u8>>>);
-
-impl tokio::io::AsyncRead for Tapped {
-    fn poll_read(
-        mut self: std::pin::Pin<&mut Self>,
-        cx: &mut std::task::Context<'_>,
-        buf: &mut tokio::io::ReadBuf<'_>,
-    ) -> std::task::Poll<std::io::Result<()>> {
-        let before = buf.filled().len();
-        let read = std::pin::Pin::new(&mut self.0).poll_read(cx, buf);
-        self.1.lock().unwrap().extend_from_slice(&buf.filled()[before..]);
-        read
-    }
-}
-
-impl tokio::io::AsyncWrite for Tapped {
-    fn poll_write(
-        mut self: std::pin::Pin<&mut Self>,
-        cx: &mut std::task::Context<'_>,
-        buf: &[u8],
-    ) -> std::task::Poll<std::io::Result<usize>> {
-        std::pin::Pin::new(&mut self.0).poll_write(cx, buf)
-    }
-
-    fn poll_flush(
-        mut self: std::pin::Pin<&mut Self>,
-        cx: &mut std::task::Context<'_>,
-    ) -> std::task::Poll<std::io::Result<()>> {
-        std::pin::Pin::new(&mut self.0).poll_flush(cx)
-    }
-
-    fn poll_shutdown(
-        mut self: std::pin::Pin<&mut Self>,
-        cx: &mut std::task::Context<'_>,
-    ) -> std::task::Poll<std::io::Result<()>> {
-        std::pin::Pin::new(&mut self.0).poll_shutdown(cx)
     }
 }
 
@@ -105,22 +68,12 @@ struct Closed {
 impl Closed {
     async fn start(data_plane: DataPlane) -> Closed {
         let directory = TempDir::new().unwrap();
-        let data = ["master", "server"].map(|name| directory.path().join(name));
-        data.iter().for_each(|data| std::fs::create_dir(data).unwrap());
+        let mut options = MasterOptions { closed: true, data_plane, ..rig::master_options(directory.path()) };
         let (authority, secret) = (Authority::create().unwrap(), random_secret());
-        authority.save(&data[0].join(AUTHORITY)).unwrap();
-        RootInvitation::new(&secret, u64::MAX).save(&data[0].join(ROOT_INVITATION)).unwrap();
-        let mut options = MasterOptions {
-            data: data[0].clone(),
-            listen: "127.0.0.1:0".into(),
-            http_listen: String::new(),
-            closed: true,
-            data_plane,
-            ..MasterOptions::default()
-        };
+        authority.save(&options.data.join(AUTHORITY)).unwrap();
+        RootInvitation::new(&secret, u64::MAX).save(&options.data.join(ROOT_INVITATION)).unwrap();
         options.tuning.heartbeat_ms = 200;
         options.tuning.startup_grace_ms = 500;
-        options.tuning.min_free_bytes = 0;
         options.tuning.replication = 1;
         let master = MasterDaemon::start(options).await.unwrap();
         let masters = vec![master.address().to_string()];
@@ -134,19 +87,14 @@ impl Closed {
             membership::invite(&as_root, known, Role::Server, Default::default(), LIMIT).await.unwrap();
         let place = Arc::new(Mutex::new(String::new()));
         let wire = Wire::lay(place.clone()).await;
-        let mut options = ChunkserverOptions {
-            data: vec![data[1].clone()],
-            listen: "127.0.0.1:0".into(),
-            http_listen: String::new(),
+        let options = ChunkserverOptions {
             advertise: wire.address.clone(),
-            masters,
             invitation: Some(invited.to_string()),
-            ..ChunkserverOptions::default()
+            ..rig::server_options(&directory.path().join("server"), master.address())
         };
-        options.tuning.reserve_bytes = 0;
         let server = ChunkserverDaemon::start(options).await.unwrap();
         *place.lock().unwrap() = server.address().to_string();
-        assert!(tokio::time::timeout(LIMIT, server.ready()).await.expect("ready in time"));
+        await_ready(&server).await;
         Closed { master, _server: server, wire, root, authority: authority.digest(), directory }
     }
 
@@ -157,9 +105,7 @@ impl Closed {
     /// Stores a file, and says where it is.
     async fn store(&self, path: &str) -> ExtentPlan {
         let client = self.client();
-        let mut file = client.create(path).await.unwrap();
-        file.write_all(&SECRET.repeat(1_000)).await.unwrap();
-        file.close().await.unwrap();
+        rig::store(client.create(path), &SECRET.repeat(1_000)).await;
         let mut text = Vec::new();
         client.open(path).await.unwrap().read_to_end(&mut text).await.unwrap();
         assert!(text == SECRET.repeat(1_000));
@@ -211,12 +157,8 @@ async fn a_recorded_token_opens_nothing_for_who_is_no_member() {
     assert!(said.contains("a token for something else"), "{said}");
 
     let trail = cluster.directory.path().join("master").join(AUDIT);
-    let told = async {
-        while !std::fs::read_to_string(&trail).unwrap().contains("in the clear") {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(LIMIT, told).await.expect("the refusal is in the audit trail");
+    let told = async || std::fs::read_to_string(&trail).unwrap().contains("in the clear").then_some(());
+    eventually("the refusal is in the audit trail", told).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,12 +1,13 @@
 //! What programs do most: whole files in one call, errors in the words of the standard library, and operations that are given up.
 
+mod rig;
+
 use std::io::{ErrorKind, SeekFrom};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
 use runtime_real::client::{ClientError, Cluster, FileStream, MasterError, UnixMs};
-use runtime_real::config::{ChunkserverOptions, MasterOptions};
 use runtime_real::daemon::{ChunkserverDaemon, Handle, MasterDaemon};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _, AsyncWriteExt as _};
@@ -14,23 +15,12 @@ use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _, AsyncWriteExt as _};
 /// One master and one chunkserver.
 async fn cluster() -> (Cluster, [Handle; 2], TempDir) {
     let directory = TempDir::new().unwrap();
-    let [data, volume] = ["master", "volume"].map(|name| directory.path().join(name));
-    [&data, &volume].into_iter().for_each(|path| std::fs::create_dir(path).unwrap());
-    let mut options = MasterOptions { data, listen: "127.0.0.1:0".into(), ..MasterOptions::default() };
-    options.http_listen.clear();
+    let mut options = rig::master_options(directory.path());
     options.tuning.startup_grace_ms = 500;
-    options.tuning.min_free_bytes = 0;
     options.tuning.replication = 1;
     let master = MasterDaemon::start(options).await.unwrap();
     let address = master.address().to_string();
-    let mut options = ChunkserverOptions {
-        data: vec![volume],
-        listen: "127.0.0.1:0".into(),
-        masters: vec![address.clone()],
-        ..ChunkserverOptions::default()
-    };
-    options.http_listen.clear();
-    options.tuning.reserve_bytes = 0;
+    let options = rig::server_options(&directory.path().join("volume"), &address);
     let server = ChunkserverDaemon::start(options).await.unwrap();
     (Cluster::connect([address]), [master, server], directory)
 }
@@ -102,11 +92,8 @@ async fn a_dropped_appender_stores_what_it_had_gathered() {
     log.write_all(b"a line\n").await.unwrap();
     drop(log);
     // Whoever takes the log over has it sealed behind what was on its way.
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while cluster.read("/log").await.unwrap() != "a line\n" {
-        assert!(Instant::now() < deadline, "it was lost");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    let is_stored = async || (cluster.read("/log").await.unwrap() == "a line\n").then_some(());
+    rig::eventually("it was lost", is_stored).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,0 +1,66 @@
+//! Daemons in the process of a test, on real disks and sockets.
+#![allow(dead_code, reason = "each test program uses a part")]
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::Duration;
+
+use runtime_real::client::{CreateFile, FileStatus};
+use runtime_real::config::{ChunkserverOptions, MasterOptions};
+use runtime_real::daemon::Handle;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+pub(crate) const LIMIT: Duration = Duration::from_secs(60);
+const ANY_PORT: &str = "127.0.0.1:0";
+
+/// For a master in the directory `master`, which is made in `home`.
+pub(crate) fn master_options(home: &Path) -> MasterOptions {
+    let (data, listen, http_listen) = (home.join("master"), ANY_PORT.into(), ANY_PORT.into());
+    std::fs::create_dir(&data).unwrap();
+    let mut options = MasterOptions { data, listen, http_listen, ..MasterOptions::default() };
+    options.tuning.min_free_bytes = 0;
+    options
+}
+
+/// For a chunkserver of the master at this address. Its `volume` is made.
+pub(crate) fn server_options(volume: &Path, master: impl ToString) -> ChunkserverOptions {
+    std::fs::create_dir_all(volume).unwrap();
+    let (data, masters) = (vec![volume.to_owned()], vec![master.to_string()]);
+    let (listen, http_listen) = (ANY_PORT.into(), ANY_PORT.into());
+    let mut options = ChunkserverOptions { data, masters, listen, http_listen, ..Default::default() };
+    options.tuning.reserve_bytes = 0;
+    options
+}
+
+pub(crate) async fn await_ready(daemon: &Handle) {
+    assert!(tokio::time::timeout(LIMIT, daemon.ready()).await.expect("ready in time"));
+}
+
+pub(crate) async fn store(file: CreateFile, bytes: &[u8]) -> FileStatus {
+    let mut file = file.await.unwrap();
+    file.write_all(bytes).await.unwrap();
+    file.close().await.unwrap()
+}
+
+/// Asks again and again until there is an answer.
+pub(crate) async fn eventually<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>) -> T {
+    let answer = async {
+        loop {
+            match ask().await {
+                Some(answer) => break answer,
+                None => tokio::time::sleep(Duration::from_millis(20)).await,
+            }
+        }
+    };
+    tokio::time::timeout(LIMIT, answer).await.expect(what)
+}
+
+/// One plain HTTP request; the response with its head.
+pub(crate) async fn fetch(address: SocketAddr, path: &str) -> String {
+    let mut stream = tokio::net::TcpStream::connect(address).await.unwrap();
+    let request = format!("GET {path} HTTP/1.1\r\nHost: cairn\r\nConnection: close\r\n\r\n");
+    stream.write_all(request.as_bytes()).await.unwrap();
+    let mut text = String::new();
+    stream.read_to_string(&mut text).await.unwrap();
+    text
+}
