@@ -60,7 +60,6 @@ const SERVICES: [&str; 2] = ["cairn.v1.Master", "cairn.v1.MasterSession"];
 const GROUP: &str = "cairn.v1.MasterGroup";
 
 /// A port, and who answers there.
-#[derive(Debug)]
 pub(crate) struct Port {
     pub(crate) listener: TcpListener,
     /// Of a cluster with members.

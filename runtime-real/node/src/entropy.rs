@@ -1,23 +1,11 @@
 //! What a machine must be given because it can't take it from the air: seeds and identities.
 
-use std::collections::hash_map::RandomState;
-use std::hash::{BuildHasher, Hasher};
-
 use cairn_core::id::ProcessId;
 
-/// 64 bits that nobody can guess: std seeds its hash maps from the operating system's generator.
+/// 64 bits that nobody can guess.
 pub fn random_u64() -> u64 {
-    let mut mixed = 0;
-    for salt in 0..4_u64 {
-        let mut hasher = RandomState::new().build_hasher();
-        hasher.write_u64(salt);
-        if let Ok(now) = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH) {
-            hasher.write_u128(now.as_nanos());
-        }
-        hasher.write_u32(std::process::id());
-        mixed ^= hasher.finish().rotate_left(salt as u32 * 16);
-    }
-    mixed
+    let secret = cairn_trust::random_secret();
+    u64::from_le_bytes(std::array::from_fn(|at| secret[at]))
 }
 
 /// A fresh process id. Two daemons in one operating system process are two processes to Cairn.

@@ -40,23 +40,18 @@ impl Membership {
 
     /// Connects to a master at `host:port`.
     pub async fn dial_master(&self, address: &str) -> io::Result<Stream> {
+        let dial = || socket::dial(address);
         match self {
-            Membership::None => socket::dial(address).await.map(Stream::Plain),
+            Membership::None => dial().await.map(Stream::Plain),
             Membership::Unusable(why) => Err(io::Error::other(&**why)),
-            Membership::Member(credentials) => {
-                let stream = socket::dial(address).await?;
-                in_time(address, credentials.to_master(stream)).await
-            }
-            Membership::Founder(credentials) => {
-                let stream = socket::dial(address).await?;
-                match in_time(address, credentials.to_master(stream)).await {
-                    Err(_) => socket::dial(address).await.map(Stream::Plain),
+            Membership::Member(credentials) | Membership::Founder(credentials) => {
+                match in_time(address, credentials.to_master(dial().await?)).await {
+                    Err(_) if matches!(self, Membership::Founder(_)) => dial().await.map(Stream::Plain),
                     private => private,
                 }
             }
             Membership::Invited(authority) => {
-                let stream = socket::dial(address).await?;
-                in_time(address, cairn_trust::dial_to_join(*authority, stream)).await
+                in_time(address, cairn_trust::dial_to_join(*authority, dial().await?)).await
             }
         }
     }

@@ -1,6 +1,6 @@
 //! For how long masters have left requests unanswered: what a user who waits wants to know.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use cairn_core::error::MasterError;
@@ -22,24 +22,21 @@ struct Pending {
 }
 
 impl Silence {
-    fn with<T>(&self, act: impl FnOnce(&mut Option<Pending>) -> T) -> T {
-        act(&mut self.pending.lock().unwrap_or_else(PoisonError::into_inner))
+    fn lock(&self) -> MutexGuard<'_, Option<Pending>> {
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// A request is on its way to the master at `address`.
     pub(super) fn asked(&self, address: &Address) {
-        self.with(|pending| {
-            pending.get_or_insert_with(|| Pending {
-                since: Instant::now(),
-                address: address.clone(),
-                reason: "no answer".into(),
-            });
-        });
+        let begun =
+            || Pending { since: Instant::now(), address: address.clone(), reason: "no answer".into() };
+        self.lock().get_or_insert_with(begun);
     }
 
     /// Any answer ends the silence, except one after which the request is repeated: that is its reason.
     pub(super) fn answered(&self, address: &Address, result: &Result<MasterReply, MasterError>) {
-        self.with(|pending| match result {
+        let pending = &mut *self.lock();
+        match result {
             Err(error @ (MasterError::Unavailable(reason) | MasterError::Busy(reason))) => {
                 if let Some(pending) = pending {
                     // What is waited for is the word of the one that leads, not of whoever knows of it.
@@ -51,15 +48,14 @@ impl Silence {
             }
             Err(MasterError::Behind(_)) => {}
             _ => *pending = None,
-        });
+        }
     }
 
     /// The master asked last and why it does not answer, once that has lasted for `patience`.
     pub fn after(&self, patience: Duration) -> Option<(Address, String)> {
-        self.with(|pending| {
-            let pending = pending.as_ref().filter(|pending| pending.since.elapsed() >= patience)?;
-            Some((pending.address.clone(), pending.reason.clone()))
-        })
+        let pending = self.lock();
+        let pending = pending.as_ref().filter(|pending| pending.since.elapsed() >= patience)?;
+        Some((pending.address.clone(), pending.reason.clone()))
     }
 }
 

@@ -133,20 +133,16 @@ impl Value<'_> {
             Content::Text(text) => add(text, true)?,
             Content::List(list) => {
                 for node in list {
+                    let entry = Value { node, ..*self };
                     match &node.content {
                         Content::Text(text) if !text.trim().is_empty() => add(text, false)?,
                         Content::Text(_) | Content::Empty => {
-                            return Err(fault(
-                                node.line,
-                                format!("{}: an entry is empty; fill it in, or remove it", self.name()),
-                            ));
+                            return Err(entry.refuse("an entry is empty; fill it in, or remove it"));
                         }
                         _ => {
-                            let what = format!(
-                                "{}: an entry is no text; write one in each line, after `- `",
-                                self.name()
+                            return Err(
+                                entry.refuse("an entry is no text; write one in each line, after `- `")
                             );
-                            return Err(fault(node.line, what));
                         }
                     }
                 }

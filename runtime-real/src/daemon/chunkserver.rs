@@ -47,22 +47,20 @@ impl ChunkserverDaemon {
     /// Starts a chunkserver in this process and returns once its ports are bound; it serves once [`Handle::ready`] says so.
     pub fn start(options: ChunkserverOptions) -> impl Future<Output = Result<Handle, StartError>> + Send {
         // Boxed, so that a daemon is compiled with this package, not with each that starts one.
-        let started: Boxed<_> = Box::pin(start(options));
-        started
+        Box::pin(start(options)) as Boxed<_>
     }
 
     /// Has the volumes of a chunkserver join a closed cluster with the invitation in `options`, whether or not it runs. Returns as whom: it is
     /// that from its next start on.
     pub fn join(options: ChunkserverOptions) -> impl Future<Output = Result<String, StartError>> + Send {
-        let joined: Boxed<_> = Box::pin(async move {
+        Box::pin(async move {
             options.validate()?;
             // A disk that is missing is no reason to become somebody else.
             let volumes: Vec<&Path> =
                 options.data.iter().map(PathBuf::as_path).filter(|volume| volume.is_dir()).collect();
             let holder = members::of_chunkserver(&volumes, &options, false).await?;
             Ok(holder.server.map_or_else(String::new, |server| server.to_string()))
-        });
-        joined
+        }) as Boxed<_>
     }
 
     /// Whether a chunkserver could be started with these settings, as far as can be told without opening or binding anything.
@@ -70,14 +68,14 @@ impl ChunkserverDaemon {
         options: &ChunkserverOptions,
     ) -> impl Future<Output = Result<(), StartError>> + Send + use<> {
         let options = options.clone();
-        async move {
+        Box::pin(async move {
             options.validate()?;
             let any = options.insecure_any_interface;
             let listen = (options.listen.as_str(), any || members::is_holder(&options));
             check_listen(listen, (&options.http_listen, any)).await?;
             let listen: Option<SocketAddr> = options.listen.trim().parse().ok();
             listen.map_or(Ok(()), |listen| advertised(&options, listen).map(drop))
-        }
+        }) as Boxed<_>
     }
 }
 

@@ -57,8 +57,7 @@ impl MasterDaemon {
     /// Starts a master in this process and returns once its ports are bound; it serves once [`Handle::ready`] says so.
     pub fn start(options: MasterOptions) -> impl Future<Output = Result<Handle, StartError>> + Send {
         // Boxed, so that a daemon is compiled with this package, not with each that starts one.
-        let started: Boxed<_> = Box::pin(start(options));
-        started
+        Box::pin(start(options)) as Boxed<_>
     }
 
     /// What a master with these settings shows to others, for a client in its own process.
@@ -68,13 +67,12 @@ impl MasterDaemon {
 
     /// Whether a master could be started with these settings, as far as can be told without opening or binding anything.
     pub fn check(options: &MasterOptions) -> impl Future<Output = Result<(), StartError>> + Send + use<> {
-        let (valid, listen) = (options.validate(), options.listen.clone());
-        let (http, any) = (options.http_listen.clone(), options.insecure_any_interface);
-        let closed = options.closed;
-        async move {
-            valid?;
-            check_listen((&listen, any || closed), (&http, any)).await
-        }
+        let options = options.clone();
+        Box::pin(async move {
+            options.validate()?;
+            let any = options.insecure_any_interface;
+            check_listen((&options.listen, any || options.closed), (&options.http_listen, any)).await
+        }) as Boxed<_>
     }
 }
 

@@ -20,12 +20,6 @@ pub(crate) struct Registrar {
     invite_root: InviteRoot,
 }
 
-impl std::fmt::Debug for Registrar {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Registrar")
-    }
-}
-
 impl Registrar {
     /// With root's invitation, if there is one, in the file `invitation`.
     pub(crate) fn new(

@@ -381,6 +381,11 @@ pub(super) mod tests {
         ClusterStatus { servers, dead_after_ms: 15_000, ..ClusterStatus::default() }
     }
 
+    /// What people and programs are told.
+    fn words(status: &ClusterStatus) -> (String, &'static str) {
+        (headline(status, health(status)), health(status).word())
+    }
+
     fn is_healthy(status: &ClusterStatus) -> bool {
         health(status) == Health::Replicated
     }
@@ -400,11 +405,11 @@ pub(super) mod tests {
     fn who_looks_learns_why_nothing_can_be_stored_and_which_disk_is_dead() {
         let lonely = ClusterStatus { quorum: 2, ..cluster(vec![server(true, true, true)]) };
         let said = "NO WRITES: new files need 2 chunkservers, 1 is live";
-        assert_eq!(headline(&lonely, health(&lonely)), said);
+        assert_eq!(words(&lonely).0, said);
         let full =
             ClusterStatus { quorum: 2, ..cluster(vec![server(true, true, false), server(true, true, true)]) };
         let said = "NO WRITES: new files need 2 chunkservers, 2 are live, 1 of them can take any";
-        assert_eq!(headline(&full, health(&full)), said);
+        assert_eq!(words(&full).0, said);
 
         let mut broken = server(true, true, true);
         let dead =
@@ -413,10 +418,7 @@ pub(super) mod tests {
         broken.paths.push("/srv/disk2".into());
         let status = ClusterStatus { quorum: 1, ..cluster(vec![broken]) };
         let said = "DISK OUT: a:1 /srv/disk2 (failed); all files are fully replicated on the others";
-        assert_eq!(
-            (headline(&status, health(&status)).as_str(), health(&status).word()),
-            (said, "replicated")
-        );
+        assert_eq!(words(&status), (said.into(), "replicated"));
     }
 
     #[test]
@@ -427,10 +429,7 @@ pub(super) mod tests {
         let status = cluster(vec![tired, server(true, true, true)]);
         let said =
             "SLOW: a:1, its answers take 190 ms; new chunks go elsewhere, all files are fully replicated";
-        assert_eq!(
-            (headline(&status, health(&status)).as_str(), health(&status).word()),
-            (said, "replicated")
-        );
+        assert_eq!(words(&status), (said.into(), "replicated"));
     }
 
     #[test]
@@ -438,16 +437,16 @@ pub(super) mod tests {
         let quiet = cluster(vec![server(true, true, true), server(true, false, true)]);
         assert!(!is_healthy(&quiet));
         let said = "SILENT: 1 chunkserver is not connected (a:1); its chunks are copied after another 13 s";
-        assert_eq!(headline(&quiet, health(&quiet)), said);
+        assert_eq!(words(&quiet).0, said);
         // One that is dead has had its chunks counted.
         assert!(is_healthy(&cluster(vec![server(true, true, true), server(false, false, true)])));
         let degraded =
             ClusterStatus { under_replicated: 2, wanted: Some(3), ..cluster(vec![server(true, true, true)]) };
         let said = "DEGRADED: 2 chunks below their replication factor; it takes 3 chunkservers, 1 is live: start more";
-        assert_eq!(headline(&degraded, health(&degraded)), said);
+        assert_eq!(words(&degraded).0, said);
         let enough = ClusterStatus { wanted: Some(1), ..degraded.clone() };
         assert_eq!(health(&enough), Health::Repairing);
         let full = ClusterStatus { log_full: true, ..degraded };
-        assert!(!is_healthy(&full) && headline(&full, health(&full)).starts_with("LOG FULL: "));
+        assert!(!is_healthy(&full) && words(&full).0.starts_with("LOG FULL: "));
     }
 }
