@@ -5,17 +5,14 @@
 pub mod buffer;
 pub mod codec;
 pub mod connection;
-mod control;
 pub mod dialer;
 pub mod entropy;
 pub mod environment;
+pub mod log_limit;
 pub mod mailbox;
 pub mod membership;
 pub mod outgoing;
 pub mod post;
-mod reach;
-mod repeats;
 pub mod silence;
 pub mod socket;
 pub mod sum;
-pub mod trouble;

@@ -1,6 +1,5 @@
 //! The master as a daemon.
 
-use std::future::Future;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,20 +14,17 @@ use tokio_util::sync::CancellationToken;
 
 use super::listen::{bind, bind_optional, check_listen};
 use super::members::ROOT_INVITATION;
-use super::{Boxed, Handle, Health, Hosted, Serving, StartError, ended, members};
+use super::{Boxed, Handle, Health, Hosted, StartError, ended, members, serving, with_disks};
 use crate::config::{ConfigError, MasterOptions};
 use crate::directory::{DataDir, Kind};
-use crate::disk::Disks;
 use crate::grpc::{Port, Registrar};
 use crate::status::{Observer, observe};
 use crate::{audit, directory, grpc, http, status};
 use cairn_node::connection::Budget;
-use cairn_node::dialer::dialer;
 use cairn_node::entropy::random_u64;
-use cairn_node::environment::{self, Clock, End, Node};
-use cairn_node::mailbox::{Mailbox, mailbox};
+use cairn_node::environment::{self, End, Node};
+use cairn_node::mailbox::Mailbox;
 use cairn_node::membership::Membership;
-use cairn_node::outgoing::Outgoing;
 
 /// How often the gRPC health service asks the machine whether it serves.
 const READINESS_EVERY: Duration = Duration::from_millis(500);
@@ -61,12 +57,9 @@ impl MasterDaemon {
     /// Starts a master in this process and returns once its ports are bound; it serves once [`Handle::ready`] says so.
     pub fn start(options: MasterOptions) -> impl Future<Output = Result<Handle, StartError>> + Send {
         // Boxed, so that a daemon is compiled with this package, not with each that starts one.
-        let started: Boxed<_> = Box::pin(start(options));
-        started
+        Box::pin(start(options)) as Boxed<_>
     }
-}
 
-impl MasterDaemon {
     /// What a master with these settings shows to others, for a client in its own process.
     pub fn membership(options: &MasterOptions) -> Result<Membership, StartError> {
         members::of_master(options).map(|members| members.membership)
@@ -74,13 +67,12 @@ impl MasterDaemon {
 
     /// Whether a master could be started with these settings, as far as can be told without opening or binding anything.
     pub fn check(options: &MasterOptions) -> impl Future<Output = Result<(), StartError>> + Send + use<> {
-        let (valid, listen) = (options.validate(), options.listen.clone());
-        let (http, any) = (options.http_listen.clone(), options.insecure_any_interface);
-        let closed = options.closed;
-        async move {
-            valid?;
-            check_listen((&listen, any || closed), (&http, any)).await
-        }
+        let options = options.clone();
+        Box::pin(async move {
+            options.validate()?;
+            let any = options.insecure_any_interface;
+            check_listen((&options.listen, any || options.closed), (&options.http_listen, any)).await
+        }) as Boxed<_>
     }
 }
 
@@ -95,8 +87,8 @@ async fn start(options: MasterOptions) -> Result<Handle, StartError> {
     let members = members::of_master(&options)?;
     let (listener, address) = bind("listen", &options.listen, any || options.closed).await?;
     let http = bind_optional("http_listen", &options.http_listen, any).await?;
-    let clock = Clock::start();
-    let wall = clock.wall();
+    let node = Node::new("master".into(), Budget::unlimited(), members.membership);
+    let (mailbox, wall) = (node.mailbox.clone(), node.clock.wall());
     let advertised = advertised(&options, address);
     let joins = joins(&options, &advertised, directory.is_formatted());
     let seed = random_u64();
@@ -111,32 +103,16 @@ async fn start(options: MasterOptions) -> Result<Handle, StartError> {
         masters: options.masters.iter().map(|master| Address::new(master)).collect(),
         access: members.access,
     };
-    let (mailbox, events) = mailbox();
-    let done = mailbox.clone();
-    let disks = Disks::start(
-        vec![Ok(directory.clone())],
-        options.disk_threads,
-        Arc::new(move |op, result| done.disk_done(op, result)),
-    )
-    .map_err(|error| StartError::System { what: "starting disk threads", error })?;
+    let node = with_disks(node, vec![Ok(directory.clone())], options.disk_threads)?;
     let auditor = audit::keep(directory.path())
         .map_err(|error| StartError::System { what: "starting the audit trail", error })?;
-    let node = Node::new(
-        "master".into(),
-        clock,
-        (mailbox.clone(), events),
-        Some(Box::new(disks)),
-        dialer(mailbox.clone(), Budget::unlimited(), Membership::None),
-        Box::new(Outgoing::of(mailbox.clone(), members.membership)),
-    )
-    .following(wall, MasterCall::Clock)
-    .audited(auditor);
-    let machine = environment::run(Master::new(setup), node);
+    let machine =
+        environment::run(Master::new(setup), node.following(wall, MasterCall::Clock).audited(auditor));
     let hosted: Arc<dyn Hosted> = Arc::new(mailbox.clone());
     let observer = Arc::new(Observer::new());
-    let stop = CancellationToken::new();
-    let mut tasks = Vec::new();
-    tasks.push(tokio::spawn(observe(grpc::Calls::new(mailbox.clone()), observer.clone())).abort_handle());
+    let inbox = Arc::new(mailbox.clone());
+    let mut tasks =
+        vec![tokio::spawn(observe(grpc::Calls::new(inbox.clone()), observer.clone())).abort_handle()];
     let registrar = members.authority.map(|authority| {
         let (invitation, machine) = (directory.path().join(ROOT_INVITATION), mailbox.clone());
         Registrar::new(authority, invitation, move |hash, until| {
@@ -146,16 +122,24 @@ async fn start(options: MasterOptions) -> Result<Handle, StartError> {
     let port = Port { listener, door: members.door, registrar };
     let (tell, ready) = watch::channel(false);
     let pages = status::document(observer.clone());
-    tasks.push(tokio::spawn(serve_grpc(port, mailbox, pages, ready, stop)).abort_handle());
+    let served = async move {
+        // Aborting this task ends the connections' tasks too.
+        let stop = CancellationToken::new();
+        let _stop = stop.clone().drop_guard();
+        if let Err(error) = grpc::serve(port, inbox, pages, ready, stop).await {
+            tracing::error!("gRPC: {error}");
+        }
+    };
+    tasks.push(tokio::spawn(served).abort_handle());
     tasks.push(tokio::spawn(watch_readiness(hosted.clone(), tell)).abort_handle());
     let http_address = http.map(|(listener, address)| {
         tasks.push(tokio::spawn(http::serve(listener, hosted.clone(), Some(observer))).abort_handle());
         address
     });
     super::warn_of_build("master");
-    tracing::info!(node = "master", "gRPC is served on {address}, {}", Serving(http_address));
+    tracing::info!(node = "master", "gRPC is served on {address}, {}", serving(http_address));
     let machine = while_there(machine, directory.clone(), hosted.clone());
-    Ok(Handle::new(address, http_address, hosted, machine, tasks, vec![directory]))
+    Ok(Handle::new(address, http_address, hosted, machine, tasks, vec![directory], Arc::default()))
 }
 
 /// A replaced disk of a closed cluster's master lacks the authority, which only the other masters can give it. Making another one would shut
@@ -230,20 +214,6 @@ async fn while_there(machine: JoinHandle<End>, directory: Arc<DataDir>, hosted: 
     End::Halted {
         reason: format!("the master's log is out of reach: {gone}; then start the master again"),
         failed: true,
-    }
-}
-
-async fn serve_grpc(
-    port: Port,
-    mailbox: Mailbox<Master>,
-    pages: axum::Router,
-    ready: watch::Receiver<bool>,
-    stop: CancellationToken,
-) {
-    // Aborting this task ends the connections' tasks too.
-    let _stop = stop.clone().drop_guard();
-    if let Err(error) = grpc::serve(port, mailbox, pages, ready, stop).await {
-        tracing::error!("gRPC: {error}");
     }
 }
 

@@ -113,7 +113,7 @@ impl Kernel {
         mode: u16,
         (kind, target): (FileKind, String),
     ) -> Result<FileStatus> {
-        let options = crate::storage(&self.masters.cluster);
+        let options = self.masters.cluster.storage();
         let request = MasterRequest::MakeNode { path, mode: mode & 0o7777, kind, target, options };
         let made = self.status(context, request).await?;
         let mut status = made.map_err(|error| self.refusal(context, &error, &[self.file(parent)]))?;
@@ -217,14 +217,9 @@ impl Kernel {
         if let Some(moved) = moved {
             // Else a crash could leave an empty file in the place of a good one.
             self.settle(context, moved).await?;
-            if replaced.is_some()
-                && self
-                    .files
-                    .check_whole(moved)
-                    .and(loans::check(&self.masters.cluster, FileId(moved)).await)
-                    .is_err()
-            {
-                return Err(Errno::EIO);
+            if replaced.is_some() {
+                let whole = self.files.check_whole(moved);
+                whole.and(loans::check(&self.masters.cluster, FileId(moved)).await).or(Err(Errno::EIO))?;
             }
         }
         let (cluster, keep_ms) = (self.cluster(context).await, self.keep_ms(replaced));
