@@ -36,6 +36,8 @@ pub mod payload;
 pub mod requests;
 pub mod rng;
 pub mod stats;
+#[cfg(test)]
+mod testkit;
 pub mod time;
 pub mod trace;
 pub mod tree;

@@ -1,13 +1,7 @@
 //! Chunks that are made of others.
 
-use alloc::string::String;
-use alloc::vec::Vec;
-
-use super::world::*;
+use super::*;
 use crate::code::times;
-use crate::config::ChunkserverConfig;
-use crate::id::*;
-use crate::message::*;
 
 const TRAILER: &[u8] = b"what it was made of";
 /// The trailer begins in one piece and ends in the next.
@@ -19,20 +13,16 @@ fn term(factor: u8, chunk: SealedChunk, source: &str) -> Term {
 
 /// Chunk 5 on server 1 and the shorter 6 on server 2, and the parity that they have with the factors 1 and 2.
 fn two_chunks() -> (World, [SealedChunk; 2], Vec<u8>) {
-    let mut world =
-        World::with(ChunkserverConfig { copy_read_bytes: 65_536, ..ChunkserverConfig::default() });
+    let mut world = World::with(|config| config.copy_read_bytes = 65_536);
     let (long, short) = (pattern(LONGER), pattern(100_000).split_off(7));
-    let chunks = [(5, 1, &long), (6, 2, &short)].map(|(chunk, node, bytes)| {
-        world.write(chunk, bytes);
-        world.seal(&[node], chunk, bytes)
-    });
+    let chunks =
+        [(5, 1, &long), (6, 2, &short)].map(|(chunk, node, bytes)| world.store(&[node], chunk, bytes));
     let sum = long.iter().enumerate().map(|(i, byte)| byte ^ times(short.get(i).copied().unwrap_or(0), 2));
     (world, chunks, sum.chain(TRAILER.iter().copied()).collect())
 }
 
 fn answer(world: &mut World, node: usize, order: ToServer) -> (u32, Option<String>) {
-    world.order(node, order);
-    world.run();
+    world.obey(node, order);
     let answer = world.to_master.iter().rev().find_map(|(_, told)| match told {
         FromServer::CopyDone { target, error } => Some((target.crc, error.clone())),
         FromServer::Checked { error, .. } => Some((0, error.clone())),
@@ -85,13 +75,11 @@ fn nothing_is_made_of_other_bytes_than_were_sealed_or_with_another_checksum() {
 #[test]
 fn a_replica_in_the_page_cache_is_not_confirmed() {
     let mut world = World::new();
-    let grant = world.grant(5, Durability::Async);
-    world.open(&grant);
+    let grant = world.begin(5, Durability::Async);
     world.append(5, 1, 0, b"bytes");
     world.fence(0, &grant);
     let sealed = sealed(5, b"bytes");
-    world.order(0, ToServer::Seal { base: V1, sealed });
-    world.run();
+    world.obey(0, ToServer::Seal { base: V1, sealed });
     let confirm = ToServer::Confirm { group: ChunkId(9), sealed };
     assert_eq!(
         answer(&mut world, 0, confirm.clone()).1.as_deref(),

@@ -1,9 +1,6 @@
 //! Disks that are good for less than before: read-only, without inodes, gone.
 
-use super::world::*;
-use crate::disk::DiskError;
-use crate::id::*;
-use crate::message::*;
+use super::*;
 
 fn read_only() -> DiskError {
     DiskError::ReadOnly("read-only file system".into())
@@ -11,18 +8,12 @@ fn read_only() -> DiskError {
 
 /// What the server said last of its first volume.
 fn condition(world: &World) -> Option<VolumeCondition> {
-    let volumes = world.to_master.iter().rev().find_map(|(from, message)| match message {
-        FromServer::Heartbeat { volumes, .. } if *from == 0 => volumes.first().copied(),
-        _ => None,
-    });
-    volumes.and_then(|volume| volume.condition)
+    world.volumes_told()[0].condition
 }
 
 #[test]
 fn a_disk_that_turns_read_only_goes_on_serving_what_is_sealed() {
-    let mut world = World::new();
-    world.write(5, b"kept");
-    world.seal(&[0], 5, b"kept");
+    let mut world = World::with_sealed(b"kept");
     world.write(6, b"open");
     world.nodes[0].disk.failing = Some(("journal-", read_only()));
     world.write(7, b"too late");
@@ -37,9 +28,7 @@ fn a_disk_that_turns_read_only_goes_on_serving_what_is_sealed() {
 
 #[test]
 fn a_disk_that_is_read_only_at_the_start_serves_what_is_sealed() {
-    let mut world = World::new();
-    world.write(5, b"kept");
-    world.seal(&[0], 5, b"kept");
+    let mut world = World::with_sealed(b"kept");
     world.write(6, b"open");
     world.nodes[0].disk.failing = Some(("journal.new", read_only()));
     world.restart(0, true);
@@ -56,9 +45,7 @@ fn a_disk_that_is_read_only_at_the_start_serves_what_is_sealed() {
 
 #[test]
 fn a_disk_without_inodes_takes_no_new_chunk_and_has_a_word_for_it() {
-    let mut world = World::new();
-    world.write(5, b"kept");
-    world.seal(&[0], 5, b"kept");
+    let mut world = World::with_sealed(b"kept");
     world.nodes[0].disk.more_files = 20;
     world.pass(3_100);
     assert_eq!(condition(&world), Some(VolumeCondition::NoInodes));
@@ -72,46 +59,30 @@ fn a_disk_without_inodes_takes_no_new_chunk_and_has_a_word_for_it() {
 
 #[test]
 fn a_missing_disk_keeps_nobody_from_serving_the_others() {
-    let mut world = World::new();
-    world.volumes = 2;
-    world.restart(0, false);
+    let mut world = World::with_two_volumes();
     let kept = world.nodes[0].machine.replicas().count();
     world.nodes[0].disk.failing = Some(("volume: 1", DiskError::Gone("its disk is not mounted".into())));
     world.restart(0, false);
     world.pass(3_100);
     assert_eq!(world.nodes[0].machine.replicas().count(), kept);
-    world.write(5, b"goes on");
-    world.seal(&[0], 5, b"goes on");
+    world.store(&[0], 5, b"goes on");
     assert_eq!(world.read(0, 5, V2, 0, 7).unwrap().bytes, &b"goes on"[..]);
-    let volumes = world.to_master.iter().rev().find_map(|(from, message)| match message {
-        FromServer::Heartbeat { volumes, .. } if *from == 0 => Some(volumes.clone()),
-        _ => None,
-    });
-    let conditions: alloc::vec::Vec<_> = volumes.unwrap().iter().map(|volume| volume.condition).collect();
+    let conditions: Vec<_> = world.volumes_told().iter().map(|volume| volume.condition).collect();
     assert_eq!(conditions, [Some(VolumeCondition::Good), Some(VolumeCondition::Missing)]);
 }
 
 #[test]
 fn space_that_is_needed_is_not_kept_in_the_quarantine() {
     let mut world = World::new();
-    let volume = world.nodes[0].volumes[0];
     for (chunk, reason) in [(5, DropReason::Reclaimed), (6, DropReason::SpaceNeeded)] {
-        world.write(chunk, b"bytes");
-        world.seal(&[0], chunk, b"bytes");
-        world.order(0, ToServer::Drop { chunk: ChunkId(chunk), version: V2, volume, reason });
-        world.run();
+        world.store(&[0], chunk, b"bytes");
+        world.drop_replica(chunk, V2, reason);
     }
     world.pass(3_000);
     assert_eq!(world.nodes[0].disk.find("quarantine/").len(), 2, "one of them waits for its time");
     world.order(0, ToServer::EmptyQuarantine);
     world.pass(3_000);
     assert_eq!(world.nodes[0].disk.find("quarantine/").len(), 0);
-}
-
-/// The server is to take its own replica to its second volume.
-fn moved(world: &World, sealed: SealedChunk) -> ToServer {
-    let (sources, volume) = ([Address::new("cs1")].to_vec(), world.nodes[0].volumes[1]);
-    ToServer::Copy { sealed, sources, tokens: <_>::default(), volume, moves: true }
 }
 
 #[test]
@@ -128,24 +99,17 @@ fn a_replica_that_moves_to_another_disk_is_there_all_the_time() {
         "",
     ] {
         for power in [false, true] {
-            let mut world = World::new();
-            world.volumes = 2;
-            world.restart(0, false);
-            world.write(5, &bytes);
-            let sealed = world.seal(&[0, 1], 5, &bytes);
+            let mut world = World::with_two_volumes();
+            let sealed = world.store(&[0, 1], 5, &bytes);
             // Until then what it has may be in the journal alone.
             world.pass(12_000);
             world.nodes[0].stuck = Some(stuck).filter(|stuck| !stuck.is_empty());
-            let order = moved(&world, sealed);
-            world.order(0, order);
-            world.run();
+            world.copy_to(1, sealed, true);
             assert_eq!(world.read(0, 5, V2, 0, 100_000).unwrap().bytes, bytes, "{stuck}");
             world.nodes[0].stuck = None;
             world.restart(0, power);
             assert_eq!(world.read(0, 5, V2, 0, 100_000).unwrap().bytes, bytes, "{stuck}");
-            let order = moved(&world, sealed);
-            world.order(0, order);
-            world.run();
+            world.copy_to(1, sealed, true);
             assert_eq!(world.view(0, 5).map(|replica| replica.volume_index), Some(1), "{stuck}");
             world.restart(0, true);
             assert_eq!(world.read(0, 5, V2, 0, 100_000).unwrap().bytes, bytes, "{stuck}");

@@ -1,25 +1,14 @@
 //! Disks that fail for a while: what was promised must neither be lost nor be given up.
 
-use alloc::vec::Vec;
-
-use super::disk::MemoryDisk;
-use super::world::*;
+use super::*;
 use crate::chunkserver::{Chunkserver, ChunkserverSetup};
-use crate::config::ChunkserverConfig;
-use crate::disk::{DiskError, DiskPath, DiskRequest};
-use crate::error::ChunkError;
-use crate::id::*;
-use crate::machine::{Effect, Effects, Input, Machine};
-use crate::message::*;
-use crate::time::Time;
 
 #[test]
 fn a_seal_that_the_disk_refuses_is_carried_out_when_asked_again() {
     let bytes = pattern(100_000);
     for failing in ["staging/", "Rename", "chunks/05\"", "Truncate", "Read {"] {
         for error in [io(), DiskError::NoSpace] {
-            let mut world = World::new();
-            world.write(5, &bytes);
+            let (mut world, _) = World::with_written(&bytes);
             world.nodes[0].disk.failing = Some((failing, error));
             world.seal(&[0], 5, &bytes[..90_000]);
             assert_eq!(world.state(0, 5), Some(ReplicaState::Fenced), "{failing}");
@@ -38,9 +27,8 @@ fn a_seal_that_the_disk_refuses_is_carried_out_when_asked_again() {
 #[test]
 fn a_lost_cut_of_what_the_journal_never_knew_is_made_again() {
     let mut world = World::new();
-    let grant = world.grant(5, Durability::Sync);
-    world.open(&grant);
-    world.nodes[0].disk.failing = Some(("Sync(DiskPath { volume: 0, name: \"chunks/05/", DiskError::NoSpace));
+    world.begin(5, Durability::Sync);
+    world.nodes[0].disk.failing = Some((DATA_SYNC, DiskError::NoSpace));
     world.append(5, 1, 0, &pattern(17_000));
     // The disk writes it all the same; that the file is cut it never hears.
     world.nodes[0].disk.keep(|_| true);
@@ -48,16 +36,14 @@ fn a_lost_cut_of_what_the_journal_never_knew_is_made_again() {
     world.nodes[0].disk.failing = None;
     world.restart(0, true);
     assert_eq!(world.state(0, 5), Some(ReplicaState::Sealed));
-    let file = world.nodes[0].disk.find("chunks/05/").remove(0);
-    assert_eq!(world.nodes[0].disk.contents(&file).len(), 0, "what is beyond takes space for nothing");
+    assert_eq!(world.contents(0, "chunks/05/").len(), 0, "what is beyond takes space for nothing");
 }
 
 #[test]
 fn a_seal_whose_file_was_removed_by_hand_ends_as_damage() {
     let bytes = pattern(100_000);
     for sealed in [&bytes[..], &bytes[..90_000]] {
-        let mut world = World::new();
-        world.write(5, &bytes);
+        let (mut world, _) = World::with_written(&bytes);
         let file = world.nodes[0].disk.find("chunks/05/").pop().unwrap();
         world.nodes[0].disk.delete(&file);
         world.seal(&[0], 5, sealed);
@@ -67,31 +53,24 @@ fn a_seal_whose_file_was_removed_by_hand_ends_as_damage() {
 
 #[test]
 fn a_seal_after_a_fence_needs_no_sync_of_the_bytes() {
-    let mut world = World::new();
-    let grant = world.write(5, b"promised");
+    let (mut world, grant) = World::with_written(b"promised");
     world.fence(0, &grant);
-    world.nodes[0].disk.failing = Some(("Sync(DiskPath { volume: 0, name: \"chunks/05/", io()));
-    world.seal(&[0], 5, b"promised");
-    world.nodes[0].disk.failing = None;
+    world.while_failing(0, DATA_SYNC, io(), |world| world.seal(&[0], 5, b"promised"));
     world.seal(&[0], 5, b"promised");
     assert_eq!(world.read(0, 5, V2, 0, 8).unwrap().bytes, &b"promised"[..]);
 }
 
 #[test]
 fn what_a_sync_without_space_lost_is_not_voted_for() {
-    let mut world = World::new();
-    let grant = world.write(5, b"kept");
-    world.nodes[0].disk.failing = Some(("Sync(DiskPath { volume: 0, name: \"chunks/05/", DiskError::NoSpace));
-    world.append(5, 2, 4, b" and lost");
-    world.nodes[0].disk.failing = None;
-    assert_eq!(world.fence(0, &grant), Vote::Prefix { length: 4, crc: crc32fast::hash(b"kept") });
+    let (mut world, grant) = World::with_written(b"kept");
+    world.while_failing(0, DATA_SYNC, DiskError::NoSpace, |world| world.append(5, 2, 4, b" and lost"));
+    assert_eq!(world.fence(0, &grant), prefix(b"kept"));
 }
 
 #[test]
 fn a_server_that_starts_on_a_full_disk_serves_what_it_has_and_keeps_its_promises() {
     let mut world = World::new();
-    world.write(4, b"sealed");
-    world.seal(&[0], 4, b"sealed");
+    world.store(&[0], 4, b"sealed");
     let grant = world.write(5, b"promised");
     world.nodes[0].disk.full = true;
     for power in [false, true] {
@@ -101,7 +80,7 @@ fn a_server_that_starts_on_a_full_disk_serves_what_it_has_and_keeps_its_promises
         assert!(world.nodes[0].alarms.is_empty(), "{:?}", world.nodes[0].alarms);
         assert_eq!(world.nodes[0].disk.find("journal").len(), 1);
     }
-    let vote = Vote::Prefix { length: 8, crc: crc32fast::hash(b"promised") };
+    let vote = prefix(b"promised");
     world.nodes[0].disk.full = false;
     assert_eq!(world.fence(0, &grant), vote);
     world.restart(0, true);
@@ -116,31 +95,21 @@ fn a_new_volume_on_a_full_disk_takes_chunks_when_there_is_space() {
     world.nodes[0].disk = MemoryDisk::new();
     world.nodes[0].disk.failing = Some((ITS_CLUSTER, DiskError::NoSpace));
     world.restart(0, false);
-    let writable = |world: &World| {
-        world.to_master.iter().rev().find_map(|(node, message)| match message {
-            FromServer::Heartbeat { volumes, .. } if *node == 0 => Some(volumes[0].writable),
-            _ => None,
-        })
-    };
     world.pass(3_000);
-    assert_eq!(writable(&world), Some(false));
+    assert!(!world.volumes_told()[0].writable);
     assert!(world.nodes[0].alarms.is_empty(), "{:?}", world.nodes[0].alarms);
     world.nodes[0].disk.failing = None;
     world.pass(3_000);
-    assert_eq!(writable(&world), Some(true));
+    assert!(world.volumes_told()[0].writable);
 }
 
 #[test]
 fn a_drop_on_a_full_disk_is_not_taken_for_damage_by_the_next_process() {
-    let config = ChunkserverConfig { quarantine_ms: 1_000, ..ChunkserverConfig::default() };
-    let mut world = World::with(config);
+    let mut world = World::with(|config| config.quarantine_ms = 1_000);
     world.write(5, b"gone");
-    world.nodes[0].disk.failing =
-        Some(("Write { path: DiskPath { volume: 0, name: \"journal-", DiskError::NoSpace));
+    world.nodes[0].disk.failing = Some((JOURNAL_WRITE, DiskError::NoSpace));
     world.seal(&[0], 5, b"gone");
-    let (chunk, volume) = (ChunkId(5), world.nodes[0].volumes[0]);
-    world.order(0, ToServer::Drop { chunk, version: V2, volume, reason: DropReason::Reclaimed });
-    world.run();
+    world.drop_replica(5, V2, DropReason::Reclaimed);
     assert_eq!(world.state(0, 5), None, "space is given back, although the journal has none");
     for _ in 0..2 {
         world.pass(3_000);
@@ -157,33 +126,24 @@ fn a_drop_on_a_full_disk_is_not_taken_for_damage_by_the_next_process() {
     assert!(world.state(0, 5).is_none() && world.nodes[0].alarms.is_empty(), "{:?}", world.nodes[0].alarms);
 }
 
-/// What the next process has of a chunk that was sealed at less than was promised and dropped, if the last one died between
-/// its sidecar's move and its bytes', and before the journal forgot the promise.
-fn left_of_half_a_drop() -> Option<ReplicaState> {
-    let mut world = World::new();
-    world.write(5, &pattern(10_000));
-    world.nodes[0].stuck = Some("Write { path: DiskPath { volume: 0, name: \"journal-");
+/// A chunk was sealed at less than was promised and dropped, and the process died between its sidecar's move and its bytes',
+/// and before the journal forgot the promise.
+#[test]
+fn half_a_drop_is_carried_on_by_the_next_process() {
+    let (mut world, _) = World::with_written(&pattern(10_000));
+    world.nodes[0].stuck = Some(JOURNAL_WRITE);
     world.seal(&[0], 5, &pattern(100));
     world.nodes[0].late = &["quarantine/chunk-"];
-    let (chunk, volume) = (ChunkId(5), world.nodes[0].volumes[0]);
-    world.order(0, ToServer::Drop { chunk, version: V2, volume, reason: DropReason::Reclaimed });
-    world.run();
+    world.drop_replica(5, V2, DropReason::Reclaimed);
     assert_eq!(world.nodes[0].disk.find("quarantine/").len(), 1, "the sidecar");
     world.restart(0, false);
     assert_eq!(world.nodes[0].disk.find("chunks/05/").len(), usize::from(world.state(0, 5).is_some()));
-    world.state(0, 5)
-}
-
-#[test]
-fn half_a_drop_is_carried_on_by_the_next_process() {
-    assert_eq!(left_of_half_a_drop(), None);
+    assert_eq!(world.state(0, 5), None);
 }
 
 #[test]
 fn a_volume_whose_space_cannot_be_measured_is_out_of_use_until_a_restart() {
-    let mut world = World::new();
-    world.write(5, b"kept");
-    world.seal(&[0], 5, b"kept");
+    let mut world = World::with_sealed(b"kept");
     world.nodes[0].disk.failing = Some(("Space", io()));
     world.pass(3_100);
     assert_eq!(world.state(0, 5), Some(ReplicaState::Damaged));
@@ -196,9 +156,7 @@ fn a_volume_whose_space_cannot_be_measured_is_out_of_use_until_a_restart() {
 
 #[test]
 fn a_sealed_replica_with_a_passing_read_error_is_taken_back_by_the_scrubber() {
-    let mut world = World::new();
-    world.write(5, b"sound");
-    world.seal(&[0], 5, b"sound");
+    let mut world = World::with_sealed(b"sound");
     world.nodes[0].disk.failing = Some((reads_of_5(0), io()));
     assert!(world.read(0, 5, V2, 0, 5).is_err());
     assert_eq!(world.state(0, 5), Some(ReplicaState::Damaged));
@@ -206,9 +164,8 @@ fn a_sealed_replica_with_a_passing_read_error_is_taken_back_by_the_scrubber() {
     world.to_master.clear();
     world.pass(30_000);
     assert_eq!(world.read(0, 5, V2, 0, 5).unwrap().bytes, &b"sound"[..]);
-    let told = world.to_master.iter().any(|(node, m)| {
-        *node == 0 && matches!(m, FromServer::ReplicaChanged(r) if r.state == ReplicaState::Sealed)
-    });
+    let told =
+        world.told(0).any(|m| matches!(m, FromServer::ReplicaChanged(r) if r.state == ReplicaState::Sealed));
     assert!(told, "the master learns that it counts again");
     world.restart(0, true);
     assert_eq!(world.state(0, 5), Some(ReplicaState::Sealed));
@@ -216,9 +173,7 @@ fn a_sealed_replica_with_a_passing_read_error_is_taken_back_by_the_scrubber() {
 
 #[test]
 fn no_scrub_takes_a_replica_back_whose_volume_is_out_of_use() {
-    let mut world = World::new();
-    world.write(5, b"sound");
-    world.seal(&[0], 5, b"sound");
+    let mut world = World::with_sealed(b"sound");
     world.nodes[0].late = &["Read { path: DiskPath { volume: 0, name: \"chunks/05/"];
     world.pass(30_000);
     world.nodes[0].disk.failing = Some(("journal-", io()));
@@ -233,26 +188,19 @@ fn no_scrub_takes_a_replica_back_whose_volume_is_out_of_use() {
 
 #[test]
 fn a_passing_read_error_does_not_cost_an_unsealed_replica_its_vote() {
-    let mut world = World::new();
-    let grant = world.write(5, b"sound");
+    let (mut world, grant) = World::with_written(b"sound");
     let vote = world.fence(0, &grant);
-    world.nodes[0].disk.failing = Some((reads_of_5(0), io()));
-    assert!(world.read(0, 5, V1, 0, 5).is_err());
-    world.nodes[0].disk.failing = None;
+    assert!(world.while_failing(0, reads_of_5(0), io(), |world| world.read(0, 5, V1, 0, 5)).is_err());
     assert_eq!(world.fence(0, &grant), vote);
 }
 
 #[test]
 fn damage_found_in_a_half_sealed_replica_is_remembered_over_every_restart() {
-    let mut world = World::new();
     let bytes = pattern(150_000);
-    world.write(5, &bytes);
+    let (mut world, _) = World::with_written(&bytes);
     // The sidecar is in place, and the journal has not forgotten the unsealed replica.
-    world.nodes[0].disk.failing = Some(("Truncate", io()));
-    world.seal(&[0], 5, &bytes[..100_000]);
-    world.nodes[0].disk.failing = None;
-    let path = world.nodes[0].disk.find("chunks/05/").into_iter().find(|p| !p.name.ends_with(".meta"));
-    world.nodes[0].disk.flip(&path.unwrap(), 10);
+    world.while_failing(0, "Truncate", io(), |world| world.seal(&[0], 5, &bytes[..100_000]));
+    world.flip(0, "chunks/05/", 10);
     assert!(world.read(0, 5, V1, 0, 100_000).is_err());
     for _ in 0..3 {
         assert_eq!(world.state(0, 5), Some(ReplicaState::Damaged));
@@ -263,30 +211,14 @@ fn damage_found_in_a_half_sealed_replica_is_remembered_over_every_restart() {
 #[test]
 fn a_note_of_damage_does_not_outlive_what_it_is_about() {
     let mut world = World::new();
-    world.nodes[2].disk.failing = Some(("Sync(DiskPath { volume: 0, name: \"chunks/05/", io()));
+    world.nodes[2].disk.failing = Some((DATA_SYNC, io()));
     let grant = world.write(5, b"promised");
     assert_eq!(world.state(2, 5), Some(ReplicaState::Damaged));
     world.nodes[2].disk.failing = None;
     world.restart(2, true);
     assert_eq!(world.fence(2, &grant), Vote::Absent, "it was never READY");
     world.fence(0, &grant);
-    let (chunk, incarnation, crc) =
-        (grant.chunk, grant.members[2].incarnation(), crc32fast::hash(b"promised"));
-    let sources = alloc::vec![Address::new("cs0")];
-    world.order(
-        2,
-        ToServer::Complete {
-            tokens: <_>::default(),
-            chunk,
-            version: V1,
-            incarnation,
-            length: 8,
-            crc,
-            sources,
-            marks: Vec::new(),
-        },
-    );
-    world.run();
+    world.complete(2, &grant, prefix(b"promised"), "cs0");
     world.seal(&[2], 5, b"promised");
     world.restart(2, true);
     assert_eq!(world.state(2, 5), Some(ReplicaState::Sealed));
@@ -294,11 +226,9 @@ fn a_note_of_damage_does_not_outlive_what_it_is_about() {
 
 #[test]
 fn a_file_removed_while_it_is_written_is_damage_and_never_gets_a_hole() {
-    let mut world = World::new();
     let bytes = pattern(20_000);
-    let grant = world.write(5, &bytes[..10_000]);
-    let path = world.nodes[2].disk.find("chunks/05/").remove(0);
-    world.nodes[2].disk.delete(&path);
+    let (mut world, grant) = World::with_written(&bytes[..10_000]);
+    world.delete(2, "chunks/05/");
     world.append(5, 2, 10_000, &bytes[10_000..]);
     assert_eq!(world.state(2, 5), Some(ReplicaState::Damaged));
     assert_eq!(world.fence(2, &grant), Vote::Damaged);
@@ -309,24 +239,8 @@ fn a_file_removed_while_it_is_written_is_damage_and_never_gets_a_hole() {
     world.append(6, 2, 10_000, &bytes[10_000..]);
     world.fence(1, &grant);
     world.fence(2, &grant);
-    let path = world.nodes[2].disk.find("chunks/06/").remove(0);
-    world.nodes[2].disk.delete(&path);
-    let (chunk, incarnation, crc) = (grant.chunk, grant.members[2].incarnation(), crc32fast::hash(&bytes));
-    let sources = alloc::vec![Address::new("cs1")];
-    world.order(
-        2,
-        ToServer::Complete {
-            tokens: <_>::default(),
-            chunk,
-            version: V1,
-            incarnation,
-            length: 20_000,
-            crc,
-            sources,
-            marks: Vec::new(),
-        },
-    );
-    world.run();
+    world.delete(2, "chunks/06/");
+    world.complete(2, &grant, prefix(&bytes), "cs1");
     assert_eq!(world.state(2, 6), Some(ReplicaState::Damaged));
     assert!(world.nodes[2].disk.find("chunks/06/").is_empty());
 }
@@ -335,14 +249,13 @@ fn a_file_removed_while_it_is_written_is_damage_and_never_gets_a_hole() {
 fn a_failing_write_costs_only_what_it_was_to_write() {
     for durability in [Durability::Sync, Durability::Async] {
         let mut world = World::new();
-        let grant = world.grant(5, durability);
-        world.open(&grant);
+        let grant = world.begin(5, durability);
         world.append(5, 1, 0, b"promised");
-        world.nodes[0].disk.failing = Some(("Write { path: DiskPath { volume: 0, name: \"chunks/05/", io()));
-        world.append(5, 2, 8, b" and not");
-        world.nodes[0].disk.failing = None;
+        world.while_failing(0, "Write { path: DiskPath { volume: 0, name: \"chunks/05/", io(), |world| {
+            world.append(5, 2, 8, b" and not")
+        });
         assert!(matches!(world.failure(), Some(ChunkError::Disk { .. })));
-        let vote = Vote::Prefix { length: 8, crc: crc32fast::hash(b"promised") };
+        let vote = prefix(b"promised");
         assert_eq!(world.fence(0, &grant), vote);
         world.restart(0, durability == Durability::Sync);
         assert_eq!(world.fence(0, &grant), vote);
@@ -354,11 +267,8 @@ fn a_failing_write_costs_only_what_it_was_to_write() {
 
 #[test]
 fn a_rotten_sidecar_is_found_although_its_checksums_are_in_memory() {
-    let mut world = World::new();
-    world.write(5, b"sound");
-    world.seal(&[0], 5, b"sound");
-    let path = world.nodes[0].disk.find(".meta")[0].clone();
-    world.nodes[0].disk.flip(&path, 30);
+    let mut world = World::with_sealed(b"sound");
+    world.flip(0, ".meta", 30);
     assert!(world.read(0, 5, V2, 0, 5).is_ok());
     world.pass(20_000);
     assert_eq!(world.state(0, 5), Some(ReplicaState::Damaged));
@@ -366,8 +276,7 @@ fn a_rotten_sidecar_is_found_although_its_checksums_are_in_memory() {
 
 #[test]
 fn tombstones_end_with_their_session() {
-    let config = ChunkserverConfig { journal_bytes: 2_000, ..ChunkserverConfig::default() };
-    let mut world = World::with(config);
+    let mut world = World::with(|config| config.journal_bytes = 2_000);
     let first = world.grant(1, Durability::Sync);
     for chunk in 1..=40 {
         let grant = world.grant(chunk, Durability::Sync);
@@ -390,12 +299,10 @@ fn tombstones_end_with_their_session() {
 fn a_chunk_id_that_would_share_a_file_with_another_chunk_is_refused() {
     let mut world = World::new();
     let bytes = pattern(1_000);
-    world.write(5, &bytes);
-    world.seal(&[0, 1, 2], 5, &bytes);
+    world.store(&[0, 1, 2], 5, &bytes);
     let mut grant = world.grant(5 | 1 << 62, Durability::Sync);
     world.open(&grant);
-    world.client(0, data(5 | 1 << 62, 1, 0, b"overwritten"));
-    world.run();
+    world.say(0, data(5 | 1 << 62, 1, 0, b"overwritten"));
     assert!(matches!(world.failure(), Some(ChunkError::OutOfBounds(_) | ChunkError::UnknownChunk(_))));
     for node in 0..3 {
         assert_eq!(world.read(node, 5, V2, 0, 1_000).unwrap().bytes, bytes);
@@ -413,18 +320,15 @@ fn a_chunk_id_that_would_share_a_file_with_another_chunk_is_refused() {
 fn two_copies_of_one_volume_are_refused() {
     let mut world = World::new();
     let node = &mut world.nodes[0];
-    let identity = node.disk.find("cairn-volume")[0].clone();
-    let data = Vec::from([bytes::Bytes::from(node.disk.contents(&identity))]);
-    let path = DiskPath { volume: 1, name: identity.name };
-    node.disk.perform(&DiskRequest::Write { path, offset: 0, data, create: true }).unwrap();
+    let identity = node.disk.first("cairn-volume");
+    let bytes = node.disk.contents(&identity);
+    node.disk.write(&DiskPath { volume: 1, ..identity }, 0, &bytes);
     let mut machine =
         Chunkserver::new(ChunkserverSetup { volumes: 2, ..setup(0, 1, 2, &ChunkserverConfig::default()) });
     let mut inputs = Vec::from([Input::Wake]);
     let mut halted = None;
     while let Some(input) = inputs.pop() {
-        let mut effects = Effects::default();
-        machine.handle(Time(1), input, &mut effects);
-        for effect in effects.drain() {
+        for effect in effects_of(&mut machine, Time(1), input) {
             match effect {
                 Effect::Disk { op, request } if halted.is_none() => {
                     inputs.push(Input::DiskDone { op, result: node.disk.perform(&request) });
@@ -445,11 +349,10 @@ fn a_writer_of_tiny_records_or_false_claims_is_held_to_its_window() {
     grant.addresses.truncate(1);
     grant.quorum = 1;
     world.open(&grant);
-    world.nodes[0].stuck = Some("Sync(DiskPath { volume: 0, name: \"chunks/05/");
+    world.nodes[0].stuck = Some(DATA_SYNC);
     let AppendMessage::Data { chunk, version, writer, payload, .. } = data(5, 1, 0, b"x") else { panic!() };
     let claim = AppendMessage::Data { chunk, version, writer, record: 1, committed: u64::MAX, payload };
-    world.client(0, claim);
-    world.run();
+    world.say(0, claim);
     assert_eq!(world.view(0, 5).unwrap().committed, 0, "nothing is durable");
     let mut record = 1;
     while world.failure().is_none() && record < 100_000 {

@@ -1,15 +1,7 @@
 //! Chunks of `async` files: sealed in the page cache, durable a little later, and never believed after a power cut unread.
 
-use alloc::vec::Vec;
-
-use super::world::*;
-use crate::config::ChunkserverConfig;
-use crate::disk::DiskError;
-use crate::id::*;
-use crate::message::*;
+use super::*;
 use crate::payload::MAX_PAYLOAD;
-
-const DATA_SYNC: &str = "Sync(DiskPath { volume: 0, name: \"chunks/05/";
 
 fn write(world: &mut World, chunk: u64, bytes: &[u8]) -> Grant {
     let grant = Grant { capacity: 4 << 20, ..world.grant(chunk, Durability::Async) };
@@ -22,11 +14,10 @@ fn write(world: &mut World, chunk: u64, bytes: &[u8]) -> Grant {
 
 /// A chunk 5 of these bytes, sealed on server 0.
 fn sealed_in_the_page_cache(bytes: &[u8]) -> World {
-    sealed_with(ChunkserverConfig::default(), bytes)
+    sealed_in(World::new(), bytes)
 }
 
-fn sealed_with(config: ChunkserverConfig, bytes: &[u8]) -> World {
-    let mut world = World::with(config);
+fn sealed_in(mut world: World, bytes: &[u8]) -> World {
     write(&mut world, 5, bytes);
     world.seal(&[0], 5, bytes);
     assert_eq!(world.state(0, 5), Some(ReplicaState::Sealed));
@@ -49,12 +40,11 @@ fn power_cut(world: &mut World, kept: impl Fn(&str) -> bool) {
 }
 
 fn claims(world: &World) -> Vec<ReplicaState> {
-    let replicas =
-        world.to_master.iter().filter(|(node, _)| *node == 0).flat_map(|(_, message)| match message {
-            FromServer::BlockReport { replicas, .. } => replicas.clone(),
-            FromServer::ReplicaChanged(replica) => alloc::vec![*replica],
-            _ => Vec::new(),
-        });
+    let replicas = world.told(0).flat_map(|message| match message {
+        FromServer::BlockReport { replicas, .. } => replicas.clone(),
+        FromServer::ReplicaChanged(replica) => alloc::vec![*replica],
+        _ => Vec::new(),
+    });
     replicas.map(|replica| replica.state).collect()
 }
 
@@ -64,8 +54,7 @@ fn a_list_that_leaves_out_a_name_that_is_being_replaced_condemns_nothing() {
     world.pass(4_500);
     world.nodes[0].disk.unlisted = Some(".meta");
     world.nodes[0].late = &["List(DiskPath { volume: 0, name: \"chunks/05\""];
-    world.order(0, ToServer::RequestReport);
-    world.run();
+    world.obey(0, ToServer::RequestReport);
     world.nodes[0].disk.unlisted = None;
     world.pass(2_000);
     assert_eq!(world.nodes[0].machine.flushed(), 1, "the final sidecar took the provisional one's place");
@@ -181,7 +170,7 @@ fn a_crash_at_every_step_of_a_flush_claims_nothing_that_is_not_there() {
         "Write { path: DiskPath { volume: 0, name: \"staging",
         "Sync(DiskPath { volume: 0, name: \"staging",
         "Rename",
-        "SyncDir(DiskPath { volume: 0, name: \"chunks/05\"",
+        DIRECTORY_SYNC,
     ];
     for stuck in steps {
         let mut world = sealed_in_the_page_cache(&bytes);
@@ -212,13 +201,12 @@ fn a_crash_at_every_step_of_a_flush_claims_nothing_that_is_not_there() {
 
 #[test]
 fn what_a_sync_could_not_save_counts_only_after_it_was_written_again() {
-    const DATA_WRITE: &str = "Write { path: DiskPath { volume: 0, name: \"chunks/05/chunk-";
     let bytes = pattern(2_500_000);
     let mut world = sealed_in_the_page_cache(&bytes);
     let failing = |what| Some((what, DiskError::Io("EIO".into())));
     world.nodes[0].disk.failing = failing(DATA_SYNC);
     world.pass(6_000);
-    world.nodes[0].disk.failing = failing(DATA_WRITE);
+    world.nodes[0].disk.failing = failing("Write { path: DiskPath { volume: 0, name: \"chunks/05/chunk-");
     for restarts in 0..2 {
         world.pass(60_000);
         assert_eq!(world.state(0, 5), Some(ReplicaState::Damaged), "after {restarts} restarts");
@@ -253,11 +241,8 @@ fn what_a_process_left_in_the_page_cache_is_written_again_by_the_next_one() {
 fn what_a_sync_could_not_save_and_has_rotted_stays_damaged() {
     let bytes = pattern(150_000);
     let mut world = sealed_in_the_page_cache(&bytes);
-    world.nodes[0].disk.failing = Some((DATA_SYNC, DiskError::Io("EIO".into())));
-    world.pass(6_000);
-    world.nodes[0].disk.failing = None;
-    let path = world.nodes[0].disk.find("chunks/05/").into_iter().find(|p| is_data(&p.name)).unwrap();
-    world.nodes[0].disk.flip(&path, 140_000);
+    world.while_failing(0, DATA_SYNC, DiskError::Io("EIO".into()), |world| world.pass(6_000));
+    world.flip(0, "chunks/05/", 140_000);
     world.pass(120_000);
     assert_eq!(world.state(0, 5), Some(ReplicaState::Damaged));
 }
@@ -266,9 +251,7 @@ fn what_a_sync_could_not_save_and_has_rotted_stays_damaged() {
 fn a_passing_read_error_is_forgiven_once_the_chunk_is_durable() {
     let bytes = pattern(1_000);
     let mut world = sealed_in_the_page_cache(&bytes);
-    world.nodes[0].disk.failing = Some((reads_of_5(0), DiskError::Io("once".into())));
-    assert!(world.read(0, 5, V2, 0, 5).is_err());
-    world.nodes[0].disk.failing = None;
+    assert!(world.while_failing(0, reads_of_5(0), io(), |world| world.read(0, 5, V2, 0, 5)).is_err());
     assert_eq!(world.state(0, 5), Some(ReplicaState::Damaged));
     world.pass(40_000);
     assert_eq!(world.state(0, 5), Some(ReplicaState::Sealed));
@@ -283,11 +266,8 @@ fn a_flush_that_the_disk_puts_off_is_made_up_for() {
         ["Read { path: DiskPath { volume: 0, name: \"chunks/05/", "staging/", "Rename", "chunks/05\""]
     {
         for error in [DiskError::NoSpace, DiskError::Io("for a while".into())] {
-            let config = ChunkserverConfig { scrub_bytes_per_second: 0, ..ChunkserverConfig::default() };
-            let mut world = sealed_with(config, &bytes);
-            world.nodes[0].disk.failing = Some((failing, error));
-            world.pass(5_500);
-            world.nodes[0].disk.failing = None;
+            let mut world = sealed_in(World::with(|config| config.scrub_bytes_per_second = 0), &bytes);
+            world.while_failing(0, failing, error, |world| world.pass(5_500));
             world.pass(3_000);
             assert_eq!(world.state(0, 5), Some(ReplicaState::Sealed), "{failing}");
             power_cut(&mut world, |_| false);
@@ -303,9 +283,7 @@ fn a_dropped_chunk_is_not_flushed_and_the_next_one_is() {
         write(&mut world, chunk, b"bytes");
         world.seal(&[0], chunk, b"bytes");
     }
-    let (volume, reason) = (world.nodes[0].volumes[0], DropReason::Reclaimed);
-    world.order(0, ToServer::Drop { chunk: ChunkId(5), version: V2, volume, reason });
-    world.run();
+    world.drop_replica(5, V2, DropReason::Reclaimed);
     world.pass(8_000);
     assert_eq!(world.nodes[0].disk.find("chunks/05/").len() + world.nodes[0].disk.find("staging/").len(), 0);
     world.restart(0, true);
@@ -331,8 +309,7 @@ fn a_volume_that_fails_during_a_flush_leaves_nothing_under_way() {
 
 #[test]
 fn more_than_may_wait_is_synced_as_it_is_sealed() {
-    let config = ChunkserverConfig { lazy_sync_bytes: 1 << 20, ..ChunkserverConfig::default() };
-    let mut world = World::with(config);
+    let mut world = World::with(|config| config.lazy_sync_bytes = 1 << 20);
     for chunk in [5, 6] {
         write(&mut world, chunk, b"bytes");
         world.seal(&[0], chunk, b"bytes");
@@ -351,9 +328,7 @@ fn more_than_may_wait_is_synced_as_it_is_sealed() {
 /// whose page cache it is, too.
 fn about_to_find_two() -> (World, u16) {
     let bytes = pattern(10_000);
-    let mut world = World::new();
-    world.volumes = 2;
-    world.restart(0, false);
+    let mut world = World::with_two_volumes();
     write(&mut world, 5, &bytes);
     world.seal(&[1], 5, &bytes);
     world.pass(6_000);
@@ -373,8 +348,9 @@ fn cached_and_durable(readable: bool) -> (World, u16) {
     (world, cached)
 }
 
-/// What server 0 has of chunk 5 if the volume with the durable one is ready long after the other.
-fn left_of_a_late_volume() -> Option<ReplicaState> {
+/// The volume with the durable one is ready long after the other.
+#[test]
+fn nothing_is_flushed_before_all_volumes_are_looked_at() {
     let (mut world, cached) = about_to_find_two();
     let late: [&'static [&'static str]; 2] = [
         &[
@@ -389,7 +365,7 @@ fn left_of_a_late_volume() -> Option<ReplicaState> {
     world.restart_late(0, false, late[usize::from(cached)]);
     world.pass(6_000);
     world.answer_all(0);
-    world.state(0, 5)
+    assert_eq!(world.state(0, 5), Some(ReplicaState::Sealed));
 }
 
 fn put_aside(world: &World) -> usize {
@@ -405,17 +381,12 @@ fn of_two_equal_replicas_the_durable_one_stays() {
     assert_eq!(world.state(0, 5), Some(ReplicaState::Sealed));
 }
 
-/// What server 0 has after a power cut if it could not read what it has durably.
-fn left_of_cached_and_unreadable() -> Option<ReplicaState> {
+#[test]
+fn what_cannot_be_read_stays_until_what_can_is_durable() {
     let (mut world, cached) = cached_and_durable(false);
     assert_eq!(world.view(0, 5).map(|r| (r.state, r.volume_index)), Some((ReplicaState::Sealed, cached)));
     power_cut(&mut world, |_| false);
-    world.state(0, 5)
-}
-
-#[test]
-fn what_cannot_be_read_stays_until_what_can_is_durable() {
-    assert_eq!(left_of_cached_and_unreadable(), Some(ReplicaState::Sealed));
+    assert_eq!(world.state(0, 5), Some(ReplicaState::Sealed));
     let (mut world, cached) = cached_and_durable(false);
     assert_eq!(put_aside(&world), 0);
     world.pass(6_000);
@@ -426,17 +397,9 @@ fn what_cannot_be_read_stays_until_what_can_is_durable() {
 #[test]
 fn what_cannot_be_read_stays_if_what_can_turns_out_to_be_damaged() {
     let (mut world, cached) = cached_and_durable(false);
-    let syncs =
-        ["Sync(DiskPath { volume: 0, name: \"chunks/05/", "Sync(DiskPath { volume: 1, name: \"chunks/05/"];
-    world.nodes[0].disk.failing = Some((syncs[usize::from(cached)], io()));
-    world.pass(6_000);
-    world.nodes[0].disk.failing = None;
+    let syncs = [DATA_SYNC, "Sync(DiskPath { volume: 1, name: \"chunks/05/"];
+    world.while_failing(0, syncs[usize::from(cached)], io(), |world| world.pass(6_000));
     assert_eq!((world.state(0, 5), put_aside(&world)), (Some(ReplicaState::Damaged), 0));
     world.restart(0, false);
     assert_eq!(world.view(0, 5).map(|r| (r.state, r.volume_index)), Some((ReplicaState::Sealed, 1 - cached)));
-}
-
-#[test]
-fn nothing_is_flushed_before_all_volumes_are_looked_at() {
-    assert_eq!(left_of_a_late_volume(), Some(ReplicaState::Sealed));
 }

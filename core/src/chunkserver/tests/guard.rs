@@ -1,14 +1,9 @@
 //! Chunkservers that serve only who brings a token of the master.
 
-use alloc::vec::Vec;
 use bytes::Bytes;
 
-use super::disk::MemoryDisk;
-use super::world::*;
+use super::*;
 use crate::access::{Right, Secret, Token, TokenKey, part_of_key};
-use crate::error::ChunkError;
-use crate::id::*;
-use crate::message::*;
 use crate::payload::Payload;
 
 const SECRET: Secret = Secret([5; 32]);
@@ -44,14 +39,8 @@ fn signed(world: &World, grant: Grant) -> Grant {
 
 /// Reads the first bytes of chunk 5 from server 0.
 fn read(world: &mut World, token: Option<Token>) -> Result<(), ChunkError> {
-    world.to_client.clear();
     let (chunk, version) = (ChunkId(5), V1);
-    world.client(0, ReadMessage::Request { read: 1, chunk, version, offset: 0, length: 3, token });
-    world.run();
-    match world.to_client.pop() {
-        Some(Message::Read(ReadMessage::Reply { result, .. })) => result.map(|_| ()),
-        other => panic!("no answer to a read: {other:?}"),
-    }
+    world.ask(0, ReadMessage::Request { read: 1, chunk, version, offset: 0, length: 3, token }).map(drop)
 }
 
 /// The same with a token for some server, of some key, for some chunk.
@@ -92,20 +81,17 @@ fn a_chunk_is_read_only_with_its_own_token() {
 #[test]
 fn a_chunk_is_opened_only_as_granted() {
     let mut world = closed();
-    let grant = world.grant(5, Durability::Sync);
-    world.open(&grant);
+    let grant = world.begin(5, Durability::Sync);
     assert!(matches!(world.failure(), Some(ChunkError::Busy(_))));
     let changed = Grant { quorum: 1, ..signed(&world, grant.clone()) };
     world.open(&changed);
     assert!(matches!(world.failure(), Some(ChunkError::Busy(_))));
     assert_eq!(world.state(0, 5), None);
     let join = |grant| AppendMessage::Join { grant, writer: WriterId(7) };
-    world.client(0, join(signed(&world, grant.clone())));
-    world.run();
+    world.say(0, join(signed(&world, grant.clone())));
     assert_eq!(world.state(0, 5), Some(ReplicaState::Open));
     world.to_client.clear();
-    world.client(0, join(grant));
-    world.run();
+    world.say(0, join(grant));
     assert!(matches!(world.failure(), Some(ChunkError::Busy(_))), "others who join need tokens, too");
 }
 
@@ -151,11 +137,9 @@ fn records_are_taken_only_from_who_joined() {
         expected: None,
         payload: Payload::new(0, Bytes::from_static(b"bytes")),
     };
-    world.client(0, batch(8));
-    world.run();
+    world.say(0, batch(8));
     assert!(matches!(world.failure(), Some(ChunkError::Fenced { .. })));
-    world.client(0, batch(7));
-    world.run();
+    world.say(0, batch(7));
     let is_placed = |message: &Message| matches!(message, Message::Append(AppendMessage::Placed { .. }));
     assert!(world.to_client.iter().any(is_placed));
 }
@@ -176,15 +160,8 @@ fn a_blank_server_is_who_its_certificate_says_and_no_other_goes_on_with_it() {
 fn who_asks_for_no_bytes_behind_a_window_is_not_given_one() {
     let mut world = written();
     let token = Some(sign(&world, 0, 1, false, &Right::read_within(ChunkId(5), V1, 0..2)));
-    world.to_client.clear();
-    world.client(
-        0,
-        ReadMessage::Next { read: 1, chunk: ChunkId(5), version: V1, offset: 2, length: 0, token },
-    );
-    world.run();
-    let Some(Message::Read(ReadMessage::Reply { result: Err(error), .. })) = world.to_client.pop() else {
-        panic!("no refusal")
-    };
+    let next = ReadMessage::Next { read: 1, chunk: ChunkId(5), version: V1, offset: 2, length: 0, token };
+    let error = world.ask(0, next).expect_err("a refusal");
     assert!(alloc::format!("{error}").contains("token"), "{error}");
 }
 
@@ -193,10 +170,7 @@ proptest::proptest! {
     fn no_byte_outside_of_a_window_is_told(first in 0_u32..5, end in 0_u32..6, offset in 0_u32..6, length in 1_u32..6, key in 1_u64..4) {
         let mut world = written();
         let token = Some(sign(&world, 0, key, false, &Right::read_within(ChunkId(5), V1, first..end)));
-        world.to_client.clear();
-        world.client(0, ReadMessage::Request { read: 1, chunk: ChunkId(5), version: V1, offset: offset.into(), length, token });
-        world.run();
-        let Some(Message::Read(ReadMessage::Reply { result, .. })) = world.to_client.pop() else { panic!("no answer") };
+        let result = world.ask(0, ReadMessage::Request { read: 1, chunk: ChunkId(5), version: V1, offset: offset.into(), length, token });
         let is_allowed = first <= offset && offset + length <= end && key < 3;
         let bytes = b"bytes".get(offset as usize..(offset + length) as usize).filter(|_| is_allowed);
         let told = result.ok().map(|payload| (payload.bytes.to_vec(), payload.crcs));

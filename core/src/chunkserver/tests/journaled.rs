@@ -1,9 +1,6 @@
 //! Small writes: durable in the journal first, in their files behind it.
 
-use super::world::*;
-use crate::config::ChunkserverConfig;
-use crate::id::Address;
-use crate::message::*;
+use super::*;
 
 fn world() -> World {
     World::journaling(ChunkserverConfig::default())
@@ -56,8 +53,7 @@ fn small_files_survive_the_power_of_all_at_every_stage() {
             world.restart(0, power);
             let state = if stage > 1 { ReplicaState::Sealed } else { ReplicaState::Fenced };
             assert_eq!(world.state(0, 9), Some(state), "stage {stage}");
-            let path = &world.nodes[0].disk.find("chunks/09/")[0].clone();
-            assert_eq!(world.nodes[0].disk.contents(path), b"first and second", "stage {stage}");
+            assert_eq!(world.contents(0, "chunks/09/"), b"first and second", "stage {stage}");
         }
         assert!(world.nodes[0].alarms.is_empty(), "{:?}", world.nodes[0].alarms);
     }
@@ -67,7 +63,7 @@ fn small_files_survive_the_power_of_all_at_every_stage() {
 fn large_writes_go_to_their_file_alone() {
     let mut world = world();
     let bytes = pattern(200_000);
-    world.nodes[0].stuck = Some("Sync(DiskPath { volume: 0, name: \"chunks/05/");
+    world.nodes[0].stuck = Some(DATA_SYNC);
     world.nodes[1].stuck = world.nodes[0].stuck;
     world.write(5, &bytes);
     assert_eq!(world.committed(), 0, "the chunk file is synced first");
@@ -89,8 +85,7 @@ fn a_sync_of_the_volume_that_fails_is_followed_by_one_of_each_file() {
 #[test]
 fn what_was_sealed_outlives_a_damaged_journal() {
     let mut world = sealed_world();
-    let journal = world.nodes[0].disk.find("journal-")[0].clone();
-    world.nodes[0].disk.flip(&journal, 30);
+    world.flip(0, "journal-", 30);
     world.restart(0, false);
     assert_eq!(world.state(0, 9), Some(ReplicaState::Sealed), "the page cache has it");
     assert!(!world.view(0, 9).unwrap().is_durable, "and the disk not yet");
@@ -108,47 +103,29 @@ fn a_file_that_was_removed_does_not_come_back_with_a_hole() {
             world.fence(0, &grant);
             world.seal(&[0], 9, &bytes);
         }
-        let data = world.nodes[0].disk.find("chunks/09/").into_iter().find(|p| !p.name.ends_with(".meta"));
-        world.nodes[0].disk.delete(&data.unwrap());
+        world.delete(0, "chunks/09/");
         world.restart(0, false);
         assert_eq!(world.state(0, 9), Some(ReplicaState::Damaged), "sealed: {is_sealed}");
     }
 }
 
-/// Whether the disk has a vote's bytes though a sync of their file failed, and the next one of its volume did not.
-fn outlives_a_failed_sync() -> bool {
+/// The disk has a vote's bytes though a sync of their file failed, and the next one of its volume did not.
+#[test]
+fn a_failed_sync_of_one_file_is_not_made_good_by_one_of_the_volume() {
     let mut world = World::journaling(ChunkserverConfig { journal_bytes: 4_096, ..<_>::default() });
     let grant = world.write(9, b"bytes");
     world.fence(0, &grant);
     // It is to take what a longer one has, and can't sync what it has itself.
-    world.nodes[0].disk.failing = Some(("Sync(DiskPath { volume: 0, name: \"chunks/09/", io()));
-    let (chunk, incarnation) = (grant.chunk, grant.members[0].incarnation());
-    let (sources, marks) = (alloc::vec![Address::new("cs1")], alloc::vec::Vec::new());
-    let complete = ToServer::Complete {
-        tokens: <_>::default(),
-        chunk,
-        version: V1,
-        incarnation,
-        length: 16,
-        crc: 1,
-        sources,
-        marks,
-    };
-    world.order(0, complete);
-    world.run();
-    world.nodes[0].disk.failing = None;
+    world.while_failing(0, "Sync(DiskPath { volume: 0, name: \"chunks/09/", io(), |world| {
+        world.complete(0, &grant, Vote::Prefix { length: 16, crc: 1 }, "cs1")
+    });
     world.pass(ChunkserverConfig::default().lazy_sync_ms + 1_000);
     // What the journal needs no more leaves it when it is written anew.
     (0x20..0x40).for_each(|chunk| drop(world.write(chunk, &pattern(500))));
     world.restart(0, true);
     let disk = &mut world.nodes[0].disk;
     let found = disk.find("chunks/09/");
-    found.first().is_some_and(|path| disk.contents(path) == b"bytes")
-}
-
-#[test]
-fn a_failed_sync_of_one_file_is_not_made_good_by_one_of_the_volume() {
-    assert!(outlives_a_failed_sync());
+    assert!(found.first().is_some_and(|path| disk.contents(path) == b"bytes"));
 }
 
 const READS_OF_9: &str = "Read { path: DiskPath { volume: 0, name: \"chunks/09/";
@@ -158,7 +135,7 @@ fn half_sealed_world(config: ChunkserverConfig) -> World {
     let mut world = World::journaling(config);
     let grant = world.write(9, b"bytes");
     world.fence(0, &grant);
-    world.nodes[0].stuck = Some("Write { path: DiskPath { volume: 0, name: \"journal-");
+    world.nodes[0].stuck = Some(JOURNAL_WRITE);
     world.seal(&[0], 9, b"bytes");
     assert_eq!(world.state(0, 9), Some(ReplicaState::Fenced));
     world
@@ -178,7 +155,7 @@ fn a_sidecar_whose_sync_failed_is_written_again_even_if_the_journal_does_not_kno
 fn a_sync_that_failed_under_an_earlier_process_does_not_cost_the_volume() {
     let mut world = world();
     world.write(9, b"promised");
-    world.nodes[0].stuck = Some("Write { path: DiskPath { volume: 0, name: \"journal-");
+    world.nodes[0].stuck = Some(JOURNAL_WRITE);
     world.append(9, 2, 8, b", and this not yet");
     world.nodes[0].disk.call_clean("chunks/09/");
     world.restart(0, false);
@@ -192,14 +169,11 @@ fn a_new_journal_says_what_is_promised_of_a_replica_whose_sidecar_cannot_be_read
     world.nodes[0].disk.failing = Some((READS_OF_9, io()));
     world.restart(0, false);
     assert_eq!(world.state(0, 9), Some(ReplicaState::Damaged));
-    let before = world.nodes[0].disk.find("journal-")[0].clone();
-    (0x20..0x30).for_each(|chunk| drop(world.write(chunk, &pattern(500))));
-    assert_ne!(world.nodes[0].disk.find("journal-"), [before], "another journal took over");
+    world.outgrow_journal(0x20..0x30, 500);
     world.nodes[0].disk.failing = None;
     world.restart(0, true);
     assert_eq!(world.state(0, 9), Some(ReplicaState::Fenced));
-    let path = &world.nodes[0].disk.find("chunks/09/chunk-")[0].clone();
-    assert_eq!(world.nodes[0].disk.contents(path), b"bytes");
+    assert_eq!(world.contents(0, "chunks/09/chunk-"), b"bytes");
 }
 
 #[test]
@@ -208,24 +182,20 @@ fn a_sidecar_that_can_be_read_again_says_nothing_about_the_disk_as_long_as_the_j
         let mut world = half_sealed_world(ChunkserverConfig::default());
         // A loss of power leaves the sidecar by chance, and none of the bytes.
         world.nodes[0].disk.keep(|name| name.ends_with(".meta"));
-        world.nodes[0].disk.failing = Some((READS_OF_9, io()));
-        world.restart(0, power);
-        world.nodes[0].disk.failing = None;
+        world.while_failing(0, READS_OF_9, io(), |world| world.restart(0, power));
         world.pass(60_000);
         let is_there = Some(if power { ReplicaState::Damaged } else { ReplicaState::Sealed });
         assert_eq!(world.state(0, 9), is_there, "power lost: {power}");
         world.restart(0, true);
         assert_eq!(world.state(0, 9), Some(ReplicaState::Sealed), "power lost: {power}");
-        let path = &world.nodes[0].disk.find("chunks/09/chunk-")[0].clone();
-        assert_eq!(world.nodes[0].disk.contents(path), b"bytes", "power lost: {power}");
+        assert_eq!(world.contents(0, "chunks/09/chunk-"), b"bytes", "power lost: {power}");
     }
 }
 
 /// Server 0 has read a flipped bit of chunk 9, which is sealed in the journal alone.
 fn damaged_world() -> World {
     let mut world = sealed_world();
-    let data = world.nodes[0].disk.find("chunks/09/chunk-")[0].clone();
-    world.nodes[0].disk.flip(&data, 2);
+    world.flip(0, "chunks/09/chunk-", 2);
     assert!(world.read(0, 9, V2, 0, 5).is_err());
     world
 }
@@ -241,8 +211,7 @@ fn known_damage_outlives_the_sync_that_the_journal_has_waited_for() {
 #[test]
 fn known_damage_outlives_the_sidecar_and_both_are_mended_from_the_journal() {
     let mut world = damaged_world();
-    let sidecar = world.nodes[0].disk.find(".meta")[0].clone();
-    world.nodes[0].disk.delete(&sidecar);
+    world.delete(0, ".meta");
     world.restart(0, false);
     assert_eq!(world.state(0, 9), Some(ReplicaState::Damaged));
     world.pass(60_000);

@@ -1,20 +1,12 @@
 //! Two replicas of one chunk on two volumes of a server.
 
-use alloc::string::String;
-use alloc::vec::Vec;
-
-use super::world::*;
-use crate::id::{Address, ChunkId};
-use crate::message::{DropReason, FromServer, ReplicaState, ToServer};
+use super::*;
 
 /// Server 0 has a sealed replica on each of two volumes; the answer to the first step of moving one of them away is late.
 /// Returns which volume that is, too.
 fn two_replicas(bytes: &[u8]) -> (World, u16) {
-    let mut world = World::new();
-    world.volumes = 2;
-    world.restart(0, false);
-    world.write(5, bytes);
-    world.seal(&[0, 1, 2], 5, bytes);
+    let mut world = World::with_two_volumes();
+    world.store(&[0, 1, 2], 5, bytes);
     world.put_files_of(0, 5, 1);
     world.restart_late(0, false, &["quarantine/chunk-"]);
     assert!(world.has_late_answers(0), "one of the two is being moved away");
@@ -38,23 +30,11 @@ fn of_two_replicas_one_goes() {
 fn no_copy_comes_to_a_losers_place_before_the_loser_is_gone() {
     let bytes = pattern(10_000);
     let (mut world, loser) = two_replicas(&bytes);
-    let volume = |index| world.nodes[0].volumes[usize::from(index)];
-    let (winner, place) = (volume(1 - loser), volume(loser));
-    let (chunk, reason) = (ChunkId(5), DropReason::Excess);
-    world.order(0, ToServer::Drop { chunk, version: V2, volume: winner, reason });
-    world.run();
+    let (chunk, volume) = (ChunkId(5), world.nodes[0].volumes[usize::from(1 - loser)]);
+    world.obey(0, ToServer::Drop { chunk, version: V2, volume, reason: DropReason::Excess });
     let copy = |world: &mut World| {
-        let (sealed, sources) = (sealed(5, &bytes), Vec::from([Address::new("cs1")]));
-        world.order(
-            0,
-            ToServer::Copy { sealed, sources, tokens: <_>::default(), volume: place, moves: false },
-        );
-        world.run();
-        let answer = world.to_master.iter().rev().find_map(|(_, message)| match message {
-            FromServer::CopyDone { error, .. } => Some(error.clone()),
-            _ => None,
-        });
-        answer.expect("an answer")
+        world.copy_to(loser, sealed(5, &bytes), false);
+        world.copy_outcome(0).expect("an answer")
     };
     assert!(copy(&mut world).is_some_and(|why| why.contains("put aside")));
     world.answer_all(0);
@@ -68,11 +48,8 @@ fn no_copy_comes_to_a_losers_place_before_the_loser_is_gone() {
 /// Server 0 comes back with an unsealed replica on one volume and a copy of what was sealed without it on the other; it is cut
 /// short after `steps` disk operations, and comes back once more. Returns the alarms; `None` if it takes no more steps than that.
 fn alarms_after(steps: usize) -> Option<Vec<String>> {
-    let mut world = World::new();
-    world.volumes = 2;
-    world.restart(0, false);
-    world.write(5, b"promised");
-    world.seal(&[1, 2], 5, b"promised");
+    let mut world = World::with_two_volumes();
+    world.store(&[1, 2], 5, b"promised");
     let other = 1 - world.view(0, 5).unwrap().volume_index;
     world.put_files_of(1, 5, other);
     if !world.restart_by_steps(0, false, steps) {

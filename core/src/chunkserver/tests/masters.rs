@@ -1,16 +1,9 @@
 //! One chunkserver and several masters, of which one leads.
 
 use alloc::collections::VecDeque;
-use alloc::vec::Vec;
 
-use super::disk::MemoryDisk;
-use super::world::{CLUSTER, setup};
+use super::*;
 use crate::chunkserver::{Chunkserver, ChunkserverSetup};
-use crate::config::ChunkserverConfig;
-use crate::id::{Address, Peer, SessionId};
-use crate::machine::{Effect, Effects, Input, Machine};
-use crate::message::{FromServer, Message, ToServer};
-use crate::time::{Span, Time};
 
 struct Masters {
     server: Chunkserver,
@@ -27,10 +20,6 @@ struct Masters {
     process: u64,
     /// A master with the directory of another cluster.
     foreign: Option<&'static str>,
-}
-
-fn addresses(names: &[&str]) -> Vec<Address> {
-    names.iter().map(|name| Address::new(name)).collect()
 }
 
 fn start(process: u64) -> Chunkserver {
@@ -79,13 +68,11 @@ impl Masters {
 
     fn step(&mut self) {
         self.now = self.now + Span::from_ms(1);
-        if self.server.next_wake().is_some_and(|(at, _)| at <= self.now) {
+        if is_due(&self.server, self.now) {
             self.queue.push_back(Input::Wake);
         }
         while let Some(input) = self.queue.pop_front() {
-            let mut effects = Effects::default();
-            self.server.handle(self.now, input, &mut effects);
-            for effect in effects.drain() {
+            for effect in effects_of(&mut self.server, self.now, input) {
                 match effect {
                     Effect::Disk { op, request } => {
                         let result = self.disk.perform(&request);

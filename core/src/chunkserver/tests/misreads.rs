@@ -1,19 +1,12 @@
 //! Reads that fail for a while, at the start above all: nothing is undone on their account.
 
-use alloc::vec::Vec;
-
-use super::world::*;
-use crate::config::ChunkserverConfig;
-use crate::disk::{DiskPath, DiskRequest};
-use crate::message::ReplicaState;
+use super::*;
 
 #[test]
 fn a_sidecar_that_could_not_be_read_at_the_start_is_read_again_by_the_scrubber() {
-    let mut world = World::new();
     let bytes = pattern(100_000);
-    world.write(5, &bytes);
-    world.seal(&[0], 5, &bytes);
-    world.nodes[0].disk.failing = Some((".meta\" }, offset", io()));
+    let mut world = World::with_sealed(&bytes);
+    world.nodes[0].disk.failing = Some((SIDECAR_READ, io()));
     world.restart(0, false);
     assert_eq!(world.view(0, 5).map(|r| (r.state, r.version.0)), Some((ReplicaState::Damaged, 0)));
     world.nodes[0].disk.failing = None;
@@ -25,32 +18,27 @@ fn a_sidecar_that_could_not_be_read_at_the_start_is_read_again_by_the_scrubber()
 }
 
 /// Server 0 was sealed at more than its journal promises, and is killed; the next start can't read its sidecar, and the start after
-/// that can. What it has then.
-fn sealed_beyond_the_journal() -> Option<ReplicaState> {
-    let mut world = World::new();
-    world.write(5, b"promised");
-    world.nodes[0].stuck = Some("Sync(DiskPath { volume: 0, name: \"journal-");
+/// that can.
+#[test]
+fn a_sidecar_that_cannot_be_read_costs_no_bytes_that_were_sealed() {
+    let (mut world, _) = World::with_written(b"promised");
+    world.nodes[0].stuck = Some(JOURNAL_SYNC);
     world.append(5, 2, 8, b", under way");
     world.append(5, 3, 19, b", and waiting for the journal");
     world.seal(&[0], 5, b"promised, under way, and waiting for the journal");
     assert_eq!(world.state(0, 5), Some(ReplicaState::Sealed));
-    world.nodes[0].disk.failing = Some((".meta\" }, offset", io()));
+    world.nodes[0].disk.failing = Some((SIDECAR_READ, io()));
     world.restart(0, false);
     assert_ne!(world.state(0, 5), Some(ReplicaState::Sealed));
     world.nodes[0].disk.failing = None;
     world.restart(0, true);
-    world.state(0, 5)
-}
-
-#[test]
-fn a_sidecar_that_cannot_be_read_costs_no_bytes_that_were_sealed() {
-    assert_eq!(sealed_beyond_the_journal(), Some(ReplicaState::Sealed));
+    assert_eq!(world.state(0, 5), Some(ReplicaState::Sealed));
 }
 
 #[test]
 fn a_journal_that_is_rewritten_meanwhile_has_no_note_of_what_could_not_be_read() {
     for state in [ReplicaState::Sealed, ReplicaState::Fenced] {
-        let mut world = World::with(ChunkserverConfig { journal_bytes: 300, ..ChunkserverConfig::default() });
+        let mut world = World::with(|config| config.journal_bytes = 300);
         world.write(5, b"promised");
         if state == ReplicaState::Sealed {
             world.seal(&[0], 5, b"promised");
@@ -58,9 +46,7 @@ fn a_journal_that_is_rewritten_meanwhile_has_no_note_of_what_could_not_be_read()
         world.nodes[0].disk.failing = Some((reads_of_5(0), io()));
         world.restart(0, false);
         assert_eq!(world.state(0, 5), Some(ReplicaState::Damaged));
-        let before = world.nodes[0].disk.find("journal-")[0].clone();
-        (6..12).for_each(|chunk| drop(world.write(chunk, &pattern(1_000))));
-        assert_ne!(world.nodes[0].disk.find("journal-"), [before], "another journal took over");
+        world.outgrow_journal(6..12, 1_000);
         world.nodes[0].disk.failing = None;
         world.restart(0, true);
         assert_eq!(world.state(0, 5), Some(state));
@@ -68,42 +54,32 @@ fn a_journal_that_is_rewritten_meanwhile_has_no_note_of_what_could_not_be_read()
 }
 
 /// Server 0 has found out that its sealed replica of chunk 5 has rotted. Its files, too.
-fn known_to_be_damaged(config: ChunkserverConfig) -> (World, Vec<DiskPath>) {
-    let mut world = World::with(config);
-    world.write(5, b"rotten");
-    world.seal(&[0], 5, b"rotten");
+fn known_to_be_damaged(mut world: World) -> (World, Vec<DiskPath>) {
+    world.store(&[0], 5, b"rotten");
     let paths = world.nodes[0].disk.find("chunks/05/");
-    let data = paths.iter().find(|path| !path.name.ends_with(".meta")).unwrap();
-    world.nodes[0].disk.flip(data, 2);
+    world.flip(0, "chunks/05/", 2);
     assert!(world.read(0, 5, V2, 0, 6).is_err());
     (world, paths)
 }
 
-/// Server 0 knows chunk 5 to be damaged, can't read its sidecar at the next start, and has its journal rewritten. What the start
-/// after that makes of it.
-fn known_and_unreadable() -> Option<ReplicaState> {
-    let config = ChunkserverConfig { journal_bytes: 300, ..ChunkserverConfig::default() };
-    let (mut world, _) = known_to_be_damaged(config);
-    world.nodes[0].disk.failing = Some((".meta\" }, offset", io()));
-    world.restart(0, false);
-    let before = world.nodes[0].disk.find("journal-")[0].clone();
-    (6..12).for_each(|chunk| drop(world.write(chunk, &pattern(1_000))));
-    assert_ne!(world.nodes[0].disk.find("journal-"), [before], "another journal took over");
-    world.nodes[0].disk.failing = None;
-    world.restart(0, true);
-    world.state(0, 5)
-}
-
+/// Server 0 knows chunk 5 to be damaged, can't read its sidecar at the next start, and has its journal rewritten.
 #[test]
 fn what_is_known_to_be_damaged_stays_so_while_its_sidecar_cannot_be_read() {
-    assert_eq!(known_and_unreadable(), Some(ReplicaState::Damaged));
+    let (mut world, _) = known_to_be_damaged(World::with(|config| config.journal_bytes = 300));
+    world.nodes[0].disk.failing = Some((SIDECAR_READ, io()));
+    world.restart(0, false);
+    world.outgrow_journal(6..12, 1_000);
+    world.nodes[0].disk.failing = None;
+    world.restart(0, true);
+    assert_eq!(world.state(0, 5), Some(ReplicaState::Damaged));
 }
 
 /// Server 0 knows chunk 5 to be damaged and has moved it away in the page cache only when it is killed; the next process is cut short
-/// after each of its disk operations by a loss of power. Whether the replica ever counts as sound again.
-fn comes_back_as_sound() -> bool {
+/// after each of its disk operations by a loss of power.
+#[test]
+fn what_is_known_to_be_damaged_is_forgotten_when_it_is_gone_for_good() {
     for steps in 0.. {
-        let (mut world, paths) = known_to_be_damaged(ChunkserverConfig::default());
+        let (mut world, paths) = known_to_be_damaged(World::new());
         for from in paths {
             let name = from.name.replace("chunks/05/", "quarantine/");
             let to = DiskPath::new(0, &alloc::format!("{name}.1"));
@@ -111,34 +87,21 @@ fn comes_back_as_sound() -> bool {
         }
         let is_under_way = world.restart_by_steps(0, false, steps);
         world.restart(0, true);
-        if world.state(0, 5) == Some(ReplicaState::Sealed) {
-            return true;
-        }
+        assert_ne!(world.state(0, 5), Some(ReplicaState::Sealed), "after {steps} steps");
         if !is_under_way {
             break;
         }
     }
-    false
-}
-
-#[test]
-fn what_is_known_to_be_damaged_is_forgotten_when_it_is_gone_for_good() {
-    assert!(!comes_back_as_sound());
 }
 
 #[test]
 fn what_cannot_be_read_may_be_the_better_one_of_two_replicas() {
     let bytes = pattern(10_000);
-    let mut world = World::new();
-    world.volumes = 2;
-    world.restart(0, false);
-    world.write(6, &bytes);
-    world.seal(&[1], 6, &bytes);
+    let mut world = World::with_two_volumes();
+    world.store(&[1], 6, &bytes);
     let (open, copied) = (world.view(0, 6).unwrap().volume_index, 1 - world.view(0, 6).unwrap().volume_index);
     world.put_files_of(1, 6, copied);
-    world.nodes[0].disk.failing = Some((".meta\" }, offset", io()));
-    world.restart(0, false);
-    world.nodes[0].disk.failing = None;
+    world.while_failing(0, SIDECAR_READ, io(), |world| world.restart(0, false));
     assert_eq!(world.view(0, 6).map(|r| (r.state, r.volume_index)), Some((ReplicaState::Damaged, copied)));
     let kept = world.nodes[0].disk.find("quarantine/chunk-");
     assert!(kept.len() == 1 && kept[0].volume == open && kept[0].name.ends_with(".keep"), "{kept:?}");
@@ -147,15 +110,12 @@ fn what_cannot_be_read_may_be_the_better_one_of_two_replicas() {
 }
 
 /// Server 0 starts with a broken sidecar of chunk 5 on one volume and one that it can't read on the other, and once more when it can.
-/// Whether it has the sound replica then, for each of the two ways round.
-fn sound_one_stays() -> [bool; 2] {
+#[test]
+fn what_cannot_be_read_goes_before_what_is_known_to_be_broken() {
     let bytes = pattern(10_000);
-    [0, 1].map(|broken| {
-        let mut world = World::new();
-        world.volumes = 2;
-        world.restart(0, false);
-        world.write(5, &bytes);
-        world.seal(&[0, 1], 5, &bytes);
+    for broken in [0, 1] {
+        let mut world = World::with_two_volumes();
+        world.store(&[0, 1], 5, &bytes);
         world.put_files_of(1, 5, 1 - world.view(0, 5).unwrap().volume_index);
         let sidecars = world.nodes[0].disk.find(".meta");
         let sidecar = sidecars.iter().find(|path| path.volume == broken).unwrap();
@@ -163,17 +123,14 @@ fn sound_one_stays() -> [bool; 2] {
         world.nodes[0].disk.failing = Some((reads_of_5(1 - broken), io()));
         world.restart(0, false);
         // The next start would bring back what was put aside for good.
-        let stays = world.view(0, 5).map(|r| r.volume_index) == Some(1 - broken);
+        assert_eq!(world.view(0, 5).map(|r| r.volume_index), Some(1 - broken));
         world.nodes[0].disk.failing = None;
         world.restart(0, false);
-        stays
-            && world.view(0, 5).map(|r| (r.state, r.volume_index)) == Some((ReplicaState::Sealed, 1 - broken))
-    })
-}
-
-#[test]
-fn what_cannot_be_read_goes_before_what_is_known_to_be_broken() {
-    assert_eq!(sound_one_stays(), [true, true]);
+        assert_eq!(
+            world.view(0, 5).map(|r| (r.state, r.volume_index)),
+            Some((ReplicaState::Sealed, 1 - broken))
+        );
+    }
 }
 
 #[test]

@@ -1,7 +1,6 @@
 //! Stories of three chunkservers, with a scripted master and writer.
 
 mod derive;
-mod disk;
 mod disks;
 mod faults;
 mod flushing;
@@ -13,6 +12,21 @@ mod masters;
 mod misreads;
 mod quarantine;
 mod settling;
+mod steps;
 mod upkeep;
 mod world;
 mod writing;
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use self::steps::*;
+use self::world::*;
+use crate::config::ChunkserverConfig;
+use crate::disk::{DiskError, DiskPath, DiskRequest};
+use crate::error::ChunkError;
+use crate::id::*;
+use crate::machine::{Effect, Input, Level};
+use crate::message::*;
+use crate::testkit::{MemoryDisk, addresses, effects_of, is_due};
+use crate::time::{Span, Time, UnixMs};

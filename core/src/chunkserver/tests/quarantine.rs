@@ -1,25 +1,14 @@
 //! The quarantine: what is purged, and when.
 
-use alloc::string::String;
-use alloc::vec::Vec;
-
-use super::world::*;
-use crate::config::ChunkserverConfig;
-use crate::disk::DiskError;
-use crate::id::ChunkId;
-use crate::message::{DropReason, ToServer};
+use super::*;
 
 /// A chunk that server 0 was told to drop, and whose files it is to purge a second later; disk operations that contain one of `late`
 /// are answered late meanwhile.
 fn dropped(late: &'static [&'static str]) -> World {
-    let mut world = World::with(ChunkserverConfig { quarantine_ms: 1_000, ..ChunkserverConfig::default() });
-    let volume = world.nodes[0].volumes[0];
-    world.write(5, b"bytes");
-    world.seal(&[0], 5, b"bytes");
+    let mut world = World::with(|config| config.quarantine_ms = 1_000);
+    world.store(&[0], 5, b"bytes");
     world.nodes[0].late = late;
-    let chunk = ChunkId(5);
-    world.order(0, ToServer::Drop { chunk, version: V2, volume, reason: DropReason::Reclaimed });
-    world.run();
+    world.drop_replica(5, V2, DropReason::Reclaimed);
     world.nodes[0].late = &[];
     world
 }
@@ -37,9 +26,10 @@ fn what_is_due_while_a_volume_starts_is_purged_when_it_is_in_use() {
     assert_eq!(world.nodes[0].disk.find("quarantine/"), []);
 }
 
-/// What server 0, whose sidecars can't be moved away durably for a while, tells of after a power cut in the middle of a drop.
-fn alarms_of_a_drop_that_hangs() -> Vec<String> {
-    let mut world = dropped(&["SyncDir(DiskPath { volume: 0, name: \"chunks/05\""]);
+/// Server 0, whose sidecars can't be moved away durably for a while, loses its power in the middle of a drop.
+#[test]
+fn the_sidecar_of_a_drop_that_hangs_stays_until_the_journal_has_forgotten() {
+    let mut world = dropped(&[DIRECTORY_SYNC]);
     world.pass(5_000);
     assert!(world.has_late_answers(0));
     world.nodes[0].late = &["SyncDir(DiskPath { volume: 0, name: \"quarantine"];
@@ -48,12 +38,7 @@ fn alarms_of_a_drop_that_hangs() -> Vec<String> {
     world.nodes[0].late = &[];
     world.pass(5_000);
     assert_eq!(world.nodes[0].disk.find("quarantine/"), []);
-    world.nodes[0].alarms.clone()
-}
-
-#[test]
-fn the_sidecar_of_a_drop_that_hangs_stays_until_the_journal_has_forgotten() {
-    assert_eq!(alarms_of_a_drop_that_hangs(), Vec::<String>::new());
+    assert_eq!(world.nodes[0].alarms, [""; 0]);
 }
 
 #[test]
@@ -72,9 +57,7 @@ fn what_could_not_be_purged_is_purged_later() {
 fn what_is_due_before_it_is_moved_is_purged_later() {
     let mut world = dropped(&["quarantine/chunk-"]);
     assert!(world.has_late_answers(0), "it is being moved");
-    world.nodes[0].disk.failing = Some(("Remove", DiskError::NotFound));
-    world.pass(5_000);
-    world.nodes[0].disk.failing = None;
+    world.while_failing(0, "Remove", DiskError::NotFound, |world| world.pass(5_000));
     world.answer_late(0);
     world.pass(5_000);
     assert_eq!(world.nodes[0].disk.find("quarantine/"), []);

@@ -1,19 +1,11 @@
 //! Fencing, voting, completing, sealing.
 
-use alloc::string::String;
-use alloc::vec::Vec;
-
-use super::world::*;
-use crate::disk::DiskError;
-use crate::error::ChunkError;
-use crate::id::*;
-use crate::message::*;
+use super::*;
 
 #[test]
 fn a_fence_stops_the_stream_and_survives_power_loss() {
-    let mut world = World::new();
-    let grant = world.write(5, b"abc");
-    let vote = Vote::Prefix { length: 3, crc: crc32fast::hash(b"abc") };
+    let (mut world, grant) = World::with_written(b"abc");
+    let vote = prefix(b"abc");
     assert_eq!(world.fence(0, &grant), vote);
     world.append(5, 2, 3, b"late");
     assert_eq!(world.failure(), Some(ChunkError::Fenced { chunk: ChunkId(5), version: V1 }));
@@ -25,15 +17,11 @@ fn a_fence_stops_the_stream_and_survives_power_loss() {
 #[test]
 fn a_vote_syncs_what_was_staged_first() {
     let mut world = World::new();
-    let grant = world.grant(5, Durability::Sync);
-    world.open(&grant);
-    world.nodes[2].stuck = Some("Sync(DiskPath { volume: 0, name: \"chunks/05/");
+    let grant = world.begin(5, Durability::Sync);
+    world.nodes[2].stuck = Some(DATA_SYNC);
     world.append(5, 1, 0, b"staged");
     // The stream's own sync never ends: no vote.
-    let incarnation = grant.members[2].incarnation();
-    let (chunk, version, durability) = (grant.chunk, V1, Durability::Sync);
-    world.order(2, ToServer::Fence { chunk, version, incarnation, durability, awaits: 0 });
-    world.run();
+    world.obey(2, fence(&grant, 2, 0));
     assert_eq!(world.last_vote(2), None);
     world.restart(2, true);
     assert_eq!(world.state(2, 5), None, "nothing was promised: the file is put aside");
@@ -58,30 +46,16 @@ fn fencing_an_absent_chunk_refuses_it_for_good() {
 
 #[test]
 fn a_shorter_member_is_completed_from_a_longer_one() {
-    let mut world = World::new();
     let bytes = pattern(200_000);
-    let grant = world.write(5, &bytes[..10_000]);
+    let (mut world, grant) = World::with_written(&bytes[..10_000]);
     world.lose(1, World::dial(2));
     world.append(5, 2, 10_000, &bytes[10_000..]);
-    let crc = crc32fast::hash(&bytes);
-    assert_eq!(world.fence(1, &grant), Vote::Prefix { length: 200_000, crc });
-    let short = Vote::Prefix { length: 10_000, crc: crc32fast::hash(&bytes[..10_000]) };
-    assert_eq!(world.fence(2, &grant), short);
-    let complete = |source: &str| ToServer::Complete {
-        tokens: <_>::default(),
-        marks: Vec::new(),
-        chunk: ChunkId(5),
-        version: V1,
-        incarnation: grant.members[2].incarnation(),
-        length: 200_000,
-        crc,
-        sources: alloc::vec![Address::new(source)],
-    };
-    world.order(2, complete("cs1"));
-    world.run();
-    assert_eq!(world.last_vote(2), Some(Vote::Prefix { length: 200_000, crc }));
+    assert_eq!(world.fence(1, &grant), prefix(&bytes));
+    assert_eq!(world.fence(2, &grant), prefix(&bytes[..10_000]));
+    world.complete(2, &grant, prefix(&bytes), "cs1");
+    assert_eq!(world.last_vote(2), Some(prefix(&bytes)));
     world.restart(2, true);
-    assert_eq!(world.fence(2, &grant), Vote::Prefix { length: 200_000, crc });
+    assert_eq!(world.fence(2, &grant), prefix(&bytes));
 }
 
 #[test]
@@ -96,22 +70,8 @@ fn a_member_that_voted_absent_can_be_completed() {
     grant.members.push(absent);
     assert_eq!(world.fence(2, &grant), Vote::Absent);
     world.fence(0, &grant);
-    let crc = crc32fast::hash(&bytes);
-    world.order(
-        2,
-        ToServer::Complete {
-            tokens: <_>::default(),
-            marks: Vec::new(),
-            chunk: ChunkId(5),
-            version: V1,
-            incarnation: grant.members[2].incarnation(),
-            length: 70_000,
-            crc,
-            sources: alloc::vec![Address::new("cs0")],
-        },
-    );
-    world.run();
-    assert_eq!(world.last_vote(2), Some(Vote::Prefix { length: 70_000, crc }));
+    world.complete(2, &grant, prefix(&bytes), "cs0");
+    assert_eq!(world.last_vote(2), Some(prefix(&bytes)));
     world.seal(&[2], 5, &bytes);
     world.restart(2, true);
     assert_eq!(world.state(2, 5), Some(ReplicaState::Sealed));
@@ -119,9 +79,8 @@ fn a_member_that_voted_absent_can_be_completed() {
 
 #[test]
 fn a_seal_cuts_inside_a_block_and_survives_power_loss() {
-    let mut world = World::new();
     let bytes = pattern(200_000);
-    world.write(5, &bytes);
+    let (mut world, _) = World::with_written(&bytes);
     let kept = &bytes[..150_000];
     world.seal(&[0, 1, 2], 5, kept);
     for node in 0..3 {
@@ -149,21 +108,19 @@ fn a_crash_at_every_step_of_a_seal_leaves_the_old_or_the_new() {
         "staging/",
         "Write { path: DiskPath { volume: 0, name: \"staging",
         "Rename",
-        "SyncDir(DiskPath { volume: 0, name: \"chunks/05\"",
+        DIRECTORY_SYNC,
         "Truncate",
         "journal-",
     ];
     for stuck in steps {
         for power in [false, true] {
-            let mut world = World::new();
-            let grant = world.write(5, &bytes);
+            let (mut world, grant) = World::with_written(&bytes);
             world.nodes[1].stuck = Some(stuck);
             world.seal(&[1], 5, &bytes[..90_000]);
             world.restart(1, power);
             match world.state(1, 5).unwrap() {
                 ReplicaState::Fenced => {
-                    let crc = crc32fast::hash(&bytes);
-                    assert_eq!(world.fence(1, &grant), Vote::Prefix { length: 100_000, crc }, "{stuck}");
+                    assert_eq!(world.fence(1, &grant), prefix(&bytes), "{stuck}");
                 }
                 state => assert_eq!(state, ReplicaState::Sealed, "{stuck}"),
             }
@@ -178,9 +135,8 @@ fn a_crash_at_every_step_of_a_seal_leaves_the_old_or_the_new() {
 /// disk operations. What it finds at the one after that; `None` if a start takes no more steps.
 fn named_and_killed(steps: usize) -> Option<ReplicaState> {
     let bytes = pattern(100_000);
-    let mut world = World::new();
-    world.write(5, &bytes);
-    world.nodes[1].stuck = Some("SyncDir(DiskPath { volume: 0, name: \"chunks/05\"");
+    let (mut world, _) = World::with_written(&bytes);
+    world.nodes[1].stuck = Some(DIRECTORY_SYNC);
     world.seal(&[1], 5, &bytes[..90_000]);
     if !world.restart_by_steps(1, false, steps) {
         return None;
@@ -200,8 +156,7 @@ fn a_start_cuts_what_was_sealed_when_the_name_of_its_sidecar_is_durable() {
 #[test]
 fn a_cut_that_only_the_page_cache_had_is_made_again_when_the_journal_has_forgotten_why() {
     let bytes = pattern(100_000);
-    let mut world = World::new();
-    world.write(5, &bytes);
+    let (mut world, _) = World::with_written(&bytes);
     world.nodes[1].late = &["Truncate"];
     world.seal(&[1], 5, &bytes[..90_000]);
     world.restart(1, false);
@@ -218,19 +173,15 @@ fn a_cut_that_only_the_page_cache_had_is_made_again_when_the_journal_has_forgott
 fn a_damaged_journal_condemns_no_sealed_replica_whatever_happens_next() {
     let bytes = pattern(100_000);
     for late in ["Truncate", "journal-"] {
-        let mut world = World::new();
-        world.write(5, &bytes);
+        let (mut world, _) = World::with_written(&bytes);
         world.write(6, b"unsealed");
         // What rots is what the journal says of these.
         (7..10).for_each(|chunk| drop(world.write(chunk, b"unsealed")));
         world.nodes[1].late = if late == "Truncate" { &["Truncate"] } else { &["journal-"] };
         world.seal(&[1], 5, &bytes[..90_000]);
-        let journal = world.nodes[1].disk.find("journal-").remove(0);
-        let at = world.nodes[1].disk.contents(&journal).len() / 2;
-        world.nodes[1].disk.flip(&journal, at);
+        world.flip(1, "journal-", world.contents(1, "journal-").len() / 2);
         // What the first start after that forgets may not be durable when the power fails.
-        world.nodes[1].disk.failing =
-            Some(("Write { path: DiskPath { volume: 0, name: \"journal-", DiskError::NoSpace));
+        world.nodes[1].disk.failing = Some((JOURNAL_WRITE, DiskError::NoSpace));
         world.restart(1, false);
         assert_eq!(world.state(1, 5), Some(ReplicaState::Sealed), "{late}");
         assert_eq!(world.state(1, 6), Some(ReplicaState::Damaged), "{late}");
@@ -249,15 +200,12 @@ fn what_is_on_its_way_when_a_chunk_is_sealed_still_arrives() {
     let bytes = pattern(300_000);
     for durability in [Durability::Sync, Durability::Async] {
         let mut world = World::new();
-        let grant = world.grant(5, durability);
-        world.open(&grant);
+        let grant = world.begin(5, durability);
         // The last member has not made its file yet, or has not written.
         world.nodes[2].late = &["create: false", "create: true"];
         world.append(5, 1, 0, &bytes);
-        for (node, member) in grant.members.iter().enumerate() {
-            let (chunk, version, incarnation) = (grant.chunk, grant.version, member.incarnation());
-            let awaits = bytes.len() as u64;
-            world.order(node, ToServer::Fence { chunk, version, incarnation, durability, awaits });
+        for node in 0..3 {
+            world.order(node, fence(&grant, node, bytes.len() as u64));
         }
         world.run();
         assert_eq!((world.last_vote(0).is_some(), world.last_vote(2)), (true, None));
@@ -272,8 +220,7 @@ fn what_is_on_its_way_when_a_chunk_is_sealed_still_arrives() {
 
 #[test]
 fn a_short_or_different_replica_is_not_sealed() {
-    let mut world = World::new();
-    world.write(5, b"short");
+    let (mut world, _) = World::with_written(b"short");
     world.seal(&[0], 5, b"short of it");
     assert_eq!(world.state(0, 5), Some(ReplicaState::Damaged));
     world.seal(&[1], 5, b"shirt");
@@ -285,8 +232,7 @@ fn a_short_or_different_replica_is_not_sealed() {
 #[test]
 fn an_empty_chunk_can_be_sealed() {
     let mut world = World::new();
-    let grant = world.grant(5, Durability::Sync);
-    world.open(&grant);
+    world.begin(5, Durability::Sync);
     world.seal(&[0, 1], 5, b"");
     world.restart(0, true);
     assert_eq!(world.state(0, 5), Some(ReplicaState::Sealed));
@@ -296,60 +242,48 @@ fn an_empty_chunk_can_be_sealed() {
 }
 
 /// Server 0 loses its power when it seals a chunk in which there is nothing, and of the names that are not durable the sidecar's is
-/// kept. What it has, and what it says of that.
-fn empty_and_cut_short() -> (Option<ReplicaState>, Vec<String>) {
+/// kept.
+#[test]
+fn the_file_of_an_empty_chunk_has_a_name_before_its_sidecar_has() {
     let mut world = World::new();
     let grant = world.grant(5, Durability::Sync);
     world.nodes[0].disk.failing = Some(("chunks/05", DiskError::NoSpace));
     world.open(&grant);
     world.append(5, 1, 0, b"no room for this");
     world.nodes[0].disk.failing = None;
-    world.nodes[0].stuck = Some("SyncDir(DiskPath { volume: 0, name: \"chunks/05\"");
+    world.nodes[0].stuck = Some(DIRECTORY_SYNC);
     world.seal(&[0, 1], 5, b"");
     world.nodes[0].stuck = None;
     world.nodes[0].disk.keep(|name| name.ends_with(".meta"));
     world.restart(0, true);
-    (world.state(0, 5), core::mem::take(&mut world.nodes[0].alarms))
-}
-
-#[test]
-fn the_file_of_an_empty_chunk_has_a_name_before_its_sidecar_has() {
-    let (state, alarms) = empty_and_cut_short();
-    assert_ne!(state, Some(ReplicaState::Damaged));
-    assert!(alarms.is_empty(), "{alarms:?}");
+    assert_ne!(world.state(0, 5), Some(ReplicaState::Damaged));
+    assert_eq!(world.nodes[0].alarms, [""; 0]);
 }
 
 #[test]
 fn an_older_fence_is_superseded_by_the_seal() {
-    let mut world = World::new();
-    let grant = world.write(5, b"x");
+    let (mut world, grant) = World::with_written(b"x");
     world.seal(&[0], 5, b"x");
     assert_eq!(world.fence(0, &grant), Vote::Superseded { version: V2 });
 }
 
 #[test]
 fn damage_below_the_promise_is_never_hidden() {
-    let mut world = World::new();
     let bytes = pattern(100_000);
-    let grant = world.write(5, &bytes);
-    let path = world.nodes[0].disk.find("chunks/05/")[0].clone();
-    world.nodes[0].disk.flip(&path, 70_000);
+    let (mut world, grant) = World::with_written(&bytes);
+    world.flip(0, "chunks/05/", 70_000);
     world.restart(0, true);
     assert_eq!(world.fence(0, &grant), Vote::Damaged);
-    let path = world.nodes[1].disk.find("chunks/05/")[0].clone();
-    world.nodes[1].disk.delete(&path);
+    world.delete(1, "chunks/05/");
     world.restart(1, true);
     assert_eq!(world.fence(1, &grant), Vote::Damaged);
 }
 
 #[test]
 fn a_damaged_journal_makes_another_volume_of_it() {
-    let mut world = World::new();
-    let grant = world.write(5, b"unsealed");
-    world.write(6, b"sealed");
-    world.seal(&[0], 6, b"sealed");
-    let journal = world.nodes[0].disk.find("journal-")[0].clone();
-    world.nodes[0].disk.flip(&journal, 60);
+    let (mut world, grant) = World::with_written(b"unsealed");
+    world.store(&[0], 6, b"sealed");
+    world.flip(0, "journal-", 60);
     let before = world.nodes[0].volumes.clone();
     world.restart(0, true);
     assert_ne!(world.nodes[0].volumes, before);

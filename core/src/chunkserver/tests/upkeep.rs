@@ -1,26 +1,10 @@
 //! Copies, reads of damaged bytes, scrubbing, reports, drops.
 
-use super::world::*;
-use crate::config::ChunkserverConfig;
-use crate::disk::{DiskPath, DiskRequest};
-use crate::error::ChunkError;
-use crate::id::*;
-use crate::message::*;
-use crate::time::UnixMs;
+use super::*;
 
-const JOURNAL_WRITE: &str = "Write { path: DiskPath { volume: 0, name: \"journal-";
-const JOURNAL_SYNC: &str = "Sync(DiskPath { volume: 0, name: \"journal-";
-
-fn copy_outcome(world: &World, node: usize) -> Option<Option<alloc::string::String>> {
-    world.to_master.iter().rev().find_map(|(from, m)| match m {
-        FromServer::CopyDone { error, .. } if *from == node => Some(error.clone()),
-        _ => None,
-    })
-}
-
-fn last_report(world: &World, node: usize) -> alloc::vec::Vec<ReplicaReport> {
-    let found = world.to_master.iter().rev().find_map(|(from, m)| match m {
-        FromServer::BlockReport { replicas, .. } if *from == node => Some(replicas.clone()),
+fn last_report(world: &World, node: usize) -> Vec<ReplicaReport> {
+    let found = world.told(node).find_map(|message| match message {
+        FromServer::BlockReport { replicas, .. } => Some(replicas.clone()),
         _ => None,
     });
     found.expect("a report")
@@ -30,19 +14,15 @@ fn last_report(world: &World, node: usize) -> alloc::vec::Vec<ReplicaReport> {
 fn a_corrupt_block_is_never_served_and_is_repaired_by_copy() {
     let mut world = World::new();
     let bytes = pattern(400_000);
-    world.write(5, &bytes);
-    let sealed = world.seal(&[0, 1, 2], 5, &bytes);
-    let path = world.nodes[0].disk.find("chunks/05/")[0].clone();
-    world.nodes[0].disk.flip(&path, 300_000);
+    let sealed = world.store(&[0, 1, 2], 5, &bytes);
+    world.flip(0, "chunks/05/", 300_000);
     assert_eq!(world.read(0, 5, V2, 0, 100_000).unwrap().bytes, bytes[..100_000], "other blocks are good");
     let offset = 300_000 / 65_536 * 65_536;
     let chunk = ChunkId(5);
     assert_eq!(world.read(0, 5, V2, 290_000, 20_000), Err(ChunkError::DataCorrupt { chunk, offset }));
     assert_eq!(world.state(0, 5), Some(ReplicaState::Damaged));
-    let order = copy(&world, 0, sealed, &["cs1", "cs2"]);
-    world.order(0, order);
-    world.run();
-    assert_eq!(copy_outcome(&world, 0), Some(None));
+    world.copy(0, sealed, &["cs1", "cs2"]);
+    assert_eq!(world.copy_outcome(0), Some(None));
     assert_eq!(world.read(0, 5, V2, 0, 400_000).unwrap().bytes, bytes);
     assert_eq!(world.nodes[0].disk.find("quarantine/").len(), 2);
     world.restart(0, true);
@@ -53,14 +33,10 @@ fn a_corrupt_block_is_never_served_and_is_repaired_by_copy() {
 fn a_copy_goes_on_at_another_source() {
     let mut world = World::new();
     let bytes = pattern(300_000);
-    world.write(5, &bytes);
-    let sealed = world.seal(&[1, 2], 5, &bytes);
-    let path = world.nodes[1].disk.find("chunks/05/")[0].clone();
-    world.nodes[1].disk.flip(&path, 1);
-    let order = copy(&world, 0, sealed, &["cs1", "cs2"]);
-    world.order(0, order);
-    world.run();
-    assert_eq!(copy_outcome(&world, 0), Some(None));
+    let sealed = world.store(&[1, 2], 5, &bytes);
+    world.flip(1, "chunks/05/", 1);
+    world.copy(0, sealed, &["cs1", "cs2"]);
+    assert_eq!(world.copy_outcome(0), Some(None));
     assert_eq!(world.read(0, 5, V2, 0, 300_000).unwrap().bytes, bytes);
 }
 
@@ -68,21 +44,18 @@ fn a_copy_goes_on_at_another_source() {
 fn heartbeats_tell_what_went_through() {
     let mut world = World::new();
     let bytes = pattern(100_000);
-    world.write(5, &bytes);
-    let sealed = world.seal(&[0, 1], 5, &bytes);
+    let sealed = world.store(&[0, 1], 5, &bytes);
     world.read(0, 5, V2, 10, 1_000).unwrap();
     assert!(world.read(0, 5, ChunkVersion(9), 10, 1_000).is_err(), "what is refused went nowhere");
-    let order = copy(&world, 2, sealed, &["cs1"]);
-    world.order(2, order);
+    world.order(2, copy(&world, 2, sealed, &["cs1"]));
     world.pass(2_000);
-    assert_eq!(copy_outcome(&world, 2), Some(None));
+    assert_eq!(world.copy_outcome(2), Some(None));
     let told = [0, 1, 2].map(|node| {
-        let beats = world.to_master.iter().filter(|(from, _)| *from == node);
-        let mut told = beats.filter_map(|(_, message)| match message {
+        let told = world.told(node).find_map(|message| match message {
             FromServer::Heartbeat { traffic, .. } => *traffic,
             _ => None,
         });
-        told.next_back().map(|traffic| (traffic.read_bytes, traffic.written_bytes, traffic.copied_bytes))
+        told.map(|traffic| (traffic.read_bytes, traffic.written_bytes, traffic.copied_bytes))
     });
     assert_eq!(told, [Some((1_000, 100_000, 0)), Some((100_000, 100_000, 0)), Some((0, 100_000, 100_000))]);
 }
@@ -91,13 +64,10 @@ fn heartbeats_tell_what_went_through() {
 fn a_copy_that_is_here_already_is_told_with_its_place() {
     let mut world = World::new();
     let bytes = pattern(10_000);
-    world.write(5, &bytes);
-    let sealed = world.seal(&[0, 1], 5, &bytes);
+    let sealed = world.store(&[0, 1], 5, &bytes);
     let before = world.to_master.len();
-    let order = copy(&world, 0, sealed, &["cs1"]);
-    world.order(0, order);
-    world.run();
-    let told: alloc::vec::Vec<_> =
+    world.copy(0, sealed, &["cs1"]);
+    let told: Vec<_> =
         world.to_master[before..].iter().filter(|(from, _)| *from == 0).map(|(_, told)| told).collect();
     let volume = world.nodes[0].volumes[0];
     let [FromServer::ReplicaChanged(report), FromServer::CopyDone { error: None, .. }] = told[..] else {
@@ -108,15 +78,13 @@ fn a_copy_that_is_here_already_is_told_with_its_place() {
 
 #[test]
 fn a_copy_without_a_good_source_fails_and_leaves_nothing() {
-    let mut world = World::new();
-    world.write(5, b"bytes");
+    let (mut world, _) = World::with_written(b"bytes");
     let other = sealed(5, b"other");
     world.seal(&[1], 5, b"bytes");
     let order = copy(&world, 0, SealedChunk { version: V2, ..other }, &["cs1"]);
     world.fence(0, &world.grant(5, Durability::Sync).clone());
-    world.order(0, order);
-    world.run();
-    assert!(copy_outcome(&world, 0).unwrap().is_some());
+    world.obey(0, order);
+    assert!(world.copy_outcome(0).unwrap().is_some());
     assert_eq!(world.nodes[0].disk.find("staging/").len(), 0);
     assert_eq!(world.state(0, 5), Some(ReplicaState::Fenced), "the old replica is untouched");
 }
@@ -124,33 +92,21 @@ fn a_copy_without_a_good_source_fails_and_leaves_nothing() {
 #[test]
 fn a_crash_at_every_step_of_a_copy_leaves_the_old_or_the_new_or_none() {
     let bytes = pattern(100_000);
-    for stuck in [
-        "staging/",
-        "Rename",
-        "quarantine",
-        "SyncDir(DiskPath { volume: 0, name: \"chunks/05\"",
-        ".meta",
-        "Sync(",
-    ] {
+    for stuck in ["staging/", "Rename", "quarantine", DIRECTORY_SYNC, ".meta", "Sync("] {
         for power in [false, true] {
             let mut world = World::new();
-            world.write(5, &bytes);
-            let sealed = world.seal(&[0, 1, 2], 5, &bytes);
-            let path = world.nodes[0].disk.find("chunks/05/")[0].clone();
-            world.nodes[0].disk.flip(&path, 7);
+            let sealed = world.store(&[0, 1, 2], 5, &bytes);
+            world.flip(0, "chunks/05/", 7);
             let order = copy(&world, 0, sealed, &["cs1"]);
             assert!(world.read(0, 5, V2, 0, 10).is_err());
             world.nodes[0].stuck = Some(stuck);
-            world.order(0, order);
-            world.run();
+            world.obey(0, order);
             world.restart(0, power);
             if world.state(0, 5) == Some(ReplicaState::Sealed) {
                 assert_eq!(world.read(0, 5, V2, 0, 100_000).unwrap().bytes, bytes, "{stuck}");
             }
-            let order = copy(&world, 0, sealed, &["cs1"]);
-            world.order(0, order);
-            world.run();
-            assert_eq!(copy_outcome(&world, 0), Some(None), "{stuck}");
+            world.copy(0, sealed, &["cs1"]);
+            assert_eq!(world.copy_outcome(0), Some(None), "{stuck}");
             assert_eq!(world.read(0, 5, V2, 0, 100_000).unwrap().bytes, bytes, "{stuck}");
         }
     }
@@ -163,28 +119,24 @@ fn a_crash_before_the_journal_forgot_the_damage_does_not_condemn_the_copy() {
         for (stuck, power) in
             [(JOURNAL_WRITE, false), (JOURNAL_WRITE, true), (JOURNAL_SYNC, false), (JOURNAL_SYNC, true)]
         {
-            let mut world = World::new();
-            world.write(5, &bytes[..10_000]);
+            let (mut world, _) = World::with_written(&bytes[..10_000]);
             if fell_behind {
                 world.lose(1, World::dial(2));
             }
             world.append(5, 2, 10_000, &bytes[10_000..]);
             let sealed = world.seal(&[0, 1, 2], 5, &bytes);
             if !fell_behind {
-                let path = world.nodes[2].disk.find("chunks/05/")[0].clone();
-                world.nodes[2].disk.flip(&path, 7);
+                world.flip(2, "chunks/05/", 7);
                 assert!(world.read(2, 5, V2, 0, 10).is_err());
             }
             assert_eq!(world.state(2, 5), Some(ReplicaState::Damaged));
             let alarms = world.nodes[2].alarms.clone();
             world.nodes[2].stuck = Some(stuck);
             let order = copy(&world, 2, sealed, &["cs1"]);
-            world.order(2, order.clone());
-            world.run();
+            world.obey(2, order.clone());
             world.restart(2, power);
             assert_eq!(world.nodes[2].alarms, alarms, "{fell_behind} {stuck} {power}");
-            world.order(2, order);
-            world.run();
+            world.obey(2, order);
             world.restart(2, true);
             assert_eq!(world.read(2, 5, V2, 0, 100_000).unwrap().bytes, bytes);
             assert_eq!(world.nodes[2].alarms, alarms, "{fell_behind} {stuck} {power}");
@@ -194,14 +146,12 @@ fn a_crash_before_the_journal_forgot_the_damage_does_not_condemn_the_copy() {
 
 #[test]
 fn the_scrubber_finds_a_flipped_bit() {
-    let mut world = World::new();
     let bytes = pattern(200_000);
-    world.write(5, &bytes);
+    let (mut world, _) = World::with_written(&bytes);
     world.write(6, &bytes);
     world.seal(&[0], 5, &bytes);
     world.seal(&[0], 6, &bytes);
-    let path = world.nodes[0].disk.find("chunks/06/")[0].clone();
-    world.nodes[0].disk.flip(&path, 199_999);
+    world.flip(0, "chunks/06/", 199_999);
     world.pass(20_000);
     assert_eq!(world.state(0, 5), Some(ReplicaState::Sealed));
     assert_eq!(world.state(0, 6), Some(ReplicaState::Damaged));
@@ -210,25 +160,22 @@ fn the_scrubber_finds_a_flipped_bit() {
 
 #[test]
 fn a_file_removed_by_hand_is_noticed_by_the_report() {
-    let config = ChunkserverConfig { scrub_bytes_per_second: 0, ..ChunkserverConfig::default() };
-    let mut world = World::with(config);
+    let mut world = World::with(|config| config.scrub_bytes_per_second = 0);
     world.write(5, b"here");
     world.write(6, b"gone");
     world.seal(&[0], 5, b"here");
     world.seal(&[0], 6, b"gone");
-    let path = world.nodes[0].disk.find("chunks/06/")[0].clone();
-    world.nodes[0].disk.delete(&path);
+    world.delete(0, "chunks/06/");
     world.pass(6_000);
-    let states: alloc::vec::Vec<_> = last_report(&world, 0).iter().map(|r| (r.chunk.0, r.state)).collect();
+    let states: Vec<_> = last_report(&world, 0).iter().map(|r| (r.chunk.0, r.state)).collect();
     assert_eq!(states, [(5, ReplicaState::Sealed), (6, ReplicaState::Damaged)]);
 }
 
 /// A copy replaces what is gone while a report's list is under way and an order to drop the old replica waits.
-fn copied_during_a_report() -> Option<ReplicaState> {
-    let config = ChunkserverConfig { scrub_bytes_per_second: 0, ..ChunkserverConfig::default() };
-    let mut world = World::with(config);
-    world.write(5, b"here");
-    let sealed = world.seal(&[0, 1, 2], 5, b"here");
+#[test]
+fn a_list_from_before_a_copy_says_nothing_of_the_copy() {
+    let mut world = World::with(|config| config.scrub_bytes_per_second = 0);
+    let sealed = world.store(&[0, 1, 2], 5, b"here");
     for path in world.nodes[0].disk.find("chunks/05/") {
         world.nodes[0].disk.delete(&path);
     }
@@ -244,25 +191,17 @@ fn copied_during_a_report() -> Option<ReplicaState> {
     world.pass(6_000);
     world.nodes[0].late = &[];
     world.answer_late(0);
-    assert_eq!(copy_outcome(&world, 0), Some(None));
+    assert_eq!(world.copy_outcome(0), Some(None));
     assert!(world.to_master.contains(&(0, FromServer::DropDone { chunk, version: V1, dropped: false })));
     world.answer_late(0);
-    world.nodes[0].machine.replicas().next().map(|r| r.state)
-}
-
-#[test]
-fn a_list_from_before_a_copy_says_nothing_of_the_copy() {
-    assert_eq!(copied_during_a_report(), Some(ReplicaState::Sealed));
+    assert_eq!(world.nodes[0].machine.replicas().next().map(|r| r.state), Some(ReplicaState::Sealed));
 }
 
 #[test]
 fn an_ordered_check_reports_the_outcome() {
-    let mut world = World::new();
-    world.write(5, b"sound");
-    world.seal(&[0], 5, b"sound");
+    let mut world = World::with_sealed(b"sound");
     world.to_master.clear();
-    world.order(0, ToServer::Verify { chunk: ChunkId(5), version: V2 });
-    world.run();
+    world.obey(0, ToServer::Verify { chunk: ChunkId(5), version: V2 });
     let told = world.to_master.iter().any(|(_, m)| {
         matches!(m, FromServer::ReplicaChanged(r) if r.chunk == ChunkId(5) && r.state == ReplicaState::Sealed)
     });
@@ -271,18 +210,14 @@ fn an_ordered_check_reports_the_outcome() {
 
 #[test]
 fn a_drop_goes_through_quarantine_and_the_unknown_is_not_dropped() {
-    let config = ChunkserverConfig { quarantine_ms: 2_000, ..ChunkserverConfig::default() };
-    let mut world = World::with(config);
+    let mut world = World::with(|config| config.quarantine_ms = 2_000);
     let volume = world.nodes[0].volumes[0];
     for (chunk, reason) in [(5, DropReason::Reclaimed), (6, DropReason::Unknown)] {
-        world.write(chunk, b"bytes");
-        world.seal(&[0], chunk, b"bytes");
+        world.store(&[0], chunk, b"bytes");
         let chunk = ChunkId(chunk);
-        world.order(0, ToServer::Drop { chunk, version: V1, volume, reason });
-        world.run();
+        world.obey(0, ToServer::Drop { chunk, version: V1, volume, reason });
         assert!(world.to_master.contains(&(0, FromServer::DropDone { chunk, version: V1, dropped: false })));
-        world.order(0, ToServer::Drop { chunk, version: V2, volume, reason });
-        world.run();
+        world.obey(0, ToServer::Drop { chunk, version: V2, volume, reason });
         let dropped = reason == DropReason::Reclaimed;
         assert!(world.to_master.contains(&(0, FromServer::DropDone { chunk, version: V2, dropped })));
     }
@@ -297,9 +232,7 @@ fn a_drop_goes_through_quarantine_and_the_unknown_is_not_dropped() {
 fn sealed_replicas_that_were_kept_in_the_quarantine_come_back_with_the_next_start() {
     // The bytes and the sidecar; the bytes alone, without a sidecar anywhere; the bytes, whose sidecar a crash left in its place.
     for (moved, removed, comes_back) in [("", "-", true), ("", ".meta", false), ("-", "-", true)] {
-        let mut world = World::new();
-        world.write(5, b"bytes");
-        world.seal(&[0], 5, b"bytes");
+        let mut world = World::with_sealed(b"bytes");
         world.run();
         let node = &mut world.nodes[0];
         for path in node.disk.find("chunks/05/chunk-") {
@@ -323,16 +256,7 @@ fn sealed_replicas_that_were_kept_in_the_quarantine_come_back_with_the_next_star
 fn how_far_the_master_was_is_remembered_over_a_restart() {
     let mut world = World::new();
     let position = LogPosition { run: 7, began: UnixMs(8), index: 9 };
-    world.order(
-        0,
-        ToServer::HeartbeatAck {
-            sequence: 1,
-            lease_ms: 5_000,
-            position: Some(position),
-            masters: <_>::default(),
-        },
-    );
-    world.run();
+    world.obey(0, acknowledged(1, Some(position)));
     world.to_master.clear();
     world.restart(0, true);
     let registers =
@@ -346,7 +270,7 @@ fn confirmed(world: &World) -> (Option<u64>, usize) {
         FromServer::Heartbeat { written, .. } if *node == 0 => Some(*written),
         _ => None,
     });
-    let heartbeats: alloc::vec::Vec<_> = heartbeats.collect();
+    let heartbeats: Vec<_> = heartbeats.collect();
     (heartbeats.last().copied().flatten(), heartbeats.len())
 }
 
@@ -354,17 +278,7 @@ fn confirmed(world: &World) -> (Option<u64>, usize) {
 fn the_run_that_is_obeyed_is_confirmed_as_soon_as_a_disk_durably_names_it() {
     let mut world = World::new();
     let obey = |world: &mut World, run| {
-        let position = LogPosition { run, began: UnixMs(run), index: run };
-        world.order(
-            0,
-            ToServer::HeartbeatAck {
-                sequence: 1,
-                lease_ms: 5_000,
-                position: Some(position),
-                masters: <_>::default(),
-            },
-        );
-        world.run();
+        world.obey(0, acknowledged(1, Some(LogPosition { run, began: UnixMs(run), index: run })));
     };
     let first = confirmed(&world);
     assert_eq!(first.0, None);
@@ -386,40 +300,26 @@ fn the_run_that_is_obeyed_is_confirmed_as_soon_as_a_disk_durably_names_it() {
 
 #[test]
 fn a_run_that_one_disk_does_not_take_is_written_to_another() {
-    let mut world = World::new();
-    world.volumes = 2;
-    world.restart(0, false);
+    let mut world = World::with_two_volumes();
     let position = LogPosition { run: 7, began: UnixMs(8), index: 9 };
-    let ack = ToServer::HeartbeatAck {
-        sequence: 1,
-        lease_ms: 5_000,
-        position: Some(position),
-        masters: <_>::default(),
-    };
+    let ack = acknowledged(1, Some(position));
     world.nodes[0].disk.full = true;
-    world.order(0, ack.clone());
-    world.run();
+    world.obey(0, ack.clone());
     assert_eq!(confirmed(&world).0, None);
     world.nodes[0].disk.full = false;
-    world.order(0, ack);
-    world.run();
+    world.obey(0, ack);
     assert_eq!(confirmed(&world).0, Some(7));
     assert_eq!(world.nodes[0].disk.find("master-position").last().map(|path| path.volume), Some(1));
 }
 
 #[test]
 fn an_unsealed_replica_is_forgotten_before_its_file_goes() {
-    let mut world = World::new();
-    let volume = world.nodes[0].volumes[0];
-    world.write(5, b"bytes");
+    let (mut world, _) = World::with_written(b"bytes");
     world.nodes[0].stuck = Some(JOURNAL_SYNC);
-    let chunk = ChunkId(5);
-    world.order(0, ToServer::Drop { chunk, version: V1, volume, reason: DropReason::Reclaimed });
-    world.run();
+    world.drop_replica(5, V1, DropReason::Reclaimed);
     world.restart(0, true);
     assert_eq!(world.nodes[0].alarms, [""; 0], "the promise came back without its file");
-    world.order(0, ToServer::Drop { chunk, version: V1, volume, reason: DropReason::Reclaimed });
-    world.run();
+    world.drop_replica(5, V1, DropReason::Reclaimed);
     world.restart(0, true);
     assert_eq!(world.nodes[0].alarms, [""; 0]);
     assert_eq!(world.nodes[0].machine.replicas().count(), 0);
@@ -427,15 +327,12 @@ fn an_unsealed_replica_is_forgotten_before_its_file_goes() {
 
 #[test]
 fn the_quarantine_is_emptied_although_the_journals_last_words_are_not_synced() {
-    let config = ChunkserverConfig { quarantine_ms: 1_000, ..ChunkserverConfig::default() };
-    let mut world = World::with(config);
-    let (chunk, volume) = (ChunkId(5), world.nodes[0].volumes[0]);
+    let mut world = World::with(|config| config.quarantine_ms = 1_000);
     for chunk in [5, 6] {
         world.write(chunk, b"bytes");
     }
     world.seal(&[0], 5, b"bytes");
-    world.order(0, ToServer::Drop { chunk, version: V2, volume, reason: DropReason::Reclaimed });
-    world.run();
+    world.drop_replica(5, V2, DropReason::Reclaimed);
     world.seal(&[0], 6, b"bytes");
     assert_eq!(world.nodes[0].disk.find("quarantine/").len(), 2);
     world.pass(6_000);
@@ -444,19 +341,14 @@ fn the_quarantine_is_emptied_although_the_journals_last_words_are_not_synced() {
 
 #[test]
 fn purging_an_older_replica_forgets_no_damage_of_the_present_one() {
-    let config = ChunkserverConfig { quarantine_ms: 1_000, ..ChunkserverConfig::default() };
-    let mut world = World::with(config);
-    let (chunk, volume) = (ChunkId(5), world.nodes[0].volumes[0]);
+    let mut world = World::with(|config| config.quarantine_ms = 1_000);
     for chunk in [5, 6] {
         world.write(chunk, b"bytes");
     }
     let sealed = world.seal(&[0, 1], 5, b"bytes");
-    world.order(0, ToServer::Drop { chunk, version: V2, volume, reason: DropReason::Excess });
-    world.run();
-    world.order(0, copy(&world, 0, sealed, &["cs1"]));
-    world.run();
-    let path = world.nodes[0].disk.find("chunks/05/").into_iter().find(|p| !p.name.ends_with(".meta"));
-    world.nodes[0].disk.flip(&path.unwrap(), 3);
+    world.drop_replica(5, V2, DropReason::Excess);
+    world.copy(0, sealed, &["cs1"]);
+    world.flip(0, "chunks/05/", 3);
     assert!(world.read(0, 5, V2, 0, 5).is_err());
     world.seal(&[0], 6, b"bytes");
     world.pass(4_000);
@@ -469,16 +361,13 @@ fn purging_an_older_replica_forgets_no_damage_of_the_present_one() {
 fn an_unsealed_replica_is_forgotten_before_a_copy_takes_its_place() {
     for stuck in ["SyncDir(DiskPath { volume: 0, name: \"quarantine\" })", JOURNAL_SYNC] {
         let mut world = World::new();
-        world.write(5, b"bytes");
-        let sealed = world.seal(&[1, 2], 5, b"bytes");
+        let sealed = world.store(&[1, 2], 5, b"bytes");
         world.nodes[0].stuck = Some(stuck);
-        world.order(0, copy(&world, 0, sealed, &["cs1"]));
-        world.run();
+        world.copy(0, sealed, &["cs1"]);
         world.nodes[0].stuck = None;
         world.restart(0, false);
         assert_eq!(world.nodes[0].alarms, [""; 0], "{stuck}");
-        world.order(0, copy(&world, 0, sealed, &["cs1"]));
-        world.run();
+        world.copy(0, sealed, &["cs1"]);
         assert_eq!(world.read(0, 5, V2, 0, 5).unwrap().bytes, &b"bytes"[..]);
         world.restart(0, true);
         assert_eq!(world.read(0, 5, V2, 0, 5).unwrap().bytes, &b"bytes"[..]);
@@ -488,12 +377,10 @@ fn an_unsealed_replica_is_forgotten_before_a_copy_takes_its_place() {
 
 #[test]
 fn the_quarantine_is_purged_as_fast_as_it_is_filled() {
-    let config = ChunkserverConfig { quarantine_ms: 2_000, ..ChunkserverConfig::default() };
-    let mut world = World::with(config);
+    let mut world = World::with(|config| config.quarantine_ms = 2_000);
     let volume = world.nodes[0].volumes[0];
     for chunk in 1..=60 {
-        world.write(chunk, b"bytes");
-        world.seal(&[0], chunk, b"bytes");
+        world.store(&[0], chunk, b"bytes");
         let (chunk, reason) = (ChunkId(chunk), DropReason::Reclaimed);
         world.order(0, ToServer::Drop { chunk, version: V2, volume, reason });
     }
@@ -505,10 +392,8 @@ fn the_quarantine_is_purged_as_fast_as_it_is_filled() {
 
 #[test]
 fn too_many_reads_of_one_connection_are_refused() {
-    let config = ChunkserverConfig { reads_per_connection: 2, ..ChunkserverConfig::default() };
-    let mut world = World::with(config);
-    world.write(5, b"bytes");
-    world.seal(&[0], 5, b"bytes");
+    let mut world = World::with(|config| config.reads_per_connection = 2);
+    world.store(&[0], 5, b"bytes");
     world.nodes[0].stuck = Some("Read {");
     for read in 1..=3 {
         let (chunk, version) = (ChunkId(5), V2);
@@ -522,61 +407,43 @@ fn too_many_reads_of_one_connection_are_refused() {
 }
 
 /// One copy of sixteen pieces, all asked for at once, from two servers that take one read at a time.
-fn copy_from_narrow_sources() -> Option<alloc::string::String> {
-    let config = ChunkserverConfig {
-        reads_per_connection: 1,
-        copy_reads: 16,
-        copy_read_bytes: 65_536,
-        ..ChunkserverConfig::default()
-    };
-    let mut world = World::with(config);
-    let bytes = pattern(1_048_576);
-    world.write(5, &bytes);
-    let sealed = world.seal(&[1, 2], 5, &bytes);
-    let order = copy(&world, 0, sealed, &["cs1", "cs2"]);
-    world.order(0, order);
-    world.run();
-    copy_outcome(&world, 0).expect("the copy ended")
-}
-
 #[test]
 fn a_copy_asks_for_no_more_at_once_than_its_sources_take() {
-    assert_eq!(copy_from_narrow_sources(), None);
+    let mut world = World::with(|config| {
+        config.reads_per_connection = 1;
+        config.copy_reads = 16;
+        config.copy_read_bytes = 65_536;
+    });
+    let bytes = pattern(1_048_576);
+    let sealed = world.store(&[1, 2], 5, &bytes);
+    world.copy(0, sealed, &["cs1", "cs2"]);
+    assert_eq!(world.copy_outcome(0).expect("the copy ended"), None);
 }
 
 #[test]
 fn a_copy_waits_while_others_have_all_the_room() {
-    let config = ChunkserverConfig { reads_per_connection: 1, ..ChunkserverConfig::default() };
-    let mut world = World::with(config);
+    let mut world = World::with(|config| config.reads_per_connection = 1);
     for (chunk, bytes) in [(5, b"first"), (6, b"later")] {
-        world.write(chunk, bytes);
-        world.seal(&[1], chunk, bytes);
+        world.store(&[1], chunk, bytes);
     }
     world.nodes[1].stuck = Some("Read {");
-    let order = copy(&world, 0, sealed(5, b"first"), &["cs1"]);
-    world.order(0, order);
-    world.run();
-    let order = copy(&world, 0, sealed(6, b"later"), &["cs1"]);
-    world.order(0, order);
-    world.run();
-    assert_eq!(copy_outcome(&world, 0), None, "neither is given up");
+    world.copy(0, sealed(5, b"first"), &["cs1"]);
+    world.copy(0, sealed(6, b"later"), &["cs1"]);
+    assert_eq!(world.copy_outcome(0), None, "neither is given up");
     world.nodes[1].stuck = None;
     world.lose(1, world.conn(0, 1));
     world.pass(1_500);
-    assert_eq!(copy_outcome(&world, 0), Some(None));
+    assert_eq!(world.copy_outcome(0), Some(None));
     assert_eq!(world.read(0, 6, V2, 0, 5).unwrap().bytes, &b"later"[..]);
 }
 
 #[test]
 fn a_copy_that_never_gets_room_ends() {
-    let config = ChunkserverConfig { reads_per_connection: 0, ..ChunkserverConfig::default() };
-    let mut world = World::with(config);
-    world.write(5, b"bytes");
-    let sealed = world.seal(&[1], 5, b"bytes");
-    let order = copy(&world, 0, sealed, &["cs1"]);
-    world.order(0, order);
+    let mut world = World::with(|config| config.reads_per_connection = 0);
+    let sealed = world.store(&[1], 5, b"bytes");
+    world.order(0, copy(&world, 0, sealed, &["cs1"]));
     world.pass(10_000);
-    assert!(matches!(copy_outcome(&world, 0), Some(Some(_))));
+    assert!(matches!(world.copy_outcome(0), Some(Some(_))));
 }
 
 #[test]
@@ -586,12 +453,10 @@ fn another_clusters_master_is_refused() {
     world.restart(1, false);
     world.lose(1, Peer::Dial(Address::new("master")));
     // The answer to the next registration comes from elsewhere.
-    world.order(1, ToServer::Refused { reason: "another cluster".into() });
-    world.run();
+    world.obey(1, ToServer::Refused { reason: "another cluster".into() });
     assert!(world.nodes[1].halted.as_ref().unwrap().contains("another cluster"));
     let cluster = ClusterId(1);
-    world.order(0, ToServer::Registered { cluster, session, heartbeat_ms, block_report_ms });
-    world.run();
+    world.obey(0, ToServer::Registered { cluster, session, heartbeat_ms, block_report_ms });
     assert!(world.nodes[0].halted.is_none(), "an answer that was not asked for changes nothing");
 }
 
@@ -602,11 +467,9 @@ fn of_two_answers_to_a_registration_the_later_session_counts() {
     let (first, heartbeat_ms, block_report_ms) = (asked(&world), 1_000, 5_000);
     // The master took the first question for lost, or it was so late that it was repeated.
     let (cluster, later) = (world.nodes[0].machine.cluster, SessionId(first.0 + 1));
-    world.order(0, ToServer::Registered { cluster, session: later, heartbeat_ms, block_report_ms });
-    world.run();
+    world.obey(0, ToServer::Registered { cluster, session: later, heartbeat_ms, block_report_ms });
     assert_eq!(asked(&world), later);
-    world.order(0, ToServer::Registered { cluster, session: first, heartbeat_ms, block_report_ms });
-    world.run();
+    world.obey(0, ToServer::Registered { cluster, session: first, heartbeat_ms, block_report_ms });
     assert_eq!(asked(&world), later);
 }
 
@@ -614,12 +477,9 @@ fn of_two_answers_to_a_registration_the_later_session_counts() {
 fn bytes_that_nobody_describes_are_moved_when_the_move_of_their_sidecar_is_durable() {
     let mut world = World::new();
     let bytes = pattern(10_000);
-    world.write(5, &bytes);
-    world.seal(&[0, 1, 2], 5, &bytes);
-    world.nodes[0].stuck = Some("SyncDir(DiskPath { volume: 0, name: \"chunks/05\"");
-    let (chunk, volume) = (ChunkId(5), world.nodes[0].volumes[0]);
-    world.order(0, ToServer::Drop { chunk, version: V2, volume, reason: DropReason::Excess });
-    world.run();
+    world.store(&[0, 1, 2], 5, &bytes);
+    world.nodes[0].stuck = Some(DIRECTORY_SYNC);
+    world.drop_replica(5, V2, DropReason::Excess);
     world.restart_late(0, false, &["to: DiskPath { volume: 0, name: \"quarantine/chunk-"]);
     assert!(world.has_late_answers(0), "the bytes are being moved");
     world.nodes[0].disk.lose(|name| name.starts_with("chunks/05/chunk-") && !name.ends_with(".meta"));
@@ -627,44 +487,32 @@ fn bytes_that_nobody_describes_are_moved_when_the_move_of_their_sidecar_is_durab
     assert_eq!(world.state(0, 5), None);
 }
 
-/// What a server makes of a chunk that rots after the master had the one looked at that the scrubber was reading.
-fn found_after_an_order_in_the_middle_of_a_scrub() -> Option<ReplicaState> {
+/// A chunk rots after the master had the one looked at that the scrubber was reading.
+#[test]
+fn a_scrubber_goes_on_after_an_order_about_what_it_reads() {
     let mut world = World::new();
     for chunk in [5, 6] {
-        world.write(chunk, b"sound");
-        world.seal(&[0], chunk, b"sound");
+        world.store(&[0], chunk, b"sound");
     }
     world.nodes[0].late = &["Read { path: DiskPath { volume: 0, name: \"chunks/05/"];
     world.pass(30_000);
     assert!(world.has_late_answers(0), "the scrubber reads");
-    world.order(0, ToServer::Verify { chunk: ChunkId(5), version: V2 });
-    world.run();
+    world.obey(0, ToServer::Verify { chunk: ChunkId(5), version: V2 });
     world.nodes[0].late = &[];
     world.answer_all(0);
-    let file = world.nodes[0].disk.find("chunks/06/").remove(0);
-    world.nodes[0].disk.flip(&file, 0);
+    world.flip(0, "chunks/06/", 0);
     world.pass(30_000);
-    world.state(0, 6)
-}
-
-#[test]
-fn a_scrubber_goes_on_after_an_order_about_what_it_reads() {
-    assert_eq!(found_after_an_order_in_the_middle_of_a_scrub(), Some(ReplicaState::Damaged));
+    assert_eq!(world.state(0, 6), Some(ReplicaState::Damaged));
 }
 
 #[test]
 fn a_copy_goes_on_when_the_volume_fails_that_it_waits_for() {
-    let mut world = World::new();
-    world.volumes = 2;
-    world.restart(0, false);
-    world.write(5, b"sealed without it");
-    let sealed = world.seal(&[1, 2], 5, b"sealed without it");
+    let mut world = World::with_two_volumes();
+    let sealed = world.store(&[1, 2], 5, b"sealed without it");
     assert_eq!(world.view(0, 5).map(|replica| replica.volume_index), Some(0));
     // That journal is to forget the unsealed replica before the copy takes its place on the other volume.
     world.nodes[0].disk.failing = Some((JOURNAL_WRITE, io()));
-    let (sources, volume) = (alloc::vec![Address::new("cs1")], world.nodes[0].volumes[1]);
-    world.order(0, ToServer::Copy { sealed, sources, tokens: <_>::default(), volume, moves: false });
-    world.run();
-    assert_eq!(copy_outcome(&world, 0), Some(None));
+    world.copy_to(1, sealed, false);
+    assert_eq!(world.copy_outcome(0), Some(None));
     assert_eq!(world.state(0, 5), Some(ReplicaState::Sealed));
 }

@@ -1,23 +1,21 @@
 //! Three chunkservers wired together, with a scripted master and writer.
 
 use alloc::collections::{BTreeMap, VecDeque};
-use alloc::string::String;
-use alloc::vec::Vec;
-use bytes::Bytes;
 
-use super::disk::MemoryDisk;
-use crate::chunkserver::{Chunkserver, ChunkserverCall, ChunkserverCallReply, ChunkserverSetup, ReplicaView};
-use crate::config::ChunkserverConfig;
-use crate::disk::{DiskError, DiskPath, DiskRequest};
-use crate::id::*;
-use crate::machine::{Effect, Effects, Input, Level, Machine};
-use crate::message::*;
-use crate::payload::Payload;
-use crate::time::{Span, Time};
+use super::*;
+use crate::chunkserver::{Chunkserver, ChunkserverCall, ChunkserverCallReply, ChunkserverSetup};
 
 pub(super) const CLUSTER: ClusterId = ClusterId(0x0123_4567_89ab);
 pub(super) const V1: ChunkVersion = ChunkVersion(1);
 pub(super) const V2: ChunkVersion = ChunkVersion(2);
+
+// Operations on volume 0, as requests show them; those on a chunk are on chunk 5.
+pub(super) const DATA_SYNC: &str = "Sync(DiskPath { volume: 0, name: \"chunks/05/";
+pub(super) const DIRECTORY_SYNC: &str = "SyncDir(DiskPath { volume: 0, name: \"chunks/05\"";
+pub(super) const JOURNAL_WRITE: &str = "Write { path: DiskPath { volume: 0, name: \"journal-";
+pub(super) const JOURNAL_SYNC: &str = "Sync(DiskPath { volume: 0, name: \"journal-";
+/// On any volume.
+pub(super) const SIDECAR_READ: &str = ".meta\" }, offset";
 
 /// One server and all that a restart keeps.
 pub(super) struct Node {
@@ -60,7 +58,7 @@ fn client_conn(node: usize) -> ConnId {
     ConnId(node as u64 + 1)
 }
 
-fn name(node: usize) -> Address {
+pub(super) fn name(node: usize) -> Address {
     Address::new(&alloc::format!("cs{node}"))
 }
 
@@ -74,8 +72,8 @@ pub(super) fn setup(node: usize, boot: u64, process: u64, config: &ChunkserverCo
         rack: String::new(),
         masters: alloc::vec![Address::new("master")],
         volumes: 1,
-        paths: alloc::vec::Vec::new(),
-        media: alloc::vec::Vec::new(),
+        paths: Vec::new(),
+        media: Vec::new(),
         certified: None,
         closed: false,
     }
@@ -84,12 +82,35 @@ pub(super) fn setup(node: usize, boot: u64, process: u64, config: &ChunkserverCo
 impl World {
     /// Three blank servers, registered.
     pub(super) fn new() -> World {
-        World::with(ChunkserverConfig::default())
+        World::with(|_| ())
+    }
+
+    /// All have these bytes as chunk 5, which is open.
+    pub(super) fn with_written(bytes: &[u8]) -> (World, Grant) {
+        let mut world = World::new();
+        let grant = world.write(5, bytes);
+        (world, grant)
+    }
+
+    /// Server 0 has these bytes as chunk 5, sealed.
+    pub(super) fn with_sealed(bytes: &[u8]) -> World {
+        let mut world = World::new();
+        world.store(&[0], 5, bytes);
+        world
+    }
+
+    /// Server 0 has two volumes.
+    pub(super) fn with_two_volumes() -> World {
+        let mut world = World { volumes: 2, ..World::new() };
+        world.restart(0, false);
+        world
     }
 
     /// Each write syncs its chunk file, so that tests can name the file whose sync they mean.
-    pub(super) fn with(config: ChunkserverConfig) -> World {
-        World::journaling(ChunkserverConfig { small_write_bytes: 0, ..config })
+    pub(super) fn with(set: impl FnOnce(&mut ChunkserverConfig)) -> World {
+        let mut config = ChunkserverConfig { small_write_bytes: 0, ..ChunkserverConfig::default() };
+        set(&mut config);
+        World::journaling(config)
     }
 
     /// Small writes are durable in the journal.
@@ -137,9 +158,7 @@ impl World {
         while let Some((node, input)) = self.queue.pop_front() {
             steps += 1;
             assert!(steps < 100_000, "no end in sight");
-            let mut effects = Effects::default();
-            self.nodes[node].machine.handle(self.now, input, &mut effects);
-            for effect in effects.drain() {
+            for effect in effects_of(&mut self.nodes[node].machine, self.now, input) {
                 self.perform(node, effect);
             }
         }
@@ -150,7 +169,7 @@ impl World {
         for _ in 0..ms.div_ceil(50) {
             self.now = self.now + Span::from_ms(50);
             for node in 0..self.nodes.len() {
-                if self.nodes[node].machine.next_wake().is_some_and(|(at, _)| at <= self.now) {
+                if is_due(&self.nodes[node].machine, self.now) {
                     self.queue.push_back((node, Input::Wake));
                 }
             }
@@ -220,11 +239,7 @@ impl World {
                 );
             }
             FromServer::Heartbeat { sequence, .. } if self.lease => {
-                let sequence = *sequence;
-                self.order(
-                    node,
-                    ToServer::HeartbeatAck { sequence, lease_ms: 5_000, position: None, masters: Vec::new() },
-                );
+                self.order(node, acknowledged(*sequence, None));
             }
             _ => {}
         }
@@ -237,10 +252,36 @@ impl World {
         self.queue.push_back((node, Input::Message { from, message: message.into() }));
     }
 
+    /// The same, and all that comes of it.
+    pub(super) fn obey(&mut self, node: usize, message: ToServer) {
+        self.order(node, message);
+        self.run();
+    }
+
     /// The client says something to a server.
     pub(super) fn client(&mut self, node: usize, message: impl Into<Message>) {
         let from = Peer::Conn(client_conn(node));
         self.queue.push_back((node, Input::Message { from, message: message.into() }));
+    }
+
+    /// The same, and all that comes of it.
+    pub(super) fn say(&mut self, node: usize, message: impl Into<Message>) {
+        self.client(node, message);
+        self.run();
+    }
+
+    /// What a server told the master, the latest first.
+    pub(super) fn told(&self, node: usize) -> impl Iterator<Item = &FromServer> {
+        self.to_master.iter().rev().filter(move |(from, _)| *from == node).map(|(_, message)| message)
+    }
+
+    /// What the last heartbeat of server 0 says of its volumes.
+    pub(super) fn volumes_told(&self) -> &[VolumeStatus] {
+        let volumes = self.told(0).find_map(|message| match message {
+            FromServer::Heartbeat { volumes, .. } => Some(volumes),
+            _ => None,
+        });
+        volumes.expect("a heartbeat")
     }
 
     pub(super) fn has_late_answers(&self, node: usize) -> bool {
@@ -304,130 +345,6 @@ impl World {
         }
     }
 
-    /// A grant of version 1 to all three, W = 2.
-    pub(super) fn grant(&self, chunk: u64, durability: Durability) -> Grant {
-        Grant {
-            cluster: CLUSTER,
-            chunk: ChunkId(chunk),
-            version: V1,
-            members: (0..3).map(|node| self.member(node)).collect(),
-            addresses: (0..3).map(name).collect(),
-            replication: 3,
-            quorum: 2,
-            durability,
-            capacity: 1 << 20,
-            tokens: <_>::default(),
-        }
-    }
-
-    pub(super) fn open(&mut self, grant: &Grant) {
-        self.client(0, AppendMessage::Open { grant: grant.clone(), position: 0, writer: WriterId(7) });
-        self.run();
-    }
-
-    pub(super) fn append(&mut self, chunk: u64, record: u64, offset: u64, bytes: &[u8]) {
-        self.client(0, data(chunk, record, offset, bytes));
-        self.run();
-    }
-
-    /// Opens a chunk and appends `bytes` as one record.
-    pub(super) fn write(&mut self, chunk: u64, bytes: &[u8]) -> Grant {
-        let grant = self.grant(chunk, Durability::Sync);
-        self.open(&grant);
-        self.append(chunk, 1, 0, bytes);
-        grant
-    }
-
-    pub(super) fn fence(&mut self, node: usize, grant: &Grant) -> Vote {
-        self.fence_as(node, grant, grant.members[node].incarnation())
-    }
-
-    pub(super) fn fence_as(&mut self, node: usize, grant: &Grant, incarnation: Incarnation) -> Vote {
-        let (chunk, version, durability) = (grant.chunk, grant.version, grant.durability);
-        self.order(node, ToServer::Fence { chunk, version, incarnation, durability, awaits: 0 });
-        self.run();
-        self.last_vote(node).expect("a vote")
-    }
-
-    pub(super) fn last_vote(&self, node: usize) -> Option<Vote> {
-        self.to_master.iter().rev().find_map(|(from, message)| match message {
-            FromServer::Vote { vote, .. } if *from == node => Some(*vote),
-            _ => None,
-        })
-    }
-
-    /// Seals at `bytes` on the given servers.
-    pub(super) fn seal(&mut self, nodes: &[usize], chunk: u64, bytes: &[u8]) -> SealedChunk {
-        let sealed = sealed(chunk, bytes);
-        for node in nodes {
-            self.order(*node, ToServer::Seal { base: V1, sealed });
-        }
-        self.run();
-        sealed
-    }
-
-    /// Puts what a server has of a chunk on a volume of server 0, durably.
-    pub(super) fn put_files_of(&mut self, node: usize, chunk: u64, volume: u16) {
-        let directory = DiskPath::new(volume, &alloc::format!("chunks/{chunk:02x}"));
-        let there = &mut self.nodes[node].disk;
-        let paths = there.find(&alloc::format!("{}/chunk-", directory.name));
-        let files: Vec<_> = paths.into_iter().map(|path| (there.contents(&path), path.name)).collect();
-        assert_eq!(files.len(), 2, "bytes and a sidecar");
-        let disk = &mut self.nodes[0].disk;
-        let mut perform = |request| disk.perform(&request).unwrap();
-        perform(DiskRequest::MakeDir(directory.clone()));
-        perform(DiskRequest::SyncDir(DiskPath::new(volume, "chunks")));
-        for (bytes, name) in files {
-            let path = DiskPath { volume, name };
-            let data = alloc::vec![bytes.into()];
-            perform(DiskRequest::Write { path: path.clone(), offset: 0, data, create: true });
-            perform(DiskRequest::Sync(path));
-        }
-        perform(DiskRequest::SyncDir(directory));
-    }
-
-    pub(super) fn view(&self, node: usize, chunk: u64) -> Option<ReplicaView> {
-        self.nodes[node].machine.replicas().find(|r| r.chunk == ChunkId(chunk))
-    }
-
-    pub(super) fn state(&self, node: usize, chunk: u64) -> Option<ReplicaState> {
-        self.view(node, chunk).map(|r| r.state)
-    }
-
-    /// The end that the writer was told is committed.
-    pub(super) fn committed(&self) -> u64 {
-        let ends = self.to_client.iter().filter_map(|m| match m {
-            Message::Append(AppendMessage::Committed { end, .. }) => Some(*end),
-            _ => None,
-        });
-        ends.max().unwrap_or(0)
-    }
-
-    pub(super) fn failure(&self) -> Option<crate::error::ChunkError> {
-        self.to_client.iter().rev().find_map(|m| match m {
-            Message::Append(AppendMessage::Failed { error, .. }) => Some(error.clone()),
-            _ => None,
-        })
-    }
-
-    pub(super) fn read(
-        &mut self,
-        node: usize,
-        chunk: u64,
-        version: ChunkVersion,
-        offset: u64,
-        length: u32,
-    ) -> Result<Payload, crate::error::ChunkError> {
-        self.to_client.clear();
-        let chunk = ChunkId(chunk);
-        self.client(node, ReadMessage::Request { read: 1, chunk, version, offset, length, token: None });
-        self.run();
-        match self.to_client.pop() {
-            Some(Message::Read(ReadMessage::Reply { result, .. })) => result,
-            other => panic!("no answer to a read: {other:?}"),
-        }
-    }
-
     /// The process dies and comes back; with `power`, so does the machine.
     pub(super) fn restart(&mut self, node: usize, power: bool) {
         self.restart_late(node, power, &[]);
@@ -454,45 +371,4 @@ impl World {
         self.run();
         self.pass(200);
     }
-}
-
-pub(super) fn data(chunk: u64, record: u64, offset: u64, bytes: &[u8]) -> AppendMessage {
-    AppendMessage::Data {
-        chunk: ChunkId(chunk),
-        version: V1,
-        writer: WriterId(7),
-        record,
-        committed: 0,
-        payload: Payload::new(offset, Bytes::copy_from_slice(bytes)),
-    }
-}
-
-pub(super) fn sealed(chunk: u64, bytes: &[u8]) -> SealedChunk {
-    let (length, crc) = (bytes.len() as u64, crc32fast::hash(bytes));
-    SealedChunk { chunk: ChunkId(chunk), version: V2, length, crc }
-}
-
-/// Bytes that differ from place to place.
-pub(super) fn pattern(length: usize) -> Vec<u8> {
-    (0..length).map(|i| (i * 31 % 251) as u8).collect()
-}
-
-/// An order to copy a chunk to a server.
-pub(super) fn copy(world: &World, node: usize, sealed: SealedChunk, sources: &[&str]) -> ToServer {
-    let sources = sources.iter().map(|s| Address::new(s)).collect();
-    let volume = world.nodes[node].volumes[0];
-    ToServer::Copy { sealed, sources, tokens: <_>::default(), volume, moves: false }
-}
-
-/// Reads on a volume of what lies where chunk 5 is, for `MemoryDisk::failing`.
-pub(super) fn reads_of_5(volume: u16) -> &'static str {
-    match volume {
-        0 => "Read { path: DiskPath { volume: 0, name: \"chunks/05/",
-        _ => "Read { path: DiskPath { volume: 1, name: \"chunks/05/",
-    }
-}
-
-/// A disk error that passes.
-pub(super) fn io() -> DiskError {
-    DiskError::Io("for a while".into())
 }

@@ -1,24 +1,20 @@
 //! Opening, appending, committing.
 
-use super::world::*;
-use crate::disk::DiskError;
-use crate::error::ChunkError;
-use crate::id::*;
-use crate::message::*;
+use super::*;
 
 #[test]
 fn a_record_is_committed_once_two_of_three_hold_it_durably() {
     let mut world = World::new();
     assert!(world.nodes.iter().all(|n| n.machine.is_ready()));
     let bytes = pattern(100_000);
-    world.nodes[1].stuck = Some("Sync(DiskPath { volume: 0, name: \"chunks/05/");
+    world.nodes[1].stuck = Some(DATA_SYNC);
     world.nodes[2].stuck = world.nodes[1].stuck;
     world.write(5, &bytes);
     assert_eq!(world.committed(), 0, "only one server has synced");
     assert_eq!(world.view(1, 5).unwrap().staged, 100_000);
 
     let mut world = World::new();
-    world.nodes[2].stuck = Some("Sync(DiskPath { volume: 0, name: \"chunks/05/");
+    world.nodes[2].stuck = Some(DATA_SYNC);
     world.write(5, &bytes);
     assert_eq!(world.committed(), 100_000);
     assert_eq!(world.failure(), None);
@@ -28,7 +24,7 @@ fn a_record_is_committed_once_two_of_three_hold_it_durably() {
 fn ready_waits_for_the_journal() {
     let mut world = World::new();
     for node in 0..2 {
-        world.nodes[node].stuck = Some("Sync(DiskPath { volume: 0, name: \"journal-");
+        world.nodes[node].stuck = Some(JOURNAL_SYNC);
     }
     world.write(5, b"not yet");
     assert_eq!(world.committed(), 0);
@@ -45,8 +41,7 @@ fn what_was_committed_survives_power_loss_of_all() {
     for node in 0..3 {
         world.restart(node, true);
         assert_eq!(world.state(node, 9), Some(ReplicaState::Fenced), "rule 4: a restart fences");
-        let crc = crc32fast::hash(&bytes);
-        assert_eq!(world.fence(node, &grant), Vote::Prefix { length: 300_000, crc });
+        assert_eq!(world.fence(node, &grant), prefix(&bytes));
     }
 }
 
@@ -61,17 +56,14 @@ fn unsynced_bytes_are_cut_by_recovery_and_not_taken_for_damage() {
     for node in 0..3 {
         // The process dies, the page cache lives: the bytes beyond the promise are still in the file.
         world.restart(node, false);
-        let crc = crc32fast::hash(b"promised");
-        assert_eq!(world.fence(node, &grant), Vote::Prefix { length: 8, crc });
-        let path = &world.nodes[node].disk.find("chunks/09/")[0].clone();
-        assert_eq!(world.nodes[node].disk.contents(path), b"promised");
+        assert_eq!(world.fence(node, &grant), prefix(b"promised"));
+        assert_eq!(world.contents(node, "chunks/09/"), b"promised");
     }
 }
 
 #[test]
 fn records_must_come_in_order_and_from_the_one_writer() {
-    let mut world = World::new();
-    world.write(5, b"one");
+    let (mut world, _) = World::with_written(b"one");
     world.append(5, 1, 0, b"one");
     assert_eq!((world.committed(), world.failure()), (3, None), "a duplicate is acknowledged again");
     world.append(5, 3, 3, b"three");
@@ -84,8 +76,7 @@ fn records_must_come_in_order_and_from_the_one_writer() {
 fn an_append_that_does_not_fit_is_refused() {
     for (offset, length) in [(u64::MAX, 1), (4, 1), (0, (1 << 20) + 1)] {
         let mut world = World::new();
-        let grant = world.grant(5, Durability::Sync);
-        world.open(&grant);
+        world.begin(5, Durability::Sync);
         world.append(5, 1, offset % (1 << 40), &pattern(length));
         assert_eq!(world.failure(), Some(ChunkError::OutOfBounds(ChunkId(5))), "{offset} {length}");
     }
@@ -95,7 +86,7 @@ fn an_append_that_does_not_fit_is_refused() {
 fn a_duplicate_is_not_acknowledged_before_it_is_committed() {
     let mut world = World::new();
     for node in 1..3 {
-        world.nodes[node].stuck = Some("Sync(DiskPath { volume: 0, name: \"chunks/05/");
+        world.nodes[node].stuck = Some(DATA_SYNC);
     }
     world.write(5, b"one");
     world.append(5, 1, 0, b"one");
@@ -105,8 +96,7 @@ fn a_duplicate_is_not_acknowledged_before_it_is_committed() {
 #[test]
 fn without_a_lease_nothing_is_committed() {
     let mut world = World::new();
-    let grant = world.grant(5, Durability::Sync);
-    world.open(&grant);
+    world.begin(5, Durability::Sync);
     world.lease = false;
     world.pass(4_600);
     world.append(5, 1, 0, b"late");
@@ -117,8 +107,7 @@ fn without_a_lease_nothing_is_committed() {
 #[test]
 fn a_lost_member_is_told_and_the_others_go_on() {
     let mut world = World::new();
-    let grant = world.grant(5, Durability::Sync);
-    world.open(&grant);
+    world.begin(5, Durability::Sync);
     world.lose(1, World::dial(2));
     let server = world.nodes[2].server;
     assert_eq!(world.failure(), Some(ChunkError::ReplicaLost { chunk: ChunkId(5), server }));
@@ -129,10 +118,8 @@ fn a_lost_member_is_told_and_the_others_go_on() {
 #[test]
 fn a_failed_sync_damages_the_replica_and_is_never_tried_again() {
     let mut world = World::new();
-    let grant = world.grant(5, Durability::Sync);
-    world.open(&grant);
-    world.nodes[2].disk.failing =
-        Some(("Sync(DiskPath { volume: 0, name: \"chunks/05/", DiskError::Io("EIO".into())));
+    let grant = world.begin(5, Durability::Sync);
+    world.nodes[2].disk.failing = Some((DATA_SYNC, DiskError::Io("EIO".into())));
     world.append(5, 1, 0, b"x");
     assert_eq!(world.committed(), 1, "two others hold it");
     assert!(matches!(world.failure(), Some(ChunkError::Disk { .. })));
@@ -143,8 +130,7 @@ fn a_failed_sync_damages_the_replica_and_is_never_tried_again() {
 
 #[test]
 fn a_failed_journal_takes_the_volume_out_of_use() {
-    let mut world = World::new();
-    let grant = world.write(5, b"x");
+    let (mut world, grant) = World::with_written(b"x");
     world.nodes[1].disk.failing = Some(("journal-", DiskError::Io("EIO".into())));
     world.append(5, 2, 1, b"y");
     assert_eq!(world.committed(), 2);
@@ -177,8 +163,7 @@ fn a_full_volume_takes_no_chunk() {
     let mut world = World::new();
     world.nodes[0].disk.free = (1 << 30) + (1 << 19);
     world.pass(2_100);
-    let grant = world.grant(5, Durability::Sync);
-    world.open(&grant);
+    world.begin(5, Durability::Sync);
     assert_eq!(world.failure(), Some(ChunkError::NoSpace));
 }
 
@@ -193,8 +178,7 @@ fn what_was_written_since_the_space_was_measured_is_not_free() {
         world.fence(node, &first);
     }
     world.seal(&[0, 1, 2], 5, &bytes);
-    let next = world.grant(6, Durability::Sync);
-    world.open(&next);
+    world.begin(6, Durability::Sync);
     assert_eq!(world.failure(), Some(ChunkError::NoSpace));
     // The next measurement tells what is free in truth: here, as much as before.
     world.pass(3_100);
@@ -205,16 +189,14 @@ fn what_was_written_since_the_space_was_measured_is_not_free() {
 #[test]
 fn async_appends_sync_nothing() {
     let mut world = World::new();
-    let first = world.grant(5, Durability::Async);
-    world.open(&first);
+    let first = world.begin(5, Durability::Async);
     let syncs = world.nodes[0].disk.syncs;
     world.append(5, 1, 0, &pattern(80_000));
     assert_eq!(world.committed(), 80_000);
     assert_eq!(world.nodes[0].disk.syncs, syncs);
     // The page cache survives the process, not the boot.
     world.restart(0, false);
-    let crc = crc32fast::hash(&pattern(80_000));
-    assert_eq!(world.fence(0, &first), Vote::Prefix { length: 80_000, crc });
+    assert_eq!(world.fence(0, &first), prefix(&pattern(80_000)));
     world.restart(1, true);
     assert_eq!(world.fence(1, &first), Vote::OtherIncarnation);
 }

@@ -21,6 +21,10 @@ struct File {
 }
 
 impl File {
+    fn fail_sync(&mut self) {
+        self.lost.push((self.durable.len(), self.now.len()));
+    }
+
     fn sync(&mut self) {
         let mut durable = self.now.clone();
         for (from, to) in &self.lost {
@@ -32,25 +36,27 @@ impl File {
     }
 }
 
-/// All volumes of one server.
-#[derive(Debug, Default)]
-pub(super) struct MemoryDisk {
+/// All volumes of one server, or the directory of a master, which is volume 0.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct MemoryDisk {
     files: BTreeMap<u64, File>,
     names: BTreeMap<(u16, String), u64>,
     durable_names: BTreeMap<(u16, String), u64>,
     next: u64,
     /// Operations on paths that contain this fail.
-    pub(super) failing: Option<(&'static str, DiskError)>,
+    pub(crate) failing: Option<(&'static str, DiskError)>,
     /// Whether nothing may become longer.
-    pub(super) full: bool,
-    pub(super) free: u64,
+    pub(crate) full: bool,
+    pub(crate) free: u64,
     /// Names that contain this are left out of lists.
-    pub(super) unlisted: Option<&'static str>,
+    pub(crate) unlisted: Option<&'static str>,
     /// More files that fit.
-    pub(super) more_files: u64,
-    pub(super) syncs: u64,
-    /// Whether it tells when directories were changed.
-    pub(super) stamped: bool,
+    pub(crate) more_files: u64,
+    pub(crate) syncs: u64,
+}
+
+fn key(path: &DiskPath) -> (u16, String) {
+    (path.volume, path.name.to_string())
 }
 
 fn parent(name: &str) -> &str {
@@ -58,25 +64,24 @@ fn parent(name: &str) -> &str {
 }
 
 impl MemoryDisk {
-    pub(super) fn new() -> MemoryDisk {
+    pub(crate) fn new() -> MemoryDisk {
         MemoryDisk { free: 100 << 30, more_files: u64::MAX, ..MemoryDisk::default() }
     }
 
     fn file(&mut self, path: &DiskPath) -> Result<&mut File, DiskError> {
-        let id = self.names.get(&(path.volume, path.name.to_string())).ok_or(DiskError::NotFound)?;
+        let id = self.names.get(&key(path)).ok_or(DiskError::NotFound)?;
         self.files.get_mut(id).ok_or(DiskError::NotFound)
     }
 
-    pub(super) fn perform(&mut self, request: &DiskRequest) -> DiskResult {
-        let text = alloc::format!("{request:?}");
+    pub(crate) fn perform(&mut self, request: &DiskRequest) -> DiskResult {
         if let Some((part, error)) = &self.failing
-            && text.contains(part)
+            && alloc::format!("{request:?}").contains(part)
         {
             let error = error.clone();
             if let DiskRequest::Sync(path) = request
                 && let Ok(file) = self.file(path)
             {
-                file.lost.push((file.durable.len(), file.now.len()));
+                file.fail_sync();
             }
             return Err(error);
         }
@@ -85,12 +90,7 @@ impl MemoryDisk {
                 self.names.entry((path.volume, alloc::format!("{}/", path.name))).or_insert(0);
             }
             DiskRequest::List(path) => return Ok(DiskOk::Entries(self.list(path))),
-            DiskRequest::Stamp(path) => {
-                let names = self.list(path).into_iter().map(|entry| entry.name);
-                let stamp = names
-                    .fold(1, |sum: u64, name| sum * 31 + u64::from(Payload::new(0, Bytes::from(name)).crc()));
-                return Ok(DiskOk::Stamp(self.stamped.then_some(stamp)));
-            }
+            DiskRequest::Stamp(_) => return Ok(DiskOk::Stamp(None)),
             DiskRequest::Read { path, offset, length } => {
                 let file = self.file(path)?;
                 let start = (*offset as usize).min(file.now.len());
@@ -101,15 +101,14 @@ impl MemoryDisk {
                 )));
             }
             DiskRequest::Write { path, offset, data, create } => {
-                let key = (path.volume, path.name.to_string());
                 let bytes = data.concat();
                 let end = *offset as usize + bytes.len();
                 if self.full && self.file(path).map_or(0, |file| file.now.len()) < end {
                     return Err(DiskError::NoSpace);
                 }
-                if *create && !self.names.contains_key(&key) {
+                if *create && !self.names.contains_key(&key(path)) {
                     self.next += 1;
-                    self.names.insert(key, self.next);
+                    self.names.insert(key(path), self.next);
                     self.files.insert(self.next, File::default());
                 }
                 let file = self.file(path)?;
@@ -130,13 +129,11 @@ impl MemoryDisk {
             }
             DiskRequest::Truncate { path, length } => self.file(path)?.now.resize(*length as usize, 0),
             DiskRequest::Rename { from, to } => {
-                let key = (from.volume, from.name.to_string());
-                let id = self.names.remove(&key).ok_or(DiskError::NotFound)?;
-                self.names.insert((to.volume, to.name.to_string()), id);
+                let id = self.names.remove(&key(from)).ok_or(DiskError::NotFound)?;
+                self.names.insert(key(to), id);
             }
             DiskRequest::Remove(path) => {
-                let key = (path.volume, path.name.to_string());
-                self.names.remove(&key).ok_or(DiskError::NotFound)?;
+                self.names.remove(&key(path)).ok_or(DiskError::NotFound)?;
             }
             DiskRequest::SyncDir(path) => self.sync_dir(path),
             DiskRequest::SyncAll { volume } => {
@@ -183,15 +180,31 @@ impl MemoryDisk {
     }
 
     /// Power fails: only what was synced is left.
-    pub(super) fn crash(&mut self) {
+    pub(crate) fn crash(&mut self) {
         self.names = self.durable_names.clone();
         for file in self.files.values_mut() {
             file.now = file.durable.clone();
         }
     }
 
+    /// Power fails, and spares all names: of what was not synced, `kept` bytes of each file remain.
+    pub(crate) fn tear(&mut self, kept: usize) {
+        for file in self.files.values_mut() {
+            file.now.truncate(file.durable.len() + kept);
+            for (from, to) in file.lost.drain(..) {
+                let to = to.min(file.now.len());
+                file.now[from.min(to)..to].fill(0);
+            }
+        }
+    }
+
+    /// A sync fails: what it should have saved is taken for saved from now on.
+    pub(crate) fn fail_sync(&mut self) {
+        self.files.values_mut().for_each(File::fail_sync);
+    }
+
     /// Of what was never synced, the power cut to come spares these files and their names.
-    pub(super) fn keep(&mut self, spared: impl Fn(&str) -> bool) {
+    pub(crate) fn keep(&mut self, spared: impl Fn(&str) -> bool) {
         for (key, id) in self.names.iter().filter(|(key, _)| spared(&key.1)) {
             self.durable_names.insert(key.clone(), *id);
             if let Some(file) = self.files.get_mut(id) {
@@ -201,35 +214,35 @@ impl MemoryDisk {
     }
 
     /// Of names that were taken away and not synced, the power cut to come takes these.
-    pub(super) fn lose(&mut self, gone: impl Fn(&str) -> bool) {
+    pub(crate) fn lose(&mut self, gone: impl Fn(&str) -> bool) {
         let names = &self.names;
         self.durable_names.retain(|key, _| names.contains_key(key) || !gone(&key.1));
     }
 
     /// A sync of the volume failed, and its process is dead: the kernel calls clean what these files lack on the disk.
-    pub(super) fn call_clean(&mut self, part: &str) {
+    pub(crate) fn call_clean(&mut self, part: &str) {
         for path in self.find(part) {
             let file = self.file(&path).unwrap();
-            file.lost.push((file.durable.len(), file.now.len()));
+            file.fail_sync();
             file.untold = true;
         }
     }
 
     /// Bytes that never reached the disk.
-    pub(super) fn zero(&mut self, path: &DiskPath, range: core::ops::Range<usize>) {
+    pub(crate) fn zero(&mut self, path: &DiskPath, range: core::ops::Range<usize>) {
         let file = self.file(path).unwrap();
         file.durable[range.clone()].fill(0);
         file.now[range].fill(0);
     }
 
     /// Names of files that contain `part`.
-    pub(super) fn find(&self, part: &str) -> Vec<DiskPath> {
+    pub(crate) fn find(&self, part: &str) -> Vec<DiskPath> {
         let fits = self.names.keys().filter(|(_, name)| name.contains(part) && !name.ends_with('/'));
         fits.map(|(volume, name)| DiskPath { volume: *volume, name: Arc::from(name.as_str()) }).collect()
     }
 
     /// A bit flips at rest.
-    pub(super) fn flip(&mut self, path: &DiskPath, at: usize) {
+    pub(crate) fn flip(&mut self, path: &DiskPath, at: usize) {
         let file = self.file(path).unwrap();
         file.now[at] ^= 1;
         if at < file.durable.len() {
@@ -238,13 +251,28 @@ impl MemoryDisk {
     }
 
     /// Somebody deletes a file.
-    pub(super) fn delete(&mut self, path: &DiskPath) {
-        let key = (path.volume, path.name.to_string());
-        self.names.remove(&key);
-        self.durable_names.remove(&key);
+    pub(crate) fn delete(&mut self, path: &DiskPath) {
+        self.names.remove(&key(path));
+        self.durable_names.remove(&key(path));
     }
 
-    pub(super) fn contents(&mut self, path: &DiskPath) -> Vec<u8> {
-        self.file(path).unwrap().now.clone()
+    pub(crate) fn contents(&self, path: &DiskPath) -> Vec<u8> {
+        self.files[&self.names[&key(path)]].now.clone()
+    }
+
+    /// The first file whose name contains `part`; of a chunk's two, the one with its bytes.
+    pub(crate) fn first(&self, part: &str) -> DiskPath {
+        self.find(part).remove(0)
+    }
+
+    /// The bytes of that file, for a test to change them.
+    pub(crate) fn edit(&mut self, part: &str) -> &mut Vec<u8> {
+        &mut self.file(&self.first(part)).unwrap().now
+    }
+
+    /// Writes to a file, which is made if it is missing, and syncs nothing.
+    pub(crate) fn write(&mut self, path: &DiskPath, offset: u64, bytes: &[u8]) {
+        let data = Vec::from([Bytes::copy_from_slice(bytes)]);
+        self.perform(&DiskRequest::Write { path: path.clone(), offset, data, create: true }).unwrap();
     }
 }

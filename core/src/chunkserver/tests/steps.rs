@@ -1,0 +1,267 @@
+//! The steps of which stories are made: what the writer and the master ask of servers, and what befalls their files.
+
+use bytes::Bytes;
+
+use super::*;
+use crate::chunkserver::ReplicaView;
+use crate::payload::Payload;
+
+impl World {
+    /// A grant of version 1 to all three, W = 2.
+    pub(super) fn grant(&self, chunk: u64, durability: Durability) -> Grant {
+        Grant {
+            cluster: CLUSTER,
+            chunk: ChunkId(chunk),
+            version: V1,
+            members: (0..3).map(|node| self.member(node)).collect(),
+            addresses: (0..3).map(name).collect(),
+            replication: 3,
+            quorum: 2,
+            durability,
+            capacity: 1 << 20,
+            tokens: <_>::default(),
+        }
+    }
+
+    pub(super) fn open(&mut self, grant: &Grant) {
+        self.say(0, AppendMessage::Open { grant: grant.clone(), position: 0, writer: WriterId(7) });
+    }
+
+    pub(super) fn append(&mut self, chunk: u64, record: u64, offset: u64, bytes: &[u8]) {
+        self.say(0, data(chunk, record, offset, bytes));
+    }
+
+    /// Grants a chunk and opens it.
+    pub(super) fn begin(&mut self, chunk: u64, durability: Durability) -> Grant {
+        let grant = self.grant(chunk, durability);
+        self.open(&grant);
+        grant
+    }
+
+    /// Opens a chunk and appends `bytes` as one record.
+    pub(super) fn write(&mut self, chunk: u64, bytes: &[u8]) -> Grant {
+        let grant = self.begin(chunk, Durability::Sync);
+        self.append(chunk, 1, 0, bytes);
+        grant
+    }
+
+    /// Writes a chunk to all, and seals it on the given servers.
+    pub(super) fn store(&mut self, nodes: &[usize], chunk: u64, bytes: &[u8]) -> SealedChunk {
+        self.write(chunk, bytes);
+        self.seal(nodes, chunk, bytes)
+    }
+
+    /// Writes these chunks, which take the journal of server 0 beyond its size.
+    pub(super) fn outgrow_journal(&mut self, chunks: core::ops::Range<u64>, length: usize) {
+        let before = self.nodes[0].disk.first("journal-");
+        chunks.for_each(|chunk| drop(self.write(chunk, &pattern(length))));
+        assert_ne!(self.nodes[0].disk.find("journal-"), [before], "another journal took over");
+    }
+
+    pub(super) fn fence(&mut self, node: usize, grant: &Grant) -> Vote {
+        self.obey(node, fence(grant, node, 0));
+        self.last_vote(node).expect("a vote")
+    }
+
+    pub(super) fn last_vote(&self, node: usize) -> Option<Vote> {
+        self.told(node).find_map(|message| match message {
+            FromServer::Vote { vote, .. } => Some(*vote),
+            _ => None,
+        })
+    }
+
+    /// Has a member take from `source` what it lacks of a longer one's vote.
+    pub(super) fn complete(&mut self, node: usize, grant: &Grant, longer: Vote, source: &str) {
+        let Vote::Prefix { length, crc } = longer else { panic!("{longer:?}") };
+        let (chunk, version, incarnation) = (grant.chunk, V1, grant.members[node].incarnation());
+        let (sources, marks, tokens) = (addresses(&[source]), Vec::new(), <_>::default());
+        let order = ToServer::Complete { tokens, chunk, version, incarnation, length, crc, sources, marks };
+        self.obey(node, order);
+    }
+
+    pub(super) fn copy(&mut self, node: usize, sealed: SealedChunk, sources: &[&str]) {
+        self.obey(node, copy(self, node, sealed, sources));
+    }
+
+    /// Server 0 copies a chunk from server 1 to one of its volumes; if it `moves`, its own replica makes way.
+    pub(super) fn copy_to(&mut self, volume: u16, sealed: SealedChunk, moves: bool) {
+        let (sources, volume) = (addresses(&["cs1"]), self.nodes[0].volumes[usize::from(volume)]);
+        self.obey(0, ToServer::Copy { sealed, sources, tokens: <_>::default(), volume, moves });
+    }
+
+    /// The error of the last copy that has ended.
+    pub(super) fn copy_outcome(&self, node: usize) -> Option<Option<String>> {
+        self.told(node).find_map(|message| match message {
+            FromServer::CopyDone { error, .. } => Some(error.clone()),
+            _ => None,
+        })
+    }
+
+    /// Server 0 drops a replica from its first volume.
+    pub(super) fn drop_replica(&mut self, chunk: u64, version: ChunkVersion, reason: DropReason) {
+        let volume = self.nodes[0].volumes[0];
+        self.obey(0, ToServer::Drop { chunk: ChunkId(chunk), version, volume, reason });
+    }
+
+    /// Operations that contain `part` fail as long as `story` takes.
+    pub(super) fn while_failing<T>(
+        &mut self,
+        node: usize,
+        part: &'static str,
+        error: DiskError,
+        story: impl FnOnce(&mut World) -> T,
+    ) -> T {
+        self.nodes[node].disk.failing = Some((part, error));
+        let outcome = story(self);
+        self.nodes[node].disk.failing = None;
+        outcome
+    }
+
+    /// A bit flips in the first file whose name contains `part`.
+    pub(super) fn flip(&mut self, node: usize, part: &str, at: usize) {
+        let disk = &mut self.nodes[node].disk;
+        disk.flip(&disk.first(part), at);
+    }
+
+    /// Somebody deletes that file.
+    pub(super) fn delete(&mut self, node: usize, part: &str) {
+        let disk = &mut self.nodes[node].disk;
+        disk.delete(&disk.first(part));
+    }
+
+    pub(super) fn contents(&self, node: usize, part: &str) -> Vec<u8> {
+        self.nodes[node].disk.contents(&self.nodes[node].disk.first(part))
+    }
+
+    /// Seals at `bytes` on the given servers.
+    pub(super) fn seal(&mut self, nodes: &[usize], chunk: u64, bytes: &[u8]) -> SealedChunk {
+        let sealed = sealed(chunk, bytes);
+        for node in nodes {
+            self.order(*node, ToServer::Seal { base: V1, sealed });
+        }
+        self.run();
+        sealed
+    }
+
+    /// Puts what a server has of a chunk on a volume of server 0, durably.
+    pub(super) fn put_files_of(&mut self, node: usize, chunk: u64, volume: u16) {
+        let directory = DiskPath::new(volume, &alloc::format!("chunks/{chunk:02x}"));
+        let there = &self.nodes[node].disk;
+        let paths = there.find(&alloc::format!("{}/chunk-", directory.name));
+        let files: Vec<_> = paths.into_iter().map(|path| (there.contents(&path), path.name)).collect();
+        assert_eq!(files.len(), 2, "bytes and a sidecar");
+        let disk = &mut self.nodes[0].disk;
+        let mut perform = |request| disk.perform(&request).unwrap();
+        perform(DiskRequest::MakeDir(directory.clone()));
+        perform(DiskRequest::SyncDir(DiskPath::new(volume, "chunks")));
+        for (bytes, name) in files {
+            let path = DiskPath { volume, name };
+            let data = alloc::vec![bytes.into()];
+            perform(DiskRequest::Write { path: path.clone(), offset: 0, data, create: true });
+            perform(DiskRequest::Sync(path));
+        }
+        perform(DiskRequest::SyncDir(directory));
+    }
+
+    pub(super) fn view(&self, node: usize, chunk: u64) -> Option<ReplicaView> {
+        self.nodes[node].machine.replicas().find(|r| r.chunk == ChunkId(chunk))
+    }
+
+    pub(super) fn state(&self, node: usize, chunk: u64) -> Option<ReplicaState> {
+        self.view(node, chunk).map(|r| r.state)
+    }
+
+    /// The end that the writer was told is committed.
+    pub(super) fn committed(&self) -> u64 {
+        let ends = self.to_client.iter().filter_map(|m| match m {
+            Message::Append(AppendMessage::Committed { end, .. }) => Some(*end),
+            _ => None,
+        });
+        ends.max().unwrap_or(0)
+    }
+
+    pub(super) fn failure(&self) -> Option<ChunkError> {
+        self.to_client.iter().rev().find_map(|m| match m {
+            Message::Append(AppendMessage::Failed { error, .. }) => Some(error.clone()),
+            _ => None,
+        })
+    }
+
+    pub(super) fn read(
+        &mut self,
+        node: usize,
+        chunk: u64,
+        version: ChunkVersion,
+        offset: u64,
+        length: u32,
+    ) -> Result<Payload, ChunkError> {
+        let chunk = ChunkId(chunk);
+        self.ask(node, ReadMessage::Request { read: 1, chunk, version, offset, length, token: None })
+    }
+
+    /// The answer to a read.
+    pub(super) fn ask(&mut self, node: usize, read: ReadMessage) -> Result<Payload, ChunkError> {
+        self.to_client.clear();
+        self.say(node, read);
+        match self.to_client.pop() {
+            Some(Message::Read(ReadMessage::Reply { result, .. })) => result,
+            other => panic!("no answer to a read: {other:?}"),
+        }
+    }
+}
+
+pub(super) fn data(chunk: u64, record: u64, offset: u64, bytes: &[u8]) -> AppendMessage {
+    AppendMessage::Data {
+        chunk: ChunkId(chunk),
+        version: V1,
+        writer: WriterId(7),
+        record,
+        committed: 0,
+        payload: Payload::new(offset, Bytes::copy_from_slice(bytes)),
+    }
+}
+
+pub(super) fn sealed(chunk: u64, bytes: &[u8]) -> SealedChunk {
+    let (length, crc) = (bytes.len() as u64, crc32fast::hash(bytes));
+    SealedChunk { chunk: ChunkId(chunk), version: V2, length, crc }
+}
+
+/// The vote of who has these bytes.
+pub(super) fn prefix(bytes: &[u8]) -> Vote {
+    Vote::Prefix { length: bytes.len() as u64, crc: crc32fast::hash(bytes) }
+}
+
+/// An order to a member to vote once it has `awaits` bytes.
+pub(super) fn fence(grant: &Grant, node: usize, awaits: u64) -> ToServer {
+    let Grant { chunk, version, durability, .. } = *grant;
+    ToServer::Fence { chunk, version, incarnation: grant.members[node].incarnation(), durability, awaits }
+}
+
+/// The master's answer to a heartbeat.
+pub(super) fn acknowledged(sequence: u64, position: Option<LogPosition>) -> ToServer {
+    ToServer::HeartbeatAck { sequence, lease_ms: 5_000, position, masters: Vec::new() }
+}
+
+/// Bytes that differ from place to place.
+pub(super) fn pattern(length: usize) -> Vec<u8> {
+    (0..length).map(|i| (i * 31 % 251) as u8).collect()
+}
+
+/// An order to copy a chunk to a server.
+pub(super) fn copy(world: &World, node: usize, sealed: SealedChunk, sources: &[&str]) -> ToServer {
+    let (sources, volume) = (addresses(sources), world.nodes[node].volumes[0]);
+    ToServer::Copy { sealed, sources, tokens: <_>::default(), volume, moves: false }
+}
+
+/// Reads on a volume of what lies where chunk 5 is, for `MemoryDisk::failing`.
+pub(super) fn reads_of_5(volume: u16) -> &'static str {
+    match volume {
+        0 => "Read { path: DiskPath { volume: 0, name: \"chunks/05/",
+        _ => "Read { path: DiskPath { volume: 1, name: \"chunks/05/",
+    }
+}
+
+/// A disk error that passes.
+pub(super) fn io() -> DiskError {
+    DiskError::Io("for a while".into())
+}
