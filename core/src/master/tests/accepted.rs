@@ -1,58 +1,28 @@
 //! A backup that an operator has accepted, and what went on without it.
 
 use alloc::collections::BTreeSet;
-use alloc::vec::Vec;
 
 use super::packs::{begin_pack, fsck, make};
-use super::rig::{Rig, conn, replica};
-use crate::error::MasterError;
-use crate::id::*;
-use crate::message::*;
-use crate::time::{Time, UnixMs};
+use super::*;
 
 /// Has the log of a master that is down go on in place of a longer one, and starts it. `servers` come back, having obeyed the other.
 fn accepted(backup: &Rig, obeyed: Option<LogPosition>, servers: &[u64]) -> Rig {
-    let mut accepting = backup.adopting();
-    accepting.settle();
-    assert!(matches!(accepting.halted, Some((_, false))), "{:?}", accepting.halted);
-    started(&accepting, obeyed, servers)
+    started(&backup.adopting(7), obeyed, servers)
 }
 
 fn started(copy: &Rig, obeyed: Option<LogPosition>, servers: &[u64]) -> Rig {
     let mut rig = copy.copied(Time(9_000_000_000));
     rig.settle();
-    let cluster = rig.master.catalog().cluster();
     for n in servers {
-        rig.register_with("r", *n, *n, 100 + n, Some(cluster), obeyed);
+        rig.comes_back(*n, obeyed);
     }
     rig
 }
 
-/// All that a server has.
-fn tells(rig: &mut Rig, server: u64, sealed: &[SealedChunk]) {
-    let replicas = sealed.iter().map(|sealed| replica(server, *sealed, ReplicaState::Sealed)).collect();
-    rig.message(conn(server), FromServer::BlockReport { report: 1, replicas, last: true });
-}
-
 /// Most servers have told what they have: from now on nobody speaks of what was there before.
 fn have_told(rig: &mut Rig) {
-    (1..=3).for_each(|server| tells(rig, server, &[]));
+    rig.three_report(&[]);
     rig.pass(1_000, &[1, 2, 3]);
-}
-
-fn open_tail(rig: &mut Rig, file: FileId) -> (Grant, u64) {
-    match rig.call(MasterRequest::OpenTail { file, term: ExclusiveWriter::NONE, avoid: Vec::new() }) {
-        Ok(MasterReply::Tail { grant, offset }) => (grant, offset),
-        other => panic!("a tail, not {other:?}"),
-    }
-}
-
-fn create(rig: &mut Rig, path: &str) -> FileId {
-    let options = StorageOptions { replication: 3, quorum: 2, ..StorageOptions::default() };
-    match rig.call(MasterRequest::CreateFile { path: path.into(), mode: 0o644, options }) {
-        Ok(MasterReply::Status(status)) => status.id,
-        other => panic!("a file, not {other:?}"),
-    }
 }
 
 /// As a seal of the longer log left it.
@@ -74,20 +44,14 @@ fn strays(rig: &mut Rig) -> Vec<ChunkId> {
 
 #[test]
 fn a_log_goes_on_behind_what_was_sealed_since_the_backup() {
-    let mut rig = Rig::with_servers(3);
-    let file = create(&mut rig, "/log");
-    let (tail, _) = open_tail(&mut rig, file);
+    let (mut rig, file, tail) = Rig::with_log(3);
     let backup = rig.copied(Time(5_000_000_000));
     rig.mkdir("/since").unwrap();
     let mut restored = accepted(&backup, position(&rig), &[1, 2, 3]);
-    for server in 1..=3 {
-        tells(&mut restored, server, &[sealed(&tail, 9)]);
-    }
-    match restored.call(MasterRequest::Stat { path: "/log".into() }) {
-        Ok(MasterReply::Status(status)) => assert_eq!((status.length, status.growing), (9, false)),
-        other => panic!("what the replicas say, not {other:?}"),
-    }
-    let (next, offset) = open_tail(&mut restored, file);
+    restored.three_report(&[sealed(&tail, 9)]);
+    let status = restored.stat("/log");
+    assert_eq!((status.length, status.growing), (9, false), "what the replicas say");
+    let (next, offset) = restored.open_tail(file);
     assert_eq!(offset, 9);
     assert!(next.chunk > tail.chunk);
     assert_eq!(restored.master.good_replicas(tail.chunk), 3);
@@ -97,43 +61,35 @@ fn a_log_goes_on_behind_what_was_sealed_since_the_backup() {
 fn a_backup_that_is_accepted_twice_at_the_same_time_gives_out_no_id_twice() {
     let backup = Rig::with_servers(3);
     let [one, other] = [1, 2].map(|seed| {
-        let mut accepting = backup.adopting_in(seed);
-        accepting.settle();
-        let mut restored = started(&accepting, position(&backup), &[1, 2, 3]);
-        let file = create(&mut restored, "/log");
-        (file, open_tail(&mut restored, file).0.chunk)
+        let mut restored = started(&backup.adopting(seed), position(&backup), &[1, 2, 3]);
+        let file = restored.create("/log", three_with(2));
+        (file, restored.open_tail(file).0.chunk)
     });
     assert!(one.0 != other.0 && one.1 != other.1, "{one:?} {other:?}");
 }
 
 #[test]
 fn a_log_that_nobody_accepted_is_outvoted_by_the_same_replicas() {
-    let mut rig = Rig::with_servers(3);
-    let file = create(&mut rig, "/log");
-    let (tail, _) = open_tail(&mut rig, file);
+    let (rig, _, tail) = Rig::with_log(3);
     let mut older = started(&rig, None, &[1, 2, 3]);
-    for server in 1..=3 {
-        tells(&mut older, server, &[sealed(&tail, 9)]);
-    }
+    older.three_report(&[sealed(&tail, 9)]);
     assert!(matches!(older.mkdir("/d"), Err(MasterError::Outdated(_))));
 }
 
 #[test]
 fn an_older_copy_of_the_accepted_log_is_refused_too() {
     let mut rig = Rig::with_servers(3);
-    let file = create(&mut rig, "/log");
+    let file = rig.create("/log", three_with(2));
     let mut restored = accepted(&rig, position(&rig), &[1, 2, 3]);
     have_told(&mut restored);
     let copy = restored.copied(Time(31_000_000_000));
-    let (tail, _) = open_tail(&mut restored, file);
+    let (tail, _) = restored.open_tail(file);
     let obeyed = position(&restored);
     let mut outdated = started(&copy, obeyed, &[1, 2, 3]);
     assert!(matches!(outdated.mkdir("/d"), Err(MasterError::Outdated(_))));
     // Whoever remembers no log tells it by what it has.
     let mut outdated = started(&copy, None, &[1, 2, 3]);
-    for server in 1..=3 {
-        tells(&mut outdated, server, &[sealed(&tail, 9)]);
-    }
+    outdated.three_report(&[sealed(&tail, 9)]);
     assert!(matches!(outdated.mkdir("/d"), Err(MasterError::Outdated(_))));
 }
 
@@ -153,7 +109,7 @@ fn an_operators_word_counts_more_than_what_came_before_it_and_less_than_what_cam
     let before = position(&rig).map(|it| LogPosition { began: UnixMs(1_009_500), index: 99, ..it });
     let mut restored = accepted(&rig, before, &[1, 2, 3]);
     let mut later = SealedChunk { chunk: ChunkId(1 << 46), version: ChunkVersion(2), length: 3, crc: 4 };
-    tells(&mut restored, 1, &[later]);
+    restored.report(1, 1, &[later]);
     assert!(restored.mkdir("/d").is_ok(), "{:?}", restored.mkdir("/e"));
     assert!(restored.master.catalog().next_chunk() > later.chunk);
     have_told(&mut restored);
@@ -162,27 +118,20 @@ fn an_operators_word_counts_more_than_what_came_before_it_and_less_than_what_cam
         started(&restored, before.map(|it| LogPosition { began: UnixMs(1_200_000), ..it }), &[1, 2, 3]);
     assert!(matches!(again.mkdir("/f"), Err(MasterError::Outdated(_))));
     let mut again = started(&restored, None, &[1, 2, 3]);
-    (1..=3).for_each(|server| tells(&mut again, server, &[later]));
+    again.three_report(&[later]);
     assert!(matches!(again.mkdir("/f"), Err(MasterError::Outdated(_))));
 }
 
 #[test]
 fn members_that_have_nothing_are_not_believed_before_everybody_has_told() {
-    let mut rig = Rig::with_servers(3);
-    let file = create(&mut rig, "/log");
-    let (tail, _) = open_tail(&mut rig, file);
+    let (rig, file, tail) = Rig::with_log(3);
     // Since then the three were emptied, and the fourth was there.
     let mut restored = accepted(&rig, position(&rig), &[1, 2, 3, 4]);
-    for server in 1..=3 {
-        tells(&mut restored, server, &[]);
-    }
-    let (chunk, version) = (tail.chunk, tail.version);
-    let request = restored.ask(MasterRequest::SealTail { file, chunk, version, writer: WriterId(1) });
-    for server in 1..=3 {
-        restored.vote(&tail, server, Vote::Absent);
-    }
+    restored.three_report(&[]);
+    let request = restored.ask(seal_tail(file, &tail));
+    restored.three_vote(&tail, Vote::Absent);
     assert_eq!(restored.answer(request), None, "the fourth may have it");
-    tells(&mut restored, 4, &[sealed(&tail, 9)]);
+    restored.report(4, 1, &[sealed(&tail, 9)]);
     let answer = restored.answer(request);
     assert!(
         matches!(&answer, Some(Ok(MasterReply::TailEnd { sealed, .. })) if sealed.length == 9),
@@ -192,15 +141,12 @@ fn members_that_have_nothing_are_not_believed_before_everybody_has_told() {
 
 #[test]
 fn a_tail_that_nobody_has_any_more_is_empty_once_everybody_has_told() {
-    let mut rig = Rig::with_servers(3);
-    let file = create(&mut rig, "/log");
-    let (tail, _) = open_tail(&mut rig, file);
+    let (rig, file, tail) = Rig::with_log(3);
     let mut restored = accepted(&rig, position(&rig), &[1, 2, 3]);
-    let (chunk, version) = (tail.chunk, tail.version);
-    let request = restored.ask(MasterRequest::SealTail { file, chunk, version, writer: WriterId(1) });
+    let request = restored.ask(seal_tail(file, &tail));
     for server in 1..=3 {
         restored.vote(&tail, server, Vote::Absent);
-        tells(&mut restored, server, &[]);
+        restored.report(server, 1, &[]);
     }
     restored.pass(3_000, &[1, 2, 3]);
     assert!(matches!(restored.answer(request), Some(Ok(MasterReply::TailEnd { .. }))));
@@ -208,7 +154,7 @@ fn a_tail_that_nobody_has_any_more_is_empty_once_everybody_has_told() {
     restored.sealed_on(2, sealed(&tail, 9));
     restored.pass(30_000, &[1, 2, 3]);
     assert!(!restored.orders(2).iter().any(|order| matches!(order, ToServer::Drop { .. })));
-    assert!(strays(&mut restored).contains(&chunk));
+    assert!(strays(&mut restored).contains(&tail.chunk));
 }
 
 /// Since the backup the pack was sealed, and its replicas moved to servers that the backup does not know.
@@ -218,9 +164,7 @@ fn what_files_have_of_a_pack_is_waited_for_however_late_it_comes() {
     let (pack, tail) = begin_pack(&mut rig);
     make(&mut rig, pack, &["/a", "/b"]);
     let mut restored = accepted(&rig, position(&rig), &[1, 2, 3]);
-    for server in 1..=3 {
-        tells(&mut restored, server, &[]);
-    }
+    restored.three_report(&[]);
     // An ended pack is sealed.
     let mut asked = BTreeSet::new();
     for _ in 0..60 {
@@ -236,13 +180,10 @@ fn what_files_have_of_a_pack_is_waited_for_however_late_it_comes() {
     assert_eq!(asked.len(), 3);
     let lacking = ["/a", "/b"].map(|path| (tail.chunk, path.into(), Problem::Missing));
     assert_eq!(fsck(&mut restored, 500)[1..], lacking);
-    assert!(
-        matches!(restored.call(MasterRequest::ClusterStatus), Ok(MasterReply::Cluster(c)) if c.missing == 1)
-    );
-    let cluster = restored.master.catalog().cluster();
+    assert_eq!(restored.status().missing, 1);
     for server in [4, 5, 6] {
-        restored.register_with("r", server, server, 100 + server, Some(cluster), position(&rig));
-        tells(&mut restored, server, &[sealed(&tail, 30)]);
+        restored.comes_back(server, position(&rig));
+        restored.report(server, 1, &[sealed(&tail, 30)]);
     }
     restored.pass(1_000, &[1, 2, 3, 4, 5, 6]);
     assert_eq!(restored.master.catalog().sealed(tail.chunk), Some(sealed(&tail, 30)));
@@ -258,14 +199,13 @@ fn a_pack_of_a_backup_ends_once_no_file_has_anything_of_it() {
     let vote = |restored: &mut Rig| {
         for _ in 0..40 {
             restored.pass(1_000, &[1, 2, 3]);
-            (1..=3).for_each(|server| restored.vote(&tail, server, Vote::Absent));
+            restored.three_vote(&tail, Vote::Absent);
         }
     };
-    (1..=3).for_each(|server| tells(&mut restored, server, &[]));
+    restored.three_report(&[]);
     vote(&mut restored);
     assert!(restored.master.catalog().chunk(tail.chunk).is_some());
-    let request = MasterRequest::Delete { path: "/a".into(), recursive: false };
-    let Ok(MasterReply::Trashed(entry)) = restored.call(request) else { panic!("an entry of the trash") };
+    let entry = restored.delete("/a", false);
     restored.call(MasterRequest::PurgeTrash { entries: [entry].to_vec() }).unwrap();
     vote(&mut restored);
     assert_eq!(restored.master.catalog().chunk(tail.chunk), None);
@@ -277,17 +217,14 @@ fn what_became_of_an_upload_since_the_backup_is_left_alone() {
     rig.config.upload_expiry_ms = 20_000;
     let (upload, grant) = rig.open_chunk("/f", 2);
     let mut restored = accepted(&rig, position(&rig), &[1, 2, 3]);
-    for server in 1..=3 {
-        tells(&mut restored, server, &[sealed(&grant, 9)]);
-    }
+    restored.three_report(&[sealed(&grant, 9)]);
     assert!(restored.mkdir("/d").is_ok(), "it is no voice against the log");
     assert!(restored.master.catalog().sealed(grant.chunk).is_some());
     // Its client went on with the longer log, and never comes back.
     restored.pass(60_000, &[1, 2, 3]);
     assert!(restored.master.catalog().upload(upload).is_none());
     for server in 1..=3 {
-        let orders = restored.orders(server);
-        assert!(!orders.iter().any(|order| matches!(order, ToServer::Drop { .. })), "{orders:?}");
+        assert_eq!(restored.drops(server), []);
     }
     assert_eq!(strays(&mut restored), [grant.chunk; 3]);
     // What this log gives out from here on goes as ever.

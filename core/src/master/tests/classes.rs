@@ -2,16 +2,8 @@
 
 mod groups;
 
-use alloc::string::String;
-use alloc::vec::Vec;
-
-use super::rig::{Rig, conn, heartbeat, volumes};
 use super::space::file;
-use crate::id::{ExclusiveWriter, ServerId, VolumeId};
-use crate::message::{
-    DropReason, FromServer, Keeping, MasterReply, MasterRequest, Medium, SealedChunk, StorageClass,
-    StorageOptions, ToServer, VolumeStatus,
-};
+use super::*;
 
 /// A second volume of each server has ten times its number, and one.
 fn on(server: u64, second: bool, medium: Medium, used_percent: u64) -> VolumeStatus {
@@ -25,11 +17,19 @@ fn on(server: u64, second: bool, medium: Medium, used_percent: u64) -> VolumeSta
     }
 }
 
+/// A server with its volumes.
+type Disks = (u64, Vec<VolumeStatus>);
+
+/// Servers from 1 on with one volume each, of which so many percent are used.
+fn one_each(medium: Medium, used: &[u64]) -> Vec<Disks> {
+    (1..).zip(used).map(|(n, used)| (n, Vec::from([on(n, false, medium, *used)]))).collect()
+}
+
 /// Time passes while servers tell of these volumes.
-fn pass(rig: &mut Rig, seconds: u64, servers: &[(u64, &[VolumeStatus])]) {
+fn pass(rig: &mut Rig, seconds: u64, servers: &[Disks]) {
     for second in 0..seconds {
         for (server, volumes) in servers {
-            rig.message(conn(*server), heartbeat(1_000 + second, 0, volumes.to_vec()));
+            rig.message(conn(*server), heartbeat(1_000 + second, 0, volumes.clone()));
         }
         rig.pass(1_000, &[]);
     }
@@ -44,37 +44,25 @@ fn copies(rig: &mut Rig, server: u64, sealed: SealedChunk) -> Vec<(VolumeId, boo
     rig.orders(server).into_iter().filter_map(copy).collect()
 }
 
-fn made(rig: &mut Rig, server: u64, sealed: SealedChunk) {
-    rig.sealed_on(server, sealed);
-    rig.message(conn(server), FromServer::CopyDone { target: sealed, error: None });
-}
-
-fn set_class(rig: &mut Rig, path: &str, class: Option<StorageClass>, replicas: u8) {
-    rig.call(MasterRequest::SetClass { path: path.into(), class, replicas }).unwrap();
-}
-
 #[test]
 fn what_is_in_memory_counts_as_long_as_there_is_nothing_else() {
     let mut rig = Rig::with_servers(3);
     let sealed = file(&mut rig, "/f");
-    let ram = [1, 2, 3].map(|n| [on(n, false, Medium::Ram, 1)]);
-    let mut servers: Vec<(u64, &[VolumeStatus])> = (1..).zip(ram.iter().map(|ram| &ram[..])).collect();
+    let mut servers = one_each(Medium::Ram, &[1; 3]);
     pass(&mut rig, 2, &servers);
     assert_eq!(rig.master.good_replicas(sealed.chunk), 3);
     rig.open_chunk("/in-memory", 2);
 
     rig.register(4, 4);
-    let disk = [on(4, false, Medium::Hdd, 1)];
-    servers.push((4, &disk));
+    servers.push((4, Vec::from([on(4, false, Medium::Hdd, 1)])));
     pass(&mut rig, 6, &servers);
     assert_eq!(rig.master.good_replicas(sealed.chunk), 0);
     assert_eq!(copies(&mut rig, 4, sealed), [(VolumeId(40), false)]);
-    made(&mut rig, 4, sealed);
+    rig.copied_to(4, sealed);
     assert_eq!(rig.master.good_replicas(sealed.chunk), 1);
 
     // A server with a disk beside its memory takes what it has there.
-    let both = [on(1, false, Medium::Ram, 1), on(1, true, Medium::Hdd, 1)];
-    servers[0].1 = &both;
+    servers[0].1.push(on(1, true, Medium::Hdd, 1));
     rig.orders(1);
     pass(&mut rig, 3, &servers);
     assert_eq!(copies(&mut rig, 1, sealed), [(VolumeId(11), true)]);
@@ -91,23 +79,18 @@ fn a_class_says_how_many_replicas_there_are() {
     rig.register(4, 4);
     let all = [1, 2, 3, 4];
     rig.pass(3_000, &all);
-    let replication = |rig: &mut Rig| match rig.call(MasterRequest::Stat { path: "/d/f".into() }) {
-        Ok(MasterReply::Status(status)) => status.replication,
-        other => panic!("{other:?}"),
-    };
-    set_class(&mut rig, "/d", Some(StorageClass::Standard), 4);
+    rig.set_class("/d", Some(StorageClass::Standard), 4);
     rig.pass(2_000, &all);
-    assert_eq!(replication(&mut rig), 4);
+    assert_eq!(rig.stat("/d/f").replication, 4);
     assert_eq!(copies(&mut rig, 4, sealed), [(VolumeId(40), false)]);
-    made(&mut rig, 4, sealed);
+    rig.copied_to(4, sealed);
     all.iter().for_each(|n| drop(rig.orders(*n)));
 
-    set_class(&mut rig, "/d", Some(StorageClass::Standard), 2);
+    rig.set_class("/d", Some(StorageClass::Standard), 2);
     rig.pass(40_000, &all);
-    assert_eq!((replication(&mut rig), rig.master.good_replicas(sealed.chunk)), (2, 2));
-    let excess = |order: &ToServer| matches!(order, ToServer::Drop { reason: DropReason::Excess, .. });
-    let drops: usize = all.iter().map(|n| rig.orders(*n).iter().filter(|order| excess(order)).count()).sum();
-    assert_eq!(drops, 2);
+    assert_eq!((rig.stat("/d/f").replication, rig.master.good_replicas(sealed.chunk)), (2, 2));
+    let drops = all.into_iter().flat_map(|n| rig.drops(n));
+    assert_eq!(drops.filter(|(_, reason)| *reason == DropReason::Excess).count(), 2);
 
     let shown =
         |rig: &mut Rig, path: &str| match rig.call(MasterRequest::ListClasses { path: Some(path.into()) }) {
@@ -121,10 +104,13 @@ fn a_class_says_how_many_replicas_there_are() {
     rig.restart();
     rig.register(1, 1);
     assert_eq!(shown(&mut rig, "/d/f"), ("/d".into(), two));
-    set_class(&mut rig, "/d", None, 0);
+    rig.set_class("/d", None, 0);
     assert_eq!(shown(&mut rig, "/d/f"), (String::new(), Keeping { replicas: 3, ..two }));
     rig.pass(4_000, &[1]);
-    assert_eq!((replication(&mut rig), rig.master.catalog().chunk(sealed.chunk).unwrap().goal), (3, 3));
+    assert_eq!(
+        (rig.stat("/d/f").replication, rig.master.catalog().chunk(sealed.chunk).unwrap().goal),
+        (3, 3)
+    );
 }
 
 #[test]
@@ -133,23 +119,21 @@ fn a_class_with_more_replicas_than_servers_is_refused() {
     let set = |rig: &mut Rig, replicas| {
         rig.call(MasterRequest::SetClass { path: "/".into(), class: Some(StorageClass::Hot), replicas })
     };
-    assert!(alloc::format!("{:?}", set(&mut rig, 5)).contains("at most 4 are possible"));
+    assert!(format!("{:?}", set(&mut rig, 5)).contains("at most 4 are possible"));
     set(&mut rig, 4).unwrap();
     rig.call(MasterRequest::Drain { server: ServerId(4), draining: true }).unwrap();
-    assert!(alloc::format!("{:?}", set(&mut rig, 4)).contains("at most 3 are possible"));
+    assert!(format!("{:?}", set(&mut rig, 4)).contains("at most 3 are possible"));
 }
 
 #[test]
 fn a_cluster_of_memory_goes_on_without_a_server_that_the_next_master_never_meets() {
     let mut rig = Rig::with_servers(3);
-    let ram = [1, 2, 3].map(|n| [on(n, false, Medium::Ram, 1)]);
-    let servers: Vec<(u64, &[VolumeStatus])> = (1..).zip(ram.iter().map(|ram| &ram[..])).collect();
+    let servers = one_each(Medium::Ram, &[1; 3]);
     pass(&mut rig, 4, &servers);
-    rig.restart();
-    (1..=2).for_each(|n| rig.register(n, n));
+    rig.restart_with(&[1, 2]);
     pass(&mut rig, 4, &servers[..2]);
     assert_eq!(rig.open_chunk("/f", 2).1.members.len(), 2);
-    pass(&mut rig, 2, &[servers[0], (2, &[on(2, false, Medium::Hdd, 1)])]);
+    pass(&mut rig, 2, &[servers[0].clone(), (2, Vec::from([on(2, false, Medium::Hdd, 1)]))]);
     assert!(!rig.master.catalog().is_memory_only());
 }
 
@@ -157,42 +141,32 @@ fn a_cluster_of_memory_goes_on_without_a_server_that_the_next_master_never_meets
 fn chunks_go_to_racks_that_were_added() {
     let mut rig = Rig::with_servers(3);
     let sealed = file(&mut rig, "/f");
-    let lacks = |rig: &mut Rig| match rig.call(MasterRequest::Fsck { after: None, limit: 10 }) {
-        Ok(MasterReply::Findings { findings, .. }) => {
-            findings.iter().map(|f| f.lacks_racks).collect::<Vec<_>>()
-        }
-        other => panic!("{other:?}"),
-    };
-    let told = |rig: &mut Rig| match rig.call(MasterRequest::ClusterStatus) {
-        Ok(MasterReply::Cluster(status)) => status.few_racks,
-        other => panic!("{other:?}"),
-    };
+    let lacks = |rig: &mut Rig| rig.fsck(None, 10).0.iter().map(|f| f.lacks_racks).collect::<Vec<_>>();
     assert_eq!(lacks(&mut rig), []);
-    rig.register_in("b", 4, 4, 4, None);
-    rig.register_in("c", 5, 5, 5, None);
+    rig.admit(Server { rack: "b", ..Server::new(4, 4) });
+    rig.admit(Server { rack: "c", ..Server::new(5, 5) });
     let all = [1, 2, 3, 4, 5];
     for left in [2, 1] {
         rig.pass(3_000, &all);
-        assert_eq!((lacks(&mut rig), told(&mut rig)), (Vec::from([left]), 1));
+        assert_eq!((lacks(&mut rig), rig.status().few_racks), (Vec::from([left]), 1));
         let asked: Vec<u64> = all.into_iter().filter(|n| !copies(&mut rig, *n, sealed).is_empty()).collect();
         assert!(matches!(asked[..], [4 | 5]), "{asked:?}");
-        made(&mut rig, asked[0], sealed);
+        rig.copied_to(asked[0], sealed);
     }
     rig.pass(3_000, &all);
     let racks: Vec<&str> = rig.master.good_places(sealed.chunk).into_iter().map(|(_, rack)| rack).collect();
     assert_eq!(racks, ["r", "b", "c"]);
-    assert_eq!((lacks(&mut rig), told(&mut rig)), (Vec::new(), 0));
+    assert_eq!((lacks(&mut rig), rig.status().few_racks), (Vec::new(), 0));
 }
 
 #[test]
 fn a_copy_that_can_get_on_an_ssd_waits_for_none_that_cannot() {
     let mut rig = Rig::with_servers(3);
     let sealed = file(&mut rig, "/f");
-    let slow = [1, 2].map(|n| [on(n, false, Medium::Hdd, 1)]);
-    let both = [on(3, false, Medium::Hdd, 1), on(3, true, Medium::Ssd, 1)];
-    let servers: [(u64, &[VolumeStatus]); 3] = [(1, &slow[0]), (2, &slow[1]), (3, &both)];
+    let mut servers = one_each(Medium::Hdd, &[1; 3]);
+    servers[2].1.push(on(3, true, Medium::Ssd, 1));
     pass(&mut rig, 2, &servers);
-    set_class(&mut rig, "/f", Some(StorageClass::Hot), 0);
+    rig.set_class("/f", Some(StorageClass::Hot), 0);
     pass(&mut rig, 3, &servers);
     assert_eq!(copies(&mut rig, 3, sealed), [(VolumeId(31), true)]);
 }
@@ -202,16 +176,13 @@ fn chunks_leave_a_full_disk_for_an_empty_one() {
     let mut rig = Rig::with_servers(3);
     let sealed = file(&mut rig, "/f");
     rig.register(4, 4);
-    let disks = [[80], [40], [40], [10]].map(|[used]| used);
-    let disks: Vec<[VolumeStatus; 1]> =
-        (1..).zip(disks).map(|(n, used)| [on(n, false, Medium::Hdd, used)]).collect();
-    let servers: Vec<(u64, &[VolumeStatus])> = (1..).zip(disks.iter().map(|disk| &disk[..])).collect();
+    let servers = one_each(Medium::Hdd, &[80, 40, 40, 10]);
     pass(&mut rig, 3, &servers);
     assert_eq!(copies(&mut rig, 4, sealed), [(VolumeId(40), false)]);
-    let Ok(MasterReply::Cluster(status)) = rig.call(MasterRequest::ClusterStatus) else { panic!("a status") };
+    let status = rig.status();
     assert!(status.moves == 1 && status.bytes_to_move > 100 << 30, "{status:?}");
     rig.orders(1);
-    made(&mut rig, 4, sealed);
+    rig.copied_to(4, sealed);
     pass(&mut rig, 3, &servers);
     let drops: Vec<ToServer> = rig.orders(1);
     assert!(matches!(drops[..], [ToServer::Drop { reason: DropReason::Excess, .. }]), "{drops:?}");
@@ -224,82 +195,69 @@ fn nothing_moves_while_a_chunk_could_be_repaired() {
     let mut rig = Rig::with_servers(3);
     let (first, second) = (file(&mut rig, "/first"), file(&mut rig, "/second"));
     rig.lose(3);
-    let disks: Vec<[VolumeStatus; 1]> =
-        (1..).zip([80, 40, 40, 10]).map(|(n, used)| [on(n, false, Medium::Hdd, used)]).collect();
-    let all: Vec<(u64, &[VolumeStatus])> = (1..).zip(disks.iter().map(|disk| &disk[..])).collect();
+    let all = one_each(Medium::Hdd, &[80, 40, 40, 10]);
     pass(&mut rig, 17, &all[..2]);
     rig.register(4, 4);
-    pass(&mut rig, 2, &[all[0], all[1], all[3]]);
+    pass(&mut rig, 2, &[0, 1, 3].map(|at| all[at].clone()));
     let repaired = copies(&mut rig, 4, first).len() + copies(&mut rig, 4, second).len();
-    let Ok(MasterReply::Cluster(status)) = rig.call(MasterRequest::ClusterStatus) else { panic!("a status") };
+    let status = rig.status();
     assert!(repaired > 0 && status.moves == 0, "{repaired} {status:?}");
 }
 
-/// Four servers, each with a disk and memory.
-fn disks_and_memory() -> Vec<[VolumeStatus; 2]> {
-    (1..=4).map(|n| [on(n, false, Medium::Hdd, 1), on(n, true, Medium::Ram, 1)]).collect()
-}
-
-/// A file in memory alone, and who has it.
-fn scratch_file(rig: &mut Rig, servers: &[(u64, &[VolumeStatus])]) -> (SealedChunk, Vec<u64>) {
+/// Four servers, each with a disk and memory; a file in memory alone, and who has it.
+fn scratch_file() -> (Rig, Vec<Disks>, SealedChunk, Vec<u64>) {
+    let mut rig = Rig::with_servers(4);
+    let mut servers = one_each(Medium::Hdd, &[1; 4]);
+    servers.iter_mut().for_each(|(n, volumes)| volumes.push(on(*n, true, Medium::Ram, 1)));
     rig.mkdir("/scratch").unwrap();
-    set_class(rig, "/scratch", Some(StorageClass::Scratch), 0);
-    pass(rig, 1, servers);
+    rig.set_class("/scratch", Some(StorageClass::Scratch), 0);
+    pass(&mut rig, 1, &servers);
     let (upload, grant) = rig.open_chunk("/scratch/f", 2);
     assert!(grant.members.len() == 2 && grant.members.iter().all(|m| m.volume.0 % 10 == 1), "{grant:?}");
-    let (chunk, version) = (grant.chunk, grant.version);
-    let seal = rig.ask(MasterRequest::SealChunk { upload, chunk, version, length: None });
+    let request = rig.ask(seal(upload, &grant));
     for member in &grant.members {
-        rig.vote(&grant, member.server.0, super::rig::prefix(5));
+        rig.vote(&grant, member.server.0, prefix(5));
     }
-    pass(rig, 2, servers);
-    let Some(Ok(MasterReply::Sealed(sealed))) = rig.answer(seal) else { panic!("sealed") };
+    pass(&mut rig, 2, &servers);
+    let Some(Ok(MasterReply::Sealed(sealed))) = rig.answer(request) else { panic!("sealed") };
     rig.call(MasterRequest::CompleteUpload { upload, length: 5 }).unwrap();
     let holders: Vec<u64> = grant.members.iter().map(|member| member.server.0).collect();
     for n in &holders {
-        let report = super::rig::replica(*n, sealed, crate::message::ReplicaState::Sealed);
-        let report = crate::message::ReplicaReport { volume: VolumeId(n * 10 + 1), ..report };
+        let report = replica(*n, sealed, ReplicaState::Sealed);
+        let report = ReplicaReport { volume: VolumeId(n * 10 + 1), ..report };
         rig.message(conn(*n), FromServer::ReplicaChanged(report));
     }
-    (sealed, holders)
+    (rig, servers, sealed, holders)
 }
 
 #[test]
 fn files_in_memory_alone_are_nobodys_loss() {
-    let mut rig = Rig::with_servers(4);
-    let both = disks_and_memory();
-    let servers: Vec<(u64, &[VolumeStatus])> = (1..).zip(both.iter().map(|both| &both[..])).collect();
-    let (sealed, holders) = scratch_file(&mut rig, &servers);
-    let status = |rig: &mut Rig| match rig.call(MasterRequest::ClusterStatus) {
-        Ok(MasterReply::Cluster(status)) => (status.missing, status.under_replicated, status.lost_scratch),
-        other => panic!("{other:?}"),
+    let (mut rig, servers, sealed, holders) = scratch_file();
+    let status = |rig: &mut Rig| {
+        let status = rig.status();
+        (status.missing, status.under_replicated, status.lost_scratch)
     };
     pass(&mut rig, 2, &servers);
     assert_eq!((rig.master.good_replicas(sealed.chunk), status(&mut rig)), (2, (0, 0, 0)));
 
     // Both machines lose their power.
     for n in &holders {
-        let gone = crate::message::ReplicaState::Gone;
-        rig.message(conn(*n), FromServer::ReplicaChanged(super::rig::replica(*n, sealed, gone)));
+        rig.changed(*n, sealed, ReplicaState::Gone);
     }
     assert_eq!(status(&mut rig), (0, 0, 1));
-    set_class(&mut rig, "/scratch", Some(StorageClass::Standard), 0);
+    rig.set_class("/scratch", Some(StorageClass::Standard), 0);
     pass(&mut rig, 2, &servers);
     assert_eq!(status(&mut rig), (1, 1, 0), "what was to last by then is missing");
 }
 
 #[test]
 fn what_was_lost_with_its_memory_goes_after_a_day() {
-    let mut rig = Rig::with_servers(4);
-    let both = disks_and_memory();
-    let servers: Vec<(u64, &[VolumeStatus])> = (1..).zip(both.iter().map(|both| &both[..])).collect();
-    let (sealed, holders) = scratch_file(&mut rig, &servers);
+    let (mut rig, servers, sealed, holders) = scratch_file();
     for (n, _) in &servers {
-        rig.message(conn(*n), FromServer::BlockReport { report: 1, replicas: Vec::new(), last: true });
+        rig.report(*n, 1, &[]);
     }
     for n in &holders {
-        let gone = super::rig::replica(*n, sealed, crate::message::ReplicaState::Gone);
-        rig.message(conn(*n), FromServer::ReplicaChanged(gone));
+        rig.changed(*n, sealed, ReplicaState::Gone);
     }
     pass(&mut rig, 23 * 60 * 60, &servers);
     assert!(rig.exists("/scratch/f"));
@@ -309,12 +267,9 @@ fn what_was_lost_with_its_memory_goes_after_a_day() {
 
 #[test]
 fn what_has_left_scratch_is_safe_once_most_replicas_are_on_disks() {
-    let mut rig = Rig::with_servers(4);
-    let both = disks_and_memory();
-    let servers: Vec<(u64, &[VolumeStatus])> = (1..).zip(both.iter().map(|both| &both[..])).collect();
-    let (sealed, holders) = scratch_file(&mut rig, &servers);
+    let (mut rig, servers, sealed, holders) = scratch_file();
     for (n, _) in &servers {
-        rig.message(conn(*n), FromServer::BlockReport { report: 1, replicas: Vec::new(), last: true });
+        rig.report(*n, 1, &[]);
     }
     let progress = |rig: &mut Rig| match rig.call(MasterRequest::CheckClass { path: "/".into(), after: None })
     {
@@ -326,17 +281,14 @@ fn what_has_left_scratch_is_safe_once_most_replicas_are_on_disks() {
     for server in (1..=4).filter(|server| !holders.contains(server)) {
         assert_eq!(progress(&mut rig), (1, 1));
         pass(&mut rig, 1, &servers);
-        made(&mut rig, server, sealed);
+        rig.copied_to(server, sealed);
     }
     assert_eq!(progress(&mut rig), (0, 1));
 }
 
 #[test]
 fn what_leaves_memory_is_to_last_at_once() {
-    let mut rig = Rig::with_servers(4);
-    let both = disks_and_memory();
-    let servers: Vec<(u64, &[VolumeStatus])> = (1..).zip(both.iter().map(|both| &both[..])).collect();
-    let (sealed, _) = scratch_file(&mut rig, &servers);
+    let (mut rig, servers, sealed, _) = scratch_file();
     let keeping = |rig: &Rig| rig.master.catalog().chunk(sealed.chunk).map(|chunk| chunk.keeping());
     assert_eq!(keeping(&rig), Some(Keeping { class: StorageClass::Scratch, replicas: 2 }));
     let sources = Vec::from([String::from("/scratch/f")]);
@@ -344,11 +296,8 @@ fn what_leaves_memory_is_to_last_at_once() {
     assert_eq!(keeping(&rig), Some(Keeping { class: StorageClass::Standard, replicas: 3 }));
 
     // So is what was appended to a log, wherever it goes.
-    let options = StorageOptions::default();
-    let created = rig.call(MasterRequest::CreateFile { path: "/scratch/log".into(), mode: 0o644, options });
-    let Ok(MasterReply::Status(log)) = created else { panic!("{created:?}") };
-    let tail = MasterRequest::OpenTail { file: log.id, term: ExclusiveWriter::NONE, avoid: Vec::new() };
-    rig.call(tail).unwrap();
+    let log = rig.create("/scratch/log", StorageOptions::default());
+    rig.open_tail(log);
     let seals = |rig: &Rig| rig.master.table_sizes().into_iter().find(|(name, _)| *name == "seals");
     pass(&mut rig, 2, &servers);
     assert_eq!(seals(&rig), Some(("seals", 0)));

@@ -1,27 +1,13 @@
 //! Many files deleted by one request, whatever the masters' releases.
 
-use alloc::vec::Vec;
-
-use super::rig::Rig;
-use crate::error::MasterError;
-use crate::id::{FileId, TrashId};
-use crate::message::{Deletion, FileToDelete, MasterReply, MasterRequest, StorageOptions};
-
-fn create(rig: &mut Rig, path: &str) -> FileId {
-    let request =
-        MasterRequest::CreateFile { path: path.into(), mode: 0o644, options: StorageOptions::default() };
-    match rig.call(request) {
-        Ok(MasterReply::Status(status)) => status.id,
-        other => panic!("{other:?}"),
-    }
-}
+use super::*;
 
 fn delete(files: &[(&str, Option<FileId>)]) -> MasterRequest {
     let file = |(path, only): &(&str, Option<FileId>)| FileToDelete { path: (*path).into(), only: *only };
     MasterRequest::DeleteFiles { files: files.iter().map(file).collect() }
 }
 
-fn answers(answer: Option<Result<MasterReply, MasterError>>) -> Vec<Deletion> {
+fn answers(answer: Option<Answer>) -> Vec<Deletion> {
     match answer {
         Some(Ok(MasterReply::Deleted { files })) => files,
         other => panic!("{other:?}"),
@@ -37,7 +23,7 @@ fn trashed(entry: u64) -> Deletion {
 /// Asks to delete files of which one is not there and one is another one, again and again, also of a master that was started since.
 fn deletes_once(is_raised: bool) {
     let mut rig = Rig::new();
-    let [a, b, c] = ["/a", "/b", "/c"].map(|path| create(&mut rig, path));
+    let [a, b, c] = ["/a", "/b", "/c"].map(|path| rig.create(path, StorageOptions::default()));
     if !is_raised {
         rig.master.catalog.lower_rules();
     }
@@ -49,7 +35,7 @@ fn deletes_once(is_raised: bool) {
     assert_eq!(answers(rig.answer(number)), expected);
     assert_eq!(rig.master.applied_index() - before, if is_raised { 1 } else { 3 });
     // Somebody makes such a file anew: whoever asks again for what was done already does not delete it.
-    create(&mut rig, "/c");
+    rig.create("/c", StorageOptions::default());
     for _ in 0..2 {
         let before = rig.master.applied_index();
         rig.ask_as(number, request());
@@ -77,7 +63,7 @@ fn beside_a_master_of_an_earlier_release_the_same_comes_of_it() {
 #[test]
 fn what_would_delete_nothing_is_not_logged() {
     let mut rig = Rig::new();
-    let a = create(&mut rig, "/a");
+    let a = rig.create("/a", StorageOptions::default());
     rig.mkdir("/d").unwrap();
     let before = rig.master.applied_index();
     let request = || delete(&[("/a", Some(FileId(a.0 + 1))), ("/none", None)]);
@@ -98,7 +84,7 @@ fn beside_an_earlier_release_nothing_comes_between_the_look_and_the_deletion() {
     let mut rig = Rig::new();
     rig.mkdir("/d").unwrap();
     for path in ["/a", "/b", "/d/f"] {
-        create(&mut rig, path);
+        rig.create(path, StorageOptions::default());
     }
     rig.master.catalog.lower_rules();
     rig.disk_held = true;
@@ -112,7 +98,6 @@ fn beside_an_earlier_release_nothing_comes_between_the_look_and_the_deletion() {
     }
     let number = rig.ask(delete(&[("/b", None)]));
     assert_eq!(rig.answer(number), None);
-    rig.disk_held = false;
-    rig.settle();
+    rig.release_disk();
     assert_eq!(answers(rig.answer(number)), [trashed(1)]);
 }

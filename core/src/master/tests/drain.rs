@@ -1,38 +1,22 @@
 //! Servers are emptied, taken away, or kept after all.
 
-use alloc::vec::Vec;
-
-use super::rig::{Rig, conn, replica, volumes};
 use super::service::file_on_three;
-use crate::error::MasterError;
-use crate::id::*;
-use crate::message::*;
+use super::*;
 
 const ALL: [u64; 4] = [1, 2, 3, 4];
 
-fn drain(rig: &mut Rig, n: u64, draining: bool) -> Result<MasterReply, MasterError> {
+fn drain(rig: &mut Rig, n: u64, draining: bool) -> Answer {
     rig.call(MasterRequest::Drain { server: ServerId(n), draining })
 }
 
 fn shown(rig: &mut Rig, n: u64) -> ServerStatus {
-    let Ok(MasterReply::Cluster(status)) = rig.call(MasterRequest::ClusterStatus) else { panic!("a status") };
+    let status = rig.status();
     assert_eq!(status.under_replicated, 0, "nothing is in danger");
     status.servers.into_iter().find(|server| server.server == ServerId(n)).expect("the server")
 }
 
-fn report(rig: &mut Rig, n: u64, holds: Option<SealedChunk>) {
-    let replicas = holds.map(|sealed| replica(n, sealed, ReplicaState::Sealed)).into_iter().collect();
-    rig.message(conn(n), FromServer::BlockReport { report: 1, replicas, last: true });
-}
-
 fn drops(rig: &mut Rig) -> usize {
-    let is_drop = |order: &ToServer| matches!(order, ToServer::Drop { .. });
-    ALL.map(|n| rig.orders(n).iter().filter(|order| is_drop(order)).count()).iter().sum()
-}
-
-fn copied_to_4(rig: &mut Rig, sealed: SealedChunk) {
-    rig.sealed_on(4, sealed);
-    rig.message(conn(4), FromServer::CopyDone { target: sealed, error: None });
+    ALL.iter().map(|n| rig.drops(*n).len()).sum()
 }
 
 /// Server 1 is to go, and the three others have what it has.
@@ -41,10 +25,10 @@ fn one_that_can_go() -> Rig {
     rig.pass(6_000, &ALL);
     drain(&mut rig, 1, true).unwrap();
     for n in ALL {
-        report(&mut rig, n, (n < 4).then_some(sealed));
+        rig.report(n, 1, (n < 4).then_some(sealed).as_slice());
     }
     rig.pass(1_000, &ALL);
-    copied_to_4(&mut rig, sealed);
+    rig.copied_to(4, sealed);
     assert_eq!(shown(&mut rig, 1).needed_for, Some(0));
     rig
 }
@@ -57,12 +41,12 @@ fn a_server_can_go_once_others_have_what_it_has() {
     assert_eq!((shown(&mut rig, 1).needed_for, shown(&mut rig, 2).draining), (None, false));
     for n in ALL {
         assert_eq!(shown(&mut rig, 1).needed_for, None, "{n} has not told what it has");
-        report(&mut rig, n, (n < 4).then_some(sealed));
+        rig.report(n, 1, (n < 4).then_some(sealed).as_slice());
     }
     assert_eq!(shown(&mut rig, 1).needed_for, Some(1));
     rig.pass(1_000, &ALL);
     assert!(rig.orders(4).iter().any(|order| matches!(order, ToServer::Copy { .. })));
-    copied_to_4(&mut rig, sealed);
+    rig.copied_to(4, sealed);
     assert_eq!(shown(&mut rig, 1).needed_for, Some(0));
     rig.pass(30_000, &ALL);
     assert_eq!((drops(&mut rig), rig.master.good_replicas(sealed.chunk)), (0, 4), "it serves until it goes");
@@ -75,7 +59,7 @@ fn a_server_can_go_once_others_have_what_it_has() {
 fn a_server_that_was_emptied_and_is_gone_is_missed_by_nobody() {
     let mut rig = Rig::with_servers(4);
     for n in ALL {
-        report(&mut rig, n, None);
+        rig.report(n, 1, &[]);
     }
     for n in [1, 2] {
         drain(&mut rig, n, true).unwrap();
@@ -84,7 +68,7 @@ fn a_server_that_was_emptied_and_is_gone_is_missed_by_nobody() {
     let member = grant.members[0].server;
     drain(&mut rig, member.0, true).unwrap();
     rig.pass(20_000, &[2]);
-    let Ok(MasterReply::Cluster(status)) = rig.call(MasterRequest::ClusterStatus) else { panic!("a status") };
+    let status = rig.status();
     let shown: Vec<(ServerId, bool)> = status.servers.iter().map(|s| (s.server, s.live)).collect();
     assert_eq!(
         shown,
@@ -97,7 +81,7 @@ fn a_server_that_was_emptied_and_is_gone_is_missed_by_nobody() {
 fn a_server_that_dies_with_others_may_be_needed_after_all() {
     let mut rig = one_that_can_go();
     rig.pass(20_000, &[4]);
-    let Ok(MasterReply::Cluster(status)) = rig.call(MasterRequest::ClusterStatus) else { panic!("a status") };
+    let status = rig.status();
     assert!(
         status.servers.iter().any(|server| server.server == ServerId(1)),
         "it has one of two that are left"
@@ -111,22 +95,11 @@ fn no_server_can_go_while_a_chunk_is_missing() {
     drain(&mut rig, 1, true).unwrap();
     rig.pass(20_000, &[1]);
     // It comes back without the volume where the only replica is.
-    let register = FromServer::Register {
-        server: ServerId(1),
-        cluster: None,
-        boot: BootId(1),
-        process: ProcessId(1),
-        address: Address::new("cs1"),
-        rack: "r".into(),
-        volumes: alloc::vec![VolumeStatus { volume: VolumeId(99), ..volumes(1)[0] }],
-        obeyed: None,
-        knows: 0,
-        paths: alloc::vec::Vec::new(),
-    };
-    rig.message(conn(1), register);
-    report(&mut rig, 1, None);
+    let volumes = Vec::from([VolumeStatus { volume: VolumeId(99), ..volumes(1)[0] }]);
+    rig.admit(Server { volumes, ..Server::new(1, 1) });
+    rig.report(1, 1, &[]);
     assert_eq!(rig.master.good_replicas(sealed.chunk), 0);
-    let Ok(MasterReply::Cluster(status)) = rig.call(MasterRequest::ClusterStatus) else { panic!("a status") };
+    let status = rig.status();
     assert_eq!((status.missing, status.servers[0].needed_for), (1, Some(1)));
 }
 
@@ -144,7 +117,7 @@ fn a_master_that_starts_remembers_who_is_to_go() {
     rig.restart();
     for n in ALL {
         rig.register(n, n);
-        report(&mut rig, n, (n < 4).then_some(sealed));
+        rig.report(n, 1, (n < 4).then_some(sealed).as_slice());
     }
     assert_eq!(shown(&mut rig, 1).needed_for, None, "others may still come");
     rig.pass(3_000, &ALL);
@@ -161,9 +134,8 @@ fn a_server_that_is_being_emptied_gets_nothing_new() {
     let leaver = grant.members[0].server;
     rig.disk_held = true;
     let drained = rig.ask(MasterRequest::Drain { server: leaver, draining: true });
-    let opened = rig.ask(MasterRequest::OpenChunk { upload, ordinal: 1, avoid: Vec::new() });
-    rig.disk_held = false;
-    rig.settle();
+    let opened = rig.ask(chunk_of(upload, 1));
+    rig.release_disk();
     assert_eq!(rig.answer(drained), Some(Ok(MasterReply::Done)));
     let refused = rig.answer(opened);
     assert!(matches!(refused, Some(Err(MasterError::Busy(_)))), "a retry is safe: {refused:?}");
@@ -175,12 +147,7 @@ fn only_root_empties_servers_and_only_such_as_are_there() {
     assert!(matches!(drain(&mut rig, 9, true), Err(MasterError::InvalidArgument(_))));
     rig.requests += 1;
     let body = MasterRequest::Drain { server: ServerId(1), draining: true };
-    let identity = Identity { user: "u".into(), groups: Vec::new() };
-    let request = RequestId(rig.requests);
-    rig.message(
-        conn(super::rig::CLIENT),
-        Message::MasterRequest { client: ClientId(1), stale_ms: 0, request, identity, body },
-    );
-    let refused = rig.answer(request.0);
+    rig.send(CLIENT, (ClientId(1), RequestId(rig.requests)), named("u"), body);
+    let refused = rig.answer(rig.requests);
     assert!(matches!(refused, Some(Err(MasterError::PermissionDenied { .. }))), "{refused:?}");
 }

@@ -1,30 +1,6 @@
 //! Files that grow: whom the master asks how long they are, and what it does about tails whose servers are lost.
 
-use alloc::vec::Vec;
-
-use super::rig::{Rig, conn, heartbeat, prefix, volumes};
-use crate::error::MasterError;
-use crate::id::*;
-use crate::message::*;
-
-/// A file and its open tail.
-pub(super) fn open_tail(rig: &mut Rig, path: &str, quorum: u8) -> (FileId, Grant) {
-    let options = StorageOptions { replication: 3, quorum, ..StorageOptions::default() };
-    let create = MasterRequest::CreateFile { path: path.into(), mode: 0o644, options };
-    let Ok(MasterReply::Status(status)) = rig.call(create) else { panic!("a file") };
-    match rig.call(MasterRequest::OpenTail {
-        file: status.id,
-        term: ExclusiveWriter::NONE,
-        avoid: Vec::new(),
-    }) {
-        Ok(MasterReply::Tail { grant, .. }) => (status.id, grant),
-        other => panic!("a tail, not {other:?}"),
-    }
-}
-
-fn stat(rig: &mut Rig, path: &str) -> u64 {
-    rig.ask(MasterRequest::Stat { path: path.into() })
-}
+use super::*;
 
 /// Answers the question that the primary was asked last.
 fn measure(rig: &mut Rig, grant: &Grant, committed: u64) {
@@ -40,22 +16,19 @@ fn measure(rig: &mut Rig, grant: &Grant, committed: u64) {
     rig.message(conn(primary), told);
 }
 
-/// Seals the tail at so many bytes that all members have.
-fn seal(rig: &mut Rig, file: FileId, grant: &Grant, length: u64) {
-    let (chunk, version) = (grant.chunk, grant.version);
-    let request = rig.ask(MasterRequest::SealTail { file, chunk, version, writer: WriterId(1) });
-    for member in &grant.members {
-        rig.vote(grant, member.server.0, prefix(length));
-    }
-    assert!(matches!(rig.answer(request), Some(Ok(MasterReply::TailEnd { .. }))));
+/// What a server was first asked to vote on since the last look.
+fn fenced(rig: &mut Rig, server: u64) -> Option<(ChunkId, ChunkVersion, Incarnation)> {
+    rig.orders(server).into_iter().find_map(|order| match order {
+        ToServer::Fence { chunk, version, incarnation, .. } => Some((chunk, version, incarnation)),
+        _ => None,
+    })
 }
 
 #[test]
 fn the_length_is_what_the_primary_has_committed_when_it_is_asked() {
-    let mut rig = Rig::with_servers(3);
-    let (_, grant) = open_tail(&mut rig, "/log", 2);
+    let (mut rig, _, grant) = Rig::with_log(3);
     for committed in [7, 11] {
-        let request = stat(&mut rig, "/log");
+        let request = rig.ask(stat("/log"));
         assert_eq!(rig.answer(request), None, "only the primary knows");
         measure(&mut rig, &grant, committed);
         let answer = rig.answer(request);
@@ -69,19 +42,17 @@ fn the_length_is_what_the_primary_has_committed_when_it_is_asked() {
 #[test]
 fn a_log_needs_two_holders_even_if_one_is_enough_for_its_file() {
     let mut rig = Rig::with_servers(3);
-    assert_eq!(open_tail(&mut rig, "/log", 1).1.quorum, 2);
+    assert_eq!(rig.open_log("/log", 1).1.quorum, 2);
     let mut alone = Rig::with_servers(1);
-    assert_eq!(open_tail(&mut alone, "/log", 1).1.quorum, 1);
+    assert_eq!(alone.open_log("/log", 1).1.quorum, 1);
 }
 
 #[test]
 fn another_server_stands_in_when_only_one_holder_is_left() {
-    let mut rig = Rig::with_servers(2);
-    let (_, grant) = open_tail(&mut rig, "/log", 2);
+    let (mut rig, _, grant) = Rig::with_log(2);
     let (kept, lost) = (grant.members[0].server.0, grant.members[1].server.0);
     rig.register(3, 3);
     rig.lose(lost);
-    let is_fence = |order: &ToServer| matches!(order, ToServer::Fence { .. });
     let mut waited = 0;
     while !rig.orders(kept).iter().any(is_fence) {
         rig.pass(1_000, &[kept, 3]);
@@ -92,14 +63,9 @@ fn another_server_stands_in_when_only_one_holder_is_left() {
     rig.pass(1_000, &[kept, 3]);
     assert!(!rig.orders(3).iter().any(is_fence), "the other may come back");
     rig.pass(60_000, &[kept, 3]);
-    let fence = rig.orders(3).into_iter().find_map(|order| match order {
-        ToServer::Fence { chunk, version, incarnation, .. } => Some((chunk, version, incarnation)),
-        _ => None,
-    });
-    let (chunk, version, incarnation) = fence.expect("a server that stands in");
+    let (chunk, version, incarnation) = fenced(&mut rig, 3).expect("a server that stands in");
     let mut vote = |vote| {
-        let vote = FromServer::Vote { chunk, version, incarnation, vote, marks: Vec::new() };
-        rig.message(conn(3), vote);
+        rig.message(conn(3), FromServer::Vote { chunk, version, incarnation, vote, marks: Vec::new() });
         rig.orders(3)
     };
     let told = vote(Vote::Absent);
@@ -113,8 +79,7 @@ fn another_server_stands_in_when_only_one_holder_is_left() {
 
 #[test]
 fn another_one_stands_in_for_a_stand_in_that_is_lost() {
-    let mut rig = Rig::with_servers(2);
-    let (_, grant) = open_tail(&mut rig, "/log", 2);
+    let (mut rig, _, grant) = Rig::with_log(2);
     let (kept, lost) = (grant.members[0].server.0, grant.members[1].server.0);
     rig.lose(lost);
     for stand_in in 3..6 {
@@ -123,10 +88,7 @@ fn another_one_stands_in_for_a_stand_in_that_is_lost() {
         for _ in 0..100 {
             rig.pass(1_000, &[kept, stand_in]);
             rig.vote(&grant, kept, prefix(9));
-            asked = asked.or(rig.orders(stand_in).into_iter().find_map(|order| match order {
-                ToServer::Fence { chunk, version, incarnation, .. } => Some((chunk, version, incarnation)),
-                _ => None,
-            }));
+            asked = asked.or(fenced(&mut rig, stand_in));
         }
         let (chunk, version, incarnation) = asked.expect("a server that stands in");
         let vote = FromServer::Vote { chunk, version, incarnation, vote: Vote::Absent, marks: Vec::new() };
@@ -141,8 +103,7 @@ fn another_one_stands_in_for_a_stand_in_that_is_lost() {
 /// A master that starts anew does not know on which volume of a server its predecessor's stand-in has the bytes.
 #[test]
 fn a_stand_in_is_asked_for_each_of_its_volumes() {
-    let mut rig = Rig::with_servers(2);
-    let (_, grant) = open_tail(&mut rig, "/log", 2);
+    let (mut rig, _, grant) = Rig::with_log(2);
     let (kept, lost) = (grant.members[0].server.0, grant.members[1].server.0);
     rig.register(3, 3);
     let two = [31, 32].map(|n| VolumeStatus { volume: VolumeId(n), ..volumes(3)[0] }).to_vec();
@@ -165,15 +126,15 @@ fn a_stand_in_is_asked_for_each_of_its_volumes() {
 
 #[test]
 fn an_unknown_length_is_no_length_but_lists_and_sealed_bytes_go_on() {
-    let mut rig = Rig::with_servers(3);
-    let (file, first) = open_tail(&mut rig, "/log", 2);
-    seal(&mut rig, file, &first, 9);
-    let next = rig.call(MasterRequest::OpenTail { file, term: ExclusiveWriter::NONE, avoid: Vec::new() });
-    let Ok(MasterReply::Tail { grant, .. }) = next else { panic!("a tail, not {next:?}") };
+    let (mut rig, file, first) = Rig::with_log(3);
+    let request = rig.ask(seal_tail(file, &first));
+    first.members.iter().for_each(|member| rig.vote(&first, member.server.0, prefix(9)));
+    assert!(matches!(rig.answer(request), Some(Ok(MasterReply::TailEnd { .. }))));
+    let (grant, _) = rig.open_tail(file);
     for member in &grant.members {
         rig.lose(member.server.0);
     }
-    let length = stat(&mut rig, "/log");
+    let length = rig.ask(stat("/log"));
     let list = rig.ask(MasterRequest::List { path: "/".into(), after: None, limit: 10 });
     let locate = rig.ask(MasterRequest::Locate { path: "/log".into(), offset: 0, length: 100 });
     let beyond = rig.ask(MasterRequest::LocateFile { file, offset: 9, length: 100 });
@@ -195,18 +156,16 @@ fn an_unknown_length_is_no_length_but_lists_and_sealed_bytes_go_on() {
 
 /// The master is another one, or starts again, and all chunkservers but the tail's primary have come.
 fn without_primary(grant: &Grant, rig: &mut Rig) -> Vec<u64> {
-    rig.restart();
     let others: Vec<u64> = grant.members[1..].iter().map(|member| member.server.0).collect();
-    others.iter().for_each(|server| rig.register(*server, *server));
+    rig.restart_with(&others);
     others
 }
 
 #[test]
 fn a_length_is_asked_for_as_soon_as_the_primary_has_come() {
-    let mut rig = Rig::with_servers(3);
-    let (_, grant) = open_tail(&mut rig, "/log", 2);
+    let (mut rig, _, grant) = Rig::with_log(3);
     without_primary(&grant, &mut rig);
-    let request = stat(&mut rig, "/log");
+    let request = rig.ask(stat("/log"));
     assert_eq!(rig.answer(request), None);
     let primary = grant.members[0].server.0;
     rig.register(primary, primary);
@@ -217,10 +176,9 @@ fn a_length_is_asked_for_as_soon_as_the_primary_has_come() {
 
 #[test]
 fn a_log_whose_primary_went_with_the_last_master_is_sealed_for_whoever_wants_its_length() {
-    let mut rig = Rig::with_servers(3);
-    let (_, grant) = open_tail(&mut rig, "/log", 2);
+    let (mut rig, _, grant) = Rig::with_log(3);
     let others = without_primary(&grant, &mut rig);
-    let request = stat(&mut rig, "/log");
+    let request = rig.ask(stat("/log"));
     rig.pass(2_000, &others);
     for server in others {
         rig.vote(&grant, server, prefix(9));

@@ -3,20 +3,14 @@
 mod trees;
 
 use alloc::collections::{BTreeMap, VecDeque};
-use alloc::format;
-use alloc::string::String;
 use alloc::sync::Arc;
-use alloc::vec::Vec;
 use bytes::Bytes;
 
-use super::rig::{Rig, conn};
+use super::*;
 use crate::client::{ClientRequest, ClientResponse, ClientResult, FileEdit};
-use crate::error::{ClientError, MasterError};
-use crate::id::*;
+use crate::error::ClientError;
 use crate::master::catalog::{Catalog, on_loan};
-use crate::message::*;
 use crate::mount::{Lent, LoanCall, Out, numbered};
-use crate::time::{Span, UnixMs};
 
 const SERVERS: &[u64] = &[1, 2, 3];
 const HOST: u64 = 77;
@@ -46,7 +40,7 @@ impl Host {
     fn without_loans(user: &str) -> (Host, FileId) {
         let mut rig = Rig::with_servers(3);
         rig.call(MasterRequest::Mkdir { path: "/above".into(), parents: false, mode: 0o777 }).unwrap();
-        let above = status(rig.call(MasterRequest::Stat { path: "/above".into() })).node;
+        let above = rig.stat("/above").node;
         let identity = Arc::new(Identity { user: user.into(), groups: Vec::from(["staff".into()]) });
         let (unsent, answers, calls, appended) = Default::default();
         let lent = Lent::new("laptop".into(), Span::from_ms(60_000), StorageOptions::default());
@@ -75,14 +69,10 @@ impl Host {
         }
     }
 
-    fn master(&mut self, body: MasterRequest) -> Result<MasterReply, MasterError> {
+    fn master(&mut self, body: MasterRequest) -> Answer {
         self.calls += 1;
-        let (client, request, identity) = (ClientId(HOST), RequestId(self.calls), (*self.identity).clone());
-        self.rig.message(conn(HOST), Message::MasterRequest { client, request, identity, stale_ms: 0, body });
-        match self.rig.mail_of(HOST).pop() {
-            Some(Message::MasterReply { result, .. }) => result,
-            other => panic!("an answer, not {other:?}"),
-        }
+        self.rig.send(HOST, (ClientId(HOST), RequestId(self.calls)), (*self.identity).clone(), body);
+        self.rig.last_answer(HOST)
     }
 
     fn send(&mut self) {
@@ -101,12 +91,7 @@ impl Host {
                 }
                 Out::Call(call, ..) => (call, Ok(ClientResponse::Done)),
                 Out::Open(call, _, Pack { file, .. }) => {
-                    self.master(MasterRequest::OpenTail {
-                        file,
-                        term: ExclusiveWriter::NONE,
-                        avoid: Vec::new(),
-                    })
-                    .unwrap();
+                    self.master(tail_of(file)).unwrap();
                     (call, Ok(ClientResponse::Appending { handle: HandleId(1), file, length: 0, term: 0 }))
                 }
                 Out::Reply(..) | Out::Alarm(_) => continue,
@@ -162,12 +147,23 @@ fn chmod(file: FileId, mode: u16) -> MasterRequest {
     MasterRequest::SetAttributes { file, mode: Some(mode), owner: None, group: None, modified: None }
 }
 
-fn stat(path: &str) -> MasterRequest {
-    MasterRequest::Stat { path: path.into() }
+fn one_step(holder: FileId, first: u64, number: FileId, change: LentChange) -> MasterRequest {
+    let (steps, options) = (Vec::from([Step { number, at: UnixMs(0), change }]), StorageOptions::default());
+    MasterRequest::Changes { holder, pack: FileId(0), first, steps, options }
 }
 
-fn status(reply: Result<MasterReply, MasterError>) -> FileStatus {
-    told(Some(reply.map(ClientResponse::Master).map_err(ClientError::Master)))
+/// The step by which somebody becomes a holder.
+fn borrow(change: LentChange) -> MasterRequest {
+    one_step(FileId(0), 0, FileId(0), change)
+}
+
+fn moved(from: String, to: String, replace: bool) -> MasterRequest {
+    MasterRequest::Move { from, to, replace, keep_ms: None }
+}
+
+fn link(path: String, target: &str) -> MasterRequest {
+    let (kind, options) = (FileKind::Link, StorageOptions::default());
+    MasterRequest::MakeNode { path, mode: 0o777, kind, target: target.into(), options }
 }
 
 fn told(answer: Option<ClientResult>) -> FileStatus {
@@ -188,11 +184,10 @@ fn the_master_comes_to_what_programs_were_told() {
         let below = told(host.at_once(make(top, "below/", 0o700))).node;
         let [one, other, gone] =
             ["one", "other", "gone"].map(|name| told(host.at_once(make(below, name, 0o600))).node);
-        let (kind, target, options) = (FileKind::Link, "one".into(), StorageOptions::default());
         let stamp = |ms| FileEdit::Stamp { modified: UnixMs(host.rig.master.catalog().latest().0 + ms) };
         let owner = (user == "root").then(|| String::from("bob"));
         let calls: [Asked; 9] = [
-            MasterRequest::MakeNode { path: at(top, "link"), mode: 0o777, kind, target, options }.into(),
+            link(at(top, "link"), "one").into(),
             edit(one, [write(0, 100), stamp(1)]),
             edit(one, [write(50, 100), write(0, 10), stamp(500)]),
             edit(other, [FileEdit::Append { data: Bytes::from_static(b"log") }, FileEdit::Cut { length: 2 }]),
@@ -205,13 +200,7 @@ fn the_master_comes_to_what_programs_were_told() {
                 modified: Some(UnixMs(5)),
             }
             .into(),
-            MasterRequest::Move {
-                from: at(below, "other"),
-                to: at(top, "moved"),
-                replace: false,
-                keep_ms: None,
-            }
-            .into(),
+            moved(at(below, "other"), at(top, "moved"), false).into(),
             MasterRequest::Unlink { path: at(below, "gone"), directory: false, keep_ms: Some(0) }.into(),
             chmod(below, 0o2755).into(),
         ];
@@ -262,7 +251,7 @@ fn others_wait_for_what_is_lent_and_for_what_is_above_it() {
         make(top, "unsent", 0o644),
         MasterRequest::DeleteFiles { files },
         MasterRequest::Link { file, to: path("/elsewhere/link") },
-        MasterRequest::OpenTail { file, term: ExclusiveWriter::NONE, avoid: Vec::new() },
+        tail_of(file),
         MasterRequest::Rename { from: path("/elsewhere"), to: path("/above/top/in"), replace: false },
         MasterRequest::Rename { from: path("/above"), to: path("/moved"), replace: false },
         MasterRequest::Delete { path: path("/above"), recursive: true },
@@ -272,9 +261,7 @@ fn others_wait_for_what_is_lent_and_for_what_is_above_it() {
     ] {
         assert!(host.waits(request.clone()), "{request}");
     }
-    let Ok(MasterReply::Cluster(cluster)) = host.rig.call(MasterRequest::ClusterStatus) else {
-        panic!("no status")
-    };
+    let cluster = host.rig.status();
     let [Recall { host: name, user, waiter, .. }] = &cluster.recalls[..] else {
         panic!("{:?}", cluster.recalls)
     };
@@ -290,18 +277,13 @@ fn what_was_on_its_way_when_a_directory_was_lent_is_turned_away_and_comes_again(
     let mut rig = Rig::with_servers(3);
     rig.disk_held = true;
     let change = LentChange::Borrow { path: at(FileId(1), "top/"), mode: 0o755, host: "h".into() };
-    let (steps, options) =
-        (Vec::from([Step { number: FileId(0), at: UnixMs(0), change }]), StorageOptions::default());
-    let borrow =
-        rig.ask(MasterRequest::Changes { holder: FileId(0), pack: FileId(0), first: 0, steps, options });
-    let mkdir = MasterRequest::Mkdir { path: "/top/mine".into(), parents: false, mode: 0o755 };
-    let late = rig.ask(mkdir.clone());
-    rig.disk_held = false;
-    rig.settle();
+    let borrow = rig.ask(borrow(change));
+    let late = rig.ask(mkdir("/top/mine"));
+    rig.release_disk();
     let Some(Ok(MasterReply::Changed(changed))) = rig.answer(borrow) else { panic!("no loan") };
     assert_eq!(rig.answer(late), Some(Err(on_loan())));
     rig.call(MasterRequest::EndPack { pack: changed.loan.unwrap().holder }).unwrap();
-    rig.ask_as(late, mkdir);
+    rig.ask_as(late, mkdir("/top/mine"));
     assert_eq!(rig.answer(late), Some(Ok(MasterReply::Done)));
 }
 
@@ -335,12 +317,7 @@ fn a_silent_holder_ends_ten_seconds_after_a_leader_began_and_tells_what_is_lost(
     assert!(host.waits(stat("/above/top")) && host.holder().is_some());
     host.rig.pass(100, SERVERS);
     assert!(host.waits(stat("/above/top")) && host.holder().is_none());
-    let replace = host.call(MasterRequest::Move {
-        from: at(top, "file"),
-        to: "/good".into(),
-        replace: true,
-        keep_ms: None,
-    });
+    let replace = host.call(moved(at(top, "file"), "/good".into(), true));
     host.send();
     assert!(is_lost(host.answers.remove(&replace)) && !host.rig.exists("/good"));
     assert!(is_lost(host.at_once(edit(file, [write(0, 1)]))) && is_lost(host.at_once(LoanCall::Check(file))));
@@ -394,15 +371,9 @@ fn steps_are_carried_out_once_in_order_with_the_holders_numbers_and_in_its_direc
     let (mut host, top) = Host::new("ann");
     let holder = host.holder().unwrap();
     let mut steps = |first, number, directory, name| {
-        let change = LentChange::Make {
-            path: at(directory, name),
-            mode: 0o644,
-            kind: FileKind::Regular,
-            target: String::new(),
-        };
-        let (steps, options) =
-            (Vec::from([Step { number, at: UnixMs(0), change }]), StorageOptions::default());
-        match host.master(MasterRequest::Changes { holder, pack: FileId(0), first, steps, options }) {
+        let (path, kind) = (at(directory, name), FileKind::Regular);
+        let change = LentChange::Make { path, mode: 0o644, kind, target: String::new() };
+        match host.master(one_step(holder, first, number, change)) {
             Ok(MasterReply::Changed(changed)) => Some((changed.done, changed.refusal.is_some())),
             _ => None,
         }
@@ -423,13 +394,6 @@ fn links_lead_into_snapshots_and_who_reads_through_one_waits() {
     let (mut host, top) = Host::new("ann");
     host.rig.mkdir("/kept").unwrap();
     host.rig.call(MasterRequest::CreateSnapshot { path: "/kept".into(), name: "s".into() }).unwrap();
-    let link = |path, target: &str| MasterRequest::MakeNode {
-        path,
-        mode: 0o777,
-        kind: FileKind::Link,
-        target: target.into(),
-        options: StorageOptions::default(),
-    };
     told(host.at_once(link(at(top, "old"), "/kept/.snapshot/s")));
     let synced = host.call(LoanCall::Settle(None));
     host.send();
@@ -480,11 +444,7 @@ fn all_who_sync_after_a_lost_renaming_hear_of_it() {
     let (mut host, top) = Host::new("ann");
     let [old, _] = ["saved", "draft"].map(|name| told(host.at_once(make(top, name, 0o644))).node);
     host.send();
-    let (from, to) = (at(top, "draft"), at(top, "saved"));
-    assert!(matches!(
-        host.at_once(MasterRequest::Move { from, to, replace: true, keep_ms: None }),
-        Some(Ok(_))
-    ));
+    assert!(matches!(host.at_once(moved(at(top, "draft"), at(top, "saved"), true)), Some(Ok(_))));
     host.rig.pass(10_000, SERVERS);
     assert!(host.waits(stat("/above/top")) && host.holder().is_none());
     host.send();

@@ -1,19 +1,15 @@
 //! The operation log: format, restart, torn tail, damage, missing parts, exactly once.
 
-use alloc::format;
-use alloc::vec::Vec;
+mod checkpoint;
+
 use proptest::prelude::{Just, Strategy, any, prop_assert, prop_oneof, proptest};
 
-use super::disk::Disk;
-use super::rig::{Rig, conn, replica};
 use super::service::file_on_three;
-use crate::config::MasterConfig;
-use crate::disk::{DiskError, DiskRequest};
-use crate::error::MasterError;
-use crate::id::{ChunkVersion, ClusterId};
+use super::*;
 use crate::log::{GroupWriter, HEADER_BYTES, Scan};
 use crate::master::log::identity;
-use crate::message::{FromServer, MasterReply, MasterRequest, ReplicaState, SealedChunk, ToServer};
+
+const FIRST_SEGMENT: &str = "master-00000000000000000001.log";
 
 #[derive(Clone, Debug)]
 enum Act {
@@ -40,16 +36,14 @@ proptest! {
     fn acknowledged_changes_survive_crashes(acts in proptest::collection::vec(act(), 0..80)) {
         let config =
             MasterConfig { log_segment_bytes: 500, checkpoint_bytes: 700, ..MasterConfig::default() };
-        let mut rig = Rig::on(Disk::default(), config);
-        rig.settle();
+        let mut rig = Rig::started(MemoryDisk::new(), config);
         let (mut asked, mut acknowledged) = (Vec::new(), Vec::new());
         for (n, act) in acts.into_iter().enumerate() {
             rig.disk_held = true;
             match act {
                 Act::Mkdir => {
                     let path = format!("/{n}");
-                    let body = MasterRequest::Mkdir { path: path.clone(), parents: false, mode: 0o755 };
-                    asked.push((rig.ask(body), path));
+                    asked.push((rig.ask(mkdir(&path)), path));
                 }
                 Act::Disk(steps) => (0..steps).for_each(|_| rig.step_disk()),
                 Act::Pass(ms) => rig.pass(ms.into(), &[]),
@@ -77,7 +71,7 @@ proptest! {
 fn a_blank_directory_is_formatted_and_read_again() {
     let mut rig = Rig::new();
     assert!(rig.master.is_ready());
-    assert!(rig.disk.files.contains_key("cairn-master"));
+    assert!(rig.files("cairn-master").contains(&"cairn-master".into()));
     let cluster = rig.master.catalog().cluster();
     assert_eq!(rig.mkdir("/a"), Ok(MasterReply::Done));
     let (applied, epoch) = (rig.master.applied_index(), rig.master.catalog().epoch());
@@ -91,7 +85,7 @@ fn a_blank_directory_is_formatted_and_read_again() {
 #[test]
 fn formatting_survives_a_crash_after_every_operation() {
     for steps in 0..24 {
-        let mut rig = Rig::on(Disk::default(), Default::default());
+        let mut rig = Rig::on(MemoryDisk::new(), Default::default());
         rig.disk_held = true;
         rig.settle();
         for _ in 0..steps {
@@ -111,7 +105,7 @@ fn nothing_is_answered_before_its_sync() {
     // It begins a segment that says what was decided.
     rig.mkdir("/first").unwrap();
     rig.disk_held = true;
-    let request = rig.ask(MasterRequest::Mkdir { path: "/a".into(), parents: false, mode: 0o755 });
+    let request = rig.ask(mkdir("/a"));
     assert_eq!(rig.answer(request), None);
     rig.step_disk();
     assert_eq!(rig.answer(request), None, "written, not synced");
@@ -125,8 +119,7 @@ fn changes_that_come_together_share_a_sync() {
     // It begins a segment that says what was decided.
     rig.mkdir("/first").unwrap();
     rig.disk_held = true;
-    let body = |n: u32| MasterRequest::Mkdir { path: alloc::format!("/{n}"), parents: false, mode: 0o755 };
-    let requests: alloc::vec::Vec<u64> = (0..50).map(|n| rig.ask(body(n))).collect();
+    let requests: Vec<u64> = (0..50).map(|n| rig.ask(mkdir(&format!("/{n}")))).collect();
     for _ in 0..4 {
         rig.step_disk();
     }
@@ -138,12 +131,11 @@ fn changes_that_come_together_share_a_sync() {
 #[test]
 fn a_retry_gets_the_first_outcome_even_after_a_restart() {
     let mut rig = Rig::new();
-    let body = MasterRequest::Mkdir { path: "/a".into(), parents: false, mode: 0o755 };
+    let body = mkdir("/a");
     rig.disk_held = true;
     rig.ask_as(50, body.clone());
     rig.ask_as(50, body.clone());
-    rig.disk_held = false;
-    rig.settle();
+    rig.release_disk();
     assert_eq!(rig.answer(50), Some(Ok(MasterReply::Done)));
     rig.ask_as(50, body.clone());
     assert_eq!(rig.answer(50), Some(Ok(MasterReply::Done)));
@@ -158,16 +150,15 @@ fn a_retry_gets_the_first_outcome_even_after_a_restart() {
 fn a_torn_tail_is_cut_and_what_was_acknowledged_stays() {
     let mut rig = Rig::new();
     rig.mkdir("/kept").unwrap();
-    let durable = rig.disk.first_segment().len();
+    let durable = rig.disk.edit(FIRST_SEGMENT).len();
     rig.disk_held = true;
-    rig.ask(MasterRequest::Mkdir { path: "/torn".into(), parents: false, mode: 0o755 });
+    rig.ask(mkdir("/torn"));
     rig.step_disk();
-    let whole = rig.disk.first_segment().len();
+    let whole = rig.disk.edit(FIRST_SEGMENT).len();
     for cut in durable..whole {
         let mut disk = rig.disk.clone();
-        disk.first_segment().truncate(cut);
-        let mut again = Rig::on(disk, rig.config.clone());
-        again.settle();
+        disk.edit(FIRST_SEGMENT).truncate(cut);
+        let mut again = Rig::started(disk, rig.config.clone());
         assert!(again.master.is_ready(), "cut at {cut}: {:?}", again.halted);
         assert!(again.exists("/kept"));
         assert!(!again.exists("/torn"));
@@ -177,73 +168,73 @@ fn a_torn_tail_is_cut_and_what_was_acknowledged_stays() {
     }
 }
 
+fn all_files(disk: &MemoryDisk) -> Vec<(Vec<u8>, DiskPath)> {
+    disk.find("").into_iter().map(|path| (disk.contents(&path), path)).collect()
+}
+
 #[test]
 fn a_flipped_bit_below_the_mark_halts_and_names_the_file() {
     let mut rig = Rig::new();
     rig.mkdir("/a").unwrap();
     rig.pass(1_500, &[]);
-    let mark = rig.disk.first_segment().len() - 25;
+    let mark = rig.disk.edit(FIRST_SEGMENT).len() - 25;
     for at in (0..mark).step_by(7) {
         let mut disk = rig.disk.clone();
-        disk.first_segment()[at] ^= 0x10;
-        let mut again = Rig::on(disk.clone(), rig.config.clone());
-        again.settle();
+        disk.edit(FIRST_SEGMENT)[at] ^= 0x10;
+        let again = Rig::started(disk.clone(), rig.config.clone());
         let (reason, failed) = again.halted.clone().expect("a refusal to start");
-        assert!(failed && reason.contains("master-00000000000000000001.log"), "{reason}");
-        assert_eq!(again.disk.files, disk.files, "nothing may be changed");
+        assert!(failed && reason.contains(FIRST_SEGMENT), "{reason}");
+        assert_eq!(all_files(&again.disk), all_files(&disk), "nothing may be changed");
     }
 }
 
 #[test]
 fn missing_or_foreign_parts_are_refused() {
-    let config = crate::config::MasterConfig { log_segment_bytes: 300, ..Default::default() };
-    let mut rig = Rig::on(Disk::default(), config.clone());
-    rig.settle();
+    let config = MasterConfig { log_segment_bytes: 300, ..Default::default() };
+    let mut rig = Rig::started(MemoryDisk::new(), config.clone());
     for n in 0..12 {
-        rig.mkdir(&alloc::format!("/{n}")).unwrap();
+        rig.mkdir(&format!("/{n}")).unwrap();
     }
-    let segments: alloc::vec::Vec<_> =
-        rig.disk.files.keys().filter(|name| name.ends_with(".log")).cloned().collect();
+    let segments = rig.files(".log");
     assert!(segments.len() >= 3, "{segments:?}");
     rig.restart();
     assert!(rig.master.is_ready() && rig.exists("/11"));
-    let refused = |disk: Disk| {
-        let mut again = Rig::on(disk, config.clone());
-        again.settle();
+    let refused = |disk: MemoryDisk| {
+        let again = Rig::started(disk, config.clone());
         assert!(again.halted.as_ref().is_some_and(|(_, failed)| *failed), "must refuse");
     };
     for missing in segments[..segments.len() - 1].iter().chain([&"cairn-master".into()]) {
         let mut disk = rig.disk.clone();
-        disk.files.remove(missing);
+        disk.delete(&DiskPath::new(0, missing));
         refused(disk);
     }
     let mut cut = rig.disk.clone();
-    let first = cut.first_segment().len();
-    cut.first_segment().truncate(first - 1);
+    let first = cut.edit(FIRST_SEGMENT).len();
+    cut.edit(FIRST_SEGMENT).truncate(first - 1);
     refused(cut);
     let mut foreign = rig.disk.clone();
-    foreign.first_segment()[8] = 9;
+    foreign.edit(FIRST_SEGMENT)[8] = 9;
     refused(foreign);
     let mut mixed = rig.disk.clone();
-    mixed.files.insert("cairn-master".into(), identity::encode(ClusterId(4_711)));
+    *mixed.edit("cairn-master") = identity::encode(ClusterId(4_711));
     refused(mixed);
     let index = rig.master.applied_index();
     let last = &segments[segments.len() - 1];
     let mut rotten = rig.disk.clone();
-    rotten.files.get_mut(last).unwrap()[3] ^= 1;
+    rotten.edit(last)[3] ^= 1;
     refused(rotten);
     let mut newer = rig.disk.clone();
-    let log = newer.files.get_mut(last).unwrap();
+    let log = newer.edit(last);
     let mut group = GroupWriter::new(log.len() as u64, log.len() as u64, index + 1);
     group.push(250, b"of a later release");
     log.extend_from_slice(&group.finish());
     refused(newer);
-    let mut volume = Disk::default();
-    volume.files.insert("cairn-volume".into(), alloc::vec![]);
+    let mut volume = MemoryDisk::new();
+    volume.write(&DiskPath::new(0, "cairn-volume"), 0, &[]);
     refused(volume);
     let mut torn = rig.disk.clone();
-    torn.files.insert(alloc::format!("master-{:020}.log", index + 1), alloc::vec![b'C'; 5]);
-    assert!(torn.files[last].len() as u64 > HEADER_BYTES);
+    torn.write(&DiskPath::new(0, &format!("master-{:020}.log", index + 1)), 0, &[b'C'; 5]);
+    assert!(torn.edit(last).len() as u64 > HEADER_BYTES);
     let mut again = Rig::on(torn, config.clone());
     again.requests = 1_000;
     again.settle();
@@ -257,7 +248,7 @@ fn missing_or_foreign_parts_are_refused() {
 fn a_failing_disk_ends_the_master_without_an_answer() {
     let mut rig = Rig::new();
     rig.disk_held = true;
-    let request = rig.ask(MasterRequest::Mkdir { path: "/a".into(), parents: false, mode: 0o755 });
+    let request = rig.ask(mkdir("/a"));
     rig.step_disk();
     rig.fail_disk(DiskError::Io("gone".into()));
     assert_eq!(rig.answer(request), None);
@@ -267,11 +258,9 @@ fn a_failing_disk_ends_the_master_without_an_answer() {
 #[test]
 fn a_full_disk_holds_changes_up_and_nothing_else() {
     let config = MasterConfig { log_segment_bytes: 500, ..MasterConfig::default() };
-    let mut rig = Rig::on(Disk::default(), config);
-    rig.settle();
+    let mut rig = Rig::started(MemoryDisk::new(), config);
     rig.mkdir("/before").unwrap();
     rig.disk_held = true;
-    let mkdir = |path: &str| MasterRequest::Mkdir { path: path.into(), parents: false, mode: 0o755 };
     for round in 0..8 {
         let path = format!("/{round}");
         let waits = rig.ask(mkdir(&path));
@@ -279,7 +268,7 @@ fn a_full_disk_holds_changes_up_and_nothing_else() {
         assert_eq!(rig.answer(waits), None);
         let refused = rig.ask(mkdir("/refused"));
         assert!(matches!(rig.answer(refused), Some(Err(MasterError::Busy(_)))));
-        let read = rig.ask(MasterRequest::Stat { path: "/before".into() });
+        let read = rig.ask(stat("/before"));
         assert!(matches!(rig.answer(read), Some(Ok(_))), "reads go on");
         rig.pass(1_100, &[]);
         rig.fail_disk(DiskError::NoSpace);
@@ -302,11 +291,10 @@ fn a_full_disk_holds_changes_up_and_nothing_else() {
 fn a_full_disk_holds_up_no_copy_and_no_order_to_seal() {
     let (mut rig, sealed) = file_on_three(4);
     rig.disk_held = true;
-    let mkdir = |path: &str| MasterRequest::Mkdir { path: path.into(), parents: false, mode: 0o755 };
     rig.ask(mkdir("/waits"));
     rig.fail_disk(DiskError::NoSpace);
     let fenced = SealedChunk { version: ChunkVersion(1), crc: 0, ..sealed };
-    rig.message(conn(2), FromServer::ReplicaChanged(replica(2, fenced, ReplicaState::Fenced)));
+    rig.changed(2, fenced, ReplicaState::Fenced);
     let seal = ToServer::Seal { base: fenced.version, sealed };
     assert_eq!(rig.orders(2), core::slice::from_ref(&seal));
     // Server 3 dies meanwhile.
@@ -322,7 +310,7 @@ fn a_full_disk_holds_up_no_copy_and_no_order_to_seal() {
 }
 
 /// Starts on a disk on which each write finds no space once. Says how many did; it must end ready or halted.
-fn start_on_a_full_disk(disk: Disk) -> (Rig, usize) {
+fn start_on_a_full_disk(disk: MemoryDisk) -> (Rig, usize) {
     let mut rig = Rig::on(disk, MasterConfig::default());
     (rig.requests, rig.disk_held) = (1_000, true);
     rig.settle();
@@ -336,7 +324,7 @@ fn start_on_a_full_disk(disk: Disk) -> (Rig, usize) {
         }
         (full, tried) = (full + 1, true);
         rig.fail_disk(DiskError::NoSpace);
-        let asked = rig.ask(MasterRequest::Stat { path: "/kept".into() });
+        let asked = rig.ask(stat("/kept"));
         let answer = rig.answer(asked);
         assert!(
             matches!(&answer, Some(Err(MasterError::Unavailable(why))) if why.contains("no space"))
@@ -345,8 +333,7 @@ fn start_on_a_full_disk(disk: Disk) -> (Rig, usize) {
         );
         rig.pass(1_100, &[]);
     }
-    rig.disk_held = false;
-    rig.settle();
+    rig.release_disk();
     (rig, full)
 }
 
@@ -356,7 +343,7 @@ fn a_master_that_starts_on_a_full_disk_waits_for_space() {
     rig.mkdir("/kept").unwrap();
     let mut torn = rig.disk.clone();
     let index = rig.master.applied_index();
-    torn.files.insert(alloc::format!("master-{:020}.log", index + 1), alloc::vec![b'C'; 5]);
+    torn.write(&DiskPath::new(0, &format!("master-{:020}.log", index + 1)), 0, &[b'C'; 5]);
     for disk in [rig.disk.clone(), torn] {
         let (mut again, full) = start_on_a_full_disk(disk);
         assert!(full >= 2, "the end of the log is written again, and the start into it");
@@ -365,7 +352,7 @@ fn a_master_that_starts_on_a_full_disk_waits_for_space() {
         again.restart();
         assert!(again.exists("/kept") && again.exists("/after"), "{:?}", again.halted);
     }
-    let (blank, _) = start_on_a_full_disk(Disk::default());
+    let (blank, _) = start_on_a_full_disk(MemoryDisk::new());
     assert!(blank.halted.is_some_and(|(why, failed)| failed && why.contains("no space")));
 }
 
@@ -373,7 +360,7 @@ fn a_master_that_starts_on_a_full_disk_waits_for_space() {
 fn a_master_whose_disk_is_full_can_be_stopped() {
     let mut rig = Rig::new();
     rig.disk_held = true;
-    rig.ask(MasterRequest::Mkdir { path: "/a".into(), parents: false, mode: 0o755 });
+    rig.ask(mkdir("/a"));
     rig.fail_disk(DiskError::NoSpace);
     rig.shutdown();
     assert!(rig.halted.as_ref().is_some_and(|(_, failed)| !failed));
@@ -386,7 +373,7 @@ fn what_a_failed_sync_left_in_the_page_cache_is_made_durable_by_a_restart() {
     let mut rig = Rig::new();
     rig.mkdir("/before").unwrap();
     rig.disk_held = true;
-    rig.ask(MasterRequest::Mkdir { path: "/doubtful".into(), parents: false, mode: 0o755 });
+    rig.ask(mkdir("/doubtful"));
     rig.step_disk();
     rig.disk.fail_sync();
     rig.fail_disk(DiskError::Io("gone".into()));
@@ -405,17 +392,17 @@ fn a_shutdown_completes_what_is_under_way() {
     // It begins a segment that says what was decided.
     rig.mkdir("/first").unwrap();
     rig.disk_held = true;
-    let request = rig.ask(MasterRequest::Mkdir { path: "/a".into(), parents: false, mode: 0o755 });
+    let request = rig.ask(mkdir("/a"));
     rig.shutdown();
     assert!(rig.halted.is_none());
-    let late = rig.ask(MasterRequest::Mkdir { path: "/b".into(), parents: false, mode: 0o755 });
+    let late = rig.ask(mkdir("/b"));
     assert!(matches!(rig.answer(late), Some(Err(MasterError::Unavailable(_)))));
-    rig.disk_held = false;
-    rig.settle();
+    rig.release_disk();
     assert_eq!(rig.answer(request), Some(Ok(MasterReply::Done)));
     assert_eq!(rig.halted.as_ref().map(|(_, failed)| *failed), Some(false));
     let mut scan = Scan::new(1);
-    scan.feed(&rig.disk.last_segment()[HEADER_BYTES as usize..]);
+    let last = rig.files("master-0").pop().expect("a segment");
+    scan.feed(&rig.disk.edit(&last)[HEADER_BYTES as usize..]);
     assert!(
         scan.finish().is_ok_and(|end| end.ends_with_mark),
         "rot in its last group can be told from a tear"
@@ -426,7 +413,7 @@ fn a_shutdown_completes_what_is_under_way() {
 
 #[test]
 fn requests_during_recovery_are_told_to_wait() {
-    let mut rig = Rig::on(Disk::default(), Default::default());
+    let mut rig = Rig::on(MemoryDisk::new(), Default::default());
     rig.disk_held = true;
     rig.settle();
     assert!(matches!(rig.mkdir("/a"), Err(MasterError::Unavailable(_))));

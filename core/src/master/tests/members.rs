@@ -1,20 +1,12 @@
 //! A cluster with members: who is let in, as whom, and for how long.
 
-use alloc::string::{String, ToString};
-use alloc::vec::Vec;
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
 
-use super::disk::Disk;
-use super::rig::{Rig, conn};
+use super::*;
 use crate::access::{Proof, Role, Secret, through};
-use crate::error::MasterError;
-use crate::id::*;
-use crate::message::*;
-use crate::time::UnixMs;
 
 const DAY: u64 = 86_400_000;
-type Answer = Result<MasterReply, MasterError>;
 
 pub(super) fn hash(secret: u8) -> [u8; 32] {
     Sha256::digest([secret; 32]).into()
@@ -30,10 +22,6 @@ pub(super) fn invite(secret: u8, role: Role, name: &str, groups: &[&str]) -> Mas
     MasterRequest::Invite { hash: hash(secret), role, name, groups, valid_ms: DAY }
 }
 
-fn mkdir(path: &str) -> MasterRequest {
-    MasterRequest::Mkdir { path: path.into(), parents: false, mode: 0o755 }
-}
-
 impl Rig {
     /// What somebody is told who asks as `user` on a connection, as client number `connection`.
     pub(super) fn told(&mut self, connection: u64, user: &str, body: MasterRequest) -> Answer {
@@ -44,19 +32,13 @@ impl Rig {
 
     fn told_as(
         &mut self,
-        (client, request): (ClientId, RequestId),
+        asked: (ClientId, RequestId),
         connection: u64,
         user: &str,
         body: MasterRequest,
     ) -> Answer {
-        let identity = Identity { user: user.into(), groups: Vec::new() };
-        self.message(
-            conn(connection),
-            Message::MasterRequest { client, stale_ms: 0, request, identity, body },
-        );
-        let answer = self.mail_of(connection).pop();
-        let Some(Message::MasterReply { result, .. }) = answer else { panic!("an answer, not {answer:?}") };
-        result
+        self.send(connection, asked, named(user), body);
+        self.last_answer(connection)
     }
 
     /// Somebody joins on a connection of their own, on which they are known from then on.
@@ -70,7 +52,7 @@ impl Rig {
 
 /// Root is on connection 1.
 fn founded(closed: bool) -> Rig {
-    let mut rig = Rig::guarded(Disk::default(), closed);
+    let mut rig = Rig::guarded(MemoryDisk::new(), closed, hasty());
     rig.invite_root(hash(1), UnixMs(u64::MAX));
     assert_eq!(rig.joins(1, 1, 1, None).name, "root");
     rig
@@ -97,7 +79,7 @@ fn a_closed_cluster_tells_strangers_what_to_do() {
 
 #[test]
 fn the_invitation_in_the_masters_directory_is_good_for_one_key() {
-    let mut rig = Rig::guarded(Disk::default(), true);
+    let mut rig = Rig::guarded(MemoryDisk::new(), true, hasty());
     assert!(text(rig.told(1, "", join(1, 1, None))).contains("cairn invite"));
     rig.invite_root(hash(1), UnixMs(u64::MAX));
     let first = rig.joins(1, 1, 1, None);
@@ -120,10 +102,7 @@ fn a_member_is_who_they_are_and_root_alone_is_others() {
     rig.told(2, "ann", mkdir("/too")).unwrap();
     rig.told(1, "ann", mkdir("/for-her")).unwrap();
     for path in ["/hers", "/too", "/for-her"] {
-        let Ok(MasterReply::Status(status)) = rig.told(2, "", MasterRequest::Stat { path: path.into() })
-        else {
-            panic!("{path}")
-        };
+        let status = status_in(rig.told(2, "", stat(path)));
         assert_eq!((&*status.owner, &*status.group), ("ann", "staff"), "{path}");
     }
     for other in ["root", "bob"] {
@@ -154,16 +133,15 @@ fn who_is_revoked_is_out_at_once_and_old_keys_stay_void() {
     let mut rig = founded(false);
     rig.told(1, "", invite(2, Role::User, "ann", &[])).unwrap();
     let old = rig.joins(2, 2, 2, None);
-    let stat = || MasterRequest::Stat { path: "/".into() };
-    rig.told(2, "", stat()).unwrap();
+    rig.told(2, "", stat("/")).unwrap();
     rig.told(1, "", MasterRequest::Revoke { name: "ann".into() }).unwrap();
-    assert!(text(rig.told(2, "", stat())).contains("was revoked"));
+    assert!(text(rig.told(2, "", stat("/"))).contains("was revoked"));
     assert!(text(rig.told(2, "", join(2, 2, None))).contains("used already"));
     rig.told(1, "", invite(3, Role::User, "ann", &[])).unwrap();
     rig.joins(3, 3, 3, None);
     rig.restart();
     rig.prove(2, old);
-    assert!(text(rig.told(2, "", stat())).contains("was revoked"));
+    assert!(text(rig.told(2, "", stat("/"))).contains("was revoked"));
 }
 
 #[test]
@@ -243,7 +221,7 @@ fn nobody_is_answered_for_another() {
     rig.told_as(asked, 3, "", mkdir("/eves")).unwrap();
     rig.told_as(asked, 2, "", mkdir("/anns")).unwrap();
     for path in ["/eves", "/anns"] {
-        rig.told(1, "", MasterRequest::Stat { path: path.into() }).unwrap();
+        rig.told(1, "", stat(path)).unwrap();
     }
     // Asked again, it is still done once.
     rig.told_as(asked, 2, "", mkdir("/anns")).unwrap();
@@ -252,11 +230,8 @@ fn nobody_is_answered_for_another() {
 #[test]
 fn the_trail_says_through_whom_somebody_did_something() {
     let mut rig = founded(true);
-    let create = |path: &str| MasterRequest::CreateFile {
-        path: path.into(),
-        mode: 0o600,
-        options: StorageOptions::default(),
-    };
+    let options = StorageOptions::default();
+    let create = |path: &str| MasterRequest::CreateFile { path: path.into(), mode: 0o600, options };
     rig.told(1, "", create("/roots")).unwrap();
     let locate = || MasterRequest::Locate { path: "/roots".into(), offset: 0, length: 1 };
     assert!(text(rig.told(1, "ann", locate())).contains("read permission"));
@@ -268,16 +243,12 @@ fn the_trail_says_through_whom_somebody_did_something() {
     for user in ["", "ann"] {
         rig.disk_held = true;
         let asked = (ClientId(77), RequestId(1 + user.len() as u64));
-        let identity = Identity { user: user.into(), groups: Vec::new() };
-        let body = create(&alloc::format!("/of-{user}"));
-        let message =
-            Message::MasterRequest { client: asked.0, stale_ms: 0, request: asked.1, identity, body };
-        rig.message(conn(1), message.clone());
+        let body = create(&format!("/of-{user}"));
+        rig.send(1, asked, named(user), body.clone());
         origins.push(rig.master.group.proposals.back().unwrap().2.command.origin);
-        rig.disk_held = false;
-        rig.settle();
+        rig.release_disk();
         let before = rig.master.applied_index();
-        rig.message(conn(1), message);
+        rig.send(1, asked, named(user), body);
         assert_eq!(rig.master.applied_index(), before);
         assert_eq!(rig.mail_of(1).len(), 2);
     }

@@ -1,10 +1,9 @@
 //! Stories of one master, with a disk in memory that completes in order and chunkservers played by hand.
 
 mod accepted;
-mod checkpoint;
+mod asking;
 mod classes;
 mod deletes;
-mod disk;
 mod drain;
 mod folders;
 mod growing;
@@ -20,3 +19,17 @@ mod snapshots;
 mod space;
 mod tokens;
 mod witnesses;
+
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use self::asking::*;
+use self::rig::*;
+use crate::config::MasterConfig;
+use crate::disk::{DiskError, DiskPath, DiskRequest};
+use crate::error::MasterError;
+use crate::id::*;
+use crate::message::*;
+use crate::testkit::MemoryDisk;
+use crate::time::{Span, Time, UnixMs, WallClock};

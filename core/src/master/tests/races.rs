@@ -1,33 +1,16 @@
 //! Late, repeated and contradicting messages of chunkservers and clients.
 
-use alloc::format;
-use alloc::vec::Vec;
-
-use super::rig::{Rig, conn, prefix, replica, volumes};
 use super::service::file_on_three;
-use crate::error::MasterError;
-use crate::id::*;
-use crate::message::*;
-
-fn drops(rig: &mut Rig, server: u64) -> usize {
-    rig.orders(server).iter().filter(|o| matches!(o, ToServer::Drop { .. })).count()
-}
+use super::*;
 
 /// The server whose replica, one too many, is ordered to go.
 fn ordered_to_drop(rig: &mut Rig, servers: &[u64]) -> u64 {
     let mut victim = None;
     for _ in 0..30 {
         rig.pass(1_000, servers);
-        victim = servers.iter().find(|n| drops(rig, **n) > 0).or(victim);
+        victim = servers.iter().find(|n| !rig.drops(**n).is_empty()).or(victim);
     }
     *victim.expect("one of four replicas goes")
-}
-
-fn seal_again(rig: &mut Rig, request: u64, upload: UploadId, grant: &Grant) {
-    rig.ask_as(
-        request,
-        MasterRequest::SealChunk { upload, chunk: grant.chunk, version: grant.version, length: None },
-    );
 }
 
 #[test]
@@ -37,13 +20,12 @@ fn a_report_from_before_a_drop_does_not_bring_the_replica_back() {
     rig.sealed_on(4, sealed);
     let victim = ordered_to_drop(&mut rig, &all);
     // What it sent before the order arrived.
-    let replicas = Vec::from([replica(victim, sealed, ReplicaState::Sealed)]);
-    rig.message(conn(victim), FromServer::BlockReport { report: 9, replicas, last: true });
+    rig.report(victim, 9, &[sealed]);
     let (chunk, version) = (sealed.chunk, sealed.version);
     rig.message(conn(victim), FromServer::DropDone { chunk, version, dropped: true });
     assert_eq!(rig.master.good_replicas(chunk), 3);
     rig.pass(25_000, &all);
-    assert!(all.into_iter().all(|n| drops(&mut rig, n) == 0), "the others are needed");
+    assert!(all.into_iter().all(|n| rig.drops(n).is_empty()), "the others are needed");
 }
 
 #[test]
@@ -54,17 +36,15 @@ fn a_replica_counts_no_more_from_the_order_to_drop_it_to_the_answer() {
     let victim = ordered_to_drop(&mut rig, &all);
     // Its disk is slow: what it reports after the order came is still there.
     for report in 9..12 {
-        let replicas = Vec::from([replica(victim, sealed, ReplicaState::Sealed)]);
-        rig.message(conn(victim), FromServer::BlockReport { report, replicas, last: true });
+        rig.report(victim, report, &[sealed]);
         assert_eq!(rig.master.good_replicas(sealed.chunk), 3);
         rig.pass(10_000, &all);
     }
-    assert!(all.into_iter().all(|n| drops(&mut rig, n) == 0), "the others are needed");
+    assert!(all.into_iter().all(|n| rig.drops(n).is_empty()), "the others are needed");
     // It refused: the replica is there and counts again.
     let (chunk, version) = (sealed.chunk, sealed.version);
     rig.message(conn(victim), FromServer::DropDone { chunk, version, dropped: false });
-    let replicas = Vec::from([replica(victim, sealed, ReplicaState::Sealed)]);
-    rig.message(conn(victim), FromServer::BlockReport { report: 12, replicas, last: true });
+    rig.report(victim, 12, &[sealed]);
     assert_eq!(rig.master.good_replicas(chunk), 4);
 }
 
@@ -92,29 +72,17 @@ fn a_dead_server_whose_place_was_taken_is_not_heard_before_it_registers() {
     // Another one registers at its address before it is taken for dead, or after.
     for replaced_first in [true, false] {
         let (mut rig, sealed) = file_on_three(4);
-        let takes_place = FromServer::Register {
-            server: ServerId(5),
-            cluster: None,
-            boot: BootId(5),
-            process: ProcessId(5),
-            address: Address::new("cs3"),
-            rack: "r".into(),
-            volumes: volumes(5),
-            obeyed: None,
-            knows: 0,
-            paths: alloc::vec::Vec::new(),
-        };
+        let takes_place = Server { address: Address::new("cs3"), ..Server::new(5, 5) };
         if replaced_first {
-            rig.message(conn(5), takes_place);
+            rig.admit(takes_place);
             rig.pass(16_000, &[1, 2, 4, 5]);
         } else {
             rig.pass(16_000, &[1, 2, 4]);
             assert_eq!(rig.closed, []);
-            rig.message(conn(5), takes_place);
+            rig.admit(takes_place);
         }
         assert_eq!(rig.closed, [conn(3)]);
-        let replicas = Vec::from([replica(3, sealed, ReplicaState::Sealed)]);
-        rig.message(conn(3), FromServer::BlockReport { report: 9, replicas, last: true });
+        rig.report(3, 9, &[sealed]);
         assert_eq!(rig.master.good_replicas(sealed.chunk), 2, "it would never be buried");
         rig.sealed_on(3, sealed);
         assert_eq!(rig.master.good_replicas(sealed.chunk), 2);
@@ -133,45 +101,40 @@ fn what_only_an_earlier_process_told_lets_no_replica_go() {
     rig.register(3, 33);
     rig.pass(30_000, &all);
     assert!(
-        all.into_iter().all(|n| drops(&mut rig, n) == 0),
+        all.into_iter().all(|n| rig.drops(n).is_empty()),
         "a power cut may have taken the one on server 3"
     );
     assert_eq!(rig.master.good_replicas(sealed.chunk), 4, "nor is another copy made before it has reported");
-    let replicas = Vec::from([replica(3, sealed, ReplicaState::Sealed)]);
-    rig.message(conn(3), FromServer::BlockReport { report: 1, replicas, last: true });
+    rig.report(3, 1, &[sealed]);
     rig.pass(30_000, &all);
-    assert_eq!(all.into_iter().map(|n| drops(&mut rig, n)).sum::<usize>(), 1);
+    assert_eq!(all.into_iter().map(|n| rig.drops(n).len()).sum::<usize>(), 1);
 }
 
 #[test]
 fn two_replicas_on_one_server_are_one_when_another_is_to_be_dropped() {
     let (mut rig, sealed) = file_on_three(4);
     rig.config.repair_streams = 0;
-    rig.restart();
-    for n in [1, 2, 4] {
-        rig.register(n, n);
-    }
+    rig.restart_with(&[1, 2, 4]);
     rig.sealed_on(1, sealed);
     rig.sealed_on(2, sealed);
     let twice = ReplicaReport { volume: VolumeId(11), ..replica(1, sealed, ReplicaState::Sealed) };
     rig.message(conn(1), FromServer::ReplicaChanged(twice));
-    rig.message(conn(4), FromServer::ReplicaChanged(replica(4, sealed, ReplicaState::Damaged)));
+    rig.changed(4, sealed, ReplicaState::Damaged);
     rig.pass(6_000, &[1, 2, 4]);
-    assert_eq!(drops(&mut rig, 4), 0, "only two servers have it");
+    assert_eq!(rig.drops(4).len(), 0, "only two servers have it");
 }
 
 #[test]
 fn a_seal_asked_for_again_and_again_is_still_told_that_the_quorum_is_lost() {
-    let mut rig = Rig::with_servers(3);
-    let (upload, grant) = rig.open_chunk("/f", 2);
+    let (mut rig, upload, grant) = Rig::with_open_chunk();
     rig.lose(2);
     rig.lose(3);
     let request = 77;
-    seal_again(&mut rig, request, upload, &grant);
+    rig.ask_as(request, seal(upload, &grant));
     rig.vote(&grant, 1, prefix(9));
     for _ in 0..2 {
         rig.pass(4_500, &[1]);
-        seal_again(&mut rig, request, upload, &grant);
+        rig.ask_as(request, seal(upload, &grant));
     }
     rig.pass(2_000, &[1]);
     let lost = MasterError::QuorumLost { chunk: grant.chunk, needed: 2, answered: 1 };
@@ -180,11 +143,10 @@ fn a_seal_asked_for_again_and_again_is_still_told_that_the_quorum_is_lost() {
 
 #[test]
 fn a_member_whose_vote_was_void_is_asked_again_after_its_restart() {
-    let mut rig = Rig::with_servers(3);
-    let (upload, grant) = rig.open_chunk("/f", 2);
+    let (mut rig, upload, grant) = Rig::with_open_chunk();
     rig.lose(3);
     let request = 77;
-    seal_again(&mut rig, request, upload, &grant);
+    rig.ask_as(request, seal(upload, &grant));
     rig.vote(&grant, 1, prefix(9));
     rig.vote(&grant, 2, Vote::OtherIncarnation);
     rig.orders(2);
@@ -199,15 +161,8 @@ fn a_member_whose_vote_was_void_is_asked_again_after_its_restart() {
 fn no_figure_of_a_chunkserver_makes_the_master_stumble() {
     let (mut rig, sealed) = file_on_three(4);
     rig.sealed_on(4, sealed);
-    let volume = |n| VolumeStatus {
-        volume: VolumeId(n),
-        total_bytes: u64::MAX,
-        free_bytes: u64::MAX,
-        writable: true,
-        condition: None,
-        quarantine_bytes: 0,
-        medium: None,
-    };
+    let most = VolumeStatus { total_bytes: u64::MAX, free_bytes: u64::MAX, ..volumes(1)[0] };
+    let volume = |n| VolumeStatus { volume: VolumeId(n), ..most };
     for n in 1..=4 {
         let volumes = Vec::from([volume(n * 10), volume(n * 10 + 1)]);
         let heartbeat = FromServer::Heartbeat {
@@ -232,7 +187,7 @@ fn no_figure_of_a_chunkserver_makes_the_master_stumble() {
 fn a_grant_asked_for_again_after_a_restart_waits_for_its_servers_to_register() {
     let mut rig = Rig::with_servers(3);
     let (upload, grant) = rig.open_chunk("/a", 2);
-    let again = || MasterRequest::OpenChunk { upload, ordinal: 0, avoid: Vec::new() };
+    let again = || chunk_of(upload, 0);
     rig.restart();
     assert!(matches!(rig.call(again()), Err(MasterError::Unavailable(_))));
     rig.register(1, 1);
@@ -250,15 +205,9 @@ fn a_grant_asked_for_again_after_a_restart_waits_for_its_servers_to_register() {
 
 #[test]
 fn a_chunk_is_opened_and_sealed_however_much_later_its_client_asks_again() {
-    let mut rig = Rig::with_servers(3);
-    let (upload, grant) = rig.open_chunk("/f", 2);
-    let seals = rig.ask(MasterRequest::SealChunk {
-        upload,
-        chunk: grant.chunk,
-        version: grant.version,
-        length: None,
-    });
-    let open = MasterRequest::OpenChunk { upload, ordinal: 1, avoid: Vec::new() };
+    let (mut rig, upload, grant) = Rig::with_open_chunk();
+    let seals = rig.ask(seal(upload, &grant));
+    let open = chunk_of(upload, 1);
     let opens = rig.ask(open.clone());
     let opened = rig.answer(opens);
     assert!(matches!(opened, Some(Ok(MasterReply::Grant(_)))), "{opened:?}");
@@ -268,11 +217,9 @@ fn a_chunk_is_opened_and_sealed_however_much_later_its_client_asks_again() {
     }
     rig.ask_as(opens, open);
     assert_eq!(rig.answer(opens), opened);
-    seal_again(&mut rig, seals, upload, &grant);
+    rig.ask_as(seals, seal(upload, &grant));
     assert_eq!(rig.answer(seals), None, "it waits for votes");
-    for server in 1..=3 {
-        rig.vote(&grant, server, prefix(9));
-    }
+    rig.three_vote(&grant, prefix(9));
     assert!(matches!(rig.answer(seals), Some(Ok(MasterReply::Sealed(SealedChunk { length: 9, .. })))));
 }
 

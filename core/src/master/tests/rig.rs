@@ -2,24 +2,17 @@
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
-use alloc::string::{String, ToString};
-use alloc::vec::Vec;
 
-use super::disk::Disk;
+use super::*;
 use crate::access::{Access, Proof, Secret};
-use crate::config::MasterConfig;
 use crate::consensus::Alone;
-use crate::disk::DiskRequest;
-use crate::error::MasterError;
-use crate::id::*;
-use crate::machine::{Effect, Effects, Input, Level, Machine};
+use crate::machine::{Effect, Input, Level};
 use crate::master::{Master, MasterCall, MasterSetup};
-use crate::message::*;
-use crate::time::{Span, Time, UnixMs, WallClock};
+use crate::testkit::{effects_of, is_due};
 
 pub(super) struct Rig {
     pub(super) master: Master,
-    pub(super) disk: Disk,
+    pub(super) disk: MemoryDisk,
     pub(super) now: Time,
     pub(super) config: MasterConfig,
     pub(super) halted: Option<(String, bool)>,
@@ -41,9 +34,31 @@ pub(super) struct Rig {
     pub(super) knows: u32,
 }
 
+/// A chunkserver as it registers.
+pub(super) struct Server {
+    pub(super) n: u64,
+    pub(super) process: u64,
+    /// Its connection.
+    pub(super) peer: u64,
+    pub(super) address: Address,
+    pub(super) rack: &'static str,
+    pub(super) volumes: Vec<VolumeStatus>,
+    pub(super) cluster: Option<ClusterId>,
+    pub(super) obeyed: Option<LogPosition>,
+}
+
+impl Server {
+    pub(super) fn new(n: u64, process: u64) -> Server {
+        let address = Address::new(&format!("cs{n}"));
+        Server { n, process, peer: n, address, rack: "r", volumes: volumes(n), cluster: None, obeyed: None }
+    }
+}
+
 pub(super) fn conn(n: u64) -> Peer {
     Peer::Conn(ConnId(n))
 }
+
+pub(super) type Answer = Result<MasterReply, MasterError>;
 
 /// Where client requests come from.
 pub(super) const CLIENT: u64 = 100;
@@ -54,6 +69,11 @@ pub(super) fn root() -> Identity {
 
 /// Of which the keys of chunk tokens are made.
 pub(super) const SECRET: Secret = Secret([7; 32]);
+
+/// Settings by which a master does not wait long for chunkservers when it starts.
+pub(super) fn hasty() -> MasterConfig {
+    MasterConfig { startup_grace_ms: 2_000, ..MasterConfig::default() }
+}
 
 fn setup(config: &MasterConfig) -> MasterSetup {
     let wall = WallClock { at_zero: UnixMs(1_000_000) };
@@ -72,13 +92,17 @@ fn setup(config: &MasterConfig) -> MasterSetup {
 
 impl Rig {
     pub(super) fn new() -> Rig {
-        let config = MasterConfig { startup_grace_ms: 2_000, ..MasterConfig::default() };
-        let mut rig = Rig::on(Disk::default(), config);
+        Rig::started(MemoryDisk::new(), hasty())
+    }
+
+    /// A master that has read its disk.
+    pub(super) fn started(disk: MemoryDisk, config: MasterConfig) -> Rig {
+        let mut rig = Rig::on(disk, config);
         rig.settle();
         rig
     }
 
-    pub(super) fn on(disk: Disk, config: MasterConfig) -> Rig {
+    pub(super) fn on(disk: MemoryDisk, config: MasterConfig) -> Rig {
         Rig {
             master: Master::new(setup(&config)),
             disk,
@@ -99,13 +123,7 @@ impl Rig {
     }
 
     /// The same of a cluster with an authority.
-    pub(super) fn guarded(disk: Disk, closed: bool) -> Rig {
-        let config = MasterConfig { startup_grace_ms: 2_000, ..MasterConfig::default() };
-        Rig::guarded_with(disk, closed, config)
-    }
-
-    /// The same with other settings.
-    pub(super) fn guarded_with(disk: Disk, closed: bool, config: MasterConfig) -> Rig {
+    pub(super) fn guarded(disk: MemoryDisk, closed: bool, config: MasterConfig) -> Rig {
         let access = Some(Access { closed, private: false, secret: SECRET });
         let master = Master::new(MasterSetup { access: access.clone(), ..setup(&config) });
         let mut rig = Rig { master, access, ..Rig::on(disk, config) };
@@ -127,7 +145,7 @@ impl Rig {
     pub(super) fn restart(&mut self) {
         let (disk, config, requests) = (self.disk.clone(), self.config.clone(), self.requests);
         *self = match &self.access {
-            Some(access) => Rig { requests, ..Rig::guarded_with(disk, access.closed, config) },
+            Some(access) => Rig { requests, ..Rig::guarded(disk, access.closed, config) },
             None => Rig { requests, ..Rig::on(disk, config) },
         };
         self.settle();
@@ -138,15 +156,12 @@ impl Rig {
         Rig { now, requests: self.requests, ..Rig::on(self.disk.clone(), self.config.clone()) }
     }
 
-    /// The same for a process that is to have the log go on in place of a longer one.
-    pub(super) fn adopting(&self) -> Rig {
-        self.adopting_in(7)
-    }
-
-    /// The same for a process that draws as `seed` has it.
-    pub(super) fn adopting_in(&self, seed: u64) -> Rig {
+    /// The same for a process that draws as `seed` has it, has the log go on in place of a longer one, and ends.
+    pub(super) fn adopting(&self, seed: u64) -> Rig {
         let mut rig = self.copied(Time(7_000_000_000));
         rig.master = Master::new(MasterSetup { adopt: true, seed, ..setup(&self.config) });
+        rig.settle();
+        assert!(matches!(rig.halted, Some((_, false))), "{:?}", rig.halted);
         rig
     }
 
@@ -156,9 +171,7 @@ impl Rig {
     }
 
     fn input(&mut self, input: Input<MasterCall>) {
-        let mut fx = Effects::default();
-        self.master.handle(self.now, input, &mut fx);
-        for effect in fx.drain() {
+        for effect in effects_of(&mut self.master, self.now, input) {
             match effect {
                 Effect::Send { to, message } => self.mail.entry(to).or_default().push_back(message),
                 Effect::Disk { op, request } => self.held.push_back((op, request)),
@@ -181,14 +194,23 @@ impl Rig {
     }
 
     fn complete(&mut self) {
-        if self.master.next_wake().is_some_and(|(at, _)| at <= self.now) {
+        if is_due(&self.master, self.now) {
             self.input(Input::Wake);
         }
-        while !self.disk_held {
-            let Some((op, request)) = self.held.pop_front() else { break };
-            let result = self.disk.perform(&request);
-            self.input(Input::DiskDone { op, result });
+        while !self.disk_held && !self.held.is_empty() {
+            self.step_disk();
         }
+    }
+
+    /// Completions are held back no longer.
+    pub(super) fn release_disk(&mut self) {
+        self.disk_held = false;
+        self.settle();
+    }
+
+    /// Names on the disk that contain `part`.
+    pub(super) fn files(&self, part: &str) -> Vec<String> {
+        self.disk.find(part).iter().map(|path| path.name.to_string()).collect()
     }
 
     /// Completes one operation while the others are held back.
@@ -200,7 +222,7 @@ impl Rig {
     }
 
     /// Fails the operation that is under way.
-    pub(super) fn fail_disk(&mut self, error: crate::disk::DiskError) {
+    pub(super) fn fail_disk(&mut self, error: DiskError) {
         let (op, _) = self.held.pop_front().expect("an operation under way");
         self.input(Input::DiskDone { op, result: Err(error) });
     }
@@ -216,7 +238,7 @@ impl Rig {
     /// Cuts the power: operations under way are lost, and what was written but not synced is torn after `kept` bytes.
     pub(super) fn power_loss(&mut self, kept: usize) {
         self.held.clear();
-        self.disk.lose_power(kept);
+        self.disk.tear(kept);
         self.restart();
     }
 
@@ -261,14 +283,26 @@ impl Rig {
 
     /// Sends a request without waiting for its answer.
     pub(super) fn ask_as(&mut self, request: u64, body: MasterRequest) {
-        let message = Message::MasterRequest {
-            client: ClientId(1),
-            stale_ms: 0,
-            request: RequestId(request),
-            identity: root(),
-            body,
-        };
-        self.message(conn(CLIENT), message);
+        self.send(CLIENT, (ClientId(1), RequestId(request)), root(), body);
+    }
+
+    /// The same of anybody, on connection `n`.
+    pub(super) fn send(
+        &mut self,
+        n: u64,
+        asked: (ClientId, RequestId),
+        identity: Identity,
+        body: MasterRequest,
+    ) {
+        let (client, request) = asked;
+        self.message(conn(n), Message::MasterRequest { client, stale_ms: 0, request, identity, body });
+    }
+
+    /// The answer that came last on connection `n`; all before it is thrown away.
+    pub(super) fn last_answer(&mut self, n: u64) -> Answer {
+        let answer = self.mail_of(n).pop();
+        let Some(Message::MasterReply { result, .. }) = answer else { panic!("an answer, not {answer:?}") };
+        result
     }
 
     /// Sends the next request.
@@ -279,7 +313,7 @@ impl Rig {
     }
 
     /// The answer to a request, if it has come.
-    pub(super) fn answer(&mut self, request: u64) -> Option<Result<MasterReply, MasterError>> {
+    pub(super) fn answer(&mut self, request: u64) -> Option<Answer> {
         let mail = self.mail.entry(conn(CLIENT)).or_default();
         let wanted =
             |m: &Message| matches!(m, Message::MasterReply { request: r, .. } if *r == RequestId(request));
@@ -290,18 +324,9 @@ impl Rig {
         }
     }
 
-    pub(super) fn call(&mut self, body: MasterRequest) -> Result<MasterReply, MasterError> {
+    pub(super) fn call(&mut self, body: MasterRequest) -> Answer {
         let request = self.ask(body);
         self.answer(request).expect("an answer at once")
-    }
-
-    pub(super) fn mkdir(&mut self, path: &str) -> Result<MasterReply, MasterError> {
-        self.call(MasterRequest::Mkdir { path: path.into(), parents: false, mode: 0o755 })
-    }
-
-    /// The attributes of a path exist.
-    pub(super) fn exists(&mut self, path: &str) -> bool {
-        self.call(MasterRequest::Stat { path: path.into() }).is_ok()
     }
 
     /// What the master told a server since the last look, heartbeat answers left out.
@@ -322,43 +347,49 @@ impl Rig {
     }
 
     pub(super) fn register_on(&mut self, peer: u64, n: u64, process: u64, cluster: Option<ClusterId>) {
-        self.register_in("r", peer, n, process, cluster);
+        self.admit(Server { peer, cluster, ..Server::new(n, process) });
     }
 
-    pub(super) fn register_in(
-        &mut self,
-        rack: &str,
-        peer: u64,
-        n: u64,
-        process: u64,
-        cluster: Option<ClusterId>,
-    ) {
-        self.register_with(rack, peer, n, process, cluster, None);
+    /// Server `n` registers in another process, as one that obeyed a master whose log was at `obeyed`.
+    pub(super) fn comes_back(&mut self, n: u64, obeyed: Option<LogPosition>) {
+        let cluster = Some(self.master.catalog().cluster());
+        self.admit(Server { cluster, obeyed, ..Server::new(n, 100 + n) });
     }
 
-    /// Server `n` registers as one that obeyed a master whose log was at `obeyed`.
-    pub(super) fn register_with(
-        &mut self,
-        rack: &str,
-        peer: u64,
-        n: u64,
-        process: u64,
-        cluster: Option<ClusterId>,
-        obeyed: Option<LogPosition>,
-    ) {
+    pub(super) fn admit(&mut self, server: Server) {
         let register = FromServer::Register {
-            server: ServerId(n),
-            cluster,
-            boot: BootId(n),
-            process: ProcessId(process),
-            address: Address::new(&alloc::format!("cs{n}")),
-            rack: rack.to_string(),
-            volumes: volumes(n),
-            obeyed,
+            server: ServerId(server.n),
+            cluster: server.cluster,
+            boot: BootId(server.n),
+            process: ProcessId(server.process),
+            address: server.address,
+            rack: server.rack.to_string(),
+            volumes: server.volumes,
+            obeyed: server.obeyed,
             knows: self.knows,
-            paths: alloc::vec::Vec::new(),
+            paths: Vec::new(),
         };
-        self.message(conn(peer), register);
+        self.message(conn(server.peer), register);
+    }
+
+    /// A new process, with which these servers register.
+    pub(super) fn restart_with(&mut self, servers: &[u64]) {
+        self.restart();
+        servers.iter().for_each(|n| self.register(*n, *n));
+    }
+
+    /// Three servers, and the first chunk of an upload of `/f`.
+    pub(super) fn with_open_chunk() -> (Rig, UploadId, Grant) {
+        let mut rig = Rig::with_servers(3);
+        let (upload, grant) = rig.open_chunk("/f", 2);
+        (rig, upload, grant)
+    }
+
+    /// So many servers, and `/log` with its open tail.
+    pub(super) fn with_log(servers: u64) -> (Rig, FileId, Grant) {
+        let mut rig = Rig::with_servers(servers);
+        let (file, grant) = rig.open_log("/log", 2);
+        (rig, file, grant)
     }
 
     /// Registers `count` servers.
@@ -371,35 +402,58 @@ impl Rig {
         rig
     }
 
-    /// Begins an upload of `path` with N = 3 and W = `quorum`, and opens its first chunk.
-    pub(super) fn open_chunk(&mut self, path: &str, quorum: u8) -> (UploadId, Grant) {
-        let options = StorageOptions { replication: 3, quorum, ..StorageOptions::default() };
-        let begin = MasterRequest::BeginUpload { path: path.into(), replace: false, mode: 0o644, options };
-        let Ok(MasterReply::Upload { upload, .. }) = self.call(begin) else { panic!("an upload") };
-        match self.call(MasterRequest::OpenChunk { upload, ordinal: 0, avoid: Vec::new() }) {
-            Ok(MasterReply::Grant(grant)) => (upload, grant),
-            other => panic!("a grant, not {other:?}"),
-        }
-    }
-
     pub(super) fn vote(&mut self, grant: &Grant, server: u64, vote: Vote) {
         let member = grant.members.iter().find(|m| m.server == ServerId(server)).expect("a member");
-        let incarnation = member.incarnation();
-        self.message(
-            conn(server),
-            FromServer::Vote {
-                chunk: grant.chunk,
-                version: grant.version,
-                incarnation,
-                vote,
-                marks: Vec::new(),
-            },
-        );
+        self.vote_as(server, grant, member.incarnation(), vote);
+    }
+
+    pub(super) fn vote_as(&mut self, server: u64, grant: &Grant, incarnation: Incarnation, vote: Vote) {
+        let Grant { chunk, version, .. } = *grant;
+        self.message(conn(server), FromServer::Vote { chunk, version, incarnation, vote, marks: Vec::new() });
+    }
+
+    /// Servers 1 to 3 vote the same.
+    pub(super) fn three_vote(&mut self, grant: &Grant, vote: Vote) {
+        (1..=3).for_each(|server| self.vote(grant, server, vote));
+    }
+
+    /// A server tells what has become of a replica.
+    pub(super) fn changed(&mut self, server: u64, sealed: SealedChunk, state: ReplicaState) {
+        self.message(conn(server), FromServer::ReplicaChanged(replica(server, sealed, state)));
     }
 
     /// A server tells that it has a sealed replica.
     pub(super) fn sealed_on(&mut self, server: u64, sealed: SealedChunk) {
-        self.message(conn(server), FromServer::ReplicaChanged(replica(server, sealed, ReplicaState::Sealed)));
+        self.changed(server, sealed, ReplicaState::Sealed);
+    }
+
+    pub(super) fn three_have(&mut self, sealed: SealedChunk) {
+        (1..=3).for_each(|server| self.sealed_on(server, sealed));
+    }
+
+    /// A server tells that it has made a copy.
+    pub(super) fn copied_to(&mut self, server: u64, sealed: SealedChunk) {
+        self.sealed_on(server, sealed);
+        self.message(conn(server), FromServer::CopyDone { target: sealed, error: None });
+    }
+
+    /// A server tells of all that it has, in its report of this number.
+    pub(super) fn report(&mut self, server: u64, report: u64, sealed: &[SealedChunk]) {
+        let replicas = sealed.iter().map(|sealed| replica(server, *sealed, ReplicaState::Sealed)).collect();
+        self.message(conn(server), FromServer::BlockReport { report, replicas, last: true });
+    }
+
+    pub(super) fn three_report(&mut self, sealed: &[SealedChunk]) {
+        (1..=3).for_each(|server| self.report(server, 1, sealed));
+    }
+
+    /// What a server was told to drop since the last look at its orders.
+    pub(super) fn drops(&mut self, server: u64) -> Vec<(ChunkId, DropReason)> {
+        let drops = self.orders(server).into_iter().filter_map(|order| match order {
+            ToServer::Drop { chunk, reason, .. } => Some((chunk, reason)),
+            _ => None,
+        });
+        drops.collect()
     }
 }
 
@@ -434,4 +488,8 @@ pub(super) fn volumes(server: u64) -> Vec<VolumeStatus> {
 /// A vote of `length` bytes, whose checksum goes with the length.
 pub(super) fn prefix(length: u64) -> Vote {
     Vote::Prefix { length, crc: length as u32 + 1 }
+}
+
+pub(super) fn is_fence(order: &ToServer) -> bool {
+    matches!(order, ToServer::Fence { .. })
 }

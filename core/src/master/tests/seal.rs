@@ -1,21 +1,8 @@
 //! Sealing: votes, completion, loss of the quorum, and what members are told.
 
-use alloc::vec::Vec;
+use super::*;
 
-use super::rig::{Rig, conn, prefix};
-use crate::error::MasterError;
-use crate::id::*;
-use crate::message::*;
-
-fn seal(rig: &mut Rig, upload: UploadId, grant: &Grant) -> u64 {
-    rig.ask(MasterRequest::SealChunk { upload, chunk: grant.chunk, version: grant.version, length: None })
-}
-
-fn is_fence(order: &ToServer) -> bool {
-    matches!(order, ToServer::Fence { .. })
-}
-
-fn sealed_length(answer: Option<Result<MasterReply, MasterError>>) -> u64 {
+fn sealed_length(answer: Option<Answer>) -> u64 {
     match answer {
         Some(Ok(MasterReply::Sealed(sealed))) => sealed.length,
         other => panic!("sealed, not {other:?}"),
@@ -24,8 +11,7 @@ fn sealed_length(answer: Option<Result<MasterReply, MasterError>>) -> u64 {
 
 #[test]
 fn the_votes_that_are_needed_seal_what_is_committed_and_everyone_is_told() {
-    let mut rig = Rig::with_servers(3);
-    let (upload, grant) = rig.open_chunk("/f", 2);
+    let (mut rig, upload, grant) = Rig::with_open_chunk();
     let (chunk, version) = (grant.chunk, grant.version);
     let request = rig.ask(MasterRequest::SealChunk { upload, chunk, version, length: Some(9) });
     for server in 1..=3 {
@@ -44,7 +30,7 @@ fn the_votes_that_are_needed_seal_what_is_committed_and_everyone_is_told() {
         );
     }
     // Asked again, the answer is the same.
-    let again = seal(&mut rig, upload, &grant);
+    let again = rig.ask(seal(upload, &grant));
     assert_eq!(sealed_length(rig.answer(again)), 9);
     let status = rig.call(MasterRequest::CompleteUpload { upload, length: 9 });
     assert!(matches!(status, Ok(MasterReply::Status(FileStatus { length: 9, .. }))), "{status:?}");
@@ -61,10 +47,9 @@ fn the_votes_that_are_needed_seal_what_is_committed_and_everyone_is_told() {
 
 #[test]
 fn a_lost_member_is_not_waited_for() {
-    let mut rig = Rig::with_servers(3);
-    let (upload, grant) = rig.open_chunk("/f", 2);
+    let (mut rig, upload, grant) = Rig::with_open_chunk();
     rig.lose(3);
-    let request = seal(&mut rig, upload, &grant);
+    let request = rig.ask(seal(upload, &grant));
     rig.vote(&grant, 1, prefix(4));
     rig.vote(&grant, 2, prefix(4));
     assert_eq!(sealed_length(rig.answer(request)), 4);
@@ -72,9 +57,8 @@ fn a_lost_member_is_not_waited_for() {
 
 #[test]
 fn a_silent_member_is_waited_for_no_longer_than_the_others_took() {
-    let mut rig = Rig::with_servers(3);
-    let (upload, grant) = rig.open_chunk("/f", 2);
-    let request = seal(&mut rig, upload, &grant);
+    let (mut rig, upload, grant) = Rig::with_open_chunk();
+    let request = rig.ask(seal(upload, &grant));
     rig.vote(&grant, 1, prefix(4));
     rig.pass(200, &[]);
     rig.vote(&grant, 2, prefix(4));
@@ -86,10 +70,9 @@ fn a_silent_member_is_waited_for_no_longer_than_the_others_took() {
 
 #[test]
 fn a_single_holder_completes_another_first() {
-    let mut rig = Rig::with_servers(3);
-    let (upload, grant) = rig.open_chunk("/f", 2);
+    let (mut rig, upload, grant) = Rig::with_open_chunk();
     rig.lose(3);
-    let request = seal(&mut rig, upload, &grant);
+    let request = rig.ask(seal(upload, &grant));
     rig.orders(2);
     rig.vote(&grant, 1, prefix(9));
     rig.vote(&grant, 2, prefix(5));
@@ -105,16 +88,15 @@ fn a_single_holder_completes_another_first() {
 
 #[test]
 fn too_few_votes_refuse_and_a_later_retry_succeeds() {
-    let mut rig = Rig::with_servers(3);
-    let (upload, grant) = rig.open_chunk("/f", 2);
+    let (mut rig, upload, grant) = Rig::with_open_chunk();
     rig.lose(2);
     rig.lose(3);
-    let request = seal(&mut rig, upload, &grant);
+    let request = rig.ask(seal(upload, &grant));
     rig.vote(&grant, 1, prefix(9));
     rig.pass(11_000, &[1]);
     let lost = MasterError::QuorumLost { chunk: grant.chunk, needed: 2, answered: 1 };
     assert_eq!(rig.answer(request), Some(Err(lost)));
-    let request = seal(&mut rig, upload, &grant);
+    let request = rig.ask(seal(upload, &grant));
     rig.vote(&grant, 1, prefix(9));
     rig.orders(2);
     rig.register(2, 2);
@@ -125,20 +107,10 @@ fn too_few_votes_refuse_and_a_later_retry_succeeds() {
 
 #[test]
 fn votes_of_other_incarnations_and_damaged_ones_do_not_count() {
-    let mut rig = Rig::with_servers(3);
-    let (upload, grant) = rig.open_chunk("/f", 2);
-    let request = seal(&mut rig, upload, &grant);
-    let mut incarnation = grant.members[0].incarnation();
-    incarnation.volume = VolumeId(999);
-    let server = grant.members[0].server.0;
-    let other = FromServer::Vote {
-        chunk: grant.chunk,
-        version: grant.version,
-        incarnation,
-        vote: Vote::Absent,
-        marks: Vec::new(),
-    };
-    rig.message(conn(server), other);
+    let (mut rig, upload, grant) = Rig::with_open_chunk();
+    let request = rig.ask(seal(upload, &grant));
+    let incarnation = Incarnation { volume: VolumeId(999), ..grant.members[0].incarnation() };
+    rig.vote_as(grant.members[0].server.0, &grant, incarnation, Vote::Absent);
     rig.vote(&grant, grant.members[1].server.0, Vote::Damaged);
     rig.vote(&grant, grant.members[2].server.0, Vote::Absent);
     rig.pass(11_000, &[1, 2, 3]);
@@ -148,10 +120,9 @@ fn votes_of_other_incarnations_and_damaged_ones_do_not_count() {
 
 #[test]
 fn a_member_that_forgot_its_absence_is_fenced_again() {
-    let mut rig = Rig::with_servers(3);
-    let (upload, grant) = rig.open_chunk("/f", 2);
+    let (mut rig, upload, grant) = Rig::with_open_chunk();
     rig.lose(3);
-    let request = seal(&mut rig, upload, &grant);
+    let request = rig.ask(seal(upload, &grant));
     rig.vote(&grant, 1, prefix(9));
     rig.vote(&grant, 2, Vote::Absent);
     assert!(rig.orders(2).iter().any(|o| matches!(o, ToServer::Complete { .. })));
@@ -166,12 +137,9 @@ fn a_member_that_forgot_its_absence_is_fenced_again() {
 
 #[test]
 fn absent_members_seal_an_empty_chunk() {
-    let mut rig = Rig::with_servers(3);
-    let (upload, grant) = rig.open_chunk("/f", 2);
-    let request = seal(&mut rig, upload, &grant);
-    for server in 1..=3 {
-        rig.vote(&grant, server, Vote::Absent);
-    }
+    let (mut rig, upload, grant) = Rig::with_open_chunk();
+    let request = rig.ask(seal(upload, &grant));
+    rig.three_vote(&grant, Vote::Absent);
     assert_eq!(sealed_length(rig.answer(request)), 0);
 }
 
@@ -180,6 +148,6 @@ fn a_chunk_of_another_upload_is_not_sealed() {
     let mut rig = Rig::with_servers(3);
     let (_, grant) = rig.open_chunk("/f", 2);
     let (other, _) = rig.open_chunk("/g", 2);
-    let request = seal(&mut rig, other, &grant);
+    let request = rig.ask(seal(other, &grant));
     assert_eq!(rig.answer(request), Some(Err(MasterError::ChunkNotOpen(grant.chunk))));
 }

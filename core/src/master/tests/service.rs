@@ -1,15 +1,7 @@
 //! Registration, grants, repair, collection: the master's dealings with chunkservers.
 
-use alloc::string::{String, ToString};
-use alloc::vec::Vec;
-
-use super::disk::Disk;
-use super::rig::{CLIENT, Rig, conn, heartbeat, prefix, replica, volumes};
-use crate::config::MasterConfig;
-use crate::error::MasterError;
-use crate::id::*;
+use super::*;
 use crate::master::command::ReplicaDrop;
-use crate::message::*;
 
 /// A sealed file of one chunk on servers 1 to 3, of which each reported its replica.
 pub(super) fn file_on_three(servers: u64) -> (Rig, SealedChunk) {
@@ -18,20 +10,11 @@ pub(super) fn file_on_three(servers: u64) -> (Rig, SealedChunk) {
         rig.lose(n);
     }
     let (upload, grant) = rig.open_chunk("/f", 2);
-    let request = rig.ask(MasterRequest::SealChunk {
-        upload,
-        chunk: grant.chunk,
-        version: grant.version,
-        length: None,
-    });
-    for server in 1..=3 {
-        rig.vote(&grant, server, prefix(9));
-    }
+    let request = rig.ask(seal(upload, &grant));
+    rig.three_vote(&grant, prefix(9));
     let Some(Ok(MasterReply::Sealed(sealed))) = rig.answer(request) else { panic!("sealed") };
     rig.call(MasterRequest::CompleteUpload { upload, length: 9 }).unwrap();
-    for server in 1..=3 {
-        rig.sealed_on(server, sealed);
-    }
+    rig.three_have(sealed);
     for n in 4..=servers {
         rig.register(n, n);
     }
@@ -42,32 +25,25 @@ pub(super) fn file_on_three(servers: u64) -> (Rig, SealedChunk) {
     (rig, sealed)
 }
 
-fn status(rig: &mut Rig) -> ClusterStatus {
-    match rig.call(MasterRequest::ClusterStatus) {
-        Ok(MasterReply::Cluster(status)) => status,
-        other => panic!("{other:?}"),
-    }
-}
-
 #[test]
 fn a_server_whose_connection_broke_is_shown_so_at_once() {
     let mut rig = Rig::new();
     rig.register(1, 1);
     rig.register(2, 2);
-    assert!(status(&mut rig).servers.iter().all(|server| server.live && server.connected));
+    assert!(rig.status().servers.iter().all(|server| server.live && server.connected));
     rig.lose(2);
-    let shown = status(&mut rig);
+    let shown = rig.status();
     let flags: Vec<(bool, bool)> = shown.servers.iter().map(|s| (s.live, s.connected)).collect();
     assert_eq!(flags, [(true, true), (true, false)]);
     assert_eq!(shown.dead_after_ms, rig.config.dead_after_ms);
     rig.register(2, 2);
-    assert!(status(&mut rig).servers.iter().all(|server| server.connected));
+    assert!(rig.status().servers.iter().all(|server| server.connected));
 }
 
 #[test]
 fn what_went_through_a_server_is_shown_as_it_was_told_last() {
     let mut rig = Rig::with_servers(1);
-    let shown = |rig: &mut Rig| status(rig).servers[0].traffic;
+    let shown = |rig: &mut Rig| rig.status().servers[0].traffic;
     assert_eq!(shown(&mut rig), None);
     for traffic in [Some(Traffic { read_bytes: 1, written_bytes: 2, copied_bytes: 3 }), None] {
         let (sequence, volumes) = (99, volumes(1));
@@ -113,24 +89,23 @@ fn a_foreign_cluster_is_refused() {
     let mut rig = Rig::new();
     rig.register_on(1, 1, 1, Some(ClusterId(3)));
     assert!(matches!(rig.orders(1)[..], [ToServer::Refused { .. }]));
-    assert!(status(&mut rig).servers.is_empty());
+    assert!(rig.status().servers.is_empty());
 }
 
 #[test]
 fn a_new_cluster_serves_nobody_before_its_first_chunkserver() {
-    let mut rig = Rig::on(Disk::default(), MasterConfig::default());
+    let mut rig = Rig::on(MemoryDisk::new(), MasterConfig::default());
     rig.awaits_first = true;
     rig.settle();
-    let mkdir = || MasterRequest::Mkdir { path: "/d".into(), parents: false, mode: 0o755 };
-    let refusal = |answer: Result<MasterReply, MasterError>| -> String { answer.unwrap_err().to_string() };
-    assert!(refusal(rig.told(60, "root", mkdir())).contains("waiting for its first chunkserver"));
+    let refusal = |answer: Answer| -> String { answer.unwrap_err().to_string() };
+    assert!(refusal(rig.told(60, "root", mkdir("/d"))).contains("waiting for its first chunkserver"));
     assert!(rig.told(60, "root", MasterRequest::ClusterStatus).is_ok());
     // Its disk may not be mounted: chunkservers of the cluster that was here must outlast that.
     rig.register_on(1, 1, 1, Some(ClusterId(3)));
     assert!(matches!(rig.orders(1)[..], [ToServer::Declined { .. }]));
-    assert!(refusal(rig.told(60, "root", mkdir())).contains("not mounted?"));
+    assert!(refusal(rig.told(60, "root", mkdir("/d"))).contains("not mounted?"));
     rig.register_on(2, 2, 2, None);
-    assert_eq!(rig.told(60, "root", mkdir()), Ok(MasterReply::Done));
+    assert_eq!(rig.told(60, "root", mkdir("/d")), Ok(MasterReply::Done));
 }
 
 #[test]
@@ -174,13 +149,13 @@ fn a_grant_names_distinct_servers_and_is_repeated() {
     servers.dedup();
     assert_eq!(servers.len(), 3);
     for (member, address) in grant.members.iter().zip(&grant.addresses) {
-        assert_eq!(*address, Address::new(&alloc::format!("cs{}", member.server.0)));
+        assert_eq!(*address, Address::new(&format!("cs{}", member.server.0)));
     }
-    let again = rig.call(MasterRequest::OpenChunk { upload, ordinal: 0, avoid: Vec::new() });
+    let again = rig.call(chunk_of(upload, 0));
     assert_eq!(again, Ok(MasterReply::Grant(grant.clone())));
-    let next = rig.call(MasterRequest::OpenChunk { upload, ordinal: 1, avoid: Vec::new() });
+    let next = rig.call(chunk_of(upload, 1));
     assert!(matches!(next, Ok(MasterReply::Grant(other)) if other.chunk != grant.chunk));
-    let gap = rig.call(MasterRequest::OpenChunk { upload, ordinal: 5, avoid: Vec::new() });
+    let gap = rig.call(chunk_of(upload, 5));
     assert!(matches!(gap, Err(MasterError::InvalidArgument(_))));
 }
 
@@ -188,10 +163,8 @@ fn a_grant_names_distinct_servers_and_is_repeated() {
 fn too_few_servers_refuse_a_grant() {
     let mut rig = Rig::with_servers(2);
     rig.lose(2);
-    let options = StorageOptions { replication: 3, quorum: 2, ..StorageOptions::default() };
-    let begin = MasterRequest::BeginUpload { path: "/f".into(), replace: false, mode: 0o644, options };
-    let Ok(MasterReply::Upload { upload, .. }) = rig.call(begin) else { panic!("an upload") };
-    let refused = rig.call(MasterRequest::OpenChunk { upload, ordinal: 0, avoid: Vec::new() });
+    let (upload, _) = rig.begin_upload("/f", false, three_with(2));
+    let refused = rig.call(chunk_of(upload, 0));
     assert_eq!(refused, Err(MasterError::NotEnoughServers { needed: 2, live: 1 }));
 }
 
@@ -205,22 +178,14 @@ fn a_dead_servers_chunks_are_copied_and_its_return_makes_an_excess() {
     let copies = rig.orders(4);
     let wanted = |o: &ToServer| matches!(o, ToServer::Copy { sealed: s, sources, .. } if *s == sealed && sources.len() == 2);
     assert!(copies.len() == 1 && wanted(&copies[0]), "{copies:?}");
-    rig.sealed_on(4, sealed);
-    rig.message(conn(4), FromServer::CopyDone { target: sealed, error: None });
+    rig.copied_to(4, sealed);
     assert_eq!(rig.master.good_replicas(sealed.chunk), 3);
     rig.register(3, 3);
     rig.sealed_on(3, sealed);
-    assert_eq!(status(&mut rig).over_replicated, 1);
+    assert_eq!(rig.status().over_replicated, 1);
     rig.pass(20_000, &[1, 2, 3, 4]);
-    let drops: usize = (1..=4)
-        .map(|n| {
-            rig.orders(n)
-                .iter()
-                .filter(|o| matches!(o, ToServer::Drop { reason: DropReason::Excess, .. }))
-                .count()
-        })
-        .sum();
-    assert_eq!(drops, 1);
+    let drops = (1..=4).flat_map(|n| rig.drops(n));
+    assert_eq!(drops.filter(|(_, reason)| *reason == DropReason::Excess).count(), 1);
     assert_eq!(rig.master.good_replicas(sealed.chunk), 3);
 }
 
@@ -228,7 +193,7 @@ fn a_dead_servers_chunks_are_copied_and_its_return_makes_an_excess() {
 fn file_in_three_racks() -> (Rig, SealedChunk) {
     let (mut rig, sealed) = file_on_three(4);
     for (n, rack) in [(1, "a"), (2, "a"), (3, "b"), (4, "c")] {
-        rig.register_in(rack, n, n, n + 10, None);
+        rig.admit(Server { rack, ..Server::new(n, n + 10) });
         rig.sealed_on(n, sealed);
     }
     (rig, sealed)
@@ -294,15 +259,14 @@ fn a_failed_copy_is_tried_elsewhere() {
 fn a_damaged_replica_is_repaired_at_once_and_dropped_afterwards() {
     let (mut rig, sealed) = file_on_three(4);
     rig.pass(6_000, &[1, 2, 3, 4]);
-    rig.message(conn(2), FromServer::ReplicaChanged(replica(2, sealed, ReplicaState::Damaged)));
+    rig.changed(2, sealed, ReplicaState::Damaged);
     rig.pass(1_000, &[1, 2, 3, 4]);
     let to_four = rig.orders(4);
     let to_two = rig.orders(2);
     let copied_to = if to_four.iter().any(|o| matches!(o, ToServer::Copy { .. })) { 4 } else { 2 };
     assert!(to_two.iter().chain(&to_four).any(|o| matches!(o, ToServer::Copy { .. })));
     assert!(!to_two.iter().any(|o| matches!(o, ToServer::Drop { .. })), "not before its replacement");
-    rig.sealed_on(copied_to, sealed);
-    rig.message(conn(copied_to), FromServer::CopyDone { target: sealed, error: None });
+    rig.copied_to(copied_to, sealed);
     rig.pass(2_000, &[1, 2, 3, 4]);
     assert_eq!(rig.master.good_replicas(sealed.chunk), 3);
     let dropped = rig.orders(2).iter().any(|o| matches!(o, ToServer::Drop { reason: DropReason::Stale, .. }));
@@ -311,23 +275,14 @@ fn a_damaged_replica_is_repaired_at_once_and_dropped_afterwards() {
 
 #[test]
 fn orphans_are_dropped() {
-    let mut rig = Rig::with_servers(3);
-    let (upload, grant) = rig.open_chunk("/f", 2);
+    let (mut rig, upload, grant) = Rig::with_open_chunk();
     rig.call(MasterRequest::AbortUpload { upload }).unwrap();
     let orphan = SealedChunk { chunk: grant.chunk, version: grant.version, length: 3, crc: 0 };
     let report = [replica(1, orphan, ReplicaState::Open)].to_vec();
     rig.message(conn(1), FromServer::BlockReport { report: 1, replicas: report, last: true });
     assert!(rig.orders(1).is_empty(), "not before the grace is over");
     rig.pass(3_000, &[1, 2, 3]);
-    let reasons: Vec<(ChunkId, DropReason)> = rig
-        .orders(1)
-        .iter()
-        .filter_map(|o| match o {
-            ToServer::Drop { chunk, reason, .. } => Some((*chunk, *reason)),
-            _ => None,
-        })
-        .collect();
-    assert_eq!(reasons, [(grant.chunk, DropReason::Reclaimed)]);
+    assert_eq!(rig.drops(1), [(grant.chunk, DropReason::Reclaimed)]);
 }
 
 #[test]
@@ -346,10 +301,7 @@ fn a_member_that_was_away_is_told_to_seal_when_it_reports() {
 fn silent_uploads_expire_and_their_chunks_go() {
     let mut rig = Rig::with_servers(3);
     rig.config.upload_expiry_ms = 5_000;
-    rig.restart();
-    for n in 1..=3 {
-        rig.register(n, n);
-    }
+    rig.restart_with(&[1, 2, 3]);
     let (upload, _) = rig.open_chunk("/f", 2);
     for _ in 0..4 {
         rig.pass(3_000, &[1, 2, 3]);
@@ -357,7 +309,7 @@ fn silent_uploads_expire_and_their_chunks_go() {
     }
     rig.pass(6_000, &[1, 2, 3]);
     assert_eq!(rig.call(MasterRequest::KeepUpload { upload }), Err(MasterError::UploadGone(upload)));
-    assert_eq!(status(&mut rig).chunks, 0);
+    assert_eq!(rig.status().chunks, 0);
 }
 
 #[test]
@@ -370,9 +322,9 @@ fn expired_trash_frees_its_chunks() {
         rig.sealed_on(n, sealed);
     }
     rig.call(MasterRequest::Delete { path: "/f".into(), recursive: false }).unwrap();
-    assert_eq!(status(&mut rig).chunks, 1);
+    assert_eq!(rig.status().chunks, 1);
     rig.pass(5_000, &[1, 2, 3]);
-    assert_eq!((status(&mut rig).chunks, status(&mut rig).trash), (0, 0));
+    assert_eq!((rig.status().chunks, rig.status().trash), (0, 0));
     for n in 1..=3 {
         let reclaimed = |o: &ToServer| matches!(o, ToServer::Drop { reason: DropReason::Reclaimed, .. });
         assert!(rig.orders(n).iter().any(reclaimed));
@@ -383,57 +335,38 @@ fn expired_trash_frees_its_chunks() {
 fn trash_is_freed_as_fast_as_users_fill_it() {
     let (mut rig, _) = file_on_three(3);
     rig.config.undelete_ms = 1_000;
-    rig.restart();
-    for n in 1..=3 {
-        rig.register(n, n);
-    }
+    rig.restart_with(&[1, 2, 3]);
     for i in 0..200 {
-        let path = alloc::format!("/d{i}");
-        rig.call(MasterRequest::Mkdir { path: path.clone(), parents: false, mode: 0o755 }).unwrap();
+        let path = format!("/d{i}");
+        rig.mkdir(&path).unwrap();
         rig.call(MasterRequest::Delete { path, recursive: false }).unwrap();
     }
-    assert_eq!(status(&mut rig).trash, 200);
+    assert_eq!(rig.status().trash, 200);
     rig.pass(5_000, &[1, 2, 3]);
-    assert_eq!(status(&mut rig).trash, 0);
+    assert_eq!(rig.status().trash, 0);
 }
 
 #[test]
 fn fsck_finds_missing_chunks_after_the_servers_died() {
     let (mut rig, sealed) = file_on_three(3);
     rig.pass(20_000, &[]);
-    match rig.call(MasterRequest::Fsck { after: None, limit: 100 }) {
-        Ok(MasterReply::Findings { findings, next: None }) => {
-            assert_eq!(findings.len(), 1);
-            assert_eq!((findings[0].chunk, findings[0].problem), (sealed.chunk, Problem::Missing));
-            assert_eq!(findings[0].path.as_deref(), Some("/f"));
-        }
-        other => panic!("{other:?}"),
-    }
-    assert_eq!(status(&mut rig).missing, 1);
+    let (findings, None) = rig.fsck(None, 100) else { panic!("one page") };
+    assert_eq!(findings.len(), 1);
+    assert_eq!((findings[0].chunk, findings[0].problem), (sealed.chunk, Problem::Missing));
+    assert_eq!(findings[0].path.as_deref(), Some("/f"));
+    assert_eq!(rig.status().missing, 1);
 }
 
 #[test]
 fn fsck_calls_nothing_missing_that_can_be_read() {
-    let mut rig = Rig::with_servers(3);
-    let (upload, grant) = rig.open_chunk("/f", 2);
-    let request = rig.ask(MasterRequest::SealChunk {
-        upload,
-        chunk: grant.chunk,
-        version: grant.version,
-        length: None,
-    });
-    for server in 1..=3 {
-        rig.vote(&grant, server, prefix(9));
-    }
+    let (mut rig, upload, grant) = Rig::with_open_chunk();
+    let request = rig.ask(seal(upload, &grant));
+    rig.three_vote(&grant, prefix(9));
     assert!(matches!(rig.answer(request), Some(Ok(MasterReply::Sealed(_)))));
     // The voters serve what the chunk was sealed as before they have told that they sealed it.
-    match rig.call(MasterRequest::Fsck { after: None, limit: 100 }) {
-        Ok(MasterReply::Findings { findings, .. }) => {
-            let told: Vec<_> = findings.iter().map(|f| (f.problem, f.good)).collect();
-            assert_eq!(told, [(Problem::UnderReplicated, 0)]);
-        }
-        other => panic!("{other:?}"),
-    }
+    let (findings, _) = rig.fsck(None, 100);
+    let told: Vec<_> = findings.iter().map(|f| (f.problem, f.good)).collect();
+    assert_eq!(told, [(Problem::UnderReplicated, 0)]);
 }
 
 #[test]
@@ -452,8 +385,8 @@ fn a_master_that_has_heard_everything_waits_for_nothing() {
     rig.restart();
     for n in 1..=3 {
         rig.register(n, n);
-        assert!(status(&mut rig).starting);
-        rig.message(conn(n), FromServer::BlockReport { report: 1, replicas: Vec::new(), last: true });
+        assert!(rig.status().starting);
+        rig.report(n, 1, &[]);
     }
-    assert!(!status(&mut rig).starting);
+    assert!(!rig.status().starting);
 }

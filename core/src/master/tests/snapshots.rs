@@ -1,15 +1,7 @@
 //! Snapshots hold nobody up, keep the class of their chunks, and are compared page by page.
 
-use alloc::format;
-use alloc::string::String;
-use alloc::vec::Vec;
-
-use super::growing::open_tail;
-use super::rig::{Rig, conn, prefix};
 use super::space::file;
-use crate::error::MasterError;
-use crate::id::*;
-use crate::message::*;
+use super::*;
 
 const ALL: [u64; 3] = [1, 2, 3];
 
@@ -17,30 +9,17 @@ fn create(name: &str) -> MasterRequest {
     MasterRequest::CreateSnapshot { path: "/d".into(), name: name.into() }
 }
 
-fn status(rig: &mut Rig) -> ClusterStatus {
-    let Ok(MasterReply::Cluster(status)) = rig.call(MasterRequest::ClusterStatus) else { panic!("a status") };
-    status
-}
-
-fn vote(rig: &mut Rig, grant: &Grant) {
-    ALL.iter().for_each(|server| rig.vote(grant, *server, prefix(5)));
-}
-
-fn append(rig: &mut Rig, file: FileId) -> Result<MasterReply, MasterError> {
-    rig.call(MasterRequest::OpenTail { file, term: ExclusiveWriter::NONE, avoid: Vec::new() })
-}
-
 #[test]
 fn a_log_that_is_not_sealed_holds_others_up_for_a_second_and_once() {
     let mut rig = Rig::with_servers(3);
     rig.mkdir("/d").unwrap();
     rig.pass(3_000, &ALL);
-    let ((_, stuck), (log, tail)) = (open_tail(&mut rig, "/d/stuck", 2), open_tail(&mut rig, "/d/log", 2));
+    let ((_, stuck), (log, tail)) = (rig.open_log("/d/stuck", 2), rig.open_log("/d/log", 2));
     let by_hand = rig.ask(create("s"));
-    vote(&mut rig, &tail);
-    assert!(matches!(append(&mut rig, log), Err(MasterError::Busy(_))));
+    rig.three_vote(&tail, prefix(5));
+    assert!(matches!(rig.call(tail_of(log)), Err(MasterError::Busy(_))));
     rig.pass(1_000, &ALL);
-    let Ok(MasterReply::Tail { grant: tail, .. }) = append(&mut rig, log) else { panic!("it goes on") };
+    let Ok(MasterReply::Tail { grant: tail, .. }) = rig.call(tail_of(log)) else { panic!("it goes on") };
 
     let schedule = Schedule { hourly: 1, ..Schedule::default() };
     rig.call(MasterRequest::KeepSnapshots { path: "/d".into(), schedule }).unwrap();
@@ -48,30 +27,28 @@ fn a_log_that_is_not_sealed_holds_others_up_for_a_second_and_once() {
     for _ in 0..30 {
         rig.pass(1_000, &ALL);
         assert!(
-            matches!(append(&mut rig, log), Ok(MasterReply::Tail { grant, .. }) if grant.chunk == tail.chunk)
+            matches!(rig.call(tail_of(log)), Ok(MasterReply::Tail { grant, .. }) if grant.chunk == tail.chunk)
         );
     }
     for request in [by_hand, again] {
         assert!(matches!(rig.answer(request), Some(Err(MasterError::QuorumLost { .. }))));
     }
-    let told = status(&mut rig);
+    let told = rig.status();
     assert!(told.snapshot_trouble.unwrap().contains("/d/stuck") && told.snapshot_trouble_since.is_some());
 
-    vote(&mut rig, &stuck);
+    rig.three_vote(&stuck, prefix(5));
     rig.pass(800, &ALL);
-    vote(&mut rig, &tail);
-    let told = status(&mut rig);
+    rig.three_vote(&tail, prefix(5));
+    let told = rig.status();
     assert_eq!((told.snapshots, told.snapshot_trouble), (1, None), "it is made with the last seal");
-    append(&mut rig, log).unwrap();
+    rig.call(tail_of(log)).unwrap();
 }
 
 #[test]
 fn what_a_snapshot_has_is_kept_as_well_as_it_was() {
     let mut rig = Rig::with_servers(3);
     ["/d", "/less"].into_iter().for_each(|path| drop(rig.mkdir(path)));
-    for server in ALL {
-        rig.message(conn(server), FromServer::BlockReport { report: 1, replicas: Vec::new(), last: true });
-    }
+    rig.three_report(&[]);
     let chunks = ["/d/moved", "/d/copied", "/less/other"].map(|path| file(&mut rig, path).chunk);
     rig.call(create("s")).unwrap();
     rig.call(MasterRequest::Rename { from: "/d/moved".into(), to: "/less/moved".into(), replace: false })
@@ -79,21 +56,12 @@ fn what_a_snapshot_has_is_kept_as_well_as_it_was() {
     let sources = Vec::from([String::from("/d/copied")]);
     rig.call(MasterRequest::Concat { sources, to: "/less/copy".into(), replace: false, mode: 0o644 })
         .unwrap();
-    let Ok(MasterReply::Trashed(entry)) =
-        rig.call(MasterRequest::Delete { path: "/d/copied".into(), recursive: false })
-    else {
-        panic!("it is there")
-    };
+    let entry = rig.delete("/d/copied", false);
     rig.call(MasterRequest::PurgeTrash { entries: Vec::from([entry]) }).unwrap();
-    rig.call(MasterRequest::SetClass {
-        path: "/less".into(),
-        class: Some(StorageClass::Scratch),
-        replicas: 1,
-    })
-    .unwrap();
+    rig.set_class("/less", Some(StorageClass::Scratch), 1);
     let kept = |rig: &mut Rig| {
         rig.pass(6_000, &ALL);
-        assert!(!status(rig).classes_pending);
+        assert!(!rig.status().classes_pending);
         chunks.map(|chunk| rig.master.catalog().chunk(chunk).unwrap().keeping())
     };
     let was = Keeping { class: StorageClass::Standard, replicas: 3 };

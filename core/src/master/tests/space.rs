@@ -1,39 +1,19 @@
 //! Space that is wanted back, and clocks that are set.
 
-use alloc::vec::Vec;
-
-use super::rig::{Rig, conn, heartbeat, prefix, volumes};
-use crate::error::MasterError;
-use crate::id::{ChunkId, ServerId, TrashId};
-use crate::message::{
-    DropReason, MasterReply, MasterRequest, SealedChunk, ToServer, TrashEntry, VolumeCondition, VolumeStatus,
-};
-use crate::time::{Time, UnixMs, WallClock};
+use super::*;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// A complete file with one chunk on three servers.
 pub(super) fn file(rig: &mut Rig, path: &str) -> SealedChunk {
     let (upload, grant) = rig.open_chunk(path, 2);
-    let (chunk, version) = (grant.chunk, grant.version);
-    let seal = rig.ask(MasterRequest::SealChunk { upload, chunk, version, length: None });
-    for server in [1, 2, 3] {
-        rig.vote(&grant, server, prefix(5));
-    }
+    let request = rig.ask(seal(upload, &grant));
+    rig.three_vote(&grant, prefix(5));
     rig.pass(1_000, &[1, 2, 3]);
-    let Some(Ok(MasterReply::Sealed(sealed))) = rig.answer(seal) else { panic!("sealed") };
-    for server in [1, 2, 3] {
-        rig.sealed_on(server, sealed);
-    }
+    let Some(Ok(MasterReply::Sealed(sealed))) = rig.answer(request) else { panic!("sealed") };
+    rig.three_have(sealed);
     rig.call(MasterRequest::CompleteUpload { upload, length: 5 }).unwrap();
     sealed
-}
-
-fn delete(rig: &mut Rig, path: &str) -> TrashId {
-    match rig.call(MasterRequest::Delete { path: path.into(), recursive: true }) {
-        Ok(MasterReply::Trashed(entry)) => entry,
-        other => panic!("{other:?}"),
-    }
 }
 
 fn trash(rig: &mut Rig) -> Vec<TrashEntry> {
@@ -52,25 +32,25 @@ fn say(rig: &mut Rig, servers: &[u64], condition: VolumeCondition) {
     for n in servers {
         let volume =
             VolumeStatus { free_bytes: 0, writable: false, condition: Some(condition), ..volumes(*n)[0] };
-        let volumes = [volume].to_vec();
-        rig.message(conn(*n), heartbeat(100, 0, volumes));
+        rig.message(conn(*n), heartbeat(100, 0, [volume].to_vec()));
     }
 }
 
-fn dropped(rig: &mut Rig, server: u64) -> Vec<(ChunkId, DropReason)> {
-    let drops = rig.orders(server).into_iter().filter_map(|order| match order {
-        ToServer::Drop { chunk, reason, .. } => Some((chunk, reason)),
-        _ => None,
-    });
-    drops.collect()
+/// Three servers send heartbeats: so much is free.
+fn have_a_gibibyte(rig: &mut Rig) {
+    for n in [1, 2, 3] {
+        let volume =
+            VolumeStatus { free_bytes: 1 << 30, condition: Some(VolumeCondition::Good), ..volumes(n)[0] };
+        rig.message(conn(n), heartbeat(100, 0, [volume].to_vec()));
+    }
 }
 
 #[test]
 fn what_is_purged_is_gone_and_its_space_comes_back_at_once() {
     let mut rig = Rig::with_servers(3);
     let (first, second) = (file(&mut rig, "/first"), file(&mut rig, "/second"));
-    let entry = delete(&mut rig, "/first");
-    delete(&mut rig, "/second");
+    let entry = rig.delete("/first", true);
+    rig.delete("/second", true);
     assert_eq!(trash(&mut rig).iter().map(|entry| entry.bytes).collect::<Vec<_>>(), [15, 15]);
     rig.call(MasterRequest::PurgeTrash { entries: [entry, TrashId(99)].to_vec() }).unwrap();
     assert_eq!(trash(&mut rig).len(), 1);
@@ -78,7 +58,7 @@ fn what_is_purged_is_gone_and_its_space_comes_back_at_once() {
     assert!(matches!(rig.call(restore), Err(MasterError::NotFound(_))));
     rig.orders(1);
     rig.pass(3_000, &[1, 2, 3]);
-    assert_eq!(dropped(&mut rig, 1), [(first.chunk, DropReason::SpaceNeeded)]);
+    assert_eq!(rig.drops(1), [(first.chunk, DropReason::SpaceNeeded)]);
     assert!(rig.master.catalog().chunk(second.chunk).is_some());
 }
 
@@ -86,17 +66,12 @@ fn what_is_purged_is_gone_and_its_space_comes_back_at_once() {
 fn many_small_files_at_once_are_not_taken_for_a_full_cluster() {
     let mut rig = Rig::with_servers(3);
     file(&mut rig, "/deleted");
-    delete(&mut rig, "/deleted");
+    rig.delete("/deleted", true);
     rig.pass(3_000, &[1, 2, 3]);
-    for n in [1, 2, 3] {
-        let volume =
-            VolumeStatus { free_bytes: 1 << 30, condition: Some(VolumeCondition::Good), ..volumes(n)[0] };
-        let volumes = [volume].to_vec();
-        rig.message(conn(n), heartbeat(100, 0, volumes));
-    }
+    have_a_gibibyte(&mut rig);
     // Until the next heartbeat each grant takes a whole chunk of 64 MiB off what a volume has.
     for i in 0..40 {
-        rig.open_chunk(&alloc::format!("/small{i}"), 2);
+        rig.open_chunk(&format!("/small{i}"), 2);
     }
     rig.pass(3_000, &[1, 2, 3]);
     assert_eq!(trash(&mut rig).len(), 1);
@@ -106,31 +81,20 @@ fn many_small_files_at_once_are_not_taken_for_a_full_cluster() {
 fn who_fills_one_chunk_after_the_other_leaves_the_reserve() {
     let mut rig = Rig::with_servers(3);
     rig.pass(3_000, &[1, 2, 3]);
-    for n in [1, 2, 3] {
-        let volume =
-            VolumeStatus { free_bytes: 1 << 30, condition: Some(VolumeCondition::Good), ..volumes(n)[0] };
-        rig.message(conn(n), heartbeat(100, 0, [volume].to_vec()));
-    }
-    let begin = MasterRequest::BeginUpload {
-        path: "/large".into(),
-        replace: false,
-        mode: 0o644,
-        options: Default::default(),
-    };
-    let Ok(MasterReply::Upload { upload, options }) = rig.call(begin) else { panic!("an upload") };
+    have_a_gibibyte(&mut rig);
+    let (upload, options) = rig.begin_upload("/large", false, StorageOptions::default());
     let mut written = 0;
     // No heartbeat comes meanwhile.
     for ordinal in 0.. {
-        let answer = rig.call(MasterRequest::OpenChunk { upload, ordinal, avoid: Vec::new() });
+        let answer = rig.call(chunk_of(upload, ordinal));
         let Ok(MasterReply::Grant(grant)) = answer else {
             assert!(matches!(answer, Err(MasterError::NotEnoughServers { .. })), "{answer:?}");
             break;
         };
-        let (chunk, version) = (grant.chunk, grant.version);
-        rig.ask(MasterRequest::SealChunk { upload, chunk, version, length: None });
-        (1..=3).for_each(|server| rig.vote(&grant, server, prefix(options.chunk_bytes)));
+        rig.ask(seal(upload, &grant));
+        rig.three_vote(&grant, prefix(options.chunk_bytes));
         rig.pass(10, &[]);
-        assert!(rig.master.catalog().sealed(chunk).is_some());
+        assert!(rig.master.catalog().sealed(grant.chunk).is_some());
         written += options.chunk_bytes;
     }
     assert_eq!(written, (1 << 30) - rig.master.config.min_free_bytes);
@@ -148,14 +112,8 @@ fn a_full_cluster_gives_up_what_is_only_open_elsewhere() {
     let chunks = |rig: &Rig| rig.master.catalog().counts().chunks;
     let refused = |rig: &mut Rig| {
         say(rig, &[1, 2, 3], VolumeCondition::Full);
-        let begin = MasterRequest::BeginUpload {
-            path: "/new".into(),
-            replace: true,
-            mode: 0o644,
-            options: Default::default(),
-        };
-        let Ok(MasterReply::Upload { upload, .. }) = rig.call(begin) else { panic!("an upload") };
-        let refused = rig.call(MasterRequest::OpenChunk { upload, ordinal: 0, avoid: Vec::new() });
+        let (upload, _) = rig.begin_upload("/new", true, StorageOptions::default());
+        let refused = rig.call(chunk_of(upload, 0));
         assert!(matches!(refused, Err(MasterError::NotEnoughServers { .. })), "{refused:?}");
     };
     for second in 0..30 {
@@ -173,7 +131,7 @@ fn a_full_cluster_gives_the_oldest_of_the_trash_up_for_a_writer() {
     let mut rig = Rig::with_servers(3);
     let first = file(&mut rig, "/first");
     file(&mut rig, "/second");
-    delete(&mut rig, "/first");
+    rig.delete("/first", true);
     rig.pass(3_000, &[1, 2, 3]);
     rig.orders(1);
     say(&mut rig, &[1], VolumeCondition::Full);
@@ -181,21 +139,15 @@ fn a_full_cluster_gives_the_oldest_of_the_trash_up_for_a_writer() {
     rig.pass(5_000, &[2, 3]);
     say(&mut rig, &[1, 2, 3], VolumeCondition::Full);
     assert_eq!(trash(&mut rig).len(), 1, "nobody was refused yet");
-    let begin = MasterRequest::BeginUpload {
-        path: "/third".into(),
-        replace: false,
-        mode: 0o644,
-        options: Default::default(),
-    };
-    let Ok(MasterReply::Upload { upload, .. }) = rig.call(begin) else { panic!("an upload") };
-    let refused = rig.call(MasterRequest::OpenChunk { upload, ordinal: 0, avoid: Vec::new() });
+    let (upload, _) = rig.begin_upload("/third", false, StorageOptions::default());
+    let refused = rig.call(chunk_of(upload, 0));
     assert!(matches!(refused, Err(MasterError::NotEnoughServers { .. })), "{refused:?}");
     for _ in 0..4 {
         rig.pass(1_000, &[]);
         say(&mut rig, &[1, 2, 3], VolumeCondition::Full);
     }
     assert_eq!(trash(&mut rig), []);
-    assert_eq!(dropped(&mut rig, 1), [(first.chunk, DropReason::SpaceNeeded)]);
+    assert_eq!(rig.drops(1), [(first.chunk, DropReason::SpaceNeeded)]);
     assert!(rig.exists("/second"));
 }
 
@@ -204,7 +156,7 @@ fn a_clock_that_is_set_ends_no_time_in_the_trash() {
     for step in [DAY_MS * 3_650, 0] {
         let mut rig = Rig::with_servers(3);
         file(&mut rig, "/f");
-        let deleted = delete(&mut rig, "/f");
+        let deleted = rig.delete("/f", true);
         let before = trash(&mut rig)[0].clone();
         // The rig's clock begins at a million: forward by ten years, or back to where it began.
         set_clock(&mut rig, step);
@@ -215,9 +167,7 @@ fn a_clock_that_is_set_ends_no_time_in_the_trash() {
         let moved = i128::from(after[0].expires.0) - i128::from(before.expires.0);
         assert!((moved - shift).abs() <= 1, "{moved} {shift}");
         rig.mkdir("/dated").unwrap();
-        let Ok(MasterReply::Status(status)) = rig.call(MasterRequest::Stat { path: "/dated".into() }) else {
-            panic!("a status")
-        };
+        let status = rig.stat("/dated");
         assert!(status.modified.0 >= step && status.modified.0 < step + 60_000, "{:?}", status.modified);
         let restore = MasterRequest::Restore { entry: Some(deleted), path: "".into(), to: None };
         assert_eq!(rig.call(restore), Ok(MasterReply::Restored("/f".into())));
@@ -229,7 +179,7 @@ fn time_without_a_master_counts_for_an_hour_at_the_most() {
     for away_ms in [DAY_MS * 30, 60_000] {
         let mut rig = Rig::with_servers(3);
         file(&mut rig, "/f");
-        delete(&mut rig, "/f");
+        rig.delete("/f", true);
         let mut later = rig.copied(Time(away_ms * 1_000_000));
         later.settle();
         later.register(1, 2);
@@ -250,14 +200,8 @@ fn a_master_that_starts_knows_whom_to_miss() {
     let mut next = rig.copied(Time(5_000_000_000));
     next.settle();
     next.register(1, 9);
-    let shown = |rig: &mut Rig| match rig.call(MasterRequest::ClusterStatus) {
-        Ok(MasterReply::Cluster(status)) => status
-            .servers
-            .into_iter()
-            .map(|server| (server.server, server.connected, server.live))
-            .collect::<Vec<_>>(),
-        other => panic!("{other:?}"),
-    };
+    let shown =
+        |rig: &mut Rig| Vec::from_iter(rig.status().servers.iter().map(|s| (s.server, s.connected, s.live)));
     let server = ServerId;
     assert_eq!(
         shown(&mut next),

@@ -1,17 +1,10 @@
 //! Chunk tokens, from the master that signs them.
 
-use alloc::vec::Vec;
-
-use super::disk::Disk;
 use super::members::{hash, invite};
 use super::packs::{begin_pack, make};
-use super::rig::{Rig, SECRET};
+use super::*;
 use crate::access::{Right, Role, part_of_key};
-use crate::config::MasterConfig;
-use crate::id::ServerId;
 use crate::master::command::Change;
-use crate::message::{Grant, MasterReply, MasterRequest, ToServer};
-use crate::time::UnixMs;
 
 const PERIOD_MS: u64 = 60_000;
 
@@ -24,23 +17,23 @@ fn keys(rig: &mut Rig, server: u64) -> Vec<(u64, u64)> {
     sent.flatten().map(|key| (key.number & 0xffff_ffff, key.left_ms / 1_000)).collect()
 }
 
-/// Three chunkservers register, of which the first two are members.
-fn register(rig: &mut Rig) {
+/// Three chunkservers register, of which so many are members.
+fn register(rig: &mut Rig, members: u64) {
     rig.invite_root(hash(1), UnixMs(u64::MAX));
     rig.joins(101, 1, 1, None);
     rig.told(101, "", invite(2, Role::Server, "", &[])).unwrap();
     for n in 1..=3 {
-        if n < 3 {
+        if n <= members {
             rig.joins(n, 2, n as u8, Some(n));
         }
         rig.register(n, n);
     }
 }
 
-fn three_servers() -> Rig {
+fn three_servers(members: u64) -> Rig {
     let config = MasterConfig { token_key_ms: PERIOD_MS, ..MasterConfig::default() };
-    let mut rig = Rig::guarded_with(Disk::default(), false, config);
-    register(&mut rig);
+    let mut rig = Rig::guarded(MemoryDisk::new(), false, config);
+    register(&mut rig, members);
     rig
 }
 
@@ -54,7 +47,7 @@ fn number(grant: &Grant, server: u64) -> Option<u64> {
 
 #[test]
 fn keys_are_sent_a_period_before_they_sign_and_only_to_whom_they_are_for() {
-    let mut rig = three_servers();
+    let mut rig = three_servers(2);
     assert_eq!(keys(&mut rig, 1), [(0, 120), (1, 180)]);
     assert_eq!(keys(&mut rig, 3), []);
     let (upload, grant) = rig.open_chunk("/f", 2);
@@ -63,17 +56,17 @@ fn keys_are_sent_a_period_before_they_sign_and_only_to_whom_they_are_for() {
     rig.pass(PERIOD_MS + 2_000, &[1, 2, 3]);
     let turned = keys(&mut rig, 1);
     assert_eq!(turned.iter().map(|(number, _)| *number).collect::<Vec<_>>(), [0, 1, 2]);
-    let again = rig.call(MasterRequest::OpenChunk { upload, ordinal: 0, avoid: Vec::new() });
+    let again = rig.call(chunk_of(upload, 0));
     let Ok(MasterReply::Grant(again)) = again else { panic!("the same grant, not {again:?}") };
     assert_eq!([1, 2, 3].map(|server| number(&again, server)), [Some(1), Some(1), None]);
 }
 
 #[test]
 fn two_starts_of_a_master_share_no_key() {
-    let mut rig = three_servers();
+    let mut rig = three_servers(2);
     let (_, before) = rig.open_chunk("/f", 2);
     rig.restart();
-    register(&mut rig);
+    register(&mut rig, 2);
     let (_, after) = rig.open_chunk("/g", 2);
     let numbers = |grant: &Grant| (0..3).filter_map(|at| grant.tokens.at(at)?.key()).collect::<Vec<_>>();
     assert!(numbers(&before).iter().all(|number| !numbers(&after).contains(number)));
@@ -81,15 +74,7 @@ fn two_starts_of_a_master_share_no_key() {
 
 #[test]
 fn who_is_revoked_gets_no_new_window_and_the_old_one_opens_with_no_later_key() {
-    let config = MasterConfig { token_key_ms: PERIOD_MS, ..MasterConfig::default() };
-    let mut rig = Rig::guarded_with(Disk::default(), false, config);
-    rig.invite_root(hash(1), UnixMs(u64::MAX));
-    rig.joins(101, 1, 1, None);
-    rig.told(101, "", invite(2, Role::Server, "", &[])).unwrap();
-    for n in 1..=3 {
-        rig.joins(n, 2, n as u8, Some(n));
-        rig.register(n, n);
-    }
+    let mut rig = three_servers(3);
     rig.told(101, "", invite(3, Role::User, "ann", &[])).unwrap();
     rig.joins(102, 3, 9, None);
     rig.master.propose(rig.now, Change::Windows {});
@@ -112,7 +97,7 @@ fn who_is_revoked_gets_no_new_window_and_the_old_one_opens_with_no_later_key() {
     rig.told(101, "", MasterRequest::Revoke { name: "ann".into() }).unwrap();
     for request in [by_path(), MasterRequest::LocateFile { file: plan.file, offset: 0, length: 10 }] {
         let refusal = rig.told(102, "", request).unwrap_err();
-        assert!(alloc::format!("{refusal}").contains("was revoked"), "{refusal}");
+        assert!(format!("{refusal}").contains("was revoked"), "{refusal}");
     }
     rig.pass(2 * PERIOD_MS + 2_000, &[1, 2, 3]);
     assert!(!opens(&mut rig));

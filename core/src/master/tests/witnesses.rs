@@ -1,19 +1,11 @@
 //! A master on an older copy of its directory.
 
-use alloc::vec::Vec;
-
-use super::rig::{Rig, conn, heartbeat, replica};
-use crate::error::MasterError;
-use crate::id::{ChunkId, ChunkVersion};
-use crate::message::{
-    FromServer, LogPosition, MasterReply, MasterRequest, Message, ReplicaState, SealedChunk, ToServer,
-};
-use crate::time::{Time, UnixMs};
+use super::*;
 
 /// Has `servers` report all that they have, and speak. Returns where they were told that the log is.
 fn positions(rig: &mut Rig, servers: &[u64]) -> Vec<Option<LogPosition>> {
     for n in servers {
-        rig.message(conn(*n), FromServer::BlockReport { report: 1, replicas: Vec::new(), last: true });
+        rig.report(*n, 1, &[]);
         rig.message(conn(*n), heartbeat(9, 0, Vec::new()));
     }
     let told = |rig: &mut Rig, n: u64| {
@@ -26,8 +18,7 @@ fn positions(rig: &mut Rig, servers: &[u64]) -> Vec<Option<LogPosition>> {
 }
 
 fn returns(rig: &mut Rig, n: u64, obeyed: Option<LogPosition>) -> bool {
-    let cluster = rig.master.catalog().cluster();
-    rig.register_with("r", n, n, 100 + n, Some(cluster), obeyed);
+    rig.comes_back(n, obeyed);
     rig.orders(n).iter().any(|order| matches!(order, ToServer::Registered { .. }))
 }
 
@@ -70,22 +61,16 @@ fn the_right_log_is_served_whoever_comes_from_a_copied_cluster() {
 #[test]
 fn a_backup_that_is_accepted_goes_on_and_uses_no_id_twice() {
     let (yesterday, _, obeyed) = yesterday_and_today();
-    let mut accepting = yesterday.adopting();
-    accepting.settle();
-    let halted = accepting.halted.take();
-    assert!(matches!(halted, Some((_, false))), "{halted:?}");
-    let mut restored = accepting.copied(Time(9_000_000_000));
+    let mut restored = yesterday.adopting(7).copied(Time(9_000_000_000));
     restored.settle();
     for n in [1, 2, 3] {
         assert!(returns(&mut restored, n, obeyed[n as usize - 1]));
     }
     assert!(restored.exists("/old") && !restored.exists("/new"));
     let younger = SealedChunk { chunk: ChunkId(1), version: ChunkVersion(2), length: 3, crc: 4 };
-    let report = [replica(1, younger, ReplicaState::Sealed)].to_vec();
-    restored.message(conn(1), FromServer::BlockReport { report: 1, replicas: report, last: true });
+    restored.report(1, 1, &[younger]);
     restored.pass(30_000, &[1, 2, 3]);
-    let drops = restored.orders(1).into_iter().filter(|order| matches!(order, ToServer::Drop { .. })).count();
-    assert_eq!(drops, 0, "what was stored after the backup is left alone");
+    assert_eq!(restored.drops(1), [], "what was stored after the backup is left alone");
     let (_, grant) = restored.open_chunk("/f", 2);
     assert!(
         grant.chunk > ChunkId(1_000_000),
@@ -100,14 +85,13 @@ fn a_chunk_that_the_log_never_gave_out_is_left_alone() {
     let told = positions(&mut rig, &[2, 3]);
     assert!(told.iter().all(Option::is_some), "{told:?}");
     let unknown = SealedChunk { chunk: ChunkId(4_711), version: ChunkVersion(2), length: 3, crc: 0 };
-    let report = [replica(1, unknown, ReplicaState::Sealed)].to_vec();
-    rig.message(conn(1), FromServer::BlockReport { report: 1, replicas: report, last: true });
+    rig.report(1, 1, &[unknown]);
     rig.pass(30_000, &[1, 2, 3]);
     assert!(rig.orders(1).is_empty());
     assert!(rig.mkdir("/d").is_ok(), "one odd server stops nobody");
     let known = SealedChunk { chunk: ChunkId(4_712), ..unknown };
     for n in [2, 3] {
-        rig.message(conn(n), FromServer::ReplicaChanged(replica(n, known, ReplicaState::Sealed)));
+        rig.changed(n, known, ReplicaState::Sealed);
     }
     assert!(matches!(rig.mkdir("/e"), Err(MasterError::Outdated(_))), "it is the log that is odd");
 }

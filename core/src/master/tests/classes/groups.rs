@@ -1,32 +1,23 @@
 //! Cold data: what the master waits for before a replica goes, and whom it tells of other members.
 
-use alloc::string::String;
-use alloc::vec::Vec;
-
-use super::super::disk::Disk;
-use super::super::rig::{CLIENT, Rig, conn};
 use super::super::space::file;
-use super::set_class;
-use crate::config::MasterConfig;
-use crate::id::{ChunkId, ClientId, RequestId};
-use crate::message::*;
+use super::*;
 
 const ALL: [u64; 5] = [1, 2, 3, 4, 5];
 
 /// Two cold files on the first three of five servers.
 fn cold(is_guarded: bool, knows: u32) -> (Rig, [SealedChunk; 2]) {
-    let config = MasterConfig { startup_grace_ms: 2_000, cold_least_bytes: 1, ..MasterConfig::default() };
+    let config = MasterConfig { cold_least_bytes: 1, ..hasty() };
     let mut rig = if is_guarded {
-        Rig::guarded_with(Disk::default(), false, config)
+        Rig::guarded(MemoryDisk::new(), false, config)
     } else {
-        Rig::on(Disk::default(), config)
+        Rig::started(MemoryDisk::new(), config)
     };
-    rig.settle();
     rig.knows = knows;
     (1..=3).for_each(|n| rig.register(n, n));
     let chunks = ["/a", "/b"].map(|path| file(&mut rig, path));
     (4..=5).for_each(|n| rig.register(n, n));
-    set_class(&mut rig, "/", Some(StorageClass::Cold), 0);
+    rig.set_class("/", Some(StorageClass::Cold), 0);
     (rig, chunks)
 }
 
@@ -60,7 +51,7 @@ fn serve(rig: &mut Rig, seconds: u64, fails: impl Fn(&ToServer) -> bool) -> Vec<
 }
 
 fn status(rig: &mut Rig) -> (ClusterStatus, ColdStatus) {
-    let Ok(MasterReply::Cluster(status)) = rig.call(MasterRequest::ClusterStatus) else { panic!("a status") };
+    let status = rig.status();
     (status.clone(), *status.cold.expect("figures of cold data"))
 }
 
@@ -144,17 +135,7 @@ fn where_there_are_members_only_root_is_told_of_the_other_chunks_of_a_group() {
         let (mut rig, _) = cold(is_guarded, DERIVES);
         serve(&mut rig, 30, |_| false);
         let body = MasterRequest::Locate { path: "/a".into(), offset: 0, length: 5 };
-        let identity = Identity { user: user.into(), groups: Vec::new() };
-        rig.message(
-            conn(CLIENT),
-            Message::MasterRequest {
-                client: ClientId(2),
-                stale_ms: 0,
-                request: RequestId(999),
-                identity,
-                body,
-            },
-        );
+        rig.send(CLIENT, (ClientId(2), RequestId(999)), named(user), body);
         let Some(Ok(MasterReply::Located(plan))) = rig.answer(999) else { panic!("a plan") };
         let group = plan.extents[0].group.as_ref().expect("a group");
         assert_eq!((group.there, group.members.len()), (4, members), "{user}");
@@ -163,20 +144,13 @@ fn where_there_are_members_only_root_is_told_of_the_other_chunks_of_a_group() {
 
 #[test]
 fn a_group_is_not_given_up_since_its_chunks_have_to_leave_busy_servers() {
-    let (startup_grace_ms, cold_least_bytes, repair_streams_per_server) = (2_000, 1, 1);
-    let config = MasterConfig {
-        startup_grace_ms,
-        cold_least_bytes,
-        repair_streams_per_server,
-        ..MasterConfig::default()
-    };
-    let mut rig = Rig::on(Disk::default(), config);
-    rig.settle();
+    let config = MasterConfig { cold_least_bytes: 1, repair_streams_per_server: 1, ..hasty() };
+    let mut rig = Rig::started(MemoryDisk::new(), config);
     rig.knows = DERIVES;
     (1..=3).for_each(|n| rig.register(n, n));
-    (0..12).for_each(|n| _ = file(&mut rig, &alloc::format!("/{n}")));
+    (0..12).for_each(|n| _ = file(&mut rig, &format!("/{n}")));
     (4..=10).for_each(|n| rig.register(n, n));
-    set_class(&mut rig, "/", Some(StorageClass::Cold), 0);
+    rig.set_class("/", Some(StorageClass::Cold), 0);
     serve(&mut rig, 30, |_| false);
     assert_eq!((status(&mut rig).1.groups, rig.master.chunks.coder.errors), (2, 0));
 }

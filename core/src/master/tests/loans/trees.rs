@@ -13,8 +13,8 @@ fn list(directory: FileId) -> MasterRequest {
 /// `/above/old` with the directories `0` and `1`, and twenty files in each, which the mount knows nothing of.
 fn with_tree(user: &str) -> (Host, FileId, [FileId; 2]) {
     let (mut host, above) = Host::without_loans(user);
-    let old = status(host.master(make(above, "old/", 0o755))).node;
-    let parts = ["0/", "1/"].map(|name| status(host.master(make(old, name, 0o755))).node);
+    let old = status_in(host.master(make(above, "old/", 0o755))).node;
+    let parts = ["0/", "1/"].map(|name| status_in(host.master(make(old, name, 0o755))).node);
     for (part, name) in parts.into_iter().flat_map(|part| (0..20).map(move |name| (part, name))) {
         host.master(make(part, &format!("{name}"), 0o644)).unwrap();
     }
@@ -56,7 +56,7 @@ fn who_removes_a_tree_has_it_from_the_third_name_on_and_its_neighbours_after_it(
         assert!(host.waits(stat("/above/old")));
         host.rig.pass(100, SERVERS);
         host.send();
-        assert_eq!(status(host.rig.call(stat("/above/old"))).length, 0);
+        assert_eq!(host.rig.stat("/above/old").length, 0);
     }
 }
 
@@ -83,14 +83,7 @@ fn a_tree_is_not_lent_while_something_in_it_needs_the_master() {
     let path = String::from;
     for case in 0..8 {
         let (mut host, old, parts) = with_tree("ann");
-        let file = status(host.rig.call(stat("/above/old/1/7"))).node;
-        let borrow = |change| MasterRequest::Changes {
-            holder: FileId(0),
-            pack: FileId(0),
-            first: 0,
-            steps: Vec::from([Step { number: FileId(0), at: UnixMs(0), change }]),
-            options: StorageOptions::default(),
-        };
+        let file = host.rig.stat("/above/old/1/7").node;
         let request = match case {
             0 => stat("/above"),
             1 => MasterRequest::Link { file, to: path("/elsewhere") },
@@ -101,7 +94,7 @@ fn a_tree_is_not_lent_while_something_in_it_needs_the_master() {
                 class: Some(StorageClass::Hot),
                 replicas: 0,
             },
-            5 => MasterRequest::OpenTail { file, term: ExclusiveWriter::NONE, avoid: Vec::new() },
+            5 => tail_of(file),
             6 => chmod(parts[1], 0o300),
             _ => borrow(LentChange::BorrowTree { directory: parts[1], host: path("other") }),
         };
@@ -141,7 +134,7 @@ fn a_tree_whose_names_are_missing_goes_back() {
 #[test]
 fn a_file_that_is_changed_while_its_tree_is_borrowed_is_asked_for() {
     let (mut host, old, _) = with_tree("ann");
-    let file = status(host.rig.call(stat("/above/old/1/7"))).node;
+    let file = host.rig.stat("/above/old/1/7").node;
     host.warm_up(old);
     host.call(chmod(file, 0o600));
     let slow = host.unsent.pop_front().unwrap();

@@ -1,19 +1,11 @@
 //! Checkpoints: what a start reads instead of the whole log.
 
-use alloc::format;
-use alloc::string::String;
-use alloc::vec::Vec;
-
-use super::disk::Disk;
-use super::rig::Rig;
-use crate::config::MasterConfig;
-use crate::message::{MasterReply, MasterRequest};
+use super::*;
 
 /// A master that wrote several checkpoints, with the names of its directories.
 fn checkpointed() -> (Rig, Vec<String>) {
     let config = MasterConfig { log_segment_bytes: 500, checkpoint_bytes: 1_500, ..MasterConfig::default() };
-    let mut rig = Rig::on(Disk::default(), config);
-    rig.settle();
+    let mut rig = Rig::started(MemoryDisk::new(), config);
     let mut names = Vec::new();
     for n in 0..60 {
         names.push(format!("/directory-{n}"));
@@ -23,12 +15,8 @@ fn checkpointed() -> (Rig, Vec<String>) {
     (rig, names)
 }
 
-fn files(rig: &Rig, part: &str) -> Vec<String> {
-    rig.disk.files.keys().filter(|name| name.contains(part)).cloned().collect()
-}
-
 fn flip(rig: &mut Rig, name: &str, at: usize) {
-    let file = rig.disk.files.get_mut(name).expect("a file");
+    let file = rig.disk.edit(name);
     let last = file.len() - 1;
     file[at.min(last)] ^= 1;
 }
@@ -36,15 +24,15 @@ fn flip(rig: &mut Rig, name: &str, at: usize) {
 #[test]
 fn a_start_reads_the_checkpoint_and_the_end_of_the_log() {
     let (mut rig, names) = checkpointed();
-    assert_eq!(files(&rig, "checkpoint-").len(), 2, "the newest and the one before");
-    assert!(!rig.disk.files.contains_key("master-00000000000000000001.log"), "{:?}", files(&rig, "master-"));
+    assert_eq!(rig.files("checkpoint-").len(), 2, "the newest and the one before");
+    assert!(rig.files("master-00000000000000000001.log").is_empty(), "{:?}", rig.files("master-"));
     let (applied, last) = (rig.master.applied_index(), rig.requests);
     rig.restart();
     assert_eq!(rig.master.applied_index(), applied + 2, "the start itself, and that the clock was set");
     for (request, path) in (last + 1 - names.len() as u64..).zip(&names) {
         assert!(rig.exists(path));
         // Sent again, a request gets its first answer.
-        rig.ask_as(request, MasterRequest::Mkdir { path: path.clone(), parents: false, mode: 0o755 });
+        rig.ask_as(request, mkdir(path));
         assert_eq!(rig.answer(request), Some(Ok(MasterReply::Done)));
     }
 }
@@ -53,7 +41,7 @@ fn a_start_reads_the_checkpoint_and_the_end_of_the_log() {
 fn a_damaged_checkpoint_is_replaced_by_the_one_before_and_the_log() {
     for at in [3, 20, 60, 400] {
         let (mut rig, names) = checkpointed();
-        let found = files(&rig, "checkpoint-");
+        let found = rig.files("checkpoint-");
         flip(&mut rig, &found[1], at);
         let mut both = rig.copied(rig.now);
         rig.restart();
@@ -72,19 +60,17 @@ fn a_disk_without_space_for_a_checkpoint_costs_nothing_else() {
     let (mut rig, _) = checkpointed();
     rig.disk_held = true;
     while !rig.held.iter().any(|(_, request)| format!("{request:?}").contains("checkpoint.new")) {
-        let path = format!("/more-{}", rig.requests);
-        rig.ask(MasterRequest::Mkdir { path, parents: false, mode: 0o755 });
+        rig.ask(mkdir(&format!("/more-{}", rig.requests)));
         (0..4).for_each(|_| rig.step_disk());
         rig.pass(300, &[]);
     }
-    rig.fail_disk(crate::disk::DiskError::NoSpace);
-    rig.disk_held = false;
-    rig.settle();
+    rig.fail_disk(DiskError::NoSpace);
+    rig.release_disk();
     assert_eq!(rig.mkdir("/last"), Ok(MasterReply::Done));
-    assert!(!rig.disk.files.contains_key("checkpoint.new"));
-    let before = files(&rig, "checkpoint-");
+    assert!(rig.files("checkpoint.new").is_empty());
+    let before = rig.files("checkpoint-");
     rig.pass(61_000, &[]);
-    assert_ne!(files(&rig, "checkpoint-"), before, "it is tried again, whether or not something changes");
+    assert_ne!(rig.files("checkpoint-"), before, "it is tried again, whether or not something changes");
     rig.restart();
     assert!(rig.exists("/last"));
 }

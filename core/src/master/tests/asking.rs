@@ -1,0 +1,122 @@
+//! What clients ask of the rig's master, and what its answers hold.
+
+use super::*;
+
+pub(super) fn named(user: &str) -> Identity {
+    Identity { user: user.into(), groups: Vec::new() }
+}
+
+/// N = 3 and W = `quorum`.
+pub(super) fn three_with(quorum: u8) -> StorageOptions {
+    StorageOptions { replication: 3, quorum, ..StorageOptions::default() }
+}
+
+pub(super) fn mkdir(path: &str) -> MasterRequest {
+    MasterRequest::Mkdir { path: path.into(), parents: false, mode: 0o755 }
+}
+
+pub(super) fn stat(path: &str) -> MasterRequest {
+    MasterRequest::Stat { path: path.into() }
+}
+
+pub(super) fn chunk_of(upload: UploadId, ordinal: u32) -> MasterRequest {
+    MasterRequest::OpenChunk { upload, ordinal, avoid: Vec::new() }
+}
+
+pub(super) fn seal(upload: UploadId, grant: &Grant) -> MasterRequest {
+    MasterRequest::SealChunk { upload, chunk: grant.chunk, version: grant.version, length: None }
+}
+
+pub(super) fn tail_of(file: FileId) -> MasterRequest {
+    MasterRequest::OpenTail { file, term: ExclusiveWriter::NONE, avoid: Vec::new() }
+}
+
+pub(super) fn seal_tail(file: FileId, grant: &Grant) -> MasterRequest {
+    MasterRequest::SealTail { file, chunk: grant.chunk, version: grant.version, writer: WriterId(1) }
+}
+
+pub(super) fn status_in(answer: Answer) -> FileStatus {
+    let Ok(MasterReply::Status(status)) = answer else { panic!("a file, not {answer:?}") };
+    status
+}
+
+impl Rig {
+    pub(super) fn mkdir(&mut self, path: &str) -> Answer {
+        self.call(mkdir(path))
+    }
+
+    /// The attributes of a path exist.
+    pub(super) fn exists(&mut self, path: &str) -> bool {
+        self.call(stat(path)).is_ok()
+    }
+
+    /// Begins an upload of `path` with N = 3 and W = `quorum`, and opens its first chunk.
+    pub(super) fn open_chunk(&mut self, path: &str, quorum: u8) -> (UploadId, Grant) {
+        let (upload, _) = self.begin_upload(path, false, three_with(quorum));
+        match self.call(chunk_of(upload, 0)) {
+            Ok(MasterReply::Grant(grant)) => (upload, grant),
+            other => panic!("a grant, not {other:?}"),
+        }
+    }
+
+    /// With the options that it has come to.
+    pub(super) fn begin_upload(
+        &mut self,
+        path: &str,
+        replace: bool,
+        options: StorageOptions,
+    ) -> (UploadId, StorageOptions) {
+        match self.call(MasterRequest::BeginUpload { path: path.into(), replace, mode: 0o644, options }) {
+            Ok(MasterReply::Upload { upload, options }) => (upload, options),
+            other => panic!("an upload, not {other:?}"),
+        }
+    }
+
+    pub(super) fn stat(&mut self, path: &str) -> FileStatus {
+        status_in(self.call(stat(path)))
+    }
+
+    pub(super) fn create(&mut self, path: &str, options: StorageOptions) -> FileId {
+        status_in(self.call(MasterRequest::CreateFile { path: path.into(), mode: 0o644, options })).id
+    }
+
+    /// With where in the file it begins.
+    pub(super) fn open_tail(&mut self, file: FileId) -> (Grant, u64) {
+        match self.call(tail_of(file)) {
+            Ok(MasterReply::Tail { grant, offset }) => (grant, offset),
+            other => panic!("a tail, not {other:?}"),
+        }
+    }
+
+    /// A new file and its open tail.
+    pub(super) fn open_log(&mut self, path: &str, quorum: u8) -> (FileId, Grant) {
+        let file = self.create(path, three_with(quorum));
+        (file, self.open_tail(file).0)
+    }
+
+    pub(super) fn delete(&mut self, path: &str, recursive: bool) -> TrashId {
+        match self.call(MasterRequest::Delete { path: path.into(), recursive }) {
+            Ok(MasterReply::Trashed(entry)) => entry,
+            other => panic!("an entry of the trash, not {other:?}"),
+        }
+    }
+
+    pub(super) fn set_class(&mut self, path: &str, class: Option<StorageClass>, replicas: u8) {
+        self.call(MasterRequest::SetClass { path: path.into(), class, replicas }).unwrap();
+    }
+
+    pub(super) fn status(&mut self) -> ClusterStatus {
+        match self.call(MasterRequest::ClusterStatus) {
+            Ok(MasterReply::Cluster(status)) => status,
+            other => panic!("a status, not {other:?}"),
+        }
+    }
+
+    /// A page of findings, and where the next one begins.
+    pub(super) fn fsck(&mut self, after: Option<ChunkId>, limit: u32) -> (Vec<Finding>, Option<ChunkId>) {
+        match self.call(MasterRequest::Fsck { after, limit }) {
+            Ok(MasterReply::Findings { findings, next }) => (findings, next),
+            other => panic!("findings, not {other:?}"),
+        }
+    }
+}
