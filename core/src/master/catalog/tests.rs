@@ -14,10 +14,11 @@ mod way;
 
 use super::*;
 use crate::id::{
-    BootId, ChunkVersion, Durability, FileId, ProcessId, ServerId, SessionId, TrashId, VolumeId,
+    BootId, ChunkVersion, Durability, ExclusiveWriter, FileId, ProcessId, ServerId, SessionId, TrashId,
+    VolumeId,
 };
 use crate::master::command::{Change, Command, MAX_DROPS, ReplicaDrop};
-use crate::message::{DropReason, Identity, Member, StorageOptions};
+use crate::message::{DropReason, FileStatus, Identity, Member, StorageOptions};
 use crate::time::UnixMs;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -75,6 +76,33 @@ impl Story {
         assert_eq!(applied.events, []);
         assert_eq!(before, (self.catalog.counts(), self.catalog.namespace_digest()));
         applied.reply.unwrap_err().to_string()
+    }
+
+    /// The refusal has these words.
+    #[track_caller]
+    fn refused_for(&mut self, reason: &str, change: Change) {
+        let refusal = self.refused(change);
+        assert!(refusal.contains(reason), "{refusal}, not {reason}");
+    }
+
+    #[track_caller]
+    fn status_of(&mut self, change: Change) -> FileStatus {
+        match self.ok(change) {
+            MasterReply::Status(status) => status,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Ann makes these.
+    fn directories(&mut self, paths: &[&str]) {
+        paths.iter().for_each(|path| drop(self.ok(mkdir("ann", path))));
+    }
+
+    /// What a checkpoint brings back, which is the same.
+    fn checkpointed(&self) -> Catalog {
+        let again = Catalog::from_image(self.catalog.image(), self.catalog.image_version()).unwrap();
+        assert_eq!(again.digest(), self.catalog.digest());
+        again
     }
 
     fn begin(&mut self, user: &str, path: &str, replace: bool) -> UploadId {
@@ -144,7 +172,20 @@ fn mkdir(user: &str, path: &str) -> Change {
 }
 
 fn begin(user: &str, path: &str, replace: bool) -> Change {
-    Change::BeginUpload { identity: who(user), path: path.into(), replace, mode: 0o640, options: OPTIONS }
+    begin_with(user, path, replace, OPTIONS)
+}
+
+fn begin_with(user: &str, path: &str, replace: bool, options: StorageOptions) -> Change {
+    Change::BeginUpload { identity: who(user), path: path.into(), replace, mode: 0o640, options }
+}
+
+fn create(user: &str, path: &str, mode: u16) -> Change {
+    Change::CreateFile { identity: who(user), path: path.into(), mode, options: OPTIONS }
+}
+
+fn grant_tail(user: &str, file: FileId) -> Change {
+    let members = vec![member(1), member(2), member(3)];
+    Change::GrantTail { identity: who(user), file, term: ExclusiveWriter::NONE, members }
 }
 
 fn grant(upload: UploadId, ordinal: u32) -> Change {
@@ -318,11 +359,8 @@ fn abort_and_expiry_doom_the_chunks() {
         [Event::ChunksRemoved { chunks: vec![a, b], at_once: false }, Event::UploadGone(upload)]
     );
     assert!(story.refused(Change::ExpireUpload { upload }).contains("gone"));
-    assert!(
-        story
-            .refused(Change::SealChunk { chunk: b, version: ChunkVersion(1), length: 0, crc: 0 })
-            .contains("not open")
-    );
+    let seal = Change::SealChunk { chunk: b, version: ChunkVersion(1), length: 0, crc: 0 };
+    story.refused_for("not open", seal);
     assert_eq!(story.catalog.counts(), Counts::default());
     assert_eq!(story.catalog.next_chunk(), ChunkId(3), "ids are never reused");
 }

@@ -6,17 +6,19 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use proptest::prelude::*;
 
-fn concat(user: &str, sources: &[&str], to: &str, replace: bool) -> Change {
+pub(super) fn concat(user: &str, sources: &[&str], to: &str, replace: bool) -> Change {
     let sources = sources.iter().map(|path| path.to_string()).collect();
     Change::Concat { identity: who(user), sources, to: to.into(), replace, mode: 0o640, undelete_ms: DAY }
 }
 
 impl Story {
     /// Frees what is in the trash; the chunks that went with it.
-    fn empty_trash(&mut self) -> Vec<ChunkId> {
+    pub(super) fn empty_trash(&mut self) -> Vec<ChunkId> {
         let mut gone = Vec::new();
         while let Some(entry) = self.catalog.expired_trash(UnixMs(u64::MAX), u64::MAX, 1).pop() {
-            for event in self.apply(Change::ReclaimTrash { entry, budget: 3 }).events {
+            let applied = self.apply(Change::ReclaimTrash { entry, budget: 3 });
+            applied.reply.unwrap();
+            for event in applied.events {
                 if let Event::ChunksRemoved { chunks, .. } = event {
                     gone.extend(chunks);
                 }
@@ -60,7 +62,7 @@ impl Story {
 fn a_copy_outlives_what_it_was_made_of() {
     let mut story = Story::new();
     let chunks = story.put("ann", "/f", 10_000, false);
-    let MasterReply::Status(copy) = story.ok(concat("ann", &["/f"], "/g", false)) else { panic!() };
+    let copy = story.status_of(concat("ann", &["/f"], "/g", false));
     let original = story.catalog.stat(&who("ann"), "/f").unwrap();
     assert_eq!((copy.length, copy.crc, copy.extents), (original.length, original.crc, original.extents));
     assert_ne!(copy.id, original.id);
@@ -82,7 +84,7 @@ fn joined_files_are_one_after_the_other() {
     story.put("ann", "/empty", 0, false);
     story.put("ann", "/b", 100, false);
     let joined = concat("ann", &["/a", "/empty", "/b", "/a"], "/a", true);
-    let MasterReply::Status(status) = story.ok(joined) else { panic!() };
+    let status = story.status_of(joined);
     let a = [vec![0; 4096], vec![1; 904]].concat();
     let bytes = [a.clone(), vec![0; 100], a].concat();
     assert_eq!((status.length, status.crc), (10_100, crc32fast::hash(&bytes)));
@@ -107,17 +109,9 @@ fn what_can_not_be_copied_is_refused() {
         (concat("eve", &["/f"], "/d/g", false), "read permission"),
         (concat("ann", &["/f"; 1_001], "/g", false), "at most 1000"),
     ] {
-        let refused = story.refused(change);
-        assert!(refused.contains(said), "{refused}");
+        story.refused_for(said, change);
     }
-    let options = StorageOptions { replication: 2, ..OPTIONS };
-    let begin = Change::BeginUpload {
-        identity: who("ann"),
-        path: "/two".into(),
-        replace: false,
-        mode: 0o640,
-        options,
-    };
+    let begin = begin_with("ann", "/two", false, StorageOptions { replication: 2, ..OPTIONS });
     let MasterReply::Upload { upload, .. } = story.ok(begin) else { panic!() };
     story.ok(complete("ann", upload, 0));
     assert!(story.refused(concat("ann", &["/f", "/two"], "/g", false)).contains("has 2 replicas"));

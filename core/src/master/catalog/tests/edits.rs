@@ -1,7 +1,6 @@
 //! Files that are changed, and packs.
 
 use super::*;
-use crate::id::ExclusiveWriter;
 use crate::master::catalog::names::node::Kind;
 use crate::master::levels;
 use crate::message::{Edit, Edited, Piece};
@@ -12,10 +11,23 @@ use proptest::prelude::*;
 const CAPACITY: u64 = 4096;
 
 impl Story {
+    /// Records are applied by the newest rules.
     pub(super) fn raised() -> Story {
         let mut story = Story::new();
         story.ok(Change::Raise { level: levels::LATEST, clients: 10 });
         story
+    }
+
+    pub(super) fn with_directories(paths: &[&str]) -> Story {
+        let mut story = Story::raised();
+        story.directories(paths);
+        story
+    }
+
+    /// A pack and its first chunk.
+    pub(super) fn open_pack(&mut self, user: &str) -> (FileId, ChunkId) {
+        let pack = self.pack(user);
+        (pack, self.open_tail(user, pack))
     }
 
     pub(super) fn pack(&mut self, user: &str) -> FileId {
@@ -26,8 +38,7 @@ impl Story {
     }
 
     pub(super) fn open_tail(&mut self, user: &str, file: FileId) -> ChunkId {
-        let members = vec![member(1), member(2), member(3)];
-        match self.ok(Change::GrantTail { identity: who(user), file, term: ExclusiveWriter::NONE, members }) {
+        match self.ok(grant_tail(user, file)) {
             MasterReply::Tail { grant, .. } => grant.chunk,
             other => panic!("{other:?}"),
         }
@@ -47,22 +58,7 @@ impl Story {
     }
 
     fn make(&mut self, user: &str, path: &str) -> FileId {
-        match self.ok(Change::CreateFile {
-            identity: who(user),
-            path: path.into(),
-            mode: 0o640,
-            options: OPTIONS,
-        }) {
-            MasterReply::Status(status) => status.node,
-            other => panic!("{other:?}"),
-        }
-    }
-
-    /// Frees what is in the trash.
-    pub(super) fn empty(&mut self) {
-        while let Some(entry) = self.catalog.expired_trash(UnixMs(u64::MAX), u64::MAX, 1).pop() {
-            self.ok(Change::ReclaimTrash { entry, budget: 3 });
-        }
+        self.status_of(create(user, path, 0o640)).node
     }
 
     /// Which bytes a file has: each as its chunk and the place in it.
@@ -97,8 +93,7 @@ impl Story {
         }
         assert!(found.is_empty(), "files refer to chunks that are gone: {found:?}");
         assert_eq!(self.catalog.space().dead, dead);
-        let again = Catalog::from_image(self.catalog.image(), self.catalog.image_version());
-        assert_eq!(again.unwrap().digest(), self.catalog.digest());
+        self.checkpointed();
     }
 }
 
@@ -118,8 +113,7 @@ fn what_was_written_is_part_of_the_file_and_keeps_its_chunk() {
     let mut story = Story::raised();
     let chunks = story.put("ann", "/f", 4096 + 100, false);
     let file = story.catalog.stat(&who("ann"), "/f").unwrap().node;
-    let pack = story.pack("ann");
-    let packed = story.open_tail("ann", pack);
+    let (pack, packed) = story.open_pack("ann");
     let write = |offset, at, length| Edit::Write { file, offset, piece: piece(at, length) };
     let done = story.edit("ann", pack, vec![write(4_000, 0, 150), write(4_196, 200, 10)]);
     let Edited::Done { offset: 4_196, length: 4_206, content } = done[1] else { panic!("{done:?}") };
@@ -140,11 +134,11 @@ fn what_was_written_is_part_of_the_file_and_keeps_its_chunk() {
     story.ok(Change::EndPack { identity: who("ann"), pack });
     assert_eq!(story.catalog.expired_trash(UnixMs(u64::MAX), u64::MAX, 9), [], "its last chunk is open");
     story.seal_tail(packed, 300);
-    story.empty();
+    story.empty_trash();
     story.check_parts();
     assert_eq!(story.catalog.space().dead, 3 * (96 + 54 + 300 - 160));
     story.ok(delete("ann", "/f", false));
-    story.empty();
+    story.empty_trash();
     assert_eq!(story.catalog.counts().chunks, 0);
 }
 
@@ -187,8 +181,7 @@ fn what_can_not_be_changed_is_refused() {
     }
     let theirs = Change::Edit { identity: who("eve"), pack, edits: append(file, 0, 1), undelete_ms: DAY };
     assert!(story.refused(theirs).contains("began the pack"));
-    let eves = story.pack("eve");
-    story.open_tail("eve", eves);
+    let (eves, _) = story.open_pack("eve");
     assert!(refusal(&story.edit("eve", eves, append(file, 0, 1))[0]).contains("permission"));
     // The rest of the same file's changes is refused with the first.
     let after = [vec![Edit::Write { file, offset: 1, piece: piece(0, 1) }], append(file, 0, 1)].concat();
@@ -200,14 +193,13 @@ fn what_can_not_be_changed_is_refused() {
     let late = Change::Edit { identity: who("ann"), pack, edits: append(file, 0, 1), undelete_ms: DAY };
     story.refused(late);
     story.seal_tail(chunk, 0);
-    story.empty();
+    story.empty_trash();
 }
 
 #[test]
 fn small_files_share_a_chunk_until_the_last_is_gone() {
     let mut story = Story::raised();
-    let pack = story.pack("ann");
-    let chunk = story.open_tail("ann", pack);
+    let (pack, chunk) = story.open_pack("ann");
     let make = |name: &str, replace, piece| Edit::Make {
         path: format!("/{name}"),
         replace,
@@ -231,22 +223,21 @@ fn small_files_share_a_chunk_until_the_last_is_gone() {
     assert_eq!(story.catalog.stat(&who("ann"), "/a").unwrap().crc, piece(0, 5).crc);
     story.ok(Change::EndPack { identity: who("ann"), pack });
     story.seal_tail(chunk, 40);
-    story.empty();
+    story.empty_trash();
     story.check_parts();
     assert_eq!(story.catalog.space().dead, 3 * 15);
     story.ok(delete("ann", "/a", false));
-    story.empty();
+    story.empty_trash();
     assert!(story.catalog.chunk(chunk).is_some());
     story.ok(delete("ann", "/b", false));
-    story.empty();
+    story.empty_trash();
     assert!(story.catalog.chunk(chunk).is_none());
 }
 
 #[test]
 fn a_part_that_its_chunk_was_sealed_without_is_told_of_as_it_was() {
     let mut story = Story::raised();
-    let pack = story.pack("ann");
-    let chunk = story.open_tail("ann", pack);
+    let (pack, chunk) = story.open_pack("ann");
     let make = Edit::Make {
         path: "/a".into(),
         replace: false,
@@ -270,8 +261,7 @@ proptest! {
         let mut story = Story::raised();
         let files: Vec<FileId> = ["/a", "/b", "/c"].iter().map(|path| story.make("ann", path)).collect();
         let mut model: Vec<Vec<(ChunkId, u64)>> = vec![Vec::new(); 3];
-        let mut pack = story.pack("ann");
-        let mut chunk = story.open_tail("ann", pack);
+        let (mut pack, mut chunk) = story.open_pack("ann");
         let (mut end, mut base) = (0, 0);
         for (step, which, at, length) in steps {
             let (file, bytes) = (files[which], &mut model[which]);
@@ -315,7 +305,7 @@ proptest! {
             let is_done = matches!(done[0], Edited::Done { length: now, .. } if now == length);
             prop_assert!(is_done, "{:?}", done);
             prop_assert_eq!(story.bytes(file), model[which].clone());
-            story.empty();
+            story.empty_trash();
             story.check_parts();
         }
     }

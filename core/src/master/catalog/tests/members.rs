@@ -6,8 +6,12 @@ use super::*;
 use crate::access::{Proof, Role, Sum};
 
 fn invite(secret: u8, role: Role, name: &str) -> Change {
+    invite_into(secret, role, name, Vec::new())
+}
+
+fn invite_into(secret: u8, role: Role, name: &str, groups: Vec<String>) -> Change {
     let (identity, name) = (who("root"), name.into());
-    Change::Invite { identity, hash: Sum([secret; 32]), role, name, groups: Vec::new(), valid_ms: DAY }
+    Change::Invite { identity, hash: Sum([secret; 32]), role, name, groups, valid_ms: DAY }
 }
 
 fn join(secret: u8, key: u8, server: Option<u64>) -> Change {
@@ -57,12 +61,7 @@ fn a_user_joins_once_and_chunkservers_for_a_day() {
 fn the_last_invitation_says_which_groups_a_member_is_in() {
     let mut story = Story::new();
     let groups_of = |story: &Story| story.catalog.member("ann").unwrap().groups.clone();
-    let into = |secret, group: &str| match invite(secret, Role::User, "ann") {
-        Change::Invite { identity, hash, role, name, valid_ms, .. } => {
-            Change::Invite { identity, hash, role, name, groups: vec![group.into()], valid_ms }
-        }
-        _ => unreachable!(),
-    };
+    let into = |secret, group: &str| invite_into(secret, Role::User, "ann", vec![group.into()]);
     // Logs of earlier releases mean something else: who is invited again has the groups when they join again.
     story.ok(into(1, "a"));
     story.ok(join(1, 1, None));
@@ -107,20 +106,16 @@ fn what_nobody_needs_is_refused() {
     assert!(!story.catalog.has_members());
 }
 
-fn image(catalog: &Catalog) -> Catalog {
-    Catalog::from_image(catalog.image(), catalog.image_version()).unwrap()
-}
-
 #[test]
 fn only_checkpoints_with_members_need_this_release() {
     let mut story = Story::new();
     assert_eq!(story.catalog.image_version(), 3);
     story.ok(invite(1, Role::User, "ann"));
     assert_eq!(story.catalog.image_version(), 4);
-    assert_eq!(image(&story.catalog).digest(), story.catalog.digest());
+    story.checkpointed();
     story.ok(revoke("ann"));
     assert_eq!(story.catalog.image_version(), 3);
-    assert_eq!(image(&story.catalog).digest(), story.catalog.digest());
+    story.checkpointed();
 }
 
 /// Something that happens among few names, secrets and keys, so that they meet.
@@ -174,6 +169,6 @@ proptest! {
             replayed.apply(&Command::decode(op, &payload).unwrap());
         }
         prop_assert_eq!(replayed.digest(), story.catalog.digest());
-        prop_assert_eq!(image(&story.catalog).digest(), replayed.digest());
+        prop_assert_eq!(story.checkpointed().digest(), replayed.digest());
     }
 }

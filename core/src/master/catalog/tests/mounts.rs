@@ -11,19 +11,17 @@ const MINUTE: u64 = 60_000;
 
 impl Story {
     fn node(&mut self, user: &str, path: &str, mode: u16, kind: FileKind, target: &str) -> FileId {
-        let change = Change::MakeNode {
-            identity: who(user),
-            path: path.into(),
-            mode,
-            kind,
-            target: target.into(),
-            options: OPTIONS,
-        };
-        match self.ok(change) {
-            MasterReply::Status(status) => status.node,
-            other => panic!("{other:?}"),
-        }
+        self.status_of(make_node(user, path, mode, kind, target)).node
     }
+}
+
+fn make_node(user: &str, path: &str, mode: u16, kind: FileKind, target: &str) -> Change {
+    let (identity, path, target) = (who(user), path.into(), target.into());
+    Change::MakeNode { identity, path, mode, kind, target, options: OPTIONS }
+}
+
+fn set_attributes(user: &str, file: FileId, mode: Option<u16>, modified: Option<UnixMs>) -> Change {
+    Change::SetAttributes { identity: who(user), file, mode, owner: None, group: None, modified }
 }
 
 fn unlink(user: &str, path: &str, directory: bool) -> Change {
@@ -36,10 +34,6 @@ fn renamed(user: &str, from: &str, to: &str, replace: bool) -> Change {
     Change::Move { identity, from: from.into(), to: to.into(), replace, keep_ms, undelete_ms: DAY }
 }
 
-fn mkdir(user: &str, path: &str) -> Change {
-    Change::Mkdir { identity: who(user), path: path.into(), parents: false, mode: 0o755 }
-}
-
 fn zeros(file: FileId) -> Edit {
     Edit::Append { file, piece: Piece { at: 0, length: 9, crc: crc32fast::hash(&[0; 9]) } }
 }
@@ -49,10 +43,10 @@ fn what_is_told_of_a_growing_file_says_so() {
     let mut story = Story::raised();
     let file = story.node("ann", "/f", 0o644, FileKind::Regular, "");
     let link = |to: &str| Change::Link { identity: who("ann"), file, to: to.into() };
-    let MasterReply::Status(still) = story.ok(link("/g")) else { panic!() };
+    let still = story.status_of(link("/g"));
     assert!(!still.growing);
     story.open_tail("ann", file);
-    let MasterReply::Status(growing) = story.ok(link("/h")) else { panic!() };
+    let growing = story.status_of(link("/h"));
     assert!(growing.growing && growing.names == 3, "{growing:?}");
 }
 
@@ -60,24 +54,15 @@ fn what_is_told_of_a_growing_file_says_so() {
 fn a_file_without_a_name_is_used_on_and_nobody_restores_it() {
     let mut story = Story::raised();
     let file = story.node("ann", "/f", 0o444, FileKind::Regular, "");
-    let pack = story.pack("ann");
-    story.open_tail("ann", pack);
+    let (pack, _) = story.open_pack("ann");
     let MasterReply::Trashed(entry) = story.ok(unlink("ann", "/f", false)) else { panic!() };
     // It is read-only from the beginning, and its owner writes it nevertheless.
     assert!(matches!(story.edit("ann", pack, vec![zeros(file)])[..], [Edited::Done { length: 9, .. }]));
     assert_eq!(story.catalog.stat_file(&who("ann"), file).unwrap().length, 9);
     assert_eq!(story.catalog.plan_of(&who("ann"), file, 0, 9, 9).unwrap().extents.len(), 1);
-    let others = story.pack("bob");
-    story.open_tail("bob", others);
+    let (others, _) = story.open_pack("bob");
     assert!(matches!(story.edit("bob", others, vec![zeros(file)])[..], [Edited::Refused(_)]));
-    story.ok(Change::SetAttributes {
-        identity: who("ann"),
-        file,
-        mode: Some(0o600),
-        owner: None,
-        group: None,
-        modified: Some(UnixMs(7)),
-    });
+    story.ok(set_attributes("ann", file, Some(0o600), Some(UnixMs(7))));
     assert_eq!(story.catalog.list_trash(&who("ann"), None, 10, DAY).0, []);
     let restore =
         |entry| Change::Restore { identity: who("ann"), entry, path: "/f".into(), to: Some("/g".into()) };
@@ -91,29 +76,18 @@ fn a_file_without_a_name_is_used_on_and_nobody_restores_it() {
     story.ok(Change::PurgeTrash { identity: who("ann"), entries: vec![entry] });
     assert_eq!(story.catalog.expired_trash(now, DAY, 9), [entry]);
     assert!(matches!(story.edit("ann", pack, vec![zeros(file)])[..], [Edited::Refused(_)]));
-    story.empty();
+    story.empty_trash();
     assert_eq!(story.catalog.stat_file(&who("ann"), file).ok(), None);
     story.check_parts();
 }
 
 #[test]
 fn names_change_as_posix_says() {
-    let mut story = Story::raised();
-    for path in ["/d", "/e", "/full", "/full/x"] {
-        story.ok(mkdir("ann", path));
-    }
+    let mut story = Story::with_directories(&["/d", "/e", "/full", "/full/x"]);
     story.node("ann", "/f", 0o644, FileKind::Regular, "");
     let file = story.node("ann", "/g", 0o644, FileKind::Regular, "");
-    let again = Change::MakeNode {
-        identity: who("ann"),
-        path: "/f".into(),
-        mode: 0o644,
-        kind: FileKind::Regular,
-        target: "".into(),
-        options: OPTIONS,
-    };
-    assert!(story.refused(again).contains("exists"));
     for (change, reason) in [
+        (make_node("ann", "/f", 0o644, FileKind::Regular, ""), "exists"),
         (unlink("ann", "/d", false), "directory"),
         (unlink("ann", "/f", true), "not a directory"),
         (unlink("ann", "/full", true), "not empty"),
@@ -124,19 +98,13 @@ fn names_change_as_posix_says() {
         (renamed("ann", "/f", "/g", false), "exists"),
         (renamed("ann", "/full", "/full/x/y", true), "into itself"),
     ] {
-        let refusal = story.refused(change);
-        assert!(refusal.contains(reason), "{refusal}, not {reason}");
+        story.refused_for(reason, change);
     }
     assert_eq!(story.ok(renamed("ann", "/f", "/h", true)), MasterReply::Trashed(TrashId(0)));
     assert!(matches!(story.ok(renamed("ann", "/h", "/g", true)), MasterReply::Trashed(TrashId(1..))));
     assert!(story.catalog.stat_file(&who("ann"), file).is_ok(), "whoever has it open goes on");
     // What is made in a shared directory belongs to its group.
-    story.ok(Change::Chown {
-        identity: who("root"),
-        path: "/e".into(),
-        owner: None,
-        group: Some("team".into()),
-    });
+    story.ok(chown("root", "/e", None, Some("team")));
     story.ok(Change::Chmod { identity: who("ann"), path: "/e".into(), mode: 0o2775 });
     story.ok(mkdir("ann", "/e/sub"));
     story.node("ann", "/e/sub/file", 0o644, FileKind::Regular, "");
@@ -145,7 +113,7 @@ fn names_change_as_posix_says() {
     story.ok(renamed("ann", "/full", "/d", true));
     assert!(story.catalog.stat(&who("ann"), "/d/x").is_ok());
     story.ok(unlink("ann", "/d/x", true));
-    story.empty();
+    story.empty_trash();
     assert_eq!(story.catalog.counts().trash, 0);
 }
 
@@ -163,20 +131,13 @@ fn links_say_where_they_lead_and_have_no_bytes() {
     story.node("ann", "/to", 0o777, FileKind::Link, "./f");
     story.node("ann", "/around", 0o777, FileKind::Link, "around");
     assert_eq!(story.catalog.plan(&who("ann"), "/to", 0, 1, 1).unwrap().file, file);
-    assert!(
-        story
-            .catalog
-            .plan(&who("ann"), "/around", 0, 1, 1)
-            .unwrap_err()
-            .to_string()
-            .contains("too many links")
-    );
-    let pack = story.pack("ann");
-    story.open_tail("ann", pack);
+    let read = story.catalog.plan(&who("ann"), "/around", 0, 1, 1).unwrap_err();
+    assert!(read.to_string().contains("too many links"), "{read}");
+    let (pack, _) = story.open_pack("ann");
     assert!(matches!(story.edit("ann", pack, vec![zeros(link)])[..], [Edited::Refused(_)]));
     story.check_parts();
     story.ok(unlink("ann", "/l", false));
-    story.empty();
+    story.empty_trash();
 }
 
 #[test]
@@ -204,19 +165,16 @@ fn a_lock_has_one_holder_and_ends_with_its_pack() {
         (there, 1, LockKind::Exclusive, 12, 12),
         (here, 1, LockKind::Exclusive, 19, 19),
     ] {
-        let refusal = story.refused(lock(holder, owner, kind, from, to));
-        assert!(refusal.contains("lock"), "{refusal}");
+        story.refused_for("lock", lock(holder, owner, kind, from, to));
     }
-    let again = Catalog::from_image(story.catalog.image(), story.catalog.image_version());
-    assert_eq!(again.unwrap().digest(), story.catalog.digest());
+    story.checkpointed();
     story.ok(Change::EndPack { identity: who("ann"), pack: here });
     story.refused(lock(here, 1, LockKind::Exclusive, 30, 40));
     story.ok(lock(there, 1, LockKind::Exclusive, 0, u64::MAX));
     story.ok(Change::EndPack { identity: who("ann"), pack: there });
     assert!(story.catalog.locks.is_empty());
     // Who held one writes no more, when others may have it by now.
-    let data = story.pack("ann");
-    story.open_tail("ann", data);
+    let (data, _) = story.open_pack("ann");
     let guarded = |holder| vec![Edit::Guard { file, holder }, zeros(file)];
     assert!(matches!(story.edit("ann", data, guarded(here))[..], [Edited::Refused(_), Edited::Refused(_)]));
     let done = story.edit("ann", data, guarded(data));
@@ -225,10 +183,7 @@ fn a_lock_has_one_holder_and_ends_with_its_pack() {
 
 #[test]
 fn a_file_lives_as_long_as_its_last_name() {
-    let mut story = Story::raised();
-    for path in ["/d", "/e"] {
-        story.ok(mkdir("ann", path));
-    }
+    let mut story = Story::with_directories(&["/d", "/e"]);
     let chunks = story.put("ann", "/d/f", 100, false);
     let status = |story: &Story, path: &str| story.catalog.stat(&who("ann"), path);
     let file = status(&story, "/d/f").unwrap().node;
@@ -246,19 +201,18 @@ fn a_file_lives_as_long_as_its_last_name() {
     assert_eq!(story.ok(renamed("ann", "/h", "/e/g", true)), MasterReply::Trashed(TrashId(0)));
     assert!(status(&story, "/h").is_ok());
     // A tree with one of them goes, and comes back.
-    story.ok(Change::Delete { identity: who("ann"), path: "/d".into(), recursive: true, undelete_ms: DAY });
+    story.ok(delete("ann", "/d", true));
     assert_eq!(status(&story, "/h").unwrap().names, 2);
-    let (identity, path) = (who("ann"), "/d".into());
-    story.ok(Change::Restore { identity, entry: None, path, to: None });
+    story.ok(restore("ann", None, "/d", None));
     assert_eq!(status(&story, "/d/f").unwrap().node, file);
     story.ok(unlink("ann", "/e/g", false));
     story.ok(unlink("ann", "/h", false));
-    story.empty();
+    story.empty_trash();
     assert_eq!(status(&story, "/d/f").map(|status| (status.names, status.length)), Ok((1, 100)));
     assert_eq!(story.catalog.plan(&who("ann"), "/d/f", 0, 9, 9).unwrap().extents[0].chunk.chunk, chunks[0]);
     story.ok(unlink("ann", "/d/f", false));
     assert_eq!(story.catalog.stat_file(&who("ann"), file).unwrap().length, 100, "somebody may have it open");
-    story.empty();
+    story.empty_trash();
     assert!(story.catalog.chunk(chunks[0]).is_none() && story.catalog.stat_file(&who("ann"), file).is_err());
     assert_eq!(story.catalog.counts().trash, 0);
 }
@@ -284,8 +238,7 @@ fn extended_attributes_go_with_their_file() {
         (set("ann", "trusted.a", Some(b""), None), "user."),
         (set("ann", "user.big", Some(&[0; 20_000]), None), "16 KiB"),
     ] {
-        let refusal = story.refused(change);
-        assert!(refusal.contains(reason), "{refusal}");
+        story.refused_for(reason, change);
     }
     let all = story.catalog.xattrs(&who("ann"), file).unwrap();
     let all: Vec<_> = all.iter().map(|one| (&*one.name, &*one.value)).collect();
@@ -294,7 +247,7 @@ fn extended_attributes_go_with_their_file() {
     story.ok(set("ann", "user.b", None, Some(true)));
     story.ok(unlink("ann", "/f", false));
     assert_eq!(story.catalog.xattrs(&who("ann"), file).unwrap().len(), 1);
-    story.empty();
+    story.empty_trash();
     assert!(story.catalog.namespace.notes.from(&[]).next().is_none());
 }
 
@@ -303,10 +256,8 @@ proptest! {
     /// Beside a table of names.
     #[test]
     fn names_lead_where_they_should(steps in proptest::collection::vec((0_u8..6, 0_usize..6, 0_usize..6), 1..60)) {
-        let mut story = Story::raised();
-        story.ok(mkdir("ann", "/d"));
-        let pack = story.pack("ann");
-        story.open_tail("ann", pack);
+        let mut story = Story::with_directories(&["/d"]);
+        let (pack, _) = story.open_pack("ann");
         let paths = ["/a", "/b", "/c", "/d/a", "/d/b", "/d/c"];
         let mut names: BTreeMap<&str, FileId> = BTreeMap::new();
         let mut at = 0;
@@ -335,7 +286,7 @@ proptest! {
                         names.insert(other, file);
                     }
                 }
-                (5, ..) => story.empty(),
+                (5, ..) => drop(story.empty_trash()),
                 _ => {}
             }
             for path in paths {
@@ -349,7 +300,7 @@ proptest! {
             story.check_parts();
         }
         names.keys().for_each(|path| drop(story.ok(unlink("ann", path, false))));
-        story.empty();
+        story.empty_trash();
         prop_assert_eq!(story.catalog.counts().files, 0);
         story.check_parts();
     }

@@ -3,7 +3,7 @@
 use super::*;
 use crate::message::Replaces;
 
-fn publish(user: &str, from: &str, to: &str, replaces: Replaces, notes: &str) -> Change {
+pub(super) fn publish(user: &str, from: &str, to: &str, replaces: Replaces, notes: &str) -> Change {
     let (from, to, notes) = (from.into(), to.into(), notes.into());
     Change::Publish { identity: who(user), from, to, replaces, notes, undelete_ms: DAY }
 }

@@ -68,9 +68,7 @@ fn a_tree_is_deleted_by_who_may_delete_all_that_is_in_it() {
     let mut story = Story::new();
     story.ok(mkdir("eve", "/e"));
     story.ok(chmod("eve", "/e", 0o777));
-    for path in ["/e/a", "/e/a/b", "/e/a/b/c"] {
-        story.ok(mkdir("ann", path));
-    }
+    story.directories(&["/e/a", "/e/a/b", "/e/a/b/c"]);
     story.put("ann", "/e/a/b/f", 3, false);
     let denied = |path: &str, needs: &str| format!("{path}: permission denied (needs {needs})");
     let writing = "write and search permission";

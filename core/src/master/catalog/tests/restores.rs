@@ -1,6 +1,6 @@
 //! Going back to a snapshot, comparing it with what came of it, and deleting it with its directory.
 
-use super::snapshots::{concat, snapshot};
+use super::snapshots::{copy_of, snapshot};
 use super::*;
 use crate::message::{DifferenceKind, FileKind, FileToDelete};
 use alloc::vec::Vec;
@@ -16,12 +16,6 @@ fn delete_all(user: &str, path: &str, recursive: bool) -> Change {
 }
 
 impl Story {
-    fn with_directories(paths: &[&str]) -> Story {
-        let mut story = Story::raised();
-        paths.iter().for_each(|path| drop(story.ok(mkdir("ann", path))));
-        story
-    }
-
     fn link_to(&mut self, from: &str, to: &str) {
         let file = self.catalog.file_at(from).unwrap_or_default();
         self.apply(Change::Link { identity: who("ann"), file, to: to.into() });
@@ -195,7 +189,7 @@ fn a_borrowed_snapshot_ends_with_its_pack_and_takes_the_half_copy_along() {
             copy: copy.into(),
         });
         story.ok(mkdir("ann", "/half"));
-        story.ok(concat("/d/.snapshot/s/f", "/half/f"));
+        story.ok(copy_of("/d/.snapshot/s/f", "/half/f"));
         story.catalog = Catalog::from_image(story.catalog.image(), story.catalog.image_version()).unwrap();
         story.ok(Change::EndPack { identity: who("root"), pack });
         assert_eq!(story.names("/"), left);
@@ -219,7 +213,7 @@ proptest! {
             let (identity, file) = (who("ann"), story.catalog.file_at(path).unwrap_or_default());
             let change = match step {
                 0..3 => mkdir("ann", path),
-                3..5 => concat("/form", path),
+                3..5 => copy_of("/form", path),
                 5 | 6 => rename("ann", path, to, true),
                 7 => delete("ann", path, true),
                 8 => Change::Link { identity, file, to: to.into() },
@@ -227,7 +221,7 @@ proptest! {
                 10 => Change::SetXattr { identity, file, name: "user.a".into(), value: Some(vec![other as u8]), exists: None },
                 11 => Change::MakeNode { identity, path: path.into(), mode: 0o777, kind: FileKind::Link, target: to.into(), options: OPTIONS },
                 12 => {
-                    story.empty();
+                    story.empty_trash();
                     continue;
                 }
                 _ if step == 13 || made == 0 => {

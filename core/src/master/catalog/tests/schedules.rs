@@ -1,5 +1,6 @@
 //! Snapshots that schedules make, hour by hour through two years, also by a clock that is wrong for a while.
 
+use super::snapshots::{drop_snapshot, snapshot};
 use super::*;
 use crate::message::Schedule;
 use crate::rng::Rng;
@@ -29,8 +30,7 @@ fn schedules_keep_the_newest_of_each_kind_for_years() {
     for seed in 0..2 {
         let rng = &mut Rng::new(seed);
         let keep = [24, 7, 5].map(|most| rng.below(most + 1) as u8);
-        let mut story = Story::raised();
-        story.ok(mkdir("ann", "/d"));
+        let mut story = Story::with_directories(&["/d"]);
         let schedule = Schedule { hourly: keep[0], daily: keep[1], weekly: keep[2] };
         story.ok(Change::KeepSnapshots { identity: who("ann"), path: "/d".into(), schedule });
         let mut by_hand = Vec::new();
@@ -60,8 +60,7 @@ fn schedules_keep_the_newest_of_each_kind_for_years() {
             story.ok(Change::StepClock { forward: set > 0, by_ms: set.unsigned_abs() * HOUR });
             if step % 3_000 == 1 {
                 let name = format!("hourly-{step}");
-                let (identity, path) = (who("ann"), "/d".into());
-                story.ok(Change::Snapshot { identity, path, name: name.clone(), by_schedule: false });
+                story.ok(snapshot("ann", "/d", &name));
                 by_hand.push(name);
             }
             story.keep_schedules();
@@ -95,8 +94,7 @@ fn schedules_keep_the_newest_of_each_kind_for_years() {
 
 impl Story {
     fn scheduled(schedule: Schedule) -> Story {
-        let mut story = Story::raised();
-        story.ok(mkdir("ann", "/d"));
+        let mut story = Story::with_directories(&["/d"]);
         story.ok(Change::KeepSnapshots { identity: who("ann"), path: "/d".into(), schedule });
         // A Wednesday.
         story.now = 24 * 20_810 * HOUR;
@@ -122,7 +120,7 @@ impl Story {
         all.into_iter().map(|snapshot| (snapshot.name, snapshot.at)).collect()
     }
 
-    fn made_names(&self) -> Vec<String> {
+    pub(super) fn made_names(&self) -> Vec<String> {
         self.made().into_iter().map(|(name, _)| name).collect()
     }
 }
@@ -155,16 +153,15 @@ fn what_was_made_too_early_does_not_stand_for_its_period() {
 #[test]
 fn what_somebody_deleted_or_renamed_is_the_schedules_no_more() {
     let mut story = Story::scheduled(Schedule { hourly: 1, daily: 1, weekly: 0 });
-    let (identity, path) = (|| who("ann"), || String::from("/d"));
     let renamed = |from: &str, to: &str| Change::RenameSnapshot {
-        identity: identity(),
-        path: path(),
+        identity: who("ann"),
+        path: "/d".into(),
         from: from.into(),
         to: to.into(),
     };
     assert!(story.refused(renamed("hourly-2026-12-23T00Z", "daily-2026-12-23")).contains("already exists"));
     assert!(story.refused(renamed("hourly-2026-12-23T00Z", "a/b")).contains("no name"));
-    story.ok(Change::DropSnapshot { identity: identity(), path: path(), name: "daily-2026-12-23".into() });
+    story.ok(drop_snapshot("ann", "/d", "daily-2026-12-23"));
     story.ok(renamed("hourly-2026-12-23T00Z", "hourly-2026-12-23T01Z"));
     story.catalog = Catalog::from_image(story.catalog.image(), story.catalog.image_version()).unwrap();
     story.keep_schedules();
@@ -194,9 +191,7 @@ fn those_of_an_earlier_level_are_counted_on() {
     story.now = 24 * 20_810 * HOUR;
     story.wait(3);
     assert_eq!(story.catalog.image_version(), 6);
-    let again = Catalog::from_image(story.catalog.image(), 6).unwrap();
-    assert_eq!(again.digest(), story.catalog.digest());
-    story.catalog = again;
+    story.catalog = story.checkpointed();
     story.ok(Change::Raise { level: crate::master::levels::LATEST, clients: 10 });
     story.keep_schedules();
     story.wait(1);

@@ -15,9 +15,8 @@ pub(super) fn drop_snapshot(user: &str, path: &str, name: &str) -> Change {
     Change::DropSnapshot { identity: who(user), path: path.into(), name: name.into() }
 }
 
-pub(super) fn concat(from: &str, to: &str) -> Change {
-    let (sources, to) = (vec![from.to_string()], to.into());
-    Change::Concat { identity: who("ann"), sources, to, replace: true, mode: 0o640, undelete_ms: DAY }
+pub(super) fn copy_of(from: &str, to: &str) -> Change {
+    super::copies::concat("ann", &[from], to, true)
 }
 
 impl Story {
@@ -41,9 +40,7 @@ impl Story {
 
 #[test]
 fn what_was_can_be_read_by_whom_it_was_for() {
-    let mut story = Story::raised();
-    story.ok(mkdir("ann", "/d"));
-    story.ok(mkdir("ann", "/d/sub"));
+    let mut story = Story::with_directories(&["/d", "/d/sub"]);
     let chunks = story.put("ann", "/d/sub/f", 5_000, false);
     story.ok(chmod("ann", "/d", 0o755));
     story.ok(chmod("ann", "/d/sub", 0o755));
@@ -54,7 +51,7 @@ fn what_was_can_be_read_by_whom_it_was_for() {
     let old = story.catalog.stat(&who("ann"), "/d/sub/f").unwrap();
 
     story.ok(delete("ann", "/d/sub", true));
-    story.empty();
+    story.empty_trash();
     assert_eq!(story.seen("ann", "/d"), Ok(vec![]));
     assert_eq!(story.seen("eve", "/d/.snapshot"), Ok(vec!["now".into()]));
     assert_eq!(story.seen("eve", "/d/.snapshot/now/sub"), Ok(vec!["f".into()]));
@@ -73,26 +70,20 @@ fn what_was_can_be_read_by_whom_it_was_for() {
     assert!(story.refused(delete("ann", "/d", true)).contains("--snapshots"));
     story.ok(rename("ann", "/d", "/moved", false));
     assert_eq!(story.seen("ann", "/moved/.snapshot/now"), Ok(vec!["sub".into()]));
-    story.ok(concat("/moved/.snapshot/now/sub/f", "/back"));
+    story.ok(copy_of("/moved/.snapshot/now/sub/f", "/back"));
     assert_eq!(story.catalog.chunk_path(chunks[0]).unwrap(), "/back");
     story.ok(drop_snapshot("ann", "/moved", "now"));
     assert!(story.seen("ann", "/moved/.snapshot").is_err());
     story.ok(delete("ann", "/moved", true));
-    story.ok(mkdir("ann", "/e"));
-    story.ok(mkdir("ann", "/e/.snapshot"));
+    story.directories(&["/e", "/e/.snapshot"]);
     assert!(story.refused(snapshot("ann", "/e", "now")).contains("rename that first"));
 }
 
 #[test]
 fn schedules_keep_so_many() {
-    let mut story = Story::raised();
-    story.ok(mkdir("ann", "/d"));
+    let mut story = Story::with_directories(&["/d"]);
     let schedule = Schedule { hourly: 2, daily: 1, weekly: 0 };
     story.ok(Change::KeepSnapshots { identity: who("ann"), path: "/d".into(), schedule });
-    let names = |story: &Story| {
-        let (all, _) = story.catalog.list_snapshots(&who("ann"), None, &BTreeMap::new()).unwrap();
-        all.into_iter().map(|snapshot| snapshot.name).collect::<Vec<String>>()
-    };
     let hour = 3_600_000;
     for n in 0..5 {
         story.now = 24 * 20_810 * hour + n * hour;
@@ -102,7 +93,7 @@ fn schedules_keep_so_many() {
         }
         assert_eq!(story.catalog.due_snapshots(UnixMs(story.now)), []);
     }
-    assert_eq!(names(&story), ["daily-2026-12-23", "hourly-2026-12-23T03Z", "hourly-2026-12-23T04Z"]);
+    assert_eq!(story.made_names(), ["daily-2026-12-23", "hourly-2026-12-23T03Z", "hourly-2026-12-23T04Z"]);
     assert!(
         matches!(story.catalog.oldest_scheduled(), Some(Change::DropSnapshot { name, .. }) if name.starts_with("daily"))
     );
@@ -204,8 +195,8 @@ impl Story {
 
     /// A pack with an open chunk: bytes of files are in it before it is sealed.
     fn begin_packing(&mut self) -> (FileId, ChunkId, u64) {
-        let pack = self.pack("ann");
-        (pack, self.open_tail("ann", pack), 0)
+        let (pack, chunk) = self.open_pack("ann");
+        (pack, chunk, 0)
     }
 
     fn end_packing(&mut self, (pack, chunk, used): (FileId, ChunkId, u64)) {
@@ -272,8 +263,7 @@ impl Story {
 
 #[test]
 fn what_was_changed_since_somebody_looked_for_it_is_not_moved() {
-    let mut story = Story::raised();
-    story.ok(mkdir("ann", "/d"));
+    let mut story = Story::with_directories(&["/d"]);
     let files = ["/d/a", "/d/b"].map(|path| {
         story.put("ann", path, 100, true);
         story.catalog.stat(&who("ann"), path).unwrap().node
@@ -307,9 +297,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
     #[test]
     fn snapshots_read_the_same_whatever_happens(steps in proptest::collection::vec(step(), 1..80)) {
-        let mut story = Story::raised();
-        story.ok(mkdir("ann", "/d"));
-        story.ok(mkdir("ann", "/d/sub"));
+        let mut story = Story::with_directories(&["/d", "/d/sub"]);
         let (mut past, mut search, mut packing) = (Past::new(), None, story.begin_packing());
         let mut moved = Moved::default();
         for step in steps {
@@ -333,14 +321,14 @@ proptest! {
                     let length = length.min(end);
                     story.edit("ann", packing.0, vec![Edit::Cut { file, length }]);
                 }
-                Step::Copy(from, to) => drop(story.apply(concat(NAMES[from], NAMES[to]))),
+                Step::Copy(from, to) => drop(story.apply(copy_of(NAMES[from], NAMES[to]))),
                 Step::Restore(name, from, to) => {
                     let from = NAMES[from].replace("/d/", &format!("/d/.snapshot/{name}/"));
-                    drop(story.apply(concat(&from, NAMES[to])));
+                    drop(story.apply(copy_of(&from, NAMES[to])));
                 }
                 Step::Move(from, to) => drop(story.apply(rename("ann", NAMES[from], NAMES[to], true))),
                 Step::Delete(file) => drop(story.apply(delete("ann", NAMES[file], false))),
-                Step::EmptyTrash => story.empty(),
+                Step::EmptyTrash => drop(story.empty_trash()),
                 Step::Pack => {
                     let full = core::mem::replace(&mut packing, story.begin_packing());
                     story.end_packing(full);
@@ -382,9 +370,7 @@ proptest! {
                 prop_assert_eq!(&moved.all(&story.past(name)), was, "snapshot {}", name);
             }
         }
-        let again = Catalog::from_image(story.catalog.image(), story.catalog.image_version());
-        let again = Story { catalog: again.unwrap(), now: story.now };
-        prop_assert_eq!(again.catalog.digest(), story.catalog.digest());
+        let again = Story { catalog: story.checkpointed(), now: story.now };
         for (name, was) in &past {
             prop_assert_eq!(&moved.all(&again.past(name)), was, "snapshot {} after a checkpoint", name);
         }
@@ -393,7 +379,7 @@ proptest! {
             story.ok(drop_snapshot("ann", "/d", name));
         }
         story.end_packing(packing);
-        story.empty();
+        story.empty_trash();
         search = None;
         while story.catalog.kept_chunks().next().is_some() {
             story.search(&mut search);

@@ -1,39 +1,23 @@
 //! What is told of files to those who may not get to them, or may not read them.
 
+use super::notes::publish;
 use super::*;
-use crate::id::{ExclusiveWriter, WriterId};
+use crate::id::WriterId;
 use crate::message::Replaces;
-
-/// Records are applied by the newest rules.
-fn raised() -> Story {
-    let mut story = Story::new();
-    story.ok(Change::Raise { level: crate::master::levels::LATEST, clients: 9 });
-    story
-}
 
 /// Makes an empty file that everybody may read and write.
 fn open_to_all(story: &mut Story, path: &str) -> FileId {
-    let (path, options) = (path.into(), OPTIONS);
-    match story.ok(Change::CreateFile { identity: who("ann"), path, mode: 0o666, options }) {
-        MasterReply::Status(status) => status.id,
-        other => panic!("{other:?}"),
-    }
+    story.status_of(create("ann", path, 0o666)).id
 }
 
 /// Everything that names a file by its number, and what `user` is told.
 fn by_number(story: &Story, user: &str, file: FileId) -> Vec<Result<(), MasterError>> {
     let identity = who(user);
-    let members = vec![member(1), member(2), member(3)];
     vec![
         story.catalog.plan_of(&identity, file, 0, 1, 1).map(drop),
         story.catalog.appendable(&identity, file, ExclusiveWriter::NONE).map(drop),
         story.catalog.may_seal(&identity, file),
-        story.catalog.check(&Change::GrantTail {
-            identity: identity.clone(),
-            file,
-            term: ExclusiveWriter::NONE,
-            members,
-        }),
+        story.catalog.check(&grant_tail(user, file)),
         story.catalog.check(&Change::TakeTail { identity: identity.clone(), file }),
         story.catalog.check(&Change::ReleaseTail { identity, file, term: ExclusiveWriter::NONE }),
     ]
@@ -41,10 +25,7 @@ fn by_number(story: &Story, user: &str, file: FileId) -> Vec<Result<(), MasterEr
 
 #[test]
 fn a_number_opens_no_file_whose_path_would_not() {
-    let mut story = raised();
-    for path in ["/private", "/private/below", "/public"] {
-        story.ok(mkdir("ann", path));
-    }
+    let mut story = Story::with_directories(&["/private", "/private/below", "/public"]);
     let file = open_to_all(&mut story, "/private/below/f");
     assert!(by_number(&story, "eve", file).into_iter().all(|told| told.is_ok()));
     story.ok(chmod("ann", "/private", 0o700));
@@ -64,10 +45,7 @@ fn a_number_opens_no_file_whose_path_would_not() {
 
 #[test]
 fn a_deleted_file_stays_behind_a_directory_that_was_deleted_after_it() {
-    let mut story = raised();
-    for path in ["/private", "/private/below"] {
-        story.ok(mkdir("ann", path));
-    }
+    let mut story = Story::with_directories(&["/private", "/private/below"]);
     let file = open_to_all(&mut story, "/private/below/f");
     let read = |story: &Story, user| story.catalog.plan_of(&who(user), file, 0, 1, 1).map(drop);
     story.ok(delete("ann", "/private/below/f", false));
@@ -87,17 +65,12 @@ fn records_of_earlier_releases_are_applied_as_they_were() {
     story.ok(chmod("ann", "/private", 0o700));
     story.ok(Change::TakeTail { identity: who("eve"), file });
     story.ok(Change::Raise { level: 3, clients: 9 });
-    assert!(
-        story
-            .refused(Change::ReleaseTail { identity: who("eve"), file, term: ExclusiveWriter(1) })
-            .contains("search")
-    );
+    story.refused_for("search", Change::ReleaseTail { identity: who("eve"), file, term: ExclusiveWriter(1) });
 }
 
 #[test]
 fn errors_have_no_names_that_could_not_be_listed() {
-    let mut story = raised();
-    story.ok(mkdir("ann", "/d"));
+    let mut story = Story::with_directories(&["/d"]);
     let file = open_to_all(&mut story, "/d/name");
     story.ok(Change::TakeTail { identity: who("ann"), file });
     story.ok(chmod("ann", "/d/name", 0o600));
@@ -134,9 +107,7 @@ fn errors_have_no_names_that_could_not_be_listed() {
     // Somebody else's directory in one's own, which can be written and not listed.
     story.ok(mkdir("eve", "/e"));
     story.ok(chmod("eve", "/e", 0o777));
-    for path in ["/e/box", "/e/box/hidden", "/e/box/hidden/deep"] {
-        story.ok(mkdir("ann", path));
-    }
+    story.directories(&["/e/box", "/e/box/hidden", "/e/box/hidden/deep"]);
     story.ok(chmod("ann", "/e/box", 0o733));
     assert!(story.refused(delete("eve", "/e", true)).starts_with("/e/box: permission denied"));
     story.ok(chmod("ann", "/e/box", 0o777));
@@ -145,17 +116,9 @@ fn errors_have_no_names_that_could_not_be_listed() {
 
 #[test]
 fn who_may_not_read_a_file_learns_nothing_of_its_content() {
-    let mut story = raised();
+    let mut story = Story::raised();
     story.put("ann", "/f", 10, false);
-    let publish = Change::Publish {
-        identity: who("ann"),
-        from: "/f".into(),
-        to: "/f".into(),
-        replaces: Replaces::Anything,
-        notes: "md5".into(),
-        undelete_ms: DAY,
-    };
-    story.ok(publish);
+    story.ok(publish("ann", "/f", "/f", Replaces::Anything, "md5"));
     let seen = |story: &Story, user: &str| {
         let user = who(user);
         let stat = story.catalog.stat(&user, "/f").unwrap();
@@ -177,11 +140,9 @@ fn who_may_not_read_a_file_learns_nothing_of_its_content() {
 
 #[test]
 fn who_may_only_append_is_not_told_the_checksum_of_what_others_did() {
-    let mut story = raised();
+    let mut story = Story::raised();
     let file = open_to_all(&mut story, "/log");
-    let members = vec![member(1), member(2), member(3)];
-    let grant = Change::GrantTail { identity: who("ann"), file, term: ExclusiveWriter::NONE, members };
-    let MasterReply::Tail { grant, .. } = story.ok(grant) else { panic!("a tail") };
+    let MasterReply::Tail { grant, .. } = story.ok(grant_tail("ann", file)) else { panic!("a tail") };
     let (chunk, version) = (grant.chunk, grant.version);
     let seal = Change::SealTail { chunk, version, length: 5, crc: 77, marks: vec![], modified: UnixMs(1) };
     story.ok(seal);
@@ -199,7 +160,7 @@ fn who_may_only_append_is_not_told_the_checksum_of_what_others_did() {
     story.ok(chmod("ann", "/open", 0o777));
     for (user, expected) in [("ann", 77), ("eve", 0)] {
         let link = Change::Link { identity: who(user), file, to: alloc::format!("/open/{user}") };
-        let MasterReply::Status(status) = story.ok(link) else { panic!("a status") };
+        let status = story.status_of(link);
         assert_eq!(status.crc, expected, "{user}");
     }
 }

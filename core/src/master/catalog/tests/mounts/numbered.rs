@@ -1,5 +1,6 @@
 //! Directories by number, and the times of writes.
 
+use super::super::snapshots::snapshot;
 use super::*;
 use crate::master::levels;
 use crate::message::{Keeping, StorageClass};
@@ -10,12 +11,7 @@ fn at(directory: FileId, name: &str) -> String {
 }
 
 fn make(user: &str, path: &str) -> Change {
-    let (identity, path, kind) = (who(user), path.into(), FileKind::Regular);
-    Change::MakeNode { identity, path, mode: 0o777, kind, target: String::new(), options: OPTIONS }
-}
-
-fn chmod(path: &str, mode: u16) -> Change {
-    Change::Chmod { identity: who("ann"), path: path.into(), mode }
+    make_node(user, path, 0o777, FileKind::Regular, "")
 }
 
 impl Story {
@@ -44,12 +40,7 @@ fn a_directory_is_itself_under_any_name_until_it_is_deleted() {
     let (identity, path) = (who("ann"), at(site, "g"));
     story.ok(Change::Unlink { identity, path, directory: false, keep_ms: None, undelete_ms: DAY });
     assert!(story.trash_of("ann")[0].contains(" /aside/site/g "), "{:?}", story.trash_of("ann"));
-    story.ok(Change::Delete {
-        identity: who("ann"),
-        path: "/aside".into(),
-        recursive: true,
-        undelete_ms: DAY,
-    });
+    story.ok(delete("ann", "/aside", true));
     for gone in [site, top, FileId(9_999)] {
         let missing = MasterError::NotFound(gone.to_string());
         assert_eq!(story.apply(make("ann", &at(gone, "x"))).reply, Err(missing.clone()));
@@ -65,11 +56,11 @@ fn a_number_opens_no_way_and_tells_no_name() {
     let top = story.directory_in(FileId(1), "top");
     let secret = story.directory_in(top, "secret");
     story.ok(make("ann", &at(secret, "f")));
-    story.ok(chmod("/top", 0o711));
+    story.ok(chmod("ann", "/top", 0o711));
     assert_eq!(story.refused(make("bob", &at(secret, "f"))), format!("{secret}/f: already exists"));
     assert_eq!(story.refused(make("ann", &at(secret, "f"))), "/top/secret/f: already exists");
     assert_eq!(story.catalog.stat(&who("bob"), &at(secret, "f")).unwrap().path, at(secret, "f"));
-    story.ok(chmod("/top", 0o700));
+    story.ok(chmod("ann", "/top", 0o700));
     let listed = story.catalog.list(&who("bob"), &numbered(secret), None, 9).unwrap_err().to_string();
     for refusal in [listed, story.refused(unlink("bob", &at(secret, "f"), false))] {
         assert!(refusal.contains("denied") && !refusal.contains("top"), "{refusal}");
@@ -85,12 +76,7 @@ fn classes_snapshots_and_the_longest_path_hold_by_number_too() {
     story.ok(make("ann", &at(top, "f")));
     assert_eq!(story.catalog.stat(&who("ann"), "/top/f").unwrap().replication, 5);
 
-    story.ok(Change::Snapshot {
-        identity: who("ann"),
-        path: "/top".into(),
-        name: "then".into(),
-        by_schedule: false,
-    });
+    story.ok(snapshot("ann", "/top", "then"));
     let mut found = Vec::from([top]);
     for name in [".snapshot", "then", "f"] {
         let status = story.catalog.stat(&who("bob"), &at(found[found.len() - 1], name)).unwrap();
@@ -101,7 +87,7 @@ fn classes_snapshots_and_the_longest_path_hold_by_number_too() {
     for change in [make("ann", &at(top, ".snapshot")), unlink("ann", &at(found[2], "f"), false)] {
         assert!(story.refused(change).contains("nobody changes"));
     }
-    story.ok(chmod("/top", 0o711));
+    story.ok(chmod("ann", "/top", 0o711));
     assert!(found[1..3].iter().all(|id| story.catalog.list(&who("bob"), &numbered(*id), None, 9).is_err()));
 
     let long = "n".repeat(250);
@@ -124,11 +110,7 @@ fn earlier_levels_know_neither_numbers_nor_times() {
     let edits = vec![Edit::Stamp { file, modified: UnixMs(1) }];
     let stamp = Change::Edit { identity: who("ann"), pack: FileId(0), edits, undelete_ms: DAY };
     assert!(story.catalog.check_of_mount(&stamp).is_err());
-    assert!(story.refused(set("bob", file, None, Some(NOW))).contains("ownership"));
-}
-
-fn set(user: &str, file: FileId, mode: Option<u16>, modified: Option<UnixMs>) -> Change {
-    Change::SetAttributes { identity: who(user), file, mode, owner: None, group: None, modified }
+    assert!(story.refused(set_attributes("bob", file, None, Some(NOW))).contains("ownership"));
 }
 
 #[test]
@@ -136,10 +118,9 @@ fn writers_set_the_time_of_their_writes_and_no_other() {
     let mut story = Story::raised();
     story.now = 10 * DAY;
     let file = story.node("ann", "/f", 0o4666, FileKind::Regular, "");
-    let pack = story.pack("bob");
-    story.open_tail("bob", pack);
+    let (pack, _) = story.open_pack("bob");
     let written = UnixMs(story.now);
-    story.ok(set("bob", file, Some(0o666), None));
+    story.ok(set_attributes("bob", file, Some(0o666), None));
     let changed = UnixMs(story.now);
     let times =
         |story: &Story| story.catalog.stat(&who("ann"), "/f").map(|seen| (seen.modified, seen.changed));
@@ -147,13 +128,13 @@ fn writers_set_the_time_of_their_writes_and_no_other() {
     assert_eq!(times(&story), Ok((written, changed)));
     story.edit("bob", pack, vec![zeros(file), Edit::Stamp { file, modified: UnixMs(DAY) }]);
     assert_eq!(times(&story).unwrap().0, UnixMs(story.now));
-    story.ok(set("bob", file, None, Some(NOW)));
+    story.ok(set_attributes("bob", file, None, Some(NOW)));
     assert_eq!(times(&story).unwrap().0, UnixMs(story.now));
     for (mode, modified) in [(None, Some(written)), (Some(0o4666), None), (Some(0o644), None)] {
-        assert!(story.refused(set("bob", file, mode, modified)).contains("ownership"));
+        assert!(story.refused(set_attributes("bob", file, mode, modified)).contains("ownership"));
     }
-    story.ok(set("ann", file, Some(0o644), None));
-    assert!(story.refused(set("bob", file, None, Some(NOW))).contains("write permission"));
+    story.ok(set_attributes("ann", file, Some(0o644), None));
+    assert!(story.refused(set_attributes("bob", file, None, Some(NOW))).contains("write permission"));
     assert!(matches!(
         story.edit("bob", pack, vec![Edit::Stamp { file, modified: written }])[..],
         [Edited::Refused(_)]
