@@ -2,16 +2,13 @@
 
 use bytes::Bytes;
 
-use super::body;
-use super::cluster::{Cluster, Fate};
-use crate::client::{AppendMode, ClientRequest, ClientResponse};
-use crate::error::ClientError;
-use crate::message::{MasterRequest, Message, StorageOptions};
+use super::*;
+use crate::client::AppendMode;
 
 #[test]
 fn chunkservers_that_know_no_logs_end_in_a_refusal() {
     // Those of a release without them hang up on whoever speaks of one.
-    let mut cluster = Cluster::new(Cluster::config(), |_, message| match message {
+    let mut cluster = Cluster::scripted(|_, message| match message {
         Message::Append(_) => Fate::Broken,
         _ => Fate::Fine,
     });

@@ -5,24 +5,11 @@
 use std::boxed::Box;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::string::{String, ToString};
-use std::vec::Vec;
 
 use bytes::Bytes;
 
-use crate::client::{Client, ClientRequest, ClientResponse, ClientResult, ClientSetup};
-use crate::config::ClientConfig;
-use crate::error::{ChunkError, MasterError};
-use crate::id::{
-    Address, BootId, CallId, ChunkId, ChunkVersion, ClusterId, Durability, FileId, HandleId, Peer, ProcessId,
-    RequestId, ServerId, SessionId, UploadId, VolumeId,
-};
-use crate::machine::{Effect, Effects, Input, Machine};
-use crate::message::{
-    AppendMessage, Edit, Edited, ExtentPlan, FilePlan, FileStatus, Grant, Identity, MasterReply,
-    MasterRequest, Member, Message, Pack, ReadMessage, ReplicaPlace, SealedChunk, StorageOptions, WriterMark,
-};
+use super::*;
 use crate::payload::Payload;
-use crate::time::Time;
 
 pub(super) const CAPACITY: u64 = 100;
 const SERVERS: u64 = 3;
@@ -72,7 +59,7 @@ struct FakeUpload {
 pub(super) struct Cluster {
     pub(super) client: Client,
     pub(super) now: Time,
-    pub(super) script: Script,
+    script: Script,
     /// Of the staged and uncommitted bytes, how many percent a seal keeps.
     pub(super) seal_keeps: usize,
     /// Connections that carry nothing, and that nobody knows to be lost.
@@ -105,14 +92,8 @@ impl Cluster {
         config: ClientConfig,
         script: impl FnMut(&Address, &Message) -> Fate + 'static,
     ) -> Cluster {
-        let setup = ClientSetup {
-            config,
-            seed: 1,
-            identity: Identity::default(),
-            masters: [Address::new("m1"), Address::new("m2")].into(),
-        };
         Cluster {
-            client: Client::new(setup),
+            client: client(config, 1, &["m1", "m2"]),
             now: Time::ZERO,
             script: Box::new(script),
             seal_keeps: 50,
@@ -133,6 +114,20 @@ impl Cluster {
             calls: 0,
             ids: 1,
         }
+    }
+
+    pub(super) fn scripted(script: impl FnMut(&Address, &Message) -> Fate + 'static) -> Cluster {
+        Cluster::new(Cluster::config(), script)
+    }
+
+    /// One in which nothing goes wrong.
+    pub(super) fn fine() -> Cluster {
+        Cluster::scripted(|_, _| Fate::Fine)
+    }
+
+    /// Another script from now on.
+    pub(super) fn follow(&mut self, script: impl FnMut(&Address, &Message) -> Fate + 'static) {
+        self.script = Box::new(script);
     }
 
     pub(super) fn config() -> ClientConfig {
@@ -261,9 +256,7 @@ impl Cluster {
     }
 
     pub(super) fn feed(&mut self, input: Input<ClientRequest>) {
-        let mut effects = Effects::default();
-        self.client.handle(self.now, input, &mut effects);
-        for effect in effects.drain() {
+        for effect in effects_of(&mut self.client, self.now, input) {
             match effect {
                 Effect::Send { to, message } => self.wire.push_back((to, message)),
                 Effect::Reply { call, response } => {

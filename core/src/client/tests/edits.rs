@@ -2,16 +2,10 @@
 
 use bytes::Bytes;
 
-use super::body;
-use super::cluster::{Cluster, Fate, REFUSED};
-use crate::client::{ClientRequest, ClientResponse, ClientResult, FileEdit};
-use crate::config::ClientConfig;
-use crate::error::{ClientError, MasterError};
-use crate::id::FileId;
-use crate::message::{AppendMessage, Edit, MasterRequest, Message};
-use crate::time::Span;
 use std::collections::BTreeSet;
-use std::vec::Vec;
+
+use super::*;
+use crate::client::FileEdit;
 
 /// Writes to the beginning of a file.
 fn write(data: &'static [u8]) -> ClientRequest {
@@ -48,7 +42,7 @@ fn is_timeout(result: &ClientResult) -> bool {
 /// A cluster whose master hears of no edit that begins with five bytes, and of the ends of packs from the `heard`-th message on.
 fn deaf(heard: usize) -> Cluster {
     let mut ends = 0;
-    Cluster::new(Cluster::config(), move |_, message| {
+    Cluster::scripted(move |_, message| {
         ends += usize::from(is_end(message));
         if writes(message, 5) || is_end(message) && ends < heard { Fate::Lost } else { Fate::Fine }
     })
@@ -82,7 +76,7 @@ fn what_waited_behind_an_edit_that_nobody_answered_is_done_after_it() {
 #[test]
 fn a_client_does_nothing_while_it_waits_for_a_pack() {
     let mut begun = 0;
-    let mut cluster = Cluster::new(Cluster::config(), move |_, message| {
+    let mut cluster = Cluster::scripted(move |_, message| {
         let begins = matches!(body(message), Some(MasterRequest::BeginPack { .. }));
         begun += usize::from(begins);
         if begins && begun < 40 { Fate::Lost } else { Fate::Fine }
@@ -110,7 +104,7 @@ fn nobody_waits_for_ever_for_a_master_that_is_gone() {
 fn each_call_gets_its_own_answers_whatever_was_refused_to_others() {
     // The others gather behind the first one, which has to be asked for again.
     let mut is_first = true;
-    let mut cluster = Cluster::new(Cluster::config(), move |_, message| {
+    let mut cluster = Cluster::scripted(move |_, message| {
         let is_edit = matches!(body(message), Some(MasterRequest::Edit { .. }));
         match is_edit && core::mem::take(&mut is_first) {
             true => Fate::Refused(MasterError::Busy("one moment".into())),
@@ -152,6 +146,14 @@ fn store_small(cluster: &mut Cluster) -> usize {
     cluster.edited.len() - before
 }
 
+/// The pack of an edit that was sent.
+fn pack_of((_, message): &(Address, Message)) -> Option<FileId> {
+    match body(message) {
+        Some(MasterRequest::Edit { pack, .. }) => Some(*pack),
+        _ => None,
+    }
+}
+
 /// Changes three files. Returns how many packs that took.
 fn change_three(cluster: &mut Cluster) -> usize {
     let before = cluster.sent.len();
@@ -160,16 +162,12 @@ fn change_three(cluster: &mut Cluster) -> usize {
         let file = FileId(10_000 + cluster.sent.len() as u64);
         assert!(is_done(&cluster.ask(ClientRequest::Edit { file, storage: (0, 0), edits })));
     }
-    let pack = |(_, message): &(_, Message)| match body(message) {
-        Some(MasterRequest::Edit { pack, .. }) => Some(*pack),
-        _ => None,
-    };
-    cluster.sent[before..].iter().filter_map(pack).collect::<BTreeSet<_>>().len()
+    cluster.sent[before..].iter().filter_map(pack_of).collect::<BTreeSet<_>>().len()
 }
 
 #[test]
 fn a_client_that_came_before_the_windows_packs_as_soon_as_they_are_there() {
-    let mut cluster = Cluster::new(Cluster::config(), |_, _| Fate::Fine);
+    let mut cluster = Cluster::fine();
     cluster.alone = true;
     assert_eq!([(); 3].map(|()| store_small(&mut cluster)), [0; 3]);
     assert_eq!(change_three(&mut cluster), 3);
@@ -180,7 +178,7 @@ fn a_client_that_came_before_the_windows_packs_as_soon_as_they_are_there() {
 
 #[test]
 fn a_pack_from_before_the_members_is_shared_no_more() {
-    let mut cluster = Cluster::new(Cluster::config(), |_, _| Fate::Fine);
+    let mut cluster = Cluster::fine();
     assert_eq!(change_three(&mut cluster), 1);
     cluster.alone = true;
     // Zeros have a pack of their own, by which the client hears of it.
@@ -194,11 +192,7 @@ fn a_pack_from_before_the_members_is_shared_no_more() {
 fn add(cluster: &mut Cluster, file: u64, length: usize) -> FileId {
     let edits = Vec::from([FileEdit::Append { data: std::vec![7; length].into() }]);
     assert!(is_done(&cluster.ask(ClientRequest::Edit { file: FileId(file), storage: (0, 0), edits })));
-    let pack = |(_, message): &(_, Message)| match body(message) {
-        Some(MasterRequest::Edit { pack, .. }) => Some(*pack),
-        _ => None,
-    };
-    cluster.sent.iter().rev().find_map(pack).expect("an edit")
+    cluster.sent.iter().rev().find_map(pack_of).expect("an edit")
 }
 
 #[test]
@@ -217,7 +211,7 @@ fn a_large_file_has_a_pack_of_its_own_and_few_of_those_wait_for_more() {
 
 #[test]
 fn no_long_batch_is_sent_to_a_chunk_that_is_known_to_be_too_full() {
-    let mut cluster = Cluster::new(Cluster::config(), |_, _| Fate::Fine);
+    let mut cluster = Cluster::fine();
     for _ in 0..3 {
         add(&mut cluster, 1, 50);
     }

@@ -1,15 +1,8 @@
 //! One client and several masters, of which one leads.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::vec::Vec;
 
-use crate::client::{Client, ClientRequest, ClientResponse, ClientResult, ClientSetup};
-use crate::config::ClientConfig;
-use crate::error::MasterError;
-use crate::id::{Address, CallId, Peer};
-use crate::machine::{Effect, Effects, Input, Machine};
-use crate::message::{Identity, MasterReply, MasterRequest, Message};
-use crate::time::{Span, Time};
+use super::*;
 
 struct Masters {
     client: Client,
@@ -26,20 +19,10 @@ struct Masters {
     calls: u64,
 }
 
-fn addresses(names: &[&str]) -> Vec<Address> {
-    names.iter().map(|name| Address::new(name)).collect()
-}
-
 impl Masters {
     fn new() -> Masters {
-        let setup = ClientSetup {
-            config: ClientConfig::default(),
-            seed: 7,
-            identity: Identity::default(),
-            masters: addresses(&["m1", "m2", "m3"]),
-        };
         Masters {
-            client: Client::new(setup),
+            client: client(ClientConfig::default(), 7, &["m1", "m2", "m3"]),
             now: Time(1_000_000_000),
             queue: VecDeque::new(),
             leader: "m1",
@@ -82,13 +65,11 @@ impl Masters {
 
     fn step(&mut self) {
         self.now = self.now + Span::from_ms(1);
-        if self.client.next_wake().is_some_and(|(at, _)| at <= self.now) {
+        if is_due(&self.client, self.now) {
             self.queue.push_back(Input::Wake);
         }
         while let Some(input) = self.queue.pop_front() {
-            let mut effects = Effects::default();
-            self.client.handle(self.now, input, &mut effects);
-            for effect in effects.drain() {
+            for effect in effects_of(&mut self.client, self.now, input) {
                 match effect {
                     Effect::Reply { call, response } => drop(self.answers.insert(call, response)),
                     Effect::Send { to: Peer::Dial(master), message } => self.answer(master, message),
@@ -151,7 +132,7 @@ fn a_slow_answer_of_the_leader_is_waited_for() {
     let call = masters.start();
     masters.pass(4_000);
     masters.silent.clear();
-    let request = crate::id::RequestId(2);
+    let request = RequestId(2);
     let message = Message::MasterReply { request, result: Ok(MasterReply::Done) };
     masters.queue.push_back(Input::Message { from: Peer::Dial(Address::new("m1")), message });
     assert_eq!(masters.finish(call), 0);

@@ -10,7 +10,19 @@ mod writing;
 
 use std::vec::Vec;
 
-use crate::message::{AppendMessage, MasterRequest, Message};
+use self::cluster::*;
+use crate::client::{Client, ClientRequest, ClientResponse, ClientResult, ClientSetup};
+use crate::config::ClientConfig;
+use crate::error::{ChunkError, ClientError, MasterError};
+use crate::id::*;
+use crate::machine::{Effect, Input, Machine};
+use crate::message::*;
+use crate::testkit::{addresses, effects_of, is_due};
+use crate::time::{Span, Time};
+
+fn client(config: ClientConfig, seed: u64, masters: &[&str]) -> Client {
+    Client::new(ClientSetup { config, seed, identity: Identity::default(), masters: addresses(masters) })
+}
 
 /// Bytes that differ between any two places near each other.
 fn bytes(count: usize) -> Vec<u8> {

@@ -1,15 +1,9 @@
 //! Stories of readers.
 
-use super::cluster::{Cluster, Fate};
-use super::{body, bytes, is_read};
-use crate::client::{ClientRequest, ClientResponse};
-use crate::error::{ChunkError, MasterError};
-use crate::id::{Address, ChunkId, ServerId};
-use crate::message::{Identity, MasterRequest, Message, StorageOptions};
-use std::vec::Vec;
+use super::*;
 
 fn stored(count: usize) -> Cluster {
-    let mut cluster = Cluster::new(Cluster::config(), |_, _| Fate::Fine);
+    let mut cluster = Cluster::fine();
     cluster.put("/a", &bytes(count), 64).expect("put");
     cluster
 }
@@ -42,12 +36,11 @@ fn a_dead_replica_costs_one_failure_and_no_data() {
     for fate in [Fate::Broken, Fate::Lost, Fate::Failed(ChunkError::UnknownChunk(ChunkId(1)))] {
         let mut cluster = stored(300);
         let wanted = fate.clone();
-        cluster.script =
-            std::boxed::Box::new(
-                move |to, message| {
-                    if &*to.0 == "s2" && is_read(message) { fate.clone() } else { Fate::Fine }
-                },
-            );
+        cluster.follow(
+            move |to, message| {
+                if &*to.0 == "s2" && is_read(message) { fate.clone() } else { Fate::Fine }
+            },
+        );
         assert_eq!(cluster.get("/a").unwrap(), bytes(300), "{wanted:?}");
     }
 }
@@ -55,7 +48,7 @@ fn a_dead_replica_costs_one_failure_and_no_data() {
 #[test]
 fn a_corrupt_replica_is_reported_and_another_serves() {
     let mut cluster = stored(40);
-    cluster.script = std::boxed::Box::new(|to, message| {
+    cluster.follow(|to, message| {
         let error = ChunkError::DataCorrupt { chunk: ChunkId(3), offset: 0 };
         if &*to.0 == "s1" && is_read(message) { Fate::Failed(error) } else { Fate::Fine }
     });
@@ -71,7 +64,7 @@ fn a_corrupt_replica_is_reported_and_another_serves() {
 fn replicas_that_come_back_are_found_again() {
     let mut cluster = stored(300);
     let mut failures = 0;
-    cluster.script = std::boxed::Box::new(move |_, message| {
+    cluster.follow(move |_, message| {
         failures += usize::from(is_read(message));
         if is_read(message) && failures <= 12 { Fate::Broken } else { Fate::Fine }
     });
@@ -82,8 +75,7 @@ fn replicas_that_come_back_are_found_again() {
 #[test]
 fn an_unreadable_chunk_is_told_after_the_deadline() {
     let mut cluster = stored(40);
-    cluster.script =
-        std::boxed::Box::new(|_, message| if is_read(message) { Fate::Broken } else { Fate::Fine });
+    cluster.follow(|_, message| if is_read(message) { Fate::Broken } else { Fate::Fine });
     let error = cluster.get("/a").unwrap_err();
     assert!(error.contains("replicas could be read"), "{error}");
     assert!((60..70).contains(&(cluster.now.0 / 1_000_000_000)), "gave up at {}", cluster.now);
@@ -100,14 +92,14 @@ fn connections_that_died_without_a_word_are_given_up_in_time() {
 #[test]
 fn late_and_repeated_answers_are_ignored() {
     let mut cluster = stored(300);
-    cluster.script = std::boxed::Box::new(|_, _| Fate::Twice);
+    cluster.follow(|_, _| Fate::Twice);
     assert_eq!(cluster.get("/a").unwrap(), bytes(300));
 }
 
 /// Lets reads fail until locations were asked for anew.
 fn unsettle(cluster: &mut Cluster) {
     let mut located = false;
-    cluster.script = std::boxed::Box::new(move |_, message| {
+    cluster.follow(move |_, message| {
         located |= matches!(body(message), Some(MasterRequest::LocateFile { .. }));
         if is_read(message) && !located { Fate::Broken } else { Fate::Fine }
     });
@@ -144,7 +136,7 @@ fn a_master_of_an_older_release_is_asked_by_path() {
     let mut cluster = stored(40);
     let (handle, _) = cluster.open("/a");
     let mut located = false;
-    cluster.script = std::boxed::Box::new(move |_, message| match body(message) {
+    cluster.follow(move |_, message| match body(message) {
         Some(MasterRequest::LocateFile { .. }) => Fate::Refused(MasterError::Protocol("unknown".into())),
         Some(MasterRequest::Locate { .. }) => {
             located = true;
@@ -195,7 +187,7 @@ fn what_is_opened_as_somebody_stays_theirs() {
 fn a_master_that_is_away_delays_an_open() {
     let mut cluster = stored(40);
     let mut left = 3;
-    cluster.script = std::boxed::Box::new(move |_, message: &Message| {
+    cluster.follow(move |_, message: &Message| {
         let located = matches!(body(message), Some(MasterRequest::Locate { .. }));
         if located && left > 0 {
             left -= 1;

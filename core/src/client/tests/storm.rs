@@ -1,15 +1,8 @@
 //! Any storm of failures: what is closed can be read back, and is what was written.
 
-use std::vec::Vec;
-
 use proptest::prelude::*;
 
-use super::bytes;
-use super::cluster::{Cluster, Fate};
-use crate::client::{ClientRequest, ClientResponse};
-use crate::error::{ChunkError, ClientError, MasterError};
-use crate::id::{ChunkId, ServerId};
-use crate::message::Message;
+use super::*;
 
 fn fate(draw: u8, message: &Message) -> Fate {
     let of_master = matches!(message, Message::MasterRequest { .. });
@@ -29,7 +22,7 @@ fn fate(draw: u8, message: &Message) -> Fate {
     }
 }
 
-fn storm(draws: Vec<u8>) -> impl FnMut(&crate::id::Address, &Message) -> Fate + 'static {
+fn storm(draws: Vec<u8>) -> impl FnMut(&Address, &Message) -> Fate + 'static {
     let mut draws = draws.into_iter();
     move |_, message| fate(draws.next().unwrap_or(u8::MAX), message)
 }
@@ -48,7 +41,7 @@ proptest! {
         cache in 1_u32..4,
     ) {
         let is_harsh = writing.iter().filter(|draw| **draw < 8).count() >= HARSH;
-        let config = crate::config::ClientConfig { cache_entries: cache, ..Cluster::config() };
+        let config = ClientConfig { cache_entries: cache, ..Cluster::config() };
         let mut cluster = Cluster::new(config, storm(writing));
         cluster.seal_keeps = keeps;
         let data = bytes(sizes.iter().sum());
@@ -72,7 +65,7 @@ proptest! {
             other => prop_assert!(false, "close: {:?}", other),
         }
         prop_assert_eq!(&cluster.stored("/a"), &data);
-        cluster.script = std::boxed::Box::new(storm(reading));
+        cluster.follow(storm(reading));
         prop_assert_eq!(cluster.get("/a"), Ok(data));
     }
 }

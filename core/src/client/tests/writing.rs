@@ -1,28 +1,26 @@
 //! Stories of writers.
 
-use std::vec::Vec;
-
 use bytes::Bytes;
 
-use super::cluster::{CAPACITY, Cluster, Fate};
-use super::{body, bytes, is_data, nth};
-use crate::client::{ClientRequest, ClientResponse};
-use crate::config::ClientConfig;
-use crate::error::{ChunkError, ClientError, MasterError};
-use crate::id::{ChunkId, ServerId};
-use crate::message::{AppendMessage, MasterRequest, Message};
+use super::*;
 
-fn closed_with(answer: crate::client::ClientResult, length: u64) {
+fn closed_with(answer: ClientResult, length: u64) {
     match answer {
         Ok(ClientResponse::Status(status)) => assert_eq!(status.length, length),
         other => panic!("close: {other:?}"),
     }
 }
 
+/// Whether a chunk was asked for that is to be elsewhere than on this server.
+fn avoids(cluster: &Cluster, server: u64) -> bool {
+    let asks = |avoid: &[ServerId]| avoid == [ServerId(server)];
+    cluster.count(|m| matches!(body(m), Some(MasterRequest::OpenChunk { avoid, .. }) if asks(avoid))) > 0
+}
+
 #[test]
 fn a_file_spans_chunks_and_is_read_back() {
     let data = bytes(357);
-    let mut cluster = Cluster::new(Cluster::config(), |_, _| Fate::Fine);
+    let mut cluster = Cluster::fine();
     closed_with(cluster.put("/a", &data, 33), 357);
     assert_eq!(cluster.stored("/a"), data);
     assert_eq!(cluster.get("/a").unwrap(), data);
@@ -44,7 +42,7 @@ fn a_client_asks_for_what_its_settings_say() {
 
 #[test]
 fn an_empty_file_has_no_chunk() {
-    let mut cluster = Cluster::new(Cluster::config(), |_, _| Fate::Fine);
+    let mut cluster = Cluster::fine();
     closed_with(cluster.put("/empty", &[], 1), 0);
     assert_eq!(cluster.count(|m| matches!(body(m), Some(MasterRequest::OpenChunk { .. }))), 0);
     assert_eq!(cluster.get("/empty").unwrap(), Vec::<u8>::new());
@@ -56,7 +54,7 @@ fn a_lost_primary_is_avoided_and_the_writer_goes_on_at_the_sealed_length() {
         let data = bytes(250);
         let mut quiet = 0;
         let mut breaks = nth(6, is_data);
-        let mut cluster = Cluster::new(Cluster::config(), move |_, message| {
+        let mut cluster = Cluster::scripted(move |_, message| {
             quiet += usize::from(is_data(message));
             match (is_data(message), quiet) {
                 _ if breaks(message) => Fate::BrokenAfter,
@@ -67,11 +65,7 @@ fn a_lost_primary_is_avoided_and_the_writer_goes_on_at_the_sealed_length() {
         cluster.seal_keeps = keeps;
         closed_with(cluster.put("/a", &data, 64), 250);
         assert_eq!(cluster.stored("/a"), data, "a seal that keeps {keeps} % of what was in doubt");
-        let avoids = cluster.count(|m| match body(m) {
-            Some(MasterRequest::OpenChunk { avoid, .. }) => *avoid == [ServerId(1)],
-            _ => false,
-        });
-        assert!(avoids > 0);
+        assert!(avoids(&cluster, 1));
     }
 }
 
@@ -79,17 +73,13 @@ fn a_lost_primary_is_avoided_and_the_writer_goes_on_at_the_sealed_length() {
 fn a_lost_replica_downstream_ends_the_chunk_and_is_avoided() {
     let data = bytes(150);
     let mut fails = nth(2, is_data);
-    let mut cluster = Cluster::new(Cluster::config(), move |_, message| {
+    let mut cluster = Cluster::scripted(move |_, message| {
         let error = ChunkError::ReplicaLost { chunk: ChunkId(3), server: ServerId(3) };
         if fails(message) { Fate::Failed(error) } else { Fate::Fine }
     });
     closed_with(cluster.put("/a", &data, 50), 150);
     assert_eq!(cluster.stored("/a"), data);
-    let avoids = cluster.count(|m| match body(m) {
-        Some(MasterRequest::OpenChunk { avoid, .. }) => *avoid == [ServerId(3)],
-        _ => false,
-    });
-    assert!(avoids > 0);
+    assert!(avoids(&cluster, 3));
 }
 
 #[test]
@@ -97,7 +87,7 @@ fn a_silent_primary_is_given_up_after_the_append_timeout() {
     let data = bytes(60);
     let mut lost = nth(2, is_data);
     let mut dead = false;
-    let mut cluster = Cluster::new(Cluster::config(), move |_, message| {
+    let mut cluster = Cluster::scripted(move |_, message| {
         dead |= lost(message);
         let sealing = matches!(body(message), Some(MasterRequest::SealChunk { .. }));
         dead &= !sealing;
@@ -125,7 +115,7 @@ fn a_master_that_is_away_delays_every_phase_and_changes_nothing() {
             let data = bytes(130);
             let mut times = 0;
             let wanted = fate.clone();
-            let mut cluster = Cluster::new(Cluster::config(), move |_, message| {
+            let mut cluster = Cluster::scripted(move |_, message| {
                 let hit = body(message).is_some_and(phase);
                 times += usize::from(hit);
                 if hit && times <= 3 { fate.clone() } else { Fate::Fine }
@@ -140,7 +130,7 @@ fn a_master_that_is_away_delays_every_phase_and_changes_nothing() {
 #[test]
 fn repeated_answers_change_nothing() {
     let data = bytes(350);
-    let mut cluster = Cluster::new(Cluster::config(), |_, _| Fate::Twice);
+    let mut cluster = Cluster::scripted(|_, _| Fate::Twice);
     closed_with(cluster.put("/a", &data, 30), 350);
     assert_eq!(cluster.stored("/a"), data);
     assert_eq!(cluster.get("/a").unwrap(), data);
@@ -149,26 +139,21 @@ fn repeated_answers_change_nothing() {
 #[test]
 fn writes_wait_for_the_window_and_are_answered_in_order() {
     let mut cluster =
-        Cluster::new(
-            Cluster::config(),
-            |_, message| {
-                if is_data(message) { Fate::Unanswered } else { Fate::Fine }
-            },
-        );
+        Cluster::scripted(|_, message| if is_data(message) { Fate::Unanswered } else { Fate::Fine });
     let handle = cluster.create("/a");
     let calls: Vec<_> =
         (0..5).map(|_| cluster.call(ClientRequest::Write { handle, data: Bytes::from(bytes(30)) })).collect();
     cluster.drain();
     let answered: Vec<bool> = calls.iter().map(|call| cluster.answers.contains_key(call)).collect();
     assert_eq!(answered, [true, true, false, false, false], "a window of 64 bytes takes two writes of 30");
-    cluster.script = std::boxed::Box::new(|_, _| Fate::Fine);
+    cluster.follow(|_, _| Fate::Fine);
     closed_with(cluster.ask(ClientRequest::Close { handle }), 150);
     assert_eq!(cluster.stored("/a"), bytes(30).repeat(5));
 }
 
 #[test]
 fn small_writes_travel_together_while_something_is_under_way() {
-    let mut cluster = Cluster::new(Cluster::config(), |_, _| Fate::Fine);
+    let mut cluster = Cluster::fine();
     let handle = cluster.create("/a");
     for byte in bytes(32) {
         cluster.call(ClientRequest::Write { handle, data: Bytes::from(std::vec![byte]) });
@@ -180,7 +165,7 @@ fn small_writes_travel_together_while_something_is_under_way() {
 
 #[test]
 fn a_cluster_without_enough_servers_refuses_with_the_masters_sentence() {
-    let mut cluster = Cluster::new(Cluster::config(), |_, message| match body(message) {
+    let mut cluster = Cluster::scripted(|_, message| match body(message) {
         Some(MasterRequest::OpenChunk { .. }) => {
             Fate::Refused(MasterError::NotEnoughServers { needed: 2, live: 1 })
         }
@@ -200,7 +185,7 @@ fn a_cluster_without_enough_servers_refuses_with_the_masters_sentence() {
 
 #[test]
 fn a_grant_that_never_works_ends_in_a_refusal() {
-    let mut cluster = Cluster::new(Cluster::config(), |_, message| match message {
+    let mut cluster = Cluster::scripted(|_, message| match message {
         Message::Append(AppendMessage::Open { .. }) => Fate::Broken,
         _ => Fate::Fine,
     });
@@ -212,7 +197,7 @@ fn a_grant_that_never_works_ends_in_a_refusal() {
 
 #[test]
 fn an_unknown_outcome_is_a_timeout() {
-    let mut cluster = Cluster::new(Cluster::config(), |_, message| match body(message) {
+    let mut cluster = Cluster::scripted(|_, message| match body(message) {
         Some(MasterRequest::CompleteUpload { .. }) => Fate::Unanswered,
         _ => Fate::Fine,
     });
@@ -225,14 +210,14 @@ fn an_unknown_outcome_is_a_timeout() {
 
 #[test]
 fn an_idle_upload_is_kept_alive_and_its_end_is_told() {
-    let mut cluster = Cluster::new(Cluster::config(), |_, _| Fate::Fine);
+    let mut cluster = Cluster::fine();
     let handle = cluster.create("/a");
     for _ in 0..30 {
         cluster.turn();
     }
     let kept = cluster.count(|m| matches!(body(m), Some(MasterRequest::KeepUpload { .. })));
     assert!(kept >= 3, "{kept}");
-    cluster.script = std::boxed::Box::new(|_, message| match body(message) {
+    cluster.follow(|_, message| match body(message) {
         Some(MasterRequest::KeepUpload { upload }) => Fate::Refused(MasterError::UploadGone(*upload)),
         _ => Fate::Fine,
     });
@@ -245,7 +230,7 @@ fn an_idle_upload_is_kept_alive_and_its_end_is_told() {
 
 #[test]
 fn an_abort_ends_everything() {
-    let mut cluster = Cluster::new(Cluster::config(), |_, _| Fate::Fine);
+    let mut cluster = Cluster::fine();
     let handle = cluster.create("/a");
     let blocked: Vec<_> =
         (0..4).map(|_| cluster.call(ClientRequest::Write { handle, data: Bytes::from(bytes(40)) })).collect();
@@ -264,7 +249,7 @@ fn no_more_changes_are_under_way_than_a_master_remembers() {
         ClientRequest::Master(MasterRequest::Mkdir { path, parents: false, mode: 0o755 })
     };
     let mut seen = 0;
-    let mut cluster = Cluster::new(Cluster::config(), move |_, _| {
+    let mut cluster = Cluster::scripted(move |_, _| {
         seen += 1;
         if seen <= 48 { Fate::Lost } else { Fate::Fine }
     });
