@@ -49,6 +49,7 @@ impl Disk {
     }
 }
 
+#[derive(Default)]
 struct Master {
     group: Option<Member>,
     disk: Disk,
@@ -102,7 +103,7 @@ impl World {
             defect,
             old_disks,
             changes: false,
-            masters: Vec::new(),
+            masters: (0..count).map(|_| Master::default()).collect(),
             post: BTreeMap::new(),
             letters: 0,
             log: BTreeMap::new(),
@@ -110,16 +111,6 @@ impl World {
             count,
             gone: BTreeSet::new(),
         };
-        for _ in 0..count {
-            world.masters.push(Master {
-                group: None,
-                disk: Disk::default(),
-                copy: Disk::default(),
-                writing: VecDeque::new(),
-                decided: 0,
-                cut_off: false,
-            });
-        }
         (0..count as usize).for_each(|at| world.start(at));
         world
     }
@@ -354,44 +345,34 @@ fn run(mut world: World) -> Result<u64, String> {
     }
 }
 
-#[test]
-fn all_masters_have_one_log_through_any_storm() {
+/// So many masters go through so many storms each, in all of which together more than `least` records are decided.
+#[track_caller]
+fn hold(groups: &[(u64, u64)], least: u64, storm: impl Fn(u64, u64) -> Result<u64, String>) {
     let mut records = 0;
-    for (count, seeds) in [(1, 20), (3, 120), (5, 60)] {
+    for &(count, seeds) in groups {
         for seed in 0..seeds {
-            match storm(seed, count, Defect::None) {
+            match storm(seed, count) {
                 Ok(decided) => records += decided,
                 Err(error) => panic!("{count} masters, seed {seed}: {error}"),
             }
         }
     }
-    assert!(records > 50_000, "{records} records: that was no storm");
+    assert!(records > least, "{records} records: that was no storm");
+}
+
+#[test]
+fn all_masters_have_one_log_through_any_storm() {
+    hold(&[(1, 20), (3, 120), (5, 60)], 50_000, |seed, count| storm(seed, count, Defect::None));
 }
 
 #[test]
 fn nothing_decided_is_lost_when_a_disk_comes_back_old() {
-    let mut records = 0;
-    for (count, seeds) in [(3, 100), (5, 20)] {
-        for seed in 0..seeds {
-            match storm_of_old_disks(seed, count, Defect::None) {
-                Ok(decided) => records += decided,
-                Err(error) => panic!("{count} masters, seed {seed}: {error}"),
-            }
-        }
-    }
-    assert!(records > 10_000, "{records} records: that was no storm");
+    hold(&[(3, 100), (5, 20)], 10_000, |seed, count| storm_of_old_disks(seed, count, Defect::None));
 }
 
 #[test]
 fn all_masters_have_one_log_though_some_leave_and_come_back() {
-    let mut records = 0;
-    for seed in 0..60 {
-        match storm_of_members(seed, 5) {
-            Ok(decided) => records += decided,
-            Err(error) => panic!("seed {seed}: {error}"),
-        }
-    }
-    assert!(records > 10_000, "{records} records: that was no storm");
+    hold(&[(5, 60)], 10_000, storm_of_members);
 }
 
 #[test]
