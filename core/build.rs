@@ -1,0 +1,27 @@
+//! Lists the names of all marks (`src/mark.rs`), so that each stands only where it is reached.
+
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::print_stdout, reason = "no machine runs here")]
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::{env, fs, io};
+
+fn main() -> io::Result<()> {
+    println!("cargo::rerun-if-changed=src");
+    let mut names = BTreeSet::new();
+    find(Path::new("src"), &mut names)?;
+    let out = env::var_os("OUT_DIR").unwrap_or_default();
+    fs::write(Path::new(&out).join("marks.rs"), format!("{:?}", Vec::from_iter(names)))
+}
+
+fn find(path: &Path, names: &mut BTreeSet<String>) -> io::Result<()> {
+    if path.is_dir() {
+        return fs::read_dir(path)?.try_for_each(|entry| find(&entry?.path(), names));
+    }
+    if path.extension().is_some_and(|extension| extension == "rs") {
+        let source = fs::read_to_string(path)?;
+        let calls = source.split("reached!(\"").skip(1);
+        names.extend(calls.filter_map(|rest| Some(rest.split_once('"')?.0.to_owned())));
+    }
+    Ok(())
+}
