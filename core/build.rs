@@ -1,6 +1,11 @@
 //! Lists the names of all marks (`src/mark.rs`), so that each stands only where it is reached.
 
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::print_stdout, reason = "no machine runs here")]
+#![allow(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    clippy::print_stdout,
+    reason = "no machine runs here"
+)]
 
 use std::collections::BTreeSet;
 use std::path::Path;

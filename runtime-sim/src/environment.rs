@@ -13,9 +13,9 @@ use cairn_core::time::Time;
 
 use crate::conditions::conditions;
 use crate::event::Event;
-use crate::held::Held;
 use crate::node::{Item, Node, NodeIx, UnderWay, fill};
 use crate::record::What;
+use crate::shared_machine::SharedMachine;
 use crate::trace::{self, Origin};
 use crate::world::{State, World, volume_of};
 
@@ -116,7 +116,7 @@ where
     }
 }
 
-impl<M> Environment<Held<M>> for SimEnvironment<M>
+impl<M> Environment<SharedMachine<M>> for SimEnvironment<M>
 where
     M: Machine + Send + 'static,
     M::Request: Hash + Send + 'static,
@@ -163,7 +163,7 @@ where
         }
     }
 
-    fn perform(&mut self, effects: &mut Effects<M::Response>, machine: &Held<M>) {
+    fn perform(&mut self, effects: &mut Effects<M::Response>, machine: &SharedMachine<M>) {
         if !effects.is_empty() {
             let now = self.world.now();
             let mut state = self.world.lock();
@@ -203,7 +203,7 @@ where
 /// Why the machine of a node asked to be woken.
 fn wake_reason<M: Machine + Send + 'static>(node: &Node) -> &'static str {
     let machine = node.machine.as_ref().and_then(|machine| machine.clone().downcast::<Mutex<M>>().ok());
-    let wake = machine.and_then(|machine| Held(machine).next_wake());
+    let wake = machine.and_then(|machine| SharedMachine(machine).next_wake());
     wake.map_or("start", |(_, reason)| reason)
 }
 

@@ -2,10 +2,10 @@
 
 /// Something for each of a few nodes.
 #[derive(Clone, Debug)]
-pub(crate) struct PerNode<T>(Vec<Kept<T>>);
+pub(crate) struct PerNode<T>(Vec<Slot<T>>);
 
 #[derive(Clone, Debug)]
-struct Kept<T> {
+struct Slot<T> {
     node: String,
     /// Where the name lay that it was asked for last: the world has each name but once.
     address: usize,
@@ -22,10 +22,10 @@ impl<T: Default> PerNode<T> {
     /// What is kept of a node, made if there is nothing yet.
     pub(crate) fn of(&mut self, node: &str) -> &mut T {
         let address = node.as_ptr() as usize;
-        let is_it = |kept: &Kept<T>| kept.address == address && kept.node == node;
+        let is_it = |kept: &Slot<T>| kept.address == address && kept.node == node;
         let at = self.0.iter().position(is_it).or_else(|| self.0.iter().position(|kept| kept.node == node));
         let at = at.unwrap_or_else(|| {
-            self.0.push(Kept { node: node.to_owned(), address, value: T::default() });
+            self.0.push(Slot { node: node.to_owned(), address, value: T::default() });
             self.0.len() - 1
         });
         let kept = &mut self.0[at];

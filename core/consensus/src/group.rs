@@ -9,7 +9,7 @@ use raft::eraftpb::{HardState, Message, MessageType};
 use raft::{Config, RawNode, SnapshotStatus, StateRole};
 use slog::{Discard, Logger, o};
 
-use crate::kept::Kept;
+use crate::log_tail::LogTail;
 use crate::{letter, record};
 
 /// Ticks between two heartbeats of the leader.
@@ -22,7 +22,7 @@ const MOST_BYTES: u64 = 1024 * 1024;
 const MOST_LETTERS: usize = 64;
 
 pub(crate) struct Group {
-    pub(crate) node: RawNode<Kept>,
+    pub(crate) node: RawNode<LogTail>,
     seed: u64,
     decided: Vec<Entry>,
     /// Work that is not done yet.
@@ -50,7 +50,7 @@ impl std::fmt::Debug for Group {
 impl Group {
     pub(crate) fn new(seed: u64, start: Start) -> Group {
         let Start { me, members, ballot, applied: checkpoint, entries, decided, vouched } = start;
-        let mut kept = Kept { before: checkpoint, applied: checkpoint, ..Kept::default() };
+        let mut kept = LogTail { before: checkpoint, applied: checkpoint, ..LogTail::default() };
         kept.append(&entries.iter().map(record::write).collect::<Vec<_>>());
         let who = |votes| members.iter().filter(move |member| member.1 == votes).map(|member| member.0);
         (kept.members.voters, kept.members.learners) = (who(true).collect(), who(false).collect());

@@ -5,8 +5,8 @@
 
 mod group;
 mod hear;
-mod kept;
 mod letter;
+mod log_tail;
 mod record;
 
 use std::hash::Hasher;

@@ -73,7 +73,7 @@ impl Chunkserver {
             self.next_housekeeping = self.now + HOUSEKEEPING;
             self.expire_pulls();
             self.purge();
-            self.start_losers();
+            self.start_duplicates();
             self.mark_journals();
             self.tend_gates();
             self.tend_followers();
@@ -164,7 +164,7 @@ impl Chunkserver {
                 self.on_append_synced(chunk, generation, end, result);
             }
             Then::Job { chunk, job } => self.on_job_event(chunk, job, Event::Disk { result }),
-            Then::LoserMoved => self.on_loser_moved(&result),
+            Then::DuplicateMoved => self.on_duplicate_moved(&result),
             Then::Purged { path, bytes } => self.on_purged(path, bytes, &result),
             Then::ReadTable { key } => self.on_read_table(key, result),
             Then::ReadPart { key, part } => self.on_read_part(key, part, result),

@@ -242,7 +242,7 @@ impl Chunkserver {
     fn view(&self, chunk: ChunkId, r: &replica::Replica) -> ReplicaView {
         let stream = r.unsealed.as_ref().and_then(|u| u.stream.as_ref());
         let committed = if r.unsealed.is_none() { r.length } else { stream.map_or(0, |s| s.committed) };
-        let fence = r.unsealed.as_ref().filter(|u| u.fence_kept).and_then(|u| u.fence);
+        let fence = r.unsealed.as_ref().filter(|u| u.fence_logged).and_then(|u| u.fence);
         // While an order is being carried out, what it took in last may not be promised yet.
         let settling = r.unsealed.is_some() && self.orders.jobs.is_running(chunk);
         let promised = match (stream, &r.unsealed) {
@@ -261,7 +261,7 @@ impl Chunkserver {
             fence,
             is_durable: match &r.unsealed {
                 Some(unsealed) => unsealed.grant.durability == Durability::Sync,
-                None => !r.kept.is_at_risk(),
+                None => !r.stored.is_at_risk(),
             },
             is_moving: self.orders.jobs.get(chunk).is_some_and(|task| task.is_moving()),
             crc: r.crc,
@@ -295,7 +295,7 @@ impl Chunkserver {
 
     /// How many replicas were moved away because a start found a better one, or an equal one, on another volume.
     pub fn second_replicas(&self) -> u64 {
-        self.start.losers.found()
+        self.start.duplicates.found()
     }
 
     /// Whether nothing is on its way into its journals: what had to be on stable storage is.
@@ -319,7 +319,7 @@ impl Chunkserver {
             ("scrubs that have ended", self.ended_scrubs()),
             ("changes", self.upkeep.reports.changed()),
             ("quarantine", self.orders.purges.len()),
-            ("lesser replicas", self.start.losers.len()),
+            ("lesser replicas", self.start.duplicates.len()),
         ]);
         sizes.extend(self.master.guard.table_sizes());
         sizes

@@ -63,7 +63,7 @@ pub(super) enum Then {
         job: u64,
     },
     /// A step of moving away the lesser of two replicas.
-    LoserMoved,
+    DuplicateMoved,
     /// A file in the quarantine was removed.
     Purged {
         path: DiskPath,

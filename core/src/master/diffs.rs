@@ -73,7 +73,7 @@ impl Master {
         (from, to): (&str, Option<&str>),
         after: Option<DiffPlace>,
     ) -> Result<MasterReply, MasterError> {
-        let diffs = &mut self.keeper.diffs;
+        let diffs = &mut self.snapshot_jobs.diffs;
         let DiffPlace { diff: number, line } = match after {
             Some(place) => place,
             None => {

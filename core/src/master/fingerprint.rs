@@ -23,13 +23,13 @@ impl Hash for Master {
             early,
             witnesses,
             chunks,
-            keeper,
+            snapshot_jobs,
             surveyor,
             next_tick,
         } = self;
         let Clients { uploads, packs, recalls, waiters, refused, requests: _ } = clients;
         (wall, phase, log, checkpoints, group).hash(state);
         (catalog, access, uploads, packs, recalls, waiters, refused).hash(state);
-        (servers, early, witnesses, chunks, keeper, surveyor, next_tick).hash(state);
+        (servers, early, witnesses, chunks, snapshot_jobs, surveyor, next_tick).hash(state);
     }
 }

@@ -48,7 +48,7 @@ use self::raft::{Group, Membership};
 use self::requests::Clients;
 use self::servers::witnesses::Witnesses;
 use self::servers::{Registration, Servers};
-use self::snapshots::Keeper;
+use self::snapshots::SnapshotJobs;
 use self::survey::Surveyor;
 use crate::config::MasterConfig;
 use crate::consensus::Consensus;
@@ -130,7 +130,7 @@ pub struct Master {
     early: Vec<Registration>,
     witnesses: Witnesses,
     chunks: Chunks,
-    keeper: Keeper,
+    snapshot_jobs: SnapshotJobs,
     surveyor: Surveyor,
     /// When the next background step is due.
     next_tick: Time,
@@ -153,7 +153,7 @@ impl Master {
             early: Vec::new(),
             witnesses: Witnesses::default(),
             chunks: Chunks::default(),
-            keeper: Keeper::default(),
+            snapshot_jobs: SnapshotJobs::default(),
             surveyor: Surveyor::default(),
             rng: Rng::stream(seed, "master"),
             config,

@@ -6,7 +6,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use super::Master;
-use super::chunks::seal::Held;
+use super::chunks::seal::Parked;
 use super::command::Change;
 use super::diffs::Diffs;
 use super::machine::Fx;
@@ -48,7 +48,7 @@ enum Wait {
 
 /// What is being done for them.
 #[derive(Clone, Debug, Default, Hash)]
-pub(super) struct Keeper {
+pub(super) struct SnapshotJobs {
     holds: BTreeMap<FileId, Hold>,
     next_due: Time,
     /// Since when one that a schedule asks for is not made.
@@ -60,7 +60,7 @@ pub(super) struct Keeper {
 
 impl Master {
     /// A request whose `change` makes a snapshot.
-    pub(super) fn on_snapshot(&mut self, now: Time, held: Held, change: Change, fx: &mut Fx) {
+    pub(super) fn on_snapshot(&mut self, now: Time, held: Parked, change: Change, fx: &mut Fx) {
         let directory = self.directory_of(&change);
         // Who may not make one has nothing sealed for it.
         let closes =
@@ -101,11 +101,11 @@ impl Master {
     fn close_tails(&mut self, now: Time, directory: FileId, fx: &mut Fx) -> Option<Wait> {
         let mut open = self.catalog.tails_below(directory);
         if open.is_empty() {
-            self.keeper.holds.remove(&directory);
+            self.snapshot_jobs.holds.remove(&directory);
             return None;
         }
         reached!("snapshots.tails_sealed");
-        let until = self.keeper.holds.get(&directory).map(|hold| hold.until);
+        let until = self.snapshot_jobs.holds.get(&directory).map(|hold| hold.until);
         if until.is_none_or(|until| now >= until) {
             // Nobody else waits for those that may take long: they go first.
             let slow: Vec<ChunkId> =
@@ -116,7 +116,7 @@ impl Master {
                 return Some(Wait::Turn(open[0]));
             } else {
                 let hold = Hold { open: open.iter().copied().collect(), began: now, until: now + HOLD };
-                self.keeper.holds.insert(directory, hold);
+                self.snapshot_jobs.holds.insert(directory, hold);
             }
         }
         open.iter().for_each(|chunk| self.want_seal(now, *chunk, fx));
@@ -126,31 +126,33 @@ impl Master {
     /// A tail is sealed: others may follow, or it was the last one that a schedule waited for.
     pub(super) fn on_tail_closed(&mut self, now: Time, chunk: ChunkId, fx: &mut Fx) {
         let mut was_last = false;
-        for hold in self.keeper.holds.values_mut().filter(|hold| now < hold.until) {
+        for hold in self.snapshot_jobs.holds.values_mut().filter(|hold| now < hold.until) {
             if hold.open.remove(&chunk) {
                 hold.until = (now + HOLD).min(hold.began + LONGEST_HOLD);
                 was_last |= hold.open.is_empty();
             }
         }
-        if was_last && self.keeper.late.is_some() && self.is_ready() && !self.log.is_full() {
+        if was_last && self.snapshot_jobs.late.is_some() && self.is_ready() && !self.log.is_full() {
             self.keep_schedules(now, fx);
         }
     }
 
     /// Whether a snapshot is about to be made of what is above a file.
     pub(super) fn is_closing(&self, now: Time, file: FileId) -> bool {
-        let mut holds = self.keeper.holds.iter().filter(|(_, hold)| now < hold.until);
+        let mut holds = self.snapshot_jobs.holds.iter().filter(|(_, hold)| now < hold.until);
         holds.any(|(directory, _)| self.catalog.is_below(file, *directory))
     }
 
     /// One bounded step.
     pub(super) fn step_snapshots(&mut self, now: Time, fx: &mut Fx) {
-        self.keeper.holds.retain(|_, hold| now < hold.until + TURN);
-        self.keeper.diffs.forget(now);
+        self.snapshot_jobs.holds.retain(|_, hold| now < hold.until + TURN);
+        self.snapshot_jobs.diffs.forget(now);
         if self.log.is_full() {
             return;
         }
-        if (self.catalog.has_snapshots() || self.keeper.late.is_some()) && now >= self.keeper.next_due {
+        if (self.catalog.has_snapshots() || self.snapshot_jobs.late.is_some())
+            && now >= self.snapshot_jobs.next_due
+        {
             self.keep_schedules(now, fx);
         }
         self.survey(now, fx);
@@ -160,7 +162,7 @@ impl Master {
         if !self.wall.is_settled() {
             return;
         }
-        self.keeper.next_due = now + PAUSE;
+        self.snapshot_jobs.next_due = now + PAUSE;
         let (mut refused, mut awaited, mut room) = (None, None, MAX_DUE);
         for change in self.catalog.due_snapshots(self.wall.at(now)) {
             if let Err(error) = self.catalog.check(&change) {
@@ -169,30 +171,30 @@ impl Master {
                 .recall_loans(now, self.catalog.lent_against(None, &change), "a schedule of snapshots", fx)
                 .is_err()
             {
-                self.keeper.next_due = now;
+                self.snapshot_jobs.next_due = now;
             } else if let Some(Wait::Seal(chunk) | Wait::Turn(chunk)) =
                 self.directory_of(&change).and_then(|directory| self.close_tails(now, directory, fx))
             {
-                self.keeper.next_due = now;
+                self.snapshot_jobs.next_due = now;
                 awaited.get_or_insert(chunk);
             } else if room > 0 {
                 room -= 1;
                 self.propose(now, change);
             }
         }
-        let since = self.keeper.late.unwrap_or(now);
-        self.keeper.late = (refused.is_some() || awaited.is_some()).then_some(since);
+        let since = self.snapshot_jobs.late.unwrap_or(now);
+        self.snapshot_jobs.late = (refused.is_some() || awaited.is_some()).then_some(since);
         let awaited = awaited.filter(|_| now >= since + LATE).map(|chunk| {
             let log = self.catalog.chunk_path(chunk).unwrap_or_default();
             format!("the end of {log} ({chunk}) is not sealed, since its chunkservers are away or slow; appends to other files go on")
         });
-        let (trouble, known) = (refused.or(awaited), self.keeper.trouble.take());
+        let (trouble, known) = (refused.or(awaited), self.snapshot_jobs.trouble.take());
         if let Some(why) = trouble.as_ref().filter(|why| known.as_ref().is_none_or(|(told, _)| told != *why))
         {
             fx.note(Level::Warn, format!("a snapshot that is due can't be made: {why}"));
         }
         let since = known.map_or(self.wall.at(since), |(_, since)| since);
-        self.keeper.trouble = trouble.map(|why| (why, since));
+        self.snapshot_jobs.trouble = trouble.map(|why| (why, since));
     }
 
     /// In a full cluster, gives up the oldest snapshot that a schedule made. Whether there was one.

@@ -96,7 +96,7 @@ impl Master {
         let stuck =
             self.chunks.seals.keys().filter(|tail| self.is_stuck(now, **tail).is_some() && !is_lost(**tail));
         let under_replicated = under_replicated + stuck.count() as u64;
-        let (snapshot_trouble, snapshot_trouble_since) = self.keeper.trouble.clone().unzip();
+        let (snapshot_trouble, snapshot_trouble_since) = self.snapshot_jobs.trouble.clone().unzip();
         ClusterStatus {
             cluster: self.log.cluster(),
             servers: self.server_statuses(now),

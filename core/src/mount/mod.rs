@@ -2,7 +2,6 @@
 
 mod asked;
 mod cached;
-mod held;
 mod lent;
 mod links;
 mod listing;
@@ -10,10 +9,10 @@ mod locks;
 mod nodes;
 mod numbered;
 mod sight;
+mod write_buffer;
 
 pub use asked::Naming;
 pub use cached::Cached;
-pub use held::Held;
 pub(crate) use lent::Out;
 pub use lent::{Lent, LoanCall};
 pub use links::{MAX_LINKS, target_of};
@@ -22,6 +21,7 @@ pub use locks::{Locks, Owner};
 pub use nodes::{Known, Nodes, ROOT};
 pub use numbered::{numbered, split_numbered};
 pub use sight::Sight;
+pub use write_buffer::WriteBuffer;
 
 use crate::time::UnixMs;
 

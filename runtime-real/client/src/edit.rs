@@ -19,7 +19,7 @@ use cairn_core::client::{Caller, ClientRequest, FileEdit};
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::FileId;
 use cairn_core::message::{FileKind, FileStatus, MasterRequest};
-use cairn_core::mount::Held;
+use cairn_core::mount::WriteBuffer;
 use tokio::sync::Mutex;
 
 use super::options::Options;
@@ -119,7 +119,7 @@ impl File {
             stored: (status.id, status.length),
             stamp: None,
             looked: Instant::now(),
-            held: Held::default(),
+            held: WriteBuffer::default(),
             unsent: None,
             guard: None,
             failed: None,
@@ -167,7 +167,7 @@ struct State {
     /// When that was written, if through this `File`.
     stamp: Option<SystemTime>,
     looked: Instant,
-    held: Held,
+    held: WriteBuffer,
     /// Since when something is held, and when the last of it was written.
     unsent: Option<(Instant, SystemTime)>,
     /// The pack with which the locks end under which this is changed.
@@ -246,7 +246,7 @@ impl File {
         self.write(|held| bytes.chunks(TOGETHER_BYTES).for_each(|part| held.write(None, part))).await
     }
 
-    async fn write(&self, hold: impl FnOnce(&mut Held)) -> Result<()> {
+    async fn write(&self, hold: impl FnOnce(&mut WriteBuffer)) -> Result<()> {
         let is_full = {
             let mut state = self.state();
             state.check()?;

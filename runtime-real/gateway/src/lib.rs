@@ -3,12 +3,12 @@
 //! A gateway has no state of its own, so that there can be any number of them. What an object has and a file does not is noted with the
 //! file; access keys and unfinished uploads are files below `.s3` of the gateways' root.
 
+mod absent_configs;
 mod answers;
 mod checks;
 mod conditions;
 mod door;
 mod errors;
-mod fresh;
 mod ids;
 mod keys;
 mod names;
@@ -20,8 +20,8 @@ mod service;
 mod store;
 mod sums;
 mod sweep;
+mod ttl_cache;
 mod uploads;
-mod without;
 
 pub use keys::{AccessKey, Keys};
 pub use rights::set_public;

@@ -17,8 +17,8 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use crate::door::crowd::Crowd;
 use crate::door::hosts::Hosts;
+use crate::door::limits::Crowd;
 use crate::door::silence::{Requests, Sent};
 use crate::door::{Counts, Door};
 use crate::keys::Keys;

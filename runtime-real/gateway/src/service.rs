@@ -5,14 +5,15 @@ use cairn_client::{ClientError, MasterError};
 use s3s::dto::*;
 use s3s::{S3, S3Request, S3Response, s3_error};
 
+use crate::absent_configs::without;
 use crate::answers::{
     Answer, Encoding, ONLY_VERSION, answer, bytes, grants, headers, only_version, owner, parts_of, read_token,
 };
 use crate::checks::{check_tags, limit, metadata, refuse_promises, tags_of};
 use crate::conditions::Conditions;
 use crate::door::User;
+use crate::door::access_log::{BareEtag, Location};
 use crate::door::forms::{Form, Posted};
-use crate::door::told::{BareEtag, Location};
 use crate::errors::refused;
 use crate::names::is_bucket;
 use crate::notes::{self, Headers, Notes, etag, modified};
@@ -22,7 +23,6 @@ use crate::rights::of_bucket;
 use crate::store::{Content, OBJECT_MODE, Store};
 use crate::sums::{Claim, fields, tell};
 use crate::uploads;
-use crate::without::without;
 
 /// The most buckets of one page.
 const MOST_BUCKETS: i32 = 10_000;

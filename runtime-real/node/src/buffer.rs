@@ -57,7 +57,7 @@ impl Buffer {
 
     /// Its bytes, shared; `hold` lives as long as they do.
     pub fn freeze<H: Send + 'static>(self, hold: H) -> Bytes {
-        Bytes::from_owner(Held { buffer: self, _hold: hold })
+        Bytes::from_owner(Guarded { buffer: self, _hold: hold })
     }
 }
 
@@ -69,12 +69,12 @@ impl Drop for Buffer {
     }
 }
 
-struct Held<H> {
+struct Guarded<H> {
     buffer: Buffer,
     _hold: H,
 }
 
-impl<H> AsRef<[u8]> for Held<H> {
+impl<H> AsRef<[u8]> for Guarded<H> {
     fn as_ref(&self) -> &[u8] {
         &self.buffer.bytes[..self.buffer.length]
     }

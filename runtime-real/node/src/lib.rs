@@ -12,7 +12,7 @@ pub mod log_limit;
 pub mod mailbox;
 pub mod membership;
 pub mod outgoing;
-pub mod post;
+pub mod raft_stream;
 pub mod silence;
 pub mod socket;
 pub mod sum;

@@ -30,7 +30,7 @@ use super::codec::Encoded;
 use super::log_limit::Trouble;
 use super::mailbox::{Caller, Sink};
 use super::membership::Membership;
-use super::post::Post;
+use super::raft_stream::Post;
 use super::silence::Silence;
 
 /// A request unanswered for so long has an unknown fate.

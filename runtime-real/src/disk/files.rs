@@ -24,13 +24,13 @@ pub(crate) struct Files {
 
 #[derive(Default)]
 struct Cache {
-    open: HashMap<Arc<str>, Kept>,
+    open: HashMap<Arc<str>, OpenFile>,
     clock: u64,
     /// Grows with every rename and removal: a file opened before one is not kept after it.
     changes: u64,
 }
 
-struct Kept {
+struct OpenFile {
     file: Arc<File>,
     used: u64,
 }
@@ -78,7 +78,7 @@ impl Files {
                 cache.make_room();
             }
             let used = cache.clock;
-            cache.open.insert(name.clone(), Kept { file: file.clone(), used });
+            cache.open.insert(name.clone(), OpenFile { file: file.clone(), used });
         }
         Ok(file)
     }

@@ -24,8 +24,8 @@ use crate::client::ClientHandle;
 use crate::clock::Clock;
 use crate::disk::Volume;
 use crate::environment::SimEnvironment;
-use crate::held::Held;
 use crate::node::{Birth, Node, NodeIx, NodeState, Spawn};
+use crate::shared_machine::SharedMachine;
 
 impl World {
     /// Starts a master with a blank data directory.
@@ -111,7 +111,7 @@ impl World {
     {
         let spawn: Spawn = Box::new(move |world, ix, life, birth| {
             let machine = Arc::new(Mutex::new(make(birth)));
-            let held = Held(machine.clone());
+            let held = SharedMachine(machine.clone());
             let env = SimEnvironment::<M>::new(world.clone(), ix, life);
             (machine as Arc<dyn Any + Send + Sync>, Box::pin(live(held, env)))
         });
@@ -382,7 +382,7 @@ impl World {
 }
 
 /// A process's life.
-async fn live<M>(mut machine: Held<M>, mut env: SimEnvironment<M>)
+async fn live<M>(mut machine: SharedMachine<M>, mut env: SimEnvironment<M>)
 where
     M: Machine + Send + 'static,
     M::Request: Hash + Send + 'static,

@@ -13,8 +13,8 @@ use cairn_core::time::Time;
 
 use super::World;
 use crate::conditions::conditions;
-use crate::held::Held;
 use crate::node::NodeIx;
+use crate::shared_machine::SharedMachine;
 
 type MachineWatch = Box<dyn FnMut(Time, &str, &dyn Any) + Send>;
 type EndWatch = Box<dyn FnMut(&str, &(dyn Any + Send + Sync)) + Send>;
@@ -109,7 +109,7 @@ impl World {
         Some(look(&machine))
     }
 
-    pub(crate) fn show_machine<M: Send + 'static>(&self, node: NodeIx, machine: &Held<M>) {
+    pub(crate) fn show_machine<M: Send + 'static>(&self, node: NodeIx, machine: &SharedMachine<M>) {
         let now = self.now();
         let name = self.lock().nodes[usize::from(node)].name.clone();
         let machine = machine.look();

@@ -7,7 +7,7 @@ use crate::nemesis::{Cue, Fault, Target};
 use crate::shape::{ServerShape, Shape};
 use crate::workload::generate::{Step, home};
 
-/// Simulated milliseconds of a storm of cold data, and steps of a user in it: most of it comes when things have gone wrong (`checker/groups/losses.rs`).
+/// Simulated milliseconds of a storm of cold data, and steps of a user in it: most of it comes when things have gone wrong (`checker/chunks/groups/losses.rs`).
 pub(super) const CHAOS_MS: u64 = 10_000;
 const STEPS: usize = 25;
 

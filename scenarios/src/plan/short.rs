@@ -1,5 +1,5 @@
 //! Short stories: a few steps of one or two users while two or three things go wrong. A thousand run in the time of a dozen
-//! storms, and since little happens in each, servers come back beside it more often (`checker/comeback`): what takes one rare
+//! storms, and since little happens in each, servers come back beside it more often (`checker/servers/comeback`): what takes one rare
 //! coincidence shows here sooner, what takes many steps only in storms.
 
 use std::collections::BTreeSet;

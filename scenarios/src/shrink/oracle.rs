@@ -28,7 +28,7 @@ pub(super) struct Oracle {
 }
 
 /// What one candidate's runs told.
-enum Told {
+enum Finding {
     Holds,
     Fails,
     FailsAnyway(Violation),
@@ -59,7 +59,7 @@ impl Oracle {
             |i: &usize| *i <= failing.load(Ordering::SeqCst) && deadline.is_none_or(|at| Instant::now() < at);
         let told = parallel::each((0..candidates.len()).take_while(is_due), self.jobs, |i| {
             let answer = self.ask(&candidates[i].1);
-            if matches!(answer, Told::Fails) {
+            if matches!(answer, Finding::Fails) {
                 failing.fetch_min(i, Ordering::SeqCst);
             }
             answer
@@ -67,12 +67,12 @@ impl Oracle {
         // What was run beyond the first failure depends on the jobs, and so does not count.
         for ((number, plan), told) in candidates.iter().zip(told) {
             match told {
-                Told::Holds => self.runs += 1,
-                Told::Fails => {
+                Finding::Holds => self.runs += 1,
+                Finding::Fails => {
                     self.runs += 2;
                     return Some((*number, plan.clone()));
                 }
-                Told::FailsAnyway(violation) => {
+                Finding::FailsAnyway(violation) => {
                     self.runs += 2;
                     if self.suspects.len() < SUSPECTS {
                         self.suspects.push((plan.clone(), violation));
@@ -98,17 +98,17 @@ impl Oracle {
         parallel::each(worlds, self.jobs, fails).into_iter().sum()
     }
 
-    fn ask(&self, plan: &Plan) -> Told {
+    fn ask(&self, plan: &Plan) -> Finding {
         match first_violation(plan, self.defect) {
             Some(found) if self.is_wanted(&found) => {}
-            _ => return Told::Holds,
+            _ => return Finding::Holds,
         }
         if self.defect.is_some()
             && let Some(violation) = first_violation(plan, None)
         {
-            return Told::FailsAnyway(violation);
+            return Finding::FailsAnyway(violation);
         }
-        Told::Fails
+        Finding::Fails
     }
 
     fn is_wanted(&self, found: &Violation) -> bool {

@@ -30,7 +30,7 @@ use crate::args::{
     AdminArgs, AdminCommand, ClassCommand, Cli, Command, DaemonCommand, FindArgs, Global, SnapshotCommand,
 };
 use crate::connect::Connection;
-use crate::copy::{get, put, sync, transfer, within};
+use crate::copy::{cat, get, put, server_copy, sync};
 use crate::logs::{append, tail};
 use crate::names::{attributes, class, edit, find, links, list, show, snapshot, trash};
 use crate::operate::{doctor, drain, health, keys, masters, members, stats};
@@ -225,10 +225,10 @@ async fn client_command(
 ) -> Result<()> {
     match command {
         Command::Get(args) => get::get(cluster, out, args).await,
-        Command::Cp(args) => within::cp(cluster, out, args).await,
-        Command::Concat(args) => within::concat(cluster, out, args).await,
-        Command::Cat(args) => transfer::cat(cluster, out, args).await,
-        Command::Head(args) => transfer::head(cluster, out, args).await,
+        Command::Cp(args) => server_copy::cp(cluster, out, args).await,
+        Command::Concat(args) => server_copy::concat(cluster, out, args).await,
+        Command::Cat(args) => cat::cat(cluster, out, args).await,
+        Command::Head(args) => cat::head(cluster, out, args).await,
         Command::Tail(args) => tail::tail(cluster, out, args).await,
         Command::Ls(args) => list::ls(cluster, out, args).await,
         Command::Find(args) => find::find(cluster, out, args).await,

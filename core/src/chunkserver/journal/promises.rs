@@ -71,8 +71,8 @@ impl Replica {
 
     /// The grant's record, unless the journal has it.
     pub(in crate::chunkserver) fn opened_records(&mut self) -> Vec<Record> {
-        let Some(unsealed) = self.unsealed.as_mut().filter(|u| !u.opened_kept) else { return Vec::new() };
-        unsealed.opened_kept = true;
+        let Some(unsealed) = self.unsealed.as_mut().filter(|u| !u.opened_logged) else { return Vec::new() };
+        unsealed.opened_logged = true;
         vec![unsealed.opened()]
     }
 
@@ -82,7 +82,7 @@ impl Replica {
         if let Some(Logged::Sealed(promise)) = self.logged.as_deref() {
             records.extend_from_slice(promise);
         }
-        if let Some(unsealed) = self.unsealed.as_ref().filter(|u| u.opened_kept) {
+        if let Some(unsealed) = self.unsealed.as_ref().filter(|u| u.opened_logged) {
             records.push(unsealed.opened());
             records.extend(marks_record(chunk, &unsealed.marks));
             records.extend(self.logged_records(chunk));

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use super::{Record, Waiter};
 use crate::chunkserver::Chunkserver;
 use crate::chunkserver::out::Then;
-use crate::chunkserver::replica::{Kept, Replica};
+use crate::chunkserver::replica::{Replica, Stored};
 use crate::config::ms;
 use crate::disk::{DiskRequest, DiskResult};
 use crate::error::ChunkError;
@@ -95,7 +95,7 @@ impl Replica {
 impl Chunkserver {
     /// Whether the journal can take what is written of a replica and not promised yet, instead of a sync of its file.
     pub(in crate::chunkserver) fn may_log(&self, chunk: ChunkId) -> bool {
-        let Some(replica) = self.replicas.get(&chunk).filter(|r| r.kept == Kept::Durable) else {
+        let Some(replica) = self.replicas.get(&chunk).filter(|r| r.stored == Stored::Durable) else {
             return false;
         };
         let Some(unsealed) = replica.unsealed.as_ref() else { return false };
@@ -135,7 +135,7 @@ impl Chunkserver {
             let replica = self.replicas.get(chunk).filter(|r| r.volume == index && r.logged.is_some())?;
             let (generation, length) = (replica.generation, replica.length);
             // After a failed sync another one of all promises nothing.
-            let is_sure = matches!(replica.kept, Kept::Durable | Kept::Logged);
+            let is_sure = matches!(replica.stored, Stored::Durable | Stored::Logged);
             is_sure.then_some(Covered { chunk: *chunk, generation, length })
         };
         let covered: Vec<Covered> = write_back.chunks.iter().filter_map(covered).collect();
@@ -177,7 +177,7 @@ impl Chunkserver {
                 self.write_back_later(index, *chunk, 0);
                 continue;
             }
-            if replica.kept == Kept::Cached {
+            if replica.stored == Stored::Cached {
                 reached!("write_back.doubted_meanwhile");
             } else if replica.unsealed.is_some() {
                 replica.durable_to(*length);
@@ -187,8 +187,8 @@ impl Chunkserver {
                 if replica.logged.is_some() {
                     self.write_back_later(index, *chunk, 0);
                 }
-            } else if replica.kept == Kept::Logged {
-                replica.kept = Kept::Durable;
+            } else if replica.stored == Stored::Logged {
+                replica.stored = Stored::Durable;
                 replica.logged = None;
                 // Whether it is damaged the journal is still to know.
                 let known = replica.snapshot(*chunk);
@@ -205,7 +205,7 @@ impl Chunkserver {
         if replica.logged.is_none() {
             return;
         }
-        replica.kept = Kept::Cached;
+        replica.stored = Stored::Cached;
         if let Some(stream) = replica.stream() {
             // Bytes that are not promised yet may be lost, too.
             stream.queue.clear();

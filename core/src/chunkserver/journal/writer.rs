@@ -120,7 +120,7 @@ impl Chunkserver {
                 Waiter::Nobody => {}
                 Waiter::Ready { chunk, generation, end } => self.on_ready(chunk, generation, end),
                 Waiter::Job { chunk, job } => self.on_job_event(chunk, job, Event::Journalled),
-                Waiter::Loser => self.on_loser_forgotten(),
+                Waiter::Duplicate => self.on_duplicate_forgotten(),
             }
         }
         self.volume_mut(index).journal.waking = false;

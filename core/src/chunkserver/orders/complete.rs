@@ -113,7 +113,8 @@ impl Chunkserver {
         };
         job.volume = volume;
         if !self.replicas.contains_key(&chunk) {
-            let fenced = self.openings.tombstones.get(&chunk).is_some_and(|t| t.version == version && t.kept);
+            let fenced =
+                self.openings.tombstones.get(&chunk).is_some_and(|t| t.version == version && t.is_durable);
             if !fenced || length > crate::config::MAX_CHUNK_BYTES {
                 return self.vote(granted, Vote::OtherIncarnation);
             }

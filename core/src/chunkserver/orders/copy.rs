@@ -16,7 +16,7 @@ use super::pull::{Pull, Sink, read_step};
 use crate::access::Tokens;
 use crate::chunkserver::Chunkserver;
 use crate::chunkserver::replica::sidecar::{Sidecar, whole_crc};
-use crate::chunkserver::replica::{Kept, Replica};
+use crate::chunkserver::replica::{Replica, Stored};
 use crate::chunkserver::volume::script::Script;
 use crate::chunkserver::volume::{data_of, names};
 use crate::disk::{DiskPath, DiskRequest, DiskResult};
@@ -165,7 +165,7 @@ impl Chunkserver {
             self.copy_done(&sealed, None);
             return None;
         }
-        let is_synced = |r: &Replica| r.kept == Kept::Durable;
+        let is_synced = |r: &Replica| r.stored == Stored::Durable;
         if self.has_good(&sealed) && !self.replicas.get(&sealed.chunk).is_some_and(is_synced) {
             self.copy_done(&sealed, Some("the replica here is still being synced".into()));
             return None;
@@ -327,7 +327,7 @@ impl Chunkserver {
     fn copy_is_whole(&mut self, copy: &mut Copying) -> Option<Waits> {
         let chunk = copy.job.chunk;
         self.spend(copy.job.volume, copy.sealed.length);
-        let is_elsewhere = |r: &Replica| r.volume != copy.job.volume && r.kept == Kept::Durable;
+        let is_elsewhere = |r: &Replica| r.volume != copy.job.volume && r.stored == Stored::Durable;
         if copy.moves && self.has_good(&copy.sealed) && self.replicas.get(&chunk).is_some_and(is_elsewhere) {
             // Names on another volume are in nobody's way: until the new ones are durable, the old replica stays what it is.
             reached!("copy.moves");
@@ -393,15 +393,15 @@ impl Chunkserver {
         if let Some(old) = old.filter(|old| self.volume(*old).is_ready()) {
             match copy.keeps_old {
                 // As of two that a start finds, one stays.
-                true => self.quarantine_loser(chunk, old, false, false),
+                true => self.quarantine_duplicate(chunk, old, false, false),
                 false => self.forget_in_journal(old, chunk),
             }
         }
         if copy.keeps_old {
             self.tell_gone(chunk, copy.sealed.version, old);
         }
-        self.become_sealed(volume, &copy.sealed, core::mem::take(&mut copy.table), Kept::Durable);
-        self.start_losers();
+        self.become_sealed(volume, &copy.sealed, core::mem::take(&mut copy.table), Stored::Durable);
+        self.start_duplicates();
         self.copy_done(&copy.sealed, None);
         None
     }

@@ -169,7 +169,7 @@ impl Chunkserver {
         let chunk = sealed.chunk;
         let error = match self.replicas.get(&chunk) {
             _ if !self.has_good(&sealed) => Some("there is no such replica"),
-            Some(replica) if replica.kept.is_at_risk() => Some("the replica is still being synced"),
+            Some(replica) if replica.stored.is_at_risk() => Some("the replica is still being synced"),
             _ => None,
         };
         self.tell_master(FromServer::Checked { group, chunk, error: error.map(String::from) });

@@ -64,7 +64,7 @@ impl Work for Fencing {
             if let Some(tombstone) =
                 server.openings.tombstones.get_mut(&chunk).filter(|t| t.version == version)
             {
-                tombstone.kept = true;
+                tombstone.is_durable = true;
                 return server.vote(self.granted, Vote::Absent);
             }
             return server.vote_as_it_is(self.granted, self.job.volume);
@@ -186,7 +186,7 @@ impl Chunkserver {
         let Some(unsealed) = replica.unsealed.as_mut() else { return true };
         if unsealed.fence < Some(version) {
             unsealed.fence = Some(version);
-            unsealed.fence_kept = false;
+            unsealed.fence_logged = false;
         }
         let Some(stream) = unsealed.stream.as_mut() else { return true };
         let (is_quiet, gate) = (stream.stop(), stream.gate.take());
@@ -250,8 +250,8 @@ impl Chunkserver {
         let mut records = self.end_stream(chunk);
         let replica = self.replicas.get_mut(&chunk)?;
         let volume = replica.volume;
-        let kept = replica.unsealed.as_ref().is_some_and(|u| u.fence_kept);
-        if kept && records.is_empty() {
+        let is_durable = replica.unsealed.as_ref().is_some_and(|u| u.fence_logged);
+        if is_durable && records.is_empty() {
             reached!("fence.asked_again");
             return self.vote_as_it_is(fence.granted, fence.job.volume);
         }
@@ -271,7 +271,7 @@ impl Chunkserver {
             return self.vote(granted, Vote::Damaged);
         };
         if let Some(unsealed) = replica.unsealed.as_mut() {
-            unsealed.fence_kept = true;
+            unsealed.fence_logged = true;
         }
         let vote = Vote::Prefix { length: replica.length, crc: replica.prefix_crc() };
         let marks = replica.unsealed.as_ref().map_or_else(Vec::new, |u| u.marks.within(replica.length));
@@ -283,14 +283,15 @@ impl Chunkserver {
     fn fence_absent(&mut self, fence: &mut Fencing) -> Option<Waits> {
         reached!("fence.absent");
         let Granted { chunk, version, .. } = fence.granted;
-        let known = self.openings.tombstones.get(&chunk).is_some_and(|t| t.version >= version && t.kept);
+        let known =
+            self.openings.tombstones.get(&chunk).is_some_and(|t| t.version >= version && t.is_durable);
         let session = self.master.session.id().unwrap_or_default();
         if known {
             reached!("fence.tombstone_known");
             return self.vote(fence.granted, Vote::Absent);
         }
         let volume = fence.job.volume;
-        self.openings.tombstones.insert(chunk, Tombstone { version, session, volume, kept: false });
+        self.openings.tombstones.insert(chunk, Tombstone { version, session, volume, is_durable: false });
         fence.phase = Phase::Logging;
         let records = vec![Record::Tombstone { chunk, version, session }];
         self.log(volume, records, fence.job.waiter(), true);

@@ -20,7 +20,7 @@ use alloc::vec::Vec;
 use super::job::{Event, Job, Task, Waits, Work};
 use crate::chunkserver::Chunkserver;
 use crate::chunkserver::journal::{Record, Waiter};
-use crate::chunkserver::replica::Kept;
+use crate::chunkserver::replica::Stored;
 use crate::chunkserver::replica::read::first_bad_block;
 use crate::chunkserver::replica::sidecar::Sidecar;
 use crate::chunkserver::volume::{data_of, names};
@@ -161,17 +161,17 @@ impl Chunkserver {
     }
 
     /// How files are kept that a start found, and whose sidecar says this.
-    pub(in crate::chunkserver) fn kept(&self, unsynced: Option<BootId>) -> Kept {
+    pub(in crate::chunkserver) fn stored(&self, unsynced: Option<BootId>) -> Stored {
         match unsynced {
-            Some(boot) if boot == self.setup.boot => Kept::Inherited,
-            Some(_) => Kept::Recovered,
-            None => Kept::Durable,
+            Some(boot) if boot == self.setup.boot => Stored::Inherited,
+            Some(_) => Stored::Recovered,
+            None => Stored::Durable,
         }
     }
 
     /// The replica is sealed in the page cache, or came back from a power cut: its files are made durable later.
     pub(in crate::chunkserver) fn flush_later(&mut self, chunk: ChunkId) {
-        let Some(replica) = self.replicas.get(&chunk).filter(|r| r.kept.is_flushed_alone()) else { return };
+        let Some(replica) = self.replicas.get(&chunk).filter(|r| r.stored.is_flushed_alone()) else { return };
         let due = self.now + ms(self.setup.config.lazy_sync_ms);
         let (volume, cost) = (replica.volume, cost_of(replica.length));
         let flusher = &mut self.volume_mut(volume).flusher;
@@ -206,7 +206,7 @@ impl Chunkserver {
     }
 
     fn start_flush(&mut self, index: u16, chunk: ChunkId) {
-        let replica = self.replicas.get(&chunk).filter(|r| r.volume == index && r.kept.is_flushed_alone());
+        let replica = self.replicas.get(&chunk).filter(|r| r.volume == index && r.stored.is_flushed_alone());
         let Some(replica) = replica.filter(|r| r.unsealed.is_none()) else {
             // It was dropped or replaced meanwhile.
             return self.volume_mut(index).flusher.end(None);
@@ -244,7 +244,7 @@ impl Chunkserver {
                 return self.end_flush(&flush.job, false);
             }
         }
-        let inherited = replica.is_some_and(|r| r.kept == Kept::Inherited);
+        let inherited = replica.is_some_and(|r| r.stored == Stored::Inherited);
         if inherited {
             reached!("flush.inherited");
         }
@@ -315,7 +315,7 @@ impl Chunkserver {
             Ok(true) => {
                 let (mut damaged, mut was_logged) = (false, false);
                 if let Some(replica) = self.replicas.get_mut(&chunk) {
-                    replica.kept = Kept::Durable;
+                    replica.stored = Stored::Durable;
                     damaged = replica.state == ReplicaState::Damaged;
                     was_logged = replica.logged.take().is_some();
                 }

@@ -17,7 +17,7 @@ use crate::chunkserver::Chunkserver;
 use crate::chunkserver::journal::write_back::Logged;
 use crate::chunkserver::journal::{Record, Waiter};
 use crate::chunkserver::replica::sidecar::{Sidecar, whole_crc};
-use crate::chunkserver::replica::{Kept, Replica};
+use crate::chunkserver::replica::{Replica, Stored};
 use crate::chunkserver::volume::{data_of, names};
 use crate::disk::{DiskError, DiskPath, DiskRequest, DiskResult};
 use crate::id::{ChunkId, ChunkVersion, Durability};
@@ -144,8 +144,8 @@ impl Chunkserver {
     /// Whether the journal has, for certain, all that a start would need to seal the replica at this length again.
     fn is_all_logged(&self, chunk: ChunkId, length: u64) -> bool {
         let Some(replica) = self.replicas.get(&chunk) else { return false };
-        let is_fenced = replica.unsealed.as_ref().is_some_and(|u| u.stream.is_none() && u.fence_kept);
-        replica.logged.is_some() && replica.kept == Kept::Durable && is_fenced && replica.length == length
+        let is_fenced = replica.unsealed.as_ref().is_some_and(|u| u.stream.is_none() && u.fence_logged);
+        replica.logged.is_some() && replica.stored == Stored::Durable && is_fenced && replica.length == length
     }
 
     /// Adds the steps that make an empty chunk file.
@@ -182,7 +182,7 @@ impl Chunkserver {
             && let Some(Logged::Pieces(_)) = replica.logged.as_deref()
         {
             replica.logged = None;
-            replica.kept = Kept::Durable;
+            replica.stored = Stored::Durable;
         }
     }
 
@@ -228,7 +228,7 @@ impl Chunkserver {
 
     /// Whether a sync of its bytes would prove nothing: they have to be written again.
     fn is_inherited(&self, chunk: ChunkId) -> bool {
-        self.replicas.get(&chunk).is_some_and(|r| r.kept == Kept::Inherited)
+        self.replicas.get(&chunk).is_some_and(|r| r.stored == Stored::Inherited)
     }
 
     fn is_async(&self, chunk: ChunkId) -> bool {
@@ -312,13 +312,13 @@ impl Chunkserver {
 
     fn finish_seal(&mut self, seal: &mut Sealing) -> Option<Waits> {
         let (chunk, volume) = (seal.job.chunk, seal.job.volume);
-        let is_doubted = seal.logged && self.replicas.get(&chunk).is_some_and(|r| r.kept == Kept::Cached);
-        let kept = match seal.lazy {
-            true if self.is_inherited(chunk) => Kept::Inherited,
-            true => Kept::Cached,
-            false if is_doubted => Kept::Cached,
-            false if seal.logged => Kept::Logged,
-            false => Kept::Durable,
+        let is_doubted = seal.logged && self.replicas.get(&chunk).is_some_and(|r| r.stored == Stored::Cached);
+        let stored = match seal.lazy {
+            true if self.is_inherited(chunk) => Stored::Inherited,
+            true => Stored::Cached,
+            false if is_doubted => Stored::Cached,
+            false if seal.logged => Stored::Logged,
+            false => Stored::Durable,
         };
         let sealed = Record::Sealed { sealed: seal.sealed };
         let promise = self.replicas.get(&chunk).filter(|_| seal.logged).map(|r| {
@@ -326,7 +326,7 @@ impl Chunkserver {
             records.push(sealed);
             records
         });
-        self.become_sealed(volume, &seal.sealed, core::mem::take(&mut seal.table), kept);
+        self.become_sealed(volume, &seal.sealed, core::mem::take(&mut seal.table), stored);
         if let Some(promise) = promise {
             reached!("seal.journaled");
             if let Some(replica) = self.replicas.get_mut(&chunk) {
@@ -341,12 +341,18 @@ impl Chunkserver {
     }
 
     /// The chunk's files are in place.
-    pub(super) fn become_sealed(&mut self, volume: u16, sealed: &SealedChunk, table: Vec<u32>, kept: Kept) {
+    pub(super) fn become_sealed(
+        &mut self,
+        volume: u16,
+        sealed: &SealedChunk,
+        table: Vec<u32>,
+        stored: Stored,
+    ) {
         let chunk = sealed.chunk;
         let generation = self.next_generation();
         self.volume_mut(volume).dirs.insert(chunk.0 as u8);
         self.openings.open.remove(&chunk);
-        self.replicas.insert(chunk, Replica::sealed(volume, generation, sealed, kept));
+        self.replicas.insert(chunk, Replica::sealed(volume, generation, sealed, stored));
         self.flush_later(chunk);
         self.tables.put(chunk, table);
         self.tell_changed(chunk);
@@ -376,7 +382,7 @@ impl Chunkserver {
         self.end_stream(chunk);
         if let Some(replica) = self.replicas.get_mut(&chunk).filter(|r| r.logged.is_some()) {
             // After a failed sync a later one of the volume would find nothing to write, and say that all is well.
-            replica.kept = Kept::Cached;
+            replica.stored = Stored::Cached;
         }
         self.out.note(Level::Warn, format!("{chunk} can't be sealed yet: {why}"));
         None

@@ -28,7 +28,7 @@ pub(super) struct Replica {
     /// Of the whole content, once sealed.
     pub(super) crc: u32,
     /// How a sealed replica's files are kept; of no meaning before.
-    pub(super) kept: Kept,
+    pub(super) stored: Stored,
     /// Changes whenever the files behind the replica may have: answers of earlier disk operations are then void.
     pub(super) generation: u64,
     /// Damaged only in that the disk would not read it when the process started: the next one judges anew.
@@ -41,7 +41,7 @@ pub(super) struct Replica {
 
 /// How the files of a sealed replica are kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Kept {
+pub(super) enum Stored {
     /// On stable storage. Of an unsealed replica what [`Logged`] names is there in the journal alone.
     Durable,
     /// Sealed, and on stable storage in the journal; the files are synced with the whole volume.
@@ -54,15 +54,15 @@ pub(super) enum Kept {
     Recovered,
 }
 
-impl Kept {
+impl Stored {
     /// Whether a power cut may take them.
     pub(super) fn is_at_risk(self) -> bool {
-        matches!(self, Kept::Cached | Kept::Inherited)
+        matches!(self, Stored::Cached | Stored::Inherited)
     }
 
     /// Whether its chunk is to be made durable by a flush of its own.
     pub(super) fn is_flushed_alone(self) -> bool {
-        !matches!(self, Kept::Durable | Kept::Logged)
+        !matches!(self, Stored::Durable | Stored::Logged)
     }
 }
 
@@ -75,9 +75,9 @@ pub(super) struct Unsealed {
     /// The highest fenced version.
     pub(super) fence: Option<ChunkVersion>,
     /// Whether the fence is in the journal.
-    pub(super) fence_kept: bool,
+    pub(super) fence_logged: bool,
     /// Whether the journal has the grant.
-    pub(super) opened_kept: bool,
+    pub(super) opened_logged: bool,
     /// Checksums of the blocks below `Replica::length`.
     pub(super) crcs: Vec<u32>,
     /// The last record below `Replica::length`.
@@ -92,14 +92,14 @@ pub(super) struct Unsealed {
 
 impl Replica {
     /// A sealed replica.
-    pub(super) fn sealed(volume: u16, generation: u64, sealed: &SealedChunk, kept: Kept) -> Replica {
+    pub(super) fn sealed(volume: u16, generation: u64, sealed: &SealedChunk, stored: Stored) -> Replica {
         Replica {
             volume,
             version: sealed.version,
             state: ReplicaState::Sealed,
             length: sealed.length,
             crc: sealed.crc,
-            kept,
+            stored,
             generation,
             unread: false,
             logged: None,

@@ -1,7 +1,7 @@
 //! What a start makes of the volumes, from their identities to the last byte of each unsealed replica.
 
+pub(super) mod duplicates;
 mod journal_recovery;
-pub(super) mod losers;
 pub(super) mod recovery;
 mod redo;
 mod returns;
@@ -14,7 +14,7 @@ use alloc::collections::BTreeMap;
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Starting {
     recoveries: BTreeMap<u16, Box<recovery::Recovery>>,
-    pub(super) losers: losers::Losers,
+    pub(super) duplicates: duplicates::Duplicates,
 }
 
 impl Starting {

@@ -77,7 +77,7 @@ pub(in crate::chunkserver) struct Found {
 
 /// A file in the quarantine that is never purged.
 #[derive(Clone, Debug, Hash)]
-pub(in crate::chunkserver) struct Kept {
+pub(in crate::chunkserver) struct SetAside {
     pub(in crate::chunkserver) chunk: ChunkId,
     pub(in crate::chunkserver) meta: bool,
     pub(in crate::chunkserver) length: u64,
@@ -108,7 +108,7 @@ pub(in crate::chunkserver) struct Recovery {
     pub(in crate::chunkserver) replay: Replay,
     pub(in crate::chunkserver) redo: Redo,
     /// What lies in the quarantine for good.
-    pub(in crate::chunkserver) kept: Vec<Kept>,
+    pub(in crate::chunkserver) set_aside: Vec<SetAside>,
     /// Chunks whose sealed replicas were moved to the quarantine not long ago.
     pub(in crate::chunkserver) dropped: BTreeSet<ChunkId>,
     /// Those of them of which the journal that goes on still tells.
@@ -437,7 +437,12 @@ impl Chunkserver {
                     r.dropped.insert(chunk);
                 }
                 if keep {
-                    r.kept.push(Kept { chunk, meta, length: entry.length, name: entry.name.clone() });
+                    r.set_aside.push(SetAside {
+                        chunk,
+                        meta,
+                        length: entry.length,
+                        name: entry.name.clone(),
+                    });
                 }
             }
             let volume = self.volume_mut(index);

@@ -13,10 +13,10 @@ impl Chunkserver {
     /// The steps for all of them whose place is free.
     pub(super) fn plan_returns(&mut self, index: u16, r: &mut Recovery) {
         let cluster = self.volume(index).identity.cluster;
-        let kept = core::mem::take(&mut r.kept);
-        for data in kept.iter().filter(|file| !file.meta) {
+        let set_aside = core::mem::take(&mut r.set_aside);
+        for data in set_aside.iter().filter(|file| !file.meta) {
             let chunk = data.chunk;
-            let sidecar = kept.iter().find(|file| file.meta && file.chunk == chunk);
+            let sidecar = set_aside.iter().find(|file| file.meta && file.chunk == chunk);
             let found = r.files.entry(chunk).or_default();
             if found.data.is_some() || !found.meta && sidecar.is_none() {
                 continue;

@@ -13,7 +13,7 @@ use crate::chunkserver::journal::write_back::Logged;
 use crate::chunkserver::journal::{Record, Replayed, Waiter};
 use crate::chunkserver::out::Then;
 use crate::chunkserver::replica::read::first_bad_block;
-use crate::chunkserver::replica::{Kept, Replica, Unsealed};
+use crate::chunkserver::replica::{Replica, Stored, Unsealed};
 use crate::chunkserver::stream::Tombstone;
 use crate::chunkserver::volume::{data_of, names};
 use crate::disk::{DiskRequest, DiskResult};
@@ -175,7 +175,8 @@ impl Chunkserver {
     /// Takes a volume's replicas and tombstones into service.
     pub(super) fn install_recovered(&mut self, index: u16, r: Recovery) {
         for (chunk, (version, session)) in &r.replay.tombstones {
-            let tombstone = Tombstone { version: *version, session: *session, volume: index, kept: true };
+            let tombstone =
+                Tombstone { version: *version, session: *session, volume: index, is_durable: true };
             self.openings.tombstones.insert(*chunk, tombstone);
         }
         let mut replayed = r.replay.replicas;
@@ -228,7 +229,7 @@ impl Chunkserver {
             let records = [Record::Forget { chunk }].into_iter().chain(known).collect();
             self.log(index, records, Waiter::Nobody, true);
         }
-        self.start_losers();
+        self.start_duplicates();
     }
 
     fn fenced_by_restart(&mut self, volume: u16, replayed: Replayed, damaged: bool) -> Replica {
@@ -239,8 +240,8 @@ impl Chunkserver {
             position: replayed.position,
             writer: replayed.writer,
             fence: replayed.fence,
-            fence_kept: replayed.fence.is_some(),
-            opened_kept: true,
+            fence_logged: replayed.fence.is_some(),
+            opened_logged: true,
             crcs: replayed.crcs,
             record: replayed.record,
             marks: replayed.marks,
@@ -248,15 +249,26 @@ impl Chunkserver {
             stream: None,
         };
         let generation = self.next_generation();
-        let kept = match unsealed.grant.durability {
-            Durability::Async => Kept::Inherited,
+        let stored = match unsealed.grant.durability {
+            Durability::Async => Stored::Inherited,
             // What could not be written again is in the journal alone.
-            Durability::Sync if !replayed.pieces.is_empty() => Kept::Cached,
-            Durability::Sync => Kept::Durable,
+            Durability::Sync if !replayed.pieces.is_empty() => Stored::Cached,
+            Durability::Sync => Stored::Durable,
         };
         let (length, unsealed) = (replayed.length, Some(Box::new(unsealed)));
         let logged = (!replayed.pieces.is_empty()).then(|| Box::new(Logged::Pieces(replayed.pieces)));
-        Replica { volume, version, state, length, crc: 0, kept, generation, unread: false, logged, unsealed }
+        Replica {
+            volume,
+            version,
+            state,
+            length,
+            crc: 0,
+            stored,
+            generation,
+            unread: false,
+            logged,
+            unsealed,
+        }
     }
 
     fn recovered_sealed(
@@ -271,13 +283,13 @@ impl Chunkserver {
         let sealed = found.sidecar.as_ref().map_or(unknown, |s| s.sealed);
         let generation = self.next_generation();
         let unsynced = found.sidecar.as_ref().and_then(|s| s.unsynced);
-        let kept = self.kept(unsynced);
+        let stored = self.stored(unsynced);
         // Of what was known to be damaged that stays known, whatever can't be read now.
         let unread = found.unreadable && marked.is_none();
-        let mut replica = Replica { unread, ..Replica::sealed(index, generation, &sealed, kept) };
+        let mut replica = Replica { unread, ..Replica::sealed(index, generation, &sealed, stored) };
         // The cut of what lies beyond may have been lost.
         let fits = found.data.is_some_and(|data| data >= sealed.length);
-        if kept == Kept::Recovered && (broken.is_some() || !fits) {
+        if stored == Stored::Recovered && (broken.is_some() || !fits) {
             // What an `async` file risks.
             reached!("recovery.unsynced_seal_lost");
             let why = broken.unwrap_or("its file is gone");
@@ -299,7 +311,7 @@ impl Chunkserver {
     /// sidecar the disk would not read may be as good as any: only one that is known to be sound goes before it.
     fn install(&mut self, chunk: ChunkId, replica: Replica) {
         let rank = |r: &Replica| {
-            let is_safe = !r.kept.is_at_risk();
+            let is_safe = !r.stored.is_at_risk();
             let may_be_sound = r.is_unknown() && r.unread;
             let lasts = !self.is_memory(r.volume);
             (r.state == ReplicaState::Sealed, may_be_sound, r.version, r.length, is_safe, lasts)
@@ -311,10 +323,10 @@ impl Chunkserver {
         reached!("recovery.two_replicas");
         let is_better = rank(&replica) > rank(other);
         let (won, lost) = if is_better { (&replica, other) } else { (other, &replica) };
-        let (loser, is_unsealed, keep) = (lost.volume, lost.unsealed.is_some(), won.is_unknown());
+        let (duplicate, is_unsealed, keep) = (lost.volume, lost.unsealed.is_some(), won.is_unknown());
         if is_better {
             self.replicas.insert(chunk, replica);
         }
-        self.quarantine_loser(chunk, loser, is_unsealed, keep);
+        self.quarantine_duplicate(chunk, duplicate, is_unsealed, keep);
     }
 }

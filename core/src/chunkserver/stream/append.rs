@@ -14,7 +14,7 @@ use crate::access::Tokens;
 use crate::chunkserver::Chunkserver;
 use crate::chunkserver::journal::Waiter;
 use crate::chunkserver::out::Then;
-use crate::chunkserver::replica::{Kept, Replica, Unsealed};
+use crate::chunkserver::replica::{Replica, Stored, Unsealed};
 use crate::chunkserver::volume::names;
 use crate::config::MAX_CHUNK_BYTES;
 use crate::disk::{DiskError, DiskPath, DiskRequest, DiskResult};
@@ -379,7 +379,7 @@ impl Chunkserver {
         }
         let Some(replica) = self.replicas.get_mut(&chunk) else { return };
         let volume = replica.volume;
-        if replica.kept == Kept::Durable {
+        if replica.stored == Stored::Durable {
             replica.durable_to(end);
         }
         let records = self.absorb(chunk, end, false);

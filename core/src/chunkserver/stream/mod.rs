@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 use self::gate::Gate;
 use self::marks::Marks;
-use super::replica::{Kept, Replica, Unsealed};
+use super::replica::{Replica, Stored, Unsealed};
 use crate::id::{ChunkId, ChunkVersion, Peer, SessionId, WriterId};
 use crate::message::{Grant, ReplicaState, WriterMark};
 use crate::payload::{BLOCK_BYTES, Payload, combine, pieces};
@@ -38,7 +38,7 @@ pub(super) struct Tombstone {
     /// Whose journal has it.
     pub(super) volume: u16,
     /// It is in the journal.
-    pub(super) kept: bool,
+    pub(super) is_durable: bool,
 }
 
 /// The moving part of an open replica.
@@ -202,8 +202,8 @@ impl Unsealed {
             position,
             writer,
             fence: None,
-            fence_kept: false,
-            opened_kept: false,
+            fence_logged: false,
+            opened_logged: false,
             crcs: Vec::new(),
             record: 0,
             marks: Marks::default(),
@@ -222,7 +222,7 @@ impl Replica {
             state: ReplicaState::Open,
             length: 0,
             crc: 0,
-            kept: Kept::Durable,
+            stored: Stored::Durable,
             generation,
             unread: false,
             logged: None,

@@ -2,12 +2,12 @@
 
 mod derive;
 mod disks;
+mod duplicates;
 mod faults;
 mod flushing;
 mod guard;
 mod journal;
 mod journaled;
-mod losers;
 mod masters;
 mod misreads;
 mod quarantine;

@@ -51,7 +51,7 @@ impl Chunkserver {
         self.volume_mut(index).flusher = Flusher::default();
         self.volume_mut(index).write_back = WriteBack::default();
         let is_kept = |r: &Replica| {
-            serves_on && r.unsealed.is_none() && r.state == ReplicaState::Sealed && !r.kept.is_at_risk()
+            serves_on && r.unsealed.is_none() && r.state == ReplicaState::Sealed && !r.stored.is_at_risk()
         };
         let lost: Vec<ChunkId> = self
             .replicas
@@ -67,7 +67,7 @@ impl Chunkserver {
             self.abort_job_on(chunk, index);
         }
         self.abort_jobs_of_volume(index);
-        self.abandon_losers(index);
+        self.abandon_duplicates(index);
         self.end_if_closed();
     }
 

@@ -40,7 +40,7 @@ impl Chunkserver {
                 counter,
                 "cairn_chunkserver_second_replicas_total",
                 "Replicas moved away because a start found two.",
-                self.start.losers.found(),
+                self.start.duplicates.found(),
             ),
             (
                 gauge,

@@ -12,7 +12,7 @@ use crate::chunkserver::orders::pull::read_step;
 use crate::chunkserver::out::Then;
 use crate::chunkserver::replica::read::first_bad_block;
 use crate::chunkserver::replica::sidecar::Sidecar;
-use crate::chunkserver::replica::{Kept, Replica};
+use crate::chunkserver::replica::{Replica, Stored};
 use crate::chunkserver::volume::{data_of, names};
 use crate::disk::{DiskError, DiskOk, DiskRequest, DiskResult};
 use crate::id::{ChunkId, ChunkVersion};
@@ -222,7 +222,7 @@ impl Chunkserver {
     fn learn_identity(&mut self, chunk: ChunkId, result: &DiskResult) {
         let Ok(DiskOk::Data(payload)) = result else { return };
         let Ok(sidecar) = Sidecar::decode(&payload.bytes) else { return };
-        let kept = self.kept(sidecar.cached_by());
+        let stored = self.stored(sidecar.cached_by());
         let Some(replica) = self.replicas.get_mut(&chunk).filter(|r| r.is_unknown()) else { return };
         if sidecar.sealed.chunk == chunk && sidecar.cluster == self.cluster {
             reached!("scrub.sidecar_readable_again");
@@ -230,7 +230,7 @@ impl Chunkserver {
             (replica.version, replica.length, replica.crc) = (sealed.version, sealed.length, sealed.crc);
             // What the journal still tells of may be in the page cache only, or in the journal alone: then the next start writes it.
             replica.unread = replica.logged.is_some() && sidecar.unsynced.is_some();
-            replica.kept = if replica.unread { Kept::Inherited } else { kept };
+            replica.stored = if replica.unread { Stored::Inherited } else { stored };
             replica.logged = replica.logged.take().filter(|_| replica.unread);
             self.touch(chunk);
         }
@@ -304,7 +304,7 @@ impl Chunkserver {
             // It went out of use while its bytes were read.
             return false;
         }
-        if replica.kept.is_at_risk() {
+        if replica.stored.is_at_risk() {
             // A sync of it may have failed: the page cache is no witness of the disk. It is written again first.
             reached!("scrub.only_cached");
             self.flush_later(chunk);

@@ -16,7 +16,7 @@ use super::files::packs::EditFiles;
 use super::files::publish::Publish;
 use super::files::tails;
 use super::files::uploads::Completion;
-use super::leap::Leap;
+use super::id_leap::Leap;
 use super::loans::{Steps, on_loan};
 use super::members::{Invited, Joining};
 use super::mounts::{MakeNode, NO_ENTRY};

@@ -8,8 +8,8 @@ use super::dedup::Dedup;
 use super::files::ages::Ages;
 use super::files::chunks::ChunkTable;
 use super::files::groups::Groups;
-use super::files::kept::Kept;
 use super::files::packs::Packs;
+use super::files::snapshot_only::SnapshotOnly;
 use super::files::tails::Tails;
 use super::files::uploads::Uploads;
 use super::history::History;
@@ -40,7 +40,7 @@ type Head = (ClusterId, u32, u64, UnixMs, Rules);
 type Rest<H> = (H, Namespace, ChunkTable, Uploads, Trash, Tails, Dedup, BTreeSet<ServerId>, History, Places);
 
 /// What came to version 6 after the locks.
-type Later = (Classes, u64, Snapshots, Kept);
+type Later = (Classes, u64, Snapshots, SnapshotOnly);
 
 /// What came with version 7: more about snapshots, whether there is nothing but memory, and whether tokens have windows.
 type Latest = (Ledger, bool, bool);

@@ -14,7 +14,7 @@ use super::names::namespace::Place;
 use super::names::node::{Directory, Kind, Node};
 use super::names::path::Path;
 use super::names::permission::{self, WRITE};
-use super::names::way::conceal;
+use super::names::search_rights::conceal;
 use crate::error::MasterError;
 use crate::id::{FileId, TrashId};
 use crate::master::command::Change;

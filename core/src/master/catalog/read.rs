@@ -10,7 +10,7 @@ use super::names::namespace::{Namespace, ROOT};
 use super::names::node::{Kind, Node};
 use super::names::path::Path;
 use super::names::permission::{self, READ};
-use super::names::way::conceal;
+use super::names::search_rights::conceal;
 use super::snapshots::past::{Past, marked};
 use super::{Catalog, GroupRole};
 use crate::access::Tokens;
@@ -322,7 +322,7 @@ impl Catalog {
 
     /// What to draw so that this log goes on behind a chunk of another one: see [`Change::Accept`].
     pub(in crate::master) fn leap_behind(&self, chunk: ChunkId, random: u64) -> u64 {
-        super::leap::behind(self.next_chunk().0, chunk.0, random)
+        super::id_leap::behind(self.next_chunk().0, chunk.0, random)
     }
 
     /// Whether this log gave a chunk's id out, and may have it removed. If not, it is above [`Catalog::next_chunk`], or from a longer log

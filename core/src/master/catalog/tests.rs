@@ -9,8 +9,8 @@ mod notes;
 mod permissions;
 mod restores;
 mod schedules;
+mod search_rights;
 mod snapshots;
-mod way;
 
 use super::*;
 use crate::id::{

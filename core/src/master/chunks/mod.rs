@@ -1,34 +1,34 @@
 //! The life of chunks: granted to chunkservers, growing, sealed, repaired, and collected when nothing refers to them.
 
 mod backlog;
-pub(super) mod collect;
+pub(super) mod balance;
+pub(super) mod class_scan;
+pub(super) mod drops;
 mod few;
 pub(super) mod grants;
 pub(super) mod groups;
 pub(super) mod growing;
 pub(super) mod locations;
-pub(super) mod mover;
 pub(super) mod placement;
 mod racks;
 pub(super) mod repair;
 pub(super) mod seal;
 pub(super) mod space;
-pub(super) mod walk;
 
 use alloc::collections::BTreeMap;
 
 use self::backlog::Meter;
-use self::collect::Collect;
+use self::balance::Mover;
+use self::class_scan::Walk;
+use self::drops::Collect;
 use self::groups::health::Health;
 use self::groups::making::Coder;
 use self::growing::Growing;
 use self::locations::Locations;
-use self::mover::Mover;
 use self::racks::FewRacks;
 use self::repair::Repair;
 use self::seal::SealTask;
 use self::space::Room;
-use self::walk::Walk;
 use crate::id::ChunkId;
 use crate::time::Time;
 

@@ -3,7 +3,7 @@
 //! Masters ask each other every second where they stand. What the leader had decided when it answered includes everything that was acknowledged when
 //! the question left, so no two clocks are compared.
 
-use super::stand::Stand;
+use super::peers::Stand;
 use super::{Group, TICK, TICKS_OF_SILENCE, View};
 use crate::message::LogPosition;
 use crate::time::{Span, Time};

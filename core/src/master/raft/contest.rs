@@ -8,7 +8,7 @@ use alloc::string::String;
 
 use super::actions::Actions;
 use super::letters::Letter;
-use super::stand::Stand;
+use super::peers::Stand;
 use super::{Group, View};
 use crate::id::Address;
 use crate::machine::Level;
@@ -101,7 +101,7 @@ impl Group {
             return false;
         }
         reached!("group.given_up");
-        let reason = super::words::given_up(address, stand.adopted);
+        let reason = super::diagnosis::given_up(address, stand.adopted);
         out.note(Level::Alarm, reason.clone());
         out.halt(reason, false);
         true

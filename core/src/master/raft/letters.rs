@@ -6,8 +6,8 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::able::Able;
-use super::stand::Stand;
+use super::fitness::Able;
+use super::peers::Stand;
 use crate::access::SigningKey;
 use crate::codec;
 use crate::id::{Address, ClusterId};

@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 
 use super::actions::{Action, Actions};
 use super::letters::{Envelope, Letter};
-use super::votes::Vote;
+use super::vote_file::Vote;
 use super::{Group, Membership, View};
 use crate::consensus::Ballot;
 use crate::error::MasterError;
@@ -203,7 +203,7 @@ impl Group {
             // Whoever says so does not know that users are served here.
             Letter::Gone if self.is_served(view) => {}
             Letter::Gone => {
-                let text = super::adopt::gone();
+                let text = super::accept_backup::gone();
                 out.note(Level::Info, text.clone());
                 out.halt(text, false);
             }

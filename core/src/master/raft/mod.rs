@@ -5,19 +5,19 @@
 //!
 //! A master that never had others goes the same way, and whatever is durable in its log counts.
 
-mod able;
+mod accept_backup;
 pub(super) mod actions;
-mod adopt;
 mod age;
 mod contest;
-mod held;
+mod diagnosis;
+mod fitness;
 pub mod letters;
 mod members;
-mod roll;
-mod stand;
+mod peers;
+mod read_barrier;
+mod roll_call;
 mod transfer;
-mod votes;
-mod words;
+mod vote_file;
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
@@ -26,17 +26,17 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-use self::able::Callers;
 use self::actions::{Action, Actions};
 use self::age::Age;
 use self::contest::Contest;
-use self::held::Held;
+use self::fitness::Callers;
 use self::letters::Letter as Word;
 use self::members::{Heard, Invite};
-use self::roll::Roll;
+use self::read_barrier::ReadBarrier;
+use self::roll_call::RollCall;
 use self::transfer::CheckpointTransfer;
-use self::votes::Vote;
-use self::votes::Votes;
+use self::vote_file::Vote;
+use self::vote_file::Votes;
 use super::catalog::{Catalog, Seat};
 use super::command::{Change, Command, Role, seating};
 use super::log::oplog::Oplog;
@@ -66,11 +66,11 @@ pub(super) struct Group {
     pub(super) consensus: Box<dyn Consensus>,
     pub(super) membership: Membership,
     pub(super) transfer: CheckpointTransfer,
-    held: Held,
+    barrier: ReadBarrier,
     ballot: Ballot,
     pub(super) votes: Votes,
     /// Where the masters of the group stand, and who may lead.
-    roll: Roll,
+    roll: RollCall,
     pub(super) callers: Callers,
     contest: Contest,
     age: Age,
@@ -103,10 +103,10 @@ impl Group {
             consensus,
             membership,
             transfer: CheckpointTransfer::default(),
-            held: Held::default(),
+            barrier: ReadBarrier::default(),
             ballot: Ballot::default(),
             votes: Votes::default(),
-            roll: Roll::new(seed),
+            roll: RollCall::new(seed),
             callers: Callers::default(),
             contest: Contest::default(),
             age: Age::default(),
@@ -394,7 +394,7 @@ impl Group {
             vouched: is_alone,
         });
         self.writing.clear();
-        self.held = Held::default();
+        self.barrier = ReadBarrier::default();
         self.membership.takes_part = true;
         self.membership.next_raft_tick = view.now + TICK;
         self.thank_for_copy(view, out);
@@ -535,14 +535,14 @@ impl Group {
 
     /// Another master decides from now on: what only a leader knows is forgotten, and whoever waits asks that one.
     fn step_down(&mut self, out: &mut Actions) {
-        out.push(Action::StepDown(self.held.askers().collect()));
+        out.push(Action::StepDown(self.barrier.askers().collect()));
         self.leads_in = None;
         self.proposals.clear();
         self.not_taken.clear();
         self.put_off.clear();
         self.transfer.stop_sending();
         self.end_run();
-        self.held.forget();
+        self.barrier.forget();
         self.membership.invites.clear();
         self.membership.successors.clear();
         self.membership.seated.clear();

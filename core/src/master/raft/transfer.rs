@@ -12,8 +12,8 @@ use bytes::Bytes;
 
 use super::actions::Actions;
 use super::letters::Letter;
-use super::stand::Stand;
-use super::votes::Vote;
+use super::peers::Stand;
+use super::vote_file::Vote;
 use super::{Group, View};
 use crate::consensus::Entry;
 use crate::disk::{DiskError, DiskRequest, DiskResult};

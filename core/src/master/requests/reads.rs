@@ -6,8 +6,8 @@ use crate::id::{ChunkId, ChunkVersion, ServerId};
 use crate::master::Master;
 use crate::master::access::list_members;
 use crate::master::catalog::ROOT_USER;
+use crate::master::chunks::class_scan::lost;
 use crate::master::chunks::locations::{Quality, Replica};
-use crate::master::chunks::walk::lost;
 use crate::master::machine::Fx;
 use crate::message::{
     ClassStatus, ExtentPlan, FilePlan, Identity, Keeping, Lock, LockKind, MasterReply, MasterRequest, Medium,

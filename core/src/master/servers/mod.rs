@@ -154,7 +154,7 @@ pub(super) enum Admission {
     /// Registered under this session; `replaced` is the connection of an older session.
     Admitted { session: SessionId, replaced: Option<Peer> },
     /// Another process of this server was heard of lately: wait until it speaks again or not.
-    Held,
+    Parked,
     /// Refused for good, and why.
     Refused(String),
 }
@@ -239,7 +239,7 @@ impl Servers {
                     self.doubt(now, asked.server);
                 }
                 self.contenders.insert(asked.server, asked);
-                return Admission::Held;
+                return Admission::Parked;
             }
         }
         self.admit(now, asked)
@@ -499,7 +499,7 @@ pub(super) mod tests {
         servers.register(Time(0), ClusterId(1), asked(1, 1));
         assert!(servers.vouches(ServerId(1)));
         let held = servers.register(Time(10), ClusterId(1), asked(2, 2));
-        assert!(matches!(held, Admission::Held));
+        assert!(matches!(held, Admission::Parked));
         assert!(!servers.vouches(ServerId(1)));
         assert_eq!(beat(&mut servers, 12, 7, 6), None);
         assert_eq!(beat(&mut servers, 13, 8, 6), None);

@@ -178,7 +178,7 @@ impl Master {
     fn take_admission(&mut self, now: Time, asked: &Registration, admission: Admission, fx: &mut Fx) {
         let server = asked.server;
         match admission {
-            Admission::Held => {
+            Admission::Parked => {
                 fx.note(
                     Level::Info,
                     format!("{server} registers again while its old process may still live"),

@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 use cairn_core::client::FileEdit;
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::FileId;
-use cairn_core::mount::Held;
+use cairn_core::mount::WriteBuffer;
 
 use super::{File, KNOWN, State};
 use crate::Result;
@@ -49,12 +49,12 @@ impl State {
             _ => true,
         };
         match may_pass {
-            true => self.lose(error, Held::drop_appends),
+            true => self.lose(error, WriteBuffer::drop_appends),
             false => self.lose(error, drop_all),
         }
     }
 
-    fn lose(&mut self, error: &ClientError, give_up: impl FnOnce(&mut Held) -> bool) {
+    fn lose(&mut self, error: &ClientError, give_up: impl FnOnce(&mut WriteBuffer) -> bool) {
         let Some(mounted) = &mut self.mounted else { return };
         if give_up(&mut self.held) {
             mounted.losses = (mounted.losses.0 + 1, Some(error.clone()));
@@ -63,7 +63,7 @@ impl State {
     }
 }
 
-fn drop_all(held: &mut Held) -> bool {
+fn drop_all(held: &mut WriteBuffer) -> bool {
     !std::mem::take(held).is_empty()
 }
 

@@ -10,15 +10,15 @@ use cairn_client::{Cluster, FileStatus, Identity};
 use s3s::access::{S3Access, S3AccessContext};
 use s3s::{S3Error, S3Result, s3_error};
 
+use super::access_log::LoggedRequest;
 use super::hosts::{Hosts, host_of};
 use super::plain::Signer;
-use super::told::Told;
 use crate::errors::{custom, is_missing, refused};
-use crate::fresh::Fresh;
 use crate::keys::NOBODY;
 use crate::names::Root;
 use crate::rights::{READ, is_open};
 use crate::store::Store;
+use crate::ttl_cache::Fresh;
 
 /// Who asks, and was let in.
 #[derive(Clone, Debug)]
@@ -158,7 +158,7 @@ fn needs_key() -> S3Error {
 impl S3Access for Admission {
     async fn check(&self, request: &mut S3AccessContext<'_>) -> S3Result<()> {
         let signer = request.extensions_mut().get().map(|Signer(key)| key.clone());
-        let told = request.extensions_mut().get::<Arc<Told>>().cloned();
+        let told = request.extensions_mut().get::<Arc<LoggedRequest>>().cloned();
         let key = request.credentials().map(|credentials| credentials.access_key.clone()).or(signer);
         let (name, bucket) = (request.s3_op().name(), request.s3_path().get_bucket_name());
         let call = Call::named(name);

@@ -15,7 +15,7 @@ use s3s::post_policy::{PostPolicy, PostPolicyCondition};
 use s3s::xml::{Deserialize as _, Deserializer};
 use s3s::{Body, S3Error, S3Result, s3_error};
 
-use super::asked::is_promise;
+use super::unsupported::is_promise;
 use crate::answers::Encoding;
 use crate::ids::draw_name;
 

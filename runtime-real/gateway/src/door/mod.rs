@@ -1,17 +1,17 @@
 //! What happens to each request before `s3s` looks at it, and to each answer: what is not done is refused, and operators are told.
 
+pub(crate) mod access_log;
 mod admission;
-mod asked;
 pub(crate) mod browsers;
 mod chunks;
-pub(crate) mod crowd;
 pub(crate) mod forms;
 pub(crate) mod hosts;
+pub(crate) mod limits;
 mod plain;
 mod received;
 mod signed;
 pub(crate) mod silence;
-pub(crate) mod told;
+mod unsupported;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -29,14 +29,14 @@ use tokio::sync::oneshot;
 
 use crate::keys::Verifier;
 use crate::store::Store;
+use access_log::LoggedRequest;
 use admission::Admission;
 pub(crate) use admission::User;
 use browsers::Origins;
-use crowd::{Place, Taken};
 use hosts::Hosts;
+use limits::{Place, Taken};
 use plain::Plain;
 use received::Received;
-use told::Told;
 
 /// Whoever waits for masters hears so long after that they don't answer. Clients give up after a minute.
 const MASTERS_ANSWER_WITHIN: Duration = Duration::from_secs(20);
@@ -104,7 +104,7 @@ impl Door {
         mut request: HttpRequest<Incoming>,
     ) -> Result<(HttpResponse, Option<Taken>), HttpError> {
         let (method, uri, begin) = (request.method().clone(), request.uri().clone(), Instant::now());
-        let told = Arc::new(Told::new(Some(place.clone())));
+        let told = Arc::new(LoggedRequest::new(Some(place.clone())));
         request.extensions_mut().insert(told.clone());
         let expects = request.headers().contains_key(EXPECT);
         let request = request.map(|body| Received::new(body, expects, told.clone()));
@@ -137,7 +137,7 @@ impl Door {
         // Names and reasons are users' own: they are written so that they can't break a line. Who reads it must not be able to use a presigned link.
         tracing::info!(
             target: "s3", %peer, id = %told.id, user = ?told.user(), %method, path = ?uri.path(),
-            query = ?asked::without_signature(uri.query().unwrap_or_default()), status, ?reason,
+            query = ?unsupported::without_signature(uri.query().unwrap_or_default()), status, ?reason,
             ms = begin.elapsed().as_millis() as u64,
         );
         Ok((answer, taken))
@@ -147,7 +147,7 @@ impl Door {
     async fn serve(
         &self,
         request: HttpRequest<Received>,
-        told: &Arc<Told>,
+        told: &Arc<LoggedRequest>,
     ) -> Result<HttpResponse, HttpError> {
         let (mut head, body) = request.into_parts();
         let body = Body::http_body(body);
@@ -183,10 +183,10 @@ impl Door {
         body: Body,
         refuses: oneshot::Sender<S3Error>,
     ) -> S3Result<Body> {
-        let query = asked::check(head, &self.hosts.path(head))?;
+        let query = unsupported::check(head, &self.hosts.path(head))?;
         signed::check(head, &query)?;
         if query.iter().any(|(name, _)| name == "X-Amz-Signature") {
-            asked::take_headers(head, &query)?;
+            unsupported::take_headers(head, &query)?;
         }
         match () {
             () if forms::is_form(head) => forms::take(head, body).await,
@@ -196,7 +196,7 @@ impl Door {
     }
 
     /// Ends when no master has answered for too long, while nothing came of the request either.
-    async fn no_master(&self, told: &Told) -> S3Error {
+    async fn no_master(&self, told: &LoggedRequest) -> S3Error {
         tokio::time::sleep(MASTERS_ANSWER_WITHIN).await;
         loop {
             let silent = self.store.cluster.silent_for(MASTERS_ANSWER_WITHIN);

@@ -12,7 +12,7 @@ use s3s::route::S3Route;
 use s3s::service::S3Service;
 use s3s::{Body, HttpRequest, S3Error, S3Request, S3Response, S3Result, TrailingHeaders, s3_error};
 
-use super::asked::without_signature;
+use super::unsupported::without_signature;
 use crate::checks::pairs;
 use crate::conditions;
 use crate::errors::broken_body;

@@ -10,7 +10,7 @@ use hyper::body::{Body, Frame, Incoming, SizeHint};
 use s3s::StdError;
 use tokio::time::{Instant, Sleep, sleep, timeout_at};
 
-use super::told::Told;
+use super::access_log::LoggedRequest;
 
 /// So long the next bytes of a request may take. Objects have a limit of their own, which comes first.
 const COMES_WITHIN: Duration = Duration::from_secs(70);
@@ -21,7 +21,7 @@ const HEARD_WITHIN: Duration = Duration::from_secs(3);
 
 /// The body of a request. Each clone reads on where another one stopped.
 #[derive(Clone)]
-pub(crate) struct Received(Arc<Mutex<Reading>>, Arc<Told>);
+pub(crate) struct Received(Arc<Mutex<Reading>>, Arc<LoggedRequest>);
 
 struct Reading {
     body: Incoming,
@@ -33,7 +33,7 @@ struct Reading {
 
 impl Received {
     /// `is_held_back` if the request has the header `Expect`.
-    pub(crate) fn new(body: Incoming, is_held_back: bool, told: Arc<Told>) -> Received {
+    pub(crate) fn new(body: Incoming, is_held_back: bool, told: Arc<LoggedRequest>) -> Received {
         let reading = Reading { body, patience: Box::pin(sleep(COMES_WITHIN)), waits: false, is_held_back };
         Received(Arc::new(Mutex::new(reading)), told)
     }

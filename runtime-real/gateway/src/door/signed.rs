@@ -5,7 +5,7 @@ use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
 use s3s::{S3Result, s3_error};
 
-use super::asked::Query;
+use super::unsupported::Query;
 
 /// So long a presigned link is good at the most, in seconds: a week, as S3 has it.
 const LONGEST: u64 = 7 * 24 * 3600;

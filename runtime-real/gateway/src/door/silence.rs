@@ -10,7 +10,7 @@ use s3s::StdError;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::crowd::Taken;
+use super::limits::Taken;
 
 /// So long a connection may be without a request.
 const ASKS_WITHIN: Duration = Duration::from_secs(60);

@@ -17,10 +17,10 @@ use s3s::auth::{S3Auth, SecretKey};
 use s3s::{S3Result, s3_error};
 use serde::{Deserialize, Serialize};
 
-use crate::fresh::Fresh;
 use crate::ids::draw;
 use crate::names::Root;
 use crate::store::{entries, purge};
+use crate::ttl_cache::Fresh;
 
 /// As whom the gateways read for those without a key.
 pub(crate) const NOBODY: &str = "nobody";

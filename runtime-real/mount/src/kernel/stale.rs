@@ -18,9 +18,9 @@ const AGAIN: Duration = Duration::from_secs(10);
 
 /// Threads that were told so.
 #[derive(Default)]
-pub(super) struct Stale(Mutex<HashMap<u32, Told>>);
+pub(super) struct Stale(Mutex<HashMap<u32, StaleAnswer>>);
 
-struct Told {
+struct StaleAnswer {
     at: Instant,
     of: FileId,
     /// While an `open` is tried again: what it has looked up last. If that is gone again, it was there all the same. For any later call it was not.
@@ -41,10 +41,11 @@ impl Stale {
     fn tries(&self, thread: u32, file: FileId, opens: Option<FileId>) -> bool {
         let mut all = locked(&self.0);
         all.retain(|_, told| told.at.elapsed() < AGAIN);
-        let is_found = |told: &Told| opens.is_some() && told.opens == opens && told.at.elapsed() < BELIEVED;
+        let is_found =
+            |told: &StaleAnswer| opens.is_some() && told.opens == opens && told.at.elapsed() < BELIEVED;
         let is_again = all.get(&thread).is_some_and(|told| told.of == file || is_found(told));
         if !is_again {
-            all.insert(thread, Told { at: Instant::now(), of: file, opens });
+            all.insert(thread, StaleAnswer { at: Instant::now(), of: file, opens });
         }
         is_again
     }

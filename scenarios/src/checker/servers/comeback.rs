@@ -158,8 +158,8 @@ fn check(
         // That it counts again its journal may not know yet.
         let is_forgiven = !machine.is_journaled() && knows.server.told_damaged.contains(&then.chunk);
         // The better one of two was dropped; the other, which its journal may call damaged, is still being put aside.
-        let is_loser = now.is_none() && machine.is_losing(then.chunk);
-        let is_told = is_loser
+        let is_duplicate = now.is_none() && machine.is_losing(then.chunk);
+        let is_told = is_duplicate
             || was_told(&then)
             || now.is_some_and(|now| !now.is_moving || is_damaged(&now) || is_torn(&now) || is_forgiven);
         // Of two replicas the lesser one may be on another volume, and in the page cache only.

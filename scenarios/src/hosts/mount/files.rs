@@ -6,7 +6,7 @@ use cairn_core::client::{ClientRequest, ClientResponse, FileEdit};
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::FileId;
 use cairn_core::message::{FileStatus, Lock, LockKind, MasterReply, MasterRequest, StorageOptions};
-use cairn_core::mount::{Held, Known, LoanCall, Owner, Sight};
+use cairn_core::mount::{Known, LoanCall, Owner, Sight, WriteBuffer};
 use cairn_core::time::UnixMs;
 
 use super::{Answer, Mount, known, unexpected};
@@ -15,7 +15,7 @@ use crate::workload::perform::master;
 /// What all handles of a file share.
 pub(super) struct OpenFile {
     replicas: u8,
-    held: Held,
+    held: WriteBuffer,
     /// What is stored, and when it was written if that was here.
     stored: ((FileId, u64), Option<UnixMs>),
     /// When the last was written of what is held.
@@ -42,8 +42,12 @@ impl Mount {
     /// Opens what was found or made just now. Returns what the kernel is told.
     pub(in crate::hosts) fn open(&mut self, status: &FileStatus) -> Known {
         let (number, stored) = (status.node.0, ((status.id, status.length), None));
-        let new =
-            OpenFile { replicas: status.replication, held: Held::default(), stored, written: UnixMs(0) };
+        let new = OpenFile {
+            replicas: status.replication,
+            held: WriteBuffer::default(),
+            stored,
+            written: UnixMs(0),
+        };
         self.open.entry(number).or_insert(new);
         let seen = self.nodes.seen(number, known(status));
         self.nodes.opened(number);
@@ -101,7 +105,7 @@ impl Mount {
                 Err(_) => {}
             }
             if let Err(error) = sent {
-                self.file(number).held = Held::default();
+                self.file(number).held = WriteBuffer::default();
                 self.spoil(number);
                 return Err((error, is_again));
             }
@@ -248,7 +252,7 @@ impl Mount {
 
     /// What a file holds will never be sent.
     fn give_up(&mut self, number: u64) {
-        self.open.entry(number).and_modify(|file| file.held = Held::default());
+        self.open.entry(number).and_modify(|file| file.held = WriteBuffer::default());
         self.spoil(number);
     }
 }

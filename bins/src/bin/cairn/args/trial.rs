@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 
 use super::StorageArgs;
 use crate::trial::bench::Call;
-use crate::trial::chaos::{Kind, NetworkArg, Told};
+use crate::trial::chaos::{Kind, NetworkArg, Reentry};
 
 #[derive(Debug, Args)]
 pub(crate) struct DevArgs {
@@ -140,5 +140,5 @@ pub(crate) struct ChaosArgs {
     #[arg(long)]
     pub(crate) keep: bool,
     #[command(flatten)]
-    pub(crate) told: Told,
+    pub(crate) told: Reentry,
 }

@@ -16,13 +16,13 @@ use cairn_core::message::FileStatus;
 use runtime_real::client::{Cluster, Listing};
 use tokio::sync::{OnceCell, Semaphore};
 
-use super::keep::{Keep, OWNER, STICKY};
 use super::links;
 use super::local::masked;
 use super::place::{Detail, Place, What};
+use super::preserve::{OWNER, Preserve, STICKY};
 use super::progress::Progress;
+use super::results::{Claims, Tally};
 use super::source::local_error;
-use super::tally::{Claims, Tally};
 use super::walk::{AT_ONCE, walk};
 use crate::args::StorageArgs;
 use crate::interrupt::Stop;
@@ -53,7 +53,7 @@ pub(super) struct Copier<'a> {
     pub(super) progress: Progress,
     /// Files at once: see [`places`](super::walk::places).
     pub(super) places: Semaphore,
-    pub(super) keep: Keep<'a>,
+    pub(super) keep: Preserve<'a>,
     /// Uploads that were begun and are neither stored nor given up.
     pub(super) open: RefCell<BTreeSet<UploadId>>,
     /// Chunkservers that can hold replicas, if the master told.
@@ -112,7 +112,7 @@ impl<'a> Copier<'a> {
             claims: Claims::default(),
             progress: Progress::new(out),
             places: Semaphore::new(AT_ONCE),
-            keep: Keep::new(cluster, options.preserve, options.times),
+            keep: Preserve::new(cluster, options.preserve, options.times),
             open: RefCell::default(),
             servers: OnceCell::new(),
             noted: Cell::new(false),

@@ -11,13 +11,13 @@ use runtime_real::client::Cluster;
 use serde_json::json;
 use tokio::io::{AsyncSeekExt, AsyncWriteExt};
 
+use super::cat::copy_out;
 use super::copier::{Copier, Options};
 use super::local::Landing;
 use super::place::Place;
 use super::progress::Part;
+use super::results::{Claims, Tally, each};
 use super::source::local_error;
-use super::tally::{Claims, Tally, each};
-use super::transfer::copy_out;
 use super::walk::{places, walk};
 use crate::args::{GetArgs, without_slash};
 use crate::names::contents_of;

@@ -13,7 +13,7 @@ use cairn_core::error::{ClientError, MasterError};
 use cairn_core::message::{FileKind, FileStatus};
 use runtime_real::client::Cluster;
 
-use super::keep::modified;
+use super::preserve::modified;
 use super::source::local_error;
 use crate::args::{CLUSTER, without_slash};
 use crate::names::show::read_crc;

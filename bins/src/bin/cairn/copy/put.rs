@@ -12,12 +12,12 @@ use futures_util::future::join_all;
 use runtime_real::client::{Cluster, FileWriter};
 
 use super::copier::{Copier, Options, parent};
-use super::keep::modified;
 use super::local::masked;
 use super::place::Place;
+use super::preserve::modified;
 use super::progress::Part;
+use super::results::{Claims, Tally};
 use super::source::{Source, local_error};
-use super::tally::{Claims, Tally};
 use super::walk::{places, walk};
 use crate::args::{PutArgs, without_slash};
 use crate::interrupt::{GRACE, Stop};

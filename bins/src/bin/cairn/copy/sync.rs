@@ -17,12 +17,12 @@ use runtime_real::client::Cluster;
 use serde_json::json;
 
 use super::copier::{Copier, OWN_VOLUME, Options, parent};
-use super::keep::OWNER;
 use super::links;
 use super::local::masked;
 use super::place::{Detail, Entry, Place, below};
+use super::preserve::OWNER;
+use super::results::Tally;
 use super::source::local_error;
-use super::tally::Tally;
 use super::walk::walk;
 use crate::args::SyncArgs;
 use crate::interrupt::Stop;

@@ -13,7 +13,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
 
 use crate::args::{Place, TailArgs};
-use crate::copy::transfer::copy_rest;
+use crate::copy::cat::copy_rest;
 use crate::output::Output;
 
 /// Bytes that are looked through at once for the ends of lines.

@@ -16,7 +16,7 @@ use serde_json::json;
 use super::{join, pages};
 use crate::args::{ChmodArgs, ChownArgs, TouchArgs};
 use crate::copy::local::{masked, umask};
-use crate::copy::tally::{Tally, each};
+use crate::copy::results::{Tally, each};
 use crate::copy::walk::{inner_first, walk};
 use crate::output::Output;
 

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::join;
 use crate::args::{ClassArg, ClassCommand};
-use crate::copy::tally::each;
+use crate::copy::results::each;
 use crate::operate::cold;
 use crate::output::{self, Output};
 

@@ -8,7 +8,7 @@ use tokio::io::AsyncReadExt;
 
 use crate::args::{Size, TruncateArgs, WriteArgs};
 use crate::copy::local::masked;
-use crate::copy::tally::each;
+use crate::copy::results::each;
 use crate::output::Output;
 use crate::streams::stdin_closed;
 

@@ -11,7 +11,7 @@ use runtime_real::client::Cluster;
 
 use super::{base_name, join, pages, pattern};
 use crate::args::{FindArgs, KindArg};
-use crate::copy::tally::{Tally, each};
+use crate::copy::results::{Tally, each};
 use crate::output::{Output, status_json};
 
 /// A number as it is.

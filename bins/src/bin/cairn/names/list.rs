@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::{join, pages};
 use crate::args::{DuArgs, LsArgs};
-use crate::copy::tally::{Tally, each};
+use crate::copy::results::{Tally, each};
 use crate::output::{self, Output, status_json};
 
 pub(crate) async fn ls(cluster: &Cluster, out: Output, args: LsArgs) -> Result<()> {

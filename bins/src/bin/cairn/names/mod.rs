@@ -24,7 +24,7 @@ use serde_json::{Value, json};
 use self::class::Scratch;
 use crate::args::{MkdirArgs, MvArgs, RestoreArgs, RmArgs, without_slash};
 use crate::copy::local::masked;
-use crate::copy::tally::each;
+use crate::copy::results::each;
 use crate::output::{self, Output};
 
 /// Calls `each` with every page of a directory, in name order.

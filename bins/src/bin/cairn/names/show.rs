@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use crate::args::{ChecksumArgs, Paths};
-use crate::copy::tally::each;
+use crate::copy::results::each;
 use crate::names::class;
 use crate::operate::cold;
 use crate::output::{self, Output, status_json};

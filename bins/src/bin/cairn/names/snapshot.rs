@@ -13,7 +13,7 @@ use serde_json::json;
 use super::class::Scratch;
 use super::join;
 use crate::args::{RmArgs, SnapshotCommand, without_slash};
-use crate::copy::tally::each;
+use crate::copy::results::each;
 use crate::output::{self, Output};
 
 /// Where they are, below a directory.

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::{ChunkId, ChunkVersion, Durability, ExclusiveWriter, FileId, UploadId};
 use crate::master::catalog::files::groups::{GroupRole, Groups, unowned};
-use crate::master::catalog::files::kept::Kept;
-use crate::master::catalog::leap::Leap;
+use crate::master::catalog::files::snapshot_only::SnapshotOnly;
+use crate::master::catalog::id_leap::Leap;
 use crate::message::{Keeping, Member, SealedChunk, StorageClass};
 use crate::tree::Tree;
 use crate::tree::number::{key, put, put_each, take, take_key};
@@ -200,7 +200,7 @@ pub(in crate::master::catalog) struct ChunkTable {
     #[serde(skip)]
     pub(in crate::master::catalog) scratch: u64,
     #[serde(skip)]
-    pub(in crate::master::catalog) kept: Kept,
+    pub(in crate::master::catalog) kept: SnapshotOnly,
     #[serde(skip)]
     pub(in crate::master::catalog) groups: Groups,
 }
@@ -217,7 +217,7 @@ impl Default for ChunkTable {
             shared_bytes: 0,
             dead_bytes: 0,
             scratch: 0,
-            kept: Kept::default(),
+            kept: SnapshotOnly::default(),
             groups: Groups::default(),
         }
     }

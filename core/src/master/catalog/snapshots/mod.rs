@@ -1,6 +1,6 @@
 //! Snapshots: how a directory was, with all below it. One is a copy of the tables' roots, so making it takes the same time whatever there is.
 //!
-//! What only snapshots refer to stays in the chunk table without references ([`super::files::kept`]), until the leader has gone through all of
+//! What only snapshots refer to stays in the chunk table without references ([`super::files::snapshot_only`]), until the leader has gone through all of
 //! them and found nobody who needs it.
 
 mod compare;

@@ -4,13 +4,13 @@
 //! still fenced at the version before the seal with exactly the sealed length, and otherwise *bad*.
 //!
 //! What a question is answered from is always up to date: the rows (`rows.rs`), and what happened to servers as a whole
-//! (`holders.rs`). The index of chunks that need something (`standing.rs`) agrees with them but for the chunks in `unsettled`:
+//! (`holders.rs`). The index of chunks that need something (`index.rs`) agrees with them but for the chunks in `unsettled`:
 //! a server can have millions, which are looked at again in steps. Whoever acts on the index asks the rows first.
 
 mod holders;
+mod index;
 mod rows;
 mod set;
-mod standing;
 #[cfg(test)]
 mod tests;
 
@@ -19,9 +19,9 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use smallvec::SmallVec;
 
+use self::index::{Class, Standing};
 use self::rows::{Replicas, Row, Rows};
 use self::set::ChunkSet;
-use self::standing::{Class, Standing};
 use crate::id::{ChunkId, ChunkVersion, ServerId, VolumeId};
 use crate::master::catalog::Chunk;
 use crate::master::chunks::few::sort_few;
@@ -202,7 +202,7 @@ impl Locations {
     pub(in crate::master) fn judge_some(&mut self, budget: usize, expected: impl Fn(ChunkId) -> Expected) {
         let next = self.unsettled.iter().max_by_key(|(_, unsettled)| unsettled.is_loss);
         let Some((&server, unsettled)) = next else { return };
-        for chunk in unsettled.chunks.from(ChunkId(0)).take(budget).collect::<Vec<ChunkId>>() {
+        for chunk in unsettled.chunks.from(ChunkId(0)).take(budget).drops::<Vec<ChunkId>>() {
             let Row { class, replicas } = self.rows.get(chunk);
             self.link(server, chunk, &replicas);
             self.store(chunk, class, replicas, expected(chunk));
@@ -483,7 +483,7 @@ impl Locations {
     /// The cluster has nothing but memory, or something else after all.
     pub(in crate::master) fn set_memory_must_do(&mut self, must_do: bool) {
         if core::mem::replace(&mut self.memory_must_do, must_do) != must_do {
-            for server in self.by_server.keys().copied().collect::<Vec<ServerId>>() {
+            for server in self.by_server.keys().copied().drops::<Vec<ServerId>>() {
                 self.look_again(server, !must_do);
             }
         }

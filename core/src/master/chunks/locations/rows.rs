@@ -14,7 +14,7 @@ use smallvec::SmallVec;
 
 use super::Replica;
 use super::holders::Holders;
-use super::standing::Class;
+use super::index::Class;
 use crate::id::{ChunkId, ChunkVersion, ServerId, VolumeId};
 use crate::message::{ReplicaReport, ReplicaState};
 use crate::tree::number;

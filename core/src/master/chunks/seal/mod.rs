@@ -53,7 +53,7 @@ enum Wants {
 }
 
 /// A request that has to wait for a seal.
-pub(in crate::master) type Held = (Peer, (ClientId, RequestId), Identity, MasterRequest);
+pub(in crate::master) type Parked = (Peer, (ClientId, RequestId), Identity, MasterRequest);
 
 /// A chunk being sealed.
 #[derive(Clone, Debug, Default, Hash)]
@@ -186,13 +186,13 @@ impl Master {
     }
 
     /// Carries a request out once a file's tail is sealed.
-    pub(in crate::master) fn after_seal(&mut self, now: Time, held: Held, chunk: ChunkId, fx: &mut Fx) {
+    pub(in crate::master) fn after_seal(&mut self, now: Time, held: Parked, chunk: ChunkId, fx: &mut Fx) {
         self.want_seal(now, chunk, fx);
         self.wait_with(now, held, chunk, fx);
     }
 
     /// The same of a chunk whose seal nobody needs but who asks.
-    pub(in crate::master) fn wait_with(&mut self, now: Time, held: Held, chunk: ChunkId, fx: &mut Fx) {
+    pub(in crate::master) fn wait_with(&mut self, now: Time, held: Parked, chunk: ChunkId, fx: &mut Fx) {
         let (peer, asked, identity, body) = held;
         let wants = Wants::Next { identity, body, before: self.catalog.next_chunk() };
         self.wait_for_seal(now, chunk, (peer, asked), wants, fx);

@@ -29,7 +29,7 @@ pub(crate) enum NetworkArg {
 
 /// What the program tells itself when it runs itself anew; nobody types these.
 #[derive(Clone, Debug, Default, Args)]
-pub(crate) struct Told {
+pub(crate) struct Reentry {
     /// Which namespaces this one was started from: of mounts, and of the network.
     #[arg(long, hide = true, value_name = "MNT,NET")]
     outside: Option<String>,
@@ -56,7 +56,7 @@ const MOUNTS_AND_NETWORK: &[&str] = &["--mount", "--net"];
 const AS_ROOT: &[&str] = &["--user", "--map-root-user"];
 
 /// Returns inside, in the same process, or where namespaces are not permitted. `None`: this was a trial, which succeeded.
-pub(super) async fn enter(wanted: NetworkArg, told: &Told) -> Result<Option<Enclosure>> {
+pub(super) async fn enter(wanted: NetworkArg, told: &Reentry) -> Result<Option<Enclosure>> {
     if let Some(outside) = &told.outside {
         let enclosure = Enclosure::seen_from(outside, told.denied.clone())?;
         if told.trial {

@@ -38,7 +38,7 @@ use self::arena::Arena;
 use self::cluster::Processes;
 use self::copies::Copies;
 use self::enclosure::Enclosure;
-pub(crate) use self::enclosure::{NetworkArg, Told};
+pub(crate) use self::enclosure::{NetworkArg, Reentry};
 use self::log::Log;
 use self::party::Party;
 use self::people::archive::Archive;

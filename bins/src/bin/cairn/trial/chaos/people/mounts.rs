@@ -46,7 +46,7 @@ fn without_begun(log: &[u8]) -> &[u8] {
 
 /// What programs have written, by numbers that count up, and what they were told.
 #[derive(Clone, Debug, Default)]
-struct Told {
+struct Acknowledged {
     last: u64,
     lines: BTreeSet<u64>,
     /// The latest version that was saved, and those that may be, also later.
@@ -55,7 +55,7 @@ struct Told {
     reads: u64,
 }
 
-impl Told {
+impl Acknowledged {
     /// Judges a log that was opened after all this was told.
     fn judge_log(&self, bytes: &[u8]) -> Result<(), String> {
         let mut found = BTreeSet::new();
@@ -86,7 +86,7 @@ impl Told {
 #[derive(Clone)]
 pub(in crate::trial::chaos) struct Work {
     dir: String,
-    told: Arc<Mutex<Told>>,
+    told: Arc<Mutex<Acknowledged>>,
     violations: Violations,
 }
 
@@ -165,7 +165,7 @@ async fn run(script: &str, at: &Path, input: &str) -> Option<Vec<u8>> {
 }
 
 impl Work {
-    fn told(&self) -> MutexGuard<'_, Told> {
+    fn told(&self) -> MutexGuard<'_, Acknowledged> {
         self.told.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -233,7 +233,8 @@ mod tests {
 
     #[test]
     fn what_is_lost_torn_padded_or_old_is_found() {
-        let told = Told { lines: [1, 2].into(), saved: 5, doubtful: [3].into(), ..Told::default() };
+        let told =
+            Acknowledged { lines: [1, 2].into(), saved: 5, doubtful: [3].into(), ..Acknowledged::default() };
         let [one, two, three] = [1, 2, 3].map(text);
         assert_eq!(told.judge_log([&*two, &three, &one].concat().as_bytes()), Ok(()));
         for wrong in [[&*one, &three, ""], [&one, &two, &one], [&one, &two, &three[..9]], [&one, &two, "\0"]]

@@ -8,7 +8,7 @@ use raft::{Error, GetEntriesContext, RaftState, Result, Storage, StorageError};
 
 /// The end of the log.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Kept {
+pub(crate) struct LogTail {
     /// Index and term of the last entry that is not here any more.
     pub(crate) before: (u64, u64),
     pub(crate) entries: VecDeque<Entry>,
@@ -18,7 +18,7 @@ pub(crate) struct Kept {
     pub(crate) applied: (u64, u64),
 }
 
-impl Kept {
+impl LogTail {
     fn last(&self) -> u64 {
         self.before.0 + self.entries.len() as u64
     }
@@ -54,7 +54,7 @@ impl Kept {
     }
 }
 
-impl Storage for Kept {
+impl Storage for LogTail {
     fn initial_state(&self) -> Result<RaftState> {
         Ok(RaftState { hard_state: self.hard.clone(), conf_state: self.members.clone() })
     }
@@ -112,7 +112,7 @@ mod tests {
     #[test]
     fn no_more_is_copied_than_a_letter_takes() {
         let entry = |index| Entry { index, term: 1, data: vec![7; 100].into(), ..Entry::default() };
-        let mut kept = Kept::default();
+        let mut kept = LogTail::default();
         kept.append(&(1..=1_000).map(entry).collect::<Vec<_>>());
         let count = |low, high, most| {
             let context = GetEntriesContext::empty(false);

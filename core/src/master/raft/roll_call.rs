@@ -15,7 +15,7 @@ use alloc::vec::Vec;
 
 use super::actions::{Action, Actions};
 use super::letters::Letter;
-use super::stand::{Stand, Stands};
+use super::peers::{Stand, Stands};
 use super::{Group, View};
 use crate::config::ms;
 use crate::consensus::{Entry, Trust};
@@ -55,7 +55,7 @@ pub(super) fn enough_of(servers: usize) -> usize {
 
 /// What is known of the others, and of what they know.
 #[derive(Clone, Debug, Default, Hash)]
-pub(in crate::master) struct Roll {
+pub(in crate::master) struct RollCall {
     /// Where the others stand.
     pub(super) stands: Stands,
     /// Whom chunkservers said that they obeyed, and when, while nobody led.
@@ -82,10 +82,10 @@ pub(in crate::master) struct Roll {
     told: BTreeMap<ServerId, (Time, u64)>,
 }
 
-impl Roll {
-    pub(in crate::master) fn new(seed: u64) -> Roll {
+impl RollCall {
+    pub(in crate::master) fn new(seed: u64) -> RollCall {
         let ahead = Rng::stream(seed, "terms ahead").between(AHEAD.start, AHEAD.end);
-        Roll { ahead, ..Roll::default() }
+        RollCall { ahead, ..RollCall::default() }
     }
 
     /// Since when this master leads, if it does.
@@ -103,7 +103,7 @@ impl Roll {
 
     /// Everything is read from the beginning.
     pub(super) fn begin_again(&mut self) {
-        *self = Roll { ahead: self.ahead, ..Roll::default() };
+        *self = RollCall { ahead: self.ahead, ..RollCall::default() };
     }
 }
 

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::actions::Actions;
 use super::letters::Letter;
-use super::stand::Stand;
+use super::peers::Stand;
 use super::{Group, View};
 use crate::id::{ClientId, ServerId};
 use crate::machine::Level;

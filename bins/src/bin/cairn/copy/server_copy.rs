@@ -10,11 +10,11 @@ use runtime_real::client::Cluster;
 use serde_json::json;
 
 use super::copier::{Copier, Options};
-use super::keep::STICKY;
 use super::links;
 use super::local::masked;
 use super::place::Place;
-use super::tally::{Claims, Tally};
+use super::preserve::STICKY;
+use super::results::{Claims, Tally};
 use super::walk::walk;
 use crate::args::{ConcatArgs, CpArgs, without_slash};
 use crate::names::class::Scratch;

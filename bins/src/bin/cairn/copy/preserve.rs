@@ -23,7 +23,7 @@ const ALL: u32 = 0o7777;
 /// What the owner of a directory needs to put things into it.
 pub(super) const OWNER: u32 = 0o700;
 
-pub(super) struct Keep<'a> {
+pub(super) struct Preserve<'a> {
     cluster: &'a Cluster,
     /// With `--preserve`.
     accounts: Option<Accounts>,
@@ -36,9 +36,9 @@ pub(super) struct Keep<'a> {
     disowned: Cell<u64>,
 }
 
-impl<'a> Keep<'a> {
-    pub(super) fn new(cluster: &'a Cluster, preserve: bool, times: bool) -> Keep<'a> {
-        Keep {
+impl<'a> Preserve<'a> {
+    pub(super) fn new(cluster: &'a Cluster, preserve: bool, times: bool) -> Preserve<'a> {
+        Preserve {
             cluster,
             accounts: preserve.then(Accounts::read),
             times: times || preserve,

@@ -5,7 +5,7 @@ use alloc::string::{String, ToString};
 
 use super::actions::{Action, Actions};
 use super::letters::Letter;
-use super::roll::KNOWS;
+use super::roll_call::KNOWS;
 use super::{Group, View};
 use crate::id::Address;
 use crate::reached;

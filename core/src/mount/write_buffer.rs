@@ -18,7 +18,7 @@ type Place = Option<u64>;
 
 /// The writes of one file, in their order.
 #[derive(Debug, Default)]
-pub struct Held {
+pub struct WriteBuffer {
     /// On their way, or to be sent again.
     batch: Vec<(Place, Bytes)>,
     /// How long the file was when they left.
@@ -37,7 +37,7 @@ fn extended<'a>(length: u64, writes: impl Iterator<Item = (Place, &'a [u8])>) ->
     writes.fold(length, |end, (at, bytes)| end.max(at.unwrap_or(end) + bytes.len() as u64))
 }
 
-impl Held {
+impl WriteBuffer {
     /// Takes a write, or the rest of one that was begun.
     pub fn write(&mut self, place: Place, bytes: &[u8]) {
         self.bytes += bytes.len();
@@ -53,7 +53,7 @@ impl Held {
         }
     }
 
-    /// Takes what may be the first part of a write. It stays here until the next write, or [`Held::finish`].
+    /// Takes what may be the first part of a write. It stays here until the next write, or [`WriteBuffer::finish`].
     pub fn begin(&mut self, place: Place, bytes: &[u8]) {
         self.finish();
         self.bytes += bytes.len();
@@ -125,7 +125,7 @@ impl Held {
         (found, (reach - offset) as usize)
     }
 
-    /// The next batch for a file of `length` bytes: the same until it is [`Held::stored`]. All of it has places, or none.
+    /// The next batch for a file of `length` bytes: the same until it is [`WriteBuffer::stored`]. All of it has places, or none.
     pub fn batch(&mut self, length: u64) -> Vec<FileEdit> {
         if self.batch.is_empty() {
             let (is_placed, mut room) =
@@ -198,7 +198,7 @@ mod tests {
 
     #[test]
     fn the_parts_of_a_write_go_together() {
-        let (mut held, head) = (Held::default(), vec![1; BATCH_BYTES / 2]);
+        let (mut held, head) = (WriteBuffer::default(), vec![1; BATCH_BYTES / 2]);
         held.write(None, &head);
         held.begin(None, &head);
         assert_eq!((held.due(), held.end(3)), (1, 3 + BATCH_BYTES as u64));
@@ -222,7 +222,7 @@ mod tests {
         fn what_is_stored_and_what_is_held_are_all_that_was_written(
             steps in proptest::collection::vec((0_u8..8, proptest::option::weighted(0.9, 0_u64..60), 1_usize..20), 1..60),
         ) {
-            let (mut held, mut stored, mut model) = (Held::default(), Vec::new(), Vec::new());
+            let (mut held, mut stored, mut model) = (WriteBuffer::default(), Vec::new(), Vec::new());
             let mut is_unanswered = false;
             for (mark, (step, place, length)) in steps.into_iter().enumerate() {
                 let bytes = vec![mark as u8 + 1; length];

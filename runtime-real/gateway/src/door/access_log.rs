@@ -8,14 +8,14 @@ use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE, LOCATION};
 use axum::http::{HeaderName, HeaderValue, StatusCode};
 use s3s::{Body, HttpResponse};
 
-use super::crowd::Place;
+use super::limits::Place;
 use crate::ids::draw;
 
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-amz-request-id");
 
 /// A request that is being answered.
 #[derive(Debug)]
-pub(crate) struct Told {
+pub(crate) struct LoggedRequest {
     pub(crate) id: String,
     /// That of its connection, which is given back once a key is shown.
     place: Option<Arc<Place>>,
@@ -37,10 +37,10 @@ fn set<T>(of: &Mutex<T>, value: T) {
     *of.lock().unwrap_or_else(PoisonError::into_inner) = value;
 }
 
-impl Told {
-    pub(crate) fn new(place: Option<Arc<Place>>) -> Told {
+impl LoggedRequest {
+    pub(crate) fn new(place: Option<Arc<Place>>) -> LoggedRequest {
         let id = draw(16).unwrap_or_else(|_| "UNNUMBERED".into());
-        Told { id, place, user: Mutex::default(), moved: Mutex::new(Instant::now()) }
+        LoggedRequest { id, place, user: Mutex::default(), moved: Mutex::new(Instant::now()) }
     }
 
     pub(crate) fn is_of(&self, user: &str) {
@@ -129,7 +129,7 @@ mod tests {
 
     #[test]
     fn a_refusal_says_why_and_which_it_was() {
-        let told = Told::new(None);
+        let told = LoggedRequest::new(None);
         let error = s3s::s3_error!(NoSuchKey, "there is no \"a\" & b");
         let mut answer = error.to_http_response().unwrap();
         assert_eq!(told.finish(&mut answer).as_deref(), Some("NoSuchKey: there is no \"a\" & b"));
@@ -143,7 +143,7 @@ mod tests {
     fn the_log_has_no_signatures() {
         let query =
             "list-type=2&X-Amz-Signature=abc&X-Amz-Credential=AK%2F1&%58-amz-signature=abc&prefix=a%20b";
-        assert_eq!(crate::door::asked::without_signature(query), "list-type=2&prefix=a%20b");
+        assert_eq!(crate::door::unsupported::without_signature(query), "list-type=2&prefix=a%20b");
     }
 
     #[test]
@@ -151,7 +151,7 @@ mod tests {
         let mut answer = HttpResponse::new("<a><Location>/b/k</Location><Key>k</Key></a>".to_owned().into());
         *answer.status_mut() = StatusCode::CREATED;
         answer.extensions_mut().insert(Location("http://s3/b/k".into()));
-        Told::new(None).finish(&mut answer);
+        LoggedRequest::new(None).finish(&mut answer);
         let text = answer.body().bytes().unwrap();
         assert_eq!(&*text, b"<a><Location>http://s3/b/k</Location><Key>k</Key></a>");
         assert_eq!(answer.headers()[LOCATION], "http://s3/b/k");

@@ -7,7 +7,7 @@ use runtime_real::client::{Cluster, FileReader};
 use tokio::fs::File;
 use tokio::io::AsyncWriteExt;
 
-use super::tally::each;
+use super::results::each;
 use crate::args::{CatArgs, HeadArgs};
 use crate::output::Output;
 

@@ -11,29 +11,29 @@ fn two_replicas(bytes: &[u8]) -> (World, u16) {
     world.restart_late(0, false, &["quarantine/chunk-"]);
     assert!(world.has_late_answers(0), "one of the two is being moved away");
     world.nodes[0].late = &[];
-    let loser = 1 - world.view(0, 5).unwrap().volume_index;
-    (world, loser)
+    let duplicate = 1 - world.view(0, 5).unwrap().volume_index;
+    (world, duplicate)
 }
 
 #[test]
 fn of_two_replicas_one_goes() {
     let bytes = pattern(10_000);
-    let (mut world, loser) = two_replicas(&bytes);
+    let (mut world, duplicate) = two_replicas(&bytes);
     world.answer_late(0);
     let left = world.nodes[0].disk.find("chunks/05/chunk-");
-    assert!(left.len() == 2 && left.iter().all(|path| path.volume != loser), "{left:?}");
+    assert!(left.len() == 2 && left.iter().all(|path| path.volume != duplicate), "{left:?}");
     assert_eq!(world.nodes[0].disk.find("quarantine/chunk-").len(), 2);
     assert_eq!(world.read(0, 5, V2, 0, 10_000).unwrap().bytes, bytes);
 }
 
 #[test]
-fn no_copy_comes_to_a_losers_place_before_the_loser_is_gone() {
+fn no_copy_comes_to_a_duplicates_place_before_the_duplicate_is_gone() {
     let bytes = pattern(10_000);
-    let (mut world, loser) = two_replicas(&bytes);
-    let (chunk, volume) = (ChunkId(5), world.nodes[0].volumes[usize::from(1 - loser)]);
+    let (mut world, duplicate) = two_replicas(&bytes);
+    let (chunk, volume) = (ChunkId(5), world.nodes[0].volumes[usize::from(1 - duplicate)]);
     world.obey(0, ToServer::Drop { chunk, version: V2, volume, reason: DropReason::Excess });
     let copy = |world: &mut World| {
-        world.copy_to(loser, sealed(5, &bytes), false);
+        world.copy_to(duplicate, sealed(5, &bytes), false);
         world.copy_outcome(0).expect("an answer")
     };
     assert!(copy(&mut world).is_some_and(|why| why.contains("put aside")));
@@ -41,7 +41,7 @@ fn no_copy_comes_to_a_losers_place_before_the_loser_is_gone() {
     assert_eq!(copy(&mut world), None);
     world.pass(200);
     let came = world.view(0, 5).unwrap();
-    assert_eq!((came.state, came.volume_index), (ReplicaState::Sealed, loser));
+    assert_eq!((came.state, came.volume_index), (ReplicaState::Sealed, duplicate));
     assert_eq!(world.read(0, 5, V2, 0, 10_000).unwrap().bytes, bytes);
 }
 
@@ -62,7 +62,7 @@ fn alarms_after(steps: usize) -> Option<Vec<String>> {
 }
 
 #[test]
-fn an_unsealed_loser_is_forgotten_before_its_file_goes() {
+fn an_unsealed_duplicate_is_forgotten_before_its_file_goes() {
     let ends: Vec<_> = (0..).map_while(alarms_after).collect();
     assert!(ends.len() > 20, "{} steps", ends.len());
     assert!(ends.iter().all(Vec::is_empty), "{ends:?}");

@@ -7,15 +7,15 @@ use cairn_core::time::Time;
 
 /// The machine behind a lock that is free between inputs.
 #[derive(Debug)]
-pub(crate) struct Held<M>(pub(crate) Arc<Mutex<M>>);
+pub(crate) struct SharedMachine<M>(pub(crate) Arc<Mutex<M>>);
 
-impl<M> Held<M> {
+impl<M> SharedMachine<M> {
     pub(crate) fn look(&self) -> MutexGuard<'_, M> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl<M: Machine> Machine for Held<M> {
+impl<M: Machine> Machine for SharedMachine<M> {
     type Request = M::Request;
     type Response = M::Response;
 

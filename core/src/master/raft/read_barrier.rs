@@ -10,7 +10,7 @@ use crate::message::Message;
 
 /// Answers that wait for the majority's word.
 #[derive(Clone, Debug, Default, Hash)]
-pub(in crate::master) struct Held {
+pub(in crate::master) struct ReadBarrier {
     /// Each with the question to the majority that frees it.
     answers: VecDeque<(u64, Peer, Message)>,
     /// The last question that was asked, and whether it waits for its answer.
@@ -18,7 +18,7 @@ pub(in crate::master) struct Held {
     is_asking: bool,
 }
 
-impl Held {
+impl ReadBarrier {
     /// Who waits.
     pub(super) fn askers(&self) -> impl Iterator<Item = Peer> {
         self.answers.iter().map(|(_, peer, _)| peer.clone())
@@ -37,23 +37,25 @@ impl Group {
         if self.leads_in.is_none_or(|term| term == 0) {
             return Some((to, message));
         }
-        self.held.answers.push_back((self.held.asked + 1, to, message));
+        self.barrier.answers.push_back((self.barrier.asked + 1, to, message));
         None
     }
 
     /// Sends what may be sent, and asks for the rest in one question. Returns whether there is a new one: it is to leave at once.
     pub(in crate::master) fn release_held(&mut self, _: View<'_>, out: &mut Actions) -> bool {
         let confirmed = self.consensus.confirmed();
-        while let Some((_, to, message)) = self.held.answers.pop_front_if(|(number, ..)| *number <= confirmed)
+        while let Some((_, to, message)) =
+            self.barrier.answers.pop_front_if(|(number, ..)| *number <= confirmed)
         {
             out.send(to, message);
         }
-        self.held.is_asking &= confirmed < self.held.asked;
-        let asks = !self.held.is_asking && !self.held.answers.is_empty() && self.consensus.standing().leads;
+        self.barrier.is_asking &= confirmed < self.barrier.asked;
+        let asks =
+            !self.barrier.is_asking && !self.barrier.answers.is_empty() && self.consensus.standing().leads;
         if asks {
-            self.held.is_asking = true;
-            self.held.asked += 1;
-            self.consensus.confirm(self.held.asked);
+            self.barrier.is_asking = true;
+            self.barrier.asked += 1;
+            self.consensus.confirm(self.barrier.asked);
         }
         asks
     }

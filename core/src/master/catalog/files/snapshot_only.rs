@@ -8,7 +8,7 @@ use crate::id::ChunkId;
 
 /// All of them.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(in crate::master::catalog) struct Kept {
+pub(in crate::master::catalog) struct SnapshotOnly {
     /// Chunks from this one on are in no snapshot.
     pub(in crate::master::catalog) before: ChunkId,
     /// Since which record nothing refers to them.
@@ -28,7 +28,7 @@ pub(in crate::master::catalog) struct Kept {
 }
 
 /// But for what a checkpoint does not have.
-impl Hash for Kept {
+impl Hash for SnapshotOnly {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (self.before, &self.chunks, self.latest, self.bytes, self.in_parts).hash(state);
     }
