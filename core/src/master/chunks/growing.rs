@@ -215,7 +215,7 @@ impl Master {
         let lists = |body: &MasterRequest| matches!(body, MasterRequest::List { .. });
         let asks = |question: &Question| question.awaits.contains(&chunk) && !lists(&question.body);
         let hopeless = self.chunks.growing.questions.extract_if(.., |_, question| asks(question));
-        for (_, question) in hopeless.drops::<Vec<_>>() {
+        for (_, question) in hopeless.collect::<Vec<_>>() {
             let result = self.on_read(now, &question.identity, question.body);
             let result = result.and_then(|reply| self.without_end(reply).ok_or_else(|| error.clone()));
             self.reply(question.from, question.asked.1, result, fx);

@@ -98,7 +98,7 @@ mod tests {
 
     /// How often each server was chosen in 1,000 draws, and the distinct sets of racks.
     fn draw(table: &str, want: usize, taken: &[&str]) -> String {
-        let (candidates, taken) = (parse(table), taken.iter().copied().map(String::from).drops::<Vec<_>>());
+        let (candidates, taken) = (parse(table), taken.iter().copied().map(String::from).collect::<Vec<_>>());
         let (mut counts, mut racks) = (BTreeMap::new(), BTreeSet::new());
         let mut rng = Rng::new(1);
         for _ in 0..1000 {

@@ -44,7 +44,7 @@ impl<'a> Spread<'a> {
         if most == 0 {
             return 0;
         }
-        with_room.filter(|rack| self.crowd(rack) == 0).drops::<BTreeSet<_>>().len().min(most)
+        with_room.filter(|rack| self.crowd(rack) == 0).collect::<BTreeSet<_>>().len().min(most)
     }
 }
 
@@ -93,7 +93,7 @@ impl Master {
     /// Looks at some chunks, and again at some that were found before. Returns those of them that are still in too few racks.
     pub(super) fn find_few_racks(&mut self) -> Vec<ChunkId> {
         let budget = self.config.step_budget as usize;
-        if self.servers.usable().map(|(_, server)| &server.rack).drops::<BTreeSet<_>>().len() < 2 {
+        if self.servers.usable().map(|(_, server)| &server.rack).collect::<BTreeSet<_>>().len() < 2 {
             self.chunks.racks = FewRacks::default();
             return Vec::new();
         }

@@ -237,7 +237,7 @@ impl Master {
             self.give_up_making(now, first, "there was no answer", fx);
         }
         let is_left = |name: &ChunkId| self.chunks.coder.making.values().all(|making| making.name != *name);
-        for name in self.catalog.begun_groups().keys().copied().filter(is_left).drops::<Vec<ChunkId>>() {
+        for name in self.catalog.begun_groups().keys().copied().filter(is_left).collect::<Vec<ChunkId>>() {
             self.end_group(now, name);
         }
     }

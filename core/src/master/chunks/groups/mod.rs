@@ -69,7 +69,7 @@ impl Master {
     /// The members of a sealed group, in the order of its code.
     fn parts(&self, name: ChunkId) -> Option<(Code, Vec<Part>)> {
         let group = self.catalog.group(name)?;
-        Some((group.code(), group.members(name).map(|id| self.part(id)).drops::<Option<_>>()?))
+        Some((group.code(), group.members(name).map(|id| self.part(id)).collect::<Option<_>>()?))
     }
 
     /// Replicas that can be read, the good ones first.
@@ -138,7 +138,7 @@ impl Master {
     /// Whether a member has all of its replicas, so that it needs no group.
     fn stands_alone(&self, part: &Part) -> bool {
         let sure = self.places_of(&[*part], Counting::Sure).concat();
-        !part.is_coded && sure.into_iter().drops::<BTreeSet<_>>().len() >= part.goal.replicas.into()
+        !part.is_coded && sure.into_iter().collect::<BTreeSet<_>>().len() >= part.goal.replicas.into()
     }
 
     /// Whether any chunk has one replica because of a group.
@@ -204,7 +204,7 @@ impl Master {
             let (chunk, mut servers) = (parts[*member].sealed, self.sources(&parts[*member]));
             sort_few(&mut servers, |id| (*id == adder, self.chunks.repair.streams(*id)));
             let address = |id: &ServerId| Some(self.servers.by_id(*id)?.address.clone());
-            let sources: Vec<_> = servers.iter().map(address).drops::<Option<_>>()?;
+            let sources: Vec<_> = servers.iter().map(address).collect::<Option<_>>()?;
             let tokens = self.access.read_tokens((chunk.chunk, chunk.version), servers.into_iter());
             (!sources.is_empty()).then_some(Term { factor, chunk, sources, tokens })
         };

@@ -202,7 +202,7 @@ impl Locations {
     pub(in crate::master) fn judge_some(&mut self, budget: usize, expected: impl Fn(ChunkId) -> Expected) {
         let next = self.unsettled.iter().max_by_key(|(_, unsettled)| unsettled.is_loss);
         let Some((&server, unsettled)) = next else { return };
-        for chunk in unsettled.chunks.from(ChunkId(0)).take(budget).drops::<Vec<ChunkId>>() {
+        for chunk in unsettled.chunks.from(ChunkId(0)).take(budget).collect::<Vec<ChunkId>>() {
             let Row { class, replicas } = self.rows.get(chunk);
             self.link(server, chunk, &replicas);
             self.store(chunk, class, replicas, expected(chunk));
@@ -483,7 +483,7 @@ impl Locations {
     /// The cluster has nothing but memory, or something else after all.
     pub(in crate::master) fn set_memory_must_do(&mut self, must_do: bool) {
         if core::mem::replace(&mut self.memory_must_do, must_do) != must_do {
-            for server in self.by_server.keys().copied().drops::<Vec<ServerId>>() {
+            for server in self.by_server.keys().copied().collect::<Vec<ServerId>>() {
                 self.look_again(server, !must_do);
             }
         }

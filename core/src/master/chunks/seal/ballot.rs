@@ -142,7 +142,7 @@ mod tests {
                 if early == late { String::new() } else { format!("\n{:>18}after the grace: {late:?}", "") };
             format!("{text:>10}  W={quorum}  {early:?}{same}")
         };
-        insta::assert_snapshot!(cases.iter().map(line).drops::<Vec<_>>().join("\n"));
+        insta::assert_snapshot!(cases.iter().map(line).collect::<Vec<_>>().join("\n"));
     }
 
     #[test]
