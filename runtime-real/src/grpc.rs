@@ -25,7 +25,7 @@ use cairn_core::wire::proto;
 use cairn_node::codec::Encoded;
 use cairn_node::mailbox::{Caller, Sink};
 use cairn_node::outgoing::{DEADLINE, Inbox, KEEPALIVE, SESSION_PATH};
-use cairn_node::post::LETTERS_PATH;
+use cairn_node::raft_stream::LETTERS_PATH;
 use prost::Message as _;
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};

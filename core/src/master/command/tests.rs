@@ -365,7 +365,7 @@ fn foreign_records_are_refused_with_a_reason() {
 
 proptest! {
     #[test]
-    fn no_bytes_make_the_decoder_panic(op in 0_u8..72, payload in proptest::collection::vec(any::<u8>(), 0..200)) {
+    fn no_bytes_make_the_decoder_panic(op in 0_u8..128, payload in proptest::collection::vec(any::<u8>(), 0..200)) {
         if let Ok(command) = Command::decode(op, &payload) {
             prop_assert_eq!(command.encode(), (op, payload));
         }
