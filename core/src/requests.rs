@@ -20,6 +20,8 @@ pub struct Rules<'a> {
     pub early: Early,
     /// What a master that does not lead can say to it.
     pub stale: Stale,
+    /// What its answer tells of: who has that on loan has to give it back first.
+    pub tells: Tells<'a>,
     /// The pack that it names, which lives on by that.
     pub pack: Option<FileId>,
     /// The same of an upload.
@@ -63,6 +65,21 @@ pub enum Stale {
     WithoutLeader,
 }
 
+/// What of the names and files a question is about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Tells<'a> {
+    /// Nothing that can be lent.
+    Nothing,
+    /// What has this path.
+    Path(&'a str),
+    /// Where it leads, also through a link at its end.
+    Target(&'a str),
+    /// All that is below it.
+    Tree(&'a str),
+    /// This file.
+    File(FileId),
+}
+
 /// Whose bytes become a file's. They have to be there, and their end has to be known.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Source<'a> {
@@ -82,6 +99,7 @@ const READ: Rules<'static> = Rules {
     who: Who::All,
     early: Early::No,
     stale: Stale::No,
+    tells: Tells::Nothing,
     pack: None,
     upload: None,
     source: Source::Nothing,
@@ -93,21 +111,32 @@ impl MasterRequest {
     /// All that is decided by its kind.
     pub fn rules(&self) -> Rules<'_> {
         match self {
-            Self::List { .. }
-            | Self::Stat { .. }
-            | Self::StatFile { .. }
-            | Self::Xattrs { .. }
-            | Self::ListTrash { .. }
-            | Self::ListClasses { .. }
-            | Self::Masters => Rules { stale: Stale::Yes, ..READ },
-            Self::Locate { .. } | Self::LocateFile { .. } => Rules { stale: Stale::WithoutLeader, ..READ },
-            Self::CheckCreate { .. } | Self::ListSnapshots { .. } | Self::ReportBadReplica { .. } => READ,
+            Self::List { path, .. } | Self::Stat { path } => {
+                Rules { stale: Stale::Yes, tells: Tells::Path(path), ..READ }
+            }
+            Self::StatFile { file } | Self::Xattrs { file } => {
+                Rules { stale: Stale::Yes, tells: Tells::File(*file), ..READ }
+            }
+            Self::ListTrash { .. } | Self::ListClasses { .. } | Self::Masters => {
+                Rules { stale: Stale::Yes, ..READ }
+            }
+            Self::Locate { path, .. } => {
+                Rules { stale: Stale::WithoutLeader, tells: Tells::Target(path), ..READ }
+            }
+            Self::LocateFile { file, .. } => {
+                Rules { stale: Stale::WithoutLeader, tells: Tells::File(*file), ..READ }
+            }
+            Self::CheckCreate { path, .. } => Rules { tells: Tells::Path(path), ..READ },
+            Self::DiffSnapshots { path, to: None, .. } | Self::CheckClass { path, .. } => {
+                Rules { tells: Tells::Tree(path), ..READ }
+            }
+            Self::ListSnapshots { .. } | Self::ReportBadReplica { .. } => READ,
             Self::AskCleaning | Self::Renew { .. } => READ,
             Self::ClusterStatus => Rules { early: Early::Yes, ..READ },
             Self::Fsck { .. } | Self::ListStrays { .. } => {
                 Rules { who: Who::Root, early: Early::Yes, ..READ }
             }
-            Self::WeighSnapshots { .. } | Self::DiffSnapshots { .. } | Self::CheckClass { .. } => READ,
+            Self::WeighSnapshots { .. } | Self::DiffSnapshots { to: Some(_), .. } => READ,
             Self::DeleteWithSnapshots { dry_run, .. } => Rules { changes: !dry_run, ..READ },
             Self::ListParts { .. } | Self::ListScattered { .. } | Self::FindUsers { .. } => {
                 Rules { who: Who::Root, ..READ }

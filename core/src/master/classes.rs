@@ -104,7 +104,7 @@ impl Master {
             let lacks = good < if chunk.is_coded() { 1 } else { goal.replicas };
             is_due |= changes;
             progress.pending +=
-                u64::from(changes || moves || cools || lacks || locations.standing().is_crowded(*id));
+                u64::from(changes || moves || cools || lacks || locations.index().is_crowded(*id));
             progress.in_memory += u64::from(in_memory);
             progress.held += u64::from(is_held);
         }

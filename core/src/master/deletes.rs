@@ -113,7 +113,7 @@ impl Master {
 
     /// The answer to a request whose last record was applied.
     pub(super) fn all_deleted(&self, asked: Option<(ClientId, RequestId)>, all: &OneByOne) -> Outcome {
-        let first = asked.and_then(|(client, request)| self.catalog.recall(client, request));
+        let first = asked.and_then(|(client, request)| self.catalog.outcome_of(client, request));
         let lost = || MasterError::Unavailable("the request is too old to tell what became of it".into());
         self.of_all_deleted(&all.0, &all.1, first.unwrap_or_else(|| Err(lost())))
     }

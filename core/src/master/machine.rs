@@ -210,7 +210,7 @@ impl Master {
                 self.step_walk(now);
                 self.step_snapshots(now, fx);
                 self.make_room(now, fx);
-                self.step_collection(now, fx);
+                self.step_drops(now, fx);
                 self.tell_time(now);
                 self.forget_absent(now, fx);
             }
@@ -382,7 +382,7 @@ impl Master {
             Change::Chmod { path, .. } | Change::Chown { path, .. } if applied.reply.is_ok() => {
                 self.on_rights_changed(now, &path, fx);
             }
-            Change::DropReplicas { drops } => self.chunks.collect.on_ordered(drops),
+            Change::DropReplicas { drops } => self.chunks.drops.on_ordered(drops),
             Change::SealChunk { chunk, .. } | Change::SealTail { chunk, .. } => {
                 if let Err(error) = &applied.reply {
                     self.fail_seal(chunk, error, fx);

@@ -205,15 +205,12 @@ impl Master {
             ("early registrations", self.early.len()),
             ("witnesses", self.witnesses.len()),
             ("changes on their way into the log", self.backlog()),
-            (
-                "chunks with replicas to drop",
-                self.chunks.locations.standing().untidy_after(ChunkId(0)).count(),
-            ),
+            ("chunks with replicas to drop", self.chunks.locations.index().untidy_after(ChunkId(0)).count()),
         ]);
         sizes.extend(self.access.table_sizes());
         sizes.extend(self.chunks.growing.table_sizes());
         sizes.extend(self.chunks.repair.table_sizes());
-        sizes.extend(self.chunks.collect.table_sizes());
+        sizes.extend(self.chunks.drops.table_sizes());
         sizes.extend(self.chunks.mover.table_sizes());
         sizes.extend(self.chunks.walk.table_sizes());
         sizes.extend(self.chunks.coder.table_sizes());

@@ -327,7 +327,7 @@ impl Master {
     ) -> bool {
         // The chunk table has the answer to these (chunk protocol, rules 8 and 17): no retry is too old.
         if !body.rules().repeatable
-            && let Some(outcome) = self.recall(asked)
+            && let Some(outcome) = self.outcome_of(asked)
         {
             reached!("requests.recalled");
             let outcome = match body {
@@ -356,9 +356,9 @@ impl Master {
     }
 
     /// What became of a request that was carried out or refused before.
-    fn recall(&self, asked: (ClientId, RequestId)) -> Option<Outcome> {
-        let logged = self.catalog.recall(asked.0, asked.1);
-        let refused = self.clients.refused.recall(asked.0, asked.1);
+    fn outcome_of(&self, asked: (ClientId, RequestId)) -> Option<Outcome> {
+        let logged = self.catalog.outcome_of(asked.0, asked.1);
+        let refused = self.clients.refused.outcome_of(asked.0, asked.1);
         if refused.is_some() {
             reached!("requests.refusal_recalled");
         }

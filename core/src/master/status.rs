@@ -74,7 +74,7 @@ impl Master {
         if self.chunks.repair.under_way() > 0 || !self.grace_is_over(now) {
             return None;
         }
-        let endangered = self.chunks.locations.standing().endangered().take(MAX_FSCK as usize);
+        let endangered = self.chunks.locations.index().endangered().take(MAX_FSCK as usize);
         let below = endangered.filter_map(|chunk| {
             let expected = self.expected(chunk);
             let (_, goal) = expected?;
@@ -307,7 +307,7 @@ impl Master {
             },
             None if !self.is_there(now, chunk, &entry) => Problem::Missing,
             None if good < goal || in_group.is_some() => Problem::UnderReplicated,
-            None if self.chunks.locations.standing().is_crowded(chunk) => Problem::OverReplicated,
+            None if self.chunks.locations.index().is_crowded(chunk) => Problem::OverReplicated,
             None => {
                 lacks_racks = self.lacks_racks(chunk).max(crowds_rack.into());
                 (lacks_racks > 0).then_some(Problem::UnderReplicated)?
@@ -465,7 +465,7 @@ impl Master {
                 Counter,
                 "cairn_master_drops_total",
                 "Replicas ordered to be dropped.",
-                self.chunks.collect.dropped,
+                self.chunks.drops.dropped,
             ),
         ];
         let masters = &status.masters;

@@ -76,7 +76,7 @@ impl Chunkserver {
             end = whole.map_or(stream.committed, |(_, at)| *at);
         }
         let everywhere = ends[ends.len() - 1].min(end.max(stream.committed));
-        // The writer waits for the slowest member before it has a chunk sealed, so that none is cut short.
+        // A writer with `settle_ms` waits for the slowest member before it has a chunk sealed, so that none is cut short.
         let caught_up = everywhere == stream.committed && everywhere > stream.everywhere && !is_tail;
         if end <= stream.committed && !caught_up {
             // Its own disk may have been the last one.

@@ -108,7 +108,7 @@ impl Access {
         }
         self.acts_for(from.clone(), request, &identity.user);
         // Before this release the log did not tell: what came of a request then is remembered under the client's own number.
-        let is_own = catalog.recall(own, request).is_some();
+        let is_own = catalog.outcome_of(own, request).is_some();
         Ok((if is_own { own } else { for_others(own) }, identity))
     }
 

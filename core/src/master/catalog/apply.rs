@@ -118,7 +118,7 @@ impl Catalog {
         self.chunks.kept.now = self.applied;
         self.latest = command.at;
         if let Some((client, request)) = command.origin
-            && let Some(reply) = self.recall(client, request)
+            && let Some(reply) = self.outcome_of(client, request)
         {
             crate::reached!("catalog.retry_applied");
             return Applied { reply, events: Vec::new() };

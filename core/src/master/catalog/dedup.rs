@@ -81,7 +81,7 @@ impl Dedup {
         }
     }
 
-    pub(in crate::master) fn recall(&self, client: ClientId, request: RequestId) -> Option<Outcome> {
+    pub(in crate::master) fn outcome_of(&self, client: ClientId, request: RequestId) -> Option<Outcome> {
         let window = self.clients.get(&client)?;
         match window.outcomes.get(&request) {
             Some(outcome) => Some(read(outcome)),
@@ -146,11 +146,14 @@ mod tests {
         for n in 1..=100 {
             dedup.remember(ClientId(7), RequestId(n), reply(n), n);
         }
-        assert_eq!(dedup.recall(ClientId(7), RequestId(100)), Some(reply(100)));
-        assert_eq!(dedup.recall(ClientId(7), RequestId(37)), Some(reply(37)));
-        assert!(matches!(dedup.recall(ClientId(7), RequestId(36)), Some(Err(MasterError::Unavailable(_)))));
-        assert_eq!(dedup.recall(ClientId(7), RequestId(101)), None);
-        assert_eq!(dedup.recall(ClientId(8), RequestId(1)), None);
+        assert_eq!(dedup.outcome_of(ClientId(7), RequestId(100)), Some(reply(100)));
+        assert_eq!(dedup.outcome_of(ClientId(7), RequestId(37)), Some(reply(37)));
+        assert!(matches!(
+            dedup.outcome_of(ClientId(7), RequestId(36)),
+            Some(Err(MasterError::Unavailable(_)))
+        ));
+        assert_eq!(dedup.outcome_of(ClientId(7), RequestId(101)), None);
+        assert_eq!(dedup.outcome_of(ClientId(8), RequestId(1)), None);
     }
 
     #[test]
@@ -162,8 +165,8 @@ mod tests {
         dedup.remember(ClientId(0), RequestId(2), reply(0), 10_000);
         dedup.remember(ClientId(9_999), RequestId(1), reply(0), 10_001);
         assert_eq!(dedup.clients.len(), 20);
-        assert_eq!(dedup.recall(ClientId(1), RequestId(1)), None);
-        assert_eq!(dedup.recall(ClientId(0), RequestId(1)), Some(reply(0)));
+        assert_eq!(dedup.outcome_of(ClientId(1), RequestId(1)), None);
+        assert_eq!(dedup.outcome_of(ClientId(0), RequestId(1)), Some(reply(0)));
         assert_eq!(dedup.by_use.len(), 20);
         dedup.keep(2);
         assert_eq!(

@@ -32,7 +32,7 @@ const KEYS: usize = 16;
 
 /// Somebody who belongs to the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct UserAccount {
+pub struct Account {
     /// As what.
     pub role: Role,
     /// A user's groups.
@@ -52,10 +52,10 @@ struct Key {
     joined: u64,
 }
 
-impl UserAccount {
+impl Account {
     /// As its name is told.
     pub(in crate::master) fn status(&self, name: &str) -> MemberStatus {
-        let UserAccount { role, groups, joined, since, .. } = self;
+        let Account { role, groups, joined, since, .. } = self;
         let (name, groups) = (name.to_string(), groups.clone());
         MemberStatus { name, role: *role, groups, joined: *joined, since: *since }
     }
@@ -92,7 +92,7 @@ impl Invited {
 /// The table.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) struct Members {
-    members: BTreeMap<String, UserAccount>,
+    members: BTreeMap<String, Account>,
     invitations: BTreeMap<Sum, Invited>,
 }
 
@@ -138,12 +138,12 @@ impl Catalog {
     }
 
     /// Who belongs to the cluster under this name.
-    pub fn member(&self, name: &str) -> Option<&UserAccount> {
+    pub fn member(&self, name: &str) -> Option<&Account> {
         self.members.members.get(name)
     }
 
     /// The member whom a proof is of, unless it is void.
-    pub fn proven(&self, proof: &Proof) -> Option<&UserAccount> {
+    pub fn proven(&self, proof: &Proof) -> Option<&Account> {
         let member = self.member(&proof.name)?;
         (member.role == proof.role && member.since <= proof.joined).then_some(member)
     }
@@ -301,7 +301,7 @@ impl Catalog {
         let Joining { hash, key, mut invited, name } = joining;
         self.members.forget_ended(at);
         let (role, groups, joined) = (invited.role, invited.groups.clone(), self.applied);
-        let new = UserAccount { role, groups: Vec::new(), since: joined, joined: at, keys: Vec::new() };
+        let new = Account { role, groups: Vec::new(), since: joined, joined: at, keys: Vec::new() };
         let member = self.members.members.entry(name.clone()).or_insert(new);
         member.keys.retain(|known| known.hash != key);
         member.keys.push(Key { hash: key, joined });

@@ -29,7 +29,7 @@ pub use files::groups::{Group, GroupBytes, GroupRole};
 pub use files::uploads::{Upload, resolve_options};
 pub use loans::{not_lent, on_loan};
 pub use masters::Seat;
-pub use members::{MAX_INVITATIONS, MAX_MEMBERS, MAX_VALID_MS, UserAccount};
+pub use members::{Account, MAX_INVITATIONS, MAX_MEMBERS, MAX_VALID_MS};
 pub(super) use names::permission::{ROOT_USER, as_root};
 pub use servers::Place;
 pub(super) use snapshots::{Diff, Finder, Holders, Survey, Uses};
@@ -195,8 +195,12 @@ pub struct Catalog {
 impl Catalog {
     /// The outcome of a request that was applied already. A request too old to be remembered is `Unavailable`: its
     /// fate is not known. A grant comes without addresses.
-    pub fn recall(&self, client: ClientId, request: RequestId) -> Option<Result<MasterReply, MasterError>> {
-        self.dedup.recall(client, request)
+    pub fn outcome_of(
+        &self,
+        client: ClientId,
+        request: RequestId,
+    ) -> Option<Result<MasterReply, MasterError>> {
+        self.dedup.outcome_of(client, request)
     }
 
     /// The table of outcomes.

@@ -517,7 +517,7 @@ fn a_retry_gets_the_first_answer_and_changes_nothing() {
     let make = Command { origin, at: UnixMs(1), change: mkdir("ann", "/d") };
     assert_eq!(story.catalog.apply(&make).reply, Ok(MasterReply::Done));
     assert_eq!(story.catalog.apply(&make), Applied { reply: Ok(MasterReply::Done), events: vec![] });
-    assert_eq!(story.catalog.recall(ClientId(5), RequestId(1)), Some(Ok(MasterReply::Done)));
+    assert_eq!(story.catalog.outcome_of(ClientId(5), RequestId(1)), Some(Ok(MasterReply::Done)));
     let second = Command { origin: Some((ClientId(5), RequestId(2))), ..make };
     assert!(story.catalog.apply(&second).reply.is_err());
     story.ok(delete("ann", "/d", false));

@@ -38,8 +38,8 @@ impl Master {
         let chunks = &self.chunks;
         let (to_clean, cleaned) = self.surveyor.cleaning();
         [
-            (Chore::Repairs, chunks.locations.standing().to_copy(), chunks.repair.done),
-            (Chore::Drops, chunks.collect.queued(), chunks.collect.dropped),
+            (Chore::Repairs, chunks.locations.index().to_copy(), chunks.repair.done),
+            (Chore::Drops, chunks.drops.queued(), chunks.drops.dropped),
             (Chore::Cleaning, to_clean, cleaned),
             (Chore::Balance, self.to_move().1, chunks.mover.moved),
         ]

@@ -155,7 +155,7 @@ impl Master {
     /// Whether a chunk below its goal is being copied, or could be.
     pub(super) fn could_repair(&self) -> bool {
         let budget = self.config.step_budget as usize;
-        let endangered: Vec<ChunkId> = self.chunks.locations.standing().endangered().take(budget).collect();
+        let endangered: Vec<ChunkId> = self.chunks.locations.index().endangered().take(budget).collect();
         self.chunks.repair.under_way() > 0
             || endangered.len() == budget
             || endangered.into_iter().any(|chunk| !self.copy_places(chunk).free.is_empty())

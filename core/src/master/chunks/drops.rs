@@ -24,7 +24,7 @@ const RECLAIMED: usize = 64;
 
 /// What is to go.
 #[derive(Clone, Debug, Default, Hash)]
-pub(in crate::master) struct Collect {
+pub(in crate::master) struct Drops {
     queue: BTreeMap<(ChunkId, ServerId, VolumeId), ReplicaDrop>,
     /// Since when a chunk has had more good replicas than its goal.
     crowded: BTreeMap<ChunkId, Time>,
@@ -41,7 +41,7 @@ pub(in crate::master) struct Collect {
     pub(in crate::master) dropped: u64,
 }
 
-impl Collect {
+impl Drops {
     pub(in crate::master) fn table_sizes(&self) -> [(&'static str, usize); 2] {
         [("queued drops", self.queue.len()), ("crowded chunks", self.crowded.len())]
     }
@@ -76,7 +76,7 @@ impl Collect {
 
 impl Master {
     /// One bounded step. With a full log, what has to be logged waits, and orders to seal go on.
-    pub(in crate::master) fn step_collection(&mut self, now: Time, fx: &mut Fx) {
+    pub(in crate::master) fn step_drops(&mut self, now: Time, fx: &mut Fx) {
         self.queue_stale(fx);
         if self.log.is_full() {
             return;
@@ -88,32 +88,32 @@ impl Master {
 
     /// Has the next drops logged. When they are, others follow at once: there may be a million.
     fn order_drops(&mut self, now: Time) {
-        if self.chunks.collect.ordering || self.chunks.collect.queue.is_empty() || self.log.is_full() {
+        if self.chunks.drops.ordering || self.chunks.drops.queue.is_empty() || self.log.is_full() {
             return;
         }
         let mut drops = Vec::new();
         while drops.len() < BATCH {
-            let Some((_, drop)) = self.chunks.collect.queue.pop_first() else { break };
+            let Some((_, drop)) = self.chunks.drops.queue.pop_first() else { break };
             if self.may_drop(&drop) {
                 drops.push(drop);
             }
         }
         if !drops.is_empty() {
-            self.chunks.collect.ordering = true;
+            self.chunks.drops.ordering = true;
             self.propose(now, Change::DropReplicas { drops });
         }
     }
 
     /// A step of freeing trash is in the log. The next ones follow at once: users delete faster than background steps come.
     pub(in crate::master) fn on_trash_reclaimed(&mut self, now: Time) {
-        self.chunks.collect.reclaiming -= 1;
+        self.chunks.drops.reclaiming -= 1;
         if self.is_ready() {
             self.reclaim_trash(now);
         }
     }
 
     fn reclaim_trash(&mut self, now: Time) {
-        if self.chunks.collect.reclaiming > 0 || !self.wall.is_settled() {
+        if self.chunks.drops.reclaiming > 0 || !self.wall.is_settled() {
             return;
         }
         let wall = self.wall.at(now);
@@ -124,7 +124,7 @@ impl Master {
 
     /// Has a step of freeing an entry of the trash logged.
     pub(in crate::master) fn reclaim(&mut self, now: Time, entry: TrashId) {
-        self.chunks.collect.reclaiming += 1;
+        self.chunks.drops.reclaiming += 1;
         self.propose(now, Change::ReclaimTrash { entry, budget: self.config.step_budget });
     }
 
@@ -134,13 +134,13 @@ impl Master {
         let patience = ms(self.config.dead_after_ms);
         let budget = self.config.step_budget as usize;
         let locations = &self.chunks.locations;
-        self.chunks.collect.crowded.retain(|chunk, _| locations.standing().is_crowded(*chunk));
+        self.chunks.drops.crowded.retain(|chunk, _| locations.index().is_crowded(*chunk));
         let crowded: Vec<ChunkId> =
-            locations.standing().crowded_after(self.chunks.collect.crowded_cursor).take(budget).collect();
-        self.chunks.collect.crowded_cursor =
+            locations.index().crowded_after(self.chunks.drops.crowded_cursor).take(budget).collect();
+        self.chunks.drops.crowded_cursor =
             if crowded.len() < budget { ChunkId(0) } else { crowded[crowded.len() - 1] };
         for chunk in crowded {
-            let first = *self.chunks.collect.crowded.entry(chunk).or_insert(now);
+            let first = *self.chunks.drops.crowded.entry(chunk).or_insert(now);
             let replaced = self.chunks.mover.source(chunk);
             let expected = self.expected(chunk);
             let Some((_, goal)) = expected else { continue };
@@ -161,7 +161,7 @@ impl Master {
             if goal.only_group().is_some() {
                 // All go at once, if the group is whole.
                 for (replica, _) in good.iter().filter(|_| home.is_some()) {
-                    self.chunks.collect.queue(replica.server, &replica.report, DropReason::Excess);
+                    self.chunks.drops.queue(replica.server, &replica.report, DropReason::Excess);
                 }
                 continue;
             }
@@ -175,8 +175,8 @@ impl Master {
             });
             if let Some((replica, _)) = victim {
                 reached!("collect.excess");
-                self.chunks.collect.queue(replica.server, &replica.report, DropReason::Excess);
-                self.chunks.collect.crowded.insert(chunk, now);
+                self.chunks.drops.queue(replica.server, &replica.report, DropReason::Excess);
+                self.chunks.drops.crowded.insert(chunk, now);
             }
         }
     }
@@ -186,9 +186,8 @@ impl Master {
     fn queue_stale(&mut self, fx: &mut Fx) {
         let budget = self.config.step_budget as usize;
         let untidy: Vec<ChunkId> =
-            self.chunks.locations.standing().untidy_after(self.chunks.collect.cursor).take(budget).collect();
-        self.chunks.collect.cursor =
-            if untidy.len() < budget { ChunkId(0) } else { untidy[untidy.len() - 1] };
+            self.chunks.locations.index().untidy_after(self.chunks.drops.cursor).take(budget).collect();
+        self.chunks.drops.cursor = if untidy.len() < budget { ChunkId(0) } else { untidy[untidy.len() - 1] };
         for chunk in untidy {
             let expected = self.expected(chunk);
             let Some((sealed, goal)) = expected else { continue };
@@ -199,7 +198,7 @@ impl Master {
                 if quality == Quality::Good {
                     // Nobody needs it in memory any more.
                     if is_whole && !self.chunks.locations.lasts(&replica, goal) {
-                        self.chunks.collect.queue(replica.server, &report, DropReason::Excess);
+                        self.chunks.drops.queue(replica.server, &report, DropReason::Excess);
                     }
                     continue;
                 }
@@ -208,7 +207,7 @@ impl Master {
                 } else if self.chunks.repair.targets(chunk).all(|target| target != replica.server)
                     && report.version <= sealed.version
                 {
-                    self.chunks.collect.queue(replica.server, &report, DropReason::Stale);
+                    self.chunks.drops.queue(replica.server, &report, DropReason::Stale);
                 }
             }
         }
@@ -259,15 +258,15 @@ impl Master {
     /// The orders are in the log, and all that was decided with them is applied: those that still hold are sent. What they name counts no more from
     /// here on.
     pub(in crate::master) fn send_drops(&mut self, now: Time, fx: &mut Fx) {
-        let Some(drops) = self.chunks.collect.ordered.take() else { return };
-        self.chunks.collect.ordering = false;
+        let Some(drops) = self.chunks.drops.ordered.take() else { return };
+        self.chunks.drops.ordering = false;
         for drop in drops {
             if !self.may_drop(&drop) {
                 reached!("collect.order_withdrawn");
                 continue;
             }
             let Some(peer) = self.servers.peer(drop.server) else { continue };
-            self.chunks.collect.dropped += 1;
+            self.chunks.drops.dropped += 1;
             let expected = self.expected(drop.chunk);
             self.chunks.locations.remove(drop.server, drop.chunk, drop.volume, expected);
             self.chunks.locations.leave(drop.server, drop.chunk);
@@ -291,10 +290,10 @@ impl Master {
         let reason = if at_once { DropReason::SpaceNeeded } else { DropReason::Reclaimed };
         for &chunk in chunks {
             self.chunks.repair.forget(chunk);
-            self.chunks.collect.crowded.remove(&chunk);
+            self.chunks.drops.crowded.remove(&chunk);
             self.fail_seal(chunk, &MasterError::ChunkNotOpen(chunk), fx);
             for (_, replica) in self.chunks.locations.replicas(chunk, None) {
-                self.chunks.collect.queue(replica.server, &replica.report, reason);
+                self.chunks.drops.queue(replica.server, &replica.report, reason);
             }
             self.chunks.locations.refresh(chunk, None);
         }

@@ -228,7 +228,7 @@ impl Master {
         wanted: impl Fn(ServerId) -> bool,
     ) -> Vec<Candidate> {
         let memory_must_do = self.chunks.locations.memory_must_do();
-        let (rng, standing) = (&mut self.rng, self.chunks.locations.standing());
+        let (rng, standing) = (&mut self.rng, self.chunks.locations.index());
         let candidate = |(id, server): (ServerId, &Server)| {
             let tier = |volume: &VolumeStatus| tier(volume.medium, class, memory_must_do);
             let best = fitting(server, floor).filter_map(tier).min()?;

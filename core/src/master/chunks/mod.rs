@@ -20,7 +20,7 @@ use alloc::collections::BTreeMap;
 use self::backlog::Meter;
 use self::balance::Mover;
 use self::class_scan::Walk;
-use self::drops::Collect;
+use self::drops::Drops;
 use self::groups::health::Health;
 use self::groups::making::Coder;
 use self::growing::Growing;
@@ -45,7 +45,7 @@ pub(super) struct Chunks {
     pub(super) seals: BTreeMap<ChunkId, SealTask>,
     pub(super) growing: Growing,
     pub(super) repair: Repair,
-    pub(super) collect: Collect,
+    pub(super) drops: Drops,
     pub(super) mover: Mover,
     pub(super) racks: FewRacks,
     pub(super) walk: Walk,

@@ -67,9 +67,8 @@ impl Repair {
     /// Chunks to look at in this round: the most endangered ones, and as many others in turn, so that those that can't
     /// be repaired now don't keep the rest waiting.
     fn round(&mut self, locations: &Locations, budget: usize) -> Vec<ChunkId> {
-        let mut due: Vec<ChunkId> = locations.standing().endangered().take(budget).collect();
-        let turn: Vec<(u8, ChunkId)> =
-            locations.standing().endangered_after(self.cursor).take(budget).collect();
+        let mut due: Vec<ChunkId> = locations.index().endangered().take(budget).collect();
+        let turn: Vec<(u8, ChunkId)> = locations.index().endangered_after(self.cursor).take(budget).collect();
         self.cursor = if turn.len() < budget { <_>::default() } else { turn[turn.len() - 1] };
         due.extend(turn.into_iter().map(|(_, chunk)| chunk));
         due.retain(|chunk| !self.delayed.contains_key(chunk));

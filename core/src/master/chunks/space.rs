@@ -79,7 +79,7 @@ impl Master {
             self.chunks.room.wanted = None;
             return;
         }
-        if now < self.chunks.room.next || self.chunks.collect.is_freeing() || self.log.is_full() {
+        if now < self.chunks.room.next || self.chunks.drops.is_freeing() || self.log.is_full() {
             return;
         }
         self.chunks.room.next = now + ms(self.config.heartbeat_ms * 2);

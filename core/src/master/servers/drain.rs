@@ -17,7 +17,7 @@ use crate::time::Time;
 impl Master {
     /// Whether a server is there to stay: what it has counts.
     pub(in crate::master) fn stays(&self, server: ServerId) -> bool {
-        !self.chunks.locations.standing().is_draining(server)
+        !self.chunks.locations.index().is_draining(server)
     }
 
     /// Whether a replica is there to stay: its server does, its disk takes writes, and no power cut may take what is to be durable.
@@ -75,7 +75,7 @@ impl Master {
             reached!("drain.not_known");
             return None;
         }
-        let standing = self.chunks.locations.standing();
+        let standing = self.chunks.locations.index();
         // What is missing may be on a disk of this server that it can't read now; so may a replica be of what has too few.
         let (below, missing, ..) = self.class_counts();
         let unseen =

@@ -342,7 +342,7 @@ impl Master {
             return;
         }
         let Some(entry) = self.catalog.chunk(chunk) else {
-            return self.chunks.collect.queue(server, replica, DropReason::Reclaimed);
+            return self.chunks.drops.queue(server, replica, DropReason::Reclaimed);
         };
         let unsealed = matches!(replica.state, ReplicaState::Open | ReplicaState::Fenced);
         match entry.sealed(chunk) {

@@ -14,6 +14,7 @@ use crate::master::catalog::names::namespace::ROOT;
 use crate::master::command::Change;
 use crate::message::{Edit, LentChange, MasterRequest};
 use crate::mount::MAX_LINKS;
+use crate::requests::Tells;
 
 /// What is found at the door.
 struct Door<'a> {
@@ -181,20 +182,14 @@ impl Door<'_> {
     }
 
     fn read(&mut self, request: &MasterRequest) {
-        match request {
-            MasterRequest::List { path, .. }
-            | MasterRequest::Stat { path }
-            | MasterRequest::CheckCreate { path, .. } => self.path(path),
-            MasterRequest::Locate { path, .. } => self.followed(path),
-            MasterRequest::DiffSnapshots { path, to: None, .. } | MasterRequest::CheckClass { path, .. } => {
-                self.tree_at(path)
+        match request.rules().tells {
+            Tells::Nothing => {}
+            Tells::Path(path) => self.path(path),
+            Tells::Target(path) => self.followed(path),
+            Tells::Tree(path) => self.tree_at(path),
+            Tells::File(file) => {
+                self.file(self.catalog.file_of(file));
             }
-            MasterRequest::StatFile { file }
-            | MasterRequest::Xattrs { file }
-            | MasterRequest::LocateFile { file, .. } => {
-                self.file(self.catalog.file_of(*file));
-            }
-            _ => {}
         }
         self.let_own_pass();
     }

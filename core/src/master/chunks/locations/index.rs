@@ -7,7 +7,7 @@ use crate::id::{ChunkId, ServerId};
 
 /// How a chunk stands against its goal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) enum Class {
+pub(super) enum Health {
     /// Not sealed, or unknown.
     #[default]
     Unindexed,
@@ -23,23 +23,23 @@ pub(super) enum Class {
 }
 
 /// Classes without a number, as bytes; those below their goal follow.
-const PLAIN: [Class; 5] = [Class::Unindexed, Class::Missing, Class::Moving, Class::Fine, Class::Over];
+const PLAIN: [Health; 5] = [Health::Unindexed, Health::Missing, Health::Moving, Health::Fine, Health::Over];
 
-impl Class {
+impl Health {
     /// Whether somebody can serve the chunk.
     pub(super) fn is_readable(self) -> bool {
-        !matches!(self, Class::Unindexed | Class::Missing)
+        !matches!(self, Health::Unindexed | Health::Missing)
     }
 
     pub(super) fn to_byte(self) -> u8 {
         match self {
-            Class::Under(good) => good.saturating_add(PLAIN.len() as u8),
+            Health::Under(good) => good.saturating_add(PLAIN.len() as u8),
             class => PLAIN.iter().position(|plain| *plain == class).unwrap_or(0) as u8,
         }
     }
 
-    pub(super) fn from_byte(byte: u8) -> Class {
-        let under = || Class::Under(byte - PLAIN.len() as u8);
+    pub(super) fn from_byte(byte: u8) -> Health {
+        let under = || Health::Under(byte - PLAIN.len() as u8);
         PLAIN.get(usize::from(byte)).copied().unwrap_or_else(under)
     }
 }
@@ -49,7 +49,7 @@ const LAST: u8 = u8::MAX;
 
 /// The index.
 #[derive(Clone, Debug, Default, Hash)]
-pub(in crate::master) struct Standing {
+pub(in crate::master) struct Index {
     /// By how many good replicas they have.
     under: BTreeMap<u8, ChunkSet>,
     moving: ChunkSet,
@@ -63,14 +63,14 @@ pub(in crate::master) struct Standing {
     draining: BTreeMap<ServerId, ChunkSet>,
 }
 
-impl Standing {
+impl Index {
     /// Files a chunk under another class.
-    pub(super) fn file(&mut self, chunk: ChunkId, old: Class, new: Class) {
+    pub(super) fn file(&mut self, chunk: ChunkId, old: Health, new: Health) {
         if old == new {
             return;
         }
         match old {
-            Class::Under(good) => {
+            Health::Under(good) => {
                 if let Some(chunks) = self.under.get_mut(&good) {
                     chunks.remove(chunk);
                     if chunks.is_empty() {
@@ -78,15 +78,15 @@ impl Standing {
                     }
                 }
             }
-            Class::Moving => self.moving.remove(chunk),
-            Class::Over => self.over.remove(chunk),
-            Class::Fine | Class::Unindexed | Class::Missing => {}
+            Health::Moving => self.moving.remove(chunk),
+            Health::Over => self.over.remove(chunk),
+            Health::Fine | Health::Unindexed | Health::Missing => {}
         }
         match new {
-            Class::Under(good) => self.under.entry(good).or_default().insert(chunk),
-            Class::Moving => self.moving.insert(chunk),
-            Class::Over => self.over.insert(chunk),
-            Class::Fine | Class::Unindexed | Class::Missing => {}
+            Health::Under(good) => self.under.entry(good).or_default().insert(chunk),
+            Health::Moving => self.moving.insert(chunk),
+            Health::Over => self.over.insert(chunk),
+            Health::Fine | Health::Unindexed | Health::Missing => {}
         }
         self.readable = self.readable + u64::from(new.is_readable()) - u64::from(old.is_readable());
     }
@@ -102,8 +102,8 @@ impl Standing {
     }
 
     /// Notes for each server that is to go whether a chunk needs it still.
-    pub(super) fn set_needed(&mut self, chunk: ChunkId, class: Class, holds: impl Fn(ServerId) -> bool) {
-        let needs = matches!(class, Class::Under(_) | Class::Moving);
+    pub(super) fn set_needed(&mut self, chunk: ChunkId, class: Health, holds: impl Fn(ServerId) -> bool) {
+        let needs = matches!(class, Health::Under(_) | Health::Moving);
         for (server, needed_for) in &mut self.draining {
             needed_for.set(chunk, needs && holds(*server));
         }

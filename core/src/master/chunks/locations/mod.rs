@@ -19,7 +19,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use smallvec::SmallVec;
 
-use self::index::{Class, Standing};
+use self::index::{Health, Index};
 use self::rows::{Replicas, Row, Rows};
 use self::set::ChunkSet;
 use crate::id::{ChunkId, ChunkVersion, ServerId, VolumeId};
@@ -115,7 +115,7 @@ pub(in crate::master) struct Locations {
     progress: BTreeMap<ServerId, ReportProgress>,
     /// Replicas that their servers were told to drop, until they answer: whatever they report meanwhile, these count no more.
     leaving: BTreeSet<(ServerId, ChunkId)>,
-    standing: Standing,
+    index: Index,
     unsettled: BTreeMap<ServerId, Unsettled>,
     /// Volumes that take no writes: what is on them serves readers and copies, and counts towards no goal.
     ailing: BTreeSet<VolumeId>,
@@ -363,7 +363,7 @@ impl Locations {
             self.link(server, chunk, &replicas);
             self.store(chunk, class, replicas, expected(chunk));
         }
-        changed || !class.is_readable() || self.standing.is_untidy(chunk)
+        changed || !class.is_readable() || self.index.is_untidy(chunk)
     }
 
     /// Notes one replica among those of its chunk. Returns whether that was news.
@@ -406,9 +406,9 @@ impl Locations {
     }
 
     /// Notes a chunk's replicas, which was of class `old`.
-    fn store(&mut self, chunk: ChunkId, old: Class, replicas: Replicas, expected: Expected) {
+    fn store(&mut self, chunk: ChunkId, old: Health, replicas: Replicas, expected: Expected) {
         let judged = self.judge(&replicas, expected);
-        let (mut good, mut class) = (0, Class::Unindexed);
+        let (mut good, mut class) = (0, Health::Unindexed);
         if let Some((_, goal)) = expected {
             let is_good =
                 |(quality, r): &(Quality, Replica)| *quality == Quality::Good && self.lasts(r, goal);
@@ -416,25 +416,25 @@ impl Locations {
             let readable = distinct(&judged, |(quality, _)| *quality != Quality::Bad);
             let staying = distinct(&judged, |found| is_good(found) && self.counts(&found.1));
             class = match goal.replicas {
-                _ if readable == 0 => Class::Missing,
-                goal if good < goal => Class::Under(good),
-                goal if staying < goal => Class::Moving,
-                goal if staying > goal => Class::Over,
-                _ => Class::Fine,
+                _ if readable == 0 => Health::Missing,
+                goal if good < goal => Health::Under(good),
+                goal if staying < goal => Health::Moving,
+                goal if staying > goal => Health::Over,
+                _ => Health::Fine,
             };
         }
         let bad = judged.iter().any(|(quality, _)| *quality != Quality::Good);
         // Of what is in memory and on disks nobody needs the first.
         let twice =
             judged.iter().filter(|(quality, _)| *quality == Quality::Good).count() > usize::from(good);
-        self.standing.file(chunk, old, class);
+        self.index.file(chunk, old, class);
         if let Some(group) = expected.and_then(|(_, goal)| goal.group) {
             self.touch_group(group);
         }
         let is_scratch = expected.is_some_and(|(_, goal)| goal.class == StorageClass::Scratch);
-        self.standing.set_scratch(chunk, is_scratch && class.is_readable());
-        self.standing.set_untidy(chunk, (bad || twice) && class != Class::Unindexed);
-        self.standing.set_needed(chunk, class, |server| judged.iter().any(|(_, r)| r.server == server));
+        self.index.set_scratch(chunk, is_scratch && class.is_readable());
+        self.index.set_untidy(chunk, (bad || twice) && class != Health::Unindexed);
+        self.index.set_needed(chunk, class, |server| judged.iter().any(|(_, r)| r.server == server));
         self.rows.set(chunk, &Row { class, replicas });
     }
 
@@ -455,7 +455,7 @@ impl Locations {
     }
 
     fn counts(&self, replica: &Replica) -> bool {
-        !self.standing.is_draining(replica.server) && !self.ails(replica)
+        !self.index.is_draining(replica.server) && !self.ails(replica)
     }
 
     /// Whether a replica's volume takes no writes.
@@ -514,13 +514,13 @@ impl Locations {
     }
 
     /// Which chunks need something.
-    pub(in crate::master) fn standing(&self) -> &Standing {
-        &self.standing
+    pub(in crate::master) fn index(&self) -> &Index {
+        &self.index
     }
 
-    /// See [`Standing::counts`].
+    /// See [`Index::counts`].
     pub(in crate::master) fn class_counts(&self, sealed: u64, scratch: u64) -> (u64, u64, u64, u64) {
-        let (under, missing, over, gone) = self.standing.counts(sealed, scratch);
+        let (under, missing, over, gone) = self.index.counts(sealed, scratch);
         let lost = self.unsettled.values().filter(|unsettled| unsettled.is_loss);
         (under + lost.map(|unsettled| unsettled.chunks.len()).sum::<u64>(), missing, over, gone)
     }
@@ -528,10 +528,10 @@ impl Locations {
     /// A server is to go, or to stay after all: while it is to go, what it has serves readers and copies, and counts towards no
     /// goal.
     pub(in crate::master) fn set_draining(&mut self, server: ServerId, draining: bool) {
-        if self.standing.is_draining(server) == draining {
+        if self.index.is_draining(server) == draining {
             return;
         }
-        self.standing.set_draining(server, draining);
+        self.index.set_draining(server, draining);
         self.look_again(server, false);
     }
 

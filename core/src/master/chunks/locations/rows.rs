@@ -14,7 +14,7 @@ use smallvec::SmallVec;
 
 use super::Replica;
 use super::holders::Holders;
-use super::index::Class;
+use super::index::Health;
 use crate::id::{ChunkId, ChunkVersion, ServerId, VolumeId};
 use crate::message::{ReplicaReport, ReplicaState};
 use crate::tree::number;
@@ -36,7 +36,7 @@ pub(super) type Replicas = SmallVec<[Replica; 3]>;
 /// What is known of one chunk.
 #[derive(Clone, Debug, Default, PartialEq, Hash)]
 pub(super) struct Row {
-    pub(super) class: Class,
+    pub(super) class: Health,
     pub(super) replicas: Replicas,
 }
 
@@ -118,8 +118,8 @@ impl Rows {
     }
 
     /// A chunk's class, as it was written.
-    pub(super) fn class(&self, chunk: ChunkId) -> Class {
-        self.bytes(chunk).first().map_or(Class::Unindexed, |class| Class::from_byte(*class))
+    pub(super) fn class(&self, chunk: ChunkId) -> Health {
+        self.bytes(chunk).first().map_or(Health::Unindexed, |class| Health::from_byte(*class))
     }
 
     pub(super) fn get(&self, chunk: ChunkId) -> Row {
@@ -261,14 +261,14 @@ mod tests {
 
     #[derive(Clone, Debug)]
     enum Step {
-        Set(u64, Class, Vec<Replica>),
+        Set(u64, Health, Vec<Replica>),
         Dies(u64),
         Registers(u64, u64),
     }
 
     fn any_step() -> impl Strategy<Value = Step> {
         let chunk = prop_oneof![0..70_u64, Just(u64::MAX)];
-        let class = prop_oneof![Just(Class::Missing), Just(Class::Fine), (0..9_u8).prop_map(Class::Under)];
+        let class = prop_oneof![Just(Health::Missing), Just(Health::Fine), (0..9_u8).prop_map(Health::Under)];
         let set = (chunk, class).prop_flat_map(|(chunk, class)| {
             proptest::collection::vec(any_replica(chunk), 0..5)
                 .prop_map(move |replicas| Step::Set(chunk, class, replicas))
