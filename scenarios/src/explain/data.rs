@@ -218,7 +218,8 @@ fn facts(plan: &Plan, run: &Run) -> Vec<(String, String)> {
         fact(
             "Cluster",
             format!(
-                "1 master, {} with {} on {}",
+                "{}, {} with {} on {}",
+                count(shape.masters as u64, "master"),
                 count(shape.servers.len() as u64, "chunkserver"),
                 count(volumes.into(), "volume"),
                 count(shape.racks().len() as u64, "rack")
