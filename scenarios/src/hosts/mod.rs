@@ -23,14 +23,14 @@ use runtime_sim::ClientHandle;
 
 use self::judge::Judge;
 use self::model::{Call, Heard, TOP, Tag};
-use self::mount::{Answer, Mount};
+use self::mount::Mount;
 use self::program::{Claim, Host, NAMES};
 use self::troubles::Lives;
 use crate::cluster::Cluster;
 use crate::nemesis::{Fault, Target};
 use crate::plan::Plan;
 use crate::violation::Violations;
-use crate::workload::perform::master;
+use crate::workload::perform::{Answer, master};
 
 const NAME: &str = "hosts";
 const MOUNTED: &str = "/mounted";

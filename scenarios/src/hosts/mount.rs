@@ -13,13 +13,11 @@ use runtime_sim::{ClientHandle, World};
 
 use self::files::OpenFile;
 use super::pages::Pages;
-use crate::workload::perform::master;
+use crate::workload::perform::{Answer, master};
 
 /// For so long stays what loses its name while it is open here, and what may be open elsewhere.
 const HERE_MS: u64 = 7 * 24 * 3_600_000;
 const ELSEWHERE_MS: u64 = 60_000;
-
-pub(super) type Answer<T> = Result<T, ClientError>;
 
 /// A name in a directory.
 pub(super) type Name = (u64, &'static str);

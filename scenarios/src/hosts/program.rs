@@ -11,8 +11,9 @@ use cairn_core::time::{Span, Time, UnixMs};
 
 use super::loans::Changes;
 use super::model::{Call, Heard, TOP, Tag, Write};
-use super::mount::{Answer, Mount};
+use super::mount::Mount;
 use super::{Hosts, heard};
+use crate::workload::perform::Answer;
 
 /// Few, so that hosts meet.
 pub(super) const NAMES: [&str; 3] = ["a", "b", "c"];

@@ -7,13 +7,13 @@ use std::task::Poll;
 use cairn_core::client::{AppendMode, Caller, ClientRequest, ClientResponse};
 use cairn_core::error::ClientError;
 use cairn_core::id::HandleId;
-use cairn_core::message::{MasterReply, MasterRequest};
+use cairn_core::message::MasterRequest;
 use cairn_core::rng::Rng;
 
 use crate::checker::logs::{Ledger, records};
 use crate::generate::{Habits, Step};
 use crate::operation::{Operation, Outcome, Storage};
-use crate::perform::{master, open, read_bytes, unexpected};
+use crate::perform::{Answer, open, read_bytes, status, unexpected};
 
 /// How often a writer looks where a file ends before it appends wherever that is.
 const LOOKS: u32 = 5;
@@ -57,8 +57,8 @@ pub fn steps(rng: &mut Rng, habits: &Habits, writer: usize) -> Vec<Step> {
 }
 
 /// Opens a file, appends records, and closes it.
-pub(crate) async fn append<C: Caller>(
-    client: &C,
+pub(crate) async fn append(
+    client: &impl Caller,
     path: &str,
     (first, lengths): (u32, &[u32]),
     storage: Storage,
@@ -70,40 +70,39 @@ pub(crate) async fn append<C: Caller>(
         Ok(other) => return Outcome::Broken(format!("OpenAppend of {path} was answered {other:?}")),
         Err(error) => return Outcome::Failed(error),
     };
-    if !at_once && first % 3 == 0 {
-        let offsets = append_at_end(client, (path, handle), (first, lengths), start).await;
-        // As below.
-        let _ = client.call(ClientRequest::Close { handle }).await;
-        return match offsets {
-            Ok(offsets) if alone => Outcome::AppendedAlone(start, offsets),
-            Ok(offsets) => Outcome::Appended(offsets),
-            Err(what) => Outcome::Broken(what),
-        };
-    }
-    let mut offsets = Vec::new();
-    let mut calls = records(first, lengths).map(|record| {
-        let record = record.bytes(0, u64::from(record.length));
-        client.call(ClientRequest::Append { handle, record, expected: None })
-    });
-    let place = |answer| match answer {
-        Ok(ClientResponse::Appended { offset }) => Some(offset),
-        _ => None,
-    };
-    if at_once {
-        offsets = all(calls).await.into_iter().map(place).collect();
+    let offsets = if !at_once && first % 3 == 0 {
+        append_at_end(client, (path, handle), (first, lengths), start).await
     } else {
-        for call in calls.by_ref() {
-            offsets.push(place(call.await));
+        let calls = records(first, lengths).map(|record| {
+            let record = record.bytes(0, u64::from(record.length));
+            client.call(ClientRequest::Append { handle, record, expected: None })
+        });
+        let mut answers = Vec::new();
+        if at_once {
+            answers = all(calls).await;
+        } else {
+            for call in calls {
+                answers.push(call.await);
+            }
         }
-    }
+        let place = |answer| match answer {
+            Ok(ClientResponse::Appended { offset }) => Some(offset),
+            _ => None,
+        };
+        Ok(answers.into_iter().map(place).collect())
+    };
     // What became of the records is known without it.
     let _ = client.call(ClientRequest::Close { handle }).await;
-    if alone { Outcome::AppendedAlone(start, offsets) } else { Outcome::Appended(offsets) }
+    match offsets {
+        Ok(offsets) if alone => Outcome::AppendedAlone(start, offsets),
+        Ok(offsets) => Outcome::Appended(offsets),
+        Err(what) => Outcome::Broken(what),
+    }
 }
 
 /// Appends each record where the writer believes the file to end, and where it does if that was wrong: a few times.
-async fn append_at_end<C: Caller>(
-    client: &C,
+async fn append_at_end(
+    client: &impl Caller,
     (path, handle): (&str, HandleId),
     (first, lengths): (u32, &[u32]),
     mut end: u64,
@@ -153,16 +152,13 @@ pub(crate) async fn all<T>(calls: impl Iterator<Item = impl Future<Output = T>>)
 }
 
 /// A file's length and its bytes, asked for in this order.
-pub async fn read_log<C: Caller>(client: &C, path: &str) -> Result<(u64, Vec<u8>), ClientError> {
-    let stat = match master(client, MasterRequest::Stat { path: path.to_owned() }).await? {
-        MasterReply::Status(status) => status.length,
-        other => return Err(unexpected("Stat", &other)),
-    };
-    Ok((stat, read_bytes(client, path).await?))
+pub async fn read_log(client: &impl Caller, path: &str) -> Answer<(u64, Vec<u8>)> {
+    let stat = status(client, "Stat", MasterRequest::Stat { path: path.to_owned() }).await?;
+    Ok((stat.length, read_bytes(client, path).await?))
 }
 
 /// Follows a file from its beginning for as long as the client lives, and has the ledger know what it reads.
-pub async fn follow<C: Caller>(client: &C, path: &str, ledger: &Ledger) -> Result<(), ClientError> {
+pub async fn follow(client: &impl Caller, path: &str, ledger: &Ledger) -> Answer<()> {
     let (handle, _) = open(client, path).await?;
     let (mut offset, mut hasher) = (0, crc32fast::Hasher::new());
     loop {

@@ -94,13 +94,7 @@ impl Author<'_> {
     }
 
     fn put(&mut self) -> Operation {
-        Operation::Put {
-            path: self.new_file(),
-            content: self.content(),
-            replace: self.rng.chance(2, 3),
-            piece: self.piece(),
-            storage: self.storage(),
-        }
+        Operation::put(&self.new_file(), self.content(), self.rng.chance(2, 3), self.piece(), self.storage())
     }
 
     fn abandon(&mut self) -> Operation {
@@ -216,10 +210,10 @@ impl Author<'_> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
-    fn habits() -> Habits {
+    pub(crate) fn habits() -> Habits {
         Habits {
             operations: 200,
             pause_ms: 100,

@@ -183,30 +183,21 @@ fn refused(tree: &Tree, operation: &Operation, error: &MasterError) -> bool {
     let Some(class) = Refusal::of(error) else { return false };
     let needed = match operation {
         // Of other users' files nothing is known; an abandoned file is refused like any other.
-        Operation::Peek { .. } => return class == Refusal::NotFound || class == Refusal::NotADirectory,
-        Operation::Abandon { path, .. } => match tree.look_up(path) {
-            Ok(Node::Directory) => vec![Refusal::IsADirectory, Refusal::Exists],
-            Ok(Node::File(_)) => return false,
-            Err(classes) => classes,
+        Operation::Peek { .. } => vec![Refusal::NotFound, Refusal::NotADirectory],
+        Operation::Abandon { path, .. }
+        | Operation::Get { path }
+        | Operation::GetRange { path, .. }
+        | Operation::Stat { path }
+        | Operation::List { path } => match (operation, tree.look_up(path)) {
+            (_, Err(classes)) => classes,
+            (Operation::Abandon { .. }, Ok(Node::Directory)) => vec![Refusal::IsADirectory, Refusal::Exists],
+            (Operation::Get { .. } | Operation::GetRange { .. }, Ok(Node::Directory)) => {
+                vec![Refusal::IsADirectory]
+            }
+            (Operation::List { .. }, Ok(Node::File(_))) => vec![Refusal::NotADirectory],
+            _ => Vec::new(),
         },
-        Operation::Get { path } | Operation::GetRange { path, .. } => match tree.look_up(path) {
-            Ok(Node::Directory) => vec![Refusal::IsADirectory],
-            Ok(Node::File(_)) => return false,
-            Err(classes) => classes,
-        },
-        Operation::Stat { path } => match tree.look_up(path) {
-            Ok(_) => return false,
-            Err(classes) => classes,
-        },
-        Operation::List { path } => match tree.look_up(path) {
-            Ok(Node::Directory) => return false,
-            Ok(Node::File(_)) => vec![Refusal::NotADirectory],
-            Err(classes) => classes,
-        },
-        change => match tree.clone().apply(change) {
-            Ok(()) => return false,
-            Err(classes) => classes,
-        },
+        change => tree.clone().apply(change).err().unwrap_or_default(),
     };
     needed.contains(&class)
 }

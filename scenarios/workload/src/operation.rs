@@ -159,6 +159,11 @@ pub enum Operation {
 }
 
 impl Operation {
+    /// An [`Operation::Put`].
+    pub fn put(path: &str, content: Content, replace: bool, piece: u32, storage: Storage) -> Operation {
+        Operation::Put { path: path.to_owned(), content, replace, piece, storage }
+    }
+
     /// The paths that it names; none on desks.
     pub fn paths(&self) -> Vec<&str> {
         match self {
@@ -334,15 +339,10 @@ impl Outcome {
             Outcome::Attributes { directory: true, length, .. } => format!("a directory of {length}"),
             Outcome::Attributes { length, crc, .. } => format!("a file of {length} bytes, crc {crc:08x}"),
             Outcome::Names(names) => {
-                let names: Vec<String> = names
-                    .iter()
-                    .map(
-                        |(name, directory, length)| {
-                            if *directory { format!("{name}/") } else { format!("{name}({length})") }
-                        },
-                    )
-                    .collect();
-                format!("[{}]", names.join(" "))
+                let brief = |(name, directory, length): &(String, bool, u64)| {
+                    if *directory { format!("{name}/") } else { format!("{name}({length})") }
+                };
+                format!("[{}]", names.iter().map(brief).collect::<Vec<_>>().join(" "))
             }
             Outcome::Refused(error) => format!("refused: {error}"),
             Outcome::Unknown(error) => format!("fate unknown: {error}"),

@@ -33,6 +33,9 @@ const LOOKS: u32 = 3;
 /// Entries of one page of the trash.
 const TRASH_PAGE: u32 = 1_000;
 
+/// What a call of a client comes to.
+pub type Answer<T> = Result<T, ClientError>;
+
 /// A file that is to be stored.
 #[derive(Clone, Copy)]
 pub(crate) struct NewFile<'a> {
@@ -43,7 +46,7 @@ pub(crate) struct NewFile<'a> {
 }
 
 /// Carries `operation` out.
-pub async fn perform<C: Caller>(client: &C, operation: &Operation) -> Outcome {
+pub async fn perform(client: &impl Caller, operation: &Operation) -> Outcome {
     match operation {
         Operation::Put { path, content, replace, piece, storage } => {
             let file = NewFile { path, content: *content, replace: *replace, storage: *storage };
@@ -73,13 +76,9 @@ pub async fn perform<C: Caller>(client: &C, operation: &Operation) -> Outcome {
             Ok((stat, bytes)) => Outcome::Log { stat, bytes },
             Err(error) => without_change(error),
         },
-        Operation::Stat { path } => match master(client, MasterRequest::Stat { path: path.clone() }).await {
-            Ok(MasterReply::Status(s)) => match sum_of(client, path, &s).await {
-                Ok(crc) => Outcome::Attributes { directory: s.directory, length: s.length, crc },
-                Err(error) => without_change(error),
-            },
-            Ok(other) => Outcome::Broken(format!("Stat {path} was answered {other:?}")),
-            Err(error) => without_change(error),
+        Operation::Stat { path } => match look(client, path).await {
+            Ok((seen, crc)) => Outcome::Attributes { directory: seen.directory, length: seen.length, crc },
+            Err(outcome) => outcome,
         },
         Operation::List { path } => {
             list(client, path, PAGE).await.map_or_else(without_change, Outcome::Names)
@@ -119,21 +118,21 @@ pub async fn perform<C: Caller>(client: &C, operation: &Operation) -> Outcome {
 }
 
 /// A whole directory, in pages of `limit` entries.
-pub async fn list<C: Caller>(
-    client: &C,
-    path: &str,
-    limit: u32,
-) -> Result<Vec<(String, bool, u64)>, ClientError> {
-    let mut names: Vec<(String, bool, u64)> = Vec::new();
+pub async fn list(client: &impl Caller, path: &str, limit: u32) -> Answer<Vec<(String, bool, u64)>> {
+    Ok(entries(client, path, limit).await?.into_iter().map(|e| (e.path, e.directory, e.length)).collect())
+}
+
+/// The same with all attributes.
+pub(crate) async fn entries(client: &impl Caller, path: &str, limit: u32) -> Answer<Vec<FileStatus>> {
+    let mut all: Vec<FileStatus> = Vec::new();
     loop {
-        let after = names.last().map(|(name, _, _)| name.clone());
-        let request = MasterRequest::List { path: path.to_owned(), after, limit };
-        match master(client, request).await? {
+        let after = all.last().map(|status| status.path.clone());
+        match master(client, MasterRequest::List { path: path.to_owned(), after, limit }).await? {
             MasterReply::Entries { entries, more } => {
                 let got = entries.len();
-                names.extend(entries.into_iter().map(|e| (e.path, e.directory, e.length)));
+                all.extend(entries);
                 if !more || got == 0 {
-                    return Ok(names);
+                    return Ok(all);
                 }
             }
             other => return Err(unexpected("List", &other)),
@@ -142,7 +141,7 @@ pub async fn list<C: Caller>(
 }
 
 /// Everything in the trash that the client may see, page by page.
-pub async fn trash<C: Caller>(client: &C) -> Result<Vec<TrashEntry>, ClientError> {
+pub async fn trash(client: &impl Caller) -> Answer<Vec<TrashEntry>> {
     let mut all: Vec<TrashEntry> = Vec::new();
     loop {
         let after = all.last().map(|entry| entry.id);
@@ -160,10 +159,18 @@ pub async fn trash<C: Caller>(client: &C) -> Result<Vec<TrashEntry>, ClientError
 }
 
 /// A request to the master through the client.
-pub async fn master<C: Caller>(client: &C, request: MasterRequest) -> Result<MasterReply, ClientError> {
+pub async fn master(client: &impl Caller, request: MasterRequest) -> Answer<MasterReply> {
     match client.call(ClientRequest::Master(request)).await? {
         ClientResponse::Master(reply) => Ok(reply),
         other => Err(unexpected("a master request", &other)),
+    }
+}
+
+/// The same of a request, called `what`, that is answered with attributes.
+pub(crate) async fn status(client: &impl Caller, what: &str, request: MasterRequest) -> Answer<FileStatus> {
+    match master(client, request).await? {
+        MasterReply::Status(status) => Ok(status),
+        other => Err(unexpected(what, &other)),
     }
 }
 
@@ -171,7 +178,7 @@ pub(crate) fn unexpected(what: &str, answer: &impl std::fmt::Debug) -> ClientErr
     ClientError::Master(MasterError::Protocol(format!("{what} was answered {answer:?}")))
 }
 
-fn change(result: Result<MasterReply, ClientError>) -> Outcome {
+fn change(result: Answer<MasterReply>) -> Outcome {
     result.map_or_else(changing, |_| Outcome::Done)
 }
 
@@ -204,17 +211,12 @@ fn without_change(error: ClientError) -> Outcome {
 }
 
 /// Deletes what it has looked at, beside a file that is not there. Whoever finds another one looks again, a few times.
-async fn delete_seen<C: Caller>(client: &C, path: &str) -> Outcome {
+async fn delete_seen(client: &impl Caller, path: &str) -> Outcome {
     let mut last = MasterError::Changed(path.to_owned());
     for _ in 0..LOOKS {
-        let seen = match master(client, MasterRequest::Stat { path: path.to_owned() }).await {
-            Ok(MasterReply::Status(status)) => status,
-            Ok(other) => return Outcome::Broken(format!("Stat {path} was answered {other:?}")),
-            Err(error) => return without_change(error),
-        };
-        let crc = match sum_of(client, path, &seen).await {
-            Ok(crc) => crc,
-            Err(error) => return without_change(error),
+        let (seen, crc) = match look(client, path).await {
+            Ok(seen) => seen,
+            Err(outcome) => return outcome,
         };
         let file = |path: String, only| FileToDelete { path, only };
         let files = vec![file(format!("{path}.none"), None), file(path.to_owned(), Some(seen.id))];
@@ -238,12 +240,7 @@ async fn delete_seen<C: Caller>(client: &C, path: &str) -> Outcome {
     Outcome::Failed(ClientError::Master(last))
 }
 
-async fn create<C: Caller>(
-    client: &C,
-    path: &str,
-    replace: bool,
-    storage: Storage,
-) -> Result<HandleId, ClientError> {
+async fn create(client: &impl Caller, path: &str, replace: bool, storage: Storage) -> Answer<HandleId> {
     let request =
         ClientRequest::Create { path: path.to_owned(), replace, mode: 0o644, options: storage.options() };
     match client.call(request).await? {
@@ -253,13 +250,7 @@ async fn create<C: Caller>(
 }
 
 /// Writes the content's bytes up to `end`, in pieces.
-async fn write<C: Caller>(
-    client: &C,
-    handle: HandleId,
-    content: Content,
-    end: u64,
-    piece: u32,
-) -> Result<(), ClientError> {
+async fn write(client: &impl Caller, handle: HandleId, content: Content, end: u64, piece: u32) -> Answer<()> {
     let (mut at, piece) = (0, piece.max(1));
     // Clients collect small writes, and send large ones as they come.
     for size in [piece, 1 + piece / 16, piece].into_iter().cycle() {
@@ -274,11 +265,7 @@ async fn write<C: Caller>(
 }
 
 /// Gives a file up whose writing has failed.
-async fn or_abort<C: Caller, T>(
-    client: &C,
-    handle: HandleId,
-    written: Result<T, ClientError>,
-) -> Result<T, ClientError> {
+async fn or_abort<T>(client: &impl Caller, handle: HandleId, written: Answer<T>) -> Answer<T> {
     if written.is_err() {
         // How the abort ends changes nothing for the user.
         let _ = client.call(ClientRequest::Abort { handle }).await;
@@ -286,7 +273,7 @@ async fn or_abort<C: Caller, T>(
     written
 }
 
-pub(crate) async fn put<C: Caller>(client: &C, file: NewFile<'_>, piece: u32) -> Outcome {
+pub(crate) async fn put(client: &impl Caller, file: NewFile<'_>, piece: u32) -> Outcome {
     let NewFile { path, content, replace, storage } = file;
     // Until `Close` is called nothing can become visible, so every failure before it is definite.
     let handle = match create(client, path, replace, storage).await {
@@ -305,7 +292,7 @@ pub(crate) async fn put<C: Caller>(client: &C, file: NewFile<'_>, piece: u32) ->
 }
 
 /// The same, made of two files that are joined: each half may end anywhere in a chunk.
-async fn put_joined<C: Caller>(client: &C, file: NewFile<'_>) -> Outcome {
+async fn put_joined(client: &impl Caller, file: NewFile<'_>) -> Outcome {
     let NewFile { path, content, replace, storage } = file;
     let middle = u64::from(content.length / 3 + 1);
     let parts = [(0, middle), (middle, u64::from(content.length))];
@@ -333,7 +320,7 @@ async fn put_joined<C: Caller>(client: &C, file: NewFile<'_>) -> Outcome {
 }
 
 /// The same, written into a file that is there, in an order of its own: with bytes that are written over, and some that are cut off.
-async fn put_edited<C: Caller>(client: &C, file: NewFile<'_>) -> Outcome {
+async fn put_edited(client: &impl Caller, file: NewFile<'_>) -> Outcome {
     let NewFile { path, content, replace, storage } = file;
     let draft = format!("{PARTS}/{}.draft", content.number);
     if let Err(error) = edit_draft(client, &draft, content, storage).await {
@@ -350,20 +337,12 @@ async fn put_edited<C: Caller>(client: &C, file: NewFile<'_>) -> Outcome {
     outcome
 }
 
-async fn edit_draft<C: Caller>(
-    client: &C,
-    draft: &str,
-    content: Content,
-    storage: Storage,
-) -> Result<(), ClientError> {
+async fn edit_draft(client: &impl Caller, draft: &str, content: Content, storage: Storage) -> Answer<()> {
     let mkdir = MasterRequest::Mkdir { path: PARTS.to_owned(), parents: true, mode: 0o755 };
     master(client, mkdir).await?;
     let create =
         MasterRequest::CreateFile { path: draft.to_owned(), mode: 0o644, options: storage.options() };
-    let status = match master(client, create).await? {
-        MasterReply::Status(status) => status,
-        other => return Err(unexpected("CreateFile", &other)),
-    };
+    let status = status(client, "CreateFile", create).await?;
     let length = u64::from(content.length);
     let (third, junk) = (length / 3, Bytes::from(vec![0xaa; 100]));
     let write = |from: u64, to: u64| FileEdit::Write { offset: from, data: content.bytes(from, to - from) };
@@ -392,24 +371,25 @@ async fn edit_draft<C: Caller>(
     }
 }
 
-/// A file's checksum: what the master says, or if it does not know, that of all bytes.
-async fn sum_of<C: Caller>(client: &C, path: &str, status: &FileStatus) -> Result<u32, ClientError> {
-    if status.directory || !status.growing && !status.unsummed {
-        return Ok(status.crc);
+/// A file's attributes and its checksum: what the master says, or if it does not know, that of all bytes.
+async fn look(client: &impl Caller, path: &str) -> Result<(FileStatus, u32), Outcome> {
+    let seen =
+        match master(client, MasterRequest::Stat { path: path.to_owned() }).await.map_err(without_change)? {
+            MasterReply::Status(seen) => seen,
+            other => return Err(Outcome::Broken(format!("Stat {path} was answered {other:?}"))),
+        };
+    let crc = seen.crc;
+    if seen.directory || !seen.growing && !seen.unsummed {
+        return Ok((seen, crc));
     }
-    match read_whole(client, path).await? {
-        Outcome::Read { crc, .. } => Ok(crc),
-        other => Err(unexpected("the reading of a file that was looked at", &other)),
+    match read_whole(client, path).await.map_err(without_change)? {
+        Outcome::Read { crc, .. } => Ok((seen, crc)),
+        other => Err(without_change(unexpected("the reading of a file that was looked at", &other))),
     }
 }
 
 /// Stores a file that nobody else knows.
-async fn put_bytes<C: Caller>(
-    client: &C,
-    path: &str,
-    data: Bytes,
-    storage: Storage,
-) -> Result<(), ClientError> {
+async fn put_bytes(client: &impl Caller, path: &str, data: Bytes, storage: Storage) -> Answer<()> {
     let handle = create(client, path, true, storage).await?;
     let written = client.call(ClientRequest::Write { handle, data }).await;
     or_abort(client, handle, written).await?;
@@ -417,7 +397,7 @@ async fn put_bytes<C: Caller>(
 }
 
 /// The same, with a note that is put beside the file where it is, if it still is the one that was stored.
-async fn put_noted<C: Caller>(client: &C, file: NewFile<'_>, piece: u32) -> Outcome {
+async fn put_noted(client: &impl Caller, file: NewFile<'_>, piece: u32) -> Outcome {
     let NewFile { path, content, .. } = file;
     let outcome = put(client, file, piece).await;
     let Ok(MasterReply::Status(stored)) = master(client, MasterRequest::Stat { path: path.to_owned() }).await
@@ -435,7 +415,7 @@ async fn put_noted<C: Caller>(client: &C, file: NewFile<'_>, piece: u32) -> Outc
     }
 }
 
-async fn abandon<C: Caller>(client: &C, file: NewFile<'_>, piece: u32, politely: bool) -> Outcome {
+async fn abandon(client: &impl Caller, file: NewFile<'_>, piece: u32, politely: bool) -> Outcome {
     let NewFile { path, content, replace, storage } = file;
     let handle = match create(client, path, replace, storage).await {
         Ok(handle) => handle,
@@ -448,26 +428,26 @@ async fn abandon<C: Caller>(client: &C, file: NewFile<'_>, piece: u32, politely:
     written.map_or_else(Outcome::Failed, |()| Outcome::Done)
 }
 
-pub(crate) async fn open<C: Caller>(client: &C, path: &str) -> Result<(HandleId, u64), ClientError> {
+pub(crate) async fn open(client: &impl Caller, path: &str) -> Answer<(HandleId, u64)> {
     match client.call(ClientRequest::Open { path: path.to_owned() }).await? {
         ClientResponse::Opened { handle, length, .. } => Ok((handle, length)),
         other => Err(unexpected("Open", &other)),
     }
 }
 
-pub(crate) async fn read<C: Caller>(
-    client: &C,
+pub(crate) async fn read(
+    client: &impl Caller,
     handle: HandleId,
     offset: u64,
     length: u32,
-) -> Result<Vec<Bytes>, ClientError> {
+) -> Answer<Vec<Bytes>> {
     match client.call(ClientRequest::Read { handle, offset, length }).await? {
         ClientResponse::Data(data) => Ok(data),
         other => Err(unexpected("Read", &other)),
     }
 }
 
-async fn read_whole<C: Caller>(client: &C, path: &str) -> Result<Outcome, ClientError> {
+async fn read_whole(client: &impl Caller, path: &str) -> Answer<Outcome> {
     let (handle, length) = open(client, path).await?;
     let outcome = read_opened(client, handle, path, length).await;
     // A handle that can't be released costs the client memory, and tells nothing about the bytes.
@@ -476,7 +456,7 @@ async fn read_whole<C: Caller>(client: &C, path: &str) -> Result<Outcome, Client
 }
 
 /// All bytes of a file, whatever they are.
-pub(crate) async fn read_bytes<C: Caller>(client: &C, path: &str) -> Result<Vec<u8>, ClientError> {
+pub(crate) async fn read_bytes(client: &impl Caller, path: &str) -> Answer<Vec<u8>> {
     let (handle, length) = open(client, path).await?;
     let mut bytes = Vec::with_capacity(length as usize);
     let mut result = Ok(());
@@ -492,12 +472,7 @@ pub(crate) async fn read_bytes<C: Caller>(client: &C, path: &str) -> Result<Vec<
     result.map(|()| bytes)
 }
 
-async fn read_opened<C: Caller>(
-    client: &C,
-    handle: HandleId,
-    path: &str,
-    length: u64,
-) -> Result<Outcome, ClientError> {
+async fn read_opened(client: &impl Caller, handle: HandleId, path: &str, length: u64) -> Answer<Outcome> {
     let mut content = None;
     let mut hasher = crc32fast::Hasher::new();
     let mut at = 0;
@@ -535,7 +510,7 @@ async fn read_opened<C: Caller>(
 }
 
 /// Of a file that is open nobody may say that there is none.
-fn unreadable(path: &str, error: ClientError) -> Result<Outcome, ClientError> {
+fn unreadable(path: &str, error: ClientError) -> Answer<Outcome> {
     match error {
         ClientError::Master(MasterError::NotFound(_)) => {
             Ok(Outcome::Broken(format!("{path} was open, and reading it was answered with: {error}")))
@@ -544,12 +519,7 @@ fn unreadable(path: &str, error: ClientError) -> Result<Outcome, ClientError> {
     }
 }
 
-async fn read_range<C: Caller>(
-    client: &C,
-    path: &str,
-    offset: u64,
-    wanted: u32,
-) -> Result<Outcome, ClientError> {
+async fn read_range(client: &impl Caller, path: &str, offset: u64, wanted: u32) -> Answer<Outcome> {
     let (handle, length) = open(client, path).await?;
     let result = read(client, handle, offset, wanted).await;
     // As above.

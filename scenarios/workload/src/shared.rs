@@ -103,8 +103,8 @@ impl Author<'_> {
         let (pair, side) = (self.rng.below(self.sharing.pairs), self.rng.below(2));
         let path = name(pair, side);
         match self.rng.below(100) {
-            0..14 => self.put(path, false),
-            14..30 => self.put(path, true),
+            0..14 => self.put(&path, false),
+            14..30 => self.put(&path, true),
             30..48 => Operation::Get { path },
             48..64 => Operation::Stat { path },
             64..72 => Operation::List { path: ROOT.to_owned() },
@@ -122,14 +122,8 @@ impl Author<'_> {
         }
     }
 
-    fn put(&mut self, path: String, replace: bool) -> Operation {
-        Operation::Put {
-            path,
-            content: self.content(),
-            replace,
-            piece: self.habits.piece.max(1),
-            storage: self.storage(),
-        }
+    fn put(&mut self, path: &str, replace: bool) -> Operation {
+        Operation::put(path, self.content(), replace, self.habits.piece.max(1), self.storage())
     }
 
     fn abandon(&mut self, path: String) -> Operation {
@@ -155,17 +149,7 @@ impl Author<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn habits() -> Habits {
-        Habits {
-            operations: 10,
-            pause_ms: 100,
-            file_bytes: 1 << 20,
-            storages: vec![Storage::default()],
-            piece: 65_536,
-            restores: true,
-        }
-    }
+    use crate::generate::tests::habits;
 
     #[test]
     fn users_meet_at_the_same_names_with_contents_of_their_own() {

@@ -75,26 +75,27 @@ impl Tree {
         self.nodes.iter().map(|(path, node)| (path.as_str(), *node))
     }
 
+    /// What is in a directory: names, whole paths, and what they lead to.
+    fn entries(&self, path: &str) -> impl Iterator<Item = (&str, &str, Node)> {
+        let prefix = format!("{}/", path.trim_end_matches('/'));
+        let from = self.nodes.range(prefix.clone()..);
+        let below =
+            from.map_while(move |(path, node)| Some((path.strip_prefix(&prefix)?, path.as_str(), *node)));
+        below.filter(|(name, ..)| !name.contains('/'))
+    }
+
     /// The names in a directory, in order: `(name, is a directory, length)`.
     pub fn list(&self, path: &str) -> Vec<(String, bool, u64)> {
-        let prefix = format!("{}/", path.trim_end_matches('/'));
-        let below = self.nodes.range(prefix.clone()..).take_while(|(p, _)| p.starts_with(&prefix));
-        let mut names: Vec<_> = below
-            .filter(|(p, _)| !p[prefix.len()..].contains('/'))
-            .map(|(p, node)| match node {
-                Node::Directory => (p[prefix.len()..].to_owned(), true, self.count(p)),
-                Node::File(content) => (p[prefix.len()..].to_owned(), false, u64::from(content.length)),
-            })
-            .collect();
-        names.sort();
-        names
+        let entry = |(name, path, node): (&str, &str, Node)| match node {
+            Node::Directory => (name.to_owned(), true, self.count(path)),
+            Node::File(content) => (name.to_owned(), false, u64::from(content.length)),
+        };
+        self.entries(path).map(entry).collect()
     }
 
     /// Entries of a directory.
     pub fn count(&self, path: &str) -> u64 {
-        let prefix = format!("{}/", path.trim_end_matches('/'));
-        let below = self.nodes.range(prefix.clone()..).take_while(|(p, _)| p.starts_with(&prefix));
-        below.filter(|(p, _)| !p[prefix.len()..].contains('/')).count() as u64
+        self.entries(path).count() as u64
     }
 
     /// Makes a change, or says which refusals would be right. Nothing is changed by a refused operation.
@@ -184,13 +185,8 @@ impl Tree {
     }
 
     fn rename(&mut self, from: &str, to: &str, replace: bool) -> Result<(), Vec<Refusal>> {
-        let mut wrong = Vec::new();
-        wrong.extend(self.blocked(from));
-        if wrong.is_empty() && self.node(from).is_none() {
-            wrong.push(Refusal::NotFound);
-        }
-        let inside = to.starts_with(&format!("{from}/"));
-        if inside {
+        let mut wrong = self.look_up(from).err().unwrap_or_default();
+        if to.starts_with(&format!("{from}/")) {
             wrong.push(Refusal::Invalid);
         }
         wrong.extend(self.blocked(to));
@@ -289,13 +285,7 @@ mod tests {
     }
 
     fn put(path: &str, number: u32, replace: bool) -> Operation {
-        Operation::Put {
-            path: path.into(),
-            content: file(number),
-            replace,
-            piece: 1,
-            storage: Default::default(),
-        }
+        Operation::put(path, file(number), replace, 1, Default::default())
     }
 
     #[test]

@@ -13,7 +13,7 @@ const NAME: &str = "durability";
 const TRIES: usize = 3;
 
 /// Reads every file that must be there, whatever became of changes of unknown fate.
-pub async fn check<C: Caller>(client: &C, model: &Model, violations: &Violations) {
+pub async fn check(client: &impl Caller, model: &Model, violations: &Violations) {
     for (path, content) in model.certain_files() {
         let operation = Operation::Get { path: path.clone() };
         let mut outcome = perform(client, &operation).await;

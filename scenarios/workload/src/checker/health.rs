@@ -12,7 +12,7 @@ const NAMED_OF: u32 = 10_000;
 const NAMED: usize = 5;
 
 /// Asks for the cluster's state as an operator would.
-pub async fn status<C: Caller>(client: &C) -> Result<ClusterStatus, String> {
+pub async fn status(client: &impl Caller) -> Result<ClusterStatus, String> {
     match master(client, MasterRequest::ClusterStatus).await {
         Ok(MasterReply::Cluster(status)) => Ok(status),
         Ok(other) => Err(format!("ClusterStatus was answered {other:?}")),
@@ -21,7 +21,7 @@ pub async fn status<C: Caller>(client: &C) -> Result<ClusterStatus, String> {
 }
 
 /// The first chunks that are not as they should be, as `fsck` names them; empty if nothing can be learned.
-pub async fn findings<C: Caller>(client: &C) -> String {
+pub async fn findings(client: &impl Caller) -> String {
     let Ok(MasterReply::Findings { findings, .. }) =
         master(client, MasterRequest::Fsck { after: None, limit: NAMED_OF }).await
     else {

@@ -18,7 +18,7 @@ pub const NAME: &str = "namespace";
 const FEW: u32 = 3;
 
 /// Checks what belongs to `user`. Nothing else may be under way.
-pub async fn check<C: Caller>(client: &C, user: usize, model: &mut Model, violations: &Violations) {
+pub async fn check(client: &impl Caller, user: usize, model: &mut Model, violations: &Violations) {
     // A file that must be there is looked for by itself first: its loss is worth more than a difference of listings.
     durability::check(client, model, violations).await;
     match walk(client, &home(user)).await {
@@ -32,7 +32,7 @@ pub async fn check<C: Caller>(client: &C, user: usize, model: &mut Model, violat
 }
 
 /// Everything at and below `root`, files with the contents that reading them shows.
-async fn walk<C: Caller>(client: &C, root: &str) -> Result<Vec<(String, Node)>, String> {
+async fn walk(client: &impl Caller, root: &str) -> Result<Vec<(String, Node)>, String> {
     let mut found = Vec::new();
     match list(client, root, PAGE).await {
         Ok(_) => found.push((root.to_owned(), Node::Directory)),
@@ -58,7 +58,7 @@ async fn walk<C: Caller>(client: &C, root: &str) -> Result<Vec<(String, Node)>, 
 }
 
 /// Which content a file has. Files too short to say so are told apart by the model alone, by their length.
-async fn identify<C: Caller>(client: &C, path: &str, length: u64) -> Result<Content, String> {
+async fn identify(client: &impl Caller, path: &str, length: u64) -> Result<Content, String> {
     match perform(client, &Operation::Get { path: path.to_owned() }).await {
         Outcome::Read { content: Some(content), .. } => Ok(content),
         Outcome::Read { length: read, content: None, .. } if read == length => {

@@ -12,7 +12,7 @@ use super::{Blank, Deed, Stroke};
 use crate::content::Content;
 use crate::contents::Change;
 use crate::operation::{Outcome, Storage, is_definite};
-use crate::perform::{Caller, NewFile, changing, master, open, put, read, read_bytes, unexpected};
+use crate::perform::{self, Caller, NewFile, changing, master, open, put, read, read_bytes, unexpected};
 
 /// Everything is compared after so many deeds.
 const COMPARE_EVERY: u32 = 10;
@@ -27,7 +27,7 @@ const PIECE: u32 = 16 << 10;
 const DEAD_PERCENT: u8 = 10;
 
 /// Somebody with a desk. If nobody knows whether a change of names was made, it may be made later: then the desk is left as it is, and a new one begun.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Editor {
     home: String,
     number: u32,
@@ -47,19 +47,7 @@ pub struct Editor {
 impl Editor {
     /// Somebody whose desks begin with `home`, and have files that are stored in one way.
     pub fn new(home: String, storage: Storage, keeps_trash: bool) -> Editor {
-        let (state, left) = (State::default(), Vec::new());
-        Editor {
-            home,
-            number: 0,
-            storage,
-            keeps_trash,
-            has_open: false,
-            form: None,
-            is_made: false,
-            state,
-            left,
-            deeds: 0,
-        }
+        Editor { home, storage, keeps_trash, ..Editor::default() }
     }
 
     fn desk(&self) -> String {
@@ -67,7 +55,7 @@ impl Editor {
     }
 
     /// Does something, or what comes next to it where it makes no sense. A broken promise is [`Outcome::Broken`].
-    pub async fn act<C: Caller>(&mut self, client: &C, deed: &Deed) -> Outcome {
+    pub async fn act(&mut self, client: &impl Caller, deed: &Deed) -> Outcome {
         self.deeds += 1;
         match self.try_act(client, deed).await {
             Ok(outcome) => outcome,
@@ -76,7 +64,7 @@ impl Editor {
         }
     }
 
-    async fn try_act<C: Caller>(&mut self, client: &C, deed: &Deed) -> Tried<Outcome> {
+    async fn try_act(&mut self, client: &impl Caller, deed: &Deed) -> Tried<Outcome> {
         if !self.is_made {
             self.begin(client).await?;
         }
@@ -99,7 +87,7 @@ impl Editor {
     }
 
     /// Makes a desk with copies of a file, which take hardly any time.
-    async fn begin<C: Caller>(&mut self, client: &C) -> Tried<()> {
+    async fn begin(&mut self, client: &impl Caller) -> Tried<()> {
         let mkdir = |path: &str| MasterRequest::Mkdir { path: path.to_owned(), parents: true, mode: 0o755 };
         // If that comes late, it changes nothing.
         master(client, mkdir(&self.desk())).await.map_err(Trouble::Failed)?;
@@ -136,7 +124,7 @@ impl Editor {
         Ok(())
     }
 
-    async fn carry_out<C: Caller>(&mut self, client: &C, deed: &Deed) -> Tried<Outcome> {
+    async fn carry_out(&mut self, client: &impl Caller, deed: &Deed) -> Tried<Outcome> {
         match deed {
             deed if !self.state.foresees(deed) => Ok(Outcome::Done),
             Deed::Edit { file, strokes } => self.edit(client, file, strokes).await,
@@ -153,7 +141,7 @@ impl Editor {
     }
 
     /// Reads through an open file what it was, whatever has become of it meanwhile.
-    async fn with_open<C: Caller>(&mut self, client: &C, file: &str, then: &[Deed]) -> Tried<Outcome> {
+    async fn with_open(&mut self, client: &impl Caller, file: &str, then: &[Deed]) -> Tried<Outcome> {
         let path = format!("{}{file}", self.desk());
         let Some(was) = self.known(file) else { return Ok(Outcome::Refused(MasterError::NotFound(path))) };
         let (handle, length) = must(&path, open(client, &path).await)?;
@@ -197,7 +185,7 @@ impl Editor {
     }
 
     /// The attributes of what is there; `None` if nothing is, as it should be.
-    async fn stat<C: Caller>(&self, client: &C, name: &str) -> Tried<Option<FileStatus>> {
+    async fn stat(&self, client: &impl Caller, name: &str) -> Tried<Option<FileStatus>> {
         let path = format!("{}{name}", self.desk());
         let answer = master(client, MasterRequest::Stat { path: path.clone() }).await;
         if self.state.node(name).is_none() {
@@ -220,34 +208,28 @@ impl Editor {
     }
 
     /// Who knows a file by its number is now and then told the same.
-    async fn stat_by_number<C: Caller>(&self, client: &C, status: &FileStatus) -> Tried<()> {
+    async fn stat_by_number(&self, client: &impl Caller, status: &FileStatus) -> Tried<()> {
         if !self.deeds.is_multiple_of(READ_EVERY) {
             return Ok(());
         }
-        let answer = master(client, MasterRequest::StatFile { file: status.node }).await;
-        match must(&status.path, answer)? {
-            MasterReply::Status(mut same) => {
-                same.path.clone_from(&status.path);
-                // Others change classes meanwhile.
-                same.replication = status.replication;
-                if status.growing {
-                    // Its end may have been sealed since.
-                    (same.modified, same.growing, same.crc) = (status.modified, true, status.crc);
-                    same.unsummed = false;
-                }
-                match same == *status {
-                    true => Ok(()),
-                    false => {
-                        broken(&status.path, format!("by its number it is {same:?}, and here {status:?}"))
-                    }
-                }
-            }
-            other => Err(Trouble::Failed(unexpected("StatFile", &other))),
+        let answer = perform::status(client, "StatFile", MasterRequest::StatFile { file: status.node }).await;
+        let mut same = must(&status.path, answer)?;
+        same.path.clone_from(&status.path);
+        // Others change classes meanwhile.
+        same.replication = status.replication;
+        if status.growing {
+            // Its end may have been sealed since.
+            (same.modified, same.growing, same.crc) = (status.modified, true, status.crc);
+            same.unsummed = false;
+        }
+        match same == *status {
+            true => Ok(()),
+            false => broken(&status.path, format!("by its number it is {same:?}, and here {status:?}")),
         }
     }
 
     /// Changes a file in place.
-    async fn edit<C: Caller>(&mut self, client: &C, file: &str, strokes: &[Stroke]) -> Tried<Outcome> {
+    async fn edit(&mut self, client: &impl Caller, file: &str, strokes: &[Stroke]) -> Tried<Outcome> {
         let path = format!("{}{file}", self.desk());
         let (Some(status), Some(was)) = (self.stat(client, file).await?, self.known(file)) else {
             return Ok(Outcome::Refused(MasterError::NotFound(path)));
@@ -304,9 +286,9 @@ impl Editor {
     }
 
     /// Appends a record where the file is believed to end.
-    async fn append<C: Caller>(
+    async fn append(
         &mut self,
-        client: &C,
+        client: &impl Caller,
         file: &str,
         content: Content,
         mistaken: bool,
@@ -358,7 +340,7 @@ impl Editor {
     }
 
     /// Changes names or attributes.
-    async fn change<C: Caller>(&mut self, client: &C, deed: &Deed) -> Tried<Outcome> {
+    async fn change(&mut self, client: &impl Caller, deed: &Deed) -> Tried<Outcome> {
         let desk = self.desk();
         let mut after = self.state.clone();
         let expected = after.apply(deed);
@@ -416,7 +398,7 @@ impl Editor {
     }
 
     /// Asks for such a change. Returns the attributes that the answer has.
-    async fn ask<C: Caller>(&self, client: &C, deed: &Deed) -> Tried<(Outcome, Option<FileStatus>)> {
+    async fn ask(&self, client: &impl Caller, deed: &Deed) -> Tried<(Outcome, Option<FileStatus>)> {
         let desk = self.desk();
         let at = |path: &str| format!("{desk}{path}");
         // Some requests name files by their numbers, so whoever makes them has looked before.
@@ -527,7 +509,7 @@ impl Editor {
     }
 
     /// Looks at what was just changed.
-    async fn read_now_and_then<C: Caller>(&self, client: &C, name: &str) -> Tried<()> {
+    async fn read_now_and_then(&self, client: &impl Caller, name: &str) -> Tried<()> {
         if !self.deeds.is_multiple_of(READ_EVERY) {
             return Ok(());
         }
@@ -541,13 +523,13 @@ impl Editor {
     }
 
     /// Compares everything, of snapshots only one unless `thoroughly`.
-    async fn look<C: Caller>(&self, client: &C, thoroughly: bool) -> Tried<()> {
+    async fn look(&self, client: &impl Caller, thoroughly: bool) -> Tried<()> {
         let turn = (!thoroughly).then_some(self.deeds / COMPARE_EVERY);
         or_later(compare(client, &self.desk(), &self.state, turn).await)
     }
 
     /// Compares all desks with what may be there. Nothing may be under way.
-    pub async fn settle<C: Caller>(&mut self, client: &C) -> Result<(), String> {
+    pub async fn settle(&mut self, client: &impl Caller) -> Result<(), String> {
         if self.is_made {
             in_peace(client, &self.desk(), &self.state).await?;
         }
@@ -573,7 +555,7 @@ impl Editor {
     }
 
     /// Gives all snapshots up.
-    pub async fn drop_snapshots<C: Caller>(&mut self, client: &C) -> Result<(), String> {
+    pub async fn drop_snapshots(&mut self, client: &impl Caller) -> Result<(), String> {
         let desk = self.desk();
         let all =
             self.left.iter_mut().flat_map(|(desk, states)| states.iter_mut().map(|state| (&*desk, state)));

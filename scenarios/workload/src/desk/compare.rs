@@ -6,7 +6,7 @@ use cairn_core::message::{DifferenceKind, FileStatus, MasterReply, MasterRequest
 use super::state::{Kind, SNAPSHOTS, State};
 use crate::appending::all;
 use crate::operation::is_definite;
-use crate::perform::{Caller, master, read_bytes, unexpected};
+use crate::perform::{Caller, entries, master, read_bytes, unexpected};
 
 /// Entries of one page of a listing.
 const PAGE: u32 = 6;
@@ -42,7 +42,7 @@ pub(super) fn or_later(seen: Tried<()>) -> Tried<()> {
 }
 
 /// Compares everything, which must be possible.
-pub(super) async fn in_peace<C: Caller>(client: &C, desk: &str, state: &State) -> Result<(), String> {
+pub(super) async fn in_peace(client: &impl Caller, desk: &str, state: &State) -> Result<(), String> {
     compare(client, desk, state, None).await.map_err(|trouble| match trouble {
         Trouble::Broken(text) => text,
         Trouble::Failed(error) => format!("a desk can't be read: {error}"),
@@ -50,17 +50,12 @@ pub(super) async fn in_peace<C: Caller>(client: &C, desk: &str, state: &State) -
 }
 
 /// Compares a desk and its snapshots with a state: all of these, or the one whose turn it is.
-pub(super) async fn compare<C: Caller>(
-    client: &C,
-    desk: &str,
-    state: &State,
-    turn: Option<u32>,
-) -> Tried<()> {
+pub(super) async fn compare(client: &impl Caller, desk: &str, state: &State, turn: Option<u32>) -> Tried<()> {
     compare_tree(client, desk, state, "").await?;
     let mut pasts = Vec::new();
     for (directory, snapshots) in state.snapshots() {
         let path = format!("{desk}{directory}{}", SNAPSHOTS.trim_end_matches('/'));
-        let listed = list(client, &path).await?;
+        let listed = must(&path, entries(client, &path, PAGE).await)?;
         if !listed.iter().map(|status| &status.path).eq(snapshots.keys()) {
             let listed: Vec<&String> = listed.iter().map(|status| &status.path).collect();
             return broken(&path, format!("there are {listed:?}, and must be {:?}", snapshots.keys()));
@@ -77,11 +72,11 @@ pub(super) async fn compare<C: Caller>(
 }
 
 /// Compares what is at `root` with a directory of a state.
-async fn compare_tree<C: Caller>(client: &C, root: &str, state: &State, top: &str) -> Tried<()> {
+async fn compare_tree(client: &impl Caller, root: &str, state: &State, top: &str) -> Tried<()> {
     let mut directories = vec![top.to_owned()];
     while let Some(directory) = directories.pop() {
         let path = format!("{root}{}", &directory[top.len()..]);
-        let listed = list(client, &path).await?;
+        let listed = must(&path, entries(client, &path, PAGE).await)?;
         let expected = state.entries(&directory);
         if !listed.iter().map(|status| status.path.as_str()).eq(expected.iter().copied()) {
             let listed: Vec<&String> = listed.iter().map(|status| &status.path).collect();
@@ -103,7 +98,7 @@ async fn compare_tree<C: Caller>(client: &C, root: &str, state: &State, top: &st
 }
 
 /// The master finds the names of a snapshot in a directory that is as it was. What somebody cleans meanwhile may be called changed.
-pub(super) async fn compare_names<C: Caller>(client: &C, path: &str, snapshot: &str) -> Tried<()> {
+pub(super) async fn compare_names(client: &impl Caller, path: &str, snapshot: &str) -> Tried<()> {
     let mut after = None;
     loop {
         let request =
@@ -134,8 +129,8 @@ async fn at_once(seen: impl Iterator<Item = impl Future<Output = Tried<()>>>) ->
     failed
 }
 
-async fn compare_xattrs<C: Caller>(
-    client: &C,
+async fn compare_xattrs(
+    client: &impl Caller,
     state: &State,
     name: &str,
     (path, status): (&str, &FileStatus),
@@ -157,7 +152,7 @@ async fn compare_xattrs<C: Caller>(
 }
 
 /// Reads a file, or through a link the one to which it leads.
-pub(super) async fn read_file<C: Caller>(client: &C, state: &State, name: &str, path: &str) -> Tried<()> {
+pub(super) async fn read_file(client: &impl Caller, state: &State, name: &str, path: &str) -> Tried<()> {
     let Some(node) = state.node(name) else { return Ok(()) };
     let contents = match &node.kind {
         Kind::Link(_) => state.led_to(name),
@@ -166,22 +161,4 @@ pub(super) async fn read_file<C: Caller>(client: &C, state: &State, name: &str, 
     let Some(contents) = contents else { return Ok(()) };
     let bytes = must(path, read_bytes(client, path).await)?;
     contents.check(&bytes).or_else(|text| broken(path, text))
-}
-
-async fn list<C: Caller>(client: &C, path: &str) -> Tried<Vec<FileStatus>> {
-    let mut all: Vec<FileStatus> = Vec::new();
-    loop {
-        let after = all.last().map(|status| status.path.clone());
-        let request = MasterRequest::List { path: path.to_owned(), after, limit: PAGE };
-        match must(path, master(client, request).await)? {
-            MasterReply::Entries { entries, more } => {
-                let got = entries.len();
-                all.extend(entries);
-                if !more || got == 0 {
-                    return Ok(all);
-                }
-            }
-            other => return Err(Trouble::Failed(unexpected("List", &other))),
-        }
-    }
 }

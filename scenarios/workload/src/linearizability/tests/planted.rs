@@ -97,13 +97,7 @@ fn content(number: u32) -> Content {
 }
 
 fn put(path: &str, number: u32, replace: bool) -> Operation {
-    Operation::Put {
-        path: path.into(),
-        content: content(number),
-        replace,
-        piece: 10,
-        storage: Default::default(),
-    }
+    Operation::put(path, content(number), replace, 10, Default::default())
 }
 
 fn stored(number: u32) -> Outcome {
