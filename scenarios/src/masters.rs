@@ -71,8 +71,7 @@ pub(crate) async fn take_in_again(cluster: &Cluster) {
     // They find out by themselves what became of them.
     world.sleep(GIVEN_UP_FOR).await;
     for name in &given_up {
-        world.kill(name);
-        world.wipe_volume(name, 0);
+        world.kill_and_wipe(name, 0);
         world.restart(name);
     }
     for name in &given_up {

@@ -234,8 +234,7 @@ async fn story(world: World, plan: Plan, violations: Violations, watch: impl FnO
     bounds::check_clients(&cluster, &violations);
     // Whoever walked away from a half-written file left its client running, which rightly keeps the upload alive.
     for client in &cluster.clients {
-        world.kill(client.name());
-        world.restart(client.name());
+        world.kill_and_restart(client.name());
     }
     convergence::check(&cluster, &violations).await;
     settle(&cluster, &mut all_files, &violations).await;

@@ -214,6 +214,18 @@ impl World {
         self.stop(name, false);
     }
 
+    /// Kills the process, and starts the next one at once.
+    pub fn kill_and_restart(&self, name: &str) {
+        self.kill(name);
+        self.restart(name);
+    }
+
+    /// Kills the process, and empties one of its volumes.
+    pub fn kill_and_wipe(&self, name: &str, volume: u16) {
+        self.kill(name);
+        self.wipe_volume(name, volume);
+    }
+
     /// Cuts the power: as [`World::kill`], and what was not synced is at risk; the next boot is another one, with another
     /// clock. Also of a machine whose process is not running.
     pub fn power_cut(&self, name: &str) {

@@ -45,8 +45,7 @@ impl Hosts {
     }
 
     pub(super) fn reboot(&mut self, host: usize) -> Result<(), String> {
-        self.cluster.world.kill(self.clients[host].name());
-        self.cluster.world.restart(self.clients[host].name());
+        self.cluster.world.kill_and_restart(self.clients[host].name());
         self.is_there(host).map(drop)
     }
 

@@ -34,8 +34,7 @@ pub async fn check(cluster: &Cluster, seed: u64, violations: &Violations) {
     let length = client.frame_bytes * (calls * 2 / 3 + 1) as u32;
     let content = Content { number: u32::MAX, length };
     let storage = Storage { chunk_bytes: CHUNK_BYTES, ..Storage::default() };
-    let (path, piece) = (PATH.to_owned(), client.frame_bytes);
-    let put = Operation::Put { path, content, replace: true, piece, storage };
+    let put = Operation::put(PATH, content, true, client.frame_bytes, storage);
     let writer =
         Slowly { client: &cluster.clients[0], world: &cluster.world, pause: Span::from_ms(pause_ms) };
     let outcome = perform(&writer, &put).await;

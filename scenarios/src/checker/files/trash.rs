@@ -41,10 +41,7 @@ pub struct Trashed(Time);
 pub async fn prepare(cluster: &Cluster, violations: &Violations) -> Option<Trashed> {
     let (world, client) = (&cluster.world, &cluster.clients[0]);
     let storage = cluster.shape.storage();
-    let put = |path: &str| {
-        let (path, replace, piece) = (path.to_owned(), false, 4_096);
-        Operation::Put { path, content: CONTENT, replace, piece, storage }
-    };
+    let put = |path: &str| Operation::put(path, CONTENT, false, 4_096, storage);
     let delete = |path: &str| Operation::Delete { path: path.to_owned(), recursive: false };
     let mkdir = Operation::Mkdir { path: ROOT.to_owned(), parents: false };
     for operation in [mkdir, put(RESTORED), put(DELETED)] {

@@ -213,8 +213,7 @@ fn content(cluster: &Cluster, number: u32) -> Content {
 
 async fn put(cluster: &Cluster, number: u32) -> Result<(), String> {
     let storage = cluster.shape.storage();
-    let (path, content) = (path(number), content(cluster, number));
-    let put = Operation::Put { path, content, replace: true, piece: 65_536, storage };
+    let put = Operation::put(&path(number), content(cluster, number), true, 65_536, storage);
     match perform(&cluster.clients[0], &put).await {
         Outcome::Stored { .. } => Ok(()),
         refused => Err(short(&refused)),

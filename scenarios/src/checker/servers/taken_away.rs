@@ -61,8 +61,7 @@ async fn take_away(cluster: &Cluster, seed: u64, violations: &Violations) -> boo
     cluster.note_strike();
     change_minds(cluster, client, server, storage, rng).await;
     if rng.chance(1, 2) {
-        world.kill(MASTER);
-        world.restart(MASTER);
+        world.kill_and_restart(MASTER);
     } else {
         let noticed_ms = cluster.shape.master.heartbeat_ms;
         // Everything else that the server has is copied by then.

@@ -84,8 +84,7 @@ async fn store(cluster: &Cluster) -> Vec<u32> {
     set_class(cluster, StorageClass::Standard);
     let mut stored = Vec::new();
     for number in 0..FILES {
-        let (path, content) = (path(number), content(cluster, number));
-        let put = Operation::Put { path, content, replace: true, piece: 65_536, storage };
+        let put = Operation::put(&path(number), content(cluster, number), true, 65_536, storage);
         stored.extend(matches!(perform(client, &put).await, Outcome::Stored { .. }).then_some(number));
     }
     stored
@@ -149,8 +148,7 @@ async fn lose(cluster: &Cluster, deed: Deed, files: &[u32], rng: &mut Rng) -> Re
     }
     if rng.chance(1, 3) {
         let leader = cluster.leader();
-        world.kill(&leader);
-        world.restart(&leader);
+        world.kill_and_restart(&leader);
     }
     let read = read(cluster, files)
         .await

@@ -66,8 +66,7 @@ impl User<'_> {
         let is_noticed = self.rng.chance(1, 2);
         if is_noticed {
             // Most chunkservers obey a run that the copy does not know.
-            world.kill(MASTER);
-            world.restart(MASTER);
+            world.kill_and_restart(MASTER);
         }
         if !cluster.until_ready(ready_within).await {
             return Err("the cluster is not ready in time after a backup".to_owned());
@@ -115,8 +114,7 @@ impl User<'_> {
     fn put(&mut self, path: &str, chunks: u64) -> (Content, Operation) {
         let length = 8 + self.rng.below(self.storage.chunk_bytes.max(1) * chunks) as u32;
         let content = Content { number: self.number(1), length };
-        let (path, piece) = (path.to_owned(), self.cluster.shape.client.frame_bytes);
-        (content, Operation::Put { path, content, replace: false, piece, storage: self.storage })
+        (content, Operation::put(path, content, false, self.cluster.shape.client.frame_bytes, self.storage))
     }
 
     /// Records that may fill the log's chunk.
@@ -171,8 +169,7 @@ impl User<'_> {
             1 => {
                 let names = self.cluster.server_names();
                 if let Some(name) = self.rng.pick(&names) {
-                    world.kill(name);
-                    world.restart(name);
+                    world.kill_and_restart(name);
                 }
             }
             2 => world.sleep(Span::from_ms(self.rng.below(5_000))).await,
