@@ -3,7 +3,7 @@
 use cairn_core::chunkserver::Chunkserver;
 use runtime_sim::DiskFaults;
 
-use super::{Fault, Undo};
+use super::{Fault, Undo, at_the_end};
 use crate::cluster::{self, Cluster};
 use crate::masters::is_master;
 
@@ -31,33 +31,32 @@ pub(super) fn strike(fault: &Fault, cluster: &Cluster) -> Undo {
         Fault::VolumeAway { .. } => return volume_away(cluster, node),
         Fault::StuckList { .. } => {
             hang_lists(cluster, &node, true);
-            return Undo::Lists(node);
+            return at_the_end(move |cluster| hang_lists(cluster, &node, false));
         }
         Fault::SlowDisk { factor, .. } => {
             DiskFaults { slow_factor: factor.saturating_mul(normal.slow_factor).min(400), ..normal }
         }
-        _ => return Undo::Nothing,
+        _ => return None,
     };
     set(cluster, &node, faults);
-    match fault {
+    let restarts = match fault {
         // What could not be read may be read again, by the same process too.
-        Fault::DiskErrors { write_per_million: 0, sync_per_million: 0, .. } => Undo::Readable(node),
-        Fault::UnnamedCopy { .. } => Undo::Disks { restarts: true, node },
-        _ => {
-            // Of errors that spare journals nobody notices anything, unless a volume went out of use.
-            let spares_journals = matches!(fault, Fault::DiskErrors { chunks_only: true, .. });
-            Undo::Disks { restarts: !spares_journals && had_errors(cluster, &node), node }
+        Fault::DiskErrors { write_per_million: 0, sync_per_million: 0, .. } => {
+            return at_the_end(move |cluster| set_normal(cluster, &node));
         }
-    }
+        Fault::UnnamedCopy { .. } => true,
+        // Of errors that spare journals nobody notices anything, unless a volume went out of use.
+        Fault::DiskErrors { chunks_only: true, .. } => false,
+        _ => had_errors(cluster, &node),
+    };
+    at_the_end(move |cluster| restore(cluster, &node, restarts))
 }
 
 fn volume_away(cluster: &Cluster, node: String) -> Undo {
     let files = cluster.chunk_files(&node);
-    let Some((volume, ..)) = files.iter().find(|(.., chunk)| Some(*chunk) == cluster.cued_chunk()) else {
-        return Undo::Nothing;
-    };
+    let (volume, ..) = files.iter().find(|(.., chunk)| Some(*chunk) == cluster.cued_chunk())?;
     hide_volume(cluster, &node, *volume);
-    Undo::Readable(node)
+    at_the_end(move |cluster| set_normal(cluster, &node))
 }
 
 /// Of a million reads: none succeeds.
@@ -98,7 +97,7 @@ pub(crate) fn hang_lists(cluster: &Cluster, node: &str, stuck_lists: bool) {
     }
 }
 
-pub(super) fn set_normal(cluster: &Cluster, node: &str) {
+fn set_normal(cluster: &Cluster, node: &str) {
     set(cluster, node, normal(cluster, node));
 }
 

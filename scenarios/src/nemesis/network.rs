@@ -1,69 +1,56 @@
-//! The network splits, resets, slows and garbles.
+//! The network splits, resets, slows and garbles; records come twice, or are left out.
 
 use runtime_sim::Link;
 
-use super::{Fault, Target, Undo};
+use super::{Fault, Undo, at_the_end};
 use crate::cluster::Cluster;
 
 pub(super) fn strike(fault: &Fault, cluster: &Cluster) -> Undo {
-    let world = &cluster.world;
-    match fault {
+    let (node, normal) = (cluster.resolve(fault.target()), cluster.link);
+    let link = match *fault {
         Fault::Split { mask, one_way } => {
             let (mut a, mut b) = (Vec::new(), Vec::new());
             for (i, node) in cluster.node_names().into_iter().enumerate() {
                 if mask >> (i % 64) & 1 == 1 { a.push(node) } else { b.push(node) }
             }
-            if *one_way {
-                world.partition_one_way(&a, &b);
-            } else {
-                world.partition(&a, &b);
+            return part(cluster, a, b, one_way);
+        }
+        Fault::Isolate { .. } => {
+            let others = cluster.node_names().into_iter().filter(|other| *other != node).collect();
+            return part(cluster, vec![node], others, false);
+        }
+        Fault::Cut { ref other, one_way, .. } => {
+            return part(cluster, vec![node], vec![cluster.resolve(other)], one_way);
+        }
+        Fault::Reset { ref other, .. } => {
+            let other = cluster.resolve(other);
+            if node != other {
+                cluster.world.reset_connections(&node, &other);
             }
-            Undo::Heal(a, b)
+            return None;
         }
-        Fault::Isolate { target } => {
-            let node = vec![cluster.resolve(target)];
-            let others: Vec<String> = cluster.node_names().into_iter().filter(|n| *n != node[0]).collect();
-            world.partition(&node, &others);
-            Undo::Heal(node, others)
+        Fault::BadLink { latency_us, loss_per_million, .. } => {
+            Link { latency_us, loss_per_million, ..normal }
         }
-        Fault::Cut { target, other, one_way } => {
-            let (a, b) = (vec![cluster.resolve(target)], vec![cluster.resolve(other)]);
-            if *one_way {
-                world.partition_one_way(&a, &b);
-            } else {
-                world.partition(&a, &b);
-            }
-            Undo::Heal(a, b)
-        }
-        Fault::Reset { target, other } => {
-            let (a, b) = (cluster.resolve(target), cluster.resolve(other));
-            if a != b {
-                world.reset_connections(&a, &b);
-            }
-            Undo::Nothing
-        }
-        Fault::BadLink { target, latency_us, loss_per_million } => {
-            let link = Link { latency_us: *latency_us, loss_per_million: *loss_per_million, ..cluster.link };
-            change_links(cluster, target, link)
-        }
-        Fault::Garble { target, per_million } => {
-            change_links(cluster, target, Link { corrupt_per_million: *per_million, ..cluster.link })
-        }
-        _ => Undo::Nothing,
-    }
-}
-
-/// All links of a node are like this for a while.
-pub(super) fn change_links(cluster: &Cluster, target: &Target, link: Link) -> Undo {
-    let node = cluster.resolve(target);
+        Fault::Garble { per_million, .. } => Link { corrupt_per_million: per_million, ..normal },
+        Fault::Repeats { per_million, .. } => Link { repeat_per_million: per_million, ..normal },
+        Fault::Omits { per_million, .. } => Link { omit_per_million: per_million, ..normal },
+        _ => return None,
+    };
     set_links(cluster, &node, link);
-    Undo::Links(node)
+    at_the_end(move |cluster| set_links(cluster, &node, normal))
 }
 
-pub(super) fn restore_links(cluster: &Cluster, node: &str) {
-    set_links(cluster, node, cluster.link);
+fn part(cluster: &Cluster, a: Vec<String>, b: Vec<String>, one_way: bool) -> Undo {
+    if one_way {
+        cluster.world.partition_one_way(&a, &b);
+    } else {
+        cluster.world.partition(&a, &b);
+    }
+    at_the_end(move |cluster| cluster.world.heal(&a, &b))
 }
 
+/// Makes all links of a node alike.
 fn set_links(cluster: &Cluster, node: &str, link: Link) {
     for other in cluster.node_names() {
         if other != node {

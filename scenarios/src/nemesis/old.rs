@@ -8,7 +8,7 @@ use cairn_core::rng::Rng;
 use cairn_core::time::Span;
 use runtime_sim::NodeState;
 
-use super::{Fault, Undo};
+use super::{Fault, Undo, at_the_end, restart_at_the_end};
 use crate::checker::halts::ADOPTION_REFUSED;
 use crate::checker::older_log::Copy;
 use crate::cluster::{Cluster, MASTER};
@@ -23,18 +23,14 @@ const ACCEPTS_WITHIN: Span = Span::from_ms(12_000);
 pub(super) fn strike(fault: &Fault, cluster: &Cluster) -> Undo {
     match fault {
         Fault::OldDisks { masters, servers, late_ms } => {
-            let copies = |names: Vec<String>| -> Vec<(String, Copy)> {
+            let copies = |names: Vec<String>| -> Disks {
                 names.into_iter().map(|name| (name.clone(), Copy::of_master(cluster, &name))).collect()
             };
             let half = cluster.server_count() / 2;
             let servers = cluster.server_names().into_iter().take(if *servers { half } else { 0 }).collect();
             let (count, late_ms) = (*masters, *late_ms);
-            Undo::SetBack(SetBack {
-                masters: copies(cluster.masters()),
-                count,
-                servers: copies(servers),
-                late_ms,
-            })
+            let (masters, servers) = (copies(cluster.masters()), copies(servers));
+            at_the_end(move |cluster| set_back(cluster, masters, count, servers, late_ms))
         }
         Fault::GivenUp => give_up(cluster),
         Fault::BlankFounder => {
@@ -44,68 +40,58 @@ pub(super) fn strike(fault: &Fault, cluster: &Cluster) -> Undo {
             // Its settings are those of its first day.
             cluster.world.set_joins(MASTER, false);
             cluster.world.restart(MASTER);
-            Undo::Restart(masters)
+            restart_at_the_end(masters)
         }
         Fault::Busy { changes } => {
             keep_busy(cluster, *changes);
-            Undo::Nothing
+            None
         }
-        _ => Undo::Nothing,
+        _ => None,
     }
 }
 
-/// What disks had some time ago.
-#[derive(Clone, Debug)]
-pub(crate) struct SetBack {
-    masters: Vec<(String, Copy)>,
-    /// So many of them go back.
-    count: usize,
-    servers: Vec<(String, Copy)>,
-    late_ms: u64,
-}
+/// What the disks of some nodes had some time ago.
+type Disks = Vec<(String, Copy)>;
 
-impl SetBack {
-    /// Has disks go back. A few masters do so while the others run. If these could not go on without them, all are down at once, and the disk
-    /// of one that has everything stays as it is.
-    pub(super) fn run(self, cluster: &Cluster) {
-        let world = &cluster.world;
-        let mut rng = world.rng(&format!("old disks at {}", world.now().0));
-        // What it finds is told by those who look all the time.
-        let _ = cluster.decided.learn(cluster);
-        let SetBack { mut masters, count, servers, late_ms } = self;
-        if !servers.is_empty() {
-            cluster.decided.close();
-        }
-        rng.shuffle(&mut masters);
-        let are_few = count * 2 < masters.len();
-        if are_few {
-            let leader = cluster.leader();
-            masters.retain(|(name, _)| *name != leader && world.state(name) != NodeState::Paused);
-        } else {
-            masters.iter().for_each(|(name, _)| world.kill(name));
-            let has_all = |(name, _): &(String, Copy)| cluster.decided.is_on(world, name);
-            let Some(kept) = masters.iter().position(has_all) else { return };
-            // The last one stays as it is.
-            let kept = masters.remove(kept);
-            masters.push(kept);
-        }
-        for (name, copy) in masters.iter().take(count).chain(&servers) {
-            world.kill(name);
-            copy.put_back(cluster);
-        }
-        let mut down: Vec<String> = masters.into_iter().map(|(name, _)| name).collect();
-        if are_few {
-            down.truncate(count);
-        }
-        // Half of the time the one that is late is the one that has everything.
-        if rng.chance(1, 2) {
-            rng.shuffle(&mut down);
-        }
-        let late = down.pop();
-        let soon = down.into_iter().chain(servers.into_iter().map(|(name, _)| name));
-        soon.for_each(|name| start_in(cluster, name, rng.below(1_500)));
-        late.into_iter().for_each(|name| start_in(cluster, name, late_ms));
+/// Has the disks of `count` masters go back, and those of `servers`. A few masters do so while the others run. If these could not go on without
+/// them, all are down at once, and the disk of one that has everything stays as it is.
+fn set_back(cluster: &Cluster, mut masters: Disks, count: usize, servers: Disks, late_ms: u64) {
+    let world = &cluster.world;
+    let mut rng = world.rng(&format!("old disks at {}", world.now().0));
+    // What it finds is told by those who look all the time.
+    let _ = cluster.decided.learn(cluster);
+    if !servers.is_empty() {
+        cluster.decided.close();
     }
+    rng.shuffle(&mut masters);
+    let are_few = count * 2 < masters.len();
+    if are_few {
+        let leader = cluster.leader();
+        masters.retain(|(name, _)| *name != leader && world.state(name) != NodeState::Paused);
+    } else {
+        masters.iter().for_each(|(name, _)| world.kill(name));
+        let has_all = |(name, _): &(String, Copy)| cluster.decided.is_on(world, name);
+        let Some(kept) = masters.iter().position(has_all) else { return };
+        // The last one stays as it is.
+        let kept = masters.remove(kept);
+        masters.push(kept);
+    }
+    for (name, copy) in masters.iter().take(count).chain(&servers) {
+        world.kill(name);
+        copy.put_back(cluster);
+    }
+    let mut down: Vec<String> = masters.into_iter().map(|(name, _)| name).collect();
+    if are_few {
+        down.truncate(count);
+    }
+    // Half of the time the one that is late is the one that has everything.
+    if rng.chance(1, 2) {
+        rng.shuffle(&mut down);
+    }
+    let late = down.pop();
+    let soon = down.into_iter().chain(servers.into_iter().map(|(name, _)| name));
+    soon.for_each(|name| start_in(cluster, name, rng.below(1_500)));
+    late.into_iter().for_each(|name| start_in(cluster, name, late_ms));
 }
 
 fn start_in(cluster: &Cluster, name: String, ms: u64) {
@@ -124,7 +110,7 @@ fn give_up(cluster: &Cluster) -> Undo {
     let mut rng: Rng = world.rng(&format!("given up at {}", world.now().0));
     rng.shuffle(&mut masters);
     let Some(survivor) = masters.iter().position(|name| cluster.decided.is_on(&world, name)) else {
-        return Undo::Restart(masters);
+        return restart_at_the_end(masters);
     };
     let survivor = masters.remove(survivor);
     cluster.note_given_up(&masters);
@@ -140,7 +126,7 @@ fn give_up(cluster: &Cluster) -> Undo {
         }
         world.restart(&survivor);
     });
-    Undo::Restart(masters)
+    restart_at_the_end(masters)
 }
 
 /// Somebody changes one thing again and again.

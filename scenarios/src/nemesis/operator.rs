@@ -1,19 +1,15 @@
 //! Operators add servers, and have them emptied.
 
 use cairn_core::chunkserver::Chunkserver;
-use cairn_core::id::ServerId;
 use cairn_core::message::{Keeping, MasterRequest, Schedule, StorageClass};
 
-use super::{Fault, Undo, ask_master};
+use super::{Fault, Undo, ask_master, at_the_end};
 use crate::checker::{classes, schedules};
 use crate::cluster::Cluster;
 
 pub(super) fn strike(fault: &Fault, cluster: &Cluster) -> Undo {
     match fault {
-        Fault::AddServer { rack } => {
-            cluster.add_server(rack);
-            Undo::Nothing
-        }
+        Fault::AddServer { rack } => cluster.add_server(rack),
         Fault::SetClass { path, replicas, hot, cold, after_ms, back } => {
             let class = match (hot, cold) {
                 (true, _) => StorageClass::Hot,
@@ -22,29 +18,26 @@ pub(super) fn strike(fault: &Fault, cluster: &Cluster) -> Undo {
             };
             let keeping = (!back).then_some(Keeping { class, replicas: *replicas });
             classes::say(cluster, path.as_deref().unwrap_or("/"), keeping, *after_ms);
-            Undo::Nothing
         }
         Fault::KeepSnapshots { hourly, daily, weekly } => {
             let schedule = Schedule { hourly: *hourly, daily: *daily, weekly: *weekly };
             ask_master(cluster, MasterRequest::KeepSnapshots { path: schedules::PATH.into(), schedule });
-            Undo::Nothing
         }
         Fault::WrongTime { ahead_hours } => {
             schedules::set_clocks(cluster, *ahead_hours);
-            Undo::SetClocks
+            return at_the_end(|cluster| schedules::set_clocks(cluster, 0));
         }
         fault => {
             let node = cluster.resolve(fault.target());
             let server = cluster.world.inspect(&node, |machine: &Chunkserver| machine.server());
             // One that is down, or has just begun, tells nobody who it is.
-            let Some(server) = server.filter(|server| server.0 != 0) else { return Undo::Nothing };
-            drain(cluster, server, true);
-            Undo::Keep(server)
+            let server = server.filter(|server| server.0 != 0)?;
+            // Whether that was heard is seen when all is over.
+            ask_master(cluster, MasterRequest::Drain { server, draining: true });
+            return at_the_end(move |cluster| {
+                ask_master(cluster, MasterRequest::Drain { server, draining: false })
+            });
         }
     }
-}
-
-/// Asks for it; whether that was heard is seen when all is over.
-pub(super) fn drain(cluster: &Cluster, server: ServerId, draining: bool) {
-    ask_master(cluster, MasterRequest::Drain { server, draining });
+    None
 }

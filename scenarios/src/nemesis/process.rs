@@ -3,12 +3,14 @@
 use cairn_core::master::MasterCall;
 use cairn_core::time::Span;
 
-use super::{Fault, Undo};
+use super::{Fault, Undo, at_the_end, restart_at_the_end};
 use crate::cluster::Cluster;
 
 pub(super) fn strike(fault: &Fault, cluster: &Cluster) -> Undo {
     if let Fault::Outage { rack, power } = fault {
-        return outage(cluster, rack.as_deref(), *power);
+        let nodes = rack.as_ref().map_or_else(|| cluster.node_names(), |rack| cluster.servers_of_rack(rack));
+        nodes.iter().for_each(|node| bring_down(cluster, node, *power));
+        return restart_at_the_end(nodes);
     }
     let node = cluster.resolve(fault.target());
     match fault {
@@ -17,53 +19,36 @@ pub(super) fn strike(fault: &Fault, cluster: &Cluster) -> Undo {
                 cluster.note_power_cut(&node);
             }
             cluster.world.crash_at_operation(&node, *operation, *naming, *power);
-            Undo::Restart(vec![node])
         }
-        Fault::PowerCut { .. } => {
-            cluster.note_power_cut(&node);
-            cluster.world.power_cut(&node);
-            Undo::Restart(vec![node])
-        }
-        Fault::Stop { .. } => {
-            cluster.world.tell(&node, MasterCall::Shutdown);
-            Undo::Restart(vec![node])
-        }
+        Fault::Stop { .. } => cluster.world.tell(&node, MasterCall::Shutdown),
         Fault::Pause { .. } => {
             cluster.world.pause(&node);
-            Undo::Resume(node)
+            return at_the_end(move |cluster| cluster.world.resume(&node));
         }
         Fault::Jump { ahead_ms, .. } => {
             cluster.note_jump(&node);
             cluster.world.jump_clock(&node, Span::from_ms(*ahead_ms));
-            Undo::Nothing
+            return None;
         }
         Fault::SlowNode { each_us, .. } => {
             cluster.world.set_slowness(&node, Span(each_us * 1_000));
-            Undo::Quicken(node)
+            return at_the_end(move |cluster| cluster.world.set_slowness(&node, Span(0)));
         }
         Fault::Drift { ppm, .. } => {
             cluster.world.set_clock_drift(&node, *ppm);
-            Undo::Nothing
+            return None;
         }
-        _ => {
-            cluster.world.kill(&node);
-            Undo::Restart(vec![node])
-        }
+        _ => bring_down(cluster, &node, matches!(fault, Fault::PowerCut { .. })),
     }
+    restart_at_the_end(vec![node])
 }
 
-fn outage(cluster: &Cluster, rack: Option<&str>, power: bool) -> Undo {
-    let nodes = match rack {
-        Some(rack) => cluster.servers_of_rack(rack),
-        None => cluster.node_names(),
-    };
-    for node in &nodes {
-        if power {
-            cluster.note_power_cut(node);
-            cluster.world.power_cut(node);
-        } else {
-            cluster.world.kill(node);
-        }
+/// The process dies, or its machine loses `power`.
+pub(super) fn bring_down(cluster: &Cluster, node: &str, power: bool) {
+    if power {
+        cluster.note_power_cut(node);
+        cluster.world.power_cut(node);
+    } else {
+        cluster.world.kill(node);
     }
-    Undo::Restart(nodes)
 }

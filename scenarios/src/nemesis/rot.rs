@@ -5,7 +5,7 @@ use std::ops::Range;
 use cairn_core::master::checkpoint;
 use cairn_core::rng::Rng;
 
-use super::{Fault, Undo};
+use super::{Fault, Undo, at_the_end, process, restart_at_the_end};
 use crate::cluster::{Cluster, MASTER, chunk_of_either, is_journal, is_log_segment, log_segments, sidecar};
 use crate::reread::{ending, records, told_durable};
 
@@ -29,7 +29,6 @@ pub(super) fn strike(fault: &Fault, cluster: &Cluster) -> Undo {
             for _ in 0..*bits {
                 rot_journal(cluster, &node, &mut rng, if *youngest { JOURNAL_END } else { u64::MAX });
             }
-            Undo::Nothing
         }
         Fault::Flip { bits, youngest, .. } => {
             let last = cluster.chunk_files(&node).into_iter().max_by_key(|(.., chunk)| *chunk);
@@ -44,7 +43,6 @@ pub(super) fn strike(fault: &Fault, cluster: &Cluster) -> Undo {
                     note_if_torn(cluster, &node, damage.volume, &damage.path);
                 }
             }
-            Undo::Nothing
         }
         Fault::Remove { .. } => {
             let is_sealed =
@@ -61,17 +59,15 @@ pub(super) fn strike(fault: &Fault, cluster: &Cluster) -> Undo {
                 let path = if rng.chance(1, 3) { sidecar(path) } else { path.clone() };
                 world.remove_file(&node, *volume, &path);
             }
-            Undo::Nothing
         }
         Fault::Misdirect { .. } => {
             let _ = world.misdirect_write(&node, &mut rng, may_rot);
-            Undo::Nothing
         }
         Fault::LogRot => {
             world.kill(MASTER);
             rot_log(cluster, MASTER, &mut rng);
             world.restart(MASTER);
-            Undo::MendLog
+            return at_the_end(mend_log);
         }
         Fault::MasterRot { .. } => {
             world.kill(&node);
@@ -83,7 +79,7 @@ pub(super) fn strike(fault: &Fault, cluster: &Cluster) -> Undo {
                 }
                 None => rot_log(cluster, &node, &mut rng),
             }
-            Undo::Restart(vec![node])
+            return restart_at_the_end(vec![node]);
         }
         Fault::CheckpointRot => {
             world.kill(MASTER);
@@ -93,30 +89,30 @@ pub(super) fn strike(fault: &Fault, cluster: &Cluster) -> Undo {
                 world.flip_bit(MASTER, 0, &path, rng.below(length * 8));
             }
             world.restart(MASTER);
-            Undo::Nothing
         }
         Fault::BadSector { .. } => {
-            let files: Vec<_> = (0..cluster.volumes(&node))
-                .flat_map(|v| world.files(&node, v).into_iter().map(move |(path, length)| (v, path, length)))
-                .filter(|(_, path, length)| chunk_of_either(path).is_some() && *length > 0)
-                .collect();
+            let files =
+                files_of(cluster, &node, |path, length| chunk_of_either(path).is_some() && length > 0);
             if let Some((volume, path, length)) = rng.pick(&files) {
                 world.bad_sector(&node, *volume, path, rng.below(*length));
             }
-            Undo::Nothing
         }
         Fault::Wipe { volume, power, .. } => {
-            if *power {
-                cluster.note_power_cut(&node);
-                world.power_cut(&node);
-            } else {
-                world.kill(&node);
-            }
+            process::bring_down(cluster, &node, *power);
             world.wipe_volume(&node, volume % cluster.volumes(&node).max(1));
-            Undo::Restart(vec![node])
+            return restart_at_the_end(vec![node]);
         }
-        _ => Undo::Nothing,
+        _ => {}
     }
+    None
+}
+
+/// Volume, path and length of those of a node's files that are chosen.
+fn files_of(cluster: &Cluster, node: &str, choose: fn(&str, u64) -> bool) -> Vec<(u16, String, u64)> {
+    let on = |volume| {
+        cluster.world.files(node, volume).into_iter().map(move |(path, length)| (volume, path, length))
+    };
+    (0..cluster.volumes(node)).flat_map(on).filter(|(_, path, length)| choose(path, *length)).collect()
 }
 
 /// A bit of a master's log flips. The end of the last segment can't be told from a torn write; what lies before it can, the segment's header
@@ -138,11 +134,7 @@ fn rot_log(cluster: &Cluster, master: &str, rng: &mut Rng) {
 /// A bit of a random journal flips, among its last `within` bytes.
 fn rot_journal(cluster: &Cluster, node: &str, rng: &mut Rng, within: u64) {
     let world = &cluster.world;
-    let mut journals: Vec<(u16, String, u64)> = Vec::new();
-    for volume in 0..cluster.volumes(node) {
-        let files = world.files(node, volume).into_iter().filter(|(path, _)| is_journal(path));
-        journals.extend(files.map(|(path, length)| (volume, path, length)));
-    }
+    let journals = files_of(cluster, node, |path, _| is_journal(path));
     // What is not durable yet does not rot.
     for _ in 0..8 {
         let Some((volume, path, length)) = rng.pick(&journals) else { return };

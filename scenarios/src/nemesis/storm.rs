@@ -42,7 +42,7 @@ async fn carry_out(cluster: &Cluster, stagehand: &Stagehand, strike: &Strike, ov
     world.note(format_args!("{:?} for {} ms", strike.fault, strike.for_ms));
     let undo = strike.fault.strike(cluster);
     world.sleep(Span::from_ms(strike.for_ms)).await;
-    if !over.load(Ordering::Relaxed) {
-        undo.run(cluster);
+    if let Some(undo) = undo.filter(|_| !over.load(Ordering::Relaxed)) {
+        undo(cluster);
     }
 }
