@@ -80,9 +80,7 @@ impl Draw<'_> {
 
     /// One sync in five fails, or more; half of the time those of journals don't.
     pub(super) fn failing_syncs(&mut self, target: Target) -> Fault {
-        let sync_per_million = self.one_in_five();
-        let chunks_only = self.rng.chance(1, 2);
-        Fault::DiskErrors { target, read_per_million: 0, write_per_million: 0, sync_per_million, chunks_only }
+        sync_errors(target, self.one_in_five(), self.rng.chance(1, 2))
     }
 
     /// One write in five fails, or more, and perhaps as many syncs.
@@ -199,4 +197,8 @@ impl Draw<'_> {
 
 fn failing_reads(target: Target, read_per_million: u32, chunks_only: bool) -> Fault {
     Fault::DiskErrors { target, read_per_million, write_per_million: 0, sync_per_million: 0, chunks_only }
+}
+
+pub(super) fn sync_errors(target: Target, sync_per_million: u32, chunks_only: bool) -> Fault {
+    Fault::DiskErrors { target, read_per_million: 0, write_per_million: 0, sync_per_million, chunks_only }
 }

@@ -154,32 +154,10 @@ pub(super) struct Draw<'a> {
 impl Draw<'_> {
     /// Strikes of this kind that the cluster must survive; none if there are none.
     pub(super) fn strikes(mut self, kind: Kind) -> Vec<Strike> {
-        match kind {
-            Kind::CrashLoop => self.crash_loop(),
-            Kind::RollingRestart => self.rolling_restart(),
-            Kind::Swizzle => self.swizzle(),
-            Kind::LateOpen => self.late_open(),
-            Kind::Newcomers => self.newcomers(),
-            Kind::Unheard => self.unheard(),
-            Kind::Complaints => self.complaints(),
-            Kind::Replay => self.replay(),
-            Kind::BlankMember => self.blank_member(),
-            Kind::LostVote => self.lost_vote(),
-            Kind::FailedFence => self.failed_fence(),
-            Kind::PassingReads => self.passing_reads(),
-            Kind::VolumeAway => self.volume_away(),
-            Kind::HungDrop => self.hung_drop(),
-            Kind::MasterPower => self.master_power(),
-            Kind::Return => self.returns(),
-            Kind::TwoCrashes => self.two_crashes(),
-            Kind::Flip => self.flip(),
-            Kind::JournalRot => self.journal_rot(),
-            Kind::StaleCopy => self.stale_copy(),
-            Kind::Outrun => self.outrun(),
-            Kind::LastWords => self.last_words(),
-            Kind::FullDisk => self.full_disk(),
-            Kind::OfMasters(trouble) => self.of_masters(trouble),
-            kind => self.single(kind).into_iter().collect(),
+        let cued = if kind == Kind::Remove { self.removed_unsealed() } else { self.cued(kind) };
+        match cued {
+            Some((cue, fault)) => vec![self.single(Some(cue), fault)],
+            None => self.uncued(kind).unwrap_or_default(),
         }
     }
 
@@ -198,18 +176,13 @@ impl Draw<'_> {
         Some(Moment { what, at: None, after_us })
     }
 
-    fn single(&mut self, kind: Kind) -> Option<Strike> {
-        let cued = if kind == Kind::Remove { self.removed_unsealed() } else { self.cued(kind) };
-        let (cue, fault) = match cued {
-            Some((cue, fault)) => (Some(cue), fault),
-            None => (None, self.fault(kind)?),
-        };
+    fn single(&mut self, cue: Option<Moment>, fault: Fault) -> Strike {
         let mut for_ms = self.duration();
         if matches!(cue, Some(Moment { what: Cue::Committed, .. })) && matches!(fault, Fault::Pause { .. }) {
             // Its upload is given up meanwhile.
             for_ms += self.shape.master.upload_expiry_ms;
         }
-        Some(Strike { at_ms: self.at_ms, cue, for_ms, fault })
+        Strike { at_ms: self.at_ms, cue, for_ms, fault }
     }
 
     /// A third of what ends a process, or cuts it off, waits for a moment at which that hurts.
@@ -265,12 +238,8 @@ impl Draw<'_> {
     /// Within the next `most` disk operations, or, more rarely, when one of the next names is made.
     pub(super) fn crash_point(&mut self, target: Target, most: u64, power: bool) -> Fault {
         let naming = self.rng.chance(1, 3);
-        Fault::CrashPoint {
-            target,
-            operation: 1 + self.rng.below(if naming { 3 } else { most }),
-            power,
-            naming,
-        }
+        let operation = 1 + self.rng.below(if naming { 3 } else { most });
+        Fault::CrashPoint { target, operation, power, naming }
     }
 
     /// How long ago what is asked for again was asked first: a third of the time, perhaps before all that the master remembers
@@ -322,17 +291,20 @@ impl Draw<'_> {
         }
     }
 
+    /// The rack of one of the servers.
+    fn rack(&mut self) -> Option<String> {
+        self.rng.pick(&self.shape.servers).map(|server| server.rack.clone())
+    }
+
     fn outage(&mut self) -> Fault {
-        let racks: Vec<&String> = self.shape.servers.iter().map(|server| &server.rack).collect();
-        let rack =
-            if self.rng.chance(1, 2) { self.rng.pick(&racks).map(|rack| (*rack).clone()) } else { None };
+        let rack = if self.rng.chance(1, 2) { self.rack() } else { None };
         Fault::Outage { rack, power: !self.shape.is_relaxed() && self.rng.chance(2, 3) }
     }
 
-    /// A fault of this kind; `None` if the cluster could not survive one.
-    fn fault(&mut self, kind: Kind) -> Option<Fault> {
+    /// Strikes of this kind, for which no moment was drawn so far; `None` if the cluster could not survive them.
+    fn uncued(&mut self, kind: Kind) -> Option<Vec<Strike>> {
         let relaxed = self.shape.is_relaxed();
-        Some(match kind {
+        let fault = match kind {
             Kind::Kill => Fault::Kill { target: self.member() },
             Kind::KillClient => Fault::Kill { target: self.client() },
             Kind::CrashPoint => {
@@ -421,40 +393,38 @@ impl Draw<'_> {
             }
             Kind::SlowNode => Fault::SlowNode { target: self.anyone(), each_us: 20 + self.rng.below(2_000) },
             Kind::Jump => Fault::Jump { target: self.anyone(), ahead_ms: 1 << self.rng.below(15) },
-            Kind::AddServer => {
-                let racks: Vec<&String> = self.shape.servers.iter().map(|server| &server.rack).collect();
-                Fault::AddServer { rack: self.rng.pick(&racks).map(|rack| (*rack).clone())? }
-            }
+            Kind::AddServer => Fault::AddServer { rack: self.rack()? },
             Kind::Drain => Fault::Drain { target: self.server() },
             Kind::Drift => {
                 // Nearly half of the margin that leases keep, or what clocks of real machines do.
                 let most = if self.rng.chance(1, 2) { 45_000 } else { 5_000 };
                 Fault::Drift { target: self.anyone(), ppm: self.rng.below(2 * most) as i32 - most as i32 }
             }
-            Kind::CrashLoop
-            | Kind::RollingRestart
-            | Kind::Swizzle
-            | Kind::LateOpen
-            | Kind::Newcomers
-            | Kind::Unheard
-            | Kind::Complaints
-            | Kind::Replay
-            | Kind::BlankMember
-            | Kind::LostVote
-            | Kind::FailedFence
-            | Kind::PassingReads
-            | Kind::VolumeAway
-            | Kind::HungDrop
-            | Kind::MasterPower
-            | Kind::Return
-            | Kind::TwoCrashes
-            | Kind::Flip
-            | Kind::JournalRot
-            | Kind::StaleCopy
-            | Kind::Outrun
-            | Kind::LastWords
-            | Kind::FullDisk
-            | Kind::OfMasters(_) => return None,
-        })
+            Kind::CrashLoop => return Some(self.crash_loop()),
+            Kind::RollingRestart => return Some(self.rolling_restart()),
+            Kind::Swizzle => return Some(self.swizzle()),
+            Kind::LateOpen => return Some(self.late_open()),
+            Kind::Newcomers => return Some(self.newcomers()),
+            Kind::Unheard => return Some(self.unheard()),
+            Kind::Complaints => return Some(self.complaints()),
+            Kind::Replay => return Some(self.replay()),
+            Kind::BlankMember => return Some(self.blank_member()),
+            Kind::LostVote => return Some(self.lost_vote()),
+            Kind::FailedFence => return Some(self.failed_fence()),
+            Kind::PassingReads => return Some(self.passing_reads()),
+            Kind::VolumeAway => return Some(self.volume_away()),
+            Kind::HungDrop => return Some(self.hung_drop()),
+            Kind::MasterPower => return Some(self.master_power()),
+            Kind::Return => return Some(self.returns()),
+            Kind::TwoCrashes => return Some(self.two_crashes()),
+            Kind::Flip => return Some(self.flip()),
+            Kind::JournalRot => return Some(self.journal_rot()),
+            Kind::StaleCopy => return Some(self.stale_copy()),
+            Kind::Outrun => return Some(self.outrun()),
+            Kind::LastWords => return Some(self.last_words()),
+            Kind::FullDisk => return Some(self.full_disk()),
+            Kind::OfMasters(trouble) => return Some(self.of_masters(trouble)),
+        };
+        Some(vec![self.single(None, fault)])
     }
 }

@@ -1,5 +1,6 @@
 //! Trouble of the master's log: what is on its way into it, and what never became durable.
 
+use super::disk::sync_errors;
 use super::kind::Draw;
 use crate::nemesis::{Cue, Fault, Target};
 use crate::plan::{Moment, Strike};
@@ -26,14 +27,7 @@ impl Draw<'_> {
         for _ in 0..2 + self.rng.below(5) {
             let (fails_for, back, down) =
                 (20 + self.rng.below(300), 50 + self.rng.below(500), 10 + self.rng.below(50));
-            let errors = Fault::DiskErrors {
-                target: Target::Master,
-                read_per_million: 0,
-                write_per_million: 0,
-                sync_per_million: ALL,
-                chunks_only: false,
-            };
-            strikes.push(self.strike(after, fails_for, errors));
+            strikes.push(self.strike(after, fails_for, sync_errors(Target::Master, ALL, false)));
             after += fails_for + back;
             strikes.push(self.strike(after, down, Fault::PowerCut { target: Target::Master }));
             after += down + self.rng.below(500);

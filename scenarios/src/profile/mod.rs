@@ -118,10 +118,8 @@ impl Profile {
             return in_order(old_disks::strikes(&mut Draw { rng, shape, victim: None, at_ms: 0 }));
         }
         if self == Profile::Tired {
-            return in_order(tired::strikes(
-                &mut Draw { rng, shape, victim: victim.as_ref(), at_ms: 0 },
-                chaos_ms,
-            ));
+            let draw = &mut Draw { rng, shape, victim: victim.as_ref(), at_ms: 0 };
+            return in_order(tired::strikes(draw, chaos_ms));
         }
         let mut kinds = self.kinds(rng);
         if self == Profile::Short {

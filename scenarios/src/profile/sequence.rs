@@ -1,5 +1,6 @@
 //! Trouble that is made of several strikes, one after the other or waiting for each other.
 
+use super::disk::sync_errors;
 use super::kind::Draw;
 use crate::nemesis::{Cue, Fault, Target};
 use crate::plan::{Moment, Strike};
@@ -51,7 +52,7 @@ impl Draw<'_> {
 
     /// A chunk's opening comes so late that the chunk is fenced before.
     pub(super) fn late_open(&mut self) -> Vec<Strike> {
-        let (cue, target, other) = match self.rng.below(3) {
+        let (what, target, other) = match self.rng.below(3) {
             0 => (Cue::Open, Target::Cued, Target::Member(1 + self.rng.below(2) as usize)),
             _ => (Cue::Grant, Target::Cued, Target::Primary),
         };
@@ -61,10 +62,8 @@ impl Draw<'_> {
             Fault::Zombie { target, other, after_ms: self.rng.below(100) }
         };
         let for_ms = self.shape.client.append_timeout_ms / 2 + self.rng.below(2_500);
-        vec![Strike {
-            cue: Some(Moment { what: cue, at: None, after_us: 0 }),
-            ..self.strike(0, for_ms, fault)
-        }]
+        let cue = Some(Moment { what, at: None, after_us: 0 });
+        vec![Strike { cue, ..self.strike(0, for_ms, fault) }]
     }
 
     /// A chunk's opening comes again: at once, after a fence or a seal, or after its server was started again.
@@ -306,13 +305,7 @@ impl Draw<'_> {
         let after = lasts.saturating_sub(100);
         if fails {
             // The sync that hung succeeds, the one for what was written since does not; the next time it does.
-            let errors = Fault::DiskErrors {
-                target,
-                read_per_million: 0,
-                write_per_million: 0,
-                sync_per_million: 500_000,
-                chunks_only: true,
-            };
+            let errors = sync_errors(target, 500_000, true);
             let fails_for = 5 + self.rng.below(100);
             strikes.push(Strike { cue: cued(Cue::Seal, 0), ..self.strike(after, fails_for, errors) });
             return strikes;
