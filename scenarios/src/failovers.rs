@@ -1,6 +1,5 @@
 //! For how long nobody can change anything when the leader of several masters dies, or can't do its work.
 
-use cairn_core::config::{ChunkserverConfig, ClientConfig, MasterConfig};
 use cairn_core::message::MasterRequest;
 use cairn_core::time::Span;
 use runtime_sim::{DiskFaults, World};
@@ -8,8 +7,7 @@ use serde::Serialize;
 
 use crate::cluster::{self, Cluster};
 use crate::parallel;
-use crate::shape::{ServerShape, Shape};
-use crate::workload::operation::Storage;
+use crate::shape::Shape;
 use crate::workload::perform::master;
 
 /// Deaths in one world.
@@ -93,35 +91,14 @@ pub struct Gaps {
     pub longest_ms: u64,
 }
 
-/// Daemons' own settings, and disks that fill up late.
-fn shape(masters: usize) -> Shape {
-    Shape {
-        lone_checkpoints: false,
-        members: None,
-        masters,
-        servers: (0..3)
-            .map(|i| ServerShape { rack: format!("rack{i}"), volumes: 1, media: Vec::new() })
-            .collect(),
-        clients: 1,
-        users: 0,
-        storages: vec![Storage::default()],
-        master: MasterConfig { min_free_bytes: 1 << 20, ..MasterConfig::default() },
-        chunkserver: ChunkserverConfig { reserve_bytes: 1 << 20, ..ChunkserverConfig::default() },
-        client: ClientConfig::default(),
-        latency_us: 200,
-        jitter_us: 200,
-        drift_ppm: 100,
-        disk_slow_factor: 1,
-    }
-}
-
 /// Lets at least `deaths` leaders of `masters` masters die, in `jobs` worlds at once.
 ///
 /// # Errors
 /// A world ended early, and why.
 pub fn measure(masters: usize, death: Death, deaths: u64, jobs: usize) -> Result<Gaps, String> {
     let world = |seed: u64| -> Result<Vec<Span>, String> {
-        let (shape, count) = (shape(masters), IN_A_WORLD.min(deaths - seed * IN_A_WORLD));
+        let shape = Shape { masters, ..Shape::default() };
+        let count = IN_A_WORLD.min(deaths - seed * IN_A_WORLD);
         let options = cluster::options(&shape);
         let told =
             runtime_sim::run(seed, options, async move |world| gaps(&world, &shape, death, count).await);

@@ -77,6 +77,35 @@ pub struct ServerShape {
     pub media: Vec<Medium>,
 }
 
+impl ServerShape {
+    /// One with spinning disks in the rack of that number.
+    pub fn new(rack: u64, volumes: u16) -> ServerShape {
+        ServerShape { rack: format!("rack{rack}"), volumes, media: Vec::new() }
+    }
+}
+
+impl Default for Shape {
+    /// Three servers in three racks with daemons' own settings, and disks that fill up late.
+    fn default() -> Shape {
+        Shape {
+            masters: 1,
+            lone_checkpoints: false,
+            servers: (0..3).map(|rack| ServerShape::new(rack, 1)).collect(),
+            clients: 1,
+            users: 0,
+            storages: vec![Storage::default()],
+            master: MasterConfig { min_free_bytes: 1 << 20, ..MasterConfig::default() },
+            chunkserver: ChunkserverConfig { reserve_bytes: 1 << 20, ..ChunkserverConfig::default() },
+            client: ClientConfig::default(),
+            latency_us: 200,
+            jitter_us: 200,
+            drift_ppm: 100,
+            disk_slow_factor: 1,
+            members: None,
+        }
+    }
+}
+
 impl Shape {
     /// The first way in which files are stored.
     pub(crate) fn storage(&self) -> Storage {
@@ -101,14 +130,8 @@ impl Shape {
         // Answers may come much sooner than disks do anything.
         let is_near = rng.chance(1, 4);
         let mut shape = Shape {
-            masters: 1,
-            lone_checkpoints: false,
-            servers: (0..servers)
-                .map(|i| ServerShape {
-                    rack: format!("rack{}", i as u64 % racks),
-                    volumes: 1 + rng.below(volumes_max) as u16,
-                    media: Vec::new(),
-                })
+            servers: (0..servers as u64)
+                .map(|i| ServerShape::new(i % racks, 1 + rng.below(volumes_max) as u16))
                 .collect(),
             clients: 1 + rng.below(3) as usize,
             users: 3 + rng.below(3) as usize,
@@ -120,7 +143,7 @@ impl Shape {
             jitter_us: rng.below(if is_near { 100 } else { 2_000 }),
             drift_ppm: rng.below(500) as u32,
             disk_slow_factor: [1, 1, 8, 40][rng.below(4) as usize],
-            members: None,
+            ..Shape::default()
         };
         shape.chunkserver.lazy_sync_ms = 50 + rng.below(3_000);
         // Most worlds have files that the journal takes whole; others have the syncs of each file.

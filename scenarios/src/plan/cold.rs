@@ -15,11 +15,7 @@ const STEPS: usize = 25;
 pub(super) fn widen(rng: &mut Rng, shape: &mut Shape) {
     let (servers, racks) =
         ([5, 6, 7, 7, 8, 10, 11][rng.below(7) as usize], [1, 1, 2, 3, 4][rng.below(5) as usize]);
-    let server = |i: u64| ServerShape {
-        rack: format!("rack{}", i % racks),
-        volumes: 1 + rng.below(2) as u16,
-        media: Vec::new(),
-    };
+    let server = |i: u64| ServerShape::new(i % racks, 1 + rng.below(2) as u16);
     shape.servers = (0..servers).map(server).collect();
     shape.masters = if rng.chance(1, 4) { 3 } else { 1 };
     (shape.users, shape.disk_slow_factor) = (2, shape.disk_slow_factor.min(8));

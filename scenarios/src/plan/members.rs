@@ -2,7 +2,7 @@
 
 use cairn_core::rng::Rng;
 
-use super::Strike;
+use super::{Strike, insert};
 use crate::nemesis::{Fault, Target};
 use crate::profile::Profile;
 use crate::shape::{MembersShape, Shape};
@@ -26,8 +26,6 @@ pub(super) fn draw(
     for _ in 0..2 + rng.below(6) {
         let fault =
             Fault::Intruder { target: Target::Server(rng.below(shape.servers.len() as u64) as usize) };
-        let strike = Strike { at_ms: rng.below(chaos_ms.max(1)), cue: None, for_ms: 1, fault };
-        let place = strikes.partition_point(|other| other.at_ms <= strike.at_ms);
-        strikes.insert(place, strike);
+        insert(strikes, Strike { at_ms: rng.below(chaos_ms.max(1)), cue: None, for_ms: 1, fault });
     }
 }

@@ -121,17 +121,18 @@ impl Plan {
         if profile == Profile::Kept {
             return kept::draw(seed);
         }
-        let mut shape = Shape::draw(&mut Rng::stream(seed, "shape"));
-        let mut rng = Rng::stream(seed, "masters");
+        let stream = |name: &str| Rng::stream(seed, name);
+        let mut shape = Shape::draw(&mut stream("shape"));
+        let mut rng = stream("masters");
         if matches!(profile, Profile::Masters | Profile::OldDisks)
             || matches!(profile, Profile::Short | Profile::Hosts) && seed.is_multiple_of(3)
         {
             shape.masters = masters(&mut rng);
         }
         if profile == Profile::Cold {
-            cold::widen(&mut Rng::stream(seed, "servers"), &mut shape);
+            cold::widen(&mut stream("servers"), &mut shape);
         }
-        let mut rng = Rng::stream(seed, "habits");
+        let mut rng = stream("habits");
         let habits = Habits {
             operations: 80 + rng.below(40) as u32,
             pause_ms: 100 + rng.below(350),
@@ -141,23 +142,24 @@ impl Plan {
             restores: keeps_trash(&shape),
         };
         let mut users: Vec<Vec<Step>> = (0..shape.users)
-            .map(|user| steps(&mut Rng::stream(seed, &format!("user{user}")), &habits, user, shape.users))
+            .map(|user| steps(&mut stream(&format!("user{user}")), &habits, user, shape.users))
             .collect();
-        let mut rng = Rng::stream(seed, "sharing");
+        let mut rng = stream("sharing");
         let sharing = Sharing::draw(&mut rng, shape.master.chunk_bytes);
         users.extend((0..2 + rng.below(3) as usize).map(|sharer| {
-            let rng = &mut Rng::stream(seed, &format!("sharer{sharer}"));
+            let rng = &mut stream(&format!("sharer{sharer}"));
             shared::steps(rng, &sharing, &habits, shape.users + sharer)
         }));
-        let mut rng = Rng::stream(seed, "logs");
+        let mut rng = stream("logs");
         let writers = if rng.chance(2, 3) { 1 + rng.below(3) as usize } else { 0 };
         let sessions = Habits { operations: habits.operations / 2, ..habits };
-        users.extend((0..writers).map(|writer| {
-            appending::steps(&mut Rng::stream(seed, &format!("writer{writer}")), &sessions, writer)
-        }));
+        users.extend(
+            (0..writers)
+                .map(|writer| appending::steps(&mut stream(&format!("writer{writer}")), &sessions, writer)),
+        );
         let mut chaos_ms = CHAOS_MS;
         if profile == Profile::Short {
-            chaos_ms = short::keep_few(&mut users, &mut Rng::stream(seed, "short")).min(CHAOS_MS);
+            chaos_ms = short::keep_few(&mut users, &mut stream("short")).min(CHAOS_MS);
         }
         if profile == Profile::Cold {
             chaos_ms = cold::CHAOS_MS;
@@ -166,32 +168,27 @@ impl Plan {
         if profile == Profile::Hosts {
             users.iter_mut().for_each(Vec::clear);
         }
-        let mut strikes = profile.strikes(&mut Rng::stream(seed, "faults"), &shape, chaos_ms);
+        let mut strikes = profile.strikes(&mut stream("faults"), &shape, chaos_ms);
         suit_old_disks(&strikes, &mut shape, &mut users);
         // Where nothing rots the scrubber has nothing to find: if it hardly comes round, others must find what is gone.
         let rots = shape.is_relaxed() || strikes.iter().any(|strike| strike.fault.rots());
-        if !rots && Rng::stream(seed, "scrubber").chance(1, 2) {
+        if !rots && stream("scrubber").chance(1, 2) {
             shape.chunkserver.scrub_bytes_per_second = IDLE_SCRUBBER;
         }
-        members::draw(&mut Rng::stream(seed, "members"), profile, &mut shape, &mut strikes, chaos_ms);
+        members::draw(&mut stream("members"), profile, &mut shape, &mut strikes, chaos_ms);
         if profile == Profile::All {
-            classes::draw(&mut Rng::stream(seed, "classes"), &mut shape, &mut strikes, chaos_ms);
-            snapshots::draw(&mut Rng::stream(seed, "snapshots"), &mut strikes, chaos_ms);
-            snapshots::draw_schedules(
-                &mut Rng::stream(seed, "schedules"),
-                &mut shape,
-                &mut strikes,
-                chaos_ms,
-            );
-            locks::draw(&mut Rng::stream(seed, "locks"), &mut strikes, chaos_ms);
+            classes::draw(&mut stream("classes"), &mut shape, &mut strikes, chaos_ms);
+            snapshots::draw(&mut stream("snapshots"), &mut strikes, chaos_ms);
+            snapshots::draw_schedules(&mut stream("schedules"), &mut shape, &mut strikes, chaos_ms);
+            locks::draw(&mut stream("locks"), &mut strikes, chaos_ms);
         }
-        let mut rng = Rng::stream(seed, "cold");
+        let mut rng = stream("cold");
         if profile == Profile::Cold || profile == Profile::All && shape.servers.len() >= 5 && rng.chance(1, 4)
         {
             cold::draw(&mut rng, &mut shape, &mut strikes, chaos_ms);
         }
         desks::draw(seed, profile, &sessions, &strikes, &mut users);
-        hosts::draw(&mut Rng::stream(seed, "hosts"), profile, &mut strikes, chaos_ms);
+        hosts::draw(&mut stream("hosts"), profile, &mut strikes, chaos_ms);
         let mut plan = Plan { seed, profile, shape, users, strikes, chaos_ms };
         if profile == Profile::OldDisks {
             // What it leads to shows soon after it.
@@ -219,7 +216,7 @@ impl Plan {
     /// A short, calm run of one user on three servers: for looking at.
     pub fn tiny(seed: u64) -> Plan {
         let mut plan = Plan::draw(seed, Profile::Calm);
-        plan.shape.servers = vec![ServerShape { rack: "rack0".into(), volumes: 1, media: Vec::new() }; 3];
+        plan.shape.servers = vec![ServerShape::new(0, 1); 3];
         (plan.shape.users, plan.shape.clients, plan.chaos_ms) = (1, 1, 2_000);
         plan.shape.members = None;
         let storage = Storage { replication: 3, quorum: 2, chunk_bytes: 65_536, relaxed: false };

@@ -1,6 +1,6 @@
 //! A plan in words: what was drawn.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use super::Plan;
 use crate::nemesis::Fault;
@@ -10,7 +10,6 @@ impl Plan {
     pub fn in_words(&self) -> String {
         let shape = &self.shape;
         let volumes: u32 = shape.servers.iter().map(|s| u32::from(s.volumes)).sum();
-        let racks: BTreeSet<&str> = shape.servers.iter().map(|s| s.rack.as_str()).collect();
         let storages: Vec<String> = shape
             .storages
             .iter()
@@ -39,7 +38,7 @@ impl Plan {
             count(shape.masters, "master"),
             count(shape.servers.len(), "chunkserver"),
             count(volumes as usize, "volume"),
-            count(racks.len(), "rack"),
+            count(shape.racks().len(), "rack"),
             count(shape.clients, "client"),
             count(self.users.len(), "user"),
             storages.join("; "),
