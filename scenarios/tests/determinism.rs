@@ -1,13 +1,6 @@
 //! The same seed is the same run, to the last byte of the trace. Everything else stands on this.
 
-use std::collections::BTreeMap;
-use std::sync::{Mutex, mpsc};
-
-use runtime_sim::TraceMode;
-use scenarios::plan::Plan;
-use scenarios::profile::Profile;
-use scenarios::run::{run, run_watched};
-use scenarios::sweep::{Sweep, sweep_traced};
+use super::*;
 
 /// Enough of a storm to meet every source of chance, short enough to keep whole traces.
 fn short(seed: u64) -> Plan {

@@ -1,17 +1,11 @@
 //! What `cairn-sim explain` and a filtered `replay` tell of a run. The page itself is opened by `.ci/explain-page`.
 
-use std::collections::BTreeSet;
-
-use cairn_core::id::ChunkId;
-use runtime_sim::record::What;
-use scenarios::defects::Defect;
+use super::*;
 use scenarios::explain::Run;
 use scenarios::explain::data::{Data, Head};
 use scenarios::explain::filter::{Filter, Unknown};
 use scenarios::explain::page::page;
 use scenarios::explain::story::{Step, Tone};
-use scenarios::plan::Plan;
-use scenarios::workload::operation::Operation;
 
 fn head() -> Head {
     Head { seed: "1".into(), commit: "abc".into(), facts: Vec::new(), commands: Vec::new() }

@@ -1,6 +1,6 @@
 //! Small scopes explored to the end, and rules of the protocol switched off: a shortest counterexample must appear.
 
-use scenarios::defects::Defect;
+use super::*;
 use scenarios::explore::{Outcome, Scope, explore};
 
 fn run(scope: &str, defect: Option<Defect>) -> Outcome {

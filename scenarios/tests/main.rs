@@ -8,3 +8,21 @@ mod plans;
 mod regressions;
 mod snapshots;
 mod sweep;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, mpsc};
+
+use cairn_core::error::{ChunkError, ClientError, MasterError};
+use cairn_core::id::{ChunkId, UploadId};
+use runtime_sim::TraceMode;
+use runtime_sim::record::What;
+use scenarios::defects::{Defect, PLANTED};
+use scenarios::nemesis::{Fault, Target};
+use scenarios::plan::{Plan, PlanFile, Strike};
+use scenarios::profile::Profile;
+use scenarios::run::{run, run_watched};
+use scenarios::shrink::WORLDS;
+use scenarios::sweep::{Sweep, commit, sweep, sweep_traced};
+use scenarios::violation::Violation;
+use scenarios::workload::operation::Operation;

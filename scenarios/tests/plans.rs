@@ -1,9 +1,6 @@
 //! Plans written by hand do what they say.
 
-use runtime_sim::TraceMode;
-use scenarios::nemesis::{Fault, Target};
-use scenarios::plan::{Plan, PlanFile, Strike};
-use scenarios::run::run;
+use super::*;
 
 /// The tiny plan, with the process of `target` killed while its file is there.
 fn killing(target: Target) -> Plan {

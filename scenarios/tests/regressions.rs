@@ -1,13 +1,6 @@
 //! Every plan in `scenarios/regressions/`: what once broke a promise holds, and what a defect breaks is still noticed.
 
-use std::path::{Path, PathBuf};
-
-use runtime_sim::TraceMode;
-use scenarios::defects::{Defect, PLANTED};
-use scenarios::plan::{Plan, PlanFile};
-use scenarios::run::run;
-use scenarios::shrink::WORLDS;
-use scenarios::violation::Violation;
+use super::*;
 
 fn files() -> Vec<PathBuf> {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("regressions");

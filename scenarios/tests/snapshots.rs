@@ -1,10 +1,6 @@
 //! What people see, kept as text: the trace of a tiny calm run, and the sentences of errors.
 
-use cairn_core::error::{ChunkError, ClientError, MasterError};
-use cairn_core::id::{ChunkId, UploadId};
-use runtime_sim::TraceMode;
-use scenarios::plan::Plan;
-use scenarios::run::run;
+use super::*;
 
 /// Times, numbers and disk operations are left out: they change with every change of a machine, conversations only with
 /// its meaning.

@@ -1,11 +1,7 @@
 //! Storms over many seeds: nothing may break. `SEEDS` is how many in all: half are storms of everything, the other half is
 //! spread over the kinds.
 
-use runtime_sim::TraceMode;
-use scenarios::plan::Plan;
-use scenarios::profile::Profile;
-use scenarios::run::run;
-use scenarios::sweep::{Sweep, commit, sweep};
+use super::*;
 
 fn number(variable: &str) -> Option<u64> {
     std::env::var(variable).ok()?.parse().ok()

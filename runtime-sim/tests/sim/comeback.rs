@@ -1,13 +1,6 @@
 //! Asking what a crash would leave.
 
-use cairn_core::disk::{DiskOk, DiskRequest};
-use cairn_core::id::OpId;
-use cairn_core::machine::{Effect, Effects, Input, Machine, WakeReason};
-use cairn_core::rng::Rng;
-use cairn_core::time::Time;
-use runtime_sim::{Again, Comeback, Crash, World, run};
-
-use crate::toy::{Order, Toy, alone, disk, options, path, read, start, tell, write};
+use super::*;
 
 /// Adds a byte to a file, syncs it, and ends with the number of bytes.
 #[derive(Debug, Default)]

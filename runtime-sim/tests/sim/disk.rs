@@ -1,8 +1,4 @@
-use cairn_core::disk::{DiskError, DiskOk, DiskRequest};
-use cairn_core::time::Span;
-use runtime_sim::{DamageKind, DiskFaults, World};
-
-use crate::toy::{Order, alone, disk, path, read, tell, write};
+use super::*;
 
 fn reboot(world: &World) {
     world.power_cut("a");
@@ -50,8 +46,7 @@ fn a_kill_takes_nothing_that_completed() {
     for seed in 0..10 {
         alone(seed, async move |world| {
             ok(&world, write("file", 0, &[7; 9_000])).await;
-            world.kill("a");
-            world.restart("a");
+            world.kill_and_restart("a");
             assert_eq!(read(&world, "a", "file").await.unwrap(), [7; 9_000]);
         });
     }
@@ -59,12 +54,11 @@ fn a_kill_takes_nothing_that_completed() {
 
 #[test]
 fn a_write_under_way_at_a_kill_happens_or_not_or_in_part() {
-    let mut lengths = std::collections::BTreeSet::new();
+    let mut lengths = BTreeSet::new();
     for seed in 0..40 {
         let (length, _) = alone(seed, async move |world| {
             tell(&world, "a", Order::Begin(write("file", 0, &[7; 4_096]))).await;
-            world.kill("a");
-            world.restart("a");
+            world.kill_and_restart("a");
             read(&world, "a", "file").await.map_or(0, |bytes| bytes.len())
         });
         lengths.insert(length);
@@ -203,15 +197,10 @@ fn a_failed_sync_may_lose_writes_for_good() {
         let (after, faults) = alone(seed, async move |world| {
             durable(&world, "file", &[1; 512]).await;
             ok(&world, write("file", 0, &[2; 512])).await;
-            world.set_disk_faults(
-                "a",
-                0,
-                DiskFaults { sync_errors_per_million: 1_000_000, ..DiskFaults::default() },
-            );
-            assert!(matches!(
-                disk(&world, "a", DiskRequest::Sync(path("file"))).await,
-                Err(DiskError::Io(_) | DiskError::NoSpace)
-            ));
+            let failing = DiskFaults { sync_errors_per_million: 1_000_000, ..DiskFaults::default() };
+            world.set_disk_faults("a", 0, failing);
+            let failed = disk(&world, "a", DiskRequest::Sync(path("file"))).await;
+            assert!(matches!(failed, Err(DiskError::Io(_) | DiskError::NoSpace)));
             world.clear_disk_faults();
             ok(&world, DiskRequest::Sync(path("file"))).await;
             assert_eq!(read(&world, "a", "file").await.unwrap(), [2; 512]);
@@ -269,8 +258,7 @@ fn directories_list_their_own_entries() {
         let missing = disk(&world, "a", DiskRequest::List(path("nowhere"))).await;
         assert_eq!(missing, Err(DiskError::NotFound));
         assert_eq!(disk(&world, "a", write("nowhere/file", 0, &[1])).await, Err(DiskError::NotFound));
-        world.kill("a");
-        world.wipe_volume("a", 0);
+        world.kill_and_wipe("a", 0);
         world.restart("a");
         assert_eq!(disk(&world, "a", DiskRequest::List(path(""))).await, Ok(DiskOk::Entries(vec![])));
     });
@@ -282,7 +270,7 @@ fn a_stuck_sync_ends_with_the_fault_and_saves_nothing_before() {
         durable(&world, "f", &[1; 512]).await;
         ok(&world, write("f", 0, &[2; 512])).await;
         world.set_disk_faults("a", 0, DiskFaults { stuck_syncs: true, ..DiskFaults::default() });
-        let (told, asked) = (std::sync::Arc::new(std::sync::Mutex::new(None)), world.clone());
+        let (told, asked) = (Arc::new(Mutex::new(None)), world.clone());
         let answer = told.clone();
         world.spawn(async move {
             let result = disk(&asked, "a", DiskRequest::Sync(path("f"))).await;
@@ -305,7 +293,7 @@ fn a_stuck_list_tells_late_what_there_was() {
     const LISTS: usize = 20;
     let ((), faults) = alone(23, async move |world| {
         world.set_disk_faults("a", 0, DiskFaults { stuck_lists: true, ..DiskFaults::default() });
-        let told = std::sync::Arc::new(std::sync::Mutex::new(Vec::new()));
+        let told = Arc::new(Mutex::new(Vec::new()));
         for _ in 0..LISTS {
             let (answers, asked) = (told.clone(), world.clone());
             world.spawn(async move {

@@ -1,16 +1,6 @@
 //! Messages that come late or again.
 
-use cairn_core::disk::DiskRequest;
-use cairn_core::id::{
-    Address, BootId, ChunkId, ChunkVersion, ClientId, ClusterId, Durability, ProcessId, RequestId, ServerId,
-    SessionId, VolumeId, WriterId,
-};
-use cairn_core::message::{AppendMessage, Grant, MasterRequest, Member, Message};
-use cairn_core::payload::Payload;
-use cairn_core::time::Span;
-use runtime_sim::{Link, World};
-
-use crate::toy::{Order, SECOND, ask, count, dial, exchange, log, options, pair, path, send, tell, write};
+use super::*;
 
 fn open(chunk: u64) -> Message {
     let grant = Grant {
@@ -41,7 +31,7 @@ fn data(chunk: u64, record: u64) -> Message {
         writer: WriterId(1),
         record,
         committed: 0,
-        payload: Payload::new(0, bytes::Bytes::from_static(b"x")),
+        payload: Payload::new(0, Bytes::from_static(b"x")),
     })
 }
 
@@ -83,8 +73,7 @@ fn what_a_killed_process_had_sent_may_arrive_after_its_next_life_spoke() {
                 exchange(&world, 1).await;
                 world.stall("a", "b");
                 send(&world, "a", dial("b"), ask(2)).await;
-                world.kill("a");
-                world.restart("a");
+                world.kill_and_restart("a");
                 exchange(&world, 3).await;
                 assert_eq!(count(&world, "b", "asked 2"), 0);
                 world.heal_all();
@@ -117,8 +106,7 @@ fn a_writers_words_come_again_in_order_and_to_whoever_runs_then() {
             send(&world, "a", dial("b"), message).await;
         }
         world.sleep(SECOND).await;
-        world.kill("b");
-        world.restart("b");
+        world.kill_and_restart("b");
         assert!(world.replay_writer("b", Some(ChunkId(7)), 0, 2, SECOND));
         world.sleep(Span::from_ms(100)).await;
         assert_eq!(log(&world, "b").len(), 3, "{:?}", log(&world, "b"));
@@ -137,10 +125,7 @@ fn a_writers_words_come_again_in_order_and_to_whoever_runs_then() {
 fn a_change_is_asked_for_again_and_its_answer_goes_nowhere() {
     let faults = pair(5, options(), async move |world| {
         let body = MasterRequest::Mkdir { path: "/a".into(), parents: false, mode: 0 };
-        let (client, request) = (ClientId(1), RequestId(9));
-        let message =
-            Message::MasterRequest { client, stale_ms: 0, request, identity: Default::default(), body };
-        send(&world, "a", dial("b"), message).await;
+        send(&world, "a", dial("b"), request(9, body)).await;
         world.sleep(SECOND).await;
         let before = log(&world, "b").len();
         assert_eq!(world.repeat_requests("b", 5, 2), 1, "no more than were asked for");

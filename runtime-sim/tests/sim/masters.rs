@@ -1,13 +1,6 @@
 //! Several masters with one log: whichever dies, or loses its disk, the cluster goes on.
 
-use cairn_core::client::{ClientRequest, ClientResponse};
-use cairn_core::config::{ChunkserverConfig, ClientConfig, MasterConfig};
-use cairn_core::id::Address;
-use cairn_core::master::Master;
-use cairn_core::message::{Identity, MasterReply, MasterRequest, MasterStatus};
-use cairn_core::time::Span;
-use runtime_sim::{ClientHandle, World};
-
+use super::*;
 use crate::smoke::passes;
 
 const MASTERS: [&str; 3] = ["m1", "m2", "m3"];

@@ -1,9 +1,4 @@
-use cairn_core::id::{ClientId, RequestId};
-use cairn_core::message::{MasterRequest, Message};
-use cairn_core::time::Span;
-use runtime_sim::{Link, Options};
-
-use crate::toy::{Order, SECOND, ask, count, dial, exchange, log, options, pair, send, tell};
+use super::*;
 
 #[test]
 fn each_direction_of_a_connection_keeps_its_order() {
@@ -77,7 +72,7 @@ fn a_reset_is_told_to_both_ends_and_the_next_send_dials_again() {
         assert_eq!(log(&world, "b"), ["asked 1", "lost caller"]);
         exchange(&world, 2).await;
         assert_eq!(log(&world, "a"), ["told 1", "lost b", "told 2"]);
-        assert_eq!(world.inspect("b", |toy: &crate::toy::Toy| toy.conns.len()), Some(2));
+        assert_eq!(world.inspect("b", |toy: &Toy| toy.conns.len()), Some(2));
     });
 }
 
@@ -155,13 +150,7 @@ fn a_close_lets_what_was_sent_before_arrive() {
 
 #[test]
 fn a_unary_call_without_a_master_is_answered_unavailable() {
-    let request = |n| Message::MasterRequest {
-        client: ClientId(1),
-        stale_ms: 0,
-        request: RequestId(n),
-        identity: Default::default(),
-        body: MasterRequest::ClusterStatus,
-    };
+    let request = |n| request(n, MasterRequest::ClusterStatus);
     pair(10, options(), async move |world| {
         world.kill("b");
         send(&world, "a", dial("b"), request(1)).await;
@@ -171,7 +160,7 @@ fn a_unary_call_without_a_master_is_answered_unavailable() {
         send(&world, "a", dial("b"), request(2)).await;
         send(&world, "a", dial("b"), request(3)).await;
         world.sleep(SECOND).await;
-        let conns = world.inspect("b", |toy: &crate::toy::Toy| toy.conns.clone()).unwrap();
+        let conns = world.inspect("b", |toy: &Toy| toy.conns.clone()).unwrap();
         assert_eq!(conns.len(), 2, "each call has its own connection");
         world.kill("b");
         world.sleep(SECOND).await;

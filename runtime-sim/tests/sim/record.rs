@@ -1,8 +1,5 @@
-use runtime_sim::record::{Part, Record, What};
-use runtime_sim::{Options, TraceMode, run};
-
+use super::*;
 use crate::runs::storm;
-use crate::toy::{Order, dial, send, start, tell};
 
 fn events() -> Options {
     Options { trace: TraceMode::Events, ..Options::default() }
@@ -15,7 +12,7 @@ fn described(record: &Record, id: u32) -> &What {
 #[test]
 fn every_arrival_and_completion_names_what_it_comes_from() {
     let outcome = storm(5, events(), 400);
-    let full = storm(5, Options { trace: TraceMode::Full, ..Options::default() }, 400);
+    let full = storm(5, options(), 400);
     assert_eq!((outcome.trace_hash, &outcome.trace), (full.trace_hash, &full.trace));
     assert!(full.record.is_none());
     let record = outcome.record.expect("it was asked for");
@@ -63,16 +60,16 @@ fn what_is_wrong_lasts_from_the_fault_to_its_end() {
     let outcome = run(1, events(), |world| async move {
         start(&world, "a", true);
         start(&world, "b", true);
-        world.sleep(cairn_core::time::Span::from_ms(10)).await;
+        world.sleep(Span::from_ms(10)).await;
         world.partition(&["a"], &["b"]);
         world.kill("b");
-        world.sleep(cairn_core::time::Span::from_ms(100)).await;
-        send(&world, "a", dial("b"), crate::toy::ask(1)).await;
+        world.sleep(Span::from_ms(100)).await;
+        send(&world, "a", dial("b"), ask(1)).await;
         world.restart("b");
-        world.sleep(cairn_core::time::Span::from_ms(100)).await;
+        world.sleep(Span::from_ms(100)).await;
         world.heal_all();
         world.broken("test", "nothing is wrong");
-        tell(&world, "b", Order::WakeIn(cairn_core::time::Span::from_ms(1))).await;
+        tell(&world, "b", Order::WakeIn(Span::from_ms(1))).await;
     });
     let record = outcome.record.expect("it was asked for");
     let said: Vec<_> = (record.conditions.iter())

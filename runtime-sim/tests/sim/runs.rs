@@ -1,9 +1,4 @@
-use cairn_core::time::{Span, Time};
-use runtime_sim::{NodeState, Options, Outcome, TraceMode, run};
-
-use crate::toy::{
-    Order, Toy, alone, ask, count, dial, disk, log, options, pair, path, send, start, tell, write,
-};
+use super::*;
 
 /// A busy run with every kind of fault.
 pub fn storm(seed: u64, options: Options, rounds: u64) -> Outcome<u64> {
@@ -44,9 +39,8 @@ pub fn storm(seed: u64, options: Options, rounds: u64) -> Outcome<u64> {
 #[test]
 fn the_same_seed_is_the_same_run() {
     for seed in [1, 2, 3] {
-        let full = Options { trace: TraceMode::Full, ..Options::default() };
-        let first = storm(seed, full.clone(), 400);
-        let second = storm(seed, full, 400);
+        let first = storm(seed, options(), 400);
+        let second = storm(seed, options(), 400);
         assert!(first.inputs > 500, "{} inputs", first.inputs);
         if first.trace != second.trace {
             let differ = first.trace.lines().zip(second.trace.lines()).find(|(a, b)| a != b);
@@ -85,7 +79,7 @@ fn a_halted_machine_is_gone_until_it_is_restarted() {
         assert_eq!(log(&world, "b"), ["told 1", "lost a"]);
         world.restart("a");
         assert!(world.is_up("a"));
-        assert_eq!(disk(&world, "a", write("f", 0, &[1])).await, Ok(cairn_core::disk::DiskOk::Done));
+        assert_eq!(disk(&world, "a", write("f", 0, &[1])).await, Ok(DiskOk::Done));
     });
     outcome.result.unwrap();
 }
@@ -93,12 +87,9 @@ fn a_halted_machine_is_gone_until_it_is_restarted() {
 #[test]
 fn calls_under_way_end_when_their_process_dies() {
     alone(1, async |world| {
-        let asked = {
-            let world = world.clone();
-            world.clone().spawn(async move {
-                tell(&world, "a", Order::Disk(cairn_core::disk::DiskRequest::Sync(path("f")))).await.is_none()
-            })
-        };
+        let own = world.clone();
+        let asked = world
+            .spawn(async move { tell(&own, "a", Order::Disk(DiskRequest::Sync(path("f")))).await.is_none() });
         world.pause("a");
         world.sleep(Span::from_ms(10)).await;
         world.kill("a");
@@ -141,7 +132,7 @@ fn a_paused_process_gets_everything_when_it_goes_on() {
 #[test]
 fn observers_see_every_input_and_message() {
     let outcome = run(1, options(), |world| async move {
-        let seen = std::sync::Arc::new(std::sync::Mutex::new((0, Vec::new(), Time::ZERO)));
+        let seen = Arc::new(Mutex::new((0, Vec::new(), Time::ZERO)));
         let (machines, messages) = (seen.clone(), seen.clone());
         world.observe(move |now, _, _: &Toy| {
             let mut seen = machines.lock().unwrap();

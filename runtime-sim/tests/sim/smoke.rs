@@ -1,12 +1,4 @@
-use bytes::Bytes;
-use cairn_core::client::{ClientRequest, ClientResponse};
-use cairn_core::config::{ChunkserverConfig, ClientConfig, MasterConfig};
-use cairn_core::id::HandleId;
-use cairn_core::message::{Identity, StorageOptions};
-use cairn_core::time::Span;
-use runtime_sim::{ClientHandle, Options, TraceMode, World, run};
-
-use crate::toy;
+use super::*;
 
 const CHUNK: u64 = 256 * 1024;
 
@@ -32,13 +24,8 @@ fn content(length: usize) -> Vec<u8> {
 }
 
 async fn create(client: &ClientHandle, path: &str) -> HandleId {
-    let request = ClientRequest::Create {
-        path: path.into(),
-        replace: false,
-        mode: 0o644,
-        options: StorageOptions::default(),
-    };
-    match client.call(request).await {
+    let (path, options) = (path.into(), StorageOptions::default());
+    match client.call(ClientRequest::Create { path, replace: false, mode: 0o644, options }).await {
         Ok(ClientResponse::Created { handle, .. }) => handle,
         other => panic!("create: {other:?}"),
     }
@@ -85,12 +72,16 @@ pub(crate) fn passes(seed: u64, story: impl AsyncFnOnce(World) + Send + 'static)
     toy::passes(seed, Options { simulated_limit: Span::from_ms(600_000), ..toy::options() }, story);
 }
 
-fn told(seed: u64, story: impl AsyncFnOnce(World, ClientHandle) + Send + 'static) {
-    passes(seed, async move |world| {
-        let client = start(&world);
-        world.sleep(Span::from_ms(5_000)).await;
-        story(world, client).await;
-    });
+/// Runs a story in five worlds, each with a cluster that has had time to start.
+fn told(story: impl AsyncFnOnce(World, ClientHandle) + Clone + Send + 'static) {
+    for seed in 0..5 {
+        let story = story.clone();
+        passes(seed, async move |world| {
+            let client = start(&world);
+            world.sleep(Span::from_ms(5_000)).await;
+            story(world, client).await;
+        });
+    }
 }
 
 #[test]
@@ -121,51 +112,45 @@ fn a_run_that_grows_without_bound_ends() {
 
 #[test]
 fn what_is_put_can_be_got() {
-    for seed in 0..5 {
-        told(seed, async move |_, client| {
-            let bytes = content(3 * CHUNK as usize + 12_345);
-            put(&client, "/a", &bytes).await;
-            put(&client, "/empty", &[]).await;
-            assert!(get(&client, "/a").await == bytes, "other bytes came back");
-            assert!(get(&client, "/empty").await.is_empty());
-        });
-    }
+    told(async move |_, client| {
+        let bytes = content(3 * CHUNK as usize + 12_345);
+        put(&client, "/a", &bytes).await;
+        put(&client, "/empty", &[]).await;
+        assert!(get(&client, "/a").await == bytes, "other bytes came back");
+        assert!(get(&client, "/empty").await.is_empty());
+    });
 }
 
 #[test]
 fn a_file_survives_power_cuts_of_all_machines() {
-    for seed in 0..5 {
-        told(seed, async move |world, client| {
-            let bytes = content(2 * CHUNK as usize + 77);
-            put(&client, "/a", &bytes).await;
-            for name in ["m", "cs1", "cs2", "cs3"] {
-                world.power_cut(name);
-            }
-            world.sleep(Span::from_ms(1_000)).await;
-            for name in ["cs1", "cs2", "cs3", "m"] {
-                world.restart(name);
-            }
-            world.sleep(Span::from_ms(20_000)).await;
-            assert!(get(&client, "/a").await == bytes, "other bytes came back");
-        });
-    }
+    told(async move |world, client| {
+        let bytes = content(2 * CHUNK as usize + 77);
+        put(&client, "/a", &bytes).await;
+        for name in ["m", "cs1", "cs2", "cs3"] {
+            world.power_cut(name);
+        }
+        world.sleep(Span::from_ms(1_000)).await;
+        for name in ["cs1", "cs2", "cs3", "m"] {
+            world.restart(name);
+        }
+        world.sleep(Span::from_ms(20_000)).await;
+        assert!(get(&client, "/a").await == bytes, "other bytes came back");
+    });
 }
 
 #[test]
 fn a_writer_goes_on_when_a_server_dies() {
-    for seed in 0..5 {
-        told(seed, async move |world, client| {
-            let bytes = content(4 * CHUNK as usize);
-            let handle = create(&client, "/a").await;
-            for (n, piece) in bytes.chunks(64 * 1024).enumerate() {
-                if n == 5 {
-                    world.kill("cs2");
-                }
-                write(&client, handle, piece).await;
+    told(async move |world, client| {
+        let bytes = content(4 * CHUNK as usize);
+        let handle = create(&client, "/a").await;
+        for (n, piece) in bytes.chunks(64 * 1024).enumerate() {
+            if n == 5 {
+                world.kill("cs2");
             }
-            let closed = client.call(ClientRequest::Close { handle }).await;
-            assert!(matches!(closed, Ok(ClientResponse::Status(_))), "{closed:?}");
-            assert!(get(&client, "/a").await == bytes, "other bytes came back");
-        });
-    }
+            write(&client, handle, piece).await;
+        }
+        let closed = client.call(ClientRequest::Close { handle }).await;
+        assert!(matches!(closed, Ok(ClientResponse::Status(_))), "{closed:?}");
+        assert!(get(&client, "/a").await == bytes, "other bytes came back");
+    });
 }

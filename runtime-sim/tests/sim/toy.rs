@@ -1,14 +1,6 @@
 //! A machine that does what it is told and keeps a log of what happens to it.
 
-use bytes::Bytes;
-use cairn_core::disk::{DiskOk, DiskPath, DiskRequest, DiskResult};
-use cairn_core::id::{Address, CallId, ChunkId, ChunkVersion, ConnId, OpId, Peer};
-use cairn_core::machine::{Effects, Input, Machine, WakeReason};
-use cairn_core::message::{Message, ReadMessage};
-use cairn_core::payload::Payload;
-use cairn_core::time::{Span, Time};
-use runtime_sim::{FaultCounts, Options, TraceMode, World, run};
-use std::collections::BTreeMap;
+use super::*;
 
 pub const SECOND: Span = Span::from_ms(1_000);
 
@@ -53,12 +45,12 @@ impl Toy {
     fn order(&mut self, now: Time, call: CallId, order: Order, effects: &mut Effects<Answer>) {
         match order {
             Order::Send(to, message) => effects.send(to, message),
-            Order::Close(peer) => effects.push(cairn_core::machine::Effect::Close { peer }),
+            Order::Close(peer) => effects.push(Effect::Close { peer }),
             Order::Disk(request) => return self.begin(request, Some(call), effects),
             Order::Begin(request) => self.begin(request, None, effects),
             Order::WakeIn(span) => self.wake = Some(now + span),
             Order::Halt => {
-                effects.push(cairn_core::machine::Effect::Halt { reason: "told to".into(), failed: true });
+                effects.push(Effect::Halt { reason: "told to".into(), failed: true });
             }
             Order::Panic => panic!("told to panic"),
         }
@@ -180,6 +172,11 @@ pub fn reply(read: u64, length: usize) -> Message {
     Message::Read(ReadMessage::Reply { read, result: Ok(Payload::new(0, bytes)) })
 }
 
+pub fn request(number: u64, body: MasterRequest) -> Message {
+    let (client, request) = (ClientId(1), RequestId(number));
+    Message::MasterRequest { client, stale_ms: 0, request, identity: Default::default(), body }
+}
+
 pub async fn tell(world: &World, name: &str, order: Order) -> Option<Answer> {
     world.call(name, order).await
 }
@@ -212,7 +209,7 @@ pub fn write(name: &str, offset: u64, bytes: &[u8]) -> DiskRequest {
     DiskRequest::Write { path: path(name), offset, data: vec![Bytes::copy_from_slice(bytes)], create: true }
 }
 
-pub async fn read(world: &World, node: &str, name: &str) -> Result<Vec<u8>, cairn_core::disk::DiskError> {
+pub async fn read(world: &World, node: &str, name: &str) -> Result<Vec<u8>, DiskError> {
     match disk(world, node, DiskRequest::Read { path: path(name), offset: 0, length: 1 << 20 }).await? {
         DiskOk::Data(data) => Ok(data.bytes.to_vec()),
         other => panic!("a read yielded {other:?}"),

@@ -1,18 +1,12 @@
 //! Bytes rot, files vanish.
 
-use cairn_core::error::ChunkError;
-use cairn_core::message::{FromServer, Message, ReadMessage, ReplicaState};
-
-use scenarios::workload::operation::{Operation, Outcome, Storage};
-
-use super::stage::{CHUNK, content, shape, storage, tell, tell_on};
+use super::*;
 
 #[test]
 fn a_flipped_bit_is_reported_never_served_and_repaired() {
-    let mut quiet = shape();
+    let mut quiet = three_servers();
     // Nobody but the reader looks for damage.
     quiet.chunkserver.scrub_bytes_per_second = 0;
-    quiet.servers.truncate(3);
     tell_on(31, quiet, true, async move |stage| {
         let file = content(1, CHUNK);
         stage.put_whole("/f", file).await;
@@ -72,12 +66,9 @@ fn a_chunk_file_cut_short_by_hand_is_noticed_and_replaced() {
 
 #[test]
 fn a_wiped_volume_comes_back_as_another_one_and_is_filled_again() {
-    let mut three = shape();
-    three.servers.truncate(3);
-    tell_on(35, three, true, async move |stage| {
+    tell_on(35, three_servers(), true, async move |stage| {
         stage.put_whole("/f", content(1, 4 * CHUNK)).await;
-        stage.world.kill("cs1");
-        stage.world.wipe_volume("cs1", 0);
+        stage.world.kill_and_wipe("cs1", 0);
         stage.world.restart("cs1");
         stage.until_whole().await;
         assert!(!stage.cluster.chunk_files("cs1").is_empty());
@@ -88,7 +79,7 @@ fn a_wiped_volume_comes_back_as_another_one_and_is_filled_again() {
 #[test]
 fn garbled_frames_end_a_connection_and_never_become_wrong_bytes() {
     tell(36, async move |stage| {
-        let link = runtime_sim::Link { corrupt_per_million: 50_000, ..Default::default() };
+        let link = Link { corrupt_per_million: 50_000, ..Default::default() };
         for server in stage.cluster.server_names() {
             stage.world.set_link("client0", &server, link);
             stage.world.set_link(&server, "client0", link);
@@ -115,9 +106,7 @@ fn a_chunk_that_grows_during_a_block_report_is_not_taken_for_damaged() {
         // Relaxed and small: a chunk is READY before a list of all directories ends.
         let storage = Storage { chunk_bytes: 8_192, relaxed: true, ..storage() };
         let file = content(1, 300 * 8_192);
-        let (path, piece) = ("/f".to_owned(), 8_192);
-        let put = Operation::Put { path, content: file, replace: false, piece, storage };
-        let outcome = stage.perform(&put).await;
+        let outcome = stage.perform(&Operation::put("/f", file, false, 8_192, storage)).await;
         assert!(matches!(outcome, Outcome::Stored { .. }), "{outcome:?}");
         assert_eq!(damaged(), 0, "healthy replicas were called damaged");
         stage.expect("/f", file).await;

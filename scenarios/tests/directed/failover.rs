@@ -1,11 +1,6 @@
 //! Nodes go away while files are written and read.
 
-use cairn_core::master::Master;
-use scenarios::nemesis::Target;
-
-use scenarios::workload::operation::Outcome;
-
-use super::stage::{CHUNK, Stage, content, shape, tell, tell_on};
+use super::*;
 
 /// How many chunk files the other servers have.
 fn files_beside(stage: &Stage, server: &str) -> usize {
@@ -13,34 +8,29 @@ fn files_beside(stage: &Stage, server: &str) -> usize {
     others.map(|other| stage.cluster.chunk_files(&other).len()).sum()
 }
 
-#[test]
-fn the_primary_dies_in_the_middle_of_a_stream_and_no_byte_is_lost_or_doubled() {
-    tell(11, async move |stage| {
-        let file = content(1, 5 * CHUNK + 1234);
+/// A member goes when so many bytes of a file are written, and the rest is written without it.
+fn loses_member(seed: u64, member: Target, goes: fn(&World, &str), written: u64, length: u64) {
+    tell(seed, async move |stage| {
+        let file = content(1, length);
         let handle = stage.create("/f").await;
-        stage.write(handle, file, 0, 2 * CHUNK + 5000).await;
-        let primary = stage.cluster.resolve(&Target::Primary);
-        stage.world.kill(&primary);
-        stage.write(handle, file, 2 * CHUNK + 5000, 5 * CHUNK + 1234).await;
+        stage.write(handle, file, 0, written).await;
+        let member = stage.cluster.resolve(&member);
+        goes(&stage.world, &member);
+        stage.write(handle, file, written, length).await;
         stage.close(handle).await;
         stage.expect("/f", file).await;
-        stage.world.restart(&primary);
+        stage.world.restart(&member);
     });
 }
 
 #[test]
+fn the_primary_dies_in_the_middle_of_a_stream_and_no_byte_is_lost_or_doubled() {
+    loses_member(11, Target::Primary, World::kill, 2 * CHUNK + 5000, 5 * CHUNK + 1234);
+}
+
+#[test]
 fn the_last_replica_of_the_pipeline_loses_power_in_the_middle_of_a_stream() {
-    tell(12, async move |stage| {
-        let file = content(1, 4 * CHUNK);
-        let handle = stage.create("/f").await;
-        stage.write(handle, file, 0, CHUNK + 100).await;
-        let last = stage.cluster.resolve(&Target::Member(2));
-        stage.world.power_cut(&last);
-        stage.write(handle, file, CHUNK + 100, 4 * CHUNK).await;
-        stage.close(handle).await;
-        stage.expect("/f", file).await;
-        stage.world.restart(&last);
-    });
+    loses_member(12, Target::Member(2), World::power_cut, CHUNK + 100, 4 * CHUNK);
 }
 
 #[test]
@@ -50,8 +40,7 @@ fn a_cut_off_primary_never_acknowledges_what_the_others_do_not_have() {
         let handle = stage.create("/f").await;
         stage.write(handle, file, 0, 20_000).await;
         let primary = stage.cluster.resolve(&Target::Primary);
-        let mut others = stage.cluster.node_names();
-        others.retain(|n| *n != primary && !n.starts_with("client"));
+        let others = stage.all_but(|node| node == primary || node.starts_with("client"));
         stage.world.partition(&[primary.as_str()], &others);
         stage.write(handle, file, 20_000, 3 * CHUNK).await;
         stage.close(handle).await;
@@ -68,8 +57,7 @@ fn a_dead_server_is_replaced_by_copies_elsewhere() {
         }
         stage.until_whole().await;
         let (gone, ..) = stage.some_replica();
-        stage.world.kill(&gone);
-        stage.world.wipe_volume(&gone, 0);
+        stage.world.kill_and_wipe(&gone, 0);
         let at_goal =
             |m: &Master| m.catalog().chunks_after(None).all(|(id, c)| m.good_replicas(id) >= c.goal);
         let is_replaced = || {
@@ -119,20 +107,18 @@ fn a_writer_that_gives_up_with_two_chunks_under_way_says_so_once() {
         let file = content(1, 2 * CHUNK);
         let handle = stage.create("/f").await;
         stage.write(handle, file, 0, CHUNK - 9_000).await;
-        let others: Vec<String> =
-            stage.cluster.node_names().into_iter().filter(|n| !n.starts_with("client")).collect();
+        let others = stage.all_but(|node| node.starts_with("client"));
         stage.pass(100).await;
         for server in &others {
-            let slow = runtime_sim::Link { latency_us: 3_000_000, ..Default::default() };
+            let slow = Link { latency_us: 3_000_000, ..Default::default() };
             stage.world.set_link(server, "client0", slow);
         }
         stage.write(handle, file, CHUNK - 9_000, CHUNK + 9_000).await;
         stage.pass(20_000).await;
         stage.world.heal_all();
-        let closed = stage.cluster.clients[0].call(cairn_core::client::ClientRequest::Close { handle }).await;
+        let closed = stage.cluster.clients[0].call(ClientRequest::Close { handle }).await;
         assert!(closed.is_err(), "{closed:?}");
-        let missing =
-            stage.perform(&scenarios::workload::operation::Operation::Get { path: "/f".into() }).await;
+        let missing = stage.get("/f").await;
         assert!(matches!(missing, Outcome::Refused(_)), "{missing:?}");
     });
 }

@@ -1,11 +1,6 @@
 //! Full disks, too few servers, large files.
 
-use cairn_core::message::{MasterReply, MasterRequest};
-use runtime_sim::DiskFaults;
-use scenarios::checker::health;
-use scenarios::workload::operation::Outcome;
-
-use super::stage::{CHUNK, content, shape, tell, tell_on};
+use super::*;
 
 #[test]
 fn a_full_disk_is_avoided_while_others_have_room() {
@@ -16,8 +11,7 @@ fn a_full_disk_is_avoided_while_others_have_room() {
             stage.put(&format!("/f{i}"), content(i, 2 * CHUNK)).await;
         }
         stage.world.clear_disk_faults();
-        stage.world.kill("cs0");
-        stage.world.restart("cs0");
+        stage.world.kill_and_restart("cs0");
         for i in 0..4 {
             stage.expect(&format!("/f{i}"), content(i, 2 * CHUNK)).await;
         }
@@ -34,7 +28,7 @@ fn too_few_servers_refuse_a_write_instead_of_pretending() {
         stage.pass(2_000).await;
         let outcome = stage.try_put("/f", content(2, CHUNK)).await;
         assert!(matches!(outcome, Outcome::Failed(_) | Outcome::Unknown(_)), "{outcome:?}");
-        let status = health::status(&stage.cluster.clients[0]).await.expect("a status");
+        let status = stage.status().await;
         assert_eq!(status.servers.iter().filter(|s| s.live).count(), 1);
         for server in ["cs0", "cs1", "cs2"] {
             stage.world.restart(server);
@@ -54,12 +48,9 @@ fn a_file_may_be_larger_than_any_volume() {
     small.chunkserver.small_write_bytes = 0;
     tell_on(43, small, true, async move |stage| {
         let capacity = 6 << 20;
+        let small = DiskFaults { capacity_bytes: capacity, ..Default::default() };
         for server in stage.cluster.server_names() {
-            stage.world.set_disk_faults(
-                &server,
-                0,
-                DiskFaults { capacity_bytes: capacity, ..Default::default() },
-            );
+            stage.world.set_disk_faults(&server, 0, small);
         }
         stage.pass(1_500).await;
         let file = content(1, capacity + (1 << 20));
@@ -70,9 +61,7 @@ fn a_file_may_be_larger_than_any_volume() {
 
 #[test]
 fn chunk_files_of_one_volume_in_order_are_the_file() {
-    let mut three = shape();
-    three.servers.truncate(3);
-    tell_on(44, three, true, async move |stage| {
+    tell_on(44, three_servers(), true, async move |stage| {
         let file = content(1, 5 * CHUNK + 999);
         stage.put_whole("/f", file).await;
         let mut chunks = stage.cluster.chunk_files("cs0");
@@ -94,7 +83,7 @@ fn the_operator_sees_what_is_missing() {
             stage.world.kill(&server);
         }
         stage.pass(2_500).await;
-        let status = health::status(&stage.cluster.clients[0]).await.expect("a status");
+        let status = stage.status().await;
         assert_eq!((status.missing, status.chunks), (1, 1), "{status:?}");
         let answer = stage.ask(MasterRequest::Fsck { after: None, limit: 100 }).await;
         let MasterReply::Findings { findings, .. } = answer else { panic!("{answer:?}") };

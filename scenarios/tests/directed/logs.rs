@@ -1,20 +1,6 @@
 //! Files that grow: slow disks, wrong places, copies, and readers who wait.
 
-use std::future::{Future, poll_fn};
-use std::pin::pin;
-use std::task::Poll;
-
-use cairn_core::client::{ClientRequest, ClientResponse};
-use cairn_core::error::ClientError;
-use cairn_core::id::HandleId;
-use cairn_core::message::{MasterReply, MasterRequest};
-use cairn_core::time::Span;
-use runtime_sim::DiskFaults;
-use scenarios::shape::{MembersShape, Shape};
-use scenarios::workload::operation::{Operation, Outcome};
-use scenarios::workload::perform::perform;
-
-use super::stage::{Stage, content, shape, storage, tell_on};
+use super::*;
 
 /// A cluster that seals a file's last chunk soon after the last record.
 fn growing() -> Shape {
@@ -23,12 +9,7 @@ fn growing() -> Shape {
     shape
 }
 
-async fn append(
-    stage: &Stage,
-    handle: HandleId,
-    number: u32,
-    expected: Option<u64>,
-) -> Result<u64, ClientError> {
+async fn append(stage: &Stage, handle: HandleId, number: u32, expected: Option<u64>) -> Answer<u64> {
     let record = content(number, 256).bytes(0, 256);
     match stage.cluster.clients[0].call(ClientRequest::Append { handle, record, expected }).await? {
         ClientResponse::Appended { offset } => Ok(offset),
@@ -135,8 +116,7 @@ fn a_log_goes_on_without_a_disk_that_had_more_than_was_acknowledged() {
         poll_fn(|cx| Poll::Ready(unanswered.as_mut().poll(cx).is_pending())).await;
         // The first one votes for all that it has, and is lost. The others come back with less.
         stage.pass(1_500).await;
-        world.kill(first);
-        world.wipe_volume(first, 0);
+        world.kill_and_wipe(first, 0);
         stage.pass(1_500).await;
         others.iter().for_each(|other| world.restart(other));
         world.restart(first);
@@ -171,8 +151,7 @@ fn nobody_signs_for_a_member_that_is_gone() {
             append(0).await;
             let grant = cluster.last_grant().expect("it has a chunk");
             let gone = grant.addresses.last().expect("it has members").0.to_string();
-            world.kill(&gone);
-            world.wipe_volume(&gone, 0);
+            world.kill_and_wipe(&gone, 0);
             // Another chunkserver is at its address. The grant still names the one that was there.
             world.restart(&gone);
             stage.pass(3_000).await;

@@ -1,14 +1,6 @@
 //! Chunkservers that have nobody but puppets: a master and a writer that say what no correct one says.
 
-use cairn_core::chunkserver::Chunkserver;
-use cairn_core::config::ChunkserverConfig;
-use cairn_core::id::{Address, ChunkId, ChunkVersion, Durability, Incarnation, VolumeId};
-use cairn_core::message::{FromServer, Grant, Member, Message, ReplicaState, SealedChunk, ToServer, Vote};
-use runtime_sim::World;
-use scenarios::cluster::{MASTER, options};
-
-use super::puppet::{CLUSTER, Puppet, WRITER, is_ready, open, pass, send_record, until};
-use super::stage::shape;
+use super::*;
 
 /// A world with what a story starts in it.
 pub(crate) fn world(story: impl AsyncFnOnce(World) + Send + 'static) {

@@ -1,32 +1,9 @@
 //! What no storm can bring about: peers that lie or forget, copied and damaged directories, a log put back from a backup. Each story
 //! reaches the marks that `mark::DIRECTED` lists, and says what the machines make of it.
 
-use std::sync::atomic::Ordering;
-
-use cairn_core::error::{ClientError, MasterError};
-use cairn_core::id::{
-    Address, BootId, ChunkId, ChunkVersion, ClientId, ClusterId, Durability, Peer, ProcessId, RequestId,
-    ServerId, SessionId, UploadId, VolumeId,
-};
+use super::*;
 use cairn_core::mark::{COUNTS, DIRECTED, index};
-use cairn_core::master::MasterCall;
-use cairn_core::master::catalog::Catalog;
-use cairn_core::master::command::{Change, Command};
-use cairn_core::message::{
-    FromServer, Grant, MasterReply, Member, Message, ReplicaState, SealedChunk, StorageOptions, ToServer,
-    VolumeStatus, Vote,
-};
-use cairn_core::time::{UnixMs, WallClock};
-use runtime_sim::{NodeState, World};
 use scenarios::checker::older_log::Copy;
-use scenarios::cluster::{MASTER, chunk_of, root};
-use scenarios::workload::operation::{Operation, Outcome};
-
-use super::lonely::{Lonely, world};
-use super::puppet::{
-    CLUSTER, Puppet, WRITER, answer, begin_to_seal, begin_upload, first_grant, is_ready, pass, until,
-};
-use super::stage::{CHUNK, content, shape, tell_on};
 
 /// Which test reaches which marks.
 const STORIES: &[(&str, &[&str])] = &[
@@ -165,7 +142,7 @@ async fn register(world: &World, name: &str, server: u64, process: u64, cluster:
         knows: 0,
         paths: Vec::new(),
     };
-    Puppet::say(world, name, master(), register).await;
+    Puppet::say(world, name, dial(MASTER), register).await;
 }
 
 fn volumes(server: u64) -> Vec<VolumeStatus> {
@@ -178,10 +155,6 @@ fn volumes(server: u64) -> Vec<VolumeStatus> {
         quarantine_bytes: 0,
         medium: None,
     }]
-}
-
-fn master() -> Peer {
-    Peer::Dial(Address::new(MASTER))
 }
 
 /// A master whose servers are all puppets, with a chunk that is being sealed.
@@ -211,7 +184,7 @@ async fn vote(world: &World, grant: &Grant, place: usize, vote: Vote) {
     let incarnation = grant.members[place].incarnation();
     let (chunk, version) = (grant.chunk, grant.version);
     let vote = FromServer::Vote { chunk, version, incarnation, vote, marks: Vec::new() };
-    Puppet::say(world, &grant.addresses[place].0, master(), vote).await;
+    Puppet::say(world, &grant.addresses[place].0, dial(MASTER), vote).await;
     pass(world, 10).await;
 }
 
@@ -254,7 +227,7 @@ fn impostors_are_refused_with_a_reason() {
                 pace: None,
             };
             pass(&world, 50).await;
-            Puppet::say(&world, "cs1", master(), alive).await;
+            Puppet::say(&world, "cs1", dial(MASTER), alive).await;
         }
         register(&world, "stranger", 2, 1, Some(ClusterId(99))).await;
         pass(&world, 100).await;
@@ -303,12 +276,11 @@ fn directories_that_were_mixed_up_stop_the_server_which_says_so() {
         // A file of another cluster is left alone.
         let (path, _) =
             world.files("cs0", 0).into_iter().find(|(p, _)| chunk_of(p).is_some()).expect("a chunk");
-        let foreign = cairn_core::id::ChunkUuid::new(ClusterId(77), ChunkId(5));
+        let foreign = ChunkUuid::new(ClusterId(77), ChunkId(5));
         let directory = path.rsplit_once('/').expect("in its directory").0;
         let foreign = format!("{directory}/chunk-{foreign}");
         world.write_file("cs0", 0, &foreign, b"theirs");
-        world.kill("cs0");
-        world.restart("cs0");
+        world.kill_and_restart("cs0");
         until(world, "it is registered", || is_ready(world, "cs0")).await;
         assert_eq!(world.read_file("cs0", 0, &foreign).as_deref(), Some(&b"theirs"[..]));
         assert_eq!(lonely.state("cs0", ChunkId(5)), Some(ReplicaState::Fenced));
@@ -316,7 +288,7 @@ fn directories_that_were_mixed_up_stop_the_server_which_says_so() {
 }
 
 /// Starts the master on another directory. Returns the one that it had.
-fn start_on(stage: &super::stage::Stage, directory: &Copy) -> Copy {
+fn start_on(stage: &Stage, directory: &Copy) -> Copy {
     stage.world.kill(MASTER);
     let before = Copy::of(&stage.cluster);
     directory.put_back(&stage.cluster);

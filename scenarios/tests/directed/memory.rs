@@ -1,12 +1,6 @@
 //! Files in memory alone, and memory that is nobody's disk.
 
-use cairn_core::message::{ClusterStatus, MasterReply, MasterRequest, Medium, StorageClass};
-use scenarios::checker::health;
-use scenarios::cluster::MASTER;
-use scenarios::shape::Shape;
-use scenarios::workload::operation::{Operation, Outcome};
-
-use super::stage::{CHUNK, Stage, content, shape, tell_on};
+use super::*;
 
 /// Each server has a disk, and memory.
 fn with_memory() -> Shape {
@@ -22,10 +16,6 @@ async fn set_class(stage: &Stage, path: &str, class: StorageClass) {
     assert_eq!(stage.ask(request).await, MasterReply::Done);
 }
 
-async fn status(stage: &Stage) -> ClusterStatus {
-    health::status(&stage.cluster.clients[0]).await.expect("a status")
-}
-
 /// Who has chunks, and on which volume.
 fn holders(stage: &Stage) -> Vec<(String, u16)> {
     let files = |name: String| {
@@ -37,13 +27,13 @@ fn holders(stage: &Stage) -> Vec<(String, u16)> {
 
 async fn until_whole(stage: &Stage) {
     for _ in 0..200 {
-        let status = status(stage).await;
+        let status = stage.status().await;
         if status.under_replicated + status.over_replicated + status.moves == 0 && !status.classes_pending {
             return;
         }
         stage.pass(200).await;
     }
-    panic!("it does not become whole: {:?}", status(stage).await);
+    panic!("it does not become whole: {:?}", stage.status().await);
 }
 
 #[test]
@@ -72,9 +62,9 @@ fn files_in_memory_last_as_long_as_one_of_their_machines_has_power() {
         stage.black_out(&servers, 500).await;
         stage.expect("/scratch/large", large).await;
         stage.pass(4_000).await;
-        let status = status(&stage).await;
+        let status = stage.status().await;
         assert_eq!((status.missing, status.lost_scratch), (0, 1));
-        let read = stage.perform(&Operation::Get { path: "/scratch/small".into() }).await;
+        let read = stage.get("/scratch/small").await;
         let Outcome::Refused(why) = read else { panic!("{read:?}") };
         assert!(why.to_string().contains("was in memory alone"), "{why}");
     });
@@ -94,9 +84,7 @@ fn what_was_in_memory_for_want_of_disks_goes_to_those_that_come() {
         }
         stage.pass(3_000).await;
         until_whole(&stage).await;
-        let nodes: Vec<String> =
-            stage.cluster.server_names().into_iter().chain([MASTER.to_owned()]).collect();
-        stage.black_out(&nodes, 500).await;
+        stage.black_out(&[stage.cluster.server_names(), stage.cluster.masters()].concat(), 500).await;
         stage.expect("/f", file).await;
     });
 }

@@ -13,3 +13,49 @@ mod puppet;
 mod restart;
 mod slow;
 mod stage;
+
+use std::collections::BTreeMap;
+use std::future::{Future, poll_fn};
+use std::ops::Range;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::task::Poll;
+
+use bytes::Bytes;
+use cairn_core::chunkserver::{Chunkserver, ReplicaView};
+use cairn_core::client::{AppendMode, ClientRequest, ClientResponse};
+use cairn_core::config::{ChunkserverConfig, ClientConfig, MasterConfig};
+use cairn_core::error::{ChunkError, ClientError, MasterError};
+use cairn_core::id::{
+    Address, BootId, ChunkId, ChunkUuid, ChunkVersion, ClientId, ClusterId, ConnId, Durability, HandleId,
+    Incarnation, Peer, ProcessId, RequestId, ServerId, SessionId, UploadId, VolumeId, WriterId,
+};
+use cairn_core::machine::{Effects, Input, Machine, WakeReason};
+use cairn_core::master::catalog::Catalog;
+use cairn_core::master::command::{Change, Command};
+use cairn_core::master::{Master, MasterCall};
+use cairn_core::message::{
+    AppendMessage, ClusterStatus, DropReason, FromServer, Grant, Identity, MasterReply, MasterRequest,
+    Medium, Member, Message, ReadMessage, ReplicaState, SealedChunk, StorageClass, StorageOptions, ToServer,
+    VolumeStatus, Vote,
+};
+use cairn_core::payload::Payload;
+use cairn_core::time::{Span, Time, UnixMs, WallClock};
+use runtime_sim::{ClientHandle, DiskFaults, Link, NodeState, Options, TraceMode, World};
+use scenarios::checker::{
+    ack_durability, claims, convergence, health, log_agreement, one_primary, tokens, versions,
+};
+use scenarios::cluster::{Cluster, MASTER, chunk_of, options, root};
+use scenarios::defects::{Defect, PLANTED, switch};
+use scenarios::failovers::{Death, measure};
+use scenarios::nemesis::Target;
+use scenarios::shape::{MembersShape, ServerShape, Shape};
+use scenarios::violation::Violations;
+use scenarios::workload::content::Content;
+use scenarios::workload::operation::{Operation, Outcome, Storage};
+use scenarios::workload::perform::{Answer, master, perform};
+
+use self::lonely::*;
+use self::puppet::*;
+use self::stage::*;

@@ -1,22 +1,7 @@
 //! A machine that says what a story tells it to say, and keeps what it is told: for peers that do what no correct one
 //! does, and for orders of events that chance would take long to bring.
 
-use std::collections::BTreeMap;
-
-use bytes::Bytes;
-use cairn_core::chunkserver::Chunkserver;
-use cairn_core::error::MasterError;
-use cairn_core::id::{
-    Address, ClientId, ClusterId, ConnId, Durability, Peer, RequestId, SessionId, UploadId, WriterId,
-};
-use cairn_core::machine::{Effects, Input, Machine, WakeReason};
-use cairn_core::message::{
-    AppendMessage, FromServer, Grant, MasterReply, MasterRequest, Message, StorageOptions, ToServer,
-};
-use cairn_core::payload::Payload;
-use cairn_core::time::{Span, Time};
-use runtime_sim::World;
-use scenarios::cluster::{MASTER, root};
+use super::*;
 
 /// The cluster of a puppet that plays the master.
 pub(crate) const CLUSTER: ClusterId = ClusterId(0x0123_4567_89ab);
@@ -111,6 +96,11 @@ impl Puppet {
     }
 }
 
+/// The peer at a node's address.
+pub(crate) fn dial(node: &str) -> Peer {
+    Peer::Dial(Address::new(node))
+}
+
 /// Waits.
 pub(crate) async fn pass(world: &World, ms: u64) {
     world.sleep(Span::from_ms(ms)).await;
@@ -149,7 +139,7 @@ pub(crate) fn answer(world: &World, asked: RequestId) -> Option<Result<MasterRep
 }
 
 async fn say(world: &World, to: &str, message: impl Into<Message>) {
-    Puppet::say(world, WRITER, Peer::Dial(Address::new(to)), message).await;
+    Puppet::say(world, WRITER, dial(to), message).await;
 }
 
 /// The writer begins an upload; `None` if the master refuses.

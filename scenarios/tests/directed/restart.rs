@@ -1,15 +1,6 @@
 //! Processes and machines come back.
 
-use cairn_core::client::ClientRequest;
-use cairn_core::error::{ClientError, MasterError};
-use cairn_core::message::{MasterReply, MasterRequest, Message};
-use cairn_core::time::Span;
-use runtime_sim::NodeState;
-use scenarios::cluster::MASTER;
-use scenarios::workload::operation::{Operation, Outcome, Storage};
-use scenarios::workload::perform::perform;
-
-use super::stage::{CHUNK, content, shape, storage, tell, tell_on};
+use super::*;
 
 #[test]
 fn the_master_restarts_in_the_middle_of_an_upload() {
@@ -30,9 +21,7 @@ fn everything_loses_power_and_every_acknowledged_file_is_there_again() {
         for i in 0..5 {
             stage.put(&format!("/f{i}"), content(i, u64::from(i) * 50_000)).await;
         }
-        let nodes: Vec<String> =
-            stage.cluster.server_names().into_iter().chain([MASTER.to_owned()]).collect();
-        stage.black_out(&nodes, 500).await;
+        stage.black_out(&[stage.cluster.server_names(), stage.cluster.masters()].concat(), 500).await;
         for i in 0..5 {
             stage.expect(&format!("/f{i}"), content(i, u64::from(i) * 50_000)).await;
         }
@@ -118,7 +107,7 @@ fn a_client_that_dies_leaves_nothing_behind() {
         stage.world.kill("client0");
         stage.pass(200).await;
         stage.world.restart("client0");
-        let missing = stage.perform(&Operation::Get { path: "/f".into() }).await;
+        let missing = stage.get("/f").await;
         assert!(matches!(missing, Outcome::Refused(MasterError::NotFound(_))), "{missing:?}");
         // The end of the story demands that no upload, no open chunk and no chunk file is left.
     });
@@ -148,13 +137,7 @@ fn a_server_that_loses_power_soon_after_a_seal_in_its_page_cache_claims_only_wha
         let relaxed = Storage { relaxed: true, ..storage() };
         for round in 0..6 {
             let (path, file) = (format!("/f{round}"), content(round, 3 * CHUNK + 1_234));
-            let put = Operation::Put {
-                path: path.clone(),
-                content: file,
-                replace: false,
-                piece: 16_384,
-                storage: relaxed,
-            };
+            let put = Operation::put(&path, file, false, 16_384, relaxed);
             assert!(matches!(stage.perform(&put).await, Outcome::Stored { .. }));
             // Sealed everywhere, and not yet synced anywhere.
             stage.until_whole().await;

@@ -1,12 +1,6 @@
 //! One tired server makes nobody wait: once it is noticed, whatever it is that takes it so long.
 
-use cairn_core::client::ClientRequest;
-use cairn_core::id::HandleId;
-use cairn_core::time::Span;
-use runtime_sim::DiskFaults;
-use scenarios::workload::operation::Operation;
-
-use super::stage::{Stage, content, shape, storage, tell_on};
+use super::*;
 
 /// How often each thing is done.
 const TIMES: u32 = 120;
@@ -16,13 +10,8 @@ async fn feel(stage: &Stage, log: HandleId, round: u32) -> [Span; 3] {
     let mut times = [Vec::new(), Vec::new(), Vec::new()];
     for number in 0..TIMES {
         let path = format!("/f{}", number % 16);
-        let operation = Operation::Put {
-            path: path.clone(),
-            content: content(round * TIMES + number + 1, 4_096),
-            replace: true,
-            piece: 4_096,
-            storage: storage(),
-        };
+        let operation =
+            Operation::put(&path, content(round * TIMES + number + 1, 4_096), true, 4_096, storage());
         let record = content(number, 256).bytes(0, 256);
         let append = ClientRequest::Append { handle: log, record, expected: None };
         let mut clock = stage.world.now();

@@ -1,21 +1,6 @@
 //! What the stories are told with.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
-
-use cairn_core::client::{AppendMode, ClientRequest, ClientResponse};
-use cairn_core::config::{ChunkserverConfig, ClientConfig, MasterConfig};
-use cairn_core::id::HandleId;
-use cairn_core::message::{MasterReply, MasterRequest, Message};
-use cairn_core::time::Span;
-use runtime_sim::World;
-use scenarios::checker::{ack_durability, claims, convergence, log_agreement, one_primary, tokens, versions};
-use scenarios::cluster::{Cluster, options};
-use scenarios::shape::{ServerShape, Shape};
-use scenarios::violation::Violations;
-use scenarios::workload::content::Content;
-use scenarios::workload::operation::{Operation, Outcome, Storage};
-use scenarios::workload::perform::perform;
+use super::*;
 
 /// Chunks of 64 KiB, so that small files have many.
 pub(crate) const CHUNK: u64 = 65_536;
@@ -23,14 +8,8 @@ pub(crate) const CHUNK: u64 = 65_536;
 /// Four servers in two racks, one volume each, three replicas, quorum of two, quick to notice trouble.
 pub(crate) fn shape() -> Shape {
     Shape {
-        members: None,
-        masters: 1,
-        lone_checkpoints: false,
-        servers: (0..4)
-            .map(|i| ServerShape { rack: format!("rack{}", i % 2), volumes: 1, media: Vec::new() })
-            .collect(),
+        servers: (0..4).map(|i| ServerShape::new(i % 2, 1)).collect(),
         clients: 2,
-        users: 0,
         storages: vec![storage()],
         master: MasterConfig {
             heartbeat_ms: 100,
@@ -68,11 +47,16 @@ pub(crate) fn shape() -> Shape {
             keep_upload_ms: 800,
             ..ClientConfig::default()
         },
-        latency_us: 200,
         jitter_us: 100,
-        drift_ppm: 100,
-        disk_slow_factor: 1,
+        ..Shape::default()
     }
+}
+
+/// The same with three servers: each has a replica of everything.
+pub(crate) fn three_servers() -> Shape {
+    let mut shape = shape();
+    shape.servers.truncate(3);
+    shape
 }
 
 /// The stories' way of storing files.
@@ -154,14 +138,17 @@ impl Stage {
 
     /// Writes a file.
     pub(crate) async fn try_put(&self, path: &str, content: Content) -> Outcome {
-        let operation =
-            Operation::Put { path: path.into(), content, replace: true, piece: 16_384, storage: storage() };
-        self.perform(&operation).await
+        self.perform(&Operation::put(path, content, true, 16_384, storage())).await
+    }
+
+    /// Reads a file.
+    pub(crate) async fn get(&self, path: &str) -> Outcome {
+        self.perform(&Operation::Get { path: path.into() }).await
     }
 
     /// Reads a file, which must have exactly this content.
     pub(crate) async fn expect(&self, path: &str, content: Content) {
-        let outcome = self.perform(&Operation::Get { path: path.into() }).await;
+        let outcome = self.get(path).await;
         let Outcome::Read { length, crc, .. } = outcome else { panic!("get {path}: {outcome:?}") };
         assert_eq!((length, crc), (u64::from(content.length), content.crc()), "get {path}");
     }
@@ -181,6 +168,16 @@ impl Stage {
             ClientResponse::Master(reply) => reply,
             other => panic!("{other:?}"),
         }
+    }
+
+    /// How the master says the cluster is.
+    pub(crate) async fn status(&self) -> ClusterStatus {
+        health::status(&self.cluster.clients[0]).await.expect("a status")
+    }
+
+    /// All nodes but those that are `spared`.
+    pub(crate) fn all_but(&self, spared: impl Fn(&str) -> bool) -> Vec<String> {
+        self.cluster.node_names().into_iter().filter(|node| !spared(node)).collect()
     }
 
     /// Opens `/log` for appends; it is made if it is not there.
@@ -211,13 +208,8 @@ impl Stage {
 
     /// Starts writing a file.
     pub(crate) async fn create(&self, path: &str) -> HandleId {
-        let request = ClientRequest::Create {
-            path: path.into(),
-            replace: false,
-            mode: 0o644,
-            options: storage().options(),
-        };
-        match self.call(request).await {
+        let (path, options) = (path.into(), storage().options());
+        match self.call(ClientRequest::Create { path, replace: false, mode: 0o644, options }).await {
             ClientResponse::Created { handle, .. } => handle,
             other => panic!("{other:?}"),
         }
@@ -263,13 +255,10 @@ impl Stage {
 
     /// A server that holds chunk files, with one of them: `(server, volume, path, length)`.
     pub(crate) fn some_replica(&self) -> (String, u16, String, u64) {
-        let servers = self.cluster.server_names();
-        servers
-            .into_iter()
-            .find_map(|server| {
-                let files = self.cluster.chunk_files(&server);
-                files.into_iter().next().map(|(volume, path, length, _)| (server, volume, path, length))
-            })
-            .expect("no server holds a chunk")
+        let first = |server: String| {
+            let (volume, path, length, _) = self.cluster.chunk_files(&server).into_iter().next()?;
+            Some((server, volume, path, length))
+        };
+        self.cluster.server_names().into_iter().find_map(first).expect("no server holds a chunk")
     }
 }

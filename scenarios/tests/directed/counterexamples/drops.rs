@@ -1,10 +1,6 @@
 //! Rule 14: an order to drop names what is to go.
 
-use cairn_core::message::{DropReason, ReplicaState, ToServer};
-
-use scenarios::defects::{Defect, PLANTED, switch};
-
-use super::super::lonely::{Lonely, world};
+use super::*;
 
 /// The order is for a replica that was fenced and short; it was sealed before the order came.
 #[test]

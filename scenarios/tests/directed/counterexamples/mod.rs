@@ -5,9 +5,7 @@
 mod drops;
 mod rig;
 
-use cairn_core::message::ReplicaState;
-
-use super::puppet::{send_record, until};
+use super::*;
 use rig::{forced_by, kept};
 
 /// Rule 1: only the members that the log names vote.
@@ -33,8 +31,7 @@ fn rule_2_a_blank_disk_does_not_vote_for_the_one_it_replaced() {
         rig.append(1, 0, b"x").await;
         assert_eq!(rig.committed().0, 1, "READY on R0 and R1");
         let (volume, _) = rig.files(&r1).remove(0);
-        rig.world.kill(&r1);
-        rig.world.wipe_volume(&r1, volume);
+        rig.world.kill_and_wipe(&r1, volume);
         rig.restart(&r1).await;
         rig.cut(&r0, "master");
         kept(&rig, rig.seal().await)

@@ -1,19 +1,7 @@
 //! What the counterexamples are told with: production master and chunkservers in the simulated world, and a writer that
 //! speaks for itself, so that each record, retry and late message is sent when the story says so.
 
-use cairn_core::chunkserver::{Chunkserver, ReplicaView};
-use cairn_core::config::MasterConfig;
-use cairn_core::id::{RequestId, UploadId};
-use cairn_core::message::{AppendMessage, Grant, MasterReply, MasterRequest, Message, SealedChunk};
-use cairn_core::time::Span;
-use runtime_sim::{DiskFaults, Options, TraceMode, World};
-use scenarios::cluster::{MASTER, chunk_of, options};
-use scenarios::defects::{Defect, PLANTED, switch};
-
-use super::super::puppet::{
-    self, Puppet, WRITER, answer, ask, begin_upload, first_grant, is_ready, pass, until,
-};
-use super::super::stage::shape;
+use super::*;
 
 /// The rules of the chunk protocol, and the defects that take them away.
 const RULES: &[(&str, &str)] = &[
