@@ -311,7 +311,7 @@ impl Catalog {
     pub(in crate::master::catalog) fn commit_abandon(&mut self, id: UploadId, events: &mut Vec<Event>) {
         if let Some(upload) = self.uploads.uploads.remove(&id) {
             let chunks = upload.chunks.iter().map(|chunk| (*chunk, Owner::Upload(id), 0));
-            self.release(chunks.drops(), false, events);
+            self.release(chunks.collect(), false, events);
             // A longer log may have made a file of it.
             upload.chunks.into_iter().for_each(|chunk| self.chunks.disown(chunk));
             events.push(Event::UploadGone(id));
