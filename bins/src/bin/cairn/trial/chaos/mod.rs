@@ -29,7 +29,6 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use bins::exit::{Exit, Failure};
 use cairn_core::rng::Rng;
-use clap::ValueEnum;
 use tokio::signal::unix::{SignalKind, signal};
 use workload::generate::Habits;
 use workload::violation::Violations;
@@ -137,15 +136,8 @@ async fn story(
     log: &mut Log,
     cluster: &mut Option<Processes>,
 ) -> Result<Report> {
-    let mut kinds =
-        if args.faults.is_empty() { Kind::value_variants().to_vec() } else { args.faults.clone() };
-    kinds.sort();
-    kinds.dedup();
-    if args.masters < 3 {
-        kinds.retain(|kind| !kind.needs_masters());
-    }
+    let (mut kinds, left_out) = plan::kinds(&args.faults, args.masters, args.fill_up);
     if args.fill_up {
-        kinds.retain(|kind| !matches!(kind, Kind::FullDisk | Kind::Client));
         arena
             .cramp(args.chunkservers)
             .map_err(|error| Failure::usage(format!("--fill-up needs small disks: {error}")))?;
@@ -156,6 +148,7 @@ async fn story(
     if let Some(why) = &enclosure.denied {
         log.say(&format!("proxies on loopback: network namespaces are not permitted ({why})"))?;
     }
+    left_out.iter().try_for_each(|line| log.say(line))?;
     let small = small(&kinds, arena, log)?;
     let disks = disks(&mut kinds, args.masters, arena, log)?;
     let log_bytes = if kinds.contains(&Kind::SlowCopy) { LOG_BYTES_FEW } else { LOG_BYTES };

@@ -58,7 +58,7 @@ pub(crate) enum Kind {
 
 impl Kind {
     /// Whether it takes several masters: one alone has nobody to take over, or to be behind of.
-    pub(super) fn needs_masters(self) -> bool {
+    fn needs_masters(self) -> bool {
         use Kind::{CopiedDisk, FullLog, KillLeader, OldDisk, SlowCopy, Unreached, Vanish, WipeMaster};
         matches!(
             self,
@@ -76,6 +76,29 @@ impl Kind {
             _ => Duration::ZERO,
         }
     }
+}
+
+/// The kinds that a storm draws from: those that were `named`, else all, as far as it can have them. With them, a line for each reason for which
+/// named ones are left out.
+pub(super) fn kinds(named: &[Kind], masters: u16, fill_up: bool) -> (Vec<Kind>, Vec<String>) {
+    let mut kinds = Kind::value_variants().to_vec();
+    kinds.retain(|kind| named.is_empty() || named.contains(kind));
+    let mut lines = Vec::new();
+    let mut leave_out = |why: &str, goes: fn(Kind) -> bool| {
+        let gone: Vec<String> =
+            kinds.extract_if(.., |kind| goes(*kind)).map(|kind| kind.to_string()).collect();
+        if !named.is_empty() && !gone.is_empty() {
+            lines.push(format!("--faults {} left out: {why}", gone.join(",")));
+        }
+    };
+    if masters < 3 {
+        leave_out("that takes --masters 3 or more", Kind::needs_masters);
+    }
+    if fill_up {
+        let why = "with --fill-up one user fills all disks, in place of all others";
+        leave_out(why, |kind| matches!(kind, Kind::FullDisk | Kind::Client));
+    }
+    (kinds, lines)
 }
 
 /// A fault that is drawn.
@@ -354,6 +377,20 @@ mod tests {
             small: Some(4),
             length: Duration::from_secs(60),
         }
+    }
+
+    #[test]
+    fn named_faults_that_are_left_out_are_told_with_the_reason() {
+        use Kind::{Client, FullDisk, Kill, KillLeader, Vanish};
+        let named = [Client, Vanish, Kill, KillLeader, FullDisk, Kill];
+        let few = "--faults kill-leader,vanish left out: that takes --masters 3 or more";
+        let full = "--faults full-disk,client left out: with --fill-up one user fills all disks, in place of all others";
+        assert_eq!(kinds(&named, 3, false), (vec![Kill, KillLeader, Vanish, FullDisk, Client], vec![]));
+        assert_eq!(kinds(&named, 2, false), (vec![Kill, FullDisk, Client], vec![few.to_owned()]));
+        assert_eq!(kinds(&named, 1, true), (vec![Kill], vec![few.to_owned(), full.to_owned()]));
+        // Who names none means those that there can be.
+        let (all, lines) = kinds(&[], 1, true);
+        assert!(lines.is_empty() && all.contains(&Kill) && !all.contains(&Vanish) && !all.contains(&Client));
     }
 
     #[test]
