@@ -14,7 +14,7 @@ use cairn_node::log_limit::Trouble;
 use cairn_node::mailbox::Mailbox;
 use cairn_node::outgoing::Inbox as _;
 
-use crate::entrance::{self, Door, Place};
+use crate::entrance::{self, Door};
 
 /// Accepts connections until aborted; at most `most` at once, later ones wait unaccepted.
 pub(crate) async fn accept(
@@ -41,7 +41,8 @@ pub(crate) async fn accept(
         connections.spawn(async move {
             let caller = entrant.caller().clone();
             let (stream, mut unknown) = entrant.into_parts();
-            let lost = unknown.as_mut().map(Place::lost);
+            // Who is known has no place to lose.
+            let lost = unknown.as_ref().map(|place| place.lost.clone()).unwrap_or_default();
             let budget = if unknown.is_some() { budget.wary() } else { budget };
             let (queue, waiting) = mpsc::unbounded_channel();
             let peer = Peer::Conn(mailbox.new_conn(&caller, sink(queue)));
@@ -55,15 +56,9 @@ pub(crate) async fn accept(
                 to.message(sender.clone(), message);
             });
             let served = connection::serve(stream, waiting, budget, deliver);
-            let lost = async {
-                match lost {
-                    Some(lost) => lost.await,
-                    None => std::future::pending().await,
-                }
-            };
             let end = tokio::select! {
                 end = served => end,
-                () = lost => Err(Broken::Closed),
+                () = lost.cancelled() => Err(Broken::Closed),
             };
             let from = caller.from.map_or_else(String::new, |from| from.to_string());
             match end {

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use cairn_client::Cluster;
+use cairn_client::node::crowd::{Crowd, Limits};
 use futures_util::future::BoxFuture;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -18,13 +19,15 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use crate::door::hosts::Hosts;
-use crate::door::limits::Crowd;
 use crate::door::silence::{Requests, Sent};
 use crate::door::{Counts, Door};
 use crate::keys::Keys;
 use crate::store::Store;
 use crate::sweep::sweep;
 
+/// Of those who have not shown a key. One address may be that of a proxy with many behind it; each answer may have several MiB of an object in
+/// memory.
+const WITHOUT_KEY: Limits = Limits { all: 1024, of_one: 256, answers: 256 };
 /// A client that says nothing for so long while it should loses its connection.
 const HEADERS_WITHIN: Duration = Duration::from_secs(30);
 /// The same for one that does not take what it asked for.
@@ -183,7 +186,7 @@ async fn serve(listener: TcpListener, door: Arc<Door>, stop: CancellationToken) 
     // With HTTP/2 a client can ask for as much as it likes, and take nothing of it for as long as it likes.
     let mut server = http1::Builder::new();
     server.timer(TokioTimer::new()).header_read_timeout(HEADERS_WITHIN).max_buf_size(READ_BYTES);
-    let crowd = Crowd::default();
+    let crowd = Crowd::new(WITHOUT_KEY);
     // Each connection has one of these: when all are gone, none is left.
     let (open, mut all_ended) = mpsc::channel::<()>(1);
     loop {

@@ -5,6 +5,7 @@
 pub mod buffer;
 pub mod codec;
 pub mod connection;
+pub mod crowd;
 pub mod dialer;
 pub mod entropy;
 pub mod environment;

@@ -4,7 +4,6 @@
 //! their connection is closed.
 
 mod acceptor;
-mod crowd;
 
 use std::io;
 use std::net::SocketAddr;
@@ -13,6 +12,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use cairn_node::crowd::{Crowd, Limits, Place};
 use cairn_node::log_limit::Trouble;
 use cairn_node::mailbox::Caller;
 use cairn_trust::{Doorman, Stream, Visitor};
@@ -23,9 +23,9 @@ use tokio::time::{sleep, timeout};
 use tonic::transport::server::Connected;
 
 pub(crate) use self::acceptor::Acceptor;
-use self::crowd::Crowd;
-pub(crate) use self::crowd::Place;
 
+/// Of those who have not proven who they are, at one port: whoever has only one address can't keep the others out.
+const UNPROVEN: Limits = Limits { all: 512, of_one: 64, answers: 0 };
 /// Whoever connects must begin to speak, and prove who they are if they want to, in this time.
 const KNOWN_WITHIN: Duration = Duration::from_secs(10);
 /// How long a connection lives whose dialler proved nothing, where members alone are served: enough to join, or to hear why not.
@@ -89,7 +89,7 @@ pub(crate) fn open(listener: TcpListener, door: Option<Door>, serves: &'static s
     let (turned_away, strangers) = mpsc::channel(WAITING);
     let accepts = tokio::spawn(async move {
         let acceptor = Acceptor::new(listener, serves);
-        let (crowd, crowded) = (Crowd::default(), Trouble::default());
+        let (crowd, crowded) = (Crowd::new(UNPROVEN), Trouble::default());
         let unproven = Arc::new(Trouble::default());
         let mut handshakes = tokio::task::JoinSet::new();
         loop {
@@ -103,7 +103,7 @@ pub(crate) fn open(listener: TcpListener, door: Option<Door>, serves: &'static s
                 continue;
             };
             while handshakes.try_join_next().is_some() {}
-            let Some(place) = crowd.enter(from.ip()) else {
+            let Some(place) = crowd.try_enter(from.ip()) else {
                 if crowded.is_news() {
                     tracing::warn!(
                         "{serves}: too many who have not said who they are; {from} is turned away"
@@ -130,10 +130,10 @@ async fn find_out(
     door: &Door,
     stream: TcpStream,
     from: SocketAddr,
-    mut place: Place,
+    place: Place,
     unproven: &Trouble,
 ) -> Option<Entrant> {
-    let mut lost = Box::pin(place.lost());
+    let mut lost = Box::pin(place.lost.clone().cancelled_owned());
     let admitted = tokio::select! {
         () = &mut lost => return None,
         admitted = timeout(KNOWN_WITHIN, door.doorman.admit(stream)) => admitted.ok()?,

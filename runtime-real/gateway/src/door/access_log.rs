@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE, LOCATION};
 use axum::http::{HeaderName, HeaderValue, StatusCode};
+use cairn_client::node::crowd::Place;
 use s3s::{Body, HttpResponse};
 
-use super::limits::Place;
 use crate::ids::draw;
 
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-amz-request-id");

@@ -5,12 +5,11 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_client::node::crowd::Taken;
 use hyper::body::{Body, Frame, SizeHint};
 use s3s::StdError;
 use tokio::sync::watch;
 use tokio::time::timeout;
-
-use super::limits::Taken;
 
 /// So long a connection may be without a request.
 const ASKS_WITHIN: Duration = Duration::from_secs(60);

@@ -1,4 +1,4 @@
-//! How many connections there may be of those who have not shown a key, and how many answers they may take at once.
+//! How many connections there may be of those who have not proven who they are, and how many answers they may take at once.
 
 use std::collections::{HashMap, VecDeque};
 use std::net::IpAddr;
@@ -8,22 +8,26 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
-/// In all.
-const MOST: usize = 1024;
-/// From one address, which may be that of a proxy with many behind it.
-const MOST_OF_ONE: usize = 256;
-/// Answers that are being taken: each may have several MiB of an object in memory.
-const MOST_ANSWERS: usize = 256;
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// Connections in all.
+    pub all: usize,
+    /// Those from one address.
+    pub of_one: usize,
+    /// Answers that are being taken.
+    pub answers: usize,
+}
 
-/// Those at one gateway.
+/// Those at one port.
 #[derive(Clone, Debug)]
-pub(crate) struct Crowd {
+pub struct Crowd {
     places: Arc<Mutex<Places>>,
     answers: Arc<Semaphore>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Places {
+    most: Limits,
     all: usize,
     next: u64,
     /// By address, the oldest first.
@@ -32,41 +36,49 @@ struct Places {
 
 /// One of them, until it has shown a key, or its place is needed for somebody else.
 #[derive(Debug)]
-pub(crate) struct Place {
+pub struct Place {
     crowd: Crowd,
     address: IpAddr,
     number: u64,
     /// Cancelled when it is.
-    pub(crate) lost: CancellationToken,
+    pub lost: CancellationToken,
     has_shown_key: AtomicBool,
 }
 
 /// An answer that is taken without a key. Until it is, its connection needs no place, and can't lose one.
 #[derive(Debug)]
-pub(crate) struct Taken {
+pub struct Taken {
     place: Arc<Place>,
     _one_of_all: OwnedSemaphorePermit,
 }
 
-impl Default for Crowd {
-    fn default() -> Crowd {
-        Crowd { places: Arc::default(), answers: Arc::new(Semaphore::new(MOST_ANSWERS)) }
+/// IPv6 hosts have whole networks of addresses.
+fn host(address: IpAddr) -> IpAddr {
+    match address.to_canonical() {
+        IpAddr::V6(address) => IpAddr::V6((address.to_bits() >> 64 << 64).into()),
+        address => address,
     }
 }
 
 impl Crowd {
+    pub fn new(most: Limits) -> Crowd {
+        let places = Places { most, all: 0, next: 0, each: HashMap::new() };
+        Crowd { places: Arc::new(Mutex::new(places)), answers: Arc::new(Semaphore::new(most.answers)) }
+    }
+
     /// A place for a new connection.
-    pub(crate) fn enter(&self, address: IpAddr) -> Place {
-        // IPv6 hosts have whole networks of addresses.
-        let address = match address.to_canonical() {
-            IpAddr::V6(address) => IpAddr::V6((address.to_bits() >> 64 << 64).into()),
-            address => address,
-        };
-        let mut places = self.lock();
+    pub fn enter(&self, address: IpAddr) -> Place {
+        let (address, mut places) = (host(address), self.lock());
         let (number, lost) = (places.next, CancellationToken::new());
         places.next += 1;
         places.add(address, number, &lost);
         Place { crowd: self.clone(), address, number, lost, has_shown_key: AtomicBool::new(false) }
+    }
+
+    /// The same, unless there are too many from there.
+    pub fn try_enter(&self, address: IpAddr) -> Option<Place> {
+        let is_crowded = self.lock().is_crowded(host(address));
+        (!is_crowded).then(|| self.enter(address))
     }
 
     fn lock(&self) -> MutexGuard<'_, Places> {
@@ -75,12 +87,16 @@ impl Crowd {
 }
 
 impl Places {
-    /// Where there are too many, the oldest loses its own: whoever shows a key at once gets through, however many others only wait.
+    fn is_crowded(&self, address: IpAddr) -> bool {
+        self.each.get(&address).is_some_and(|of_one| of_one.len() >= self.most.of_one)
+    }
+
+    /// Where there are too many, the oldest loses its own: whoever shows a key at once gets through, however many others only wait, and
+    /// however many addresses they have.
     fn add(&mut self, address: IpAddr, number: u64, lost: &CancellationToken) {
-        let is_crowded = self.each.get(&address).is_some_and(|of_one| of_one.len() >= MOST_OF_ONE);
-        let crowded = match is_crowded {
+        let crowded = match self.is_crowded(address) {
             true => self.each.get_mut(&address),
-            false if self.all >= MOST => self.each.values_mut().max_by_key(|of_one| of_one.len()),
+            false if self.all >= self.most.all => self.each.values_mut().max_by_key(|of_one| of_one.len()),
             false => None,
         };
         if let Some((_, oldest)) = crowded.and_then(VecDeque::pop_front) {
@@ -105,14 +121,14 @@ impl Places {
 
 impl Place {
     /// Gives it back for good: its connection has shown a key, and stays.
-    pub(crate) fn leave(&self) {
+    pub fn leave(&self) {
         let mut places = self.crowd.lock();
         self.has_shown_key.store(true, Ordering::Relaxed);
         places.remove(self.address, self.number);
     }
 
     /// Has an answer taken without a key, unless too many are.
-    pub(crate) fn take(self: Arc<Self>) -> Option<Taken> {
+    pub fn take(self: Arc<Self>) -> Option<Taken> {
         let one_of_all = self.crowd.answers.clone().try_acquire_owned().ok()?;
         self.crowd.lock().remove(self.address, self.number);
         Some(Taken { place: self, _one_of_all: one_of_all })
@@ -139,9 +155,39 @@ impl Drop for Taken {
 mod tests {
     use super::*;
 
+    const MOST: usize = 1024;
+    const MOST_OF_ONE: usize = 256;
+    const MOST_ANSWERS: usize = 256;
+    const LIMITS: Limits = Limits { all: MOST, of_one: MOST_OF_ONE, answers: MOST_ANSWERS };
+
+    #[test]
+    fn one_address_leaves_room_for_others_and_many_leave_it_for_who_is_quick() {
+        const MOST: usize = 512;
+        const MOST_OF_ONE: usize = 64;
+        let crowd = Crowd::new(Limits { all: MOST, of_one: MOST_OF_ONE, answers: 0 });
+        let greedy = IpAddr::from([10, 0, 0, 1]);
+        let mut held: Vec<Place> = (0..2 * MOST).filter_map(|_| crowd.try_enter(greedy)).collect();
+        assert_eq!(held.len(), MOST_OF_ONE);
+        let others = (0..MOST as u32).map(|n| IpAddr::from(n.to_be_bytes()));
+        let mut others: Vec<Place> = others.filter_map(|address| crowd.try_enter(address)).collect();
+        assert_eq!((others.len(), crowd.lock().all), (MOST, MOST));
+        // The greedy one gave its places up first, and it can't be told from the others any more.
+        assert!(crowd.lock().each.get(&greedy).is_none_or(|of_one| of_one.len() <= 1));
+        assert!(held[0].lost.is_cancelled());
+        held.remove(0);
+        assert_eq!(crowd.lock().all, MOST);
+        others.clear();
+        held.clear();
+        assert!(crowd.try_enter(greedy).is_some());
+        assert!(crowd.lock().each.is_empty());
+        let of_one_network = |n: u128| IpAddr::V6((0xfe80 << 112 | n).into());
+        let held: Vec<Place> = (0..MOST as u128).filter_map(|n| crowd.try_enter(of_one_network(n))).collect();
+        assert_eq!(held.len(), MOST_OF_ONE);
+    }
+
     #[test]
     fn whoever_is_quick_gets_through_and_who_has_shown_a_key_stays() {
-        let (crowd, greedy) = (Crowd::default(), IpAddr::from([10, 0, 0, 1]));
+        let (crowd, greedy) = (Crowd::new(LIMITS), IpAddr::from([10, 0, 0, 1]));
         let known = crowd.enter(greedy);
         known.leave();
         let waiting: Vec<Place> = (0..2 * MOST).map(|_| crowd.enter(greedy)).collect();
@@ -158,7 +204,7 @@ mod tests {
 
     #[test]
     fn who_takes_an_answer_without_a_key_is_left_in_peace_until_it_is_taken() {
-        let (crowd, stranger) = (Crowd::default(), IpAddr::from([10, 0, 0, 1]));
+        let (crowd, stranger) = (Crowd::new(LIMITS), IpAddr::from([10, 0, 0, 1]));
         let reader = Arc::new(crowd.enter(stranger));
         let taken = reader.clone().take().unwrap();
         let enter = |count: usize| (0..count).map(|_| crowd.enter(stranger)).collect::<Vec<_>>();
