@@ -5,9 +5,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use clap::{Args, Command, Subcommand, ValueEnum};
-use runtime_real::config::{ChunkserverOptions, CommonOptions, ConfigError, MasterOptions};
+use runtime_real::config::{ChunkserverOptions, CommonOptions, ConfigError, LogFormat, MasterOptions};
 use runtime_real::daemon::{ChunkserverDaemon, Handle, IDENTITY, MasterDaemon, StartError};
-use runtime_real::log::LogFormat;
 use rustix::fs::Mode;
 
 use crate::authority::pasted;

@@ -9,7 +9,6 @@ use cairn_gateway::{Gateway, GatewayError, GatewayOptions, Serving};
 use clap::Args;
 use runtime_real::client::{Cluster, Identity};
 use runtime_real::config::ClientOptions;
-use runtime_real::log::{self, LogFormat};
 use tokio::net::TcpListener;
 
 use crate::exit::Failure;
@@ -71,7 +70,7 @@ pub fn root() -> Identity {
 /// # Errors
 /// One sentence that says what to do, with exit code 2 when it could not start.
 pub fn run_gateway(args: GatewayArgs) -> Result<()> {
-    log::init(LogFormat::Text, &args.log_filter).map_err(|error| Failure::usage(error.to_string()))?;
+    runtime_real::log::init(&args.log_filter).map_err(|error| Failure::usage(error.to_string()))?;
     if let Some(parent) = args.end_with_parent {
         end_with(parent)?;
     }

@@ -39,15 +39,8 @@ impl Log {
 
     /// Has it go on like this. `$CAIRN_LOG` takes the place of the filter, as at the start.
     pub(crate) fn set(&self, format: LogFormat, filter: &str) -> Result<()> {
-        // This process has a log, so that this only says what is wrong with the filter.
-        runtime_real::log::init(format, filter).map_err(|error| Failure::usage(error.to_string()))?;
-        let named = std::env::var("CAIRN_LOG").ok().filter(|filter| !filter.is_empty());
-        let filter = named.as_deref().unwrap_or(filter);
-        // `runtime_real` stands for all of Cairn, which has more packages than when it was written down.
-        let own = filter.split(',').filter(|part| part.trim().starts_with("runtime_real"));
-        let own = own.map(|part| part.replacen("runtime_real", "cairn_client", 1));
-        let all: Vec<String> = filter.split(',').map(str::to_owned).chain(own).collect();
+        let filter = runtime_real::log::filter(filter).map_err(|error| Failure::usage(error.to_string()))?;
         self.is_json.store(format == LogFormat::Json, Relaxed);
-        Ok(self.filter.reload(EnvFilter::builder().parse_lossy(all.join(",")))?)
+        Ok(self.filter.reload(filter)?)
     }
 }

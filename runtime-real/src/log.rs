@@ -1,31 +1,29 @@
-//! Log lines of a process: for people, or as JSON.
+//! Log lines of a process, for people.
 
 use std::io::IsTerminal;
 
 use tracing_subscriber::EnvFilter;
 
 use crate::config::ConfigError;
-pub use crate::config::LogFormat;
 
-/// Sends this process's log to standard error. `filter` is in `tracing`'s syntax (`info`, `runtime_real=debug`); the
-/// variable `CAIRN_LOG` overrides it. A second call changes nothing.
+/// Sends this process's log to standard error, with this [`filter`]. A second call changes nothing.
 ///
 /// # Errors
 /// The filter is not one.
-pub fn init(format: LogFormat, filter: &str) -> Result<(), ConfigError> {
-    // Set to nothing it says nothing, as if it were not set.
-    let filter = match std::env::var_os("CAIRN_LOG").filter(|filter| !filter.is_empty()) {
-        Some(filter) => parse("CAIRN_LOG", &filter.to_string_lossy())?,
-        None => parse("log_filter", filter)?,
-    };
-    let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
-    let builder = builder.with_ansi(std::io::stderr().is_terminal());
+pub fn init(wanted: &str) -> Result<(), ConfigError> {
+    let builder = tracing_subscriber::fmt().with_env_filter(filter(wanted)?).with_writer(std::io::stderr);
     // An error means that a subscriber is set already, by the program that hosts this library: its choice stands.
-    let _ = match format {
-        LogFormat::Text => builder.with_target(false).try_init(),
-        LogFormat::Json => builder.json().flatten_event(true).try_init(),
-    };
+    let _ = builder.with_ansi(std::io::stderr().is_terminal()).with_target(false).try_init();
     Ok(())
+}
+
+/// Reads a filter in `tracing`'s syntax (`info`, `runtime_real=debug`); the variable `CAIRN_LOG` overrides it.
+pub fn filter(wanted: &str) -> Result<EnvFilter, ConfigError> {
+    // Set to nothing it says nothing, as if it were not set.
+    match std::env::var_os("CAIRN_LOG").filter(|filter| !filter.is_empty()) {
+        Some(filter) => parse("CAIRN_LOG", &filter.to_string_lossy()),
+        None => parse("log_filter", wanted),
+    }
 }
 
 fn parse(key: &'static str, filter: &str) -> Result<EnvFilter, ConfigError> {
