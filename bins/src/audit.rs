@@ -10,7 +10,7 @@ use cairn_core::master::command::Command;
 use runtime_real::audit::{AUDIT, before};
 use serde_json::{Value, json};
 
-use crate::exit::Failure;
+use crate::exit::usage;
 use crate::inspect::{cluster, read_log, tell};
 use crate::text::escaped;
 
@@ -48,7 +48,7 @@ fn read_trail(dir: &Path) -> Result<Vec<Event>> {
     for path in [before(&path), path] {
         let text = match std::fs::read(&path) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
-            read => read.map_err(|error| Failure::usage(format!("{}: {error}", path.display())))?,
+            read => read.map_err(|error| usage(format!("{}: {error}", path.display())))?,
         };
         let lines = text.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
         // A crash may have cut a line short.

@@ -11,7 +11,7 @@ use runtime_real::client::membership;
 use runtime_real::config::{MasterOptions, check_address, is_any, is_loopback};
 use runtime_real::daemon::{AUTHORITY, ROOT_INVITATION};
 
-use crate::exit::{Exit, Failure};
+use crate::exit::{Exit, usage};
 use crate::inspect::tell;
 
 /// No invitation is longer.
@@ -56,10 +56,10 @@ pub(crate) fn secure(out: &mut impl Write, options: &MasterOptions, args: &Secur
     if !directory.is_dir() {
         let text =
             format!("{} is no directory; name the master's with --data or --config", directory.display());
-        return Err(Failure::usage(text).into());
+        return Err(usage(text));
     }
     let path = directory.join(AUTHORITY);
-    let there = Authority::load(&path).map_err(|error| Failure::usage(error.to_string()))?;
+    let there = Authority::load(&path).map_err(usage)?;
     if !args.line.is_empty() {
         return take_over(&path, there.as_ref(), &args.line);
     }
@@ -82,17 +82,16 @@ pub(crate) fn secure(out: &mut impl Write, options: &MasterOptions, args: &Secur
 }
 
 fn take_over(path: &Path, there: Option<&Authority>, line: &[String]) -> Result<()> {
-    let invitation: Invitation = pasted(line)?.parse().map_err(|error| Failure::usage(format!("{error}")))?;
+    let invitation: Invitation = pasted(line)?.parse().map_err(usage)?;
     if there.is_some_and(|there| there.digest() != invitation.authority) {
         let text =
             format!("{} is the authority of another cluster; remove it if that one is gone", path.display());
-        return Err(Failure::new(Exit::Refused, text).into());
+        return Err(Exit::Refused.because(text));
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let admission = runtime.block_on(membership::join(&invitation, None))?;
     let Some(authority) = admission.authority() else {
-        let text = "this invitation is not for a master; `cairn invite masters` makes one";
-        return Err(Failure::usage(text).into());
+        return Err(usage("this invitation is not for a master; `cairn invite masters` makes one"));
     };
     if admission.proof.role != Role::Master || authority.digest() != invitation.authority {
         bail!("the masters sent another authority than the one that invited");
@@ -105,7 +104,7 @@ fn take_over(path: &Path, there: Option<&Authority>, line: &[String]) -> Result<
 /// Where members are told to dial.
 fn addresses(options: &MasterOptions, args: &SecureArgs) -> Result<Vec<String>> {
     for address in &args.address {
-        check_address(address, false).map_err(|why| Failure::usage(format!("--address {address}: {why}")))?;
+        check_address(address, false).map_err(|why| usage(format!("--address {address}: {why}")))?;
     }
     let packaged = if args.address.is_empty() { packaged(options) } else { None };
     let options = packaged.as_ref().unwrap_or(options);
@@ -124,7 +123,7 @@ fn addresses(options: &MasterOptions, args: &SecureArgs) -> Result<Vec<String>> 
             "{here} means another machine to each member, and this master serves others than its own: name the address under which they reach \
              it, as `advertise` in its settings or with --address HOST:PORT"
         );
-        return Err(Failure::usage(text).into());
+        return Err(usage(text));
     }
     tell(&format!(
         "Only members on this machine can use this line, which has {here}. For others run this with the master's settings (--config FILE), or with \
@@ -145,8 +144,7 @@ fn packaged(options: &MasterOptions) -> Option<MasterOptions> {
 fn dialled(bound: &str) -> Result<String> {
     let (_, port) = bound.rsplit_once(':').unwrap_or((bound, "7400"));
     if port == "0" {
-        let text = "this master takes any free port; say with --address where members will reach it";
-        return Err(Failure::usage(text).into());
+        return Err(usage("this master takes any free port; say with --address where members will reach it"));
     }
     if !is_any(bound) {
         return Ok(bound.to_owned());

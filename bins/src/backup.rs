@@ -11,7 +11,7 @@ use cairn_core::master::checkpoint;
 use cairn_core::master::{read_record, segment_index};
 use runtime_real::daemon::AUTHORITY;
 
-use crate::exit::Failure;
+use crate::exit::usage;
 use crate::inspect::{IDENTITY, cluster, files, load, read_segment, tell};
 
 /// How often a running master may remove a file before it can be opened.
@@ -95,7 +95,7 @@ pub(crate) fn copy(from: &Path, to: &Path) -> Result<Copied> {
     };
     if !is_free {
         let text = format!("{} is there already; name a new directory, or an empty one", to.display());
-        return Err(Failure::usage(text).into());
+        return Err(usage(text));
     }
     let (mut checkpoints, segments) = open(from)?;
     let (mut catalog, mut taken) = (Catalog::default(), None);

@@ -11,7 +11,7 @@ use rustix::fs::Mode;
 
 use crate::authority::pasted;
 use crate::cleaner;
-use crate::exit::{Exit, Failure};
+use crate::exit::{Exit, usage};
 use crate::gateway::GatewayArgs;
 use crate::inspect::MasterTool;
 use crate::log::Log;
@@ -245,7 +245,7 @@ pub fn run_chunkserver(args: ChunkserverArgs) -> Result<()> {
     if args.common.check {
         return check(check_chunkserver(&options));
     }
-    check_reach(&options).map_err(|error| Failure::usage(error.to_string()))?;
+    check_reach(&options).map_err(usage)?;
     let again = || settings.read_again(&log, read().map(|(settings, _)| settings));
     serve(async move { ChunkserverDaemon::start(options).await }, args.common.ports_file.as_deref(), again)
 }
@@ -271,16 +271,14 @@ pub fn join_volumes(args: ChunkserverArgs, line: &[String]) -> Result<()> {
     options.invitation = Some(pasted(line)?);
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let server = runtime
-        .block_on(ChunkserverDaemon::join(options))
-        .map_err(|error| Failure::usage(error.to_string()))?;
+    let server = runtime.block_on(ChunkserverDaemon::join(options)).map_err(usage)?;
     let text = format!("{server} is a member of the cluster; start it, or start it again.");
     writeln!(std::io::stdout(), "{text}").context("writing to standard output")
 }
 
 fn load<T: Default>(file: Option<&Path>, load: fn(&Path) -> Result<T, ConfigError>) -> Result<T> {
     match file {
-        Some(file) => load(file).map_err(|error| Failure::usage(error.to_string()).into()),
+        Some(file) => load(file).map_err(usage),
         None => Ok(T::default()),
     }
 }
@@ -288,7 +286,7 @@ fn load<T: Default>(file: Option<&Path>, load: fn(&Path) -> Result<T, ConfigErro
 /// Says what `found` says of settings.
 fn check(found: impl Future<Output = Result<(), StartError>>) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(found).map_err(|error| Failure::usage(error.to_string()))?;
+    runtime.block_on(found).map_err(usage)?;
     writeln!(std::io::stdout(), "The settings can be used.").context("writing to standard output")
 }
 
@@ -308,7 +306,7 @@ fn serve(
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(async {
-        let handle = start.await.map_err(|error| Failure::usage(error.to_string()))?;
+        let handle = start.await.map_err(usage)?;
         if let Some(file) = ports {
             write_ports(handle.address(), handle.http_address(), file)?;
         }
@@ -330,11 +328,8 @@ async fn until_signal(handle: Handle, again: impl Fn()) -> Result<()> {
     };
     match failed {
         // What a daemon finds on its disks (a damaged log, a foreign directory) is for an operator to settle.
-        Some(reason) => Err(Failure::new(Exit::Usage, reason).into()),
+        Some(reason) => Err(usage(reason)),
         None if handle.shutdown().await => Ok(()),
-        None => {
-            Err(Failure::new(Exit::Failed, "did not end in good order in time; nothing acknowledged is lost")
-                .into())
-        }
+        None => Err(Exit::Failed.because("did not end in good order in time; nothing acknowledged is lost")),
     }
 }

@@ -32,6 +32,11 @@ pub enum Exit {
 }
 
 impl Exit {
+    /// An error with this code. `message`: one sentence that says what to do.
+    pub fn because(self, message: impl fmt::Display) -> anyhow::Error {
+        Failure { exit: self, message: message.to_string() }.into()
+    }
+
     /// The signal that ended the command, if one did.
     pub fn signal(self) -> Option<Signal> {
         match self {
@@ -70,23 +75,14 @@ impl std::error::Error for NobodyReads {}
 
 /// An error with its exit code.
 #[derive(Debug)]
-pub struct Failure {
-    /// The code.
-    pub exit: Exit,
-    /// One sentence that says what to do.
-    pub message: String,
+struct Failure {
+    exit: Exit,
+    message: String,
 }
 
-impl Failure {
-    /// A failure with an exit code of its own.
-    pub fn new(exit: Exit, message: impl Into<String>) -> Failure {
-        Failure { exit, message: message.into() }
-    }
-
-    /// Wrong usage.
-    pub fn usage(message: impl Into<String>) -> Failure {
-        Failure::new(Exit::Usage, message)
-    }
+/// Wrong usage, and what to do.
+pub fn usage(message: impl fmt::Display) -> anyhow::Error {
+    Exit::Usage.because(message)
 }
 
 impl fmt::Display for Failure {
@@ -197,7 +193,7 @@ mod tests {
         let error =
             anyhow::Error::from(ClientError::NoReplica(cairn_core::id::ChunkId(7))).context("reading /a");
         assert_eq!(exit_of(&error), Exit::Data);
-        let error = anyhow::Error::from(Failure::usage("no such configuration")).context("starting");
+        let error = usage("no such configuration").context("starting");
         assert_eq!(exit_of(&error), Exit::Usage);
         assert_eq!(exit_of(&anyhow::anyhow!("anything else")), Exit::Failed);
     }

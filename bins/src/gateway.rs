@@ -11,7 +11,7 @@ use runtime_real::client::{Cluster, Identity};
 use runtime_real::config::ClientOptions;
 use tokio::net::TcpListener;
 
-use crate::exit::Failure;
+use crate::exit::usage;
 use crate::process::{asked_to_end, end_with, write_ports};
 
 /// What `cairn-gateway` takes.
@@ -70,31 +70,26 @@ pub fn root() -> Identity {
 /// # Errors
 /// One sentence that says what to do, with exit code 2 when it could not start.
 pub fn run_gateway(args: GatewayArgs) -> Result<()> {
-    runtime_real::log::init(&args.log_filter).map_err(|error| Failure::usage(error.to_string()))?;
+    runtime_real::log::init(&args.log_filter).map_err(usage)?;
     if let Some(parent) = args.end_with_parent {
         end_with(parent)?;
     }
     let identity = std::env::var_os("CAIRN_IDENTITY").map(PathBuf::from);
-    let mut options = runtime_real::client::membership::options(identity.as_deref())
-        .map_err(|error| Failure::usage(error.to_string()))?;
+    let mut options = runtime_real::client::membership::options(identity.as_deref()).map_err(usage)?;
     options.name_masters(&args.master);
     options.tuning.stale_ms = 0;
     options.tuning.write_window_bytes = options.tuning.write_window_bytes.min(WINDOW_BYTES);
-    options.validate().map_err(|error| Failure::usage(error.to_string()))?;
+    options.validate().map_err(usage)?;
     if !args.root.starts_with('/') {
-        return Err(Failure::usage(format!(
-            "--root {}: an absolute path of the cluster is needed",
-            args.root
-        ))
-        .into());
+        return Err(usage(format!("--root {}: an absolute path of the cluster is needed", args.root)));
     }
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(serve(args, options))
 }
 
 async fn bind(key: &str, listen: &str) -> Result<TcpListener> {
-    let refused = |error| Failure::usage(format!("{key}: can't listen on {listen}: {error}"));
-    Ok(TcpListener::bind(listen).await.map_err(refused)?)
+    let refused = |error| usage(format!("{key}: can't listen on {listen}: {error}"));
+    TcpListener::bind(listen).await.map_err(refused)
 }
 
 async fn serve(args: GatewayArgs, options: ClientOptions) -> Result<()> {
@@ -113,7 +108,7 @@ async fn serve(args: GatewayArgs, options: ClientOptions) -> Result<()> {
     let serving = Serving { domains: args.domain, bucket_mode: args.bucket_mode };
     let gateway = Gateway::start_lagging(listener, gateway_options, serving, lagging).await.map_err(
         |error| match error {
-            GatewayError::Domain(_) => Failure::usage(format!("--domain: {error}")).into(),
+            GatewayError::Domain(_) => usage(format!("--domain: {error}")),
             error => anyhow::Error::from(error),
         },
     )?;

@@ -17,7 +17,7 @@ use serde_json::json;
 
 use crate::authority::SecureArgs;
 use crate::daemon::MasterArgs;
-use crate::exit::Failure;
+use crate::exit::usage;
 use crate::text::escaped;
 use crate::{audit, authority, backup};
 
@@ -74,8 +74,7 @@ pub struct Inspected {
 pub fn run_tool(tool: &MasterTool, args: MasterArgs) -> Result<()> {
     let uses_settings = matches!(tool, MasterTool::Audit { dir: None, .. } | MasterTool::Secure(_));
     if !uses_settings && args != MasterArgs::default() {
-        let text = "this tool takes the directory alone; leave out what stands before its name";
-        return Err(Failure::usage(text).into());
+        return Err(usage("this tool takes the directory alone; leave out what stands before its name"));
     }
     let options = args.options()?;
     let mut out = BufWriter::new(std::io::stdout().lock());
@@ -112,8 +111,7 @@ pub(crate) fn tell(text: &str) {
 
 /// The files of a directory whose names `number` understands, in order.
 pub(crate) fn files(dir: &Path, number: impl Fn(&str) -> Option<u64>) -> Result<Vec<(u64, PathBuf)>> {
-    let entries =
-        std::fs::read_dir(dir).map_err(|error| Failure::usage(format!("{}: {error}", dir.display())))?;
+    let entries = std::fs::read_dir(dir).map_err(|error| usage(format!("{}: {error}", dir.display())))?;
     let mut found = Vec::new();
     for entry in entries {
         let path = entry?.path();
@@ -126,10 +124,9 @@ pub(crate) fn files(dir: &Path, number: impl Fn(&str) -> Option<u64>) -> Result<
 
 pub(crate) fn cluster(dir: &Path) -> Result<ClusterId> {
     let path = dir.join(IDENTITY);
-    let bytes = std::fs::read(&path).map_err(|error| {
-        Failure::usage(format!("{}: {error}; name the directory of a master", path.display()))
-    })?;
-    identity::decode(&bytes).map_err(|why| Failure::usage(format!("{} {why}", path.display())).into())
+    let bytes = std::fs::read(&path)
+        .map_err(|error| usage(format!("{}: {error}; name the directory of a master", path.display())))?;
+    identity::decode(&bytes).map_err(|why| usage(format!("{} {why}", path.display())))
 }
 
 /// The catalog of the checkpoint after record `index`, or what is wrong with it.

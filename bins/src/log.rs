@@ -11,7 +11,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer, Registry, fmt, reload};
 
-use crate::exit::Failure;
+use crate::exit::usage;
 
 /// The log of this process, on standard error.
 pub(crate) struct Log {
@@ -39,7 +39,7 @@ impl Log {
 
     /// Has it go on like this. `$CAIRN_LOG` takes the place of the filter, as at the start.
     pub(crate) fn set(&self, format: LogFormat, filter: &str) -> Result<()> {
-        let filter = runtime_real::log::filter(filter).map_err(|error| Failure::usage(error.to_string()))?;
+        let filter = runtime_real::log::filter(filter).map_err(usage)?;
         self.is_json.store(format == LogFormat::Json, Relaxed);
         Ok(self.filter.reload(filter)?)
     }

@@ -7,14 +7,14 @@ use anyhow::{Context, Result};
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::exit::Failure;
+use crate::exit::usage;
 
 /// Has the kernel end this process with the one that started it.
 pub(crate) fn end_with(parent: i32) -> Result<()> {
     set_parent_process_death_signal(Some(Signal::KILL)).context("asking to end with the parent")?;
     // It may have ended before the kernel was asked.
     if getppid().map(Pid::as_raw_pid) != Some(parent) {
-        return Err(Failure::usage(format!("process {parent}, which started this one, has ended")).into());
+        return Err(usage(format!("process {parent}, which started this one, has ended")));
     }
     Ok(())
 }

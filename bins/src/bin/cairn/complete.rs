@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use bins::exit::Failure;
+use bins::exit::usage;
 use bins::text::shown;
 use clap::CommandFactory;
 use clap_complete::engine::{ArgValueCompleter, CompletionCandidate};
@@ -28,7 +28,7 @@ pub(crate) fn answer() {
 pub(crate) fn script(shell: clap_complete::Shell) -> Result<Vec<u8>> {
     let shells = Shells::builtins();
     let name = shell.to_string();
-    let shell = shells.completer(&name).ok_or_else(|| Failure::usage(format!("{name}: not supported")))?;
+    let shell = shells.completer(&name).ok_or_else(|| usage(format!("{name}: not supported")))?;
     let mut script = Vec::new();
     shell.write_registration(ASKED, "cairn", "cairn", "cairn", &mut script).context("writing the script")?;
     Ok(script)

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Result;
-use bins::exit::Failure;
+use bins::exit::usage;
 use cairn_node::membership::Membership;
 use runtime_real::client::{Cluster, MasterReply, MasterRequest, membership};
 use runtime_real::config::ClientOptions;
@@ -40,8 +40,7 @@ struct Known {
 
 /// Settings from the command line and the environment, else the configuration, else the defaults.
 pub(crate) async fn connect(global: &Global, command: &Command) -> Result<Connection> {
-    let mut options = membership::options(global.identity.as_deref().map(Path::new))
-        .map_err(|error| Failure::usage(error.to_string()))?;
+    let mut options = membership::options(global.identity.as_deref().map(Path::new)).map_err(usage)?;
     options.name_masters(&global.master);
     if let Some(user) = &global.user {
         options.user.clone_from(user);
@@ -60,14 +59,14 @@ pub(crate) async fn connect(global: &Global, command: &Command) -> Result<Connec
         (false, None | Some(0)) => 0,
         (false, Some(_)) => {
             let text = "--stale is for commands that only read files and their names: ls, stat, find, du, cat, head, get, checksum, sha256sum";
-            return Err(Failure::usage(text).into());
+            return Err(usage(text));
         }
     };
-    options.validate().map_err(|error| Failure::usage(error.to_string()))?;
+    options.validate().map_err(usage)?;
     // One that can't be used is told at once, not after every master was tried for a minute.
     let shown = membership::of(&options);
     if let Membership::Unusable(why) = &shown {
-        return Err(Failure::usage(why.to_string()).into());
+        return Err(usage(why));
     }
     let client = |masters: &[String]| {
         Cluster::builder().options(options.clone()).masters(masters).known_as(shown.clone()).connect()

@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use anyhow::Result;
-use bins::exit::{Exit, Failure};
+use bins::exit::{Exit, exit_of};
 use rustix::process::{Signal as Number, getpid, kill_process};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
@@ -29,7 +29,7 @@ impl Signals {
         })
     }
 
-    async fn next(&mut self) -> Failure {
+    async fn next(&mut self) -> anyhow::Error {
         let hung_up = async {
             match &mut self.hang_up {
                 Some(signal) => signal.recv().await,
@@ -38,9 +38,9 @@ impl Signals {
         };
         tokio::select! {
             biased;
-            _ = self.interrupt.recv() => Failure::new(Exit::Interrupted, "interrupted"),
-            _ = self.terminate.recv() => Failure::new(Exit::Terminated, "terminated"),
-            _ = hung_up => Failure::new(Exit::HungUp, "hung up"),
+            _ = self.interrupt.recv() => Exit::Interrupted.because("interrupted"),
+            _ = self.terminate.recv() => Exit::Terminated.because("terminated"),
+            _ = hung_up => Exit::HungUp.because("hung up"),
         }
     }
 }
@@ -74,7 +74,7 @@ pub(crate) fn insist() -> Result<()> {
     tokio::spawn(async move {
         let end = signals.next().await;
         tokio::time::sleep(PATIENCE).await;
-        end.exit.now();
+        exit_of(&end).now();
     });
     Ok(())
 }
@@ -91,7 +91,7 @@ pub(crate) async fn dropped(work: impl Future<Output = Result<()>>) -> Result<()
     let mut signals = Signals::new()?;
     tokio::select! {
         biased;
-        end = signals.next() => Err(end.into()),
+        end = signals.next() => Err(end),
         result = work => result,
     }
 }
@@ -112,9 +112,9 @@ where
     tell.send_replace(true);
     tokio::select! {
         biased;
-        again = signals.next() => Err(again.into()),
+        again = signals.next() => Err(again),
         // How it ended does not matter any more: the signal is the reason.
-        _ = tokio::time::timeout(GRACE, work) => Err(end.into()),
+        _ = tokio::time::timeout(GRACE, work) => Err(end),
     }
 }
 
@@ -125,7 +125,7 @@ pub(crate) struct Stop(watch::Receiver<bool>);
 impl Stop {
     /// Fails once it was.
     pub(crate) fn check(&self) -> Result<()> {
-        if *self.0.borrow() { Err(stopped().into()) } else { Ok(()) }
+        if *self.0.borrow() { Err(stopped()) } else { Ok(()) }
     }
 
     /// Runs `work` until it ends or the command is told to.
@@ -133,12 +133,12 @@ impl Stop {
         let mut told = self.0.clone();
         tokio::select! {
             biased;
-            Ok(_) = told.wait_for(|told| *told) => Err(stopped().into()),
+            Ok(_) = told.wait_for(|told| *told) => Err(stopped()),
             result = work => result,
         }
     }
 }
 
-fn stopped() -> Failure {
-    Failure::new(Exit::Interrupted, "interrupted")
+fn stopped() -> anyhow::Error {
+    Exit::Interrupted.because("interrupted")
 }

@@ -20,7 +20,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Result;
-use bins::exit::{Exit, Failure, exit_of, finish};
+use bins::exit::{Exit, exit_of, finish, usage};
 use clap::Parser;
 use indicatif::HumanDuration;
 use runtime_real::client::Cluster;
@@ -50,7 +50,7 @@ fn main() -> ExitCode {
             Ok(Some(call)) => call,
             Ok(None) => return ExitCode::SUCCESS,
             Err(why) => {
-                finish("mount.cairn", Err(Failure::usage(why).into()));
+                finish("mount.cairn", Err(usage(why)));
                 return mount::helper::code(false, true);
             }
         };

@@ -4,7 +4,7 @@ use std::io::{ErrorKind, IsTerminal, Write};
 use std::sync::OnceLock;
 
 use anyhow::Result;
-use bins::exit::{Exit, Failure, NobodyReads};
+use bins::exit::{Exit, NobodyReads};
 use bins::text::{escaped, escaped_lines};
 use bytesize::ByteSize;
 use cairn_core::message::{FileKind, FileStatus};
@@ -74,7 +74,7 @@ impl Output {
     pub(crate) fn written(self, written: std::io::Result<()>) -> Result<()> {
         match written {
             Ok(()) if self.only_prints && stdout_closed() => {
-                Err(Failure::new(Exit::Failed, "standard output is closed").into())
+                Err(Exit::Failed.because("standard output is closed"))
             }
             Err(error) if error.kind() == ErrorKind::BrokenPipe && self.only_prints => {
                 Err(NobodyReads.into())
@@ -94,7 +94,7 @@ impl Output {
         match LOST.get() {
             Some(error) if result.is_ok() => {
                 let text = format!("all was done, but not all could be written to standard output: {error}");
-                Err(Failure::new(Exit::Failed, text).into())
+                Err(Exit::Failed.because(text))
             }
             _ => result,
         }

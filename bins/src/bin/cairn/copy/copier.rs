@@ -304,7 +304,7 @@ impl<'a> Copier<'a> {
                 let opened = is_closed(there.mode()) && std::fs::set_permissions(to, open).is_ok();
                 Ok(opened.then(|| Finish::Mode(there.mode())))
             }
-            (Err(error), _) => Err(local_error(to, &error).into()),
+            (Err(error), _) => Err(local_error(to, &error)),
         }
     }
 
@@ -328,7 +328,7 @@ impl<'a> Copier<'a> {
 
     fn set_local(&self, to: &Path, status: &FileStatus) -> Result<()> {
         let set = File::open(to).and_then(|file| self.keep.apply(&file, status, None));
-        set.map_err(|error| local_error(to, &error).into())
+        set.map_err(|error| local_error(to, &error))
     }
 
     /// Gives directories in the cluster their attributes, once everything is in them. `ended` is told of failures, as by [`walk`].
@@ -359,7 +359,7 @@ impl<'a> Copier<'a> {
             let done = match finish {
                 Finish::As(source) => source.status().map_or(Ok(()), |status| self.set_local(&to, status)),
                 Finish::Mode(mode) => std::fs::set_permissions(&to, Permissions::from_mode(mode))
-                    .map_err(|error| local_error(&to, &error).into()),
+                    .map_err(|error| local_error(&to, &error)),
             };
             all = all.and(done);
         }

@@ -4,7 +4,7 @@ use std::io::SeekFrom;
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use bins::exit::Failure;
+use bins::exit::usage;
 use bins::text::shown;
 use cairn_core::message::FileStatus;
 use runtime_real::client::Cluster;
@@ -48,12 +48,12 @@ pub(crate) async fn get(cluster: &Cluster, out: Output, args: GetArgs) -> Result
 async fn sources(copier: &Copier<'_>, args: &GetArgs) -> Result<()> {
     let GetArgs { sources, target, .. } = args;
     if sources.len() > 1 && args.no_target_directory {
-        return Err(Failure::usage("-T takes one source: the target is to be that one").into());
+        return Err(usage("-T takes one source: the target is to be that one"));
     }
     let local = Path::new(target);
     let into = !args.no_target_directory && local.is_dir();
     if !local.is_dir() && (sources.len() > 1 || target.ends_with('/')) {
-        return Err(Failure::usage(format!("{}: no such local directory", shown(local))).into());
+        return Err(usage(format!("{}: no such local directory", shown(local))));
     }
     let target = Place::Local(local.to_owned());
     if let [only] = &sources[..] {
@@ -94,7 +94,7 @@ async fn source(copier: &Copier<'_>, (from, status, to): Found, recursive: bool)
         return copier.file(&from, Some(&status), &to).await;
     }
     if !recursive {
-        return Err(Failure::usage(format!("{}: is a directory (use -r)", from.show())).into());
+        return Err(usage(format!("{}: is a directory (use -r)", from.show())));
     }
     copier.progress.begin_stored(copier.cluster, from.show());
     copier.tree(from, Some(status), to).await

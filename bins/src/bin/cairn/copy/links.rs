@@ -38,7 +38,7 @@ pub(super) async fn store(cluster: &Cluster, target: &str, path: &str, force: bo
 }
 
 fn fetch(target: &str, local: &Path, force: bool) -> Result<()> {
-    let fault = |error| anyhow::Error::from(local_error(local, &error));
+    let fault = |error| local_error(local, &error);
     match std::os::unix::fs::symlink(target, local) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
         made => return made.map_err(fault),

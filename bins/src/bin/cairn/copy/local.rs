@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use bins::exit::{Exists, Exit, Failure};
+use bins::exit::{Exists, Exit, usage};
 use bins::text::shown;
 use rustix::fs::Mode;
 use tempfile::TempPath;
@@ -37,7 +37,7 @@ pub(crate) struct Landing {
 impl Landing {
     /// A file to be at `local`; with `force` also where one is.
     pub(crate) fn new(local: &Path, force: bool) -> Result<Landing> {
-        let refuse = |what| Failure::new(Exit::Refused, format!("{}: {what}", shown(local)));
+        let refuse = |what| Exit::Refused.because(format!("{}: {what}", shown(local)));
         let replaced = match std::fs::symlink_metadata(local) {
             Err(_) => None,
             Ok(_) => {
@@ -45,7 +45,7 @@ impl Landing {
             }
         };
         if replaced.as_ref().is_some_and(Metadata::is_dir) {
-            return Err(refuse("is a directory; a file can't take its place").into());
+            return Err(refuse("is a directory; a file can't take its place"));
         }
         if replaced.is_some() && !force {
             return Err(Exists { path: shown(local), hint: "use -f to overwrite" }.into());
@@ -57,7 +57,7 @@ impl Landing {
             _ => Path::new("."),
         };
         if !parent.is_dir() {
-            return Err(Failure::usage(format!("{}: no such local directory", shown(parent))).into());
+            return Err(usage(format!("{}: no such local directory", shown(parent))));
         }
         // The name is short: with a part of the file's own it could be longer than names may be.
         let made = tempfile::Builder::new().prefix(".cairn-").tempfile_in(parent);
@@ -74,8 +74,7 @@ impl Landing {
         match self.temporary.persist_noclobber(&self.place) {
             Ok(()) => Ok(()),
             Err(error) if error.error.kind() == ErrorKind::AlreadyExists => {
-                let text = format!("{}: has come to exist meanwhile", shown(&self.place));
-                Err(Failure::new(Exit::Refused, text).into())
+                Err(Exit::Refused.because(format!("{}: has come to exist meanwhile", shown(&self.place))))
             }
             // Not every file system can do that.
             Err(error) => error.path.persist(&self.place).map_err(|error| error.error).with_context(context),

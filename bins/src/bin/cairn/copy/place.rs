@@ -7,7 +7,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use bins::exit::Failure;
+use bins::exit::usage;
 use bins::text::shown;
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::message::{FileKind, FileStatus};
@@ -147,17 +147,16 @@ impl Place {
     pub(super) fn both(source: &str, target: &str) -> Result<(Place, Place)> {
         let (from, to) = (Place::parse(source)?, Place::parse(target)?);
         match (&from, &to) {
-            (Place::Local(_), Place::Local(_)) => Err(Failure::usage(format!(
+            (Place::Local(_), Place::Local(_)) => Err(usage(format!(
                 "say which one is in the cluster: `cairn sync {source} {CLUSTER}/{}` stores, \
                  `cairn sync {CLUSTER}/{} {target}` fetches",
                 target.trim_start_matches('/'),
                 source.trim_start_matches('/')
-            ))
-            .into()),
+            ))),
             (Place::Stored(from), Place::Stored(to))
                 if from == to || to.starts_with(&format!("{}/", from.trim_end_matches('/'))) =>
             {
-                Err(Failure::usage(format!("{from}: can't be copied into itself")).into())
+                Err(usage(format!("{from}: can't be copied into itself")))
             }
             _ => Ok((from, to)),
         }
@@ -169,8 +168,8 @@ impl Place {
                 let path = without_slash(path);
                 Ok(Place::Stored(without_slash(path.strip_suffix("/.").unwrap_or(path)).to_owned()))
             }
-            Some(_) => Err(Failure::usage(format!("{text}: paths in the cluster begin with a slash")).into()),
-            None if text.is_empty() => Err(Failure::usage("the name of a directory is empty").into()),
+            Some(_) => Err(usage(format!("{text}: paths in the cluster begin with a slash"))),
+            None if text.is_empty() => Err(usage("the name of a directory is empty")),
             None => Ok(Place::Local(text.into())),
         }
     }
@@ -203,8 +202,8 @@ impl Place {
         };
         match whole.file_name().map(|name| name.to_str()) {
             Some(Some(name)) => Ok(name.to_owned()),
-            Some(None) => Err(Failure::usage(format!("{}: has no name in UTF-8", shown(path))).into()),
-            None => Err(Failure::usage(format!("{}: has no name; give the target's", shown(path))).into()),
+            Some(None) => Err(usage(format!("{}: has no name in UTF-8", shown(path)))),
+            None => Err(usage(format!("{}: has no name; give the target's", shown(path)))),
         }
     }
 
@@ -218,8 +217,7 @@ impl Place {
             Place::Stored(top) => cluster.stat(top).await?.into(),
         };
         if !entry.directory {
-            let text = format!("{}: is a file; sync copies directories", self.at("").show());
-            return Err(Failure::usage(text).into());
+            return Err(usage(format!("{}: is a file; sync copies directories", self.at("").show())));
         }
         Ok(entry)
     }
@@ -286,7 +284,7 @@ impl Place {
             (Place::Local(local), _) => {
                 let local = local.clone();
                 let sum = tokio::task::spawn_blocking(move || {
-                    sum(&local).map_err(|error| anyhow::Error::from(local_error(&local, &error)))
+                    sum(&local).map_err(|error| local_error(&local, &error))
                 });
                 sum.await.context("reading a file")?
             }

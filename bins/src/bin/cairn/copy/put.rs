@@ -4,7 +4,7 @@ use std::fs::Metadata;
 use std::path::Path;
 
 use anyhow::Result;
-use bins::exit::{Exit, Failure, unless_forced};
+use bins::exit::{Exit, unless_forced, usage};
 use bins::text::shown;
 use cairn_core::error::ClientError;
 use cairn_core::message::FileStatus;
@@ -40,7 +40,7 @@ async fn sources(copier: &Copier<'_>, args: &PutArgs) -> Result<()> {
     let PutArgs { sources, target, .. } = args;
     let several = sources.len() > 1;
     if several && args.no_target_directory {
-        return Err(Failure::usage("-T takes one source: the target is to be that one").into());
+        return Err(usage("-T takes one source: the target is to be that one"));
     }
     if args.parents {
         let itself = several || (target.ends_with('/') && !args.no_target_directory);
@@ -51,13 +51,13 @@ async fn sources(copier: &Copier<'_>, args: &PutArgs) -> Result<()> {
     }
     let is_directory = is_directory(copier.cluster, target).await?;
     if several && !is_directory {
-        return Err(Failure::usage(format!("{target}: not a directory; several sources need one")).into());
+        return Err(usage(format!("{target}: not a directory; several sources need one")));
     }
     if args.no_target_directory {
         return source(copier, args, &sources[0], false).await;
     }
     if !is_directory && target.ends_with('/') {
-        return Err(Failure::usage(format!("{target}: no such directory (use -p to make it)")).into());
+        return Err(usage(format!("{target}: no such directory (use -p to make it)")));
     }
     if !several {
         return source(copier, args, &sources[0], is_directory).await;
@@ -73,7 +73,7 @@ async fn source(copier: &Copier<'_>, args: &PutArgs, source: &str, into: bool) -
     let target = without_slash(&args.target);
     if source == "-" {
         if into {
-            return Err(Failure::usage("standard input has no name: give the target's path").into());
+            return Err(usage("standard input has no name: give the target's path"));
         }
         let stored = copier.stream(Source::standard_input().await?, "-", target, masked(0o644)).await?;
         return copier.tell(&stored).await;
@@ -90,8 +90,7 @@ async fn source(copier: &Copier<'_>, args: &PutArgs, source: &str, into: bool) -
     }
     if !metadata.is_dir() {
         if args.target.ends_with('/') && !into {
-            let text = format!("{}: is not a directory, as {target}/ is to be", shown(local));
-            return Err(Failure::usage(text).into());
+            return Err(usage(format!("{}: is not a directory, as {target}/ is to be", shown(local))));
         }
         copier.progress.expect(metadata.len());
         let _place = copier.places.acquire_many(places(metadata.len())).await?;
@@ -99,7 +98,7 @@ async fn source(copier: &Copier<'_>, args: &PutArgs, source: &str, into: bool) -
         return copier.store_source(source, &metadata, local, &to.show()).await;
     }
     if !args.recursive {
-        return Err(Failure::usage(format!("{}: is a directory (use -r)", shown(local))).into());
+        return Err(usage(format!("{}: is a directory (use -r)", shown(local))));
     }
     copier.progress.begin_local(local.to_owned());
     copier.tree(from, None, to).await

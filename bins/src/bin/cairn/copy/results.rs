@@ -5,7 +5,7 @@ use std::collections::{HashMap, HashSet};
 use std::io::ErrorKind;
 
 use anyhow::Result;
-use bins::exit::{Exists, Exit, Failure, NobodyReads, exit_of};
+use bins::exit::{Exists, Exit, NobodyReads, exit_of};
 use bins::text::escaped;
 
 use crate::names::{base_name, contents_of};
@@ -36,7 +36,7 @@ impl Tally {
         let exit = exit_of(&error);
         if error.is::<NobodyReads>() && self.failed.get() > 0 {
             // The end is not as quiet as it would be otherwise: something was wrong before.
-            return Err(Failure::new(self.exit.get().unwrap_or(Exit::Failed), error.to_string()).into());
+            return Err(self.exit.get().unwrap_or(Exit::Failed).because(error));
         }
         if exit == Exit::Unavailable
             || exit.signal().is_some()
@@ -69,7 +69,7 @@ impl Tally {
                         ". {there} of them are there already: -f replaces them, `cairn sync` copies only what changed"
                     ));
                 }
-                Err(Failure::new(code.or(self.exit.get()).unwrap_or(Exit::Failed), text).into())
+                Err(code.or(self.exit.get()).unwrap_or(Exit::Failed).because(text))
             }
         }
     }
@@ -141,7 +141,7 @@ impl Claims {
             Some(first) if !directory => {
                 let text =
                     format!("{shown}: not copied to {target}, where this command has put {}", escaped(first));
-                Err(Failure::new(Exit::Refused, text).into())
+                Err(Exit::Refused.because(text))
             }
             _ => {
                 claims.insert(target.to_owned(), source.to_owned());

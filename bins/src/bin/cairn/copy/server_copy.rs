@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use bins::exit::{Failure, unless_forced};
+use bins::exit::{unless_forced, usage};
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::message::{FileKind, FileStatus};
 use runtime_real::client::Cluster;
@@ -143,17 +143,17 @@ async fn claim(copier: &Copier<'_>, args: &CpArgs, source: &str) -> Result<Optio
 
 async fn source(copier: &Copier<'_>, args: &CpArgs, (from, status, to): Found) -> Result<()> {
     if from == to {
-        return Err(Failure::usage(format!("{from}: is where it is to be copied to")).into());
+        return Err(usage(format!("{from}: is where it is to be copied to")));
     }
     let place = |path: &str| Place::Stored(path.to_owned());
     if !status.directory {
         return copier.file(&place(&from), Some(&status), &place(&to)).await;
     }
     if !args.recursive {
-        return Err(Failure::usage(format!("{from}: is a directory (use -r)")).into());
+        return Err(usage(format!("{from}: is a directory (use -r)")));
     }
     if to.starts_with(&join(&from, "")) {
-        return Err(Failure::usage(format!("{from}: can't be copied into itself")).into());
+        return Err(usage(format!("{from}: can't be copied into itself")));
     }
     if args.at_once {
         return at_once(copier, &from, &to).await;
@@ -180,7 +180,7 @@ fn or_local(error: anyhow::Error, source: &str, target: &str) -> anyhow::Error {
     } else {
         return error;
     };
-    Failure::usage(format!("{error:#} in the cluster; {command}")).into()
+    usage(format!("{error:#} in the cluster; {command}"))
 }
 
 /// Copies a directory as it is now: from a snapshot, to a name of its own, which the copy gives up when it is whole.

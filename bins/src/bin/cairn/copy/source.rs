@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use anyhow::{Context, Result};
-use bins::exit::{Exit, Failure};
+use bins::exit::{Exit, usage};
 use bins::text::shown;
 use bytes::{Bytes, BytesMut};
 use crc32fast::Hasher;
@@ -53,8 +53,8 @@ impl State {
 }
 
 /// What is wrong with a local path.
-pub(crate) fn local_error(path: &Path, error: &std::io::Error) -> Failure {
-    Failure::usage(format!("{}: {error}", shown(path)))
+pub(crate) fn local_error(path: &Path, error: &std::io::Error) -> anyhow::Error {
+    usage(format!("{}: {error}", shown(path)))
 }
 
 impl Source {
@@ -67,7 +67,7 @@ impl Source {
     pub(crate) async fn found(path: &Path) -> Result<(Source, Metadata)> {
         let (source, metadata) = Source::open(path, OFlags::NOFOLLOW).await?;
         if !metadata.is_file() {
-            return Err(Failure::new(Exit::Failed, format!("{}: is not a file any more", shown(path))).into());
+            return Err(Exit::Failed.because(format!("{}: is not a file any more", shown(path))));
         }
         Ok((source, metadata))
     }
@@ -86,9 +86,9 @@ impl Source {
     /// Standard input, from where it stands.
     pub(crate) async fn standard_input() -> Result<Source> {
         if stdin_closed() {
-            return Err(Failure::usage("standard input is closed").into());
+            return Err(usage("standard input is closed"));
         }
-        let fault = |error: std::io::Error| Failure::usage(format!("standard input: {error}"));
+        let fault = |error: std::io::Error| usage(format!("standard input: {error}"));
         let mut file = std::fs::File::from(std::io::stdin().as_fd().try_clone_to_owned().map_err(fault)?);
         let metadata = file.metadata().map_err(fault)?;
         let from = if metadata.is_file() { file.stream_position().map_err(fault)? } else { 0 };
@@ -150,7 +150,7 @@ impl Source {
         let ended = piece.is_empty() || self.at >= begin.length;
         if now.length < begin.length || (ended && now != begin && !self.is_still_there().await?) {
             let text = format!("{}: was changed while it was read; nothing of it is stored", self.name);
-            return Err(Failure::new(Exit::Failed, text).into());
+            return Err(Exit::Failed.because(text));
         }
         self.grew = now.length > begin.length;
         Ok(piece)

@@ -10,7 +10,7 @@ use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;
 
 use anyhow::Result;
-use bins::exit::{Exit, Failure, exit_of};
+use bins::exit::{Exit, exit_of, usage};
 use bins::text::shown;
 use cairn_core::error::{ClientError, MasterError};
 use runtime_real::client::Cluster;
@@ -81,7 +81,7 @@ pub(crate) async fn sync(cluster: &Cluster, out: Output, args: SyncArgs, stop: S
             }
             _ => format!("{source}: is in {target}, where --delete would take it away"),
         };
-        return Err(Failure::usage(text).into());
+        return Err(usage(text));
     }
     // The copying tells of what could go wrong, `sync` itself of what is done.
     let quiet = Output { json: false, quiet: out.quiet || out.json, ..out };
@@ -133,7 +133,7 @@ impl Sync<'_> {
                 "{}: is another directory now; not all of the first one was copied",
                 self.from.at("").show()
             );
-            return Err(Failure::new(Exit::Failed, text).into());
+            return Err(Exit::Failed.because(text));
         }
         if self.args.dry_run {
             return Ok(());
@@ -153,7 +153,7 @@ impl Sync<'_> {
             Place::Local(top) => {
                 let above = top.parent().map_or(Ok(()), std::fs::create_dir_all);
                 let made = above.and_then(|()| DirBuilder::new().recursive(true).mode(mode).create(top));
-                made.map_err(|error| local_error(top, &error).into())
+                made.map_err(|error| local_error(top, &error))
             }
             Place::Stored(top) => {
                 self.cluster.mkdir(parent(top), true, masked(0o755)).await?;
@@ -174,8 +174,7 @@ impl Sync<'_> {
         let doomed = self.doomed().await?;
         if let Some(objection) = doomed.objection(&self.from, &self.to, self.args.max_delete) {
             if !self.args.dry_run {
-                let text = format!("nothing was changed: {objection}");
-                return Err(Failure::new(Exit::Refused, text).into());
+                return Err(Exit::Refused.because(format!("nothing was changed: {objection}")));
             }
             self.out.note(&format!("without -n this would be refused: {objection}"))?;
         }
@@ -251,7 +250,7 @@ impl Sync<'_> {
                         let hint =
                             if self.args.delete { "something in it stays" } else { "--delete replaces it" };
                         let text = format!("{}: is {what} there; {hint}", self.to.at(&path).show());
-                        self.copier.count(Err(Failure::new(Exit::Refused, text).into()))?;
+                        self.copier.count(Err(Exit::Refused.because(text)))?;
                         continue;
                     }
                     None
@@ -359,7 +358,7 @@ impl Sync<'_> {
         match self.to.at(path) {
             Place::Local(local) => {
                 let made = DirBuilder::new().mode(mode).create(&local);
-                made.map_err(|error| local_error(&local, &error).into())
+                made.map_err(|error| local_error(&local, &error))
             }
             Place::Stored(path) => Ok(self.cluster.mkdir(path, false, mode as u16).await?),
         }

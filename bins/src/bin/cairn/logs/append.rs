@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use anyhow::{Context, Result};
-use bins::exit::{Exit, Failure};
+use bins::exit::{Exit, usage};
 use bytes::{Bytes, BytesMut};
 use cairn_core::payload::MAX_BATCH;
 use runtime_real::client::{Appending, Cluster, FileAppender};
@@ -34,7 +34,7 @@ struct Sums {
 
 pub(crate) async fn append(cluster: &Cluster, out: Output, args: AppendArgs, stop: Stop) -> Result<()> {
     if stdin_closed() {
-        return Err(Failure::usage("standard input is closed; give it the records").into());
+        return Err(usage("standard input is closed; give it the records"));
     }
     // What must be whole is read before anything is done about the file.
     let whole = match args.whole || args.expect_length.is_some() {
@@ -85,8 +85,7 @@ async fn whole_input() -> Result<Bytes> {
     let mut stdin = tokio::io::stdin().take(MAX_BATCH + 1);
     stdin.read_to_end(&mut input).await.context("standard input")?;
     if input.len() as u64 > MAX_BATCH {
-        let text = "standard input has more than 16 MiB, the most that one record may have";
-        return Err(Failure::usage(text).into());
+        return Err(usage("standard input has more than 16 MiB, the most that one record may have"));
     }
     Ok(input.into())
 }
@@ -170,8 +169,7 @@ impl<R: AsyncRead + Unpin> Records<R> {
             }
             self.buffer.reserve(PIECE);
             let read = self.input.read_buf(&mut self.buffer).await;
-            let read =
-                read.map_err(|error| Failure::new(Exit::Failed, format!("standard input: {error}")))?;
+            let read = read.map_err(|error| Exit::Failed.because(format!("standard input: {error}")))?;
             self.is_over = read == 0;
         }
     }

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result};
-use bins::exit::{Exit, Failure};
+use bins::exit::{Exit, usage};
 use cairn_mount::{MountError, MountOptions, Mounted};
 use runtime_real::client::Cluster;
 use rustix::io::Errno;
@@ -98,13 +98,13 @@ pub(crate) fn in_background(out: Output, args: &MountArgs) -> Result<()> {
 }
 
 fn place(at: &Path) -> Result<PathBuf> {
-    table::place(at).map_err(|error| Failure::usage(format!("{}: {error}", at.display())).into())
+    table::place(at).map_err(|error| usage(format!("{}: {error}", at.display())))
 }
 
 /// Mounts, and serves until it is unmounted or the process is told to end.
 pub(crate) async fn mount(cluster: &Cluster, masters: &[String], out: Output, args: MountArgs) -> Result<()> {
     if let Some(other) = args.options.iter().find(|option| !option.is_empty() && !is_known(option)) {
-        return Err(Failure::usage(format!("-o {other}: there is no such option")).into());
+        return Err(usage(format!("-o {other}: there is no such option")));
     }
     let has = |wanted: &str| args.options.iter().any(|option| option == wanted);
     let at = place(&args.at)?;
@@ -124,15 +124,15 @@ pub(crate) async fn mount(cluster: &Cluster, masters: &[String], out: Output, ar
         return Ok(());
     }
     let log = log_of(&args)?;
-    runtime_real::log::init("warn,fuser=error").map_err(|error| Failure::usage(error.to_string()))?;
+    runtime_real::log::init("warn,fuser=error").map_err(usage)?;
     // Before anything is mounted that they would leave behind.
     let mut signals =
         [signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?, signal(SignalKind::hangup())?];
     let [interrupt, terminate, hang_up] = &mut signals;
     let mut mounted = tokio::select! {
         mounted = mount_at(cluster, &at, options) => mounted?,
-        _ = interrupt.recv() => return Err(Failure::new(Exit::Interrupted, "interrupted").into()),
-        _ = terminate.recv() => return Err(Failure::new(Exit::Terminated, "terminated").into()),
+        _ = interrupt.recv() => return Err(Exit::Interrupted.because("interrupted")),
+        _ = terminate.recv() => return Err(Exit::Terminated.because("terminated")),
         silent = super::tell_of_silence(cluster, out) => return silent,
     };
     let device = table::at(&at)?.map(|entry| entry.device);
@@ -161,14 +161,14 @@ pub(crate) async fn mount(cluster: &Cluster, masters: &[String], out: Output, ar
         None if table::at(&at)?.map(|entry| entry.device) != device => Ok(()),
         None => mounted.unmount().await,
     };
-    ended.map_err(|why| Failure::new(Exit::Failed, format!("{}: {why}", at.display())).into())
+    ended.map_err(|why| Exit::Failed.because(format!("{}: {why}", at.display())))
 }
 
 /// Mounts at a place that was made by [`place`].
 async fn mount_at(cluster: &Cluster, at: &Path, options: MountOptions) -> Result<Mounted> {
     clear(at)?;
     if !at.is_dir() {
-        return Err(Failure::usage(format!("{} is no directory; make it first", at.display())).into());
+        return Err(usage(format!("{} is no directory; make it first", at.display())));
     }
     cairn_mount::mount(cluster.clone(), at, options).await.map_err(refused)
 }
@@ -184,9 +184,8 @@ pub(crate) async fn of_dev(cluster: &Cluster, at: &Path) -> Result<(PathBuf, Mou
 fn refused(error: MountError) -> anyhow::Error {
     match error {
         MountError::Cluster(error) => error.into(),
-        MountError::NotADirectory(_) => Failure::usage(error.to_string()).into(),
-        MountError::Outdated => Failure::new(Exit::Refused, error.to_string()).into(),
-        MountError::Kernel { .. } => Failure::new(Exit::Refused, error.to_string()).into(),
+        MountError::NotADirectory(_) => usage(error),
+        MountError::Outdated | MountError::Kernel { .. } => Exit::Refused.because(error),
     }
 }
 
@@ -205,7 +204,7 @@ fn clear(at: &Path) -> Result<()> {
         Err(error) if Errno::from_io_error(&error) == Some(Errno::NOTCONN) => take_down(at, true),
         _ => {
             let text = format!("{} has a cluster mounted already (`cairn umount` removes it)", at.display());
-            Err(Failure::new(Exit::Refused, text).into())
+            Err(Exit::Refused.because(text))
         }
     }
 }
@@ -214,7 +213,7 @@ fn clear(at: &Path) -> Result<()> {
 fn log_of(args: &MountArgs) -> Result<File> {
     let log = args.log.as_deref().unwrap_or(Path::new("/dev/null"));
     let opened = OpenOptions::new().create(true).append(true).open(log);
-    opened.map_err(|error| Failure::usage(format!("{}: {error}", log.display())).into())
+    opened.map_err(|error| usage(format!("{}: {error}", log.display())))
 }
 
 /// Lets go of the terminal and of whoever waits for the mount.
@@ -233,7 +232,7 @@ pub(crate) fn umount(out: Output, args: &UmountArgs) -> Result<()> {
     for at in &args.at {
         let at = place(at)?;
         if table::at(&at)?.is_none() {
-            return Err(Failure::usage(format!("{} has no cluster mounted", at.display())).into());
+            return Err(usage(format!("{} has no cluster mounted", at.display())));
         }
         // The machine may be switched off next. A mount that can't be opened is dead, or another user's.
         let mounted = if args.lazy { None } else { std::fs::File::open(&at).ok() };
@@ -246,7 +245,7 @@ pub(crate) fn umount(out: Output, args: &UmountArgs) -> Result<()> {
                 "{} is unmounted, but not all that programs did there is stored: {error}. If the cluster is only away, the mount's process goes on trying until its timeout",
                 at.display()
             );
-            return Err(Failure::new(Exit::Failed, text).into());
+            return Err(Exit::Failed.because(text));
         }
         out.done(&json!({ "at": at.display().to_string() }))?;
     }
@@ -258,7 +257,7 @@ fn take_down(at: &Path, lazy: bool) -> Result<()> {
     let busy = || {
         let text =
             format!("{} is in use; end the programs there (`fuser -vm {0}`), or use --lazy", at.display());
-        anyhow::Error::from(Failure::new(Exit::Refused, text))
+        Exit::Refused.because(text)
     };
     match rustix::mount::unmount(at, flags) {
         Ok(()) => return Ok(()),
@@ -273,19 +272,11 @@ fn take_down(at: &Path, lazy: bool) -> Result<()> {
             Ok(done) if done.status.success() => return Ok(()),
             Ok(done) => {
                 let why = String::from_utf8_lossy(&done.stderr).trim().to_owned();
-                return Err(if why.contains("busy") {
-                    busy()
-                } else {
-                    Failure::new(Exit::Failed, why).into()
-                });
+                return Err(if why.contains("busy") { busy() } else { Exit::Failed.because(why) });
             }
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
             Err(error) => return Err(error).context(helper),
         }
     }
-    Err(Failure::new(
-        Exit::Refused,
-        "only root can unmount without `fusermount3`, which the package fuse3 has",
-    )
-    .into())
+    Err(Exit::Refused.because("only root can unmount without `fusermount3`, which the package fuse3 has"))
 }

@@ -5,7 +5,7 @@ use std::str::FromStr;
 use std::time::SystemTime;
 
 use anyhow::Result;
-use bins::exit::Failure;
+use bins::exit::usage;
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::message::FileStatus;
 use cairn_core::time::UnixMs;
@@ -217,7 +217,7 @@ pub(crate) async fn chmod(cluster: &Cluster, out: Output, args: ChmodArgs) -> Re
 pub(crate) async fn chown(cluster: &Cluster, out: Output, args: ChownArgs) -> Result<()> {
     let (owner, group) = args.owner.split_once(':').unwrap_or((&args.owner, ""));
     if owner.is_empty() && group.is_empty() {
-        return Err(Failure::usage("give OWNER, OWNER:GROUP or :GROUP").into());
+        return Err(usage("give OWNER, OWNER:GROUP or :GROUP"));
     }
     let some = |name: &str| (!name.is_empty()).then(|| name.to_owned());
     let change = async |path: &str| {

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use bins::exit::{Exit, Failure};
+use bins::exit::{Exit, usage};
 use bins::text::escaped;
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::message::{ClusterStatus, Medium, VolumeStatus};
@@ -46,7 +46,7 @@ pub(crate) async fn class(
                 (class, Some(_)) => {
                     let text =
                         format!("--cold-after goes with `cold` or `standard`, not with `{}`", class.name());
-                    return Err(Failure::usage(text).into());
+                    return Err(usage(text));
                 }
             };
             let replicas = replicas.unwrap_or(0);
@@ -158,10 +158,6 @@ async fn follow(
     }
 }
 
-fn unavailable(text: String) -> anyhow::Error {
-    Failure::new(Exit::Unavailable, text).into()
-}
-
 /// How much is coded at and below a path, and why not all.
 async fn coded(cluster: &Cluster, path: &str) -> Result<String> {
     let ClassProgress { bytes, coded_bytes, .. } = follow(cluster, path, async |_| Ok(true)).await?;
@@ -185,12 +181,12 @@ async fn settle(cluster: &Cluster, out: Output, path: &str, until: Option<Instan
         if let Health::Degraded { goal } = health(&status)
             && cluster.class_of(path).await?.keeping.replicas >= goal
         {
-            return Err(unavailable(format!(
+            return Err(Exit::Unavailable.because(format!(
                 "the class is set, but {path} needs {goal} chunkservers with room; start more"
             )));
         }
         if until.is_some_and(|until| Instant::now() >= until) {
-            return Err(unavailable(format!(
+            return Err(Exit::Unavailable.because(format!(
                 "the class is set, and data of {path} still moves: at least {} chunks",
                 page.pending
             )));
@@ -209,7 +205,7 @@ async fn settle(cluster: &Cluster, out: Output, path: &str, until: Option<Instan
     }
     match missing {
         0 => Ok(()),
-        _ => Err(unavailable(format!(
+        _ => Err(Exit::Unavailable.because(format!(
             "the class is set, but {missing} chunks of {path} are on no chunkserver that is here; see `cairn fsck`"
         ))),
     }
@@ -247,9 +243,8 @@ impl Scratch<'_> {
                 last = (page.in_memory, Instant::now());
             }
             if page.in_memory > 0 && last.1.elapsed() >= patience {
-                return Err(unavailable(
-                    "it is still in memory alone; `cairn status` says why nothing is copied".into(),
-                ));
+                return Err(Exit::Unavailable
+                    .because("it is still in memory alone; `cairn status` says why nothing is copied"));
             }
             Ok(page.in_memory == 0)
         };
@@ -259,7 +254,7 @@ impl Scratch<'_> {
             .missing
         {
             0 => Ok(()),
-            missing => Err(unavailable(format!(
+            missing => Err(Exit::Unavailable.because(format!(
                 "{to}: is there, but {missing} chunks of it are on no chunkserver that is here; see `cairn fsck`"
             ))),
         }

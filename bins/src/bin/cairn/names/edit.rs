@@ -1,7 +1,7 @@
 //! Commands that change what is in a file: `truncate`, `write`.
 
 use anyhow::{Context, Result};
-use bins::exit::Failure;
+use bins::exit::usage;
 use runtime_real::client::{ClientError, Cluster, MasterError};
 use serde_json::json;
 use tokio::io::AsyncReadExt;
@@ -34,7 +34,7 @@ pub(crate) async fn truncate(cluster: &Cluster, out: Output, args: TruncateArgs)
 
 pub(crate) async fn write(cluster: &Cluster, out: Output, args: WriteArgs) -> Result<()> {
     if stdin_closed() {
-        return Err(Failure::usage("standard input is closed; give it the bytes").into());
+        return Err(usage("standard input is closed; give it the bytes"));
     }
     let file = cluster.edit(&args.path).create(args.create).mode(masked(0o666)).await?;
     let (start, mut at) = (args.at.0, args.at.0);

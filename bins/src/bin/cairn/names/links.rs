@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
-use bins::exit::Failure;
+use bins::exit::usage;
 use runtime_real::client::Cluster;
 
 use super::{join, pattern};
@@ -108,7 +108,7 @@ pub(crate) async fn resolve(cluster: &Cluster, command: &mut Command, literal: b
         if expands && there.rsplit('/').skip(own).any(pattern::is_pattern) {
             let text =
                 format!("{directory} leads to {there}, which would be taken for a pattern: give --literal");
-            return Err(Failure::usage(text).into());
+            return Err(usage(text));
         }
         *named = format!("{prefix}{}{slashes}", join(there, name));
     }

@@ -14,7 +14,7 @@ pub(crate) mod trash;
 use std::collections::HashMap;
 
 use anyhow::Result;
-use bins::exit::{Exit, Failure, unless_forced};
+use bins::exit::{Exit, unless_forced, usage};
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::TrashId;
 use cairn_core::message::FileStatus;
@@ -56,10 +56,7 @@ pub(crate) async fn into_directory(cluster: &Cluster, base: &str, name: &str) ->
         Some(_) => {
             Err(ClientError::Master(MasterError::NotADirectory(without_slash(base).to_owned())).into())
         }
-        None => {
-            Err(Failure::usage(format!("{base}: no such directory; make it with `cairn mkdir -p` first"))
-                .into())
-        }
+        None => Err(usage(format!("{base}: no such directory; make it with `cairn mkdir -p` first"))),
     }
 }
 
@@ -82,7 +79,7 @@ pub(crate) fn base_name(path: &str) -> Result<&str> {
         .rsplit('/')
         .next()
         .filter(|name| !name.is_empty())
-        .ok_or_else(|| Failure::usage(format!("{path:?} names no file")).into())
+        .ok_or_else(|| usage(format!("{path:?} names no file")))
 }
 
 pub(crate) async fn mv(cluster: &Cluster, out: Output, args: MvArgs) -> Result<()> {
@@ -98,7 +95,7 @@ pub(crate) async fn mv(cluster: &Cluster, out: Output, args: MvArgs) -> Result<(
         };
         if let Some(first) = moved.get(&to) {
             let text = format!("{from}: not moved to {to}, where this command has put {first}");
-            return Err(Failure::new(Exit::Refused, text).into());
+            return Err(Exit::Refused.because(text));
         }
         let done = cluster.rename(from, &to, args.force).await;
         done.map_err(|error| unless_forced(args.force, error))?;
@@ -124,10 +121,10 @@ pub(crate) async fn check_target(
         return Ok(());
     }
     if itself {
-        return Err(Failure::usage("-T takes one source: the target is to be that one").into());
+        return Err(usage("-T takes one source: the target is to be that one"));
     }
     if !is_directory(cluster, target).await? {
-        return Err(Failure::usage(format!("{target}: not a directory; several sources need one")).into());
+        return Err(usage(format!("{target}: not a directory; several sources need one")));
     }
     Ok(())
 }
@@ -187,11 +184,10 @@ pub(crate) async fn restore(cluster: &Cluster, out: Output, args: RestoreArgs) -
 
 /// What to do about something that can't be brought back. `path` is empty if its number was given.
 async fn unrestored(cluster: &Cluster, path: &str, is_elsewhere: bool, error: ClientError) -> anyhow::Error {
-    let usage = |text: String| anyhow::Error::from(Failure::usage(text));
     match error {
         ClientError::Master(MasterError::AlreadyExists(path)) => {
             let text = format!("{path}: already exists (use --to PATH to bring it back to another path)");
-            Failure::new(Exit::Refused, text).into()
+            Exit::Refused.because(text)
         }
         // What is not in the trash is called so; a path alone is that of a directory that it needs.
         ClientError::Master(MasterError::NotFound(gone))

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::Result;
-use bins::exit::Failure;
+use bins::exit::usage;
 use cairn_core::error::{ClientError, MasterError};
 use glob::{MatchOptions, Pattern};
 use runtime_real::client::Cluster;
@@ -16,7 +16,7 @@ const NAMES: MatchOptions =
 
 /// Reads a pattern that was given for one.
 pub(crate) fn parse(text: &str) -> Result<Pattern> {
-    Pattern::new(text).map_err(|error| Failure::usage(format!("{text:?} is no pattern: {error}")).into())
+    Pattern::new(text).map_err(|error| usage(format!("{text:?} is no pattern: {error}")))
 }
 
 pub(super) fn is_pattern(text: &str) -> bool {

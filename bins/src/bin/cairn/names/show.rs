@@ -3,7 +3,7 @@
 use std::cell::Cell;
 
 use anyhow::{Context, Result};
-use bins::exit::{Exit, Failure};
+use bins::exit::{Exit, usage};
 use bins::text::escaped;
 use cairn_core::id::{ChunkUuid, ClusterId};
 use cairn_core::message::{
@@ -167,7 +167,7 @@ pub(crate) async fn checksum(cluster: &Cluster, out: Output, args: ChecksumArgs)
         0 => summed,
         different => {
             // What could not be read was told; what is wrong weighs more.
-            Err(Failure::new(Exit::Failed, format!("{different} files differ from their checksums")).into())
+            Err(Exit::Failed.because(format!("{different} files differ from their checksums")))
         }
     }
 }
@@ -175,9 +175,7 @@ pub(crate) async fn checksum(cluster: &Cluster, out: Output, args: ChecksumArgs)
 /// What a path leads to, which must be no directory.
 async fn file_at(cluster: &Cluster, path: &str) -> Result<FileStatus> {
     match cluster.stat_target(path).await? {
-        status if status.directory => {
-            Err(Failure::usage(format!("{path}: is a directory; name files")).into())
-        }
+        status if status.directory => Err(usage(format!("{path}: is a directory; name files"))),
         status => Ok(status),
     }
 }

@@ -3,7 +3,7 @@
 use std::time::SystemTime;
 
 use anyhow::Result;
-use bins::exit::{Exit, Failure};
+use bins::exit::Exit;
 use bins::text::escaped;
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::time::UnixMs;
@@ -208,6 +208,6 @@ pub(crate) async fn frozen(
         let text = format!(
             "the copy is made, but snapshot {name} of {path} may be there for another minute: {error}"
         );
-        Failure::new(Exit::Unavailable, text).into()
+        Exit::Unavailable.because(text)
     })
 }

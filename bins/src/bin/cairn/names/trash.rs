@@ -1,7 +1,7 @@
 //! `cairn trash`: what was deleted, and how to have its space back before its time.
 
 use anyhow::Result;
-use bins::exit::Failure;
+use bins::exit::usage;
 use cairn_core::id::TrashId;
 use cairn_core::message::TrashEntry;
 use clap::{Args, Subcommand};
@@ -63,10 +63,7 @@ async fn empty(cluster: &Cluster, out: Output, what: &[String]) -> Result<()> {
     }
     cluster.purge_trash(&due).await?;
     if let Some((name, _)) = named.iter().find(|(_, found)| !found) {
-        return Err(Failure::usage(format!(
-            "{name}: nothing in the trash; `cairn trash` lists what there is"
-        ))
-        .into());
+        return Err(usage(format!("{name}: nothing in the trash; `cairn trash` lists what there is")));
     }
     let text = format!("given up: {count} of the trash, {} on disks", output::size(bytes));
     out.result(&text, &json!({ "entries": count, "bytes": bytes }))

@@ -10,7 +10,7 @@ use std::process::Command;
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::Result;
-use bins::exit::{Exit, Failure};
+use bins::exit::{Exit, usage};
 use runtime_real::config::{ChunkserverOptions, MasterOptions};
 use runtime_real::daemon::MasterDaemon;
 use rustix::fs::{StatVfsMountFlags, statfs, statvfs};
@@ -281,7 +281,7 @@ pub(crate) async fn doctor(out: Output, args: DoctorArgs) -> Result<()> {
         let text = format!(
             "there are no settings at {MASTER} and {CHUNKSERVER}; name them with --master-settings and --chunkserver-settings"
         );
-        return Err(Failure::usage(text).into());
+        return Err(usage(text));
     }
     if let Some(file) = master {
         examine_master(&mut doctor, &file).await?;
@@ -292,8 +292,8 @@ pub(crate) async fn doctor(out: Output, args: DoctorArgs) -> Result<()> {
     doctor.clock()?;
     match doctor.problems {
         0 => Ok(()),
-        1 => Err(Failure::new(Exit::Failed, "1 problem").into()),
-        count => Err(Failure::new(Exit::Failed, format!("{count} problems")).into()),
+        1 => Err(Exit::Failed.because("1 problem")),
+        count => Err(Exit::Failed.because(format!("{count} problems"))),
     }
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use bins::exit::{Exit, Failure};
+use bins::exit::{Exit, usage};
 use cairn_core::id::ServerId;
 use cairn_core::message::{ClusterStatus, ServerStatus};
 use runtime_real::client::Cluster;
@@ -25,7 +25,7 @@ pub(crate) async fn drain(
     if let Some(warning) = cold::without(&status, server).filter(|_| !args.cancel) {
         if !args.force {
             let text = format!("{warning}. Start another chunkserver first, or go on with --force");
-            return Err(Failure::new(Exit::Refused, text).into());
+            return Err(Exit::Refused.because(text));
         }
         out.note(&warning)?;
     }
@@ -39,7 +39,7 @@ pub(crate) async fn drain(
         let left = needed_for.map_or("not known yet for how many chunks".to_owned(), chunks);
         let after = timeout.unwrap_or_default().as_secs();
         let text = format!("{} is still needed after {after} s: {left}", args.server);
-        return Err(Failure::new(Exit::Unavailable, text).into());
+        return Err(Exit::Unavailable.because(text));
     }
     let text = match (args.cancel, args.wait) {
         (true, _) => format!("{} stays.", args.server),
@@ -65,7 +65,7 @@ fn still_needed_for(status: &ClusterStatus, server: ServerId, address: &str) -> 
         None if status.starting => return Ok(None),
         None => "is gone, and is not missed",
     };
-    Err(Failure::new(Exit::Failed, format!("{address} {why}")).into())
+    Err(Exit::Failed.because(format!("{address} {why}")))
 }
 
 /// The chunkserver at an address: of several, one that was replaced there does not count.
@@ -73,6 +73,6 @@ fn find<'a>(status: &'a ClusterStatus, address: &str) -> Result<&'a ServerStatus
     let here = status.servers.iter().filter(|server| *server.address.0 == *address);
     here.max_by_key(|server| (server.live, server.connected)).ok_or_else(|| {
         let known: Vec<&str> = status.servers.iter().map(|server| &*server.address.0).collect();
-        Failure::usage(format!("no chunkserver at {address}; there are {}", known.join(", "))).into()
+        usage(format!("no chunkserver at {address}; there are {}", known.join(", ")))
     })
 }

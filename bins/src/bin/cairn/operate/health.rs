@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use bins::exit::{Exit, Failure};
+use bins::exit::Exit;
 use bins::text::escaped;
 use cairn_core::chunkserver::chunk_path;
 use cairn_core::message::{ClusterStatus, GroupProblem, Medium, Problem, ServerStatus, StorageClass};
@@ -48,7 +48,7 @@ pub(crate) async fn status(
     out.result(&status_text(&status), &cluster_json(&status))?;
     if !in_time {
         let text = format!("not fully replicated after {} s", timeout.unwrap_or_default().as_secs());
-        return Err(Failure::new(Exit::Unavailable, text).into());
+        return Err(Exit::Unavailable.because(text));
     }
     Ok(())
 }
@@ -418,7 +418,7 @@ pub(crate) async fn fsck(cluster: &Cluster, out: Output) -> Result<()> {
     let status = cluster.status().await?;
     if status.starting {
         let message = "the master still waits for its chunkservers' reports; try again in half a minute";
-        return Err(Failure::new(Exit::Unavailable, message).into());
+        return Err(Exit::Unavailable.because(message));
     }
     let away = away(&status);
     let (mut found, mut missing) = (0_u64, 0_u64);
@@ -460,7 +460,7 @@ pub(crate) async fn fsck(cluster: &Cluster, out: Output) -> Result<()> {
         ))?;
     }
     if found > 0 {
-        return Err(Failure::new(Exit::Failed, format!("{found} chunks are not as they should be")).into());
+        return Err(Exit::Failed.because(format!("{found} chunks are not as they should be")));
     }
     out.say("All chunks are as they should be.")
 }

@@ -1,7 +1,7 @@
 //! `cairn admin s3-key` and `s3-public`: who may use the S3 gateways.
 
 use anyhow::Result;
-use bins::exit::Failure;
+use bins::exit::usage;
 use cairn_gateway::{AccessKey, Keys, set_public};
 use runtime_real::client::Cluster;
 use serde_json::json;
@@ -14,10 +14,9 @@ pub(crate) async fn keys(cluster: &Cluster, out: Output, command: S3KeyCommand) 
         S3KeyCommand::Create { of, root } => {
             if !of.of_groups.is_empty() && cluster.is_closed().await? {
                 let user = &of.owner;
-                return Err(Failure::usage(format!(
+                return Err(usage(format!(
                     "--group: on a closed cluster a key has the groups that {user} has as a member; `cairn invite {user} --groups …` changes these"
-                ))
-                .into());
+                )));
             }
             let groups = if of.of_groups.is_empty() { vec![of.owner.clone()] } else { of.of_groups };
             let key = Keys::new(cluster.clone(), &root.root).create(&of.owner, &groups).await?;

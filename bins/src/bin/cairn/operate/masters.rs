@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use bins::exit::{Exit, Failure};
+use bins::exit::{Exit, usage};
 use cairn_core::message::{ClusterStatus, MasterStatus};
 use runtime_real::client::Cluster;
 use runtime_real::status::master_json;
@@ -41,7 +41,7 @@ pub(crate) async fn masters(
                     "{address} belongs to the cluster, and does not have everything after {} s",
                     begin.elapsed().as_secs()
                 );
-                return Err(Failure::new(Exit::Unavailable, text).into());
+                return Err(Exit::Unavailable.because(text));
             }
             let what = if copy_only { "has a copy of everything" } else { "has everything, and a vote" };
             out.result(&format!("{address} {what}."), &json!({ "address": address, "votes": !copy_only }))
@@ -51,7 +51,7 @@ pub(crate) async fn masters(
                 |status: &ClusterStatus| status.masters.iter().any(|master| *master.address.0 == *address);
             if !is_there(&cluster.status().await?) {
                 let text = format!("{address} is none of the masters that `cairn admin masters` lists");
-                return Err(Failure::usage(text).into());
+                return Err(usage(text));
             }
             cluster.remove_master(address.clone()).await?;
             let text = format!("{address} belongs to the cluster no more, and ends.");

@@ -5,12 +5,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Result;
-use bins::exit::{Exit, Failure};
+use bins::exit::{Exit, usage};
 use bins::text::escaped;
 use cairn_core::access::Role;
 use cairn_core::message::{ClusterStatus, MasterReply, MasterRequest};
 use cairn_trust::{Identity, Invitation};
-use runtime_real::client::{ClientError, Cluster, membership};
+use runtime_real::client::{ClientError, Cluster, MasterError, membership};
 use runtime_real::config::{ClientOptions, is_any, is_loopback};
 use serde_json::json;
 
@@ -22,22 +22,18 @@ const PAGE: u32 = 1_000;
 
 /// Where commands of this account will look for what proves who it is. `named`: by `--identity` or `$CAIRN_IDENTITY`.
 fn place(named: Option<&OsStr>) -> Result<PathBuf> {
-    let usage = |text: String| anyhow::Error::from(Failure::usage(text));
     let is_file = |file: &PathBuf| !matches!(file.as_os_str().as_encoded_bytes(), b"" | b"none");
     if let Some(file) = named.map(PathBuf::from).filter(is_file) {
         return Ok(file);
     }
-    let settings = ClientOptions::find().map_err(|error| usage(error.to_string()))?;
-    let home = || ClientOptions::identity_home();
-    let file = Some(settings.identity).filter(is_file).or_else(home);
-    file.ok_or_else(|| usage("HOME is not set; give --save FILE".into()))
+    let settings = ClientOptions::find().map_err(usage)?;
+    let file = Some(settings.identity).filter(is_file).or_else(ClientOptions::identity_home);
+    file.ok_or_else(|| usage("HOME is not set; give --save FILE"))
 }
 
 /// Makes this account a member.
 pub(crate) async fn join(out: Output, args: JoinArgs, named: Option<&OsStr>) -> Result<()> {
-    let usage = |text: String| anyhow::Error::from(Failure::usage(text));
-    let invitation: Invitation =
-        bins::pasted(&args.line)?.parse().map_err(|error| usage(format!("{error}")))?;
+    let invitation: Invitation = bins::pasted(&args.line)?.parse().map_err(usage)?;
     let file = args.save.map_or_else(|| place(named), Ok)?;
     let found = Identity::load(&file);
     let before = found.as_ref().ok().and_then(|there| there.as_ref()?.proof());
@@ -49,7 +45,7 @@ pub(crate) async fn join(out: Output, args: JoinArgs, named: Option<&OsStr>) -> 
                 file.display(),
                 there.masters.join(",")
             );
-            return Err(Failure::new(Exit::Refused, text).into());
+            return Err(Exit::Refused.because(text));
         }
         Err(error) if !args.force => return Err(usage(format!("{error}; --force replaces it"))),
         _ => {}
@@ -82,7 +78,7 @@ pub(crate) async fn join(out: Output, args: JoinArgs, named: Option<&OsStr>) -> 
         (beside, hint)
     });
     let (file, hint) = kept.unwrap_or((file, String::new()));
-    identity.save(&file).map_err(|error| usage(error.to_string()))?;
+    identity.save(&file).map_err(usage)?;
     let text = format!(
         "You are {name} in the cluster of {} now; {} proves it.{hint}",
         identity.masters.join(","),
@@ -98,15 +94,14 @@ pub(crate) async fn invite(
     out: Output,
     args: InviteArgs,
 ) -> Result<()> {
-    let Some(identity) = membership::identity(options).map_err(Failure::usage)? else {
+    let Some(identity) = membership::identity(options).map_err(usage)? else {
         let text = "nobody can be invited to an open cluster; `cairn-master secure` on the master's machine gives it members";
-        return Err(Failure::new(Exit::Refused, text).into());
+        return Err(Exit::Refused.because(text));
     };
     if args.whom == "nobody" {
-        return Err(Failure::usage(
+        return Err(usage(
             "\"nobody\" stands for whoever comes to an S3 gateway without a key; take another name",
-        )
-        .into());
+        ));
     }
     let (role, command) = match args.whom.as_str() {
         "servers" => (Role::Server, "cairn-chunkserver --join"),
@@ -147,7 +142,7 @@ fn masters_for_others(status: &ClusterStatus, known: &[String]) -> Result<Vec<St
             known.join(","),
             server.address
         );
-        return Err(Failure::new(Exit::Refused, text).into());
+        return Err(Exit::Refused.because(text));
     }
     Ok(known.to_vec())
 }
@@ -158,10 +153,7 @@ pub(crate) async fn members(cluster: &Cluster, out: Output) -> Result<()> {
     loop {
         let request = MasterRequest::ListMembers { after: after.take(), limit: PAGE };
         let MasterReply::Members { members, more, invitations } = cluster.master(request).await? else {
-            return Err(ClientError::Master(cairn_core::error::MasterError::Protocol(
-                "an odd answer".into(),
-            ))
-            .into());
+            return Err(ClientError::Master(MasterError::Protocol("an odd answer".into())).into());
         };
         after = members.last().map(|member| member.name.clone());
         all.extend(members);

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use bins::exit::{Exit, Failure};
+use bins::exit::{Exit, usage};
 use bins::text::escaped;
 use cairn_core::time::UnixMs;
 use runtime_real::client::Cluster;
@@ -50,9 +50,9 @@ pub(crate) async fn stats(
     loop {
         match (&mut screen, looked) {
             (Some(screen), Ok(state)) => screen.show(text(&state))?,
-            (Some(screen), Err(error)) => screen.complain(&failure(error).message)?,
+            (Some(screen), Err(error)) => screen.complain(&error.to_string())?,
             (None, Ok(state)) => out.result("", &state)?,
-            (None, Err(error)) => out.complain(&failure(error).message),
+            (None, Err(error)) => out.complain(&error.to_string()),
         }
         tokio::time::sleep(Duration::from_secs(args.interval)).await;
         looked = remote.document(args.minutes, PATIENCE).await;
@@ -67,18 +67,18 @@ async fn first(remote: &Remote, minutes: u32) -> Result<Value> {
             Err(RemoteError::Unavailable { .. }) if begin.elapsed() < PATIENCE => {
                 tokio::time::sleep(PAUSE).await;
             }
-            looked => return Ok(looked.map_err(failure)?),
+            looked => return looked.map_err(failure),
         }
     }
 }
 
-fn failure(error: RemoteError) -> Failure {
+fn failure(error: RemoteError) -> anyhow::Error {
     let exit = match error {
         RemoteError::Address { .. } => Exit::Usage,
         RemoteError::Unavailable { .. } => Exit::Unavailable,
         RemoteError::Older { .. } => Exit::Failed,
     };
-    Failure::new(exit, error.to_string())
+    exit.because(error)
 }
 
 /// Writes the page down, with every span of time.
@@ -98,11 +98,11 @@ async fn save(remote: &Remote, out: Output, file: &Path, force: bool) -> Result<
             std::fs::write(file, page).with_context(said)?;
         }
         Ok(there) if there.is_dir() => {
-            return Err(Failure::usage(format!("{} is a directory", bins::text::shown(file))).into());
+            return Err(usage(format!("{} is a directory", bins::text::shown(file))));
         }
         Ok(_) if !force => {
             let text = format!("{} exists already (-f replaces it)", bins::text::shown(file));
-            return Err(Failure::new(Exit::Refused, text).into());
+            return Err(Exit::Refused.because(text));
         }
         _ => replace(file, page.as_bytes()).with_context(said)?,
     }

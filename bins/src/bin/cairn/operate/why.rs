@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::Result;
-use bins::exit::{Exit, Failure};
+use bins::exit::usage;
 use bins::text::escaped;
 use runtime_real::client::{ChunkId, ChunkUser, ChunkUsers, Cluster, UserKind};
 use serde_json::json;
@@ -40,9 +40,8 @@ pub(crate) async fn why(cluster: &Cluster, out: Output, what: &str, in_bytes: bo
 /// The chunk of this name, or those of the file.
 async fn chunks(cluster: &Cluster, what: &str) -> Result<Vec<ChunkId>> {
     if let Some(number) = what.strip_prefix("chunk-") {
-        let number = number.parse().map_err(|_| {
-            Failure::new(Exit::Usage, format!("{} is no chunk: chunk-7 is one", escaped(what)))
-        })?;
+        let number =
+            number.parse().map_err(|_| usage(format!("{} is no chunk: chunk-7 is one", escaped(what))))?;
         return Ok(vec![ChunkId(number)]);
     }
     let status = cluster.stat(what).await?;

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use bins::exit::{Exit, Failure};
+use bins::exit::usage;
 use cairn_core::config::{ChunkserverConfig, MasterConfig};
 use cairn_gateway::{AccessKey, Gateway, GatewayOptions};
 use cairn_mount::Mounted;
@@ -30,7 +30,7 @@ const IDENTITY: &str = "identity";
 const LETS_GO_WITHIN: Duration = Duration::from_secs(3);
 
 pub(crate) async fn run(out: Output, args: DevArgs) -> Result<()> {
-    runtime_real::log::init("warn,s3s=off,fuser=error").map_err(|error| Failure::usage(error.to_string()))?;
+    runtime_real::log::init("warn,s3s=off,fuser=error").map_err(usage)?;
     let temporary =
         args.ephemeral.then(|| tempfile::Builder::new().prefix("cairn-dev-").tempdir()).transpose()?;
     let dir = match (&temporary, &args.dir) {
@@ -95,7 +95,7 @@ impl Running {
 async fn serve(out: Output, dir: &Path, args: &DevArgs, cluster: &mut Option<Running>) -> anyhow::Error {
     let cluster = cluster.insert(Running::default());
     match bring_up(cluster, dir, args).await.and_then(|()| greet(out, dir, args, cluster)) {
-        Ok(()) => Failure::new(Exit::Usage, first_failure(cluster).await).into(),
+        Ok(()) => usage(first_failure(cluster).await),
         Err(error) => error,
     }
 }
@@ -172,7 +172,7 @@ async fn bring_up(cluster: &mut Running, dir: &Path, args: &DevArgs) -> Result<(
 
 /// Serves S3, with a key that was drawn when this was done for the first time.
 async fn serve_s3(cluster: Cluster, listen: &str) -> Result<(Gateway, AccessKey)> {
-    let refused = |error| Failure::usage(format!("--s3 {listen}: {error}"));
+    let refused = |error| usage(format!("--s3 {listen}: {error}"));
     let listener = TcpListener::bind(listen).await.map_err(refused)?;
     let gateway =
         Gateway::start(listener, GatewayOptions { cluster, root: "/".into(), origins: Vec::new() }).await?;
@@ -214,14 +214,12 @@ fn default_dir() -> Result<PathBuf> {
     set("XDG_DATA_HOME")
         .or_else(|| set("HOME").map(|home| home.join(".local/share")))
         .map(|data| data.join("cairn/dev"))
-        .ok_or_else(|| {
-            Failure::usage("neither XDG_DATA_HOME nor HOME is set; give --dir or --ephemeral").into()
-        })
+        .ok_or_else(|| usage("neither XDG_DATA_HOME nor HOME is set; give --dir or --ephemeral"))
 }
 
 /// Refuses a directory with anything in it that `cairn dev` does not make.
 fn check_dir(dir: &Path) -> Result<()> {
-    let fault = |what: String| Failure::usage(format!("{}: {what}", dir.display()));
+    let fault = |what: String| usage(format!("{}: {what}", dir.display()));
     let entries = match std::fs::read_dir(dir) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
         entries => entries.map_err(|error| fault(error.to_string()))?,
@@ -235,14 +233,14 @@ fn check_dir(dir: &Path) -> Result<()> {
             || name.starts_with("chunkserver-");
         if name != "master" && name != "lost+found" && !is_own {
             let what = format!("has {name:?} in it, which is not of `cairn dev`; name an empty directory");
-            return Err(fault(what).into());
+            return Err(fault(what));
         }
     }
     Ok(())
 }
 
 fn make(dir: PathBuf) -> Result<PathBuf> {
-    std::fs::create_dir_all(&dir).map_err(|error| Failure::usage(format!("{}: {error}", dir.display())))?;
+    std::fs::create_dir_all(&dir).map_err(|error| usage(format!("{}: {error}", dir.display())))?;
     Ok(dir)
 }
 
@@ -306,7 +304,7 @@ async fn start_master(
             StartError::Locked { .. } => " (if another `cairn dev` runs there, give --dir or --ephemeral)",
             _ => "",
         };
-        Failure::usage(format!("master: {error}{hint}")).into()
+        usage(format!("master: {error}{hint}"))
     })
 }
 
@@ -328,7 +326,7 @@ async fn start_chunkserver(
     };
     patiently(|| ChunkserverDaemon::start(options.clone()))
         .await
-        .map_err(|error| Failure::usage(format!("chunkserver {index}: {error}")).into())
+        .map_err(|error| usage(format!("chunkserver {index}: {error}")))
 }
 
 async fn wait_ready(daemon: &Handle) -> Result<()> {
@@ -342,14 +340,14 @@ async fn wait_ready(daemon: &Handle) -> Result<()> {
             daemon.failed().await
         }
     };
-    Err(Failure::new(Exit::Usage, failed).into())
+    Err(usage(failed))
 }
 
 /// Waits for `work` as long as all daemons run.
 async fn unless_failed(cluster: &Running, work: impl Future<Output = Result<()>>) -> Result<()> {
     tokio::select! {
         biased;
-        reason = first_failure(cluster) => Err(Failure::new(Exit::Usage, reason).into()),
+        reason = first_failure(cluster) => Err(usage(reason)),
         done = work => done,
     }
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use bins::exit::Failure;
+use bins::exit::usage;
 use cairn_core::code::Adder;
 use cairn_core::id::Address;
 use cairn_core::message::{ClusterStatus, ExtentPlan, StorageClass};
@@ -37,7 +37,7 @@ type Terms<'a> = [(u8, &'a [u8])];
 
 pub(super) async fn measure(out: Output, dir: &Path, size: u64) -> Result<()> {
     if !(1 << 20..=4 << 30).contains(&size) {
-        return Err(Failure::usage("--size takes 1MiB to 4GiB").into());
+        return Err(usage("--size takes 1MiB to 4GiB"));
     }
     let chunk = size / CHUNKS / UNIT * UNIT;
     let size = chunk * CHUNKS;

@@ -19,7 +19,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use bins::exit::Failure;
+use bins::exit::usage;
 use bytes::Bytes;
 use cairn_core::id::Durability;
 use cairn_core::message::Identity;
@@ -69,8 +69,7 @@ pub(crate) async fn run(out: Output, args: BenchArgs) -> Result<()> {
     }
     let temporary = match &args.dir {
         Some(dir) => {
-            std::fs::create_dir_all(dir)
-                .map_err(|error| Failure::usage(format!("{}: {error}", dir.display())))?;
+            std::fs::create_dir_all(dir).map_err(|error| usage(format!("{}: {error}", dir.display())))?;
             tempfile::Builder::new().prefix("cairn-bench-").tempdir_in(dir)?
         }
         None => tempfile::Builder::new().prefix("cairn-bench-").tempdir()?,

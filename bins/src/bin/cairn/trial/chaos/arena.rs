@@ -5,7 +5,7 @@ use std::io::{Error, ErrorKind, Result as IoResult};
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
-use bins::exit::Failure;
+use bins::exit::usage;
 use cairn_core::config::{ChunkserverConfig, MasterConfig};
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 use serde_json::json;
@@ -50,11 +50,11 @@ impl Arena {
             let dir = temporary.path().to_owned();
             return Ok(Arena { dir, temporary: Some(temporary), mounts, mounted, kept });
         };
-        let fault = |error: std::io::Error| Failure::usage(format!("{}: {error}", dir.display()));
+        let fault = |error: std::io::Error| usage(format!("{}: {error}", dir.display()));
         std::fs::create_dir_all(dir).map_err(fault)?;
         if std::fs::read_dir(dir).map_err(fault)?.next().is_some() {
             let what = format!("{}: not empty; chaos starts a cluster of its own", dir.display());
-            return Err(Failure::usage(what).into());
+            return Err(usage(what));
         }
         // Whoever enters it later may be elsewhere.
         let dir = dir.canonicalize().map_err(fault)?;

@@ -8,7 +8,7 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail};
-use bins::exit::Failure;
+use bins::exit::usage;
 use clap::{Args, ValueEnum};
 
 use super::arena::Arena;
@@ -69,7 +69,7 @@ pub(super) async fn enter(wanted: NetworkArg, told: &Reentry) -> Result<Option<E
     if wanted != NetworkArg::Proxies {
         match permitted(MOUNTS_AND_NETWORK).await {
             Ok(flags) => return Err(run_anew(&flags, None)),
-            Err(why) if wanted == NetworkArg::Namespaces => return Err(refusal(&format!("{why:#}")).into()),
+            Err(why) if wanted == NetworkArg::Namespaces => return Err(refusal(&format!("{why:#}"))),
             Err(why) => denied = Some(format!("{why:#}")),
         }
     }
@@ -79,8 +79,8 @@ pub(super) async fn enter(wanted: NetworkArg, told: &Reentry) -> Result<Option<E
     }
 }
 
-fn refusal(why: &str) -> Failure {
-    Failure::usage(format!(
+fn refusal(why: &str) -> anyhow::Error {
+    usage(format!(
         "network namespaces are not permitted here ({why}): run this as root, or permit unprivileged user namespaces, and \
          have iproute2 and util-linux installed; or take --network proxies, which needs none of it"
     ))

@@ -27,7 +27,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use bins::exit::{Exit, Failure};
+use bins::exit::{Exit, usage};
 use cairn_core::rng::Rng;
 use tokio::signal::unix::{SignalKind, signal};
 use workload::generate::Habits;
@@ -71,11 +71,11 @@ const UNDELETE: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(60)
 
 pub(crate) async fn run(out: Output, args: ChaosArgs) -> Result<()> {
     if !(args.minutes > 0.0 && args.minutes <= 24.0 * 60.0) {
-        return Err(Failure::usage("--minutes takes a number above 0, up to 1440").into());
+        return Err(usage("--minutes takes a number above 0, up to 1440"));
     }
     let Some(enclosure) = enclosure::enter(args.network, &args.told).await? else { return Ok(()) };
     if args.mount && !enclosure.mounts {
-        return Err(Failure::usage("--mount takes a namespace of mounts: run this as root").into());
+        return Err(usage("--mount takes a namespace of mounts: run this as root"));
     }
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
@@ -93,7 +93,7 @@ pub(crate) async fn run(out: Output, args: ChaosArgs) -> Result<()> {
         cluster.kill_all().await?;
     }
     let Some(told) = told else {
-        return Err(Failure::new(Exit::Failed, "interrupted").into());
+        return Err(Exit::Failed.because("interrupted"));
     };
     if args.keep || !told.as_ref().is_ok_and(Report::is_clean) {
         arena.keep();
@@ -105,7 +105,7 @@ pub(crate) async fn run(out: Output, args: ChaosArgs) -> Result<()> {
         return Ok(());
     }
     let again = format!("{kept}; the same storm again: {}", command(&args, report.network));
-    Err(Failure::new(Exit::Failed, again).into())
+    Err(Exit::Failed.because(again))
 }
 
 /// What draws the same storm. Its timing is the machine's.
@@ -140,7 +140,7 @@ async fn story(
     if args.fill_up {
         arena
             .cramp(args.chunkservers)
-            .map_err(|error| Failure::usage(format!("--fill-up needs small disks: {error}")))?;
+            .map_err(|error| usage(format!("--fill-up needs small disks: {error}")))?;
     }
     let wires = wires(enclosure, args, arena).await?;
     let network = wires.name();

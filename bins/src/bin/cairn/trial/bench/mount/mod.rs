@@ -11,7 +11,7 @@ pub(super) use programs::Tree;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
-use bins::exit::{Exit, Failure};
+use bins::exit::Exit;
 use cairn_core::id::Durability;
 use cairn_mount::{MountOptions, Mounted};
 use runtime_real::client::Cluster;
@@ -49,10 +49,7 @@ impl Mount {
         let place = Place(tempfile::Builder::new().prefix("cairn-bench-mount-").tempdir()?.keep());
         let options = MountOptions { source: "bench/".to_owned(), everybody, ..MountOptions::default() };
         let mounted = cairn_mount::mount(entry.client().connect(), &place.0, options).await;
-        Ok(Mount {
-            _mounted: mounted.map_err(|error| Failure::new(Exit::Refused, error.to_string()))?,
-            place,
-        })
+        Ok(Mount { _mounted: mounted.map_err(|error| Exit::Refused.because(error))?, place })
     }
 
     pub(super) fn path(&self) -> &Path {

@@ -8,7 +8,7 @@ use std::process::Stdio;
 use std::time::Instant;
 
 use anyhow::{Context, Result};
-use bins::exit::Failure;
+use bins::exit::usage;
 use cairn_core::rng::Rng;
 use tempfile::TempDir;
 use tokio::process::Command;
@@ -115,7 +115,7 @@ pub(super) async fn database(dir: &Path) -> Result<Option<Figure>> {
 /// A directory to work in, for every user.
 pub(super) fn directory_in(other: &Path) -> Result<TempDir> {
     let made = tempfile::Builder::new().prefix("cairn-bench-").tempdir_in(other);
-    let made = made.map_err(|error| Failure::usage(format!("{}: {error}", other.display())))?;
+    let made = made.map_err(|error| usage(format!("{}: {error}", other.display())))?;
     fs::set_permissions(made.path(), Permissions::from_mode(0o1777))?;
     Ok(made)
 }
