@@ -315,21 +315,14 @@ fn serve(
 }
 
 async fn until_signal(handle: Handle, again: impl Fn()) -> Result<()> {
-    let failed = tokio::select! {
+    tokio::select! {
         biased;
-        (reason, failed) = handle.halted() => match failed {
-            true => Some(reason),
-            false => return Ok(()),
-        },
-        asked = asked_to_end_or(again) => {
-            asked?;
-            None
-        }
-    };
-    match failed {
         // What a daemon finds on its disks (a damaged log, a foreign directory) is for an operator to settle.
-        Some(reason) => Err(usage(reason)),
-        None if handle.shutdown().await => Ok(()),
-        None => Err(Exit::Failed.because("did not end in good order in time; nothing acknowledged is lost")),
+        (reason, failed) = handle.halted() => return if failed { Err(usage(reason)) } else { Ok(()) },
+        asked = asked_to_end_or(again) => asked?,
     }
+    if !handle.shutdown().await {
+        return Err(Exit::Failed.because("did not end in good order in time; nothing acknowledged is lost"));
+    }
+    Ok(())
 }

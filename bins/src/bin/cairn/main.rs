@@ -27,7 +27,7 @@ use runtime_real::client::Cluster;
 use rustix::fs::Mode;
 
 use crate::args::{
-    AdminArgs, AdminCommand, ClassCommand, Cli, Command, DaemonCommand, FindArgs, Global, SnapshotCommand,
+    AdminCommand, ClassCommand, Cli, Command, DaemonCommand, FindArgs, Global, SnapshotCommand,
 };
 use crate::connect::Connection;
 use crate::copy::{cat, get, put, server_copy, sync};
@@ -136,6 +136,7 @@ async fn perform(global: Global, mut command: Command) -> Result<()> {
     interrupt::insist()?;
     interrupt::outlive_size_limit()?;
     let stores = matches!(command, Command::Put(_) | Command::Sync(_) | Command::Append(_));
+    let timeout = global.timeout.map(Duration::from_secs);
     let work = async {
         interrupt::dropped(links::resolve(&cluster, &mut command, global.literal)).await?;
         match command {
@@ -144,7 +145,7 @@ async fn perform(global: Global, mut command: Command) -> Result<()> {
             Command::Sync(args) => interrupt::told(|stop| sync::sync(&cluster, out, args, stop)).await,
             Command::Stats(args) => interrupt::dropped(stats::stats(&cluster, &options, out, args)).await,
             Command::Invite(args) => interrupt::dropped(members::invite(&cluster, &options, out, args)).await,
-            command => interrupt::dropped(client_command(&cluster, out, command, global.timeout)).await,
+            command => interrupt::dropped(client_command(&cluster, out, command, timeout)).await,
         }
     };
     let result = tokio::select! {
@@ -221,7 +222,7 @@ async fn client_command(
     cluster: &Cluster,
     out: Output,
     command: Command,
-    timeout: Option<u64>,
+    timeout: Option<Duration>,
 ) -> Result<()> {
     match command {
         Command::Get(args) => get::get(cluster, out, args).await,
@@ -242,9 +243,7 @@ async fn client_command(
         Command::Trash(args) => trash::trash(cluster, out, args).await,
         Command::Chmod(args) => attributes::chmod(cluster, out, args).await,
         Command::Chown(args) => attributes::chown(cluster, out, args).await,
-        Command::Class(command) => {
-            class::class(cluster, out, command, timeout.map(Duration::from_secs)).await
-        }
+        Command::Class(command) => class::class(cluster, out, command, timeout).await,
         Command::Snapshot(command) => snapshot::snapshot(cluster, out, command).await,
         Command::Stat(args) => show::stat(cluster, out, args).await,
         Command::Checksum(args) => show::checksum(cluster, out, args).await,
@@ -252,17 +251,13 @@ async fn client_command(
         Command::Du(args) => list::du(cluster, out, args).await,
         Command::Df(args) => health::df(cluster, out, args).await,
         Command::Clean(args) => health::clean(cluster, out, args).await,
-        Command::Status(args) => health::status(cluster, out, args, timeout.map(Duration::from_secs)).await,
-        Command::Drain(args) => drain::drain(cluster, out, args, timeout.map(Duration::from_secs)).await,
-        Command::Admin(AdminArgs { command: AdminCommand::Masters { command } }) => {
-            masters::masters(cluster, out, command, timeout.map(Duration::from_secs)).await
+        Command::Status(args) => health::status(cluster, out, args, timeout).await,
+        Command::Drain(args) => drain::drain(cluster, out, args, timeout).await,
+        Command::Admin(AdminCommand::Masters { command }) => {
+            masters::masters(cluster, out, command, timeout).await
         }
-        Command::Admin(AdminArgs { command: AdminCommand::S3Key { command } }) => {
-            keys::keys(cluster, out, command).await
-        }
-        Command::Admin(AdminArgs { command: AdminCommand::S3Public(args) }) => {
-            keys::public(cluster, out, args).await
-        }
+        Command::Admin(AdminCommand::S3Key { command }) => keys::keys(cluster, out, command).await,
+        Command::Admin(AdminCommand::S3Public(args)) => keys::public(cluster, out, args).await,
         Command::Members => members::members(cluster, out).await,
         Command::Revoke(args) => members::revoke(cluster, out, args).await,
         Command::Fsck(args) if args.strays => health::strays(cluster, out).await,

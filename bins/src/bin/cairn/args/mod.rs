@@ -22,8 +22,8 @@ pub(crate) use names::{
     WriteArgs,
 };
 pub(crate) use operate::{
-    AdminArgs, AdminCommand, DoctorArgs, DrainArgs, FsckArgs, MastersCommand, PublicArgs, S3KeyCommand,
-    StatsArgs, StatusArgs,
+    AdminCommand, DoctorArgs, DrainArgs, FsckArgs, MastersCommand, PublicArgs, S3KeyCommand, StatsArgs,
+    StatusArgs,
 };
 pub(crate) use trial::{BenchArgs, BenchOf, ChaosArgs, DevArgs};
 
@@ -149,7 +149,8 @@ pub(crate) enum Command {
     /// Empty a chunkserver so that it can be taken away.
     Drain(DrainArgs),
     /// Change which masters there are, and who may use the S3 gateways.
-    Admin(AdminArgs),
+    #[command(subcommand)]
+    Admin(AdminCommand),
     /// Become a member of a closed cluster.
     Join(JoinArgs),
     /// Print a line with which somebody can join a closed cluster.

@@ -70,12 +70,6 @@ pub(crate) struct DrainArgs {
     pub(crate) wait: bool,
 }
 
-#[derive(Debug, Args)]
-pub(crate) struct AdminArgs {
-    #[command(subcommand)]
-    pub(crate) command: AdminCommand,
-}
-
 #[derive(Debug, Subcommand)]
 pub(crate) enum AdminCommand {
     /// List the masters, take one in, or take one out.

@@ -2,7 +2,6 @@
 
 use std::cell::RefCell;
 use std::str::FromStr;
-use std::time::SystemTime;
 
 use anyhow::Result;
 use bins::exit::usage;
@@ -13,7 +12,7 @@ use chrono::{DateTime, Local, NaiveDate, NaiveDateTime, NaiveTime};
 use runtime_real::client::Cluster;
 use serde_json::json;
 
-use super::{join, pages};
+use super::{join, now_ms, pages};
 use crate::args::{ChmodArgs, ChownArgs, TouchArgs};
 use crate::copy::local::{masked, umask};
 use crate::copy::results::{Tally, each};
@@ -232,10 +231,8 @@ pub(crate) async fn chown(cluster: &Cluster, out: Output, args: ChownArgs) -> Re
 }
 
 pub(crate) async fn touch(cluster: &Cluster, out: Output, args: TouchArgs) -> Result<()> {
-    let now =
-        || SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
     let touch = async |path: &String| {
-        let at = args.date.unwrap_or_else(now);
+        let at = args.date.unwrap_or_else(now_ms);
         let mut set = cluster.set_modified(path, UnixMs(at)).await;
         if let Err(ClientError::Master(MasterError::NotFound(_))) = set {
             if args.no_create {

@@ -1,7 +1,6 @@
 //! `cairn find`: what is below a path and is as asked for.
 
 use std::str::FromStr;
-use std::time::SystemTime;
 
 use anyhow::Result;
 use bytesize::ByteSize;
@@ -9,7 +8,7 @@ use cairn_core::message::{FileKind, FileStatus};
 use glob::{MatchOptions, Pattern};
 use runtime_real::client::Cluster;
 
-use super::{base_name, join, pages, pattern};
+use super::{base_name, join, now_ms, pages, pattern};
 use crate::args::{FindArgs, KindArg};
 use crate::copy::results::{Tally, each};
 use crate::output::{Output, status_json};
@@ -69,12 +68,11 @@ struct Wanted<'a> {
 impl Wanted<'_> {
     fn new(args: &FindArgs) -> Result<Wanted<'_>> {
         let read = |text: &Option<String>| text.as_deref().map(pattern::parse).transpose();
-        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         Ok(Wanted {
             name: read(&args.name)?,
             iname: read(&args.iname)?,
             path: read(&args.path)?,
-            now_ms: now.as_millis() as u64,
+            now_ms: now_ms(),
             args,
         })
     }

@@ -12,6 +12,7 @@ pub(crate) mod snapshot;
 pub(crate) mod trash;
 
 use std::collections::HashMap;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::Result;
 use bins::exit::{Exit, unless_forced, usage};
@@ -37,6 +38,11 @@ where
         each(entries)?;
     }
     Ok(())
+}
+
+/// Milliseconds since 1970.
+fn now_ms() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
 }
 
 pub(crate) async fn mkdir(cluster: &Cluster, out: Output, args: MkdirArgs) -> Result<()> {

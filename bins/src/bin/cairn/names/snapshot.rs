@@ -1,7 +1,5 @@
 //! `snapshot`: how directories were.
 
-use std::time::SystemTime;
-
 use anyhow::Result;
 use bins::exit::Exit;
 use bins::text::escaped;
@@ -11,7 +9,7 @@ use runtime_real::client::{Cluster, Difference, DifferenceKind, Schedule};
 use serde_json::json;
 
 use super::class::Scratch;
-use super::join;
+use super::{join, now_ms};
 use crate::args::{RmArgs, SnapshotCommand, without_slash};
 use crate::copy::results::each;
 use crate::output::{self, Output};
@@ -121,8 +119,7 @@ async fn named(
 
 /// What a snapshot is called that nobody names: the time, without what shells take apart.
 fn now() -> String {
-    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    output::time(UnixMs(since.as_millis() as u64)).replace(' ', "T").replace(':', "-")
+    output::time(UnixMs(now_ms())).replace(' ', "T").replace(':', "-")
 }
 
 async fn list(cluster: &Cluster, out: Output, path: Option<String>) -> Result<()> {
