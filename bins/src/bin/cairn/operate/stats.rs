@@ -46,7 +46,7 @@ pub(crate) async fn stats(
         return out.result(&text(&first), &first);
     }
     let mut screen = (!out.json).then(|| Screen::new(out));
-    let mut looked = Ok(first);
+    let mut looked: Result<Value, RemoteError> = Ok(first);
     loop {
         match (&mut screen, looked) {
             (Some(screen), Ok(state)) => screen.show(text(&state))?,
