@@ -5,14 +5,13 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use clap::{Args, Command, Subcommand, ValueEnum};
-use runtime_real::config::{ChunkserverOptions, CommonOptions, ConfigError, MasterOptions};
+use runtime_real::config::{ChunkserverOptions, CommonOptions, ConfigError, LogFormat, MasterOptions};
 use runtime_real::daemon::{ChunkserverDaemon, Handle, IDENTITY, MasterDaemon, StartError};
-use runtime_real::log::LogFormat;
 use rustix::fs::Mode;
 
 use crate::authority::pasted;
 use crate::cleaner;
-use crate::exit::{Exit, Failure};
+use crate::exit::{Exit, usage};
 use crate::gateway::GatewayArgs;
 use crate::inspect::MasterTool;
 use crate::log::Log;
@@ -246,7 +245,7 @@ pub fn run_chunkserver(args: ChunkserverArgs) -> Result<()> {
     if args.common.check {
         return check(check_chunkserver(&options));
     }
-    check_reach(&options).map_err(|error| Failure::usage(error.to_string()))?;
+    check_reach(&options).map_err(usage)?;
     let again = || settings.read_again(&log, read().map(|(settings, _)| settings));
     serve(async move { ChunkserverDaemon::start(options).await }, args.common.ports_file.as_deref(), again)
 }
@@ -272,16 +271,14 @@ pub fn join_volumes(args: ChunkserverArgs, line: &[String]) -> Result<()> {
     options.invitation = Some(pasted(line)?);
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let server = runtime
-        .block_on(ChunkserverDaemon::join(options))
-        .map_err(|error| Failure::usage(error.to_string()))?;
+    let server = runtime.block_on(ChunkserverDaemon::join(options)).map_err(usage)?;
     let text = format!("{server} is a member of the cluster; start it, or start it again.");
     writeln!(std::io::stdout(), "{text}").context("writing to standard output")
 }
 
 fn load<T: Default>(file: Option<&Path>, load: fn(&Path) -> Result<T, ConfigError>) -> Result<T> {
     match file {
-        Some(file) => load(file).map_err(|error| Failure::usage(error.to_string()).into()),
+        Some(file) => load(file).map_err(usage),
         None => Ok(T::default()),
     }
 }
@@ -289,7 +286,7 @@ fn load<T: Default>(file: Option<&Path>, load: fn(&Path) -> Result<T, ConfigErro
 /// Says what `found` says of settings.
 fn check(found: impl Future<Output = Result<(), StartError>>) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(found).map_err(|error| Failure::usage(error.to_string()))?;
+    runtime.block_on(found).map_err(usage)?;
     writeln!(std::io::stdout(), "The settings can be used.").context("writing to standard output")
 }
 
@@ -309,7 +306,7 @@ fn serve(
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(async {
-        let handle = start.await.map_err(|error| Failure::usage(error.to_string()))?;
+        let handle = start.await.map_err(usage)?;
         if let Some(file) = ports {
             write_ports(handle.address(), handle.http_address(), file)?;
         }
@@ -318,24 +315,14 @@ fn serve(
 }
 
 async fn until_signal(handle: Handle, again: impl Fn()) -> Result<()> {
-    let failed = tokio::select! {
+    tokio::select! {
         biased;
-        (reason, failed) = handle.halted() => match failed {
-            true => Some(reason),
-            false => return Ok(()),
-        },
-        asked = asked_to_end_or(again) => {
-            asked?;
-            None
-        }
-    };
-    match failed {
         // What a daemon finds on its disks (a damaged log, a foreign directory) is for an operator to settle.
-        Some(reason) => Err(Failure::new(Exit::Usage, reason).into()),
-        None if handle.shutdown().await => Ok(()),
-        None => {
-            Err(Failure::new(Exit::Failed, "did not end in good order in time; nothing acknowledged is lost")
-                .into())
-        }
+        (reason, failed) = handle.halted() => return if failed { Err(usage(reason)) } else { Ok(()) },
+        asked = asked_to_end_or(again) => asked?,
     }
+    if !handle.shutdown().await {
+        return Err(Exit::Failed.because("did not end in good order in time; nothing acknowledged is lost"));
+    }
+    Ok(())
 }

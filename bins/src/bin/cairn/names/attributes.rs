@@ -2,10 +2,9 @@
 
 use std::cell::RefCell;
 use std::str::FromStr;
-use std::time::SystemTime;
 
 use anyhow::Result;
-use bins::exit::Failure;
+use bins::exit::usage;
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::message::FileStatus;
 use cairn_core::time::UnixMs;
@@ -13,7 +12,7 @@ use chrono::{DateTime, Local, NaiveDate, NaiveDateTime, NaiveTime};
 use runtime_real::client::Cluster;
 use serde_json::json;
 
-use super::{join, pages};
+use super::{join, now_ms, pages};
 use crate::args::{ChmodArgs, ChownArgs, TouchArgs};
 use crate::copy::local::{masked, umask};
 use crate::copy::results::{Tally, each};
@@ -217,7 +216,7 @@ pub(crate) async fn chmod(cluster: &Cluster, out: Output, args: ChmodArgs) -> Re
 pub(crate) async fn chown(cluster: &Cluster, out: Output, args: ChownArgs) -> Result<()> {
     let (owner, group) = args.owner.split_once(':').unwrap_or((&args.owner, ""));
     if owner.is_empty() && group.is_empty() {
-        return Err(Failure::usage("give OWNER, OWNER:GROUP or :GROUP").into());
+        return Err(usage("give OWNER, OWNER:GROUP or :GROUP"));
     }
     let some = |name: &str| (!name.is_empty()).then(|| name.to_owned());
     let change = async |path: &str| {
@@ -232,10 +231,8 @@ pub(crate) async fn chown(cluster: &Cluster, out: Output, args: ChownArgs) -> Re
 }
 
 pub(crate) async fn touch(cluster: &Cluster, out: Output, args: TouchArgs) -> Result<()> {
-    let now =
-        || SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
     let touch = async |path: &String| {
-        let at = args.date.unwrap_or_else(now);
+        let at = args.date.unwrap_or_else(now_ms);
         let mut set = cluster.set_modified(path, UnixMs(at)).await;
         if let Err(ClientError::Master(MasterError::NotFound(_))) = set {
             if args.no_create {
