@@ -112,10 +112,8 @@ async fn any_range_can_be_read_and_asynchronous_files_too() {
     for (offset, length) in [(0, 1), (1_048_570, 12), (3_000_000, 2_500_000), (4_999_999, 10), (5_000_000, 1)]
     {
         let end = bytes.len().min(offset + length);
-        assert!(
-            file.read_at(offset as u64, length).await.unwrap() == bytes[offset..end],
-            "{offset} {length}"
-        );
+        let read = file.read_at(offset as u64, length).await.unwrap();
+        assert!(read == bytes[offset..end], "{offset} {length}");
         let mut part = vec![0; end - offset];
         file.seek(std::io::SeekFrom::Start(offset as u64)).await.unwrap();
         file.read_exact(&mut part).await.unwrap();

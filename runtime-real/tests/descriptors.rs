@@ -8,7 +8,6 @@ use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
 use runtime_real::client::Cluster;
-use runtime_real::daemon::{ChunkserverDaemon, MasterDaemon};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
@@ -30,9 +29,7 @@ fn worked(stat: &File) -> Duration {
 #[tokio::test(flavor = "multi_thread")]
 async fn who_waits_for_a_descriptor_is_served_when_there_is_one() {
     let home = tempfile::tempdir().unwrap();
-    let master = MasterDaemon::start(rig::master_options(home.path())).await.unwrap();
-    let options = rig::server_options(&home.path().join("volume"), master.address());
-    let chunkserver = ChunkserverDaemon::start(options).await.unwrap();
+    let [master, chunkserver] = rig::start_pair(rig::master_options(home.path())).await;
     assert!(master.ready().await && chunkserver.ready().await);
     let cluster = Cluster::connect([master.address().to_string()]);
     // What a volume writes when it joins a cluster is written.

@@ -9,14 +9,11 @@ use object_store::ObjectStore;
 use object_store::integration;
 use runtime_real::client::Cluster;
 use runtime_real::client::object_store::CairnStore;
-use runtime_real::daemon::{ChunkserverDaemon, MasterDaemon};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cairn_is_an_object_store() {
     let home = tempfile::tempdir().unwrap();
-    let master = MasterDaemon::start(rig::master_options(home.path())).await.unwrap();
-    let options = rig::server_options(&home.path().join("volume"), master.address());
-    let server = ChunkserverDaemon::start(options).await.unwrap();
+    let [master, server] = rig::start_pair(rig::master_options(home.path())).await;
     rig::await_ready(&server).await;
 
     let tuning = ClientConfig { replication: 1, quorum: 1, ..ClientConfig::default() };

@@ -120,13 +120,16 @@ fn client(masters: &[String], membership: Membership) -> Cluster {
     Cluster::builder().masters(masters).known_as(membership).connect()
 }
 
+/// Asks for the first bytes of a chunk.
+fn request(extent: &ExtentPlan, token: Option<Token>) -> Message {
+    let (chunk, version) = (extent.chunk.chunk, extent.chunk.version);
+    ReadMessage::Request { read: 1, chunk, version, offset: 0, length: 26, token }.into()
+}
+
 /// What a chunkserver answers on this connection.
 async fn read(stream: Stream, extent: &ExtentPlan, token: Option<Token>) -> Result<Payload, ChunkError> {
     let (queue, waiting) = mpsc::unbounded_channel();
-    let (chunk, version) = (extent.chunk.chunk, extent.chunk.version);
-    queue
-        .send(ReadMessage::Request { read: 1, chunk, version, offset: 0, length: 26, token }.into())
-        .unwrap();
+    queue.send(request(extent, token)).unwrap();
     let (answer, mut answers) = mpsc::unbounded_channel();
     let deliver = Box::new(move |message| answer.send(message).unwrap());
     let served = tokio::spawn(serve(stream, waiting, Budget::unlimited(), deliver));
@@ -176,9 +179,7 @@ async fn nothing_is_said_in_the_clear_unless_that_is_allowed() {
 async fn a_chunkserver_answers_strangers_once_and_hangs_up() {
     let cluster = Closed::start(DataPlane::Plain).await;
     let extent = cluster.store("/file").await;
-    let (chunk, version) = (extent.chunk.chunk, extent.chunk.version);
-    let ask = ReadMessage::Request { read: 1, chunk, version, offset: 0, length: 26, token: None };
-    let (head, _) = frame::encode(&ask.into()).unwrap();
+    let (head, _) = frame::encode(&request(&extent, None)).unwrap();
     let mut stream = TcpStream::connect(&*extent.replicas[0].address.0).await.unwrap();
     stream.write_all(&head).await.unwrap();
     let mut heard = Vec::new();

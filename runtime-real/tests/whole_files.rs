@@ -8,7 +8,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
 use runtime_real::client::{ClientError, Cluster, FileStream, MasterError, UnixMs};
-use runtime_real::daemon::{ChunkserverDaemon, Handle, MasterDaemon};
+use runtime_real::daemon::Handle;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _, AsyncWriteExt as _};
 
@@ -18,11 +18,8 @@ async fn cluster() -> (Cluster, [Handle; 2], TempDir) {
     let mut options = rig::master_options(directory.path());
     options.tuning.startup_grace_ms = 500;
     options.tuning.replication = 1;
-    let master = MasterDaemon::start(options).await.unwrap();
-    let address = master.address().to_string();
-    let options = rig::server_options(&directory.path().join("volume"), &address);
-    let server = ChunkserverDaemon::start(options).await.unwrap();
-    (Cluster::connect([address]), [master, server], directory)
+    let daemons = rig::start_pair(options).await;
+    (Cluster::connect([daemons[0].address().to_string()]), daemons, directory)
 }
 
 #[tokio::test(flavor = "multi_thread")]

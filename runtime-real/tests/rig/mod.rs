@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use runtime_real::client::{CreateFile, FileStatus};
 use runtime_real::config::{ChunkserverOptions, MasterOptions};
-use runtime_real::daemon::Handle;
+use runtime_real::daemon::{ChunkserverDaemon, Handle, MasterDaemon};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 pub(crate) const LIMIT: Duration = Duration::from_secs(60);
@@ -30,6 +30,14 @@ pub(crate) fn server_options(volume: &Path, master: impl ToString) -> Chunkserve
     let mut options = ChunkserverOptions { data, masters, listen, http_listen, ..Default::default() };
     options.tuning.reserve_bytes = 0;
     options
+}
+
+/// A master with these options, and one chunkserver whose volume is beside its directory.
+pub(crate) async fn start_pair(options: MasterOptions) -> [Handle; 2] {
+    let volume = options.data.with_file_name("volume");
+    let master = MasterDaemon::start(options).await.unwrap();
+    let server = ChunkserverDaemon::start(server_options(&volume, master.address())).await.unwrap();
+    [master, server]
 }
 
 pub(crate) async fn await_ready(daemon: &Handle) {
