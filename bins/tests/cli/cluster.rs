@@ -1,21 +1,10 @@
 //! Clusters to test against: `cairn dev` for what the commands do, separate daemons for what kills and restarts do. Everything
 //! is in a temporary directory, on ports that the system chose, and ends with the test.
 
-use std::io::{BufRead, BufReader};
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
-
-use rustix::process::Signal;
-use serde_json::Value;
-use tempfile::TempDir;
-
-use crate::programs::{
-    CAIRN, CHUNKSERVER, Done, GATEWAY, Killed, MASTER, Run, command, eventually, send_signal, until,
-};
+use super::*;
 
 /// Whom commands talk to, and from where.
-pub(crate) trait Target {
-    fn home(&self) -> &Path;
+pub(crate) trait Target: Home {
     fn master(&self) -> &str;
 
     /// `cairn` with these arguments, as root.
@@ -29,15 +18,20 @@ pub(crate) trait Target {
         self.cairn_command(arguments).done()
     }
 
-    /// The same with `input` on standard input.
-    fn cairn_with(&self, arguments: &[&str], input: &[u8]) -> Done {
+    /// Starts it with pipes for all three streams.
+    fn spawn(&self, arguments: &[&str]) -> Child {
         let mut command = self.cairn_command(arguments);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut child = command.spawn().expect("cairn runs");
+        command.spawn().expect("cairn runs")
+    }
+
+    /// Runs it with `input` on standard input.
+    fn cairn_with(&self, arguments: &[&str], input: &[u8]) -> Done {
+        let mut child = self.spawn(arguments);
         let mut stdin = child.stdin.take().expect("piped");
         std::thread::scope(|scope| {
             // A command that fails early closes the pipe.
-            scope.spawn(move || drop(std::io::Write::write_all(&mut stdin, input)));
+            scope.spawn(move || drop(stdin.write_all(input)));
             Done::after(child)
         })
     }
@@ -53,17 +47,16 @@ pub(crate) trait Target {
         outer
     }
 
-    /// A local file with these bytes.
-    fn local(&self, name: &str, bytes: &[u8]) -> String {
-        let path = self.home().join(name);
-        std::fs::write(&path, bytes).expect("temporary file");
-        path.to_str().expect("UTF-8").to_owned()
-    }
-
     /// A file of the cluster with these bytes.
     #[track_caller]
     fn put(&self, path: &str, bytes: &[u8]) {
         self.cairn_with(&["put", "-", path], bytes).ok();
+    }
+
+    /// This file of the cluster must have these bytes.
+    #[track_caller]
+    fn assert_has(&self, path: &str, bytes: &[u8]) {
+        assert!(self.cairn(&["cat", path]).bytes() == bytes, "{path} differs");
     }
 
     /// What a command says in JSON: its first line.
@@ -78,15 +71,12 @@ pub(crate) trait Target {
     }
 }
 
-/// Pseudo-random bytes.
-pub(crate) fn noise(seed: u64, length: usize) -> Vec<u8> {
-    let mut rng = cairn_core::rng::Rng::new(seed);
-    let mut bytes = vec![0; length];
-    for word in bytes.chunks_mut(8) {
-        let random = rng.u64().to_le_bytes();
-        word.copy_from_slice(&random[..word.len()]);
-    }
-    bytes
+/// Has somebody ask the cluster by the client library.
+pub(crate) fn ask<T>(cluster: &impl Target, user: &str, question: impl AsyncFnOnce(Cluster) -> T) -> T {
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let identity = Identity { user: user.into(), groups: vec![user.into()] };
+        question(Cluster::builder().masters([cluster.master()]).identity(identity).connect()).await
+    })
 }
 
 /// A cluster in one process: `cairn dev`.
@@ -101,25 +91,18 @@ pub(crate) struct Dev {
 
 impl Dev {
     pub(crate) fn start() -> Dev {
-        Dev::start_in(tempfile::tempdir().expect("temporary directory"))
+        Dev::start_with(tempdir().expect("temporary directory"), &[])
     }
 
-    /// On what is in `home`.
-    pub(crate) fn start_in(home: TempDir) -> Dev {
-        Dev::start_with(home, &[])
-    }
-
-    /// The same with more options.
+    /// On what is in `home`, with more options.
     pub(crate) fn start_with(home: TempDir, options: &[&str]) -> Dev {
         let mut command = command(CAIRN, home.path());
         command.args(["dev", "--json", "--listen", "127.0.0.1:0"]).args(options);
-        let log = std::fs::File::options().create(true).append(true).open(home.path().join("dev.log"));
+        let log = File::options().create(true).append(true).open(home.path().join("dev.log"));
         command.stdout(Stdio::piped()).stderr(log.expect("log"));
         let mut process = Killed(command.spawn().expect("cairn dev runs"));
-        let mut line = String::new();
-        let stdout = process.0.stdout.take().expect("piped");
-        BufReader::new(stdout).read_line(&mut line).expect("a greeting");
-        let log = || std::fs::read_to_string(home.path().join("dev.log")).unwrap_or_default();
+        let line = lines(process.0.stdout.take()).next().unwrap_or_default();
+        let log = || fs::read_to_string(home.path().join("dev.log")).unwrap_or_default();
         let greeting: Value = serde_json::from_str(&line).unwrap_or_else(|_| panic!("{line:?}; {}", log()));
         let master = greeting["master"].as_str().expect("an address").to_owned();
         Dev { home, master, greeting, process }
@@ -127,17 +110,17 @@ impl Dev {
 
     /// Ends it by a signal, such as that of Ctrl-C; returns the exit code and what is left.
     pub(crate) fn end(mut self, signal: Signal) -> (i32, TempDir) {
-        send_signal(&self.process.0, signal);
-        let code = self.process.0.wait().expect("it ends").code().unwrap_or(-1);
-        (code, self.home)
+        (self.process.end(signal), self.home)
+    }
+}
+
+impl Home for Dev {
+    fn home(&self) -> &Path {
+        self.home.path()
     }
 }
 
 impl Target for Dev {
-    fn home(&self) -> &Path {
-        self.home.path()
-    }
-
     fn master(&self) -> &str {
         &self.master
     }
@@ -167,10 +150,10 @@ impl Daemon {
     pub(crate) fn start(&mut self) -> String {
         let ports = self.home.join(format!("{}.ports", self.name));
         if ports.exists() {
-            std::fs::remove_file(&ports).expect("own file");
+            fs::remove_file(&ports).expect("own file");
         }
         let log_path = self.home.join(format!("{}.log", self.name));
-        let log = std::fs::File::options().create(true).append(true).open(&log_path).expect("log");
+        let log = File::options().create(true).append(true).open(&log_path).expect("log");
         let mut command = command(self.program, &self.home);
         command.args(&self.arguments).args(["--http-listen", "127.0.0.1:0"]);
         command.args(["--end-with-parent", &std::process::id().to_string()]);
@@ -179,8 +162,8 @@ impl Daemon {
         let process = self.process.insert(Killed(command.spawn().expect("the daemon runs")));
         let text = eventually(&format!("{} binds its ports", self.name), || {
             let ended = process.0.try_wait().expect("own child");
-            assert!(ended.is_none(), "{}", std::fs::read_to_string(&log_path).unwrap_or_default());
-            std::fs::read_to_string(&ports).ok()
+            assert!(ended.is_none(), "{}", fs::read_to_string(&log_path).unwrap_or_default());
+            fs::read_to_string(&ports).ok()
         });
         self.address =
             text.lines().find_map(|line| line.strip_prefix("listen=")).expect("an address").to_owned();
@@ -190,13 +173,6 @@ impl Daemon {
     /// Where it listens.
     pub(crate) fn address(&self) -> &str {
         &self.address
-    }
-
-    /// Ends it, and starts it with another value of an argument that it has.
-    fn start_with(&mut self, argument: &str, value: &str) {
-        let at = self.arguments.iter().position(|given| given == argument).expect("it has that");
-        self.arguments[at + 1] = value.to_owned();
-        self.restart();
     }
 
     /// Adds to its command line, from its next start on.
@@ -211,7 +187,7 @@ impl Daemon {
 
     /// What it has logged, over all its starts.
     pub(crate) fn log(&self) -> String {
-        std::fs::read_to_string(self.home.join(format!("{}.log", self.name))).expect("its log")
+        fs::read_to_string(self.home.join(format!("{}.log", self.name))).expect("its log")
     }
 
     /// kill -9.
@@ -225,6 +201,12 @@ impl Daemon {
         self.start();
     }
 
+    /// The same with more on its command line from now on.
+    pub(crate) fn restart_with(&mut self, more: &[&str]) {
+        self.add_arguments(more);
+        self.restart();
+    }
+
     /// Sends it a signal after which it goes on.
     pub(crate) fn signal(&self, signal: Signal) {
         send_signal(&self.process.as_ref().expect("it runs").0, signal);
@@ -232,9 +214,7 @@ impl Daemon {
 
     /// SIGTERM; returns its exit code.
     pub(crate) fn terminate(&mut self) -> i32 {
-        let mut process = self.process.take().expect("it runs");
-        send_signal(&process.0, Signal::TERM);
-        process.0.wait().expect("it ends").code().unwrap_or(-1)
+        self.process.take().expect("it runs").end(Signal::TERM)
     }
 }
 
@@ -255,24 +235,23 @@ impl Daemons {
 
     /// The same with a setting of the master.
     pub(crate) fn start_with(servers: usize, setting: &str) -> Daemons {
-        let home = tempfile::tempdir().expect("temporary directory");
+        let home = tempdir().expect("temporary directory");
         // Impatient: what takes seconds in production takes a fraction of one here.
         let master = format!(
             "tuning: {{ heartbeat_ms: 200, {setting}, block_report_ms: 1000, lease_ms: 1500, startup_grace_ms: 1500, \
              repair_delay_ms: 300, min_free_bytes: 1048576, chunk_bytes: 1048576 }}\n"
         );
         let server = "media: hdd\ntuning: { reserve_bytes: 1048576, reconnect_ms: 100 }\n";
-        std::fs::write(home.path().join("master.yaml"), master).expect("temporary file");
-        std::fs::write(home.path().join("server.yaml"), server).expect("temporary file");
-        let mut master_daemon = daemon(home.path(), "master", MASTER, "master.yaml", &[]);
+        home.local("master.yaml", master.as_bytes());
+        home.local("server.yaml", server.as_bytes());
+        let mut master_daemon = daemon(&home, "master", MASTER, "master.yaml", &[]);
         let master = master_daemon.start();
         // It keeps its port from now on: the others know it.
         master_daemon.listen.clone_from(&master);
         let servers = (1..=servers)
             .map(|index| {
                 let name = format!("cs{index}");
-                let mut server =
-                    daemon(home.path(), &name, CHUNKSERVER, "server.yaml", &["--master", &master]);
+                let mut server = daemon(&home, &name, CHUNKSERVER, "server.yaml", &["--master", &master]);
                 server.start();
                 server
             })
@@ -285,7 +264,7 @@ impl Daemons {
     /// Two more masters, which the cluster has yet to take in. Everybody is told of all three.
     pub(crate) fn more_masters(&mut self) -> [Daemon; 2] {
         let masters = ["m2", "m3"].map(|name| {
-            let mut master = daemon(self.home.path(), name, MASTER, "master.yaml", &["--join"]);
+            let mut master = daemon(&self.home, name, MASTER, "master.yaml", &["--join"]);
             master.listen = master.start();
             master
         });
@@ -293,7 +272,11 @@ impl Daemons {
             self.master.push(',');
             self.master.push_str(&master.address);
         }
-        self.servers.iter_mut().for_each(|server| server.start_with("--master", &self.master));
+        for server in &mut self.servers {
+            let at = server.arguments.iter().position(|given| given == "--master").expect("it has one");
+            server.arguments[at + 1].clone_from(&self.master);
+            server.restart();
+        }
         masters
     }
 
@@ -304,6 +287,17 @@ impl Daemons {
             self.cairn(&["admin", "masters", "add", master.address()]).ok();
         }
         masters
+    }
+
+    pub(crate) fn kill_servers(&mut self) {
+        self.servers.iter_mut().for_each(Daemon::kill);
+    }
+
+    /// Starts all chunkservers, and waits until the cluster has settled.
+    #[track_caller]
+    pub(crate) fn start_servers(&mut self) {
+        self.servers.iter_mut().for_each(|server| drop(server.start()));
+        self.wait_settled();
     }
 
     /// An S3 gateway, which is started.
@@ -341,16 +335,11 @@ impl Daemons {
 
     /// Which chunkserver has most replicas, and how many.
     pub(crate) fn busiest(&self, status: &Value) -> Option<(usize, u64)> {
-        let replicas = |daemon: &Daemon| {
-            let servers = status["servers"].as_array()?;
-            let server = servers.iter().find(|server| server["address"] == *daemon.address)?;
-            server["replicas"].as_u64()
-        };
-        self.servers
-            .iter()
-            .map(|daemon| replicas(daemon).unwrap_or(0))
-            .enumerate()
-            .max_by_key(|(_, count)| *count)
+        let servers = status["servers"].as_array()?;
+        let told = |daemon: &Daemon| servers.iter().find(|server| server["address"] == *daemon.address);
+        let replicas = |daemon: &Daemon| told(daemon).and_then(|server| server["replicas"].as_u64());
+        let counts = self.servers.iter().map(|daemon| replicas(daemon).unwrap_or(0));
+        counts.enumerate().max_by_key(|(_, count)| *count)
     }
 
     /// The directory of a daemon.
@@ -359,22 +348,22 @@ impl Daemons {
     }
 }
 
-impl Target for Daemons {
+impl Home for Daemons {
     fn home(&self) -> &Path {
         self.home.path()
     }
+}
 
+impl Target for Daemons {
     fn master(&self) -> &str {
         &self.master
     }
 }
 
-fn daemon(home: &Path, name: &str, program: &'static str, config: &str, more: &[&str]) -> Daemon {
-    let data = home.join(name);
-    std::fs::create_dir_all(&data).expect("temporary directory");
-    let config = home.join(config);
+fn daemon(home: &TempDir, name: &str, program: &'static str, config: &str, more: &[&str]) -> Daemon {
+    let (data, config) = (home.directory(name), home.path().join(config));
     let [data, config] = [&data, &config].map(|path| path.to_str().expect("UTF-8"));
-    Daemon::new(home, name, program, &[&["--data", data, "--config", config], more].concat())
+    Daemon::new(home.path(), name, program, &[&["--data", data, "--config", config], more].concat())
 }
 
 /// How many chunkservers are live, or are not, by what the master says.

@@ -2,8 +2,30 @@
 
 mod cluster;
 mod commands;
+mod local;
 mod mount;
 mod operations;
 mod programs;
 mod s3;
 mod trials;
+
+// What most files use: it reaches them by `use super::*`.
+use std::fs::{self, File};
+use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
+use std::os::unix::process::ExitStatusExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant, SystemTime};
+
+use runtime_real::client::{Cluster, Identity};
+use rustix::process::Signal;
+use serde_json::Value;
+use tempfile::{TempDir, tempdir};
+
+use crate::cluster::*;
+use crate::local::*;
+use crate::operations::secure::{cairn, close, join_as_root, line, member, secure};
+use crate::programs::*;

@@ -1,14 +1,10 @@
 //! Running the programs, waiting for them, and looking at what they did.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
-use std::os::unix::process::ExitStatusExt;
-use std::path::Path;
-use std::process::{Child, Command, ExitStatus, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{ExitStatus, Output};
 
-use rustix::process::{Pid, Signal, kill_process};
-use serde_json::Value;
+use rustix::process::{Pid, kill_process};
+
+use super::*;
 
 pub(crate) const CAIRN: &str = env!("CARGO_BIN_EXE_cairn");
 pub(crate) const MASTER: &str = env!("CARGO_BIN_EXE_cairn-master");
@@ -24,11 +20,6 @@ pub(crate) fn command(program: &str, home: &Path) -> Command {
     command.env_clear().env("HOME", home).env("XDG_DATA_HOME", home.join("data")).current_dir(home);
     command.stdin(Stdio::null());
     command
-}
-
-/// Runs a program with nothing of this machine's own settings.
-pub(crate) fn run(program: &str, home: &Path, arguments: &[&str]) -> Done {
-    command(program, home).args(arguments).done()
 }
 
 pub(crate) trait Run {
@@ -88,10 +79,15 @@ impl Done {
         self.ok().lines().map(|line| serde_json::from_str(line).expect("JSON")).collect()
     }
 
+    /// Its standard output, however it ended.
+    pub(crate) fn text(&self) -> String {
+        String::from_utf8_lossy(&self.out).into_owned()
+    }
+
     /// Its error, provided that it failed with `code`.
     #[track_caller]
     pub(crate) fn failed(self, code: i32) -> String {
-        assert_eq!(self.code, code, "stdout: {}\nstderr: {}", String::from_utf8_lossy(&self.out), self.err);
+        assert_eq!(self.code, code, "stdout: {}\nstderr: {}", self.text(), self.err);
         self.err.trim_end().to_owned()
     }
 
@@ -100,11 +96,35 @@ impl Done {
     pub(crate) fn refused(self, code: i32, words: &str) {
         says(&self.failed(code), words);
     }
+
+    /// It must have failed with `code`, and with just this error.
+    #[track_caller]
+    pub(crate) fn refused_as(self, code: i32, error: &str) {
+        assert_eq!(self.failed(code), error);
+    }
+
+    /// It must have failed with `code`, and with each of these in its error.
+    #[track_caller]
+    pub(crate) fn refused_all(self, code: i32, all: &[&str]) {
+        says_all(&self.failed(code), all);
+    }
 }
 
 #[track_caller]
 pub(crate) fn says(text: &str, words: &str) {
     assert!(text.contains(words), "no {words:?} in {text}");
+}
+
+#[track_caller]
+pub(crate) fn says_all(text: &str, all: &[&str]) {
+    for words in all {
+        says(text, words);
+    }
+}
+
+/// The lines that come through a pipe of a process.
+pub(crate) fn lines(pipe: Option<impl Read>) -> impl Iterator<Item = String> {
+    BufReader::new(pipe.expect("piped")).lines().map(Result::unwrap)
 }
 
 /// Waits until `condition` holds.
@@ -130,6 +150,14 @@ pub(crate) fn eventually<T>(what: &str, mut condition: impl FnMut() -> Option<T>
 #[derive(Debug)]
 pub(crate) struct Killed(pub(crate) Child);
 
+impl Killed {
+    /// Ends it by a signal, and returns its exit code.
+    pub(crate) fn end(&mut self, signal: Signal) -> i32 {
+        send_signal(&self.0, signal);
+        code(eventually("it ends", || self.0.try_wait().expect("own child")))
+    }
+}
+
 impl Drop for Killed {
     fn drop(&mut self) {
         // It may have ended before.
@@ -152,4 +180,22 @@ pub(crate) fn page(address: &str, path: &str) -> String {
     let (head, body) = answer.split_once("\r\n\r\n").unwrap();
     assert!(head.starts_with("HTTP/1.1 200 "), "{answer}");
     body.to_owned()
+}
+
+/// Runs a daemon that should end by itself, on free ports.
+pub(crate) fn ends(program: &str, home: &impl Home, arguments: &[&str]) -> Done {
+    let mut daemon = command(program, home.home());
+    daemon.args(["--end-with-parent", &std::process::id().to_string()]).args(arguments);
+    if !arguments.contains(&"--http-listen") {
+        daemon.args(["--http-listen", "127.0.0.1:0"]);
+    }
+    if !arguments.contains(&"--listen") && !arguments.contains(&"--config") {
+        daemon.args(["--listen", "127.0.0.1:0"]);
+    }
+    let out = tempfile::NamedTempFile::new_in(home.home()).unwrap();
+    daemon.stdout(out.reopen().unwrap()).stderr(out.reopen().unwrap());
+    let mut process = Killed(daemon.spawn().unwrap());
+    let status = eventually("the daemon gives up", || process.0.try_wait().unwrap());
+    let err = fs::read_to_string(out.path()).unwrap();
+    Done { code: status.code().unwrap_or(-1), out: Vec::new(), err }
 }

@@ -1,16 +1,10 @@
 //! Cold data: one replica of each chunk, and parity.
 
-use serde_json::Value;
-
-use crate::cluster::{Daemons, Target, noise};
-use crate::operations::secure::{cairn, close, line};
-use crate::programs::{CAIRN, Run, command, eventually, says, until};
-
-const MIB: usize = 1 << 20;
+use super::*;
 
 /// MiB of chunks on the disks of these chunkservers, without what describes them.
 fn on_disks(cluster: &Daemons, servers: impl IntoIterator<Item = usize>) -> usize {
-    let list = |dir| std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    let list = |dir| fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
     let volumes = servers.into_iter().map(|server| cluster.data(&format!("cs{}", server + 1)).join("chunks"));
     let files = volumes.flat_map(list).flat_map(list).filter_map(|file| file.metadata().ok());
     files.map(|file| file.len() as usize / MIB).sum()
@@ -65,9 +59,7 @@ fn cold_files_take_half_the_space_survive_two_servers_and_give_it_back() {
     assert!(files.iter().all(|(path, bytes)| cluster.cairn(&["cat", path]).bytes() == *bytes));
     let others = || (0..7).filter(|server| !lost.contains(server));
     until("all is computed again", || on_disks(&cluster, others()) >= 12);
-    eventually("members share a server", || {
-        String::from_utf8(cluster.cairn(&["fsck"]).out).ok()?.contains("shared-server").then_some(())
-    });
+    until("members share a server", || cluster.cairn(&["fsck"]).text().contains("shared-server"));
     says(&cluster.cairn(&["status"]).ok(), "it takes 6 chunkservers, 5 are live");
     lost.iter().for_each(|server| drop(cluster.servers[*server].start()));
     until("all is as before", || on_disks(&cluster, 0..7) == 12 && cluster.cairn(&["fsck"]).code == 0);
@@ -78,16 +70,14 @@ fn cold_files_take_half_the_space_survive_two_servers_and_give_it_back() {
     cluster.cairn(&["class", "set", "standard", "--wait", "--timeout", "90", "/d"]).ok();
     assert!(chunks(&cluster, "/d/kept").iter().all(|chunk| chunk["replicas"].as_array().unwrap().len() == 3));
     cluster.wait_for("parity goes", |status| on_disks(&cluster, 0..7) == 12 && status["cold"]["groups"] == 0);
-    assert!(cluster.cairn(&["cat", "/d/kept"]).bytes() == files[0].1);
+    cluster.assert_has("/d/kept", &files[0].1);
 }
 
 #[test]
 fn members_read_cold_files_without_a_server_and_a_drain_says_what_it_takes() {
     let mut cluster = Daemons::start_with(5, "dead_after_ms: 60000");
     close(&mut cluster);
-    let ann = cluster.home().join("ann");
-    std::fs::create_dir(&ann).unwrap();
-    cairn(&ann, cluster.master(), &["join", line(&cluster.cairn(&["invite", "ann"]).ok())]).ok();
+    let ann = member(&cluster, &["ann"]);
     let bytes = noise(3, 2 * MIB);
     cluster.put("/f", &bytes);
     cluster.cairn(&["class", "set", "cold", "--wait", "--timeout", "90", "/f"]).ok();
@@ -96,31 +86,29 @@ fn members_read_cold_files_without_a_server_and_a_drain_says_what_it_takes() {
     let away = holder(&cluster, &chunks(&cluster, "/f")[1]);
     cluster.servers[away].kill();
     assert!(cluster.cairn(&["--timeout", "30", "cat", "/f"]).bytes() == bytes);
-    assert!(cairn(&ann, cluster.master(), &["--timeout", "30", "cat", "/f"]).bytes() == bytes);
+    assert!(cairn(ann.path(), cluster.master(), &["--timeout", "30", "cat", "/f"]).bytes() == bytes);
     cluster.servers[away].start();
     cluster.wait_for("it is back", |status| status["health"] == "replicated");
 
     let [first, second] = [0, 1].map(|server| cluster.servers[server].address());
     cluster.cairn(&["drain", first]).ok();
     says(&cluster.cairn(&["class", "list"]).ok(), "a code takes 5 chunkservers");
-    let refused = cluster.cairn(&["drain", second]).failed(3);
-    says(&refused, "there are 3 chunkservers, and groups of cold data have up to 4 members");
-    says(&refused, "up to 4.0 MiB more");
+    let why =
+        ["there are 3 chunkservers, and groups of cold data have up to 4 members", "up to 4.0 MiB more"];
+    cluster.cairn(&["drain", second]).refused_all(3, &why);
     cluster.cairn(&["drain", second, "--force", "--wait", "--timeout", "90"]).ok();
     cluster.servers[..2].iter_mut().for_each(|server| server.kill());
     until("three replicas, and no parity", || on_disks(&cluster, 2..5) == 6);
-    assert!(cluster.cairn(&["cat", "/f"]).bytes() == bytes);
+    cluster.assert_has("/f", &bytes);
 }
 
 #[test]
 fn coding_reading_and_a_repair_are_measured() {
-    let home = tempfile::tempdir().unwrap();
+    let home = tempdir().unwrap();
     let mut bench = command(CAIRN, home.path());
     bench.env("TMPDIR", home.path()).args(["bench", "cold", "--json", "--size", "1MiB"]);
     let told = bench.done().json().remove(0);
     let figures = told["figures"].as_array().unwrap();
-    assert!(
-        figures.len() >= 5 && figures.iter().all(|figure| figure["ratio"].as_f64() > Some(0.0)),
-        "{told}"
-    );
+    let is_measured = |figure: &Value| figure["ratio"].as_f64() > Some(0.0);
+    assert!(figures.len() >= 5 && figures.iter().all(is_measured), "{told}");
 }

@@ -1,11 +1,11 @@
 //! Where copies go: the same command means the same on the second day, and several sources do not get into each other's way.
 
-use crate::cluster::{Dev, Target};
+use super::*;
 
 #[test]
 fn a_repeated_backup_goes_to_the_same_place() {
     let dev = Dev::start();
-    std::fs::create_dir_all(dev.home().join("work/sub")).unwrap();
+    dev.directory("work/sub");
     for day in ["monday", "tuesday"] {
         dev.local("work/file", day.as_bytes());
         dev.cairn(&["put", "-r", "-T", "-f", "work", "/named"]).ok();
@@ -21,7 +21,7 @@ fn a_repeated_backup_goes_to_the_same_place() {
     for _ in 0..2 {
         dev.cairn(&["get", "-r", "-T", "-f", "/named", "back"]).ok();
         dev.cairn(&["get", "-r", "-f", "/named/.", "back"]).ok();
-        assert_eq!(std::fs::read_dir(dev.home().join("back")).unwrap().count(), 2);
+        assert_eq!(fs::read_dir(dev.home().join("back")).unwrap().count(), 2);
     }
     // What is a directory already is not moved into.
     dev.cairn(&["mv", "-T", "/contents", "/named"]).failed(3);
@@ -36,7 +36,6 @@ fn a_repeated_backup_goes_to_the_same_place() {
 fn sources_of_one_name_do_not_replace_each_other() {
     let dev = Dev::start();
     for directory in ["a", "b", "local"] {
-        std::fs::create_dir(dev.home().join(directory)).unwrap();
         dev.local(&format!("{directory}/file"), directory.as_bytes());
     }
     dev.cairn(&["mkdir", "/all", "/all/a", "/all/b"]).ok();
@@ -49,7 +48,7 @@ fn sources_of_one_name_do_not_replace_each_other() {
     dev.cairn(&["put", "a/file", "/all/a"]).ok();
     dev.cairn(&["put", "b/file", "/all/b"]).ok();
     dev.cairn(&["get", "-f", "/all/a/file", "/all/b/file", "local"]).failed(3);
-    assert_eq!(std::fs::read(dev.home().join("local/file")).unwrap(), b"a");
+    assert_eq!(fs::read(dev.home().join("local/file")).unwrap(), b"a");
 }
 
 #[test]
@@ -82,11 +81,11 @@ fn a_link_is_followed_to_what_is_replaced() {
     let dev = Dev::start();
     dev.put("/file", b"new");
     dev.local("real", b"old");
-    std::os::unix::fs::symlink("real", dev.home().join("link")).unwrap();
-    std::os::unix::fs::symlink("nowhere", dev.home().join("dangling")).unwrap();
+    symlink("real", dev.home().join("link")).unwrap();
+    symlink("nowhere", dev.home().join("dangling")).unwrap();
     dev.cairn(&["get", "-f", "/file", "link"]).ok();
     assert!(dev.home().join("link").is_symlink());
-    assert_eq!(std::fs::read(dev.home().join("real")).unwrap(), b"new");
+    assert_eq!(fs::read(dev.home().join("real")).unwrap(), b"new");
     let said = dev.cairn(&["get", "-f", "/file", "dangling"]).failed(3);
     assert_eq!(said, "cairn: dangling: is a symbolic link that leads nowhere");
 }
@@ -112,7 +111,7 @@ fn what_a_command_has_put_somewhere_it_does_not_replace() {
     assert_eq!(dev.cairn(&["cat", "/dir/d/f"]).ok(), "/one/d/f");
     dev.cairn(&["get", "-r", "/one", "/two", "."]).ok();
     dev.cairn(&["put", "-r", "-f", "one/.", "two/.", "/mixed"]).failed(1);
-    std::fs::create_dir(dev.home().join("back")).unwrap();
+    dev.directory("back");
     dev.cairn(&["get", "-r", "-f", "/one/d", "/two/d", "back"]).failed(3);
 
     dev.cairn(&["mv", "-f", "/one/x", "/two/x", "/moved"])

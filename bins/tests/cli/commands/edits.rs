@@ -1,7 +1,6 @@
 //! Files that are changed in place, and small ones that share chunks.
 
-use crate::cluster::{Dev, Target, noise};
-use crate::programs::eventually;
+use super::*;
 
 #[test]
 fn bytes_are_written_anywhere_and_files_cut() {
@@ -10,12 +9,12 @@ fn bytes_are_written_anywhere_and_files_cut() {
     dev.cairn_with(&["put", "--chunk-size", "1MiB", "-", "/f"], &bytes).ok();
     dev.cairn_with(&["write", "--at", "1000000", "/f"], &noise(4, 200_000)).ok();
     bytes[1_000_000..1_200_000].copy_from_slice(&noise(4, 200_000));
-    assert!(dev.cairn(&["cat", "/f"]).bytes() == bytes);
+    dev.assert_has("/f", &bytes);
     dev.cairn(&["truncate", "--size", "-1MiB", "/f"]).ok();
     dev.cairn(&["truncate", "--size", "+10", "/f", "/new"]).ok();
     bytes.truncate(2 << 20);
     bytes.extend([0; 10]);
-    assert!(dev.cairn(&["cat", "/f"]).bytes() == bytes);
+    dev.assert_has("/f", &bytes);
     assert_eq!(dev.cairn(&["cat", "/new"]).bytes(), [0; 10]);
     // Beyond the end there are zeros before it.
     dev.cairn_with(&["write", "--at", "20", "/new"], b"end").ok();
@@ -39,13 +38,11 @@ fn bytes_are_written_anywhere_and_files_cut() {
 #[test]
 fn small_files_share_chunks_that_are_cleaned() {
     let dev = Dev::start();
-    let home = tempfile::tempdir().unwrap();
     let small = |number: u64| noise(number, 2_000 + number as usize);
     for number in 0..300 {
-        std::fs::write(home.path().join(format!("{number:03}")), small(number)).unwrap();
+        dev.local(&format!("many/{number:03}"), &small(number));
     }
-    let from = home.path().to_str().unwrap();
-    dev.cairn(&["put", "-r", "-T", from, "/many"]).ok();
+    dev.cairn(&["put", "-r", "-T", "many", "/many"]).ok();
     let chunks = dev.json(&["status"])["chunks"].as_u64().unwrap();
     assert!(chunks < 100, "{chunks} chunks for 300 small files");
     dev.cairn(&["checksum", "--verify", "/many/007", "/many/299"]).ok();
@@ -58,7 +55,7 @@ fn small_files_share_chunks_that_are_cleaned() {
     dev.cairn(&["clean"]).ok();
     eventually("it is given back", || dead().filter(|dead| *dead < 100_000));
     for number in 280..300 {
-        assert!(dev.cairn(&["cat", &format!("/many/{number}")]).bytes() == small(number));
+        dev.assert_has(&format!("/many/{number}"), &small(number));
     }
 }
 
@@ -69,8 +66,7 @@ fn a_file_in_many_parts_is_written_together_and_its_holes_stay() {
     dev.put("/image", &bytes);
     dev.cairn(&["truncate", "--size", "64MiB", "/image"]).ok();
     bytes.resize(64 << 20, 0);
-    tokio::runtime::Runtime::new().unwrap().block_on(async {
-        let cluster = runtime_real::client::Cluster::connect([dev.master()]);
+    ask(&dev, "root", async |cluster| {
         let file = cluster.edit("/image").await.unwrap();
         // Every other block of the data, the last one first; and a few in the hole.
         for at in (0..256).rev().map(|block| block * 8_192).chain((1..30).map(|block| block << 21)) {
@@ -85,7 +81,7 @@ fn a_file_in_many_parts_is_written_together_and_its_holes_stay() {
     let said = dev.json(&["clean"]);
     assert!(parts() <= before - 500, "{before} parts, then {}", parts());
     assert!(said["gathered_bytes"].as_u64().unwrap() < 3 << 20, "{said}");
-    assert!(dev.cairn(&["cat", "/image"]).bytes() == bytes);
+    dev.assert_has("/image", &bytes);
     assert_eq!(dev.json(&["clean"])["gathered_parts"], 0, "it comes to an end");
 }
 

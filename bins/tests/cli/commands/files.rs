@@ -1,11 +1,6 @@
 //! Bytes in, the same bytes out.
 
-use std::path::Path;
-
-use rustix::process::Signal;
-
-use crate::cluster::{Dev, Target, noise};
-use crate::programs::{Run, until};
+use super::*;
 
 #[test]
 fn a_file_of_several_chunks_comes_back_whole_and_in_parts() {
@@ -18,23 +13,22 @@ fn a_file_of_several_chunks_comes_back_whole_and_in_parts() {
 
     let copy = dev.home().join("copy");
     dev.cairn(&["get", "/file", copy.to_str().unwrap()]).ok();
-    assert!(std::fs::read(&copy).unwrap() == bytes, "the copy differs");
-    assert!(dev.cairn(&["cat", "/file"]).bytes() == bytes, "cat differs");
+    assert!(fs::read(&copy).unwrap() == bytes, "the copy differs");
+    dev.assert_has("/file", &bytes);
 
     // A range over the border of two chunks, one to the end, one beyond it.
-    let mib = 1024 * 1024;
     let range = dev.cairn(&["cat", "/file", "--offset", "1048570", "--length", "12"]).bytes();
-    assert_eq!(range, bytes[mib - 6..mib + 6]);
-    let tail = dev.cairn(&["cat", "/file", "--offset", &(3 * mib).to_string()]).bytes();
-    assert_eq!(tail, bytes[3 * mib..]);
+    assert_eq!(range, bytes[MIB - 6..MIB + 6]);
+    let tail = dev.cairn(&["cat", "/file", "--offset", &(3 * MIB).to_string()]).bytes();
+    assert_eq!(tail, bytes[3 * MIB..]);
     assert!(dev.cairn(&["cat", "/file", "--offset", "999999999"]).bytes().is_empty());
 
     // Two replicas acknowledge a write; the third may take a moment longer.
     dev.cairn(&["status", "--wait"]).ok();
-    let stat = dev.cairn(&["stat", "--json", "/file"]).json();
-    let chunks = stat[0]["chunks"].as_array().unwrap();
+    let stat = dev.json(&["stat", "/file"]);
+    let chunks = stat["chunks"].as_array().unwrap();
     let lengths: Vec<u64> = chunks.iter().map(|chunk| chunk["length"].as_u64().unwrap()).collect();
-    assert_eq!(lengths, [mib as u64, mib as u64, mib as u64, 12_345]);
+    assert_eq!(lengths, [MIB as u64, MIB as u64, MIB as u64, 12_345]);
     assert!(chunks.iter().all(|chunk| chunk["replicas"].as_array().unwrap().len() == 3), "{chunks:?}");
 
     let checksum = dev.cairn(&["checksum", "--verify", "/file"]).ok();
@@ -48,13 +42,12 @@ fn chunk_files_of_one_volume_in_order_are_the_file() {
     let bytes = noise(2, 2 * 1024 * 1024 + 777);
     dev.cairn_with(&["put", "--chunk-size", "512KiB", "-", "/file"], &bytes).ok();
     dev.cairn(&["status", "--wait"]).ok();
-    let stat = dev.cairn(&["stat", "--json", "/file"]).json();
     let volume = Path::new(dev.greeting["dir"].as_str().unwrap()).join("chunkserver-2/chunks");
     let mut joined = Vec::new();
-    for chunk in stat[0]["chunks"].as_array().unwrap() {
+    for chunk in dev.json(&["stat", "/file"])["chunks"].as_array().unwrap() {
         let low_byte = chunk["chunk"].as_u64().unwrap() & 0xff;
         let name = format!("{low_byte:02x}/chunk-{}", chunk["uuid"].as_str().unwrap());
-        joined.extend(std::fs::read(volume.join(&name)).unwrap_or_else(|error| panic!("{name}: {error}")));
+        joined.extend(fs::read(volume.join(&name)).unwrap_or_else(|error| panic!("{name}: {error}")));
     }
     assert!(joined == bytes, "the chunk files differ from the file");
 }
@@ -69,8 +62,7 @@ fn standard_input_and_output() {
     }
     assert_eq!(dev.cairn(&["cat", "/one", "/empty", "/one"]).bytes().len(), 2);
     // A reader that goes away is no failure.
-    let mut cut = dev.cairn_command(&["cat", "/many"]);
-    let mut child = cut.stdout(std::process::Stdio::piped()).spawn().unwrap();
+    let mut child = dev.spawn(&["cat", "/many"]);
     drop(child.stdout.take());
     assert!(child.wait().unwrap().success());
 }
@@ -92,19 +84,18 @@ fn nothing_is_overwritten_unasked() {
 
     let refused = dev.cairn(&["get", "/file", &first]).failed(3);
     insta::assert_snapshot!(dev.scrub(&refused), @"cairn: [home]/first: already exists (use -f to overwrite)");
-    assert_eq!(std::fs::read(&first).unwrap(), b"first");
+    assert_eq!(fs::read(&first).unwrap(), b"first");
     dev.cairn(&["get", "-f", "/file", &first]).ok();
-    assert_eq!(std::fs::read(&first).unwrap(), b"second");
+    assert_eq!(fs::read(&first).unwrap(), b"second");
 }
 
 #[test]
 fn trees_go_in_and_out() {
     let dev = Dev::start();
-    let tree = dev.home().join("tree");
-    std::fs::create_dir_all(tree.join("a/b")).unwrap();
-    std::fs::create_dir_all(tree.join("empty")).unwrap();
+    let tree = dev.directory("tree");
+    dev.directory("tree/empty");
     for (name, bytes) in [("top", noise(4, 10)), ("a/one", noise(5, 100_000)), ("a/b/two", Vec::new())] {
-        std::fs::write(tree.join(name), bytes).unwrap();
+        dev.local(&format!("tree/{name}"), &bytes);
     }
     let tree = tree.to_str().unwrap();
     let refused = dev.cairn(&["put", tree, "/tree"]).failed(2);
@@ -122,7 +113,7 @@ fn trees_go_in_and_out() {
     dev.cairn(&["get", "-r", "/into/tree", back.to_str().unwrap()]).ok();
     for name in ["top", "a/one", "a/b/two"] {
         let (original, copy) = (Path::new(tree).join(name), back.join(name));
-        assert!(std::fs::read(original).unwrap() == std::fs::read(copy).unwrap(), "{name} differs");
+        assert!(fs::read(original).unwrap() == fs::read(copy).unwrap(), "{name} differs");
     }
     assert!(back.join("empty").is_dir());
 }
@@ -133,23 +124,21 @@ fn the_longest_names_come_back() {
     let name = "n".repeat(255);
     dev.put(&format!("/{name}"), b"bytes");
     dev.cairn(&["get", &format!("/{name}"), "."]).ok();
-    assert_eq!(std::fs::read(dev.home().join(&name)).unwrap(), b"bytes");
+    assert_eq!(fs::read(dev.home().join(&name)).unwrap(), b"bytes");
 }
 
 #[test]
 fn zeros_take_no_room() {
-    use std::os::unix::fs::MetadataExt;
     let dev = Dev::start();
-    let mib = 1024 * 1024;
-    let mut bytes = vec![0; 9 * mib + 5];
-    bytes[4 * mib..5 * mib].copy_from_slice(&noise(7, mib));
+    let mut bytes = vec![0; 9 * MIB + 5];
+    bytes[4 * MIB..5 * MIB].copy_from_slice(&noise(7, MIB));
     dev.put("/image", &bytes);
     for command in [&["get", "/image", "copy"][..], &["get", "-f", "/image", "copy"]] {
         dev.cairn(command).ok();
         let copy = dev.home().join("copy");
-        assert!(std::fs::read(&copy).unwrap() == bytes, "the copy differs");
-        let room = std::fs::metadata(&copy).unwrap().blocks() * 512;
-        assert!(room < 2 * mib as u64, "{room}");
+        assert!(fs::read(&copy).unwrap() == bytes, "the copy differs");
+        let room = fs::metadata(&copy).unwrap().blocks() * 512;
+        assert!(room < 2 * MIB as u64, "{room}");
     }
 }
 
@@ -157,22 +146,19 @@ fn zeros_take_no_room() {
 fn a_file_does_not_take_the_place_of_a_directory() {
     let dev = Dev::start();
     dev.put("/file", b"bytes");
-    let inner = dev.home().join("target/file");
-    std::fs::create_dir_all(&inner).unwrap();
+    let inner = dev.directory("target/file");
     let refused = dev.cairn(&["get", "-f", "/file", "target"]).failed(3);
     insta::assert_snapshot!(refused, @"cairn: target/file: is a directory; a file can't take its place");
-    assert_eq!(std::fs::read_dir(inner.parent().unwrap()).unwrap().count(), 1);
+    assert_eq!(fs::read_dir(inner.parent().unwrap()).unwrap().count(), 1);
 }
 
 #[test]
 fn one_bad_entry_of_a_tree_does_not_stop_the_others() {
     use std::os::unix::ffi::OsStrExt;
-    use std::os::unix::fs::symlink;
     let dev = Dev::start();
-    let tree = dev.home().join("tree");
-    std::fs::create_dir_all(tree.join("sub")).unwrap();
-    std::fs::write(tree.join("a"), b"a").unwrap();
-    std::fs::write(tree.join("sub/z"), b"z").unwrap();
+    let tree = dev.directory("tree");
+    dev.local("tree/a", b"a");
+    dev.local("tree/sub/z", b"z");
     symlink("/no/such/file", tree.join("dangling")).unwrap();
     symlink(".", tree.join("loop")).unwrap();
     symlink("a", tree.join("named")).unwrap();
@@ -183,12 +169,12 @@ fn one_bad_entry_of_a_tree_does_not_stop_the_others() {
     assert!(dev.cairn(&["ls", "-l", "/links"]).ok().contains("dangling -> /no/such/file"));
     dev.cairn(&["get", "-r", "/links", "back"]).ok();
     for (name, target) in [("dangling", "/no/such/file"), ("loop", "."), ("named", "a")] {
-        assert_eq!(std::fs::read_link(dev.home().join("back").join(name)).unwrap().to_str(), Some(target));
+        assert_eq!(fs::read_link(dev.home().join("back").join(name)).unwrap().to_str(), Some(target));
     }
     // Who names one wants what it leads to.
     assert_eq!(dev.cairn(&["cat", "/links/named"]).ok(), "a");
     dev.cairn(&["get", "/links/named", "followed"]).ok();
-    assert_eq!(std::fs::symlink_metadata(dev.home().join("followed")).unwrap().len(), 1);
+    assert_eq!(fs::symlink_metadata(dev.home().join("followed")).unwrap().len(), 1);
     // Named, they are followed.
     dev.cairn(&["put", "tree/named", "/named"]).ok();
     assert_eq!(dev.cairn(&["cat", "/named"]).ok(), "a");
@@ -202,7 +188,7 @@ fn one_bad_entry_of_a_tree_does_not_stop_the_others() {
         format!("/dot:\n{links}/into:\ntree/\n/into/tree:\n{links}")
     );
 
-    std::fs::write(tree.join(std::ffi::OsStr::from_bytes(b"bad-\xff")), b"").unwrap();
+    fs::write(tree.join(std::ffi::OsStr::from_bytes(b"bad-\xff")), b"").unwrap();
     let said = dev.cairn(&["put", "-r", "tree", "/rest"]).failed(1);
     assert!(said.contains("has no name in UTF-8"), "{said}");
     assert!(said.ends_with("cairn: 1 of 8 entries were not stored; see above"), "{said}");
@@ -226,18 +212,10 @@ fn more_replicas_than_chunkservers_are_noted() {
     assert_eq!(enough.json()[0]["replicas_lacking"], 0);
 
     // Nothing repairs that: waiting has an end, and the headline says what is missing.
-    until("the master has started", || {
-        let status = dev.json(&["status"]);
-        status["health"] == "degraded"
-    });
+    until("the master has started", || dev.json(&["status"])["health"] == "degraded");
     let waited = dev.cairn(&["status", "--wait", "--timeout", "1"]);
-    let text = String::from_utf8(waited.out.clone()).unwrap();
-    assert!(
-        text.contains(
-            "DEGRADED: 2 chunks below their replication factor; it takes 4 chunkservers, 3 are live"
-        ),
-        "{text}"
-    );
+    let headline = "DEGRADED: 2 chunks below their replication factor; it takes 4 chunkservers, 3 are live";
+    says(&waited.text(), headline);
     waited.refused(4, "not fully replicated after");
 }
 
@@ -247,9 +225,9 @@ fn a_cluster_ends_at_ctrl_c_and_keeps_its_files() {
     let bytes = noise(6, 200_000);
     dev.put("/kept", &bytes);
     let (code, home) = dev.end(Signal::INT);
-    assert_eq!(code, 0, "{}", std::fs::read_to_string(home.path().join("dev.log")).unwrap_or_default());
-    let dev = Dev::start_in(home);
-    assert!(dev.cairn(&["cat", "/kept"]).bytes() == bytes, "the file differs");
+    assert_eq!(code, 0, "{}", fs::read_to_string(home.path().join("dev.log")).unwrap_or_default());
+    let dev = Dev::start_with(home, &[]);
+    dev.assert_has("/kept", &bytes);
     dev.cairn_with(&["put", "-f", "-", "/kept"], b"and written again").ok();
     assert_eq!(dev.cairn(&["cat", "/kept"]).ok(), "and written again");
 }

@@ -1,19 +1,10 @@
 //! Commands that are ended in the middle leave nothing behind, here or there.
 
-use std::io::Write;
-use std::os::unix::process::ExitStatusExt;
-use std::process::{Child, Stdio};
-
-use rustix::process::Signal;
-
-use crate::cluster::{Daemons, Dev, Target, noise};
-use crate::programs::{Done, eventually, send_signal, until};
+use super::*;
 
 /// A `put` from a pipe that stays open, once the cluster has some of its bytes.
 fn put_half(cluster: &impl Target, path: &str) -> (Child, std::process::ChildStdin) {
-    let mut put = cluster.cairn_command(&["put", "--timeout", "5", "--replication", "1", "-", path]);
-    put.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut put = put.spawn().unwrap();
+    let mut put = cluster.spawn(&["put", "--timeout", "5", "--replication", "1", "-", path]);
     let mut stdin = put.stdin.take().unwrap();
     stdin.write_all(&noise(1, 6 * 1024 * 1024)).unwrap();
     until("the upload has chunks", || {
@@ -70,26 +61,22 @@ fn a_put_that_fails_gives_its_upload_up() {
     let _ = (0..64).try_for_each(|_| stdin.write_all(&bytes));
     drop(stdin);
     Done::after(put).failed(4);
-    let status = cluster.status().unwrap();
-    assert_eq!(status["uploads"], 0, "{status}");
+    assert_eq!(cluster.json(&["status"])["uploads"], 0);
 }
 
 #[test]
 fn an_interrupted_get_leaves_no_temporary_file() {
     let dev = Dev::start();
-    let bytes = noise(3, 64 * 1024 * 1024);
-    dev.put("/file", &bytes);
-    let local = dev.home().join("local");
-    std::fs::create_dir(&local).unwrap();
-    let mut get = dev.cairn_command(&["get", "/file", local.to_str().unwrap()]);
-    let mut get = get.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    dev.put("/file", &noise(3, 64 * MIB));
+    let local = dev.directory("local");
+    let mut get = dev.spawn(&["get", "/file", local.to_str().unwrap()]);
     let begun = eventually("the temporary file is there, or all is done", || {
-        let first = std::fs::read_dir(&local).unwrap().next()?;
+        let first = fs::read_dir(&local).unwrap().next()?;
         Some(first.unwrap().file_name() != "file" && get.try_wait().unwrap().is_none())
     });
     send_signal(&get, Signal::INT);
     let done = Done::after(get);
-    let left: Vec<_> = std::fs::read_dir(&local).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+    let left = names(&local);
     if begun && done.code != 0 {
         assert_eq!(done.code, 130, "{}", done.err);
         assert!(left.is_empty(), "{left:?}");

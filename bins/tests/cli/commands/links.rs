@@ -1,17 +1,16 @@
 //! Symbolic links: those that are named are followed, those in trees are kept.
 
-use crate::cluster::{Dev, Target};
+use super::*;
 
 #[test]
 fn every_command_follows_the_links_that_it_is_given() {
     let dev = Dev::start();
-    let tree = dev.home().join("tree");
-    std::fs::create_dir_all(tree.join("v1")).unwrap();
-    std::fs::write(tree.join("v1/f"), "one\n").unwrap();
+    let tree = dev.directory("tree");
+    dev.local("tree/v1/f", b"one\n");
     for (target, name) in
         [("v1", "current"), ("current/f", "latest"), ("v1/new", "later"), ("circle", "circle")]
     {
-        std::os::unix::fs::symlink(target, tree.join(name)).unwrap();
+        symlink(target, tree.join(name)).unwrap();
     }
     dev.cairn(&["put", "-r", "-T", tree.to_str().unwrap(), "/t"]).ok();
     assert_eq!(dev.cairn(&["find", "/t", "-type", "l"]).ok(), "/t/circle\n/t/current\n/t/later\n/t/latest\n");
@@ -46,10 +45,9 @@ fn every_command_follows_the_links_that_it_is_given() {
 fn no_link_leads_a_change_to_what_nobody_meant() {
     let dev = Dev::start();
     dev.cairn(&["mkdir", "-p", "/data1/x", "/r/v2", "/r/old", "/a/old"]).ok();
-    let tree = dev.home().join("tree");
-    std::fs::create_dir(&tree).unwrap();
+    let tree = dev.directory("tree");
     for (target, name) in [("/data*", "star"), ("/r/v2", "current"), ("current/../old", "before")] {
-        std::os::unix::fs::symlink(target, tree.join(name)).unwrap();
+        symlink(target, tree.join(name)).unwrap();
     }
     dev.cairn(&["put", "-r", "-T", tree.to_str().unwrap(), "/a"]).ok();
 

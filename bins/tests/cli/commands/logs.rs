@@ -1,18 +1,6 @@
 //! Files to which many append.
 
-use std::io::{BufRead, BufReader, Write};
-use std::process::{Child, Stdio};
-
-use rustix::process::Signal;
-
-use crate::cluster::{Daemons, Dev, Target};
-use crate::programs::{Done, Killed, eventually, send_signal, until};
-
-/// `cairn append` that waits for input.
-fn appending(cluster: &impl Target, arguments: &[&str]) -> Child {
-    let mut command = cluster.cairn_command(&[&["append"], arguments].concat());
-    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
-}
+use super::*;
 
 /// Ends the input of one, and waits for it.
 fn end(mut child: Child) -> Done {
@@ -23,7 +11,7 @@ fn end(mut child: Child) -> Done {
 #[test]
 fn records_of_many_writers_are_whole_and_survive_kills() {
     let mut cluster = Daemons::start(4);
-    let mut writers: Vec<Child> = (0..4).map(|_| appending(&cluster, &["-p", "/logs/all"])).collect();
+    let mut writers: Vec<Child> = (0..4).map(|_| cluster.spawn(&["append", "-p", "/logs/all"])).collect();
     let say = |writers: &mut Vec<Child>, from: u32| {
         for line in from..from + 500 {
             for (writer, child) in writers.iter_mut().enumerate() {
@@ -32,11 +20,10 @@ fn records_of_many_writers_are_whole_and_survive_kills() {
         }
     };
     say(&mut writers, 0);
-    let has = |lines: usize| {
+    until("records arrive", || {
         let text = cluster.cairn(&["cat", "/logs/all"]);
-        (text.code == 0 && text.out.iter().filter(|byte| **byte == b'\n').count() >= lines).then_some(())
-    };
-    eventually("records arrive", || has(1));
+        text.code == 0 && text.out.contains(&b'\n')
+    });
     cluster.servers[0].kill();
     say(&mut writers, 500);
     cluster.master_daemon.kill();
@@ -62,19 +49,18 @@ fn a_reader_follows_what_is_appended() {
     assert_eq!(dev.cairn(&["tail", "-n", "2", "/log"]).ok(), "two\nthree\n");
     assert_eq!(dev.cairn(&["tail", "-n", "+2", "/log"]).ok(), "two\nthree\n");
     assert_eq!(dev.cairn(&["tail", "-c", "4", "/log"]).ok(), "ree\n");
-    let mut follower = dev.cairn_command(&["tail", "-f", "-n", "1", "/log"]);
-    let mut follower = Killed(follower.stdout(Stdio::piped()).spawn().unwrap());
-    let mut read = BufReader::new(follower.0.stdout.take().unwrap()).lines();
-    assert_eq!(read.next().unwrap().unwrap(), "three");
-    let mut writer = appending(&dev, &["/log"]);
+    let mut follower = Killed(dev.spawn(&["tail", "-f", "-n", "1", "/log"]));
+    let mut read = lines(follower.0.stdout.take());
+    assert_eq!(read.next().unwrap(), "three");
+    let mut writer = dev.spawn(&["append", "/log"]);
     for line in ["four", "five"] {
         writeln!(writer.stdin.as_mut().unwrap(), "{line}").unwrap();
-        assert_eq!(read.next().unwrap().unwrap(), line);
+        assert_eq!(read.next().unwrap(), line);
     }
     // It goes on with the file under another name.
     dev.cairn(&["mv", "/log", "/old"]).ok();
     writeln!(writer.stdin.as_mut().unwrap(), "six").unwrap();
-    assert_eq!(read.next().unwrap().unwrap(), "six");
+    assert_eq!(read.next().unwrap(), "six");
     end(writer).ok();
     let stat = dev.cairn(&["stat", "--json", "/old"]).json();
     assert_eq!((&stat[0]["length"], &stat[0]["growing"]), (&28.into(), &true.into()));
@@ -94,32 +80,30 @@ fn conditions_are_kept() {
     assert_eq!(refused, "cairn: /log has 8 bytes, not as many as expected; nothing was appended");
     assert_eq!(append(&["--delimiter", "\\0"], b"x\0y").json()[0]["records"], 2);
 
-    let mut alone = appending(&dev, &["--exclusive", "/log"]);
+    let mut alone = dev.spawn(&["append", "--exclusive", "/log"]);
     writeln!(alone.stdin.as_mut().unwrap(), "mine").unwrap();
     until("the file is taken", || dev.cairn(&["cat", "/log"]).ok().ends_with("mine\n"));
     append(&[], b"no\n").refused(3, "exclusive writer number 1");
-    let mut next = appending(&dev, &["--exclusive", "/log"]);
+    let mut next = dev.spawn(&["append", "--exclusive", "/log"]);
     writeln!(next.stdin.as_mut().unwrap(), "now mine").unwrap();
     until("it is taken over", || dev.cairn(&["cat", "/log"]).ok().ends_with("now mine\n"));
     writeln!(alone.stdin.as_mut().unwrap(), "too late").unwrap();
     end(alone).refused(3, "exclusive writer number 2");
     end(next).ok();
     append(&[], b"all\n").ok();
-    let text = dev.cairn(&["cat", "/log"]).bytes();
-    assert_eq!(String::from_utf8(text).unwrap(), "a\nb\nc\nd\nx\0ymine\nnow mine\nall\n");
+    assert_eq!(dev.cairn(&["cat", "/log"]).ok(), "a\nb\nc\nd\nx\0ymine\nnow mine\nall\n");
 }
 
 #[test]
 fn what_was_read_before_a_signal_is_appended() {
     let dev = Dev::start();
-    let mut writer = appending(&dev, &["/log"]);
+    let mut writer = dev.spawn(&["append", "/log"]);
     writer.stdin.as_mut().unwrap().write_all(b"first\nsecond\n").unwrap();
     // The file is not there before its first writer is.
     until("it is on its way", || dev.cairn(&["cat", "/log"]).out.ends_with(b"second\n"));
     writer.stdin.as_mut().unwrap().write_all(b"third\n").unwrap();
     send_signal(&writer, Signal::TERM);
-    let done = Done::after(writer);
-    assert_eq!(done.code, 143, "{}", done.err);
+    Done::after(writer).failed(143);
     let text = dev.cairn(&["cat", "/log"]).ok();
     assert!(["first\nsecond\n", "first\nsecond\nthird\n"].contains(&&*text), "{text:?}");
 }
@@ -127,26 +111,24 @@ fn what_was_read_before_a_signal_is_appended() {
 #[test]
 fn a_name_is_followed_from_one_file_to_the_next() {
     let dev = Dev::start();
-    let mut follower = dev.cairn_command(&["tail", "-F", "/log"]);
-    let mut follower = Killed(follower.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap());
-    let mut notes = BufReader::new(follower.0.stderr.take().unwrap()).lines();
-    assert_eq!(notes.next().unwrap().unwrap(), "cairn: /log: is not there yet");
-    let mut read = BufReader::new(follower.0.stdout.take().unwrap()).lines();
-    let mut writer = appending(&dev, &["/log"]);
+    let mut follower = Killed(dev.spawn(&["tail", "-F", "/log"]));
+    let (mut read, mut notes) = (lines(follower.0.stdout.take()), lines(follower.0.stderr.take()));
+    assert_eq!(notes.next().unwrap(), "cairn: /log: is not there yet");
+    let mut writer = dev.spawn(&["append", "/log"]);
     writeln!(writer.stdin.as_mut().unwrap(), "one").unwrap();
-    assert_eq!(read.next().unwrap().unwrap(), "one");
+    assert_eq!(read.next().unwrap(), "one");
     // Its writer goes on with the file that was moved, and so does its reader until there is another one.
     dev.cairn(&["mv", "/log", "/log.1"]).ok();
     writeln!(writer.stdin.as_mut().unwrap(), "two").unwrap();
-    assert_eq!(read.next().unwrap().unwrap(), "two");
+    assert_eq!(read.next().unwrap(), "two");
     end(writer).ok();
     dev.cairn_with(&["append", "/log"], b"three\nfour\n").ok();
     for line in ["three", "four"] {
-        assert_eq!(read.next().unwrap().unwrap(), line);
+        assert_eq!(read.next().unwrap(), line);
     }
     dev.cairn(&["rm", "/log"]).ok();
     dev.put("/log", b"five\n");
-    assert_eq!(read.next().unwrap().unwrap(), "five");
+    assert_eq!(read.next().unwrap(), "five");
 }
 
 #[test]
@@ -154,7 +136,7 @@ fn who_loses_the_permission_is_shut_out_while_appending() {
     let dev = Dev::start();
     dev.cairn(&["touch", "/log"]).ok();
     dev.cairn(&["chmod", "666", "/log"]).ok();
-    let mut eve = appending(&dev, &["--user", "eve", "/log"]);
+    let mut eve = dev.spawn(&["append", "--user", "eve", "/log"]);
     writeln!(eve.stdin.as_mut().unwrap(), "one").unwrap();
     until("the line is there", || dev.cairn(&["cat", "/log"]).ok() == "one\n");
     dev.cairn(&["chmod", "600", "/log"]).ok();

@@ -15,3 +15,5 @@ mod refusals;
 mod snapshots;
 mod trees;
 mod verbs;
+
+use super::*;

@@ -1,9 +1,6 @@
 //! Commands on names, what they print, and the keys that `docs/cli.md` promises.
 
-use serde_json::Value;
-
-use crate::cluster::{Dev, Target};
-use crate::programs::{page, says};
+use super::*;
 
 /// The command's JSON keys, sorted; its first line's.
 fn keys(value: &Value) -> String {
@@ -39,20 +36,17 @@ fn a_life_of_names() {
     assert_eq!(dev.cairn(&["cat", "/d/file"]).ok(), "12345");
     assert_eq!(dev.cairn(&["restore"]).ok(), "The trash is empty.\n");
 
-    let trashed = dev.cairn(&["rm", "-r", "--json", "/d"]).json();
-    let number = trashed[0]["trash"].to_string();
+    let number = dev.json(&["rm", "-r", "/d"])["trash"].to_string();
     assert_eq!(dev.cairn(&["restore", &number, "--to", "/e"]).ok(), "/e\n");
     assert_eq!(dev.cairn(&["cat", "/e/file"]).ok(), "12345");
 
     // A taken name can be given way to; a directory is restored into, as `mv` does.
     dev.cairn(&["rm", "/e/file"]).ok();
     dev.put("/e/file", b"newer");
-    let refused = dev.cairn(&["restore", "/e/file"]).failed(3);
     let expected = "cairn: /e/file: already exists (use --to PATH to bring it back to another path)";
-    assert_eq!(refused, expected);
+    dev.cairn(&["restore", "/e/file"]).refused_as(3, expected);
     assert_eq!(dev.cairn(&["restore", "/e/file", "--to", "/moved/"]).ok(), "/moved/file\n");
-    let trashed = dev.cairn(&["rm", "--json", "/moved/file"]).json();
-    let number = trashed[0]["trash"].to_string();
+    let number = dev.json(&["rm", "/moved/file"])["trash"].to_string();
     assert_eq!(dev.cairn(&["restore", &number, "--to", "/moved/c"]).ok(), "/moved/c/file\n");
 }
 
@@ -69,9 +63,8 @@ fn modes_are_kept_and_checked() {
     insta::assert_snapshot!(refused, @"cairn: /private: permission denied (needs write and search permission)");
     // The root directory is everyone's, its entries are their owners'.
     bob(&["mkdir", "/mine"]).ok();
-    let refused = dev.cairn(&["--user", "eve", "rm", "-r", "/mine"]).failed(3);
     let expected = "cairn: /mine: permission denied (needs ownership, since its directory is sticky)";
-    assert_eq!(refused, expected);
+    dev.cairn(&["--user", "eve", "rm", "-r", "/mine"]).refused_as(3, expected);
 }
 
 #[test]
@@ -101,8 +94,7 @@ fn json_keys_are_the_documented_ones() {
         run(&["stat", "/dir/file"]),
         "chunk_bytes chunks class crc32 extents group growing id length mode modified_ms owner path replication type"
     );
-    let stat = dev.cairn(&["--json", "stat", "/dir/file"]).json();
-    let chunk = &stat[0]["chunks"][0];
+    let chunk = &dev.json(&["stat", "/dir/file"])["chunks"][0];
     assert_eq!(keys(chunk), "chunk crc32 file_offset group index length replicas uuid version");
     assert_eq!(keys(&chunk["replicas"][0]), "address medium rack server");
     assert_eq!(run(&["get", "/dir/file", target.to_str().unwrap()]), "length path target");
@@ -128,9 +120,9 @@ fn json_keys_are_the_documented_ones() {
          lost_scratch masters missing move_rate moves open_chunks outdated over_replicated recalls repairs servers snapshot_bytes snapshot_trouble \
          snapshot_trouble_since_ms snapshots starting trash under_replicated uploads uptime_ms"
     );
-    let status = dev.cairn(&["--json", "status"]).json();
+    let status = dev.json(&["status"]);
     assert_eq!(
-        keys(&status[0]["servers"][0]),
+        keys(&status["servers"][0]),
         "address answer_us connected copied_bytes draining free_bytes last_heartbeat_ms live needed_for rack read_bytes replicas server slow \
          state sync_us total_bytes volumes written_bytes"
     );
@@ -141,15 +133,14 @@ fn json_keys_are_the_documented_ones() {
          over_replicated read_bytes_per_second recalls repairs servers snapshot_bytes snapshot_trouble snapshot_trouble_since_ms snapshots starting total_bytes trash \
          trash_bytes under_replicated upload_bytes uploads uptime_ms written_bytes_per_second"
     );
-    let stats = dev.cairn(&["--json", "stats"]).json();
     assert_eq!(
-        keys(&stats[0]["history"]),
+        keys(&dev.json(&["stats"])["history"]),
         "copied_bytes_per_second ended_ms_ago minutes read_bytes_per_second step_ms total_bytes used_bytes written_bytes_per_second"
     );
     // Random ids are strings: as numbers they could be beyond 2^53.
-    let server = &status[0]["servers"][0];
+    let server = &status["servers"][0];
     for id in [
-        &status[0]["cluster"],
+        &status["cluster"],
         &server["server"],
         &server["volumes"][0]["volume"],
         &chunk["replicas"][0]["server"],
@@ -215,5 +206,5 @@ fn cp_names_the_command_for_what_is_on_this_machine() {
     let target = format!("{}/back", dev.home().display());
     dev.cairn(&["cp", "cairn:/x", &target])
         .refused(2, &format!("`cairn get /x {target}` copies to this machine"));
-    assert_eq!(dev.cairn(&["cp", "/nowhere", "/y"]).failed(2), "cairn: /nowhere: no such file or directory");
+    dev.cairn(&["cp", "/nowhere", "/y"]).refused_as(2, "cairn: /nowhere: no such file or directory");
 }

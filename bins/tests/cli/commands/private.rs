@@ -1,19 +1,6 @@
 //! What was private stays private, on its way in, there, and on its way back.
 
-use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
-use std::process::Stdio;
-
-use crate::cluster::{Dev, Target, noise};
-use crate::programs::{Done, Run, eventually};
-
-fn mode(path: &Path) -> u32 {
-    std::fs::metadata(path).unwrap().permissions().mode() & 0o7777
-}
-
-fn chmod(path: &Path, mode: u32) {
-    std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode)).unwrap();
-}
+use super::*;
 
 /// `cairn` in a shell with this umask.
 fn masked(dev: &Dev, umask: &str, arguments: &[&str]) -> Done {
@@ -23,16 +10,14 @@ fn masked(dev: &Dev, umask: &str, arguments: &[&str]) -> Done {
 /// Modes of all that is in a directory of the cluster, by name.
 fn modes(dev: &Dev, path: &str) -> Vec<String> {
     let entries = dev.cairn(&["ls", "--json", path]).json();
-    let text = |entry: &serde_json::Value, key: &str| entry[key].as_str().unwrap().to_owned();
+    let text = |entry: &Value, key: &str| entry[key].as_str().unwrap().to_owned();
     entries.iter().map(|entry| format!("{} {}", text(entry, "path"), text(entry, "mode"))).collect()
 }
 
 #[test]
 fn modes_go_in_and_come_back() {
     let dev = Dev::start();
-    let tree = dev.home().join("tree");
-    std::fs::create_dir_all(tree.join("private")).unwrap();
-    std::fs::create_dir_all(tree.join("sealed/deep")).unwrap();
+    let tree = dev.directory("tree");
     for (name, bits) in [
         ("private/diary", 0o644),
         ("sealed/deep/file", 0o444),
@@ -40,7 +25,7 @@ fn modes_go_in_and_come_back() {
         ("tool", 0o775),
         ("setuid", 0o4755),
     ] {
-        std::fs::write(tree.join(name), name).unwrap();
+        dev.local(&format!("tree/{name}"), name.as_bytes());
         chmod(&tree.join(name), bits);
     }
     for (name, bits) in [("private", 0o700), ("sealed/deep", 0o555), ("sealed", 0o555), ("", 0o755)] {
@@ -57,7 +42,7 @@ fn modes_go_in_and_come_back() {
     let found = ["", "key", "private", "private/diary", "sealed", "sealed/deep", "setuid", "tool"];
     let found = found.map(|name| mode(&back.join(name)));
     assert_eq!(found, [0o750, 0o600, 0o700, 0o640, 0o550, 0o550, 0o750, 0o750]);
-    assert_eq!(std::fs::read(back.join("sealed/deep/file")).unwrap(), b"sealed/deep/file");
+    assert_eq!(fs::read(back.join("sealed/deep/file")).unwrap(), b"sealed/deep/file");
     // Standard input has no mode of its own.
     masked(&dev, "077", &["put", "/dev/null", "/null"]).ok();
     masked(&dev, "077", &["put", "-", "/typed"]).ok();
@@ -103,13 +88,12 @@ fn a_playground_is_its_users_own() {
 #[test]
 fn what_is_preserved_comes_back_as_it_was() {
     let dev = Dev::start();
-    std::fs::create_dir_all(dev.home().join("tree/sub")).unwrap();
     let names = ["tree/sub/file", "tree/sub", "tree"];
-    std::fs::write(dev.home().join(names[0]), b"old").unwrap();
-    let then = std::time::UNIX_EPOCH + std::time::Duration::from_millis(981_173_106_123);
+    dev.local(names[0], b"old");
+    let then = std::time::UNIX_EPOCH + Duration::from_millis(981_173_106_123);
     for (name, bits) in std::iter::zip(names, [0o4750, 0o500, 0o777]) {
         let path = dev.home().join(name);
-        std::fs::File::open(&path).unwrap().set_modified(then).unwrap();
+        File::open(&path).unwrap().set_modified(then).unwrap();
         chmod(&path, bits);
     }
     dev.cairn(&["put", "-r", "--preserve", "tree", "/tree"]).ok();
@@ -119,16 +103,12 @@ fn what_is_preserved_comes_back_as_it_was() {
     masked(&dev, "077", &["get", "-r", "-p", "/tree", "back"]).ok();
     let about = |name: &str| {
         let path = dev.home().join(name);
-        (mode(&path), std::fs::metadata(&path).unwrap().modified().unwrap() == then)
+        (mode(&path), fs::metadata(&path).unwrap().modified().unwrap() == then)
     };
-    assert_eq!(
-        ["back/sub/file", "back/sub", "back"].map(about),
-        [(0o4750, true), (0o500, true), (0o777, true)]
-    );
-    assert_eq!(
-        ["copy/sub/file", "copy/sub", "copy"].map(about),
-        [(0o750, true), (0o500, true), (0o755, true)]
-    );
+    for (top, modes) in [("back", [0o4750, 0o500, 0o777]), ("copy", [0o750, 0o500, 0o755])] {
+        let found = ["/sub/file", "/sub", ""].map(|below| about(&format!("{top}{below}")));
+        assert_eq!(found, modes.map(|mode| (mode, true)), "{top}");
+    }
     for tree in ["tree", "copy", "back"] {
         chmod(&dev.home().join(tree).join("sub"), 0o700);
     }
@@ -137,22 +117,20 @@ fn what_is_preserved_comes_back_as_it_was() {
 #[test]
 fn what_is_there_keeps_its_mode() {
     let dev = Dev::start();
-    std::fs::create_dir(dev.home().join("tree")).unwrap();
     let file = dev.local("tree/file", b"new");
     chmod(&dev.home().join("tree"), 0o755);
     dev.cairn(&["mkdir", "-m", "700", "/tree"]).ok();
     dev.cairn(&["put", "-r", "-T", "tree", "/tree"]).ok();
     assert_eq!(modes(&dev, "/"), ["tree 0700"]);
 
-    let local = dev.home().join("local");
-    std::fs::create_dir(&local).unwrap();
+    let local = dev.directory("local");
     chmod(&local, 0o700);
-    std::fs::write(local.join("file"), b"old").unwrap();
+    fs::write(local.join("file"), b"old").unwrap();
     chmod(&local.join("file"), 0o600);
     chmod(Path::new(&file), 0o644);
     dev.cairn(&["put", "-f", &file, "/tree/file"]).ok();
     dev.cairn(&["get", "-r", "-T", "-f", "/tree", "local"]).ok();
-    assert_eq!(std::fs::read(local.join("file")).unwrap(), b"new");
+    assert_eq!(fs::read(local.join("file")).unwrap(), b"new");
     assert_eq!((mode(&local), mode(&local.join("file"))), (0o700, 0o600));
     // Nor does a private file become as public as what it replaces.
     dev.cairn(&["chmod", "600", "/tree/file"]).ok();
@@ -164,17 +142,12 @@ fn what_is_there_keeps_its_mode() {
 #[test]
 fn sync_opens_to_nobody_what_is_private_in_the_end() {
     let dev = Dev::start();
-    std::fs::create_dir_all(dev.home().join("tree/sub")).unwrap();
     dev.local("tree/sub/file", &noise(5, 32 << 20));
     for name in ["tree/sub", "tree"] {
         chmod(&dev.home().join(name), 0o700);
     }
-    let start = |arguments: &[&str]| {
-        let mut sync = dev.cairn_command(arguments);
-        sync.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap()
-    };
     // While the file is on its way.
-    let mut sync = start(&["sync", "tree", "cairn:/tree"]);
+    let mut sync = dev.spawn(&["sync", "tree", "cairn:/tree"]);
     let first = eventually("the directory is there", || {
         let found = dev.cairn(&["stat", "--json", "/tree"]);
         (found.code == 0).then(|| found.json()[0]["mode"].clone())
@@ -184,15 +157,15 @@ fn sync_opens_to_nobody_what_is_private_in_the_end() {
 
     let back = ["back", "back/sub"].map(|name| dev.home().join(name));
     for _ in 0..2 {
-        let (mut sync, mut seen) = (start(&["sync", "cairn:/tree", "back"]), 0);
+        let (mut sync, mut seen) = (dev.spawn(&["sync", "cairn:/tree", "back"]), 0);
         while sync.try_wait().unwrap().is_none() {
-            if std::fs::read_dir(&back[1]).is_ok_and(|mut found| found.next().is_some()) {
+            if fs::read_dir(&back[1]).is_ok_and(|mut found| found.next().is_some()) {
                 seen |= mode(&back[0]) | mode(&back[1]);
             }
         }
         assert_eq!((seen & 0o077, mode(&back[0]), mode(&back[1])), (0, 0o700, 0o700), "{seen:o}");
         // Nor if they were open before.
-        std::fs::remove_file(back[1].join("file")).unwrap();
+        fs::remove_file(back[1].join("file")).unwrap();
         back.iter().for_each(|path| chmod(path, 0o755));
     }
 }

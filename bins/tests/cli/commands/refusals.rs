@@ -1,9 +1,6 @@
 //! What goes wrong at the command line: one sentence that says what to do, and the documented exit code.
 
-use std::process::Stdio;
-
-use crate::cluster::{Dev, Target};
-use crate::programs::{CAIRN, Done, Run, command};
+use super::*;
 
 #[test]
 fn wrong_paths_and_names() {
@@ -48,7 +45,7 @@ fn wrong_paths_and_names() {
 }
 
 fn alone(arguments: &[&str], set: &[(&str, &str)]) -> Done {
-    let home = tempfile::tempdir().unwrap();
+    let home = tempdir().unwrap();
     let mut done = command(CAIRN, home.path()).args(arguments).envs(set.iter().copied()).done();
     done.err = done.err.replace(home.path().to_str().unwrap(), "[home]");
     done
@@ -57,7 +54,7 @@ fn alone(arguments: &[&str], set: &[(&str, &str)]) -> Done {
 #[test]
 fn a_cluster_that_is_not_there() {
     // The port of a listener that has gone.
-    let address = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
     let said = alone(&["--master", &address, "--timeout", "1", "ls"], &[]).failed(4);
     assert!(said.contains("unavailable") || said.contains("timed out"), "{said}");
     assert_eq!(said.lines().count(), 1, "{said}");
@@ -74,7 +71,7 @@ fn a_cluster_that_is_not_there() {
 #[test]
 fn waiting_for_a_master_is_told() {
     // A listener that never answers.
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let said = alone(&["--master", &address, "--timeout", "3", "ls"], &[]).failed(4);
     let note = format!("cairn: waiting for the master at {address}: no answer\n");
@@ -95,13 +92,12 @@ fn the_http_port_is_not_the_master() {
 #[test]
 fn completions_end_with_their_output() {
     let to = |stdout: Stdio| {
-        let home = tempfile::tempdir().unwrap();
+        let home = tempdir().unwrap();
         command(CAIRN, home.path()).args(["completions", "bash"]).stdout(stdout).done()
     };
-    let full = std::fs::File::options().write(true).open("/dev/full").unwrap();
-    let said = to(full.into()).failed(1);
-    assert_eq!(said, "cairn: No space left on device (os error 28)");
-    let (reader, writer) = std::io::pipe().unwrap();
+    let full = File::options().write(true).open("/dev/full").unwrap();
+    to(full.into()).refused_as(1, "cairn: No space left on device (os error 28)");
+    let (reader, writer) = io::pipe().unwrap();
     drop(reader);
     to(writer.into()).ok();
 }
@@ -110,10 +106,8 @@ fn completions_end_with_their_output() {
 fn client_configurations() {
     let named = [("CAIRN_CONFIG", "/no/such/file.yaml")];
     insta::assert_snapshot!("a named configuration that is missing", alone(&["ls"], &named).failed(2));
-    let home = tempfile::tempdir().unwrap();
-    let config = home.path().join("client.yaml");
-    std::fs::write(&config, "masters: [127.0.0.1:1]\nmaster: x\n").unwrap();
-    let config = config.to_str().unwrap();
+    let home = tempdir().unwrap();
+    let config = &*home.local("client.yaml", b"masters: [127.0.0.1:1]\nmaster: x\n");
     let said = alone(&["ls"], &[("CAIRN_CONFIG", config)]).failed(2);
     insta::assert_snapshot!("a configuration with an unknown key", said.replace(config, "client.yaml"));
 }
@@ -137,11 +131,11 @@ fn usage() {
 
 #[test]
 fn dev_refuses_a_directory_of_something_else() {
-    let home = tempfile::tempdir().unwrap();
-    std::fs::write(home.path().join("photograph"), "").unwrap();
-    let said = alone(&["dev", "--dir", home.path().to_str().unwrap()], &[]).failed(2);
-    assert!(said.contains("photograph") && said.contains("name an empty directory"), "{said}");
-    assert_eq!(std::fs::read_dir(home.path()).unwrap().count(), 1);
+    let home = tempdir().unwrap();
+    fs::write(home.path().join("photograph"), "").unwrap();
+    alone(&["dev", "--dir", home.path().to_str().unwrap()], &[])
+        .refused_all(2, &["photograph", "name an empty directory"]);
+    assert_eq!(fs::read_dir(home.path()).unwrap().count(), 1);
 }
 
 #[test]
@@ -149,10 +143,7 @@ fn a_second_dev_on_a_directory_is_told_so() {
     let dev = Dev::start();
     let dir = dev.greeting["dir"].as_str().unwrap();
     let said = alone(&["dev", "--dir", dir, "--listen", "127.0.0.1:0"], &[]).failed(2);
-    assert!(
-        said.contains("in use by another process") && said.contains("give --dir or --ephemeral"),
-        "{said}"
-    );
+    says_all(&said, &["in use by another process", "give --dir or --ephemeral"]);
     assert!(!said.contains("--listen"), "{said}");
 }
 

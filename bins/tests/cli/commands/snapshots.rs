@@ -1,7 +1,6 @@
 //! How directories were.
 
-use crate::cluster::{Daemons, Dev, Target, noise};
-use crate::programs::until;
+use super::*;
 
 #[test]
 fn what_was_deleted_and_changed_is_in_the_snapshot() {
@@ -23,10 +22,8 @@ fn what_was_deleted_and_changed_is_in_the_snapshot() {
     let changes = cairn(&["snapshot", "diff", "/data", "first"]).ok();
     assert_eq!(changes, "R log -> log.1\nM small\n- sub/big\n");
     assert!(cairn(&["cat", "/data/.snapshot/first/sub/big"]).bytes() == bytes);
-    assert_eq!(
-        cairn(&["cat", "/data/.snapshot/first/small", "/data/.snapshot/first/log"]).ok(),
-        "olda line\n"
-    );
+    let both = cairn(&["cat", "/data/.snapshot/first/small", "/data/.snapshot/first/log"]).ok();
+    assert_eq!(both, "olda line\n");
     assert!(!cairn(&["find", "/data"]).ok().contains("snapshot"));
     cairn(&["cp", "/data/.snapshot/first/sub/big", "/data/sub/"]).ok();
     assert!(cairn(&["cat", "/data/sub/big"]).bytes() == bytes);
@@ -93,8 +90,7 @@ fn a_directory_goes_back_to_a_snapshot_and_forth_again() {
     for path in ["/data/a", "/data/sub/b"] {
         dev.put(path, path.as_bytes());
     }
-    let names: Vec<_> =
-        (0..3).map(|_| cairn(&["--json", "snapshot", "create", "/data"]).json().remove(0)).collect();
+    let names: Vec<_> = (0..3).map(|_| dev.json(&["snapshot", "create", "/data"])).collect();
     cairn(&["snapshot", "rename", "/data", names[2]["name"].as_str().unwrap(), "good"]).ok();
     dev.cairn_with(&["append", "/data/a"], b" and more\n").ok();
     cairn(&["mv", "/data/sub", "/data/moved"]).ok();
@@ -102,7 +98,7 @@ fn a_directory_goes_back_to_a_snapshot_and_forth_again() {
     cairn(&["sync", "--delete", "cairn:/data/.snapshot/good", "cairn:/data"])
         .refused(2, "cairn snapshot restore /data good");
 
-    let restored = cairn(&["--json", "snapshot", "restore", "/data", "good"]).json().remove(0);
+    let restored = dev.json(&["snapshot", "restore", "/data", "good"]);
     assert_eq!(cairn(&["cat", "/data/a", "/data/sub/b"]).ok(), "/data/a/data/sub/b");
     assert_eq!(cairn(&["snapshot", "diff", "/data", "good"]).ok(), "");
     cairn(&["snapshot", "restore", "/data", restored["kept_as"].as_str().unwrap(), "--keep-as", "again"])

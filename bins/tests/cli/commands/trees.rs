@@ -1,27 +1,16 @@
 //! Trees that are stored, fetched and copied again and again: only what changed moves.
 
-use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
-use std::process::Stdio;
-use std::time::{Duration, SystemTime};
-
 use cairn_core::message::{FileKind, MasterRequest, StorageOptions};
-use runtime_real::client::{Cluster, Identity};
-use rustix::process::Signal;
 
-use crate::cluster::{Dev, Target, noise};
-use crate::programs::{Done, eventually, send_signal, until};
+use super::*;
 
 /// A tree with a few files in directories, each older than a day.
-fn tree(dev: &Dev, files: usize) -> std::path::PathBuf {
+fn tree(dev: &Dev, files: usize) -> PathBuf {
     let top = dev.home().join("tree");
     let old = SystemTime::now() - Duration::from_secs(100_000);
     for n in 0..files {
-        let directory = top.join(format!("d{}/e{}", n % 3, n % 2));
-        std::fs::create_dir_all(&directory).unwrap();
-        let path = directory.join(format!("f{n}"));
-        std::fs::write(&path, noise(n as u64, 10 + n * 7)).unwrap();
-        std::fs::File::options().append(true).open(&path).unwrap().set_modified(old).unwrap();
+        let path = dev.local(&format!("tree/d{}/e{}/f{n}", n % 3, n % 2), &noise(n as u64, 10 + n * 7));
+        File::options().append(true).open(&path).unwrap().set_modified(old).unwrap();
     }
     top
 }
@@ -30,7 +19,7 @@ fn tree(dev: &Dev, files: usize) -> std::path::PathBuf {
 fn everything(top: &Path) -> Vec<(String, Vec<u8>, u32, SystemTime)> {
     let (mut found, mut due) = (Vec::new(), vec![top.to_owned()]);
     while let Some(directory) = due.pop() {
-        for entry in std::fs::read_dir(directory).unwrap().map(Result::unwrap) {
+        for entry in fs::read_dir(directory).unwrap().map(Result::unwrap) {
             let (path, metadata) = (entry.path(), entry.metadata().unwrap());
             let name = path.strip_prefix(top).unwrap().to_str().unwrap().to_owned();
             if metadata.is_dir() {
@@ -39,7 +28,7 @@ fn everything(top: &Path) -> Vec<(String, Vec<u8>, u32, SystemTime)> {
             } else {
                 let modified = metadata.modified().unwrap().duration_since(SystemTime::UNIX_EPOCH).unwrap();
                 let in_ms = SystemTime::UNIX_EPOCH + Duration::from_millis(modified.as_millis() as u64);
-                found.push((name, std::fs::read(&path).unwrap(), metadata.permissions().mode(), in_ms));
+                found.push((name, fs::read(&path).unwrap(), metadata.permissions().mode(), in_ms));
             }
         }
     }
@@ -55,8 +44,8 @@ fn summary(done: Done) -> String {
 fn a_tree_goes_round_with_modes_and_times() {
     let dev = Dev::start();
     let top = tree(&dev, 40);
-    std::fs::set_permissions(top.join("d0/e0/f0"), PermissionsExt::from_mode(0o640)).unwrap();
-    std::fs::set_permissions(top.join("d1"), PermissionsExt::from_mode(0o750)).unwrap();
+    chmod(&top.join("d0/e0/f0"), 0o640);
+    chmod(&top.join("d1"), 0o750);
     dev.cairn(&["put", "-r", "tree", "/tree"]).ok();
     dev.cairn(&["get", "-r", "/tree", "back"]).ok();
     assert_eq!(everything(&dev.home().join("back")), everything(&top));
@@ -64,7 +53,7 @@ fn a_tree_goes_round_with_modes_and_times() {
     // The second time everything is there, which is not said forty times.
     let said = dev.cairn(&["put", "-r", "-T", "tree", "/tree"]).failed(1);
     assert_eq!(said.matches("already exists (use -f").count(), 3, "{said}");
-    assert!(said.contains("40 of them are there already") && said.contains("`cairn sync`"), "{said}");
+    says_all(&said, &["40 of them are there already", "`cairn sync`"]);
     assert_eq!(summary(dev.cairn(&["sync", "tree", "cairn:/tree"])), "0 files copied (0 B), 40 unchanged");
 }
 
@@ -73,20 +62,18 @@ fn only_what_changed_is_copied_in_every_direction() {
     let dev = Dev::start();
     let top = tree(&dev, 12);
     assert_eq!(summary(dev.cairn(&["sync", "tree", "cairn:/new/tree"])), "12 files copied (582 B)");
-    std::fs::write(top.join("d0/e0/f0"), b"other").unwrap();
-    std::fs::remove_file(top.join("d1/e1/f1")).unwrap();
-    std::fs::write(top.join("d2/scratch.tmp"), b"not this").unwrap();
+    fs::write(top.join("d0/e0/f0"), b"other").unwrap();
+    fs::remove_file(top.join("d1/e1/f1")).unwrap();
+    fs::write(top.join("d2/scratch.tmp"), b"not this").unwrap();
     // As long and as old as it was, but not the same: only its contents tell.
     let sly = top.join("d2/e0/f2");
-    let modified = std::fs::metadata(&sly).unwrap().modified().unwrap();
-    std::fs::write(&sly, noise(99, 24)).unwrap();
-    std::fs::File::options().append(true).open(&sly).unwrap().set_modified(modified).unwrap();
+    let modified = fs::metadata(&sly).unwrap().modified().unwrap();
+    fs::write(&sly, noise(99, 24)).unwrap();
+    File::options().append(true).open(&sly).unwrap().set_modified(modified).unwrap();
 
     let sync = ["sync", "tree", "cairn:/new/tree", "--exclude", "*.tmp", "--delete"];
     let dry = dev.cairn(&[&sync[..], &["-n"]].concat()).ok();
-    for line in ["copy    /new/tree/d0/e0/f0", "delete  /new/tree/d1/e1/f1"] {
-        assert!(dry.contains(line), "{dry}");
-    }
+    says_all(&dry, &["copy    /new/tree/d0/e0/f0", "delete  /new/tree/d1/e1/f1"]);
     let planned = "not done, since this is a dry run: 1 files copied (5 B), 1 deleted, 10 unchanged";
     assert_eq!((dry.lines().count(), dry.lines().last()), (3, Some(planned)));
     assert_eq!(summary(dev.cairn(&sync)), "1 files copied (5 B), 1 deleted, 10 unchanged");
@@ -95,10 +82,10 @@ fn only_what_changed_is_copied_in_every_direction() {
 
     // Within the cluster, and out of it; what is only there goes.
     assert_eq!(summary(dev.cairn(&["sync", "cairn:/new/tree", "cairn:/copy"])), "11 files copied (560 B)");
-    std::fs::create_dir_all(dev.home().join("back/more")).unwrap();
+    dev.directory("back/more");
     let fetched = summary(dev.cairn(&["sync", "cairn:/copy", "back", "--delete"]));
     assert_eq!(fetched, "11 files copied (560 B), 1 deleted");
-    std::fs::remove_file(top.join("d2/scratch.tmp")).unwrap();
+    fs::remove_file(top.join("d2/scratch.tmp")).unwrap();
     assert_eq!(everything(&dev.home().join("back")), everything(&top));
     assert_eq!(summary(dev.cairn(&["sync", "cairn:/copy", "back"])), "0 files copied (0 B), 11 unchanged");
 }
@@ -114,8 +101,8 @@ fn sync_refuses_what_could_destroy() {
     dev.cairn(&["sync", "cairn:/nothing", "tree", "--delete"]).failed(2);
     assert_eq!(dev.cairn(&["find", "/tree", "-type", "f"]).ok(), "/tree/d0/e0/f0\n");
     // A file in the place of a directory is replaced only if that was asked for.
-    std::fs::remove_dir_all(dev.home().join("tree/d0")).unwrap();
-    std::fs::write(dev.home().join("tree/d0"), b"a file").unwrap();
+    fs::remove_dir_all(dev.home().join("tree/d0")).unwrap();
+    fs::write(dev.home().join("tree/d0"), b"a file").unwrap();
     dev.cairn(&["sync", "tree", "cairn:/tree"])
         .refused(3, "/tree/d0: is a directory there; --delete replaces it");
     dev.cairn(&["sync", "tree", "cairn:/tree", "--delete"]).ok();
@@ -129,22 +116,20 @@ fn what_sync_leaves_out_or_did_not_find_is_not_deleted() {
     let sync = ["sync", "tree", "cairn:/tree", "--delete"];
     dev.cairn(&sync).ok();
     // A directory moves to another disk, and a link takes its place.
-    std::fs::rename(top.join("d0"), dev.home().join("elsewhere")).unwrap();
-    std::os::unix::fs::symlink("../elsewhere", top.join("d0")).unwrap();
+    fs::rename(top.join("d0"), dev.home().join("elsewhere")).unwrap();
+    symlink("../elsewhere", top.join("d0")).unwrap();
     assert_eq!(summary(dev.cairn(&sync)), "0 files copied (0 B), 8 unchanged");
     assert_eq!(dev.cairn(&["find", "/tree/d0", "-type", "f"]).ok().lines().count(), 4);
 
     // The disk is not mounted.
     let mounted = dev.home().join("mounted");
-    std::fs::rename(&top, &mounted).unwrap();
-    std::fs::create_dir(&top).unwrap();
-    let said = dev.cairn(&sync).failed(3);
-    assert!(said.contains("is its disk mounted?") && said.contains("--max-delete 12"), "{said}");
+    fs::rename(&top, &mounted).unwrap();
+    fs::create_dir(&top).unwrap();
+    dev.cairn(&sync).refused_all(3, &["is its disk mounted?", "--max-delete 12"]);
     let dry = dev.cairn(&[&sync[..], &["-n"]].concat());
     assert!(dry.err.contains("would be refused") && summary(dry).contains("3 deleted"));
     // Most of it is somewhere else.
-    std::fs::create_dir(top.join("d1")).unwrap();
-    std::fs::write(top.join("d1/new"), b"new").unwrap();
+    dev.local("tree/d1/new", b"new");
     dev.cairn(&sync).refused(3, "take away 12 of the 12 files of /tree");
     assert!(dev.cairn(&["stat", "/tree/d1/new"]).code == 2, "nothing is copied either");
     dev.cairn(&[&sync[..], &["--max-delete", "11"]].concat()).failed(3);
@@ -171,26 +156,24 @@ fn what_may_not_be_deleted_is_named() {
 #[test]
 fn what_vanishes_while_sync_runs_is_left_out() {
     let dev = Dev::start();
-    let spool = dev.home().join("spool");
-    std::fs::create_dir(&spool).unwrap();
+    let spool = dev.directory("spool");
     let mut target = String::from("/spool");
     let said = eventually("a file goes that was found and not copied yet", || {
         for n in 0..300 {
-            std::fs::write(spool.join(format!("{n:03}")), b"mail").unwrap();
+            fs::write(spool.join(format!("{n:03}")), b"mail").unwrap();
         }
         target.push('+');
-        let mut sync = dev.cairn_command(&["sync", "spool", &format!("cairn:{target}")]);
-        let sync = sync.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        let sync = dev.spawn(&["sync", "spool", &format!("cairn:{target}")]);
         until("the first file is stored", || !dev.cairn(&["ls", &target]).out.is_empty());
         // It stands still meanwhile. If it was quicker than this test, there is another try.
         send_signal(&sync, Signal::STOP);
         let is_in_time = dev.cairn(&["stat", &format!("{target}/299")]).code == 2;
-        std::fs::remove_file(spool.join("299")).unwrap();
+        fs::remove_file(spool.join("299")).unwrap();
         send_signal(&sync, Signal::CONT);
         let said = Done::after(sync).ok();
         (is_in_time && !said.contains("300 files copied")).then_some(said)
     });
-    assert!(said.contains("299 files copied") && said.contains("1 vanished meanwhile"), "{said}");
+    says_all(&said, &["299 files copied", "1 vanished meanwhile"]);
 }
 
 #[test]
@@ -198,18 +181,13 @@ fn what_sync_cannot_copy_keeps_what_has_its_name() {
     let dev = Dev::start();
     dev.cairn(&["mkdir", "/a"]).ok();
     let kinds = [("pipe", FileKind::Fifo), ("socket", FileKind::Socket), ("sub", FileKind::Fifo)];
-    let identity = Identity { user: "root".into(), groups: vec!["root".into()] };
-    tokio::runtime::Runtime::new().unwrap().block_on(async {
-        let cluster = Cluster::builder().masters([dev.master()]).identity(identity).connect();
+    ask(&dev, "root", async |cluster| {
         for (name, kind) in kinds {
             let (path, target, options) = (format!("/a/{name}"), String::new(), StorageOptions::default());
-            cluster
-                .master(MasterRequest::MakeNode { path, mode: 0o644, kind, target, options })
-                .await
-                .unwrap();
+            let request = MasterRequest::MakeNode { path, mode: 0o644, kind, target, options };
+            cluster.master(request).await.unwrap();
         }
     });
-    std::fs::create_dir_all(dev.home().join("local/sub")).unwrap();
     for name in ["pipe", "socket", "sub/file", "other"] {
         dev.local(&format!("local/{name}"), b"the only copy");
     }
@@ -224,8 +202,8 @@ fn what_sync_cannot_copy_keeps_what_has_its_name() {
     dev.cairn(&["sync", "local", "cairn:/b"]).ok();
     for name in ["pipe", "sub"] {
         let path = dev.home().join("local").join(name);
-        std::fs::rename(&path, dev.home().join(name)).unwrap();
-        rustix::fs::mknodat(rustix::fs::CWD, &path, rustix::fs::FileType::Fifo, 0o600.into(), 0).unwrap();
+        fs::rename(&path, dev.home().join(name)).unwrap();
+        make_pipe(&path);
     }
     assert_eq!(
         summary(dev.cairn(&["sync", "local", "cairn:/b", "--delete"])),

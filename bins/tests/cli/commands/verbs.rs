@@ -1,6 +1,6 @@
 //! Commands as people know them from elsewhere.
 
-use crate::cluster::{Dev, Target, noise};
+use super::*;
 
 #[test]
 fn copies_share_their_data_and_go_their_own_ways() {
@@ -16,11 +16,8 @@ fn copies_share_their_data_and_go_their_own_ways() {
     assert_eq!((files - shared, files), (3 * bytes.len() as u64, 15 * bytes.len() as u64));
     dev.cairn(&["rm", "/a", "/d/a"]).ok();
     dev.cairn(&["trash", "empty"]).ok();
-    assert!(dev.cairn(&["cat", "/e/a"]).bytes() == bytes, "the copy differs");
-    assert!(
-        dev.cairn(&["cat", "/joined"]).bytes() == [&bytes[..], &bytes].concat(),
-        "the joined file differs"
-    );
+    dev.assert_has("/e/a", &bytes);
+    dev.assert_has("/joined", &bytes.repeat(2));
     dev.cairn(&["checksum", "--verify", "/joined"]).ok();
     dev.cairn(&["status", "--wait"]).ok();
     assert!(dev.cairn(&["fsck"]).ok().contains("as they should be"));
@@ -56,15 +53,12 @@ fn what_fingers_type() {
     ok("touch -d 2020-02-29 /logs/old/a.log /logs/new");
     assert!(ok("ls -l /logs/old/a.log").contains("2020-02-29 00:00:00"));
     assert_eq!(ok("ls -t /logs"), "old/\nnew\n");
-    let zoned = dev.cairn_command(&["ls", "-l", "/logs/new"]).env("TZ", "XYZ-5").output().unwrap();
-    assert!(String::from_utf8(zoned.stdout).unwrap().contains("2020-02-29 05:00:00"));
+    let zoned = dev.cairn_command(&["ls", "-l", "/logs/new"]).env("TZ", "XYZ-5").done();
+    says(&zoned.text(), "2020-02-29 05:00:00");
     ok("touch -c /none");
-    assert_eq!(
-        dev.cairn_with(&["put", "-", "/abc"], b"abc").code
-            + dev.cairn(&["rm", "/logs/*", "-r"]).code
-            + dev.cairn(&["rm", "-f", "/nothing*"]).code,
-        0
-    );
+    dev.put("/abc", b"abc");
+    ok("rm /logs/* -r");
+    ok("rm -f /nothing*");
     assert_eq!(
         ok("sha256sum /abc"),
         "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad  /abc\n"
@@ -84,7 +78,7 @@ fn a_shell_completes_commands_and_paths() {
         let mut asked = dev.cairn_command(&["--", "cairn"]);
         asked.args(words).env("CAIRN_COMPLETE", "bash").env("_CLAP_IFS", "\n");
         asked.env("_CLAP_COMPLETE_INDEX", words.len().to_string());
-        String::from_utf8(asked.output().unwrap().stdout).unwrap()
+        asked.done().text()
     };
     assert_eq!(complete(&["checks"]), "checksum");
     assert_eq!(complete(&["ls", "/re"]), "/reports/");

@@ -1,32 +1,12 @@
 //! What programs take for granted of bytes, lengths and times.
 
-use std::fs::{self, File};
-use std::io::{Read, Write};
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
-use std::sync::atomic::{AtomicBool, Ordering};
+use rustix::fs::{FallocateFlags, SeekFrom, fallocate, seek};
 
-use rustix::fs::{FallocateFlags, OFlags, SeekFrom, fallocate, seek};
-use rustix::io::Errno;
-
-use super::{Mount, mountable, mountable_daemons, refusal};
-use crate::cluster::{Target, noise};
-use crate::programs::{eventually, until};
-
-const MIB: usize = 1 << 20;
-
-fn appending(mount: &Mount, name: &str, flags: OFlags) -> File {
-    File::options()
-        .append(true)
-        .create(true)
-        .custom_flags(flags.bits() as i32)
-        .open(mount.path(name))
-        .unwrap()
-}
+use super::*;
 
 #[test]
 fn who_follows_a_log_gets_its_bytes_as_far_as_its_length_says() {
-    let Some(dev) = mountable() else { return };
-    let (here, there) = (Mount::at(&dev, "here", &[]), Mount::at(&dev, "there", &[]));
+    let Some((_dev, here, there)) = mounted_twice() else { return };
     let mut log = appending(&here, "log", OFlags::DSYNC);
     let whole: Vec<u8> =
         (0..300).flat_map(|line| format!("{line:08} something happened\n").into_bytes()).collect();
@@ -40,10 +20,8 @@ fn who_follows_a_log_gets_its_bytes_as_far_as_its_length_says() {
             let (length, mut bytes) = (file.metadata().unwrap().len() as usize, [0; 16_384]);
             let read = file.read_at(&mut bytes, at as u64).unwrap();
             assert!(at + read >= length, "a read ends at {}, and the length was {length}", at + read);
-            assert_eq!(
-                String::from_utf8_lossy(&bytes[..read]),
-                String::from_utf8_lossy(&whole[at..at + read])
-            );
+            let [seen, written] = [&bytes[..read], &whole[at..at + read]].map(String::from_utf8_lossy);
+            assert_eq!(seen, written);
             at += read;
             if was_over {
                 return assert_eq!(at, whole.len());
@@ -62,8 +40,7 @@ fn who_follows_a_log_gets_its_bytes_as_far_as_its_length_says() {
 
 #[test]
 fn what_is_written_is_seen_here_and_stored_when_it_is_synced() {
-    let Some(dev) = mountable() else { return };
-    let mount = Mount::at(&dev, "here", &[]);
+    let Some((dev, mount)) = mounted() else { return };
     for (name, flags) in [("sync", OFlags::SYNC), ("dsync", OFlags::DSYNC)] {
         let mut log = appending(&mount, name, flags);
         // To start a program closes descriptors, which sends, too.
@@ -80,7 +57,7 @@ fn what_is_written_is_seen_here_and_stored_when_it_is_synced() {
     // More than the mount holds at once.
     let large = noise(3, 30 * MIB + 5);
     fs::write(mount.path("large"), &large).unwrap();
-    assert!(dev.cairn(&["cat", "/large"]).bytes() == large, "other bytes than were written");
+    dev.assert_has("/large", &large);
 }
 
 #[test]
@@ -104,15 +81,14 @@ fn records_of_one_mib_are_whole_wherever_their_buffers_begin() {
 
 #[test]
 fn a_write_keeps_the_time_at_which_it_was_made() {
-    let Some(dev) = mountable() else { return };
-    let (here, there) = (Mount::at(&dev, "here", &[]), Mount::at(&dev, "there", &[]));
+    let Some((_dev, here, there)) = mounted_twice() else { return };
     let times = |seen: fs::Metadata| (seen.mtime(), seen.mtime_nsec(), seen.ctime(), seen.ctime_nsec());
     for (name, is_append) in [("placed", false), ("added", true)] {
         let mut file =
             File::options().write(true).append(is_append).create(true).open(here.path(name)).unwrap();
         file.write_all(b"bytes").unwrap();
         let written = file.metadata().unwrap();
-        let is_later = |time: std::time::SystemTime| time.elapsed().is_ok_and(|since| since.as_millis() > 5);
+        let is_later = |time: SystemTime| time.elapsed().is_ok_and(|since| since.as_millis() > 5);
         until("the clock goes on", || is_later(written.modified().unwrap()));
         drop(file);
         for mount in [&here, &there] {
@@ -129,19 +105,16 @@ fn open_files_go_on_after_the_cluster_took_nothing() {
         File::options().read(true).write(true).create_new(true).open(mount.path("placed")).unwrap();
     let mut added = appending(&mount, "added", OFlags::empty());
     let mut synced = appending(&mount, "synced", OFlags::SYNC);
-    cluster.servers.iter_mut().for_each(|server| server.kill());
+    cluster.kill_servers();
     for file in [&mut placed, &mut added] {
         file.write_all(b"taken\n").unwrap();
         assert_eq!(refusal(file.sync_all()), Errno::IO);
     }
     assert_eq!(refusal(placed.write(b"refused\n")), Errno::IO);
     assert_eq!(refusal(synced.write(b"refused\n")), Errno::IO);
-    let mut text = String::new();
-    File::open(mount.path("placed")).unwrap().read_to_string(&mut text).unwrap();
-    assert_eq!(text, "taken\n");
+    assert_eq!(fs::read_to_string(mount.path("placed")).unwrap(), "taken\n");
 
-    cluster.servers.iter_mut().for_each(|server| drop(server.start()));
-    cluster.wait_settled();
+    cluster.start_servers();
     for file in [&mut placed, &mut added, &mut synced] {
         eventually("the next write is taken", || file.write_all(b"next\n").ok());
         file.sync_all().unwrap();
@@ -154,8 +127,7 @@ fn open_files_go_on_after_the_cluster_took_nothing() {
 
 #[test]
 fn holes_are_made_and_found() {
-    let Some(dev) = mountable() else { return };
-    let mount = Mount::at(&dev, "here", &[]);
+    let Some((dev, mount)) = mounted() else { return };
     let file = File::options().read(true).write(true).create_new(true).open(mount.path("image")).unwrap();
     let (middle, end) = (20 * MIB as u64, 64 * MIB as u64);
     fallocate(&file, FallocateFlags::KEEP_SIZE, 0, end).unwrap();
@@ -191,14 +163,12 @@ fn holes_are_made_and_found() {
 
 #[test]
 fn attributes_of_a_new_file_wait_for_close_unless_they_take_rights_away() {
-    let Some(dev) = mountable() else { return };
-    let (here, there) = (Mount::at(&dev, "here", &[]), Mount::at(&dev, "there", &[]));
-    let records = || dev.json(&["status"])["log_index"].as_u64().unwrap();
-    let long_ago = std::time::UNIX_EPOCH + std::time::Duration::from_secs(1_000_000);
+    let Some((dev, here, there)) = mounted_twice() else { return };
+    let long_ago = std::time::UNIX_EPOCH + Duration::from_secs(1_000_000);
     let new =
         |name: &str| File::options().write(true).create_new(true).mode(0o600).open(here.path(name)).unwrap();
     let look = |seen: fs::Metadata| (seen.mode() & 0o777, seen.uid(), seen.mtime(), seen.len());
-    let before = records();
+    let before = records(&dev);
     for name in 0..50 {
         let mut file = new(&name.to_string());
         file.write_all(b"bytes").unwrap();
@@ -207,7 +177,7 @@ fn attributes_of_a_new_file_wait_for_close_unless_they_take_rights_away() {
         file.set_permissions(PermissionsExt::from_mode(0o644)).unwrap();
         assert_eq!(look(file.metadata().unwrap()), (0o644, 54_321, 1_000_000, 5));
     }
-    let records = records() - before;
+    let records = records(&dev) - before;
     assert!(records < 50 * 5, "{records} records");
     assert_eq!(look(fs::metadata(there.path("49")).unwrap()), (0o644, 54_321, 1_000_000, 5));
 
@@ -222,18 +192,16 @@ fn attributes_of_a_new_file_wait_for_close_unless_they_take_rights_away() {
 
 #[test]
 fn a_log_is_read_to_its_end_though_another_machine_got_there_first() {
-    let Some(dev) = mountable() else { return };
-    let (here, there) = (Mount::at(&dev, "here", &[]), Mount::at(&dev, "there", &[]));
+    let Some((_dev, here, there)) = mounted_twice() else { return };
     let (mut mine, mut theirs) =
         (appending(&here, "log", OFlags::empty()), appending(&there, "log", OFlags::SYNC));
-    let mut reader = File::open(here.path("log")).unwrap();
+    let reader = File::open(here.path("log")).unwrap();
     mine.write_all(b"mine\n").unwrap();
     for _ in 0..2 {
         assert_eq!(reader.metadata().unwrap().len(), 5);
     }
     theirs.write_all(b"a longer one\n").unwrap();
-    let mut text = String::new();
-    reader.read_to_string(&mut text).unwrap();
+    let text = io::read_to_string(&reader).unwrap();
     // A program that another test starts meanwhile closes the descriptor, which sends.
     assert!(["a longer one\nmine\n", "mine\n", "mine\na longer one\n"].contains(&&*text), "{text:?}");
 }
@@ -245,7 +213,7 @@ fn what_was_just_written_is_read_without_any_chunkserver() {
     let bytes = noise(1, 10_000);
     // The kernel keeps nothing of what is appended.
     appending(&here, "new", OFlags::empty()).write_all(&bytes).unwrap();
-    cluster.servers.iter_mut().for_each(|server| server.kill());
+    cluster.kill_servers();
     // What the mount knows of the file is good for a second from each opening on.
     eventually("it is read", || fs::read(here.path("new")).ok().filter(|read| *read == bytes));
 }

@@ -1,18 +1,8 @@
 //! A directory is what was opened, whatever its path is now; and snapshots are directories like others.
 
-use std::fs::{self, File};
-use std::io::Read;
-use std::os::unix::fs::MetadataExt;
+use rustix::fs::{AtFlags, Mode, XattrFlags, flistxattr, fsetxattr, mkdirat, openat, renameat, unlinkat};
 
-use rustix::fs::{
-    AtFlags, FlockOperation, Mode, OFlags, XattrFlags, flistxattr, flock, fsetxattr, mkdirat, openat,
-    renameat, unlinkat,
-};
-use rustix::io::Errno;
-
-use super::{Mount, mountable, names, refusal};
-use crate::cluster::Target;
-use crate::programs::until;
+use super::*;
 
 fn make(directory: &File, name: &str) -> rustix::io::Result<()> {
     openat(directory, name, OFlags::CREATE | OFlags::WRONLY | OFlags::CLOEXEC, Mode::RUSR).map(drop)
@@ -30,10 +20,8 @@ fn programs_stay_in_their_directory_when_another_takes_its_name() {
     dev.cairn(&["mv", "/top", "/aside"]).ok();
     dev.cairn(&["mv", "/next", "/top"]).ok();
 
-    let mut text = String::new();
     let data = openat(&site, "data", OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty()).unwrap();
-    File::from(data).read_to_string(&mut text).unwrap();
-    assert_eq!(text, "old");
+    assert_eq!(io::read_to_string(File::from(data)).unwrap(), "old");
     make(&site, "made").unwrap();
     mkdirat(&site, "sub", Mode::RWXU).unwrap();
     renameat(&site, "made", &site, "sub/moved").unwrap();
@@ -64,8 +52,7 @@ fn programs_stay_in_their_directory_when_another_takes_its_name() {
 
 #[test]
 fn snapshots_are_listed_and_read_and_never_changed() {
-    let Some(dev) = mountable() else { return };
-    let mount = Mount::at(&dev, "here", &[]);
+    let Some((dev, mount)) = mounted() else { return };
     fs::create_dir_all(mount.path("p/sub")).unwrap();
     for (snapshot, text) in [("monday", "one"), ("tuesday", "two")] {
         fs::write(mount.path("p/sub/changes"), text).unwrap();
@@ -110,8 +97,7 @@ fn snapshots_are_listed_and_read_and_never_changed() {
 /// As sqlite's journal does, which is rolled back by whoever can open it.
 #[test]
 fn a_file_that_comes_and_goes_elsewhere_is_not_opened_when_it_is_gone() {
-    let Some(dev) = mountable() else { return };
-    let (here, there) = (Mount::at(&dev, "here", &[]), Mount::at(&dev, "there", &[]));
+    let Some((_dev, here, there)) = mounted_twice() else { return };
     for _ in 0..10 {
         fs::write(there.path("journal"), b"hot").unwrap();
         fs::metadata(here.path("journal")).unwrap();
@@ -122,8 +108,7 @@ fn a_file_that_comes_and_goes_elsewhere_is_not_opened_when_it_is_gone() {
 
 #[test]
 fn all_extended_attributes_that_were_taken_are_listed() {
-    let Some(dev) = mountable() else { return };
-    let mount = Mount::at(&dev, "mnt", &[]);
+    let Some((_dev, mount)) = mounted() else { return };
     let file = File::create(mount.path("file")).unwrap();
     let set = |name: &str, value: &[u8]| fsetxattr(&file, name, value, XattrFlags::empty());
     assert_eq!(set("user.long", &[0; 64 << 10]), Err(Errno::NOSPC));
@@ -133,8 +118,7 @@ fn all_extended_attributes_that_were_taken_are_listed() {
 
 #[test]
 fn who_rewinds_a_directory_before_reading_it_sees_what_has_come() {
-    let Some(dev) = mountable() else { return };
-    let mount = Mount::at(&dev, "mnt", &[]);
+    let Some((_dev, mount)) = mounted() else { return };
     fs::create_dir(mount.path("d")).unwrap();
     let mut open = rustix::fs::Dir::new(File::open(mount.path("d")).unwrap()).unwrap();
     fs::write(mount.path("d/new"), b"").unwrap();

@@ -1,28 +1,12 @@
 //! Directories that a mount has on loan.
 
-use std::fs::{self, File};
-use std::io::Write;
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
-use std::path::{Path, PathBuf};
-use std::process::Stdio;
-
-use rustix::io::Errno;
-use rustix::process::Signal;
-
-use super::{Mount, mountable, names, refusal, served};
-use crate::cluster::{Dev, Target, noise};
-use crate::programs::{Killed, eventually, send_signal, until};
+use super::*;
 
 const FILES: u64 = 200;
 
-fn records(dev: &Dev) -> u64 {
-    dev.json(&["status"])["log_index"].as_u64().unwrap()
-}
-
 /// A mount whose process can be struck, and where it is.
 fn borrowing(dev: &Dev) -> (PathBuf, Killed, Mount) {
-    let at = dev.home().join("mnt");
-    fs::create_dir(&at).unwrap();
+    let at = dev.directory("mnt");
     let process = served(dev.cairn_command(&["mount", "-f", at.to_str().unwrap()]));
     (at.clone(), process, Mount::to_be(dev, at))
 }
@@ -32,10 +16,10 @@ fn unpack(top: &Path) {
     fs::create_dir_all(top.join("below")).unwrap();
     for n in 0..FILES {
         fs::write(top.join("below/new"), noise(n, 10 + n as usize * 7)).unwrap();
-        fs::set_permissions(top.join("below/new"), PermissionsExt::from_mode(0o777)).unwrap();
+        chmod(&top.join("below/new"), 0o777);
         fs::rename(top.join("below/new"), top.join(format!("below/{n:03}"))).unwrap();
     }
-    std::os::unix::fs::symlink("below/000", top.join("link")).unwrap();
+    symlink("below/000", top.join("link")).unwrap();
     fs::write(top.join("long"), noise(1, 9 << 20)).unwrap();
     fs::remove_file(top.join("below/001")).unwrap();
     fs::hard_link(top.join("below/002"), top.join("second")).unwrap();
@@ -104,7 +88,7 @@ fn a_mount_that_thaws_shows_what_others_did_and_tells_what_it_has_lost() {
     fs::write(at.join("new/file"), b"closed").unwrap();
     send_signal(&process.0, Signal::STOP);
     dev.cairn(&["mkdir", "/new/theirs"]).ok();
-    let seen = dev.cairn_command(&["cat", "/new/file"]).output().unwrap().stdout;
+    let seen = dev.cairn(&["cat", "/new/file"]).out;
     send_signal(&process.0, Signal::CONT);
     assert_eq!(refusal(fs::create_dir(at.join("new/theirs"))), Errno::EXIST);
     if seen != b"closed" {

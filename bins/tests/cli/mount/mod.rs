@@ -6,17 +6,13 @@ mod loans;
 mod processes;
 mod writes;
 
-use std::fs::{self, File};
-use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
-use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 
-use rustix::process::Signal;
+use rustix::fs::{FlockOperation, OFlags, flock};
+use rustix::io::Errno;
 
-use crate::cluster::{Daemons, Dev, Target, noise};
-use crate::programs::{CAIRN, Killed, Run, command, eventually, send_signal, until};
+use super::*;
 
 /// The bit of CAP_SYS_ADMIN, which mounting takes.
 const ADMIN: u64 = 1 << 21;
@@ -29,7 +25,7 @@ pub(crate) fn may_mount() -> bool {
         .is_some_and(|bits| bits & ADMIN != 0);
     let may = is_admin && File::options().read(true).write(true).open("/dev/fuse").is_ok();
     if !may {
-        let _ = writeln!(std::io::stderr(), "left out: this machine lets this user mount nothing");
+        let _ = writeln!(io::stderr(), "left out: this machine lets this user mount nothing");
     }
     may
 }
@@ -39,7 +35,21 @@ fn mountable() -> Option<Dev> {
     may_mount().then(Dev::start)
 }
 
-/// The same of separate processes.
+/// The same, and it is mounted.
+fn mounted() -> Option<(Dev, Mount)> {
+    let dev = mountable()?;
+    let mount = Mount::at(&dev, "here", &[]);
+    Some((dev, mount))
+}
+
+/// The same as by two machines.
+fn mounted_twice() -> Option<(Dev, Mount, Mount)> {
+    let (dev, here) = mounted()?;
+    let there = Mount::at(&dev, "there", &[]);
+    Some((dev, here, there))
+}
+
+/// A cluster of separate processes, where it may be mounted.
 fn mountable_daemons() -> Option<Daemons> {
     may_mount().then(|| Daemons::start(3))
 }
@@ -52,8 +62,7 @@ struct Mount {
 
 impl Mount {
     fn at(cluster: &impl Target, name: &str, arguments: &[&str]) -> Mount {
-        let at = cluster.home().join(name);
-        fs::create_dir_all(&at).unwrap();
+        let at = cluster.directory(name);
         cluster.cairn(&[&["mount", at.to_str().unwrap()], arguments].concat()).ok();
         Mount::to_be(cluster, at)
     }
@@ -76,17 +85,19 @@ impl Drop for Mount {
 
 /// Why a call failed.
 #[track_caller]
-fn refusal<T: std::fmt::Debug>(done: std::io::Result<T>) -> rustix::io::Errno {
-    rustix::io::Errno::from_io_error(&done.unwrap_err()).unwrap()
+fn refusal<T: std::fmt::Debug>(done: io::Result<T>) -> Errno {
+    Errno::from_io_error(&done.unwrap_err()).unwrap()
 }
 
-fn names(directory: &Path) -> Vec<String> {
-    let mut names: Vec<String> = fs::read_dir(directory)
-        .unwrap()
-        .map(|entry| entry.unwrap().file_name().into_string().unwrap())
-        .collect();
-    names.sort();
-    names
+/// A file to add to, which is made if it is not there.
+fn appending(mount: &Mount, name: &str, flags: OFlags) -> File {
+    let mut options = File::options();
+    options.append(true).create(true).custom_flags(flags.bits() as i32).open(mount.path(name)).unwrap()
+}
+
+/// How many records the master's log has.
+fn records(dev: &Dev) -> u64 {
+    dev.json(&["status"])["log_index"].as_u64().unwrap()
 }
 
 #[test]
@@ -94,7 +105,7 @@ fn any_program_reads_what_is_there() {
     let Some(dev) = mountable() else { return };
     let large = noise(1, 3 * 1024 * 1024 + 17);
     let source = dev.local("large", &large);
-    fs::set_permissions(&source, PermissionsExt::from_mode(0o640)).unwrap();
+    chmod(Path::new(&source), 0o640);
     dev.cairn(&["mkdir", "/dir", "/many"]).ok();
     dev.cairn(&["put", &source, "/dir/größer als ein Paket"]).ok();
     dev.cairn(&["put", &dev.local("empty", b""), "/dir/empty"]).ok();
@@ -121,10 +132,8 @@ fn any_program_reads_what_is_there() {
     let metadata = fs::metadata(&path).unwrap();
     assert_eq!((metadata.len(), metadata.mode()), (large.len() as u64, 0o100_640));
     let stored = dev.json(&["stat", "/dir/größer als ein Paket"]);
-    assert_eq!(
-        metadata.mtime() * 1_000 + metadata.mtime_nsec() / 1_000_000,
-        stored["modified_ms"].as_i64().unwrap()
-    );
+    let modified_ms = metadata.mtime() * 1_000 + metadata.mtime_nsec() / 1_000_000;
+    assert_eq!(modified_ms, stored["modified_ms"].as_i64().unwrap());
     assert_eq!(fs::metadata(mount.path("gone")).unwrap_err().kind(), ErrorKind::NotFound);
     assert_eq!(fs::write(mount.path("new"), b"x").unwrap_err().kind(), ErrorKind::ReadOnlyFilesystem);
     assert_eq!(fs::remove_file(&path).unwrap_err().kind(), ErrorKind::ReadOnlyFilesystem);
@@ -136,7 +145,7 @@ fn what_changes_in_the_cluster_shows_and_open_files_stay() {
     dev.put("/file", b"first");
     dev.cairn_with(&["append", "/log"], b"one\n").ok();
     let mount = Mount::at(&dev, "my mount", &[]);
-    let mut old = File::open(mount.path("file")).unwrap();
+    let old = File::open(mount.path("file")).unwrap();
     let mut log = BufReader::new(File::open(mount.path("log")).unwrap());
     let mut line = String::new();
     log.read_line(&mut line).unwrap();
@@ -144,12 +153,8 @@ fn what_changes_in_the_cluster_shows_and_open_files_stay() {
     dev.cairn_with(&["put", "-f", "-", "/file"], b"second, and longer").ok();
     dev.cairn_with(&["append", "/log"], b"two\n").ok();
     // Whoever opens a file sees what was stored before, and an open one is what it was.
-    eventually("the new file", || {
-        (fs::read(mount.path("file")).ok()? == b"second, and longer").then_some(())
-    });
-    let mut text = String::new();
-    old.read_to_string(&mut text).unwrap();
-    assert_eq!(text, "first");
+    until("the new file", || fs::read(mount.path("file")).is_ok_and(|read| read == b"second, and longer"));
+    assert_eq!(io::read_to_string(&old).unwrap(), "first");
     until("it has no name any more", || old.metadata().unwrap().nlink() == 0);
     assert_eq!(fs::read_to_string(mount.path("log")).unwrap(), "one\ntwo\n");
     until("the next line", || log.read_line(&mut line).unwrap() > 0);
@@ -163,9 +168,7 @@ fn in_foreground(dev: &Dev, at: &Path) -> Killed {
 
 fn served(mut command: Command) -> Killed {
     let mut process = Killed(command.stdout(Stdio::piped()).spawn().unwrap());
-    let mut said = String::new();
-    BufReader::new(process.0.stdout.take().unwrap()).read_line(&mut said).unwrap();
-    assert!(said.contains("Ctrl-C unmounts it"), "{said}");
+    says(&lines(process.0.stdout.take()).next().unwrap_or_default(), "Ctrl-C unmounts it");
     process
 }
 
@@ -173,9 +176,8 @@ fn served(mut command: Command) -> Killed {
 fn a_mount_ends_in_good_order_and_what_a_killed_one_left_is_cleared() {
     let Some(dev) = mountable() else { return };
     dev.put("/file", b"here");
-    let at = dev.home().join("mnt");
+    let at = dev.directory("mnt");
     let place = at.to_str().unwrap();
-    fs::create_dir(&at).unwrap();
     let message = dev.cairn(&["umount", place]).failed(2);
     assert!(message.ends_with("has no cluster mounted"), "{message}");
 
@@ -184,8 +186,7 @@ fn a_mount_ends_in_good_order_and_what_a_killed_one_left_is_cleared() {
     let used = File::open(at.join("file")).unwrap();
     dev.cairn(&["umount", place]).refused(3, "in use");
     drop(used);
-    send_signal(&process.0, Signal::TERM);
-    assert_eq!(process.0.wait().unwrap().code(), Some(0));
+    assert_eq!(process.end(Signal::TERM), 0);
     assert_eq!(names(&at), [""; 0]);
 
     drop(in_foreground(&dev, &at));
@@ -198,12 +199,10 @@ fn a_mount_ends_in_good_order_and_what_a_killed_one_left_is_cleared() {
 
     // As mount(8) does, which may ask for what is there already.
     let helper = dev.home().join("mount.cairn");
-    std::os::unix::fs::symlink(CAIRN, &helper).unwrap();
+    symlink(CAIRN, &helper).unwrap();
     let call = |path: &str, rest: &[&str]| {
-        command(helper.to_str().unwrap(), dev.home())
-            .arg(format!("{}:{path}", dev.master()))
-            .args(rest)
-            .done()
+        let source = format!("{}:{path}", dev.master());
+        dev.run(helper.to_str().unwrap(), &[&[&*source][..], rest].concat())
     };
     for _ in 0..2 {
         call("/", &[place, "-o", "rw,_netdev,user=root"]).ok();
@@ -214,13 +213,8 @@ fn a_mount_ends_in_good_order_and_what_a_killed_one_left_is_cleared() {
 
 #[test]
 fn nothing_hangs_on_a_dead_cluster() {
-    if !may_mount() {
-        return;
-    }
-    let home = tempfile::tempdir().unwrap();
-    let at = home.path().join("mnt");
-    fs::create_dir(&at).unwrap();
-    let dev = Dev::start_in(home);
+    let Some(dev) = mountable() else { return };
+    let at = dev.directory("mnt");
     dev.put("/file", b"here");
     let process = in_foreground(&dev, &at);
     let (_, _home) = dev.end(Signal::KILL);
@@ -228,7 +222,7 @@ fn nothing_hangs_on_a_dead_cluster() {
     // What `df` asks.
     assert!(rustix::fs::statvfs(&at).is_err());
     let error = fs::read(at.join("file")).unwrap_err();
-    assert_eq!(error.raw_os_error(), Some(rustix::io::Errno::IO.raw_os_error()), "{error}");
+    assert_eq!(error.raw_os_error(), Some(Errno::IO.raw_os_error()), "{error}");
     assert!(started.elapsed() < Duration::from_secs(60), "{:?}", started.elapsed());
     send_signal(&process.0, Signal::TERM);
     until("the mount is gone", || {
@@ -253,7 +247,7 @@ fn programs_in_mounts_come_through_a_storm() {
     if !may_mount() {
         return;
     }
-    let home = tempfile::tempdir().unwrap();
+    let home = tempdir().unwrap();
     let mut storm = command(CAIRN, home.path());
     storm.args(["chaos", "--mount", "--minutes", "0.1", "--chunkservers", "3", "--faults", "kill,reset"]);
     let said = storm.args(["--network", "proxies", "--dir", "storm"]).done().ok();

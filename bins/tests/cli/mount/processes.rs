@@ -1,21 +1,11 @@
 //! Who a process is, which signals end its calls, and when its locks end.
 
-use std::fs::{self, File};
-use std::io::{BufRead, BufReader, Read};
-use std::os::fd::AsRawFd;
-use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
-use std::os::unix::process::{CommandExt, ExitStatusExt};
-use std::process::Stdio;
-use std::time::{Duration, Instant};
+use std::os::unix::fs::chown;
+use std::os::unix::process::CommandExt;
 
 use nix::libc;
-use rustix::fs::{FlockOperation, flock};
-use rustix::io::Errno;
-use rustix::process::Signal;
 
-use super::{Mount, mountable, mountable_daemons};
-use crate::cluster::Target;
-use crate::programs::{Killed, Run, command, eventually, send_signal, until};
+use super::*;
 
 #[test]
 fn only_a_deadly_signal_ends_a_call() {
@@ -42,9 +32,7 @@ fn only_a_deadly_signal_ends_a_call() {
     send_signal(&dying.0.0, Signal::TERM);
     assert_eq!(dying.0.0.wait().unwrap().signal(), Some(libc::SIGTERM));
     cluster.master_daemon.signal(Signal::CONT);
-    let mut said = String::new();
-    patient.1.read_to_string(&mut said).unwrap();
-    assert_eq!(said, "there\n");
+    assert_eq!(io::read_to_string(&mut patient.1).unwrap(), "there\n");
 }
 
 /// Locks one byte for the open file itself.
@@ -53,15 +41,14 @@ fn lock_byte(file: &File, byte: i64) -> rustix::io::Result<()> {
     // SAFETY: the descriptor is open, and the lock outlives the call.
     match unsafe { libc::fcntl(file.as_raw_fd(), libc::F_OFD_SETLK, &lock) } {
         0 => Ok(()),
-        _ => Err(Errno::from_io_error(&std::io::Error::last_os_error()).unwrap()),
+        _ => Err(Errno::from_io_error(&io::Error::last_os_error()).unwrap()),
     }
 }
 
 #[test]
 fn locks_of_an_open_file_end_with_its_last_descriptor() {
-    let Some(dev) = mountable() else { return };
-    let (here, there) = (Mount::at(&dev, "here", &[]), Mount::at(&dev, "there", &[]));
-    let open = |mount: &Mount| File::options().append(true).create(true).open(mount.path("image")).unwrap();
+    let Some((_dev, here, there)) = mounted_twice() else { return };
+    let open = |mount: &Mount| appending(mount, "image", OFlags::empty());
     let (first, beside, other) = (open(&here), open(&here), open(&there));
     lock_byte(&first, 100).unwrap();
     lock_byte(&beside, 101).unwrap();
@@ -82,14 +69,14 @@ fn locks_of_an_open_file_end_with_its_last_descriptor() {
 #[test]
 fn a_process_has_the_groups_that_it_tells() {
     let Some(dev) = mountable() else { return };
-    fs::set_permissions(dev.home(), PermissionsExt::from_mode(0o755)).unwrap();
+    chmod(dev.home(), 0o755);
     let mount = Mount::at(&dev, "here", &["--allow-other"]);
     let (shared, team) = (mount.path("shared"), 54_400);
     fs::create_dir(&shared).unwrap();
     fs::write(shared.join("program"), b"").unwrap();
     for (path, mode) in [(shared.clone(), 0o2775), (shared.join("program"), 0o4775)] {
         chown(&path, None, Some(team)).unwrap();
-        fs::set_permissions(path, PermissionsExt::from_mode(mode)).unwrap();
+        chmod(&path, mode);
     }
     let run = |groups: Vec<u32>, script: &str| {
         let mut shell = command("/bin/sh", dev.home());
@@ -98,7 +85,7 @@ fn a_process_has_the_groups_that_it_tells() {
             let results = unsafe {
                 [libc::setgroups(groups.len(), groups.as_ptr()), libc::setgid(54_321), libc::setuid(54_321)]
             };
-            if results == [0; 3] { Ok(()) } else { Err(std::io::Error::last_os_error()) }
+            if results == [0; 3] { Ok(()) } else { Err(io::Error::last_os_error()) }
         };
         // SAFETY: between fork and exec it makes system calls, and nothing else.
         unsafe { shell.pre_exec(become_it) };
@@ -110,18 +97,17 @@ fn a_process_has_the_groups_that_it_tells() {
     assert!(run(vec![team - 1], "echo x > none").err.contains("Permission denied"));
     // What takes the right to write, and not the ownership.
     let (program, other) = (shared.join("program"), Mount::at(&dev, "there", &[]));
-    let mode = || fs::metadata(&program).unwrap().mode() & 0o7777;
     let changes =
         ["touch program && echo x >> program", "echo x 1<> program", ": > program", "fallocate -l 9 program"];
     for change in changes {
-        fs::set_permissions(&program, PermissionsExt::from_mode(0o6775)).unwrap();
+        chmod(&program, 0o6775);
         run(vec![team], change).ok();
-        assert_eq!(mode(), 0o775, "{change}");
+        assert_eq!(mode(&program), 0o775, "{change}");
     }
     // Nor does it run as a new owner, though this machine has not heard of the bit yet.
-    fs::set_permissions(other.path("shared/program"), PermissionsExt::from_mode(0o4775)).unwrap();
+    chmod(&other.path("shared/program"), 0o4775);
     chown(&program, Some(1), None).unwrap();
-    assert_eq!(mode(), 0o775);
+    assert_eq!(mode(&program), 0o775);
     assert!(run(vec![team], "touch -t 200101010000 program").err.contains("not permitted"));
 }
 
@@ -137,7 +123,7 @@ fn a_mount_of_one_user_says_what_that_one_may() {
     assert_eq!(may("no\nname", rustix::fs::Access::EXISTS), Err(Errno::NOENT));
 
     fs::write(mount.path("own"), b"bytes").unwrap();
-    fs::set_permissions(mount.path("own"), PermissionsExt::from_mode(0o444)).unwrap();
+    chmod(&mount.path("own"), 0o444);
     let path = std::ffi::CString::new(mount.path("own").to_str().unwrap()).unwrap();
     // SAFETY: the path outlives the call.
     assert_eq!(unsafe { libc::truncate(path.as_ptr(), 0) }, -1);

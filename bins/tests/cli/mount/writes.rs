@@ -1,20 +1,12 @@
 //! Programs write in a mount as on a disk.
 
-use std::fs::{self, File};
-use std::io::{ErrorKind, Read, Seek, SeekFrom, Write};
-use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, symlink};
-use std::time::{Duration, SystemTime};
+use std::io::{Seek, SeekFrom};
 
-use rustix::fs::{FlockOperation, flock};
-
-use super::{Mount, mountable};
-use crate::cluster::{Target, noise};
-use crate::programs::eventually;
+use super::*;
 
 #[test]
 fn what_programs_write_is_there_for_everybody() {
-    let Some(dev) = mountable() else { return };
-    let mount = Mount::at(&dev, "here", &[]);
+    let Some((dev, mount)) = mounted() else { return };
     let (text, large) = (mount.path("text"), noise(5, 2_500_000));
     fs::write(&text, b"one two three").unwrap();
     assert_eq!(dev.cairn(&["cat", "/text"]).ok(), "one two three");
@@ -35,7 +27,7 @@ fn what_programs_write_is_there_for_everybody() {
 
     // An editor saves: a new file takes the place of the old one.
     fs::write(mount.path("new"), b"saved").unwrap();
-    fs::set_permissions(mount.path("new"), PermissionsExt::from_mode(0o600)).unwrap();
+    chmod(&mount.path("new"), 0o600);
     fs::rename(mount.path("new"), &text).unwrap();
     let status = dev.json(&["stat", "/text"]);
     assert_eq!((status["length"].as_u64(), status["mode"].as_str()), (Some(5), Some("0600")));
@@ -50,31 +42,21 @@ fn what_programs_write_is_there_for_everybody() {
 
 #[test]
 fn names_come_and_go_under_open_files() {
-    let Some(dev) = mountable() else { return };
-    let mount = Mount::at(&dev, "here", &[]);
+    let Some((dev, mount)) = mounted() else { return };
     let mut open = File::create_new(mount.path("file")).unwrap();
     open.write_all(b"before").unwrap();
     fs::hard_link(mount.path("file"), mount.path("other")).unwrap();
-    assert_eq!(
-        (open.metadata().unwrap().nlink(), fs::read(mount.path("other")).unwrap()),
-        (2, b"before".into())
-    );
+    assert_eq!(open.metadata().unwrap().nlink(), 2);
+    assert_eq!(fs::read(mount.path("other")).unwrap(), b"before");
     for name in ["file", "other"] {
         fs::remove_file(mount.path(name)).unwrap();
     }
-    let mut open = File::options()
-        .read(true)
-        .write(true)
-        .open(format!("/proc/self/fd/{}", {
-            use std::os::fd::AsRawFd;
-            open.as_raw_fd()
-        }))
-        .unwrap();
+    let nameless = format!("/proc/self/fd/{}", open.as_raw_fd());
+    let mut open = File::options().read(true).write(true).open(nameless).unwrap();
     open.seek(SeekFrom::End(0)).unwrap();
     open.write_all(b" and after").unwrap();
     open.seek(SeekFrom::Start(0)).unwrap();
-    let mut text = String::new();
-    open.read_to_string(&mut text).unwrap();
+    let text = io::read_to_string(&open).unwrap();
     assert_eq!((&*text, open.metadata().unwrap().nlink()), ("before and after", 0));
     assert_eq!(dev.cairn(&["--json", "trash"]).json().len(), 0, "nobody is to find it there");
 
@@ -93,13 +75,12 @@ fn names_come_and_go_under_open_files() {
 
 #[test]
 fn two_machines_lock_and_add_to_one_file() {
-    let Some(dev) = mountable() else { return };
-    let (here, there) = (Mount::at(&dev, "here", &[]), Mount::at(&dev, "there", &[]));
-    let open = |mount: &Mount| File::options().append(true).create(true).open(mount.path("log")).unwrap();
+    let Some((dev, here, there)) = mounted_twice() else { return };
+    let open = |mount: &Mount| appending(mount, "log", OFlags::empty());
     let (mut one, mut other) = (open(&here), open(&there));
     flock(&one, FlockOperation::LockExclusive).unwrap();
     let refused = flock(&other, FlockOperation::NonBlockingLockExclusive);
-    assert_eq!(refused, Err(rustix::io::Errno::WOULDBLOCK));
+    assert_eq!(refused, Err(Errno::WOULDBLOCK));
     one.write_all(b"here\n").unwrap();
     flock(&one, FlockOperation::Unlock).unwrap();
     flock(&other, FlockOperation::LockExclusive).unwrap();

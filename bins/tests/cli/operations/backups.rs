@@ -1,10 +1,6 @@
 //! A master's directory that is lost, and a cluster that goes on from its backup.
 
-use std::os::unix::fs::PermissionsExt;
-
-use crate::cluster::{Daemons, Target};
-use crate::operations::secure::{line, secure};
-use crate::programs::{MASTER, eventually, run, says, until};
+use super::*;
 
 /// More than half of a log's chunk.
 const HALF: usize = 600_000;
@@ -17,7 +13,7 @@ fn store(cluster: &Daemons, name: &str, bytes: &[u8]) {
 fn a_cluster_goes_on_from_a_backup_of_its_running_master() {
     let mut cluster =
         Daemons::start_with(3, "dead_after_ms: 1500, checkpoint_bytes: 4096, log_segment_bytes: 2048");
-    let (home, directory) = (cluster.home().to_path_buf(), cluster.data("master"));
+    let directory = cluster.data("master");
     store(&cluster, "/before", b"stored before");
     let lines = |letter: &str| (letter.repeat(999) + "\n").repeat(HALF / 1_000);
     cluster.cairn_with(&["append", "--chunk-size", "1MiB", "/log"], lines("a").as_bytes()).ok();
@@ -25,31 +21,25 @@ fn a_cluster_goes_on_from_a_backup_of_its_running_master() {
     for number in 0..30 {
         cluster.cairn(&["mkdir", "-p", &format!("/a/directory/with/a/longer/name/{number}")]).ok();
         let backup = format!("backup-{number}");
-        let said = run(MASTER, &home, &["backup", "master", &backup]).ok();
+        let said = cluster.run(MASTER, &["backup", "master", &backup]).ok();
         assert!(said.contains("2 files") && said.contains(&format!("{} directories", number + 7)), "{said}");
     }
-    run(MASTER, &home, &["backup", "master", "backup-29"]).refused(2, "is there already");
+    cluster.run(MASTER, &["backup", "master", "backup-29"]).refused(2, "is there already");
     store(&cluster, "/after", b"stored after the backup");
     // The log's chunk is full, and sealed.
     cluster.cairn_with(&["append", "/log"], lines("b").as_bytes()).ok();
 
     assert_eq!(cluster.master_daemon.terminate(), 0);
-    std::fs::rename(&directory, home.join("lost")).unwrap();
+    fs::rename(&directory, cluster.data("lost")).unwrap();
     // A new disk is not quite empty.
-    std::fs::create_dir_all(directory.join("lost+found")).unwrap();
-    says(&run(MASTER, &home, &["restore", "backup-29", "master"]).ok(), "--accept-backup");
+    fs::create_dir_all(directory.join("lost+found")).unwrap();
+    says(&cluster.run(MASTER, &["restore", "backup-29", "master"]).ok(), "--accept-backup");
     cluster.master_daemon.start();
-    until("the chunkservers say that the log was longer", || {
-        let status = cluster.cairn(&["status", "--timeout", "2"]);
-        String::from_utf8_lossy(&status.out).contains("OUTDATED")
-    });
+    let status = || cluster.cairn(&["status", "--timeout", "2"]).text();
+    until("the chunkservers say that the log was longer", || status().contains("OUTDATED"));
     assert_eq!(cluster.master_daemon.terminate(), 0);
-    run(
-        MASTER,
-        &home,
-        &["--data", "master", "--listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0", "--accept-backup"],
-    )
-    .ok();
+    let ports = ["--listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0"];
+    cluster.run(MASTER, &[&["--data", "master", "--accept-backup"][..], &ports].concat()).ok();
     cluster.master_daemon.start();
     cluster.wait_settled();
     assert_eq!(cluster.cairn(&["cat", "/before"]).ok(), "stored before");
@@ -60,11 +50,8 @@ fn a_cluster_goes_on_from_a_backup_of_its_running_master() {
     let since = log.strip_prefix(&lines("a")).and_then(|rest| rest.strip_suffix("after the backup\n"));
     // How much of it was in the chunk that the backup knows depends on how fast it came.
     let since = since.unwrap_or_else(|| panic!("{} bytes", log.len()));
-    assert!(
-        lines("b").starts_with(since) && since.len().is_multiple_of(1_000),
-        "{} bytes since",
-        since.len()
-    );
+    let length = since.len();
+    assert!(lines("b").starts_with(since) && length.is_multiple_of(1_000), "{length} bytes since");
 
     // What was stored since is kept, and can be looked at.
     let strays = eventually("all three tell what the log does not know", || {
@@ -73,48 +60,39 @@ fn a_cluster_goes_on_from_a_backup_of_its_running_master() {
         (strays.len() == 3).then_some(strays)
     });
     let file = strays[0]["file"].as_str().unwrap();
-    assert_eq!(std::fs::read(cluster.data("cs1").join(file)).unwrap(), b"stored after the backup");
+    assert_eq!(fs::read(cluster.data("cs1").join(file)).unwrap(), b"stored after the backup");
 }
 
 #[test]
 fn damaged_backups_are_named_and_not_restored() {
     let cluster = Daemons::start(1);
-    let home = cluster.home().to_path_buf();
-    run(MASTER, &home, &["backup", "master", "backup"]).ok();
-    let log = home.join(format!("backup/master-{:020}.log", 1));
-    let mut bytes = std::fs::read(&log).unwrap();
-    bytes[70] ^= 1;
-    std::fs::write(&log, bytes).unwrap();
-    let said = run(MASTER, &home, &["restore", "backup", "again"]).failed(1);
-    assert!(said.contains("master-0") && said.contains("byte"), "{said}");
-    assert!(!home.join("again/cairn-master").exists(), "no master must start on it");
-    run(MASTER, &home, &["restore", "file", "again"]).refused(2, "name the directory of a master");
+    cluster.run(MASTER, &["backup", "master", "backup"]).ok();
+    flip_bit(&cluster.data(&format!("backup/master-{:020}.log", 1)), 70);
+    cluster.run(MASTER, &["restore", "backup", "again"]).refused_all(1, &["master-0", "byte"]);
+    assert!(!cluster.data("again/cairn-master").exists(), "no master must start on it");
+    cluster.run(MASTER, &["restore", "file", "again"]).refused(2, "name the directory of a master");
 }
 
 #[test]
 fn a_backup_of_a_closed_cluster_has_its_authority() {
     let mut cluster = Daemons::start(1);
-    let home = cluster.home().to_path_buf();
-    let said = secure(&cluster);
-    cluster.master_daemon.restart();
-    cluster.cairn(&["join", line(&said)]).ok();
+    join_as_root(&mut cluster, &[]);
     assert_eq!(cluster.master_daemon.terminate(), 0);
-    run(MASTER, &home, &["backup", "master", "backup"]).ok();
-    let file = |directory: &str| home.join(directory).join("cairn-master-authority");
-    assert!(std::fs::read(file("backup")).unwrap() == std::fs::read(file("master")).unwrap());
-    assert_eq!(std::fs::metadata(file("backup")).unwrap().permissions().mode() & 0o777, 0o600);
-    assert!(!home.join("backup/cairn-master-invitation").exists(), "it may have been used since");
+    cluster.run(MASTER, &["backup", "master", "backup"]).ok();
+    let backup = cluster.data("backup/cairn-master-authority");
+    assert!(fs::read(&backup).unwrap() == fs::read(cluster.data("master/cairn-master-authority")).unwrap());
+    assert_eq!(mode(&backup) & 0o777, 0o600);
+    assert!(!cluster.data("backup/cairn-master-invitation").exists(), "it may have been used since");
 
-    std::fs::rename(home.join("master"), home.join("lost")).unwrap();
-    let said = run(MASTER, &home, &["restore", "backup", "master"]).ok();
+    fs::rename(cluster.data("master"), cluster.data("lost")).unwrap();
+    let said = cluster.run(MASTER, &["restore", "backup", "master"]).ok();
     says(&said, "cairn-master --data master --closed --accept-backup");
     let accept =
         ["--data", "master", "--listen", "127.0.0.1:0", "--http-listen", "", "--closed", "--accept-backup"];
-    run(MASTER, &home, &accept).ok();
-    cluster.master_daemon.add_arguments(&["--closed"]);
-    cluster.master_daemon.start();
+    cluster.run(MASTER, &accept).ok();
+    cluster.master_daemon.restart_with(&["--closed"]);
     cluster.cairn(&["invite", "servers"]).ok();
 
-    std::fs::remove_file(file("backup")).unwrap();
-    says(&run(MASTER, &home, &["restore", "backup", "again"]).ok(), "has no cairn-master-authority");
+    fs::remove_file(&backup).unwrap();
+    says(&cluster.run(MASTER, &["restore", "backup", "again"]).ok(), "has no cairn-master-authority");
 }

@@ -1,10 +1,6 @@
 //! Separate daemons, killed with -9 and restarted on their directories.
 
-use std::io::Write;
-use std::process::Stdio;
-
-use crate::cluster::{Daemons, Target, is_replicated, noise, servers};
-use crate::programs::{Done, eventually};
+use super::*;
 
 #[test]
 fn nothing_acknowledged_is_lost_when_all_daemons_die_at_once() {
@@ -15,14 +11,11 @@ fn nothing_acknowledged_is_lost_when_all_daemons_die_at_once() {
         cluster.put(path, bytes);
     }
     cluster.master_daemon.kill();
-    cluster.servers.iter_mut().for_each(|server| server.kill());
+    cluster.kill_servers();
     cluster.master_daemon.start();
-    for server in &mut cluster.servers {
-        server.start();
-    }
-    cluster.wait_settled();
+    cluster.start_servers();
     for (path, bytes) in &files {
-        assert!(cluster.cairn(&["cat", path]).bytes() == *bytes, "{path} differs");
+        cluster.assert_has(path, bytes);
     }
     assert_eq!(cluster.cairn(&["--json", "fsck"]).ok(), "");
 }
@@ -34,16 +27,11 @@ fn a_killed_chunkserver_is_shown_at_once() {
     // Two of three replicas acknowledge a write. Without the third, the loss would be shown as DEGRADED.
     cluster.wait_settled();
     cluster.servers[1].kill();
-    let text = eventually("the loss is shown", || {
-        let text = cluster.cairn(&["status"]).ok();
-        (text.contains("SILENT: 1 chunkserver is not connected (")
-            && text.contains("; its chunks are copied after another "))
-        .then_some(text)
-    });
-    assert!(
-        text.contains("2 live of 3") && text.contains("LOST") && !text.contains("fully replicated"),
-        "{text}"
-    );
+    let shown = ["SILENT: 1 chunkserver is not connected (", "; its chunks are copied after another "];
+    let is_shown = |text: &String| shown.iter().all(|words| text.contains(words));
+    let text = eventually("the loss is shown", || Some(cluster.cairn(&["status"]).ok()).filter(is_shown));
+    says_all(&text, &["2 live of 3", "LOST"]);
+    assert!(!text.contains("fully replicated"), "{text}");
     cluster.cairn(&["status", "--wait", "--timeout", "1"]).failed(4);
     cluster.servers[1].start();
     cluster.cairn(&["status", "--wait", "--timeout", "60"]).ok();
@@ -53,21 +41,19 @@ fn a_killed_chunkserver_is_shown_at_once() {
 fn an_upload_survives_the_loss_of_a_chunkserver_and_the_cluster_repairs_itself() {
     let mut cluster = Daemons::start(4);
     let bytes = noise(7, 24 * 1024 * 1024);
-    let mut put = cluster.cairn_command(&["put", "-", "/file"]);
-    let mut put = put.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut put = cluster.spawn(&["put", "-", "/file"]);
     let mut stdin = put.stdin.take().unwrap();
     // Half of it is on its way, into open chunks, when a server that has replicas goes.
     stdin.write_all(&bytes[..bytes.len() / 2]).unwrap();
     let victim = eventually("a server has replicas", || {
-        let status = cluster.status()?;
-        let (cs, replicas) = cluster.busiest(&status)?;
+        let (cs, replicas) = cluster.busiest(&cluster.status()?)?;
         (replicas > 1).then_some(cs)
     });
     cluster.servers[victim].kill();
     stdin.write_all(&bytes[bytes.len() / 2..]).unwrap();
     drop(stdin);
     Done::after(put).ok();
-    assert!(cluster.cairn(&["cat", "/file"]).bytes() == bytes, "the file differs");
+    cluster.assert_has("/file", &bytes);
 
     // Without the lost server, the others take over its replicas.
     cluster.wait_for("the others repair", |status| is_replicated(status) && servers(status, false) > 0);
@@ -86,12 +72,10 @@ fn an_upload_survives_the_loss_of_a_chunkserver_and_the_cluster_repairs_itself()
 #[test]
 fn a_client_that_dies_leaves_no_file() {
     let cluster = Daemons::start(3);
-    let mut put = cluster.cairn_command(&["put", "-", "/file"]);
-    let mut put = put.stdin(Stdio::piped()).spawn().unwrap();
+    let mut put = cluster.spawn(&["put", "-", "/file"]);
     put.stdin.as_mut().unwrap().write_all(&noise(8, 3 * 1024 * 1024)).unwrap();
     cluster.wait_for("the upload is under way", |status| status["uploads"] == 1);
-    put.kill().unwrap();
-    put.wait().unwrap();
+    drop(Killed(put));
     cluster.cairn(&["stat", "/file"]).failed(2);
     cluster.put("/file", b"the name is free");
     assert_eq!(cluster.cairn(&["cat", "/file"]).ok(), "the name is free");
@@ -107,11 +91,8 @@ fn daemons_end_in_good_order_and_start_again() {
     }
     assert_eq!(cluster.master_daemon.terminate(), 0);
     cluster.master_daemon.start();
-    for server in &mut cluster.servers {
-        server.start();
-    }
-    cluster.wait_settled();
-    assert!(cluster.cairn(&["cat", "/file"]).bytes() == bytes, "the file differs");
+    cluster.start_servers();
+    cluster.assert_has("/file", &bytes);
 }
 
 #[test]
@@ -120,8 +101,7 @@ fn too_few_chunkservers_refuse_the_write() {
     cluster.servers[0].kill();
     cluster.servers[1].kill();
     cluster.wait_for("the master misses them", |status| servers(status, true) == 1);
-    cluster
-        .cairn_with(&["put", "--timeout", "2", "-", "/file"], b"bytes")
-        .refused(4, "not enough chunkservers");
+    let put = cluster.cairn_with(&["put", "--timeout", "2", "-", "/file"], b"bytes");
+    put.refused(4, "not enough chunkservers");
     cluster.cairn(&["stat", "/file"]).failed(2);
 }

@@ -1,11 +1,6 @@
 //! `cairn doctor`, on settings, directories and ports of its own.
 
-use std::net::TcpListener;
-use std::path::Path;
-
-use serde_json::Value;
-
-use crate::programs::{CAIRN, Done, Run, command};
+use super::*;
 
 fn doctor(home: &Path) -> Done {
     let settings = ["--master-settings", "master.yaml", "--chunkserver-settings", "chunkserver.yaml"];
@@ -14,7 +9,7 @@ fn doctor(home: &Path) -> Done {
 
 /// What it finds of this state, each as `about: finding`.
 fn found(done: &Done, state: &str) -> Vec<String> {
-    let lines = String::from_utf8(done.out.clone()).unwrap();
+    let lines = done.text();
     let findings = lines.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
     let text = |finding: Value| {
         assert!(state == "good" || finding["remedy"].is_string(), "{finding}");
@@ -27,11 +22,10 @@ fn found(done: &Done, state: &str) -> Vec<String> {
 fn a_machine_that_lacks_something_is_told_what_to_change() {
     // Not in memory, as temporary directories may be.
     let home = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let home = home.path();
     let master = TcpListener::bind("127.0.0.1:0").unwrap();
-    let write = |name: &str, text: String| std::fs::write(home.join(name), text).unwrap();
+    let write = |name: &str, text: String| drop(home.local(name, text.as_bytes()));
     for directory in ["master", "disk"] {
-        std::fs::create_dir(home.join(directory)).unwrap();
+        home.directory(directory);
     }
     let address = master.local_addr().unwrap();
     write("master.yaml", "data: master\nlisten: 127.0.0.1:0\nhttp_listen: ''\n".into());
@@ -41,7 +35,7 @@ fn a_machine_that_lacks_something_is_told_what_to_change() {
         )
     };
     write("chunkserver.yaml", chunkserver("disk", &address.to_string()));
-    let done = doctor(home);
+    let done = doctor(home.path());
     assert_eq!((done.code, found(&done, "problem")), (0, Vec::new()), "{}", done.err);
     assert!(found(&done, "good").iter().any(|found| found.contains("can be reached")));
 
@@ -52,7 +46,7 @@ fn a_machine_that_lacks_something_is_told_what_to_change() {
     let masters = format!("masters: ['{taken}', '{address}']");
     write("master.yaml", format!("data: master\nlisten: {taken}\n{masters}\nhttp_listen: ''\n"));
     write("chunkserver.yaml", chunkserver("disk, missing", &address.to_string()));
-    let done = doctor(home);
+    let done = doctor(home.path());
     let problems = found(&done, "problem");
     assert_eq!(done.code, 1, "{problems:?}");
     let expected = [
@@ -67,9 +61,7 @@ fn a_machine_that_lacks_something_is_told_what_to_change() {
     }
 
     write("chunkserver.yaml", "dta: [disk]\n".into());
-    let problems = found(&doctor(home), "problem");
-    assert!(
-        problems.iter().any(|problem| problem.contains("chunkserver.yaml") && problem.contains("dta")),
-        "{problems:?}"
-    );
+    let problems = found(&doctor(home.path()), "problem");
+    let is_named = |problem: &String| problem.contains("chunkserver.yaml") && problem.contains("dta");
+    assert!(problems.iter().any(is_named), "{problems:?}");
 }

@@ -1,7 +1,6 @@
 //! Chunkservers are emptied and taken away.
 
-use crate::cluster::{Daemons, Target, noise};
-use crate::programs::eventually;
+use super::*;
 
 #[test]
 fn an_emptied_chunkserver_can_be_thrown_away() {
@@ -17,16 +16,14 @@ fn an_emptied_chunkserver_can_be_thrown_away() {
     cluster.cairn(&["--user", "root", "drain", "127.0.0.1:1"]).failed(2);
     cluster.cairn(&["--user", "root", "drain", &address]).ok();
     cluster.cairn(&["--user", "root", "drain", &address, "--cancel"]).ok();
-    let drained =
-        cluster.cairn(&["--user", "root", "--json", "--timeout", "60", "drain", &address, "--wait"]);
-    let drained = &drained.json()[0];
+    let drained = cluster.json(&["--user", "root", "--timeout", "60", "drain", &address, "--wait"]);
     assert_eq!((&drained["draining"], &drained["needed_for"]), (&true.into(), &0.into()));
     assert!(cluster.cairn(&["status"]).ok().contains("can go"));
 
     // Nothing is copied after this: what there was on it is in its place already.
     cluster.servers[leaver].kill();
-    std::fs::remove_dir_all(cluster.data(&format!("cs{}", leaver + 1))).unwrap();
-    assert!(cluster.cairn(&["cat", "/file"]).bytes() == bytes, "the file differs");
+    fs::remove_dir_all(cluster.data(&format!("cs{}", leaver + 1))).unwrap();
+    cluster.assert_has("/file", &bytes);
     eventually("nobody misses it", || {
         let status = cluster.status()?;
         assert_eq!((&status["under_replicated"], &status["missing"]), (&0.into(), &0.into()));

@@ -1,22 +1,14 @@
 //! A master's directory, looked at without a master.
 
-use std::path::Path;
-
-use serde_json::Value;
-
-use crate::cluster::{Daemons, Target};
-use crate::programs::{Done, MASTER, Run, command, says, until};
+use super::*;
 
 fn inspect(directory: &Path, arguments: &[&str]) -> Done {
     command(MASTER, directory).args(arguments).arg(directory).done()
 }
 
-fn checkpoints(directory: &Path) -> Vec<std::path::PathBuf> {
-    let entries = std::fs::read_dir(directory).expect("the master's directory");
-    let mut found: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
-    found.retain(|path| path.extension().is_some_and(|extension| extension == "tree"));
-    found.sort();
-    found
+fn checkpoints(directory: &Path) -> Vec<PathBuf> {
+    let found = names(directory).into_iter().filter(|name| name.ends_with(".tree"));
+    found.map(|name| directory.join(name)).collect()
 }
 
 #[test]
@@ -40,12 +32,8 @@ fn checkpoints_and_logs_are_printed_and_verified() {
     assert!(inspect(&directory, &["log", "--json"]).json().iter().all(|record| record["index"].is_u64()));
 
     assert_eq!(cluster.master_daemon.terminate(), 0);
-    let newest = checkpoints(&directory).pop().unwrap();
-    let mut bytes = std::fs::read(&newest).unwrap();
-    bytes[100] ^= 1;
-    std::fs::write(&newest, bytes).unwrap();
-    let said = inspect(&directory, &["image"]).failed(1);
-    assert!(said.contains("checkpoint-") && said.contains("at byte"), "{said}");
+    flip_bit(&checkpoints(&directory).pop().unwrap(), 100);
+    inspect(&directory, &["image"]).refused_all(1, &["checkpoint-", "at byte"]);
     // The one before it and the log have everything.
     cluster.master_daemon.start();
     cluster.wait_settled();

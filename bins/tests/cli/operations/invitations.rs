@@ -1,8 +1,6 @@
 //! Where whoever is invited looks for the masters, and where they keep what they get.
 
-use crate::cluster::{Daemons, Target};
-use crate::operations::secure::{line, secure};
-use crate::programs::{MASTER, Run, run};
+use super::*;
 
 /// The masters that an invitation names.
 fn masters(said: &str) -> Vec<String> {
@@ -11,30 +9,24 @@ fn masters(said: &str) -> Vec<String> {
 
 #[test]
 fn a_master_that_serves_others_does_not_invite_them_to_their_own_machines() {
-    let home = tempfile::tempdir().unwrap();
-    let home = home.path();
-    std::fs::create_dir(home.join("data")).unwrap();
-    let settings = |more: &str| std::fs::write(home.join("m.yaml"), format!("data: data\n{more}")).unwrap();
-    let said = run(MASTER, home, &["--data", "data", "secure"]);
-    assert!(
-        said.err.contains("Only members on this machine") && said.err.contains("--config"),
-        "{}",
-        said.err
-    );
+    let home = tempdir().unwrap();
+    home.directory("data");
+    let secure_with = |settings: &str, more: &[&str]| {
+        home.local("m.yaml", format!("data: data\nlisten: 0.0.0.0:7400\n{settings}").as_bytes());
+        home.run(MASTER, &[&["--config", "m.yaml", "secure"], more].concat())
+    };
+    let said = home.run(MASTER, &["--data", "data", "secure"]);
+    says_all(&said.err, &["Only members on this machine", "--config"]);
     assert_eq!(masters(&said.ok()), ["127.0.0.1:7400"]);
 
-    settings("listen: 0.0.0.0:7400\nadvertise: m1.example:7400\n");
-    let said = run(MASTER, home, &["--config", "m.yaml", "secure"]);
+    let advertised = "advertise: m1.example:7400\n";
+    let said = secure_with(advertised, &[]);
     assert!(!said.err.contains("Only members"), "{}", said.err);
     assert_eq!(masters(&said.ok()), ["m1.example:7400"]);
-    run(MASTER, home, &["--config", "m.yaml", "secure", "--address", "127.0.0.1:7400"])
-        .refused(2, "means another machine to each member");
-    settings("listen: 0.0.0.0:7400\nadvertise: localhost:7400\n");
-    run(MASTER, home, &["--config", "m.yaml", "secure"]).failed(2);
-    settings(
-        "listen: 0.0.0.0:7400\nadvertise: m1.example:7400\nmasters: [m1.example:7400, m2.example:7400]\n",
-    );
-    let said = run(MASTER, home, &["--config", "m.yaml", "secure"]).ok();
+    let local = secure_with(advertised, &["--address", "127.0.0.1:7400"]);
+    local.refused(2, "means another machine to each member");
+    secure_with("advertise: localhost:7400\n", &[]).failed(2);
+    let said = secure_with(&format!("{advertised}masters: [m1.example:7400, m2.example:7400]\n"), &[]).ok();
     assert_eq!(masters(&said), ["m1.example:7400", "m2.example:7400"]);
 }
 
@@ -43,8 +35,7 @@ fn an_identity_is_kept_where_commands_look_for_it_and_others_are_sent_where_mast
     let mut cluster = Daemons::start(1);
     let home = cluster.home().to_path_buf();
     let said = secure(&cluster);
-    cluster.master_daemon.add_arguments(&["--advertise", "m1.example:7400"]);
-    cluster.master_daemon.restart();
+    cluster.master_daemon.restart_with(&["--advertise", "m1.example:7400"]);
     let named =
         |arguments: &[&str]| cluster.cairn_command(arguments).env("CAIRN_IDENTITY", "keys/root").done();
     assert!(named(&["join", line(&said)]).ok().contains("keys/root proves it"));

@@ -1,9 +1,6 @@
 //! Three masters as separate processes: taken in, killed, robbed of their disks, taken out.
 
-use serde_json::Value;
-
-use crate::cluster::{Daemon, Daemons, Target, noise};
-use crate::programs::{eventually, until};
+use super::*;
 
 /// The masters that have everything and a vote, once there are `count` and no others.
 fn sound(cluster: &Daemons, count: usize) -> Vec<Value> {
@@ -42,11 +39,11 @@ fn whichever_master_is_lost_the_cluster_goes_on() {
         let at = (0..3).find(|at| *nth(&mut cluster, &mut others, *at).address() == lost).unwrap();
         nth(&mut cluster, &mut others, at).kill();
         cluster.cairn(&["mkdir", &format!("/{round}")]).ok();
-        assert!(cluster.cairn(&["cat", "/file"]).bytes() == bytes, "the file differs");
+        cluster.assert_has("/file", &bytes);
         if round % 2 == 1 {
             let data = cluster.data(["master", "m2", "m3"][at]);
-            std::fs::remove_dir_all(&data).unwrap();
-            std::fs::create_dir(&data).unwrap();
+            fs::remove_dir_all(&data).unwrap();
+            fs::create_dir(&data).unwrap();
         }
         nth(&mut cluster, &mut others, at).start();
     }
@@ -66,8 +63,7 @@ fn a_blank_directory_becomes_a_cluster_only_if_no_other_master_is_named_or_when_
     let id = |cluster: &Daemons| cluster.status().map(|status| status["cluster"].clone());
     let first = id(&cluster).expect("it serves");
     // Nothing listens on port 1. Whoever leaves the flag in a unit file has a master that starts.
-    cluster.master_daemon.add_arguments(&["--masters", "127.0.0.1:1", "--new-cluster"]);
-    cluster.master_daemon.restart();
+    cluster.master_daemon.restart_with(&["--masters", "127.0.0.1:1", "--new-cluster"]);
     cluster.wait_settled();
     assert_eq!(id(&cluster), Some(first.clone()));
     assert!(cluster.master_daemon.log().contains("--new-cluster changes nothing"));
@@ -77,8 +73,8 @@ fn a_blank_directory_becomes_a_cluster_only_if_no_other_master_is_named_or_when_
     cluster.master_daemon.kill();
     cluster.master_daemon.drop_argument("--new-cluster");
     let (data, away) = (cluster.data("master"), cluster.data("away"));
-    std::fs::rename(&data, &away).unwrap();
-    std::fs::create_dir(&data).unwrap();
+    fs::rename(&data, &away).unwrap();
+    fs::create_dir(&data).unwrap();
     cluster.master_daemon.start();
     let waits = "this master waits to be taken into a cluster";
     until("it says that it waits", || cluster.master_daemon.log().contains(waits));
@@ -86,17 +82,14 @@ fn a_blank_directory_becomes_a_cluster_only_if_no_other_master_is_named_or_when_
     assert!(cluster.master_daemon.log().contains("start it once with --new-cluster"));
     assert!(!data.join("cairn-master").exists());
 
-    cluster.master_daemon.kill();
-    cluster.master_daemon.add_arguments(&["--new-cluster"]);
-    cluster.master_daemon.start();
+    cluster.master_daemon.restart_with(&["--new-cluster"]);
     until("a new cluster is made", || data.join("cairn-master").exists());
 
     cluster.master_daemon.kill();
-    std::fs::remove_dir_all(&data).unwrap();
-    std::fs::rename(&away, &data).unwrap();
+    fs::remove_dir_all(&data).unwrap();
+    fs::rename(&away, &data).unwrap();
     cluster.master_daemon.start();
-    cluster.servers[0].start();
-    cluster.wait_settled();
+    cluster.start_servers();
     assert_eq!(id(&cluster), Some(first));
 }
 
@@ -116,11 +109,11 @@ fn a_command_finds_masters_that_it_was_not_told_of_and_reads_while_none_leads() 
     cluster.cairn(&["chmod", "700", "/found"]).ok();
     others[0].kill();
     let said = eventually("it says that none leads", || {
-        let listed = cluster.cairn_command(&["--stale", "1s", "ls", "/"]).output().unwrap();
-        assert_eq!(String::from_utf8_lossy(&listed.stdout), "file\nfound/\n");
-        String::from_utf8(listed.stderr).ok().filter(|said| said.contains("no master leads"))
+        let listed = cluster.cairn(&["--stale", "1s", "ls", "/"]);
+        assert_eq!(listed.text(), "file\nfound/\n");
+        listed.err.contains("no master leads").then_some(listed.err)
     });
-    assert!(said.contains("this is how things were up to"), "{said}");
+    says(&said, "this is how things were up to");
     assert!(cluster.cairn(&["--quiet", "--stale", "1s", "cat", "/file"]).bytes() == bytes);
     cluster.cairn(&["--timeout", "1", "ls", "/"]).failed(4);
 }

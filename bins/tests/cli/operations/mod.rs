@@ -11,3 +11,5 @@ mod packages;
 pub(crate) mod secure;
 mod starts;
 mod stats;
+
+use super::*;

@@ -1,9 +1,6 @@
 //! A closed cluster of separate processes: who gets in, who does not, and how an open one becomes one.
 
-use std::path::Path;
-
-use crate::cluster::{Daemons, Target, noise};
-use crate::programs::{CAIRN, Done, MASTER, Run, command, eventually, run, says, until};
+use super::*;
 
 /// `cairn` as somebody with settings of their own, and nothing else.
 pub(crate) fn cairn(home: &Path, master: &str, arguments: &[&str]) -> Done {
@@ -17,26 +14,36 @@ pub(crate) fn line(said: &str) -> &str {
 
 /// Gives the master of an open cluster an authority, which counts from its next start on. Returns what is said: the line for root.
 pub(crate) fn secure(cluster: &Daemons) -> String {
-    run(MASTER, cluster.home(), &["--data", "master", "--listen", cluster.master(), "secure"]).ok()
+    cluster.run(MASTER, &["--data", "master", "--listen", cluster.master(), "secure"]).ok()
 }
 
 /// Starts all chunkservers again, as members.
 pub(crate) fn join_servers(cluster: &mut Daemons) {
     let invited = cluster.cairn(&["invite", "servers"]).ok();
     for server in &mut cluster.servers {
-        server.add_arguments(&["--join", line(&invited)]);
-        server.restart();
+        server.restart_with(&["--join", line(&invited)]);
     }
     cluster.wait_settled();
 }
 
-/// Gives an open cluster members, of whom this account is root, and closes it.
-pub(crate) fn close(cluster: &mut Daemons) {
+/// Gives an open cluster members, of whom this account is root. Its master starts again with these flags.
+pub(crate) fn join_as_root(cluster: &mut Daemons, flags: &[&str]) {
     let said = secure(cluster);
-    cluster.master_daemon.add_arguments(&["--closed"]);
-    cluster.master_daemon.restart();
+    cluster.master_daemon.restart_with(flags);
     cluster.cairn(&["join", line(&said)]).ok();
+}
+
+/// The same, and it is closed.
+pub(crate) fn close(cluster: &mut Daemons) {
+    join_as_root(cluster, &["--closed"]);
     join_servers(cluster);
+}
+
+/// The home of a user who was invited with these arguments, and has joined.
+pub(crate) fn member(cluster: &Daemons, invite: &[&str]) -> TempDir {
+    let (home, invited) = (tempdir().unwrap(), cluster.cairn(&[&["invite"], invite].concat()).ok());
+    cairn(home.path(), cluster.master(), &["join", line(&invited)]).ok();
+    home
 }
 
 #[test]
@@ -44,7 +51,7 @@ fn an_open_cluster_is_closed_while_in_use_and_serves_its_members_alone() {
     let mut cluster = Daemons::start(3);
     let bytes = noise(7, 2_500_000);
     cluster.put("/before", &bytes);
-    let elsewhere = tempfile::tempdir().unwrap();
+    let elsewhere = tempdir().unwrap();
     let plain = |cluster: &Daemons, arguments: &[&str]| cairn(elsewhere.path(), cluster.master(), arguments);
 
     // Members are made. Nothing changes for the others.
@@ -52,33 +59,26 @@ fn an_open_cluster_is_closed_while_in_use_and_serves_its_members_alone() {
     cluster.master_daemon.restart();
     assert!(plain(&cluster, &["cat", "/before"]).bytes() == bytes);
     cluster.cairn(&["join", line(&said)]).ok();
-    let again = cluster.cairn(&["join", "--save", "again", line(&said)]).failed(3);
-    assert!(again.contains("invitation"), "{again}");
+    cluster.cairn(&["join", "--save", "again", line(&said)]).refused(3, "invitation");
     join_servers(&mut cluster);
     assert!(plain(&cluster, &["cat", "/before"]).bytes() == bytes);
-    let strangers = cluster.status().unwrap()["access"]["strangers"].to_string();
-    assert!(strangers.contains("root"), "{strangers}");
+    says(&cluster.json(&["status"])["access"]["strangers"].to_string(), "root");
 
     // Closed, it has only its members.
-    cluster.master_daemon.add_arguments(&["--closed"]);
-    cluster.master_daemon.restart();
+    cluster.master_daemon.restart_with(&["--closed"]);
     cluster.wait_settled();
-    assert!(cluster.cairn(&["cat", "/before"]).bytes() == bytes);
-    let refused = plain(&cluster, &["cat", "/before"]).failed(3);
-    assert!(refused.contains("closed") && refused.contains("cairn join"), "{refused}");
+    cluster.assert_has("/before", &bytes);
+    plain(&cluster, &["cat", "/before"]).refused_all(3, &["closed", "cairn join"]);
 
     // Users are who they were invited as.
-    let ann = cluster.home().join("ann");
-    std::fs::create_dir(&ann).unwrap();
-    let invited = cluster.cairn(&["invite", "ann", "--groups", "staff"]).ok();
-    cairn(&ann, cluster.master(), &["join", line(&invited)]).ok();
+    let ann = member(&cluster, &["ann", "--groups", "staff"]);
     cluster.cairn(&["mkdir", "/ann"]).ok();
     cluster.cairn(&["chown", "ann:staff", "/ann"]).ok();
     cluster.cairn(&["chmod", "600", "/before"]).ok();
     // A line for another key of hers changes no groups.
     cluster.cairn(&["invite", "ann"]).ok();
     says(&cluster.cairn(&["members"]).ok(), "staff");
-    let as_ann = |cluster: &Daemons, arguments: &[&str]| cairn(&ann, cluster.master(), arguments);
+    let as_ann = |cluster: &Daemons, arguments: &[&str]| cairn(ann.path(), cluster.master(), arguments);
     as_ann(&cluster, &["mkdir", "/ann/own"]).ok();
     as_ann(&cluster, &["put", "/proc/self/status", "/ann/own/file"]).ok();
     let listed = cluster.cairn(&["stat", "--json", "/ann/own/file"]).json();
@@ -99,35 +99,28 @@ fn an_open_cluster_is_closed_while_in_use_and_serves_its_members_alone() {
 
     // What lies on a chunkserver's disk opens nothing for users.
     let stolen = cluster.data("cs1").join("cairn-volume-member");
-    cairn(&ann, cluster.master(), &["--identity", stolen.to_str().unwrap(), "ls", "/"])
-        .refused(3, "chunkserver");
+    as_ann(&cluster, &["--identity", stolen.to_str().unwrap(), "ls", "/"]).refused(3, "chunkserver");
 
     // Whoever is out is out at once.
     cluster.cairn(&["revoke", "ann"]).ok();
-    let revoked = as_ann(&cluster, &["ls", "/ann"]).failed(3);
-    assert!(revoked.contains("revoked") && revoked.contains("cairn join"), "{revoked}");
+    as_ann(&cluster, &["ls", "/ann"]).refused_all(3, &["revoked", "cairn join"]);
     cluster.cairn(&["revoke", "root"]).refused(3, "root");
 
     let trail = eventually("the refusals are in the audit trail", || {
-        let trail = run(MASTER, cluster.home(), &["--data", "master", "audit"]).ok();
+        let trail = cluster.run(MASTER, &["--data", "master", "audit"]).ok();
         trail.contains("was revoked").then_some(trail)
     });
     let through = "user \"eve\" through root at ";
-    for said in
-        ["root: {\"Mkdir\"", "ann: {\"Mkdir\"", "without a certificate", "/before", "server-", through]
-    {
-        assert!(trail.contains(said), "{said:?} is missing in {trail}");
-    }
+    says_all(&trail, &["root: {\"Mkdir\"", "ann: {\"Mkdir\"", "without a certificate"]);
+    says_all(&trail, &["/before", "server-", through]);
 }
 
 #[test]
 fn a_closed_cluster_needs_members_first() {
-    let home = tempfile::tempdir().unwrap();
-    let master =
-        |arguments: &[&str]| command(MASTER, home.path()).args(["--data", "."]).args(arguments).done();
+    let home = tempdir().unwrap();
+    let master = |arguments: &[&str]| home.run(MASTER, &[&["--data", "."], arguments].concat());
     master(&["--closed", "--listen", "0.0.0.0:0"]).refused(2, "secure");
-    let said = master(&["--listen", "0.0.0.0:0"]).failed(2);
-    assert!(said.contains("secure") && said.contains("insecure_any_interface"), "{said}");
+    master(&["--listen", "0.0.0.0:0"]).refused_all(2, &["secure", "insecure_any_interface"]);
     master(&["--listen", "127.0.0.1:0", "secure"]).refused(2, "--address");
     let first = master(&["secure", "--address", "m1.example:7400"]).ok();
     let second = master(&["secure", "--address", "m1.example:7400"]).ok();
@@ -140,21 +133,16 @@ fn a_closed_cluster_needs_members_first() {
 #[test]
 fn small_files_of_members_share_chunks_which_the_master_cleans() {
     let mut cluster = Daemons::start(3);
-    let said = secure(&cluster);
-    cluster.master_daemon.restart();
-    cluster.cairn(&["join", line(&said)]).ok();
+    join_as_root(&mut cluster, &[]);
     join_servers(&mut cluster);
-    cluster.master_daemon.add_arguments(&["--closed"]);
-    cluster.master_daemon.restart();
+    cluster.master_daemon.restart_with(&["--closed"]);
     cluster.wait_settled();
-    let home = tempfile::tempdir().unwrap();
+    let home = member(&cluster, &["ann"]);
     let ann = |arguments: &[&str]| cairn(home.path(), cluster.master(), arguments);
-    ann(&["join", line(&cluster.cairn(&["invite", "ann"]).ok())]).ok();
 
     let small = |number: u64| noise(number, 2_000 + number as usize);
-    std::fs::create_dir(home.path().join("many")).unwrap();
     for number in 0..200 {
-        std::fs::write(home.path().join(format!("many/{number:03}")), small(number)).unwrap();
+        home.local(&format!("many/{number:03}"), &small(number));
     }
     ann(&["put", "-r", "many", "/"]).ok();
     let chunks = cluster.status().unwrap()["chunks"].as_u64().unwrap();

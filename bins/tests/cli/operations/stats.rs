@@ -1,39 +1,33 @@
 //! What went through a cluster, in the terminal, over HTTP, and in a file.
 
-use std::fs::File;
-use std::io::Read;
-use std::os::unix::process::ExitStatusExt;
-
-use rustix::process::Signal;
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
-use serde_json::Value;
 
-use crate::cluster::{Daemons, Target, noise};
-use crate::programs::{Killed, eventually, page, send_signal};
+use super::*;
 
 const MIB: u64 = 1024 * 1024;
 
 /// The body of a page on the master's HTTP port.
 fn get(cluster: &Daemons, path: &str) -> String {
-    let ports = std::fs::read_to_string(cluster.home().join("master.ports")).unwrap();
+    let ports = fs::read_to_string(cluster.home().join("master.ports")).unwrap();
     let address = ports.lines().find_map(|line| line.strip_prefix("http=")).unwrap();
     page(address, path)
 }
 
-fn numbers(values: &Value) -> impl Iterator<Item = u64> {
-    values.as_array().into_iter().flatten().filter_map(Value::as_u64)
+/// Bytes a second, for each step of the past.
+fn written(state: &Value) -> impl Iterator<Item = u64> {
+    let steps = &state["history"]["written_bytes_per_second"];
+    steps.as_array().into_iter().flatten().filter_map(Value::as_u64)
 }
 
 #[test]
 fn everybody_is_told_the_same_of_what_went_through() {
     let mut cluster = Daemons::start(3);
-    eventually("the master has looked once, from when on it counts", || {
-        let state = cluster.json(&["stats"]);
-        numbers(&state["history"]["written_bytes_per_second"]).next()
+    until("the master has looked once, from when on it counts", || {
+        written(&cluster.json(&["stats"])).count() > 0
     });
     let bytes = noise(5, 3 * MIB as usize);
     cluster.put("/file", &bytes);
-    assert!(cluster.cairn(&["cat", "/file"]).bytes() == bytes, "the file differs");
+    cluster.assert_has("/file", &bytes);
     let status = eventually("heartbeats tell of it", || {
         let status = cluster.status()?;
         let sum = |key: &str| -> u64 {
@@ -43,8 +37,7 @@ fn everybody_is_told_the_same_of_what_went_through() {
     });
     let state = eventually("it is in the past", || {
         let state = cluster.json(&["stats"]);
-        let written = numbers(&state["history"]["written_bytes_per_second"]).sum::<u64>();
-        (written * 5 + 100 >= 9 * MIB).then_some(state)
+        (written(&state).sum::<u64>() * 5 + 100 >= 9 * MIB).then_some(state)
     });
     let lacks = |less: &Value, more: &Value| {
         less.as_object().unwrap().keys().filter(|key| more.get(key).is_none()).cloned().collect::<Vec<_>>()
@@ -57,12 +50,12 @@ fn everybody_is_told_the_same_of_what_went_through() {
         assert_eq!((&served[key], &state[key]), (&status[key], &status[key]), "{key}");
     }
     let text = cluster.cairn(&["stats"]).ok();
-    assert!(text.contains("  fully replicated\n") && text.contains("LAST 15 MINUTES"), "{text}");
+    says_all(&text, &["  fully replicated\n", "LAST 15 MINUTES"]);
     assert!(cluster.servers.iter().all(|server| text.contains(server.address())), "{text}");
     assert!(get(&cluster, "/").ends_with("</html>\n"));
 
     cluster.cairn(&["stats", "--html", "page.html"]).ok();
-    let html = std::fs::read_to_string(cluster.home().join("page.html")).unwrap();
+    let html = fs::read_to_string(cluster.home().join("page.html")).unwrap();
     assert!(html.contains(r#""headline":"fully replicated""#) && html.contains(r#""minutes":1440"#));
     let refused = cluster.cairn(&["stats", "--html", "page.html"]).failed(3);
     assert_eq!(refused, "cairn: page.html exists already (-f replaces it)");

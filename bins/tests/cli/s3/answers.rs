@@ -1,13 +1,6 @@
 //! Answers as S3 and RFC 9110 have them.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
-
-use rusty_s3::UrlStyle;
-use rusty_s3::actions::S3Action;
-
-use super::{Client, Reply, hers, new_bucket, start};
-use crate::cluster::noise;
+use super::*;
 
 #[test]
 fn an_object_that_is_replaced_while_it_is_read_is_the_old_or_the_new_one() {
@@ -85,8 +78,7 @@ fn parts_of_objects_are_given_as_asked() {
 
 #[test]
 fn an_object_is_described_as_s3_does() {
-    let (_cluster, gateway, ann) = start();
-    let client = new_bucket(&gateway, "told", &ann);
+    let (_cluster, _gateway, client) = start_with_bucket("told");
     let upload = client.begin("k", &[("x-amz-tagging", "a=b&c=d")]);
     let etags = [(1, noise(1, 5 << 20)), (2, noise(2, 7))]
         .map(|(number, bytes)| client.part("k", &upload, number, &bytes));
@@ -106,10 +98,8 @@ fn an_object_is_described_as_s3_does() {
     client.call("PUT", "/open/private", &[("x-amz-acl", "private")], b"");
     let is_open =
         |path| client.call("GET", &format!("{path}?acl"), &[], b"").text().contains("AuthenticatedUsers");
-    assert_eq!(
-        ["/open", "/open/plain", "/open/private", "/told", "/told/k"].map(is_open),
-        [true, true, false, false, false]
-    );
+    assert_eq!(["/open", "/open/plain"].map(is_open), [true; 2]);
+    assert_eq!(["/open/private", "/told", "/told/k"].map(is_open), [false; 3]);
 }
 
 #[test]
@@ -121,25 +111,23 @@ fn buckets_are_listed_by_prefix_and_page() {
     // A host name that stands for no bucket: the path names none either.
     let port = gateway.address().rsplit_once(':').unwrap().1;
     let root =
-        Client::by(&gateway, &format!("http://localhost:{port}"), UrlStyle::VirtualHost, ("s3", Some(&ann)));
+        Client::by(&gateway, &format!("http://localhost:{port}"), UrlStyle::VirtualHost, "s3", Some(&ann));
     let list = |query: &[(&'static str, &str)]| {
         let mut action = root.bucket.list_objects_v2(Some(&ann));
         action.query_mut().remove("list-type");
         query.iter().for_each(|(name, value)| action.query_mut().insert(*name, (*value).to_owned()));
         let text = root.ask(action, &[], b"").text();
-        let names = text.split("<Name>").skip(1).map(|rest| rest.split('<').next().unwrap().to_owned());
-        let next =
-            text.split("<ContinuationToken>").nth(1).map(|rest| rest.split('<').next().unwrap().to_owned());
-        (names.collect::<Vec<_>>(), next)
+        let all = |tag: &str| -> Vec<String> {
+            text.split(tag).skip(1).map(|rest| rest.split('<').next().unwrap().to_owned()).collect()
+        };
+        (all("<Name>"), all("<ContinuationToken>").into_iter().next())
     };
     assert_eq!(list(&[]), (vec!["apples".into(), "pears".into(), "plums".into()], None));
     assert_eq!(list(&[("prefix", "p")]).0, ["pears", "plums"]);
     let (first, next) = list(&[("max-buckets", "2")]);
     assert_eq!(first, ["apples", "pears"]);
-    assert_eq!(
-        list(&[("max-buckets", "2"), ("continuation-token", &next.unwrap())]),
-        (vec!["plums".into()], None)
-    );
+    let rest = list(&[("max-buckets", "2"), ("continuation-token", &next.unwrap())]);
+    assert_eq!(rest, (vec!["plums".into()], None));
 }
 
 #[test]
@@ -153,9 +141,7 @@ fn an_operator_finds_what_a_user_complains_about() {
     assert!(reply.text().contains(&format!("<RequestId>{id}</RequestId>")), "{}", reply.text());
     let log = gateway.log();
     let line = log.lines().find(|line| line.contains(&id)).unwrap_or_else(|| panic!("{id} is not in {log}"));
-    for told in ["\"ann\"", "/missing/report", "response-content-type=text", "404", "NoSuchBucket"] {
-        assert!(line.contains(told), "{told} is not in {line}");
-    }
+    says_all(line, &["\"ann\"", "/missing/report", "response-content-type=text", "404", "NoSuchBucket"]);
     assert!(!log.contains("X-Amz-Signature"), "whoever reads the log could use links in it");
     assert!(client.ask(client.bucket.head_bucket(Some(&ann)), &[], b"").header("x-amz-request-id").is_some());
 }

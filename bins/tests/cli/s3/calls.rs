@@ -1,7 +1,6 @@
 //! The table of calls in `docs/s3.md` is true: each call is made as it stands there, by all kinds of users.
 
-use super::{Client, Reply, key, new_bucket, start};
-use crate::cluster::{Daemons, Target};
+use super::*;
 
 const MANUAL: &str = include_str!("../../../../docs/s3.md");
 
@@ -76,10 +75,8 @@ fn every_call_is_answered_as_the_manual_says() {
         let nobody = told("own", None);
         assert!(is_refusal(&nobody, 403), "{name} without a key: {nobody:?}");
         let (public, is_public) = (told("public", None), said.contains("public"));
-        assert!(
-            if is_public { public.status == 200 } else { is_refusal(&public, 403) },
-            "{name}: {public:?}"
-        );
+        let is_right = if is_public { public.status == 200 } else { is_refusal(&public, 403) };
+        assert!(is_right, "{name}: {public:?}");
         if said != "a key" {
             let (others, missing) = (told("own", Some(&eve)), told("missing", Some(&eve)));
             // What is refused to all may be refused before it is known who asks.
@@ -95,10 +92,8 @@ fn every_call_is_answered_as_the_manual_says() {
                 said.starts_with("entry") && ["GET", "HEAD"].contains(&row.method) && upload.is_empty();
             let passing = told("passage", Some(&eve));
             let is_denied = passing.status == 403 || passing.text().contains("AccessDenied");
-            assert!(
-                if is_enough { passing.status == 200 } else { is_denied },
-                "{name} with entry: {passing:?}"
-            );
+            let is_right = if is_enough { passing.status == 200 } else { is_denied };
+            assert!(is_right, "{name} with entry: {passing:?}");
         }
 
         let is_of_new = ["CreateBucket", "DeleteBucket"].contains(&name);
@@ -115,8 +110,7 @@ fn every_call_is_answered_as_the_manual_says() {
 
 #[test]
 fn uploads_are_listed_by_delimiter_and_page() {
-    let (_cluster, gateway, ann) = start();
-    let client = new_bucket(&gateway, "parts", &ann);
+    let (_cluster, _gateway, client) = start_with_bucket("parts");
     for name in ["a/1", "a/2", "b", "c/1"] {
         client.begin(name, &[]);
     }
@@ -124,7 +118,7 @@ fn uploads_are_listed_by_delimiter_and_page() {
         |more: &str| client.call("GET", &format!("/parts?uploads&delimiter=/&max-uploads=2{more}"), &[], b"");
     let (first, second) = (list("").text(), list("&key-marker=b").text());
     assert!(first.contains("<Prefix>a/</Prefix>") && first.matches("<Key>").count() == 1, "{first}");
-    assert!(first.contains("<NextKeyMarker>b<") && first.contains("<IsTruncated>true"), "{first}");
-    assert!(second.contains("<Prefix>c/</Prefix>") && second.contains("<IsTruncated>false"), "{second}");
+    says_all(&first, &["<NextKeyMarker>b<", "<IsTruncated>true"]);
+    says_all(&second, &["<Prefix>c/</Prefix>", "<IsTruncated>false"]);
     assert!(!list("&key-marker=a/").text().contains("<Prefix>a/</Prefix>"));
 }

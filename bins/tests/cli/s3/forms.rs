@@ -1,21 +1,12 @@
 //! Forms that pages in browsers send, and bodies in chunks, as SDKs sign both.
 
-use std::fmt::Write as _;
-use std::io::{Read, Write};
-use std::net::TcpStream;
-
 use chrono::{DateTime, TimeDelta, Utc};
-use rusty_s3::Credentials;
 use sha2::{Digest, Sha256};
 
-use super::{Client, Reply, early_status, new_bucket, start};
-use crate::cluster::{Daemon, noise};
+use super::*;
 
 fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        write!(text, "{byte:02x}").unwrap();
-        text
-    })
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 fn base64(bytes: &[u8]) -> String {
@@ -50,12 +41,6 @@ fn signature(key: &Credentials, date: &str, text: &str) -> String {
 
 fn amz(time: DateTime<Utc>) -> String {
     time.format("%Y%m%dT%H%M%SZ").to_string()
-}
-
-fn connect(gateway: &Daemon, request: &[u8]) -> TcpStream {
-    let mut stream = TcpStream::connect(gateway.address()).unwrap();
-    stream.write_all(request).unwrap();
-    stream
 }
 
 /// What a program signs that sends an object in chunks, and these.
@@ -118,18 +103,16 @@ pub(super) fn post_now(client: &Client, fields: &[(&str, &str)]) -> Reply {
 
 #[test]
 fn a_form_is_good_for_as_long_as_its_policy() {
-    let (_cluster, gateway, ann) = start();
-    let album = new_bucket(&gateway, "album", &ann);
-    let post = |signed_at: DateTime<Utc>, ends_at: DateTime<Utc>, file: &str| {
-        let reply = post(&album, (signed_at, ends_at), &[("key", "in/${filename}")], file);
-        (reply.status.to_string(), reply.text())
+    let (_cluster, _gateway, album) = start_with_bucket("album");
+    let post = |signed_at, ends_at, file: &str| {
+        post(&album, (signed_at, ends_at), &[("key", "in/${filename}")], file)
     };
     let (now, hours) = (Utc::now(), TimeDelta::hours(5));
-    let (status, answer) = post(now - hours, now + hours, "a cat");
-    assert_eq!(status, "204", "{answer}");
+    let reply = post(now - hours, now + hours, "a cat");
+    assert_eq!(reply.status, 204, "{reply:?}");
     assert_eq!(album.get("in/cat.jpg"), (200, b"a cat".to_vec()));
-    assert_eq!(post(now - hours, now - TimeDelta::hours(1), "late").0, "403");
-    assert_eq!(post(now, now + hours, "more than nine").0, "400");
+    assert_eq!(post(now - hours, now - TimeDelta::hours(1), "late").status, 403);
+    assert_eq!(post(now, now + hours, "more than nine").status, 400);
     // The object could never be read again.
     for field in [("content-type", "a\nb"), ("x-amz-meta-a b", "c")] {
         assert_eq!(post_now(&album, &[("key", "in/cat.jpg"), field]).code(), "400 InvalidArgument");
@@ -153,7 +136,7 @@ fn an_object_in_chunks_is_stored_as_they_come() {
             bytes.len()
         );
         let head = in_chunks(&gateway, &ann, "/chunks/one", ("STREAMING-UNSIGNED-PAYLOAD-TRAILER", &more));
-        early_status(connect(&gateway, &[head.as_bytes(), &body].concat()))
+        early_status(connect(gateway.address(), &[head.as_bytes(), &body].concat()))
     };
     // What comes after the last chunk counts.
     assert_eq!((put(7), client.get("one").0), ("HTTP/1.1 400".into(), 404));
@@ -164,11 +147,11 @@ fn an_object_in_chunks_is_stored_as_they_come() {
     let more = "Content-Length: 90000000\r\nx-amz-decoded-content-length: 80000000\r\n";
     let head = in_chunks(&gateway, &ann, "/chunks/two", ("STREAMING-AWS4-HMAC-SHA256-PAYLOAD", more));
     let chunk = format!("{head}4c4b400;chunk-signature={}\r\nabc", "0".repeat(64));
-    assert_eq!(early_status(connect(&gateway, chunk.as_bytes())), "HTTP/1.1 400");
+    assert_eq!(early_status(connect(gateway.address(), chunk.as_bytes())), "HTTP/1.1 400");
 
     // With HTTP/2 a client could leave its answers here for as long as it likes.
     let settings = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
-    let (mut answer, mut stream) = (Vec::new(), connect(&gateway, settings));
+    let (mut answer, mut stream) = (Vec::new(), connect(gateway.address(), settings));
     let _ = Read::take(&mut stream, 9).read_to_end(&mut answer);
     assert!(answer.is_empty() || answer.starts_with(b"HTTP/1"), "{answer:?}");
 }

@@ -1,10 +1,6 @@
 //! Connections, conditions and odd names, as RFC 9110 and S3 have them.
 
-use std::io::{BufRead, BufReader, Write};
-use std::net::TcpStream;
-use std::time::Duration;
-
-use super::{new_bucket, start};
+use super::*;
 
 /// The next answer on a connection, without its body.
 fn next_head(connection: &mut BufReader<TcpStream>) -> String {
@@ -14,14 +10,13 @@ fn next_head(connection: &mut BufReader<TcpStream>) -> String {
     }
     let length = head.lines().find_map(|line| line.strip_prefix("content-length: "));
     let mut body = vec![0; length.map_or(0, |length| length.parse().unwrap())];
-    std::io::Read::read_exact(connection, &mut body).unwrap();
+    connection.read_exact(&mut body).unwrap();
     head
 }
 
 #[test]
 fn a_connection_is_told_to_go_on_or_closed() {
-    let (_cluster, gateway, ann) = start();
-    let client = new_bucket(&gateway, "site", &ann);
+    let (_cluster, _gateway, client) = start_with_bucket("site");
     let connect = || {
         let stream = TcpStream::connect(&client.at).unwrap();
         stream.set_read_timeout(Some(Duration::from_secs(50))).unwrap();
@@ -66,8 +61,7 @@ fn a_connection_is_told_to_go_on_or_closed() {
 
 #[test]
 fn conditions_count_in_every_call_that_reads_or_changes_an_object() {
-    let (_cluster, gateway, ann) = start();
-    let client = new_bucket(&gateway, "site", &ann);
+    let (_cluster, _gateway, client) = start_with_bucket("site");
     let put = || client.call("PUT", "/site/page", &[], b"0123456789");
     let etag = put().header("etag").unwrap().to_owned();
     let (several, weak) = (format!("\"x\", {etag}"), format!("W/{etag}"));
@@ -84,18 +78,14 @@ fn conditions_count_in_every_call_that_reads_or_changes_an_object() {
             (&[("if-unmodified-since", long_ago)], 412),
             (&[("if-match", &*several), ("if-modified-since", "no date")], done),
         ] {
-            assert_eq!(
-                client.call(method, "/site/page", headers, body).status,
-                status,
-                "{method} {headers:?}"
-            );
+            let reply = client.call(method, "/site/page", headers, body);
+            assert_eq!(reply.status, status, "{method} {headers:?}");
         }
     }
     put();
     let copy = |condition| {
-        client
-            .call("PUT", "/site/copy", &[("x-amz-copy-source", "/site/page"), (condition, &several)], b"")
-            .status
+        let headers = [("x-amz-copy-source", "/site/page"), (condition, &*several)];
+        client.call("PUT", "/site/copy", &headers, b"").status
     };
     assert_eq!(["x-amz-copy-source-if-none-match", "x-amz-copy-source-if-match"].map(copy), [412, 200]);
     assert_eq!(["if-none-match", "if-match"].map(copy), [412, 200]);
@@ -108,8 +98,7 @@ fn conditions_count_in_every_call_that_reads_or_changes_an_object() {
 
 #[test]
 fn odd_keys_and_headers_are_their_senders_fault() {
-    let (_cluster, gateway, ann) = start();
-    let client = new_bucket(&gateway, "site", &ann);
+    let (_cluster, _gateway, client) = start_with_bucket("site");
     let told =
         |method, target: &str, headers: &[(&str, &str)]| client.call(method, target, headers, b"").code();
     client.put("file", "", b"bytes");

@@ -1,21 +1,8 @@
 //! Keys of a closed cluster are as good as their users' membership, and no secret is on a chunkserver.
 
-use std::path::Path;
-
 use cairn_gateway::Keys;
-use rusty_s3::Credentials;
 
-use super::{Client, ask, key, start};
-use crate::cluster::{Daemons, Target};
-use crate::operations::secure::{cairn, close, line};
-use crate::programs::until;
-
-/// Has a user join, again or for the first time.
-fn invite(cluster: &Daemons, name: &str, groups: &str) {
-    let home = tempfile::tempdir().unwrap();
-    let invited = cluster.cairn(&["invite", name, "--groups", groups]).ok();
-    cairn(home.path(), cluster.master(), &["join", line(&invited)]).ok();
-}
+use super::*;
 
 #[test]
 fn a_key_is_as_good_as_its_users_membership() {
@@ -27,18 +14,17 @@ fn a_key_is_as_good_as_its_users_membership() {
     // Made while everybody was believed.
     let (ann, bob) = (key(&cluster, "ann"), key(&cluster, "bob"));
     close(&mut cluster);
-    invite(&cluster, "ann", "staff");
+    member(&cluster, &["ann", "--groups", "staff"]);
     let gateway = cluster.gateway("gateway");
     let plans = |key: &Credentials| Client::new(&gateway, "shared", Some(key)).get("plans").0;
     assert_eq!((plans(&ann), plans(&bob)), (200, 403), "groups are the member's, and bob is none");
     cluster.cairn(&["admin", "s3-key", "create", "eve"]).refused(2, "cairn invite eve");
-    let refused = cluster.cairn(&["admin", "s3-key", "create", "ann", "--group", "root"]).failed(2);
-    assert!(refused.contains("cairn invite ann"), "{refused}");
+    cluster.cairn(&["admin", "s3-key", "create", "ann", "--group", "root"]).refused(2, "cairn invite ann");
 
     cluster.cairn(&["revoke", "ann"]).ok();
     until("ann's key is refused", || plans(&ann) == 403);
     // Whoever comes after her under her name does not get her keys.
-    invite(&cluster, "ann", "staff");
+    member(&cluster, &["ann", "--groups", "staff"]);
     let (new, other) = (key(&cluster, "ann"), cluster.gateway("other"));
     let plans = |key: &Credentials| Client::new(&other, "shared", Some(key)).get("plans").0;
     assert_eq!([&ann, &bob, &new].map(plans), [403, 403, 200]);
@@ -52,13 +38,12 @@ fn a_key_is_as_good_as_its_users_membership() {
 
 /// Whether a chunkserver has these bytes in any file.
 fn has_bytes(directory: &Path, wanted: &[u8]) -> bool {
-    std::fs::read_dir(directory).unwrap().any(|entry| {
+    fs::read_dir(directory).unwrap().any(|entry| {
         let path = entry.unwrap().path();
         match path.is_dir() {
             true => has_bytes(&path, wanted),
             // It may be gone by now.
-            false => std::fs::read(path)
-                .is_ok_and(|bytes| bytes.windows(wanted.len()).any(|window| window == wanted)),
+            false => fs::read(path).is_ok_and(|all| all.windows(wanted.len()).any(|part| part == wanted)),
         }
     })
 }

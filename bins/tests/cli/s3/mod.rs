@@ -9,16 +9,10 @@ mod privacy;
 mod replacing;
 mod sums;
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
-use std::time::{Duration, SystemTime};
-
-use runtime_real::client::{Cluster, Identity};
 use rusty_s3::actions::{CreateMultipartUpload, ListParts, S3Action};
 use rusty_s3::{Bucket, Credentials, Method, UrlStyle};
 
-use crate::cluster::{Daemon, Daemons, Target, noise};
-use crate::programs::{GATEWAY, Killed, command, eventually, until};
+use super::*;
 
 /// A user of one bucket through one gateway.
 struct Client {
@@ -72,14 +66,20 @@ impl Reply {
     }
 }
 
+/// A connection on which this was sent.
+fn connect(at: &str, request: &[u8]) -> TcpStream {
+    let mut stream = TcpStream::connect(at).unwrap();
+    stream.write_all(request).unwrap();
+    stream
+}
+
 /// Presigned, `action` is all that a request needs.
 fn send<'a, A: S3Action<'a>>(at: &str, action: &A, headers: &str, body: &[u8]) -> TcpStream {
     let (method, url) = (A::METHOD, action.sign(Duration::from_secs(600)));
-    let mut stream = TcpStream::connect(at).unwrap();
     let target = format!("{}?{}", url.path(), url.query().unwrap_or_default());
     let host = format!("{}:{}", url.host_str().unwrap(), url.port().unwrap());
     let head = format!("{method} {target} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n{headers}\r\n");
-    stream.write_all(head.as_bytes()).unwrap();
+    let mut stream = connect(at, head.as_bytes());
     // Who is refused need not be heard to the end.
     let _ = stream.write_all(body);
     stream
@@ -88,17 +88,12 @@ fn send<'a, A: S3Action<'a>>(at: &str, action: &A, headers: &str, body: &[u8]) -
 impl Client {
     fn new(gateway: &Daemon, name: &str, key: Option<&Credentials>) -> Client {
         let endpoint = format!("http://{}", gateway.address());
-        Client::by(gateway, &endpoint, UrlStyle::Path, (name, key))
+        Client::by(gateway, &endpoint, UrlStyle::Path, name, key)
     }
 
     /// With addresses of another kind.
-    fn by(
-        gateway: &Daemon,
-        endpoint: &str,
-        style: UrlStyle,
-        (name, key): (&str, Option<&Credentials>),
-    ) -> Client {
-        let bucket = Bucket::new(endpoint.parse().unwrap(), style, name.to_owned(), "us-east-1").unwrap();
+    fn by(gateway: &Daemon, url: &str, style: UrlStyle, name: &str, key: Option<&Credentials>) -> Client {
+        let bucket = Bucket::new(url.parse().unwrap(), style, name.to_owned(), "us-east-1").unwrap();
         Client { at: gateway.address().to_owned(), bucket, key: key.cloned() }
     }
 
@@ -150,23 +145,18 @@ impl Client {
     fn call(&self, method: &str, target: &str, headers: &[(&str, &str)], body: &[u8]) -> Reply {
         let (line, length) = (self.request_line(method, target, headers), body.len());
         let head = format!("{line}Content-Length: {length}\r\nConnection: close\r\n\r\n");
-        let mut stream = TcpStream::connect(&self.at).unwrap();
-        stream.write_all(&[head.as_bytes(), body].concat()).unwrap();
-        Reply::read(stream)
-    }
-
-    fn request<'a>(&self, action: &impl S3Action<'a>, headers: &str, body: &[u8]) -> Answer {
-        let headers = format!("Content-Length: {}\r\n{headers}", body.len());
-        let reply = self.ask_unsigned(action, &headers, body);
-        (reply.status, reply.body)
+        Reply::read(connect(&self.at, &[head.as_bytes(), body].concat()))
     }
 
     fn put(&self, key: &str, headers: &str, bytes: &[u8]) -> Answer {
-        self.request(&self.bucket.put_object(self.key.as_ref(), key), headers, bytes)
+        let headers = format!("Content-Length: {}\r\n{headers}", bytes.len());
+        let reply = self.ask_unsigned(&self.bucket.put_object(self.key.as_ref(), key), &headers, bytes);
+        (reply.status, reply.body)
     }
 
     fn get(&self, key: &str) -> Answer {
-        self.request(&self.bucket.get_object(self.key.as_ref(), key), "", b"")
+        let reply = self.ask(self.bucket.get_object(self.key.as_ref(), key), &[], b"");
+        (reply.status, reply.body)
     }
 
     /// Begins an upload of parts, and returns its id.
@@ -203,6 +193,13 @@ fn start() -> (Daemons, Daemon, Credentials) {
     (cluster, gateway, ann)
 }
 
+/// The same with a new bucket, and ann as its user.
+fn start_with_bucket(name: &str) -> (Daemons, Daemon, Client) {
+    let (cluster, gateway, ann) = start();
+    let client = new_bucket(&gateway, name, &ann);
+    (cluster, gateway, client)
+}
+
 /// The owner of a new bucket.
 fn new_bucket(gateway: &Daemon, name: &str, key: &Credentials) -> Client {
     let client = Client::new(gateway, name, Some(key));
@@ -217,30 +214,16 @@ fn hers(cluster: &Daemons, gateway: &Daemon, name: &str, ann: &Credentials) -> C
     Client::new(gateway, name, Some(ann))
 }
 
-/// Has somebody ask the cluster by the client library.
-fn ask<T>(
-    cluster: &Daemons,
-    user: &str,
-    question: impl AsyncFnOnce(Cluster) -> runtime_real::client::Result<T>,
-) -> runtime_real::client::Result<T> {
-    tokio::runtime::Runtime::new().unwrap().block_on(async {
-        let identity = Identity { user: user.into(), groups: vec![user.into()] };
-        question(Cluster::builder().masters([cluster.master()]).identity(identity).connect()).await
-    })
-}
-
 #[test]
 fn objects_are_files_through_any_gateway_whoever_dies() {
     let mut cluster = Daemons::start(3);
     let (mut one, other) = (cluster.gateway("g1"), cluster.gateway("g2"));
     let ann = key(&cluster, "ann");
-    cluster.cairn(&["mkdir", "/photos"]).ok();
-    cluster.cairn(&["chown", "ann", "/photos"]).ok();
-    let (here, there) = (Client::new(&one, "photos", Some(&ann)), Client::new(&other, "photos", Some(&ann)));
+    let (here, there) = (hers(&cluster, &one, "photos", &ann), Client::new(&other, "photos", Some(&ann)));
 
     let bytes = noise(3, 3_000_000);
     assert_eq!(here.put("2026/a b.raw", "", &bytes).0, 200);
-    assert!(cluster.cairn(&["cat", "/photos/2026/a b.raw"]).bytes() == bytes, "the file differs");
+    cluster.assert_has("/photos/2026/a b.raw", &bytes);
     cluster.put("/photos/file", b"by the other door");
     assert_eq!(there.get("file"), (200, b"by the other door".to_vec()));
 
@@ -330,8 +313,7 @@ fn nobody_gets_more_than_their_key_allows() {
 fn who_makes_the_directory_of_the_keys_first_does_not_become_root() {
     let cluster = Daemons::start(2);
     let create = ["admin", "s3-key", "create", "ann"];
-    let empty = cluster.cairn(&["admin", "s3-key", "create", ""]);
-    empty.refused(2, "a name");
+    cluster.cairn(&["admin", "s3-key", "create", ""]).refused(2, "a name");
     // Who is not root can't make a key, nor leave a directory in the way.
     cluster.cairn(&["--user", "eve", "admin", "s3-key", "create", "root"]).failed(2);
     // Those who have no key act under this name.
@@ -341,14 +323,7 @@ fn who_makes_the_directory_of_the_keys_first_does_not_become_root() {
     let planted = br#"{"secret":"known","user":"root","groups":["root"]}"#;
     cluster.cairn_with(&["--user", "eve", "put", "-", "/.s3/keys/PLANTEDPLANTED"], planted).ok();
     cluster.cairn(&create).refused(2, "/.s3 belongs to eve");
-    let refused_start = || {
-        let mut command = command(GATEWAY, cluster.home());
-        command.args(["--master", cluster.master(), "--listen", "127.0.0.1:0", "--http-listen", ""]);
-        let stderr = std::fs::File::create(cluster.home().join("refused.log")).unwrap();
-        let mut gateway = Killed(command.stderr(stderr).spawn().unwrap());
-        eventually("the gateway ends", || gateway.0.try_wait().unwrap());
-        std::fs::read_to_string(cluster.home().join("refused.log")).unwrap()
-    };
+    let refused_start = || ends(GATEWAY, &cluster, &["--master", cluster.master(), "--http-listen", ""]).err;
     assert!(refused_start().contains("/.s3 belongs to eve"));
 
     // Each part of the way counts, as does the mode.
@@ -410,11 +385,7 @@ fn what_is_not_signed_or_not_known_is_not_done() {
     assert_eq!(notes.put("kept", "x-amz-write-offset-bytes: 4\r\n", b"more").0, 501);
     assert_eq!(notes.get("kept"), (200, b"kept".to_vec()));
 
-    let answer = |request: &str| {
-        let mut stream = TcpStream::connect(gateway.address()).unwrap();
-        stream.write_all(request.as_bytes()).unwrap();
-        early_status(stream)
-    };
+    let answer = |request: &str| early_status(connect(gateway.address(), request.as_bytes()));
     let rename = "PUT /notes/kept?renameObject HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n";
     assert_eq!(answer(rename), "HTTP/1.1 501");
     // Nobody's form is refused when its fields are there; its file need not come.

@@ -1,9 +1,8 @@
 //! What is private stays so, on its way, too.
 
-use runtime_real::client::{Cluster, Replaces};
+use runtime_real::client::Replaces;
 
-use super::{Client, ask, key, new_bucket};
-use crate::cluster::{Daemons, Target, noise};
+use super::*;
 
 const PRIVATE: (&str, &str) = ("x-amz-acl", "private");
 
@@ -30,30 +29,21 @@ fn private_buckets_and_objects_are_their_owners_alone() {
     assert_eq!((list(&shut).status, list(&seen).status), (403, 200));
 
     // In a bucket that others may look into, however the object came there.
-    let in_secret = |key: &str| format!("/ann-open/{key}");
     let put = open.ask(open.bucket.put_object(Some(&ann), "put"), &[PRIVATE], b"secret");
     let copied = [("x-amz-copy-source", "/ann-open/put")];
     let copy = open.ask(open.bucket.put_object(Some(&ann), "copy"), &copied, b"");
     let upload = open.begin("parts", &[PRIVATE]);
     let part = open.part("parts", &upload, 1, b"secret");
     let parts = open.complete("parts", &upload, &[&part], &[]);
-    assert_eq!(
-        [put.status, copy.status, parts.status],
-        [200; 3],
-        "{}{}{}",
-        put.text(),
-        copy.text(),
-        parts.text()
-    );
+    assert_eq!([put.status, copy.status, parts.status], [200; 3], "{put:?}{copy:?}{parts:?}");
     for name in ["put", "copy", "parts"] {
         assert_eq!(open.get(name), (200, b"secret".to_vec()), "{name}");
         assert_eq!(seen.get(name).0, 403, "{name}");
         assert_eq!(seen.ask(seen.bucket.head_object(Some(&bob), name), &[], b"").status, 403, "{name}");
         let mut tags = seen.bucket.get_object(Some(&bob), name);
-        rusty_s3::S3Action::query_mut(&mut tags).insert("tagging", "");
+        S3Action::query_mut(&mut tags).insert("tagging", "");
         assert_eq!(seen.ask(tags, &[], b"").status, 403, "{name}");
-        let status = cluster.json(&["stat", &in_secret(name)]);
-        assert_eq!(status["mode"], "0600", "{name}");
+        assert_eq!(cluster.json(&["stat", &format!("/ann-open/{name}")])["mode"], "0600", "{name}");
     }
     // Its hash would tell whoever guesses it that they are right.
     let hash = put.header("etag").unwrap().trim_matches('"').to_owned();
@@ -87,7 +77,7 @@ fn nothing_under_way_is_seen_and_only_its_user_ends_it() {
     }
     let uploads = |client: &Client, key| {
         let mut action = client.bucket.list_objects_v2(Some(key));
-        let query = rusty_s3::S3Action::query_mut(&mut action);
+        let query = S3Action::query_mut(&mut action);
         query.remove("list-type");
         query.insert("uploads", "");
         client.ask(action, &[], b"").text()
@@ -106,9 +96,8 @@ fn only_a_buckets_owner_opens_it_to_the_world() {
     let cluster = Daemons::start(2);
     // As earlier releases had it, whoever noted it with the directory.
     let note = |user: &str, path: &'static str| {
-        let note = async |cluster: Cluster| {
-            cluster.publish(path, path, Replaces::Anything, r#"{"public":true}"#).await
-        };
+        let public = r#"{"public":true}"#;
+        let note = async |cluster: Cluster| cluster.publish(path, path, Replaces::Anything, public).await;
         ask(&cluster, user, note).unwrap();
     };
     cluster.cairn(&["mkdir", "/old"]).ok();

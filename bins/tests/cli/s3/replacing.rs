@@ -1,12 +1,8 @@
 //! Nothing is replaced or deleted that was not asked for, and "done" means done.
 
-use std::time::Instant;
+use rusty_s3::actions::ObjectIdentifier;
 
-use rusty_s3::UrlStyle;
-use rusty_s3::actions::{ObjectIdentifier, S3Action};
-
-use super::{Client, hers, start};
-use crate::cluster::{Daemon, Target, noise};
+use super::*;
 
 #[test]
 fn a_delete_of_the_old_object_leaves_the_new_one() {
@@ -26,11 +22,8 @@ fn a_delete_of_the_old_object_leaves_the_new_one() {
             assert_eq!(put.join().unwrap(), 200);
             delete.status
         });
-        assert_eq!(
-            client.get("x"),
-            (200, b"new".to_vec()),
-            "round {round}, where the delete was told {told}"
-        );
+        let now = client.get("x");
+        assert_eq!(now, (200, b"new".to_vec()), "round {round}, where the delete was told {told}");
     }
 }
 
@@ -38,9 +31,8 @@ fn a_delete_of_the_old_object_leaves_the_new_one() {
 fn many_are_deleted_in_one_step_each_only_if_it_is_meant() {
     let (cluster, gateway, ann) = start();
     let client = hers(&cluster, &gateway, "many", &ann);
-    let tree = cluster.home().join("tree");
-    std::fs::create_dir(&tree).unwrap();
-    (0..300).for_each(|number| std::fs::write(tree.join(number.to_string()), b"").unwrap());
+    let tree = cluster.directory("tree");
+    (0..300).for_each(|number| fs::write(tree.join(number.to_string()), b"").unwrap());
     cluster.cairn(&["--user", "ann", "put", "-r", tree.to_str().unwrap(), "/many/tree"]).ok();
     let kept = client.ask(client.bucket.put_object(Some(&ann), "kept"), &[], b"kept");
     let delete = |body: &str| {
@@ -102,7 +94,7 @@ fn a_host_name_stands_for_a_bucket_only_below_a_domain() {
     let port = |gateway: &Daemon| gateway.address().rsplit_once(':').unwrap().1.to_owned();
     let by = |gateway: &Daemon, style, host: &str, bucket: &str, key| {
         let endpoint = format!("http://{host}:{}", port(gateway));
-        Client::by(gateway, &endpoint, style, (bucket, Some(key)))
+        Client::by(gateway, &endpoint, style, bucket, Some(key))
     };
     // A name that the gateway was not given is its own, whatever buckets there are.
     plain.put("cat.jpg", "", b"cat");
@@ -114,14 +106,11 @@ fn a_host_name_stands_for_a_bucket_only_below_a_domain() {
     let in_host = by(&gateway, UrlStyle::VirtualHost, "s3.example", "photos", &ann);
     let refused = in_host.ask(in_host.bucket.put_object(Some(&ann), "2026/y.jpg"), &[], b"mine");
     assert!(refused.status == 404 && refused.text().contains("path-style"), "{refused:?}");
-    assert_eq!(
-        in_host.ask(in_host.bucket.list_objects_v2(Some(&ann)), &[], b"").code(),
-        "400 InvalidRequest"
-    );
+    let listed = in_host.ask(in_host.bucket.list_objects_v2(Some(&ann)), &[], b"");
+    assert_eq!(listed.code(), "400 InvalidRequest");
     assert_eq!(plain.call("PUT", "/marker?x-id=PutObject", &[], b"").code(), "400 InvalidRequest");
 
-    gateway.add_arguments(&["--domain", "s3.example,more.s3.example"]);
-    gateway.restart();
+    gateway.restart_with(&["--domain", "s3.example,more.s3.example"]);
     let in_host = by(&gateway, UrlStyle::VirtualHost, "s3.example", "photos", &ann);
     assert_eq!(in_host.put("other/y.jpg", "", b"mine").0, 200);
     assert_eq!(in_host.get("other/y.jpg"), (200, b"mine".to_vec()));

@@ -1,6 +1,6 @@
 //! No checksum that a client names is passed over.
 
-use super::{new_bucket, start};
+use super::*;
 
 /// Those of `hello`, and others.
 const CRC32: [&str; 2] = ["NhCmhg==", "AAAAAQ=="];
@@ -10,8 +10,7 @@ const OF_SHA1: &str = "a0+JpU4tJ+zX6NoFtKuP2dHYsRk=";
 
 #[test]
 fn an_upload_is_completed_only_with_the_checksums_of_its_bytes() {
-    let (_cluster, gateway, ann) = start();
-    let client = new_bucket(&gateway, "sums", &ann);
+    let (_cluster, _gateway, client) = start_with_bucket("sums");
     let algorithm = |name| ("x-amz-checksum-algorithm", name);
     let (full, composite) = (("x-amz-checksum-type", "FULL_OBJECT"), ("x-amz-checksum-type", "COMPOSITE"));
     let (crc32, sha1) = (|sum| ("x-amz-checksum-crc32", sum), |sum| ("x-amz-checksum-sha1", sum));
@@ -47,8 +46,7 @@ fn an_upload_is_completed_only_with_the_checksums_of_its_bytes() {
 
 #[test]
 fn checksums_count_in_links_of_documents_and_for_copies() {
-    let (_cluster, gateway, ann) = start();
-    let client = new_bucket(&gateway, "sums", &ann);
+    let (_cluster, _gateway, client) = start_with_bucket("sums");
     let link = |sum: &str| client.call("PUT", &format!("/sums/k?x-amz-checksum-crc32={sum}"), &[], b"hello");
     assert_eq!(link(CRC32[1]).code(), "400 BadDigest");
     // The first is of no bytes, as in links that were made before these were known.

@@ -1,25 +1,17 @@
 //! `cairn bench`: not how fast it is, but that everything is measured.
 
-use std::io::{BufRead, BufReader};
-use std::process::Stdio;
-
-use serde_json::Value;
-
+use super::*;
 use crate::mount::may_mount;
-use crate::programs::{CAIRN, Killed, Run, command};
 
 /// The figures of a run that leaves nothing.
 fn measured(size: &str, arguments: &[&str]) -> Vec<Value> {
-    let home = tempfile::tempdir().unwrap();
+    let home = tempdir().unwrap();
     let dir = home.path().join("bench");
     let mut bench = command(CAIRN, home.path());
-    bench
-        .env("PATH", "/usr/bin:/bin")
-        .args(["bench", "--json", "--size", size, "--dir"])
-        .arg(&dir)
-        .args(arguments);
+    bench.env("PATH", "/usr/bin:/bin");
+    bench.args(["bench", "--json", "--size", size, "--dir"]).arg(&dir).args(arguments);
     let told = bench.done().json().remove(0);
-    assert_eq!(std::fs::read_dir(&dir).unwrap().count(), 0);
+    assert_eq!(fs::read_dir(&dir).unwrap().count(), 0);
     told["figures"].as_array().unwrap().clone()
 }
 
@@ -53,14 +45,13 @@ fn everything_is_measured_beside_its_ceiling_and_nothing_is_left() {
 #[test]
 fn the_memory_that_files_cost_a_master_is_measured() {
     for packed in [&[][..], &["--packed"]] {
-        let home = tempfile::tempdir().unwrap();
+        let home = tempdir().unwrap();
         let mut bench = command(CAIRN, home.path());
         bench.env("TMPDIR", home.path()).args(["bench", "metadata", "--files", "1000"]).args(packed);
-        let mut child = bench.stdout(Stdio::piped()).spawn().unwrap();
-        let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        // What comes after that takes a minute.
-        let _bench = Killed(child);
-        assert!(lines.map(Result::unwrap).any(|line| line.contains("bytes of memory a file")), "{packed:?}");
+        // What comes after that line takes a minute.
+        let mut bench = Killed(bench.stdout(Stdio::piped()).spawn().unwrap());
+        let mut said = lines(bench.0.stdout.take());
+        assert!(said.any(|line| line.contains("bytes of memory a file")), "{packed:?}");
     }
 }
 
@@ -71,12 +62,12 @@ fn a_mount_is_measured_beside_the_library_or_another_directory() {
     }
     // Without a tree: `initdb` alone makes a thousand files.
     let few = ["--mount", "--files", "0", "--entries", "20"];
-    let other = tempfile::tempdir().unwrap();
+    let other = tempdir().unwrap();
     for beside in [&[][..], &["--beside", other.path().to_str().unwrap()]] {
         let rows = compared("1MiB", &[&few, beside].concat());
         assert_eq!(rows.len(), 3, "{rows:?}");
     }
-    assert_eq!(std::fs::read_dir(other.path()).unwrap().count(), 0);
+    assert_eq!(fs::read_dir(other.path()).unwrap().count(), 0);
 }
 
 #[test]

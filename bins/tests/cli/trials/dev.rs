@@ -1,13 +1,6 @@
 //! `cairn dev`, started on the same directory with other options each time.
 
-use std::io::{BufRead, BufReader};
-use std::process::Stdio;
-
-use rustix::process::Signal;
-use tempfile::TempDir;
-
-use crate::cluster::{Dev, Target};
-use crate::programs::{CAIRN, Killed, command, page, says};
+use super::*;
 
 /// Starts a cluster with these options, has it show what was stored, and ends it.
 fn day(home: TempDir, options: &[&str], masters: usize, is_first: bool) -> TempDir {
@@ -28,7 +21,7 @@ fn day(home: TempDir, options: &[&str], masters: usize, is_first: bool) -> TempD
 
 #[test]
 fn other_options_show_the_same_files() {
-    let mut home = tempfile::tempdir().unwrap();
+    let mut home = tempdir().unwrap();
     let days: [(&[&str], usize); 4] = [
         (&["--chunkservers", "2"], 1),
         (&["--chunkservers", "1", "--masters", "3"], 3),
@@ -42,17 +35,15 @@ fn other_options_show_the_same_files() {
 
 #[test]
 fn its_greeting_leads_to_a_page_and_to_python() {
-    let home = tempfile::tempdir().unwrap();
+    let home = tempdir().unwrap();
     let mut dev = command(CAIRN, home.path());
     dev.args(["dev", "--ephemeral", "--listen", "127.0.0.1:0", "--s3"]).stdout(Stdio::piped());
     let mut dev = Killed(dev.spawn().unwrap());
-    let lines = BufReader::new(dev.0.stdout.take().unwrap()).lines().map(Result::unwrap);
+    let lines = lines(dev.0.stdout.take());
     let greeting: Vec<String> = lines.take_while(|line| !line.starts_with("Ctrl-C")).collect();
     let link = greeting.iter().find_map(|line| line.strip_prefix("How it does is shown at http://"));
     let address = link.unwrap().split('/').next().unwrap();
     says(&page(address, "/"), "</html>");
-    assert!(
-        greeting.iter().any(|line| line.trim_start().starts_with("python3 -c 'import pandas")),
-        "{greeting:?}"
-    );
+    let is_python = |line: &String| line.trim_start().starts_with("python3 -c 'import pandas");
+    assert!(greeting.iter().any(is_python), "{greeting:?}");
 }

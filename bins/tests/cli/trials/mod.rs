@@ -3,3 +3,5 @@
 mod bench;
 mod dev;
 mod storms;
+
+use super::*;

@@ -2,15 +2,8 @@
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
-use std::io::{BufRead, BufReader, Lines};
-use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdout, Command, Stdio};
 
-use rustix::process::Signal;
-use serde_json::Value;
-use tempfile::TempDir;
-
-use crate::programs::{CAIRN, Done, Killed, Run, command, eventually, send_signal, until};
+use super::*;
 
 fn storm(home: &Path, arguments: &[&str]) -> Command {
     let mut command = command(CAIRN, home);
@@ -18,32 +11,35 @@ fn storm(home: &Path, arguments: &[&str]) -> Command {
     command
 }
 
-fn is_empty(dir: &Path) -> bool {
-    std::fs::read_dir(dir).unwrap().next().is_none()
-}
-
 #[expect(clippy::print_stderr, reason = "whoever runs the tests is to know what they did not prove")]
 fn skip(why: &str) {
     eprintln!("skipped: {why}");
 }
 
+/// What a storm ended with, as JSON; it must have been clean.
+#[track_caller]
+fn clean(done: Done) -> Value {
+    let told = done.json().remove(0);
+    assert_eq!(told["clean"], true, "{told}");
+    told
+}
+
 /// What a storm of six seconds ends with, as JSON. `None` where its network is not permitted.
 fn outcome(network: &str, faults: &str) -> Option<Value> {
-    let home = tempfile::tempdir().unwrap();
+    let home = tempdir().unwrap();
     let arguments = ["--json", "--minutes", "0.1", "--seed", "1", "--faults", faults, "--network", network];
     let done = storm(home.path(), &arguments).done();
     if network == "namespaces" && done.code == 2 {
         skip(&done.failed(2));
         return None;
     }
-    let told = done.json().remove(0);
-    assert_eq!(told["clean"], true, "{told}");
+    let told = clean(done);
     for proof in
         ["checked_replicas", "appended", "followed_bytes", "checked_records", "edited", "checked_edited"]
     {
         assert!(told[proof].as_u64() > Some(0), "{proof}: {told}");
     }
-    assert!(is_empty(&home.path().join("storm")));
+    assert!(names(&home.path().join("storm")).is_empty());
     Some(told)
 }
 
@@ -55,25 +51,23 @@ fn a_storm_ends_clean_and_leaves_nothing() {
 
 #[test]
 fn a_storm_around_several_masters_ends_clean() {
-    let home = tempfile::tempdir().unwrap();
+    let home = tempdir().unwrap();
     let arguments =
         ["--json", "--minutes", "0.2", "--masters", "3", "--faults", "kill-leader,wipe-master,kill"];
-    let told = storm(home.path(), &arguments).done().json().remove(0);
-    assert_eq!(told["clean"], true, "{told}");
+    let told = clean(storm(home.path(), &arguments).done());
     // For how long nobody could change anything is measured only where the machine has time for it.
     assert!(told["failover_ms"].is_array() && told["faults"]["kill-leader"].as_u64() > Some(0), "{told}");
 }
 
 #[test]
 fn a_cluster_that_got_full_in_a_storm_has_room_again() {
-    let home = tempfile::tempdir().unwrap();
+    let home = tempdir().unwrap();
     let arguments = ["--json", "--minutes", "0.1", "--fill-up", "--faults", "kill,reset"];
     let done = storm(home.path(), &arguments).done();
     if done.code == 2 {
         return skip(&done.failed(2));
     }
-    let told = done.json().remove(0);
-    assert_eq!(told["clean"], true, "{told}");
+    clean(done);
 }
 
 #[test]
@@ -82,69 +76,34 @@ fn a_storm_in_namespaces_ends_clean() {
     assert_eq!(told["network"], "namespaces");
 }
 
-/// A storm in its first round.
-struct Raging {
-    home: TempDir,
-    process: Killed,
-    lines: Lines<BufReader<ChildStdout>>,
-}
-
-impl Raging {
-    /// `None` where its network is not permitted.
-    fn start(network: &str) -> Option<Raging> {
-        let home = tempfile::tempdir().unwrap();
-        let mut storm =
-            storm(home.path(), &["--minutes", "5", "--faults", "pause,cut", "--network", network]);
-        let mut child: Child = storm.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        // Something is cut off by now.
-        if !lines.any(|line| line.unwrap().contains("  cut ")) {
-            skip(&Done::after(child).failed(2));
-            return None;
-        }
-        Some(Raging { home, process: Killed(child), lines })
-    }
-
-    fn dir(&self) -> PathBuf {
-        self.home.path().join("storm")
-    }
-
-    fn signal(&self, signal: Signal) {
-        send_signal(&self.process.0, signal);
-    }
-
-    /// Those of its processes and namespaces that are there.
-    fn traces(&self) -> (BTreeSet<PathBuf>, BTreeSet<PathBuf>) {
-        let dir = self.dir();
-        let processes = processes();
-        let of_storm = processes.into_iter().filter(|process| {
-            let line = std::fs::read(process.join("cmdline")).unwrap_or_default();
-            let line = String::from_utf8_lossy(&line).into_owned();
-            line.contains(dir.to_str().unwrap())
-        });
-        let own = namespaces(Path::new("/proc/self"));
-        let of_storm: BTreeSet<PathBuf> = of_storm.collect();
-        let spaces = of_storm.iter().flat_map(|process| namespaces(process)).filter(|it| !own.contains(it));
-        (of_storm.clone(), spaces.collect())
-    }
+/// Those processes and namespaces of a storm in `dir` that are there.
+fn traces(dir: &Path) -> (BTreeSet<PathBuf>, BTreeSet<PathBuf>) {
+    let is_of_storm = |process: &PathBuf| {
+        let line = fs::read(process.join("cmdline")).unwrap_or_default();
+        String::from_utf8_lossy(&line).contains(dir.to_str().unwrap())
+    };
+    let own = namespaces(Path::new("/proc/self"));
+    let of_storm: BTreeSet<PathBuf> = processes().into_iter().filter(is_of_storm).collect();
+    let spaces = of_storm.iter().flat_map(|process| namespaces(process)).filter(|it| !own.contains(it));
+    (of_storm.clone(), spaces.collect())
 }
 
 /// What is running.
 fn processes() -> Vec<PathBuf> {
-    let entries = std::fs::read_dir("/proc").unwrap().flatten().map(|entry| entry.path());
+    let entries = fs::read_dir("/proc").unwrap().flatten().map(|entry| entry.path());
     let is_pid = |name: &OsStr| name.to_string_lossy().bytes().all(|byte| byte.is_ascii_digit());
     entries.filter(|path| path.file_name().is_some_and(is_pid)).collect()
 }
 
 /// Its namespaces of mounts, of the network and of users; none once it is gone.
 fn namespaces(process: &Path) -> BTreeSet<PathBuf> {
-    let links = ["mnt", "net", "user"].map(|kind| std::fs::read_link(process.join("ns").join(kind)));
+    let links = ["mnt", "net", "user"].map(|kind| fs::read_link(process.join("ns").join(kind)));
     links.into_iter().flatten().collect()
 }
 
 /// What a storm in `dir` has changed for everybody else on the machine.
 fn seen_outside(dir: &Path) -> Vec<String> {
-    let text = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
+    let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
     let mounts = text("/proc/self/mountinfo");
     let mounts = mounts.lines().filter(|line| line.contains(dir.to_str().unwrap()));
     let devices = text("/proc/self/net/dev");
@@ -154,23 +113,29 @@ fn seen_outside(dir: &Path) -> Vec<String> {
 
 /// However a storm ends, nothing of it goes on.
 fn nothing_is_left_after(signal: Signal, network: &str) {
-    let Some(storm) = Raging::start(network) else { return };
+    let home = tempdir().unwrap();
+    let dir = home.path().join("storm");
+    let mut storm = storm(home.path(), &["--minutes", "5", "--faults", "pause,cut", "--network", network]);
+    let mut child = storm.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut said = lines(child.stdout.take());
+    // Something is cut off by now, unless its network is not permitted.
+    if !said.any(|line| line.contains("  cut ")) {
+        return skip(&Done::after(child).failed(2));
+    }
+    let mut process = Killed(child);
     let (processes, spaces) =
         eventually("the storm and its four daemons run, and nothing else of it", || {
-            let traces = storm.traces();
-            (traces.0.len() == 5).then_some(traces)
+            Some(traces(&dir)).filter(|(processes, _)| processes.len() == 5)
         });
     // Those of the mounts and of the users' network, and one for each daemon.
     assert!(network == "proxies" || spaces.len() >= 6, "{spaces:?}");
-    assert_eq!(seen_outside(&storm.dir()), [""; 0]);
-    storm.signal(signal);
-    let dir = storm.dir();
-    let Raging { home, mut process, lines } = storm;
-    drop(lines);
+    assert_eq!(seen_outside(&dir), [""; 0]);
+    send_signal(&process.0, signal);
+    drop(said);
     let status = process.0.wait().unwrap();
     if signal == Signal::TERM {
         assert_eq!(status.code(), Some(1));
-        assert!(is_empty(&dir));
+        assert!(names(&dir).is_empty());
         assert!(processes.iter().all(|process| !process.exists()), "{processes:?}");
     }
     until("every process of the storm is gone", || processes.iter().all(|process| !process.exists()));
@@ -215,7 +180,7 @@ fn forbidden(kinds: &[&str], command: &Command) -> Option<Command> {
 
 #[test]
 fn without_the_right_to_namespaces_a_storm_is_refused_or_does_without() {
-    let home = tempfile::tempdir().unwrap();
+    let home = tempdir().unwrap();
     let refused = storm(home.path(), &["--network", "namespaces"]);
     let Some(mut refused) = forbidden(&["net"], &refused) else { return };
     let said = refused.done().failed(2);
@@ -230,6 +195,6 @@ fn without_the_right_to_namespaces_a_storm_is_refused_or_does_without() {
         assert!(said.contains("proxies on loopback: network namespaces are not permitted ("), "{said}");
         assert!(said.contains("network: proxies; faults: ") && said.ends_with("clean\n"), "{said}");
         assert_eq!(!said.contains("no full disks: "), full_disks, "{said}");
-        assert!(is_empty(&home.path().join("storm")));
+        assert!(names(&home.path().join("storm")).is_empty());
     }
 }

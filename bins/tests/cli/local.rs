@@ -1,0 +1,73 @@
+//! Files of this machine.
+
+use super::*;
+
+pub(crate) const MIB: usize = 1 << 20;
+
+/// A directory in which programs run.
+pub(crate) trait Home {
+    fn home(&self) -> &Path;
+
+    /// Runs a program there.
+    fn run(&self, program: &str, arguments: &[&str]) -> Done {
+        command(program, self.home()).args(arguments).done()
+    }
+
+    /// A local file with these bytes, and the directories above it.
+    fn local(&self, name: &str, bytes: &[u8]) -> String {
+        let path = self.home().join(name);
+        fs::create_dir_all(path.parent().expect("it is in the home")).expect("temporary directory");
+        fs::write(&path, bytes).expect("temporary file");
+        path.to_str().expect("UTF-8").to_owned()
+    }
+
+    /// A local directory, which is made.
+    fn directory(&self, name: &str) -> PathBuf {
+        let path = self.home().join(name);
+        fs::create_dir_all(&path).expect("temporary directory");
+        path
+    }
+}
+
+impl Home for TempDir {
+    fn home(&self) -> &Path {
+        self.path()
+    }
+}
+
+/// Pseudo-random bytes.
+pub(crate) fn noise(seed: u64, length: usize) -> Vec<u8> {
+    let mut rng = cairn_core::rng::Rng::new(seed);
+    let mut bytes = vec![0; length];
+    for word in bytes.chunks_mut(8) {
+        let random = rng.u64().to_le_bytes();
+        word.copy_from_slice(&random[..word.len()]);
+    }
+    bytes
+}
+
+/// What is in a directory, sorted.
+pub(crate) fn names(directory: &Path) -> Vec<String> {
+    let entries = fs::read_dir(directory).unwrap().map(Result::unwrap);
+    let mut names: Vec<String> = entries.map(|entry| entry.file_name().into_string().unwrap()).collect();
+    names.sort();
+    names
+}
+
+pub(crate) fn mode(path: &Path) -> u32 {
+    fs::metadata(path).unwrap().mode() & 0o7777
+}
+
+pub(crate) fn chmod(path: &Path, mode: u32) {
+    fs::set_permissions(path, PermissionsExt::from_mode(mode)).unwrap();
+}
+
+pub(crate) fn make_pipe(path: &Path) {
+    rustix::fs::mknodat(rustix::fs::CWD, path, rustix::fs::FileType::Fifo, 0o600.into(), 0).unwrap();
+}
+
+pub(crate) fn flip_bit(path: &Path, at: usize) {
+    let mut bytes = fs::read(path).unwrap();
+    bytes[at] ^= 1;
+    fs::write(path, bytes).unwrap();
+}
