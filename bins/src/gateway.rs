@@ -70,7 +70,7 @@ pub fn root() -> Identity {
 /// # Errors
 /// One sentence that says what to do, with exit code 2 when it could not start.
 pub fn run_gateway(args: GatewayArgs) -> Result<()> {
-    runtime_real::log::init(&args.log_filter).map_err(usage)?;
+    runtime_real::log::init(runtime_real::log::LogFormat::Text, &args.log_filter).map_err(usage)?;
     if let Some(parent) = args.end_with_parent {
         end_with(parent)?;
     }

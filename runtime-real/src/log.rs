@@ -1,19 +1,24 @@
-//! Log lines of a process, for people.
+//! Log lines of a process: for people, or as JSON.
 
 use std::io::IsTerminal;
 
 use tracing_subscriber::EnvFilter;
 
 use crate::config::ConfigError;
+pub use crate::config::LogFormat;
 
 /// Sends this process's log to standard error, with this [`filter`]. A second call changes nothing.
 ///
 /// # Errors
 /// The filter is not one.
-pub fn init(wanted: &str) -> Result<(), ConfigError> {
+pub fn init(format: LogFormat, wanted: &str) -> Result<(), ConfigError> {
     let builder = tracing_subscriber::fmt().with_env_filter(filter(wanted)?).with_writer(std::io::stderr);
+    let builder = builder.with_ansi(std::io::stderr().is_terminal());
     // An error means that a subscriber is set already, by the program that hosts this library: its choice stands.
-    let _ = builder.with_ansi(std::io::stderr().is_terminal()).with_target(false).try_init();
+    let _ = match format {
+        LogFormat::Text => builder.with_target(false).try_init(),
+        LogFormat::Json => builder.json().flatten_event(true).try_init(),
+    };
     Ok(())
 }
 

@@ -93,10 +93,19 @@ pub struct Gateway {
 impl Gateway {
     /// Serves S3 on `listener`.
     pub async fn start(listener: TcpListener, options: GatewayOptions) -> Result<Gateway, GatewayError> {
-        Gateway::start_lagging(listener, options, Serving::default(), None).await
+        Gateway::start_as(listener, options, Serving::default()).await
     }
 
-    /// The same in a certain manner; HEAD and lists are asked of `lagging`, a client of the same cluster, as root, that takes answers of some age.
+    /// The same in a certain manner.
+    pub async fn start_as(
+        listener: TcpListener,
+        options: GatewayOptions,
+        serving: Serving,
+    ) -> Result<Gateway, GatewayError> {
+        Gateway::start_lagging(listener, options, serving, None).await
+    }
+
+    /// The same; HEAD and lists are asked of `lagging`, a client of the same cluster, as root, that takes answers of some age.
     pub fn start_lagging(
         listener: TcpListener,
         options: GatewayOptions,

@@ -15,6 +15,7 @@ mod text;
 mod tree;
 mod values;
 
+use std::fmt;
 use std::path::{Path, PathBuf};
 
 use cairn_core::config::{ChunkserverConfig, ClientConfig, MasterConfig, SettingError};
@@ -455,4 +456,25 @@ fn monitored(http_listen: &str) -> String {
 
 fn fault(key: &'static str, what: impl Into<String>) -> ConfigError {
     ConfigError::Value { key, what: what.into() }
+}
+
+impl fmt::Display for LogFormat {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            LogFormat::Text => "text",
+            LogFormat::Json => "json",
+        })
+    }
+}
+
+impl std::str::FromStr for LogFormat {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<LogFormat, String> {
+        match text {
+            "text" => Ok(LogFormat::Text),
+            "json" => Ok(LogFormat::Json),
+            other => Err(format!("{other:?} is neither text nor json")),
+        }
+    }
 }

@@ -50,7 +50,16 @@ pub struct Remote {
 }
 
 impl Remote {
-    /// For a client with these settings: its masters, and what it proves to them. Nothing is connected before somebody asks.
+    /// Nothing is connected before somebody asks.
+    ///
+    /// # Panics
+    /// Outside of a tokio runtime.
+    pub fn new(masters: &[String]) -> Result<Remote, RemoteError> {
+        let masters = masters.to_vec();
+        Remote::of(&ClientOptions { masters, identity: "none".into(), ..ClientOptions::default() })
+    }
+
+    /// For a client with these settings: its masters, and what it proves to them.
     ///
     /// # Panics
     /// Outside of a tokio runtime.
@@ -127,11 +136,7 @@ mod tests {
     const PATIENCE: Duration = Duration::from_secs(20);
 
     fn remote(master: &str) -> Result<Remote, RemoteError> {
-        Remote::of(&ClientOptions {
-            masters: vec![master.into()],
-            identity: "none".into(),
-            ..Default::default()
-        })
+        Remote::new(&[master.into()])
     }
 
     /// What is said by a master whose gRPC port serves these pages besides.

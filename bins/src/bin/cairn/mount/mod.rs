@@ -124,7 +124,7 @@ pub(crate) async fn mount(cluster: &Cluster, masters: &[String], out: Output, ar
         return Ok(());
     }
     let log = log_of(&args)?;
-    runtime_real::log::init("warn,fuser=error").map_err(usage)?;
+    runtime_real::log::init(runtime_real::log::LogFormat::Text, "warn,fuser=error").map_err(usage)?;
     // Before anything is mounted that they would leave behind.
     let mut signals =
         [signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?, signal(SignalKind::hangup())?];

@@ -30,7 +30,7 @@ const IDENTITY: &str = "identity";
 const LETS_GO_WITHIN: Duration = Duration::from_secs(3);
 
 pub(crate) async fn run(out: Output, args: DevArgs) -> Result<()> {
-    runtime_real::log::init("warn,s3s=off,fuser=error").map_err(usage)?;
+    runtime_real::log::init(runtime_real::log::LogFormat::Text, "warn,s3s=off,fuser=error").map_err(usage)?;
     let temporary =
         args.ephemeral.then(|| tempfile::Builder::new().prefix("cairn-dev-").tempdir()).transpose()?;
     let dir = match (&temporary, &args.dir) {
