@@ -204,6 +204,9 @@ impl Chunkserver {
                 unsealed => {
                     let why = r.broken.get(&chunk).map(String::as_str);
                     let mut replica = self.recovered_sealed(index, chunk, &found, marked, why);
+                    // Its sidecar stays provisional, so the next start reads its bytes again.
+                    let is_unverified = replica.stored == Stored::Recovered && r.unread.contains(&chunk);
+                    replica.unread |= is_unverified && marked.is_none();
                     if let Some(unsealed) = unsealed.filter(|_| found.unreadable) {
                         // Until somebody has read what was sealed, it is all that is known, and a new journal has to say it, too.
                         reached!("recovery.seal_unreadable");

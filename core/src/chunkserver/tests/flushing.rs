@@ -130,6 +130,21 @@ fn a_torn_replica_is_damaged_after_a_power_cut_and_stays_so() {
 }
 
 #[test]
+fn what_cannot_be_read_after_a_power_cut_is_judged_anew_by_the_next_start() {
+    let mut world = sealed_in(World::with(|config| config.journal_bytes = 300), b"promised");
+    world.while_failing(0, "05\" }, offset: 0, length", io(), |world| {
+        power_cut(world, |_| true);
+        assert_eq!(
+            world.view(0, 5).map(|view| (view.state, view.version)),
+            Some((ReplicaState::Damaged, V2))
+        );
+        world.outgrow_journal(6..12, 1_000);
+    });
+    world.restart(0, false);
+    assert_eq!(world.state(0, 5), Some(ReplicaState::Sealed));
+}
+
+#[test]
 fn a_lost_cut_is_made_again() {
     let bytes = pattern(150_000);
     let mut world = World::new();
