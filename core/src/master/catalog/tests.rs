@@ -403,6 +403,7 @@ fn storage_options_are_validated() {
         let change =
             Change::BeginUpload { identity: who("a"), path: "/f".into(), replace: false, mode: 0, options };
         assert!(story.refused(change).contains("invalid argument"));
+        story.refused_for("invalid argument", Change::BeginPack { identity: who("a"), options });
     }
 }
 

@@ -112,6 +112,17 @@ fn changes_are_told_once() {
 }
 
 #[test]
+fn what_a_directory_lacks_that_took_the_place_of_another_is_told() {
+    let mut story = Story::with_directories(&["/d", "/d/sub"]);
+    story.put("ann", "/d/sub/lost", 10, false);
+    story.ok(snapshot("ann", "/d", "s"));
+    story.ok(delete("ann", "/d/sub", true));
+    story.directories(&["/d/sub"]);
+    let told = story.told("ann", "s", None).unwrap();
+    assert!(told.contains(&"- sub/lost".into()), "{told:?}");
+}
+
+#[test]
 fn nobody_is_told_of_names_that_they_could_not_list() {
     let mut story = Story::with_directories(&["/d", "/d/private"]);
     story.ok(chmod("ann", "/d", 0o755));

@@ -293,6 +293,37 @@ fn what_was_changed_since_somebody_looked_for_it_is_not_moved() {
     assert_eq!(places(&story, finder), left);
 }
 
+#[test]
+fn a_part_that_was_written_over_from_the_same_chunk_is_not_moved() {
+    let mut story = Story::with_directories(&["/d"]);
+    story.put("ann", "/d/a", 100, true);
+    let file = story.catalog.file_at("/d/a").unwrap();
+    let (pack, chunk, _) = story.begin_packing();
+    let piece = |at| Piece { at, length: 50, crc: 0 };
+    for at in [0, 50] {
+        story.edit("ann", pack, vec![Edit::Write { file, offset: 10, piece: piece(at) }]);
+    }
+    story.end_packing((pack, chunk, 100));
+    let (pack, ..) = story.begin_packing();
+    let mut is_moved = |from| {
+        let edit = Edit::Move { file, offset: 10, chunk, from, piece: piece(0), keep: false };
+        matches!(story.edit("root", pack, vec![edit])[..], [Edited::Done { .. }])
+    };
+    assert!(!is_moved(0), "the older bytes would come back");
+    assert!(is_moved(50));
+}
+
+#[test]
+fn the_list_of_snapshots_is_as_new_as_the_last_one() {
+    let mut story = Story::with_directories(&["/d"]);
+    let mut made = |name| {
+        story.now += 1_000;
+        story.ok(snapshot("ann", "/d", name));
+        story.catalog.stat(&who("ann"), "/d/.snapshot").unwrap().modified
+    };
+    assert!(made("first") < made("second"));
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
     #[test]
