@@ -32,6 +32,17 @@ fn reads_are_bounded_and_spread() {
 }
 
 #[test]
+fn a_long_read_has_as_many_parts_under_way_as_it_may() {
+    let mut cluster = stored(90);
+    let (handle, _) = cluster.open("/a");
+    cluster.read(handle, 89, 1).unwrap();
+    cluster.follow(|_, message| if is_read(message) { Fate::Lost } else { Fate::Fine });
+    let before = cluster.count(is_read);
+    cluster.call(ClientRequest::Read { handle, offset: 0, length: 80 });
+    assert_eq!(cluster.count(is_read) - before, Cluster::config().parallel_reads as usize);
+}
+
+#[test]
 fn a_dead_replica_costs_one_failure_and_no_data() {
     for fate in [Fate::Broken, Fate::Lost, Fate::Failed(ChunkError::UnknownChunk(ChunkId(1)))] {
         let mut cluster = stored(300);

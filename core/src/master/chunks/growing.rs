@@ -406,3 +406,15 @@ impl Master {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_is_that_of_the_length_with_which_it_was_told() {
+        let (mut growing, chunk, modified) = (Growing::default(), ChunkId(5), UnixMs(7));
+        growing.known.insert(chunk, Known { committed: 100, modified });
+        assert_eq!([100, 150].map(|length| growing.modified(chunk, length)), [Some(modified), None]);
+    }
+}

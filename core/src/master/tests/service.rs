@@ -243,16 +243,21 @@ fn a_finished_copy_counts_by_what_its_server_says_of_it() {
 
 #[test]
 fn a_failed_copy_is_tried_elsewhere() {
-    let (mut rig, sealed) = file_on_three(5);
-    rig.pass(19_000, &[1, 2, 4, 5]);
-    let asked = |rig: &mut Rig, n: u64| rig.orders(n).iter().any(|o| matches!(o, ToServer::Copy { .. }));
-    let first = if asked(&mut rig, 4) { 4 } else { 5 };
-    let second = 9 - first;
-    assert!(first == 4 || asked(&mut rig, 5));
-    let error = Some("checksum mismatch".into());
-    rig.message(conn(first), FromServer::CopyDone { target: sealed, error });
-    rig.pass(2_500, &[1, 2, 4, 5]);
-    assert!(asked(&mut rig, second), "the other server is asked");
+    for is_told in [true, false] {
+        let (mut rig, sealed) = file_on_three(5);
+        rig.pass(19_000, &[1, 2, 4, 5]);
+        let asked = |rig: &mut Rig, n: u64| rig.orders(n).iter().any(|o| matches!(o, ToServer::Copy { .. }));
+        let first = if asked(&mut rig, 4) { 4 } else { 5 };
+        let second = 9 - first;
+        assert!(first == 4 || asked(&mut rig, 5));
+        let error = Some("checksum mismatch".into());
+        match is_told {
+            true => rig.message(conn(first), FromServer::CopyDone { target: sealed, error }),
+            false => rig.lose(first),
+        }
+        rig.pass(2_500, &[1, 2, second]);
+        assert!(asked(&mut rig, second), "the other server is asked");
+    }
 }
 
 #[test]

@@ -314,6 +314,31 @@ fn a_part_that_was_written_over_from_the_same_chunk_is_not_moved() {
 }
 
 #[test]
+fn small_parts_in_a_row_are_one_stretch_to_gather() {
+    let mut story = Story::with_directories(&["/d"]);
+    story.put("ann", "/d/a", 0, true);
+    let file = story.catalog.file_at("/d/a").unwrap();
+    let (pack, chunk, _) = story.begin_packing();
+    for n in 0..6 {
+        let piece = Piece { at: n * 20, length: 10, crc: 0 };
+        story.edit("ann", pack, vec![Edit::Write { file, offset: n * 10, piece }]);
+    }
+    story.end_packing((pack, chunk, 120));
+    let (found, _) = story.catalog.scattered(None, (UnixMs(story.now), 0), CAPACITY);
+    assert_eq!(found.iter().map(|part| (part.place.offset, part.length)).collect::<Vec<_>>(), [(0, 60)]);
+}
+
+#[test]
+fn what_was_stored_right_after_a_snapshot_is_not_kept_for_it() {
+    let mut story = Story::with_directories(&["/d"]);
+    story.ok(snapshot("ann", "/d", "s"));
+    story.put("ann", "/d/a", 100, true);
+    story.ok(delete("ann", "/d/a", false));
+    story.empty_trash();
+    assert_eq!(story.catalog.space().snapshots, 0);
+}
+
+#[test]
 fn the_list_of_snapshots_is_as_new_as_the_last_one() {
     let mut story = Story::with_directories(&["/d"]);
     let mut made = |name| {
