@@ -39,6 +39,7 @@ fn a_long_read_has_as_many_parts_under_way_as_it_may() {
     cluster.follow(|_, message| if is_read(message) { Fate::Lost } else { Fate::Fine });
     let before = cluster.count(is_read);
     cluster.call(ClientRequest::Read { handle, offset: 0, length: 80 });
+    cluster.drain();
     assert_eq!(cluster.count(is_read) - before, Cluster::config().parallel_reads as usize);
 }
 

@@ -170,15 +170,12 @@ impl Master {
         if candidates.len() < usize::from(options.replication) && may_come && self.is_new(now, patience) {
             return Err(self.awaiting_reports());
         }
-        if candidates.len() < usize::from(options.quorum) {
+        let mut chosen = placement::choose(&candidates, usize::from(options.replication), &[], &mut self.rng);
+        if chosen.len() < usize::from(options.quorum) {
             reached!("grants.not_enough_servers");
             self.want_room(now, options.chunk_bytes, options.replication, true);
-            return Err(MasterError::NotEnoughServers {
-                needed: options.quorum,
-                live: candidates.len() as u8,
-            });
+            return Err(MasterError::NotEnoughServers { needed: options.quorum, live: chosen.len() as u8 });
         }
-        let mut chosen = placement::choose(&candidates, usize::from(options.replication), &[], &mut self.rng);
         // The first ones are the quorum, if all goes well. Behind who can't be reached nobody is.
         sort_few(&mut chosen, |candidate| (candidate.avoid, candidate.slow));
         if chosen.len() < usize::from(options.replication) {
@@ -236,6 +233,7 @@ impl Master {
             let volume = fit.get(placement::weighted(&fit, |v| (v.free_bytes >> 20) + 1, rng))?;
             Some(Candidate {
                 server: id,
+                address: server.address.clone(),
                 volume: volume.volume,
                 rack: server.rack.clone(),
                 free: volume.free_bytes,

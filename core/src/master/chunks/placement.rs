@@ -1,16 +1,17 @@
-//! Which servers get a replica: a pure choice, weighted by free space and load, over distinct servers and spread racks.
+//! Which servers get a replica: a pure choice, weighted by free space and load, over distinct addresses and spread racks.
 
 use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::racks::Spread;
-use crate::id::{ServerId, VolumeId};
+use crate::id::{Address, ServerId, VolumeId};
 use crate::rng::Rng;
 
 /// A server that could take a replica, with the volume that would.
 #[derive(Clone, Debug, PartialEq, Hash)]
 pub(in crate::master) struct Candidate {
     pub(in crate::master) server: ServerId,
+    pub(in crate::master) address: Address,
     pub(in crate::master) volume: VolumeId,
     pub(in crate::master) rack: String,
     /// Free bytes on that volume.
@@ -44,7 +45,8 @@ pub(in crate::master) fn choose(
         let pool: Vec<usize> = (0..left.len()).filter(|&i| rank(left[i]) == best).collect();
         let picked = left.remove(pool[weighted(&pool, |&i| weight(left[i]), rng)]);
         spread.add(&picked.rack);
-        left.retain(|c| c.server != picked.server);
+        // A machine that comes back on a blank disk is a new server, and the old one may not count as dead yet.
+        left.retain(|c| c.address != picked.address);
         chosen.push(picked.clone());
     }
     chosen
@@ -84,6 +86,7 @@ mod tests {
             let server = words[0].parse().unwrap();
             Candidate {
                 server: ServerId(server),
+                address: Address::new(words[0]),
                 volume: VolumeId(server * 10),
                 rack: words[1].into(),
                 free: words[2].parse::<u64>().unwrap() << 30,
@@ -146,7 +149,8 @@ mod tests {
             seed in any::<u64>(),
         ) {
             let candidates: Vec<Candidate> = servers.iter().enumerate().map(|(i, (rack, free, load, _))| Candidate {
-                server: ServerId(i as u64), volume: VolumeId(0), rack: format!("r{rack}"),
+                server: ServerId(i as u64), address: Address::new(&format!("{i}")),
+                volume: VolumeId(0), rack: format!("r{rack}"),
                 free: *free, load: *load, avoid: false, slow: false, tier: 0,
             }).collect();
             let chosen = choose(&candidates, want, &[], &mut Rng::new(seed));

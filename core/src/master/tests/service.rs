@@ -169,6 +169,14 @@ fn too_few_servers_refuse_a_grant() {
 }
 
 #[test]
+fn two_servers_at_one_address_are_no_quorum() {
+    let mut rig = Rig::with_servers(1);
+    rig.admit(Server { address: Server::new(1, 1).address, ..Server::new(2, 2) });
+    let (upload, _) = rig.begin_upload("/f", false, three_with(2));
+    assert_eq!(rig.call(chunk_of(upload, 0)), Err(MasterError::NotEnoughServers { needed: 2, live: 1 }));
+}
+
+#[test]
 fn a_dead_servers_chunks_are_copied_and_its_return_makes_an_excess() {
     let (mut rig, sealed) = file_on_three(4);
     rig.pass(3_000, &[1, 2, 3, 4]);
