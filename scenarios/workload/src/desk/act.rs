@@ -158,7 +158,8 @@ impl Editor {
         // A handle that can't be released costs the client memory.
         let _ = client.call(ClientRequest::Release { handle }).await;
         let outcome = outcome?;
-        if length != was.len() as u64 {
+        // While nobody can tell where a tail ends, the length is the most that it can be, and reading beyond the end fails.
+        if length < was.len() as u64 || length > was.len() as u64 && read.is_ok() {
             return broken(&path, format!("it was opened with {length} bytes, and has {}", was.len()));
         }
         let may_be_gone = then.iter().any(|deed| match deed {
