@@ -221,7 +221,7 @@ impl Editor {
         if status.growing {
             // Its end may have been sealed since.
             (same.modified, same.growing, same.crc) = (status.modified, true, status.crc);
-            same.unsummed = false;
+            (same.unsummed, same.changed) = (false, status.changed);
         }
         match same == *status {
             true => Ok(()),
