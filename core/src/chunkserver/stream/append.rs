@@ -408,6 +408,10 @@ impl Chunkserver {
                 stream.queue.clear();
             }
             self.fail_stream(chunk, ChunkError::NoSpace);
+            if let Some(volume) = self.replicas.get(&chunk).map(|replica| replica.volume).filter(|_| sync) {
+                // It may have lost small writes, too, which were promised on the journal's word: that must keep them.
+                self.doubt(volume, chunk, &error.to_string());
+            }
         } else {
             self.fail_stream(chunk, ChunkError::Disk { chunk, error: error.to_string() });
             if error == DiskError::NotFound {

@@ -128,6 +128,20 @@ fn a_failed_sync_of_one_file_is_not_made_good_by_one_of_the_volume() {
     assert!(found.first().is_some_and(|path| disk.contents(path) == b"bytes"));
 }
 
+#[test]
+fn small_writes_stay_in_the_journal_when_the_sync_of_a_large_one_finds_no_space() {
+    let config = ChunkserverConfig { journal_bytes: 4_096, small_write_bytes: 600, ..<_>::default() };
+    let mut world = World::journaling(config);
+    world.write(9, b"bytes");
+    world.while_failing(0, "Sync(DiskPath { volume: 0, name: \"chunks/09/", DiskError::NoSpace, |world| {
+        world.append(9, 2, 5, &pattern(1_000))
+    });
+    world.pass(ChunkserverConfig::default().lazy_sync_ms + 1_000);
+    world.outgrow_journal(0x20..0x40, 500);
+    world.restart(0, true);
+    assert_eq!(world.view(0, 9).map(|view| (view.state, view.ready)), Some((ReplicaState::Fenced, 5)));
+}
+
 const READS_OF_9: &str = "Read { path: DiskPath { volume: 0, name: \"chunks/09/";
 
 /// Chunk 9 is fenced on the first server, and has its sidecar in the page cache, but no seal in the journal yet.
