@@ -243,6 +243,16 @@ impl Chunkserver {
         if same || waiting.contains(&order) {
             return;
         }
+        if matches!(
+            order,
+            ToServer::Copy { .. }
+                | ToServer::Complete { .. }
+                | ToServer::Derive { .. }
+                | ToServer::Try { .. }
+        ) {
+            // Tokens run out while they wait: in a queue that is never empty every order would fail.
+            waiting.retain(|older| core::mem::discriminant(older) != core::mem::discriminant(&order));
+        }
         if waiting.len() < WAITING_MAX {
             waiting.push_back(order);
         } else if let ToServer::Drop { chunk, version, .. } = order {

@@ -376,6 +376,20 @@ fn an_unsealed_replica_is_forgotten_before_a_copy_takes_its_place() {
 }
 
 #[test]
+fn of_orders_to_copy_that_wait_only_the_last_is_carried_out() {
+    let mut world = World::new();
+    let sealed = world.store(&[1, 2], 5, b"bytes");
+    world.nodes[0].late = &["staging"];
+    for sources in [&["cs1"][..], &["cs2"], &["cs1", "cs2"], &["cs2", "cs1"]] {
+        world.copy(0, sealed, sources);
+    }
+    world.nodes[0].late = &[];
+    world.answer_all(0);
+    world.pass(1_000);
+    assert_eq!(world.told(0).filter(|told| matches!(told, FromServer::CopyDone { .. })).count(), 2);
+}
+
+#[test]
 fn the_quarantine_is_purged_as_fast_as_it_is_filled() {
     let mut world = World::with(|config| config.quarantine_ms = 2_000);
     let volume = world.nodes[0].volumes[0];
