@@ -196,7 +196,11 @@ async fn takes_chunks(cluster: &Cluster, name: &str) -> bool {
 fn lacking(cluster: &Cluster, server: &str, path: &str) -> Option<ChunkId> {
     let chunks = cluster.catalog(|catalog| {
         let is_of = |chunk: &_| catalog.chunk_path(*chunk).is_some_and(|its| its == path);
-        catalog.chunks_after(None).map(|(chunk, _)| chunk).filter(is_of).collect::<Vec<_>>()
+        // A class may have lowered the goal to what the other racks hold.
+        let needing = catalog
+            .chunks_after(None)
+            .filter(|(_, chunk)| usize::from(chunk.replicas()) > cluster.shape.racks().len());
+        needing.map(|(chunk, _)| chunk).filter(is_of).collect::<Vec<_>>()
     });
     let has = cluster.chunks_on(server);
     chunks.into_iter().flatten().find(|chunk| !has.contains(chunk))
