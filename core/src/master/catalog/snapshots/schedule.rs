@@ -163,6 +163,10 @@ impl Catalog {
                 continue;
             }
             let set = i128::from(snapshot.at.0) - i128::from(stamp.steady.0);
+            if next.is_none() {
+                // The first snapshot after a leap may not be made yet.
+                has_leapt = i128::from(now.0) - i128::from(self.trash.time(now).0) - set > leap_ms.into();
+            }
             if let Some((next_period, next_set)) = next.replace((period, set)) {
                 later += usize::from(next_period != period);
                 has_leapt |= next_set - set > leap_ms.into();

@@ -126,6 +126,16 @@ impl Story {
 }
 
 #[test]
+fn what_a_wrong_clock_has_left_pushes_nothing_out_at_the_next_leap() {
+    let mut story = Story::scheduled(Schedule { hourly: 2, daily: 0, weekly: 1 });
+    [30, 330, -359].into_iter().for_each(|hours| story.set_clock(hours));
+    let right = "hourly-2026-12-23T01Z".into();
+    assert!(story.made_names().contains(&right), "{:?}", story.made());
+    story.set_clock(24 * 365);
+    assert!(story.made_names().contains(&right), "{:?}", story.made());
+}
+
+#[test]
 fn a_clock_that_is_wrong_by_a_year_pushes_nothing_out() {
     for year in [24 * 365, -24 * 365] {
         let mut story = Story::scheduled(Schedule { hourly: 2, daily: 1, weekly: 1 });
