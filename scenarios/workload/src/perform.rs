@@ -333,8 +333,13 @@ async fn put_edited(client: &impl Caller, file: NewFile<'_>) -> Outcome {
         Err(error) => changing(error),
     };
     // What was written over is dead. Whoever gives it back must change no file; how much they manage is not told to anybody.
-    let _ = clean(client, DEAD_PERCENT, u64::MAX, content.number % 16 < 8).await;
+    let _ = clean(client, DEAD_PERCENT, u64::MAX, keeps_moved(content.number)).await;
     outcome
+}
+
+/// Whether who stores the content with this number, and cleans after that, leaves what backups of the master need.
+pub fn keeps_moved(number: u32) -> bool {
+    number % 16 < 8
 }
 
 async fn edit_draft(client: &impl Caller, draft: &str, content: Content, storage: Storage) -> Answer<()> {

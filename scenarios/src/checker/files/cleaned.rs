@@ -56,7 +56,7 @@ pub async fn check(cluster: &Cluster, violations: &Violations) {
 fn is_held_by_trash(users: &Result<MasterReply, ClientError>, refs: u64) -> bool {
     let Ok(MasterReply::Users(users)) = users else { return false };
     let of_present = users.users.iter().filter(|user| user.kind != UserKind::Snapshot);
-    users.users.iter().any(|user| user.kind == UserKind::Trash)
+    users.users.iter().any(|user| matches!(user.kind, UserKind::Trash | UserKind::Backup))
         && of_present.map(|user| user.bytes).sum::<u64>() == refs
 }
 

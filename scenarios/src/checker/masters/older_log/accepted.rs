@@ -113,6 +113,9 @@ impl User<'_> {
 
     fn put(&mut self, path: &str, chunks: u64) -> (Content, Operation) {
         let length = 8 + self.rng.below(self.storage.chunk_bytes.max(1) * chunks) as u32;
+        while !crate::workload::perform::keeps_moved(self.next) {
+            self.next += 1;
+        }
         let content = Content { number: self.number(1), length };
         (content, Operation::put(path, content, false, self.cluster.shape.client.frame_bytes, self.storage))
     }
