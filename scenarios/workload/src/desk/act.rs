@@ -216,8 +216,8 @@ impl Editor {
         let answer = perform::status(client, "StatFile", MasterRequest::StatFile { file: status.node }).await;
         let mut same = must(&status.path, answer)?;
         same.path.clone_from(&status.path);
-        // Others change classes meanwhile.
-        same.replication = status.replication;
+        // Others change classes meanwhile, and write parts together.
+        (same.replication, same.extents) = (status.replication, status.extents);
         if status.growing {
             // Its end may have been sealed since.
             (same.modified, same.growing, same.crc) = (status.modified, true, status.crc);
