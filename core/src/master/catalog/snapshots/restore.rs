@@ -192,6 +192,8 @@ impl Catalog {
                 }
                 // Which names belong together has to be as it was, too.
                 let may_stay = old.id == new.id || !is_moved && !old.is_linked() && !new.is_linked();
+                // Another name of the same file, too, would be told as moved.
+                let may_stay = may_stay && (pair.0 == pair.1 || !then.is_below(pair.1, plan.top));
                 if may_stay && self.tails.chunk(new.id).is_none() && old.is_same(&new) {
                     continue;
                 }

@@ -170,6 +170,18 @@ fn directories_that_have_changed_places_are_not_told_as_moved_after_a_restore() 
 }
 
 #[test]
+fn nor_is_a_name_that_has_taken_the_place_of_another_of_the_same_file() {
+    let mut story = Story::with_directories(&["/d"]);
+    story.put("ann", "/d/c", 10, false);
+    story.link_to("/d/c", "/d/b");
+    story.ok(snapshot("ann", "/d", "s"));
+    story.ok(rename("ann", "/d/b", "/d/c", true));
+    story.ok(back("ann", "/d", "s", "t"));
+    assert_eq!(story.picture("/d"), story.picture("/d/.snapshot/s"));
+    assert_eq!(story.told("ann", "s", None), Ok(Vec::new()));
+}
+
+#[test]
 fn snapshots_go_with_their_directory_or_not_at_all() {
     let mut story = Story::with_directories(&["/d", "/d/sub"]);
     story.put("ann", "/d/f", 10, false);
