@@ -68,7 +68,9 @@ fn the_sidecar_of_a_drop_that_hangs_stays_while_a_quiet_journal_has_the_replica(
     let config = ChunkserverConfig { quarantine_ms: 1_000, lazy_sync_ms: 60_000, ..Default::default() };
     let mut world = World::journaling(config);
     let (chunk, volume) = (ChunkId(5), world.nodes[0].volumes[0]);
-    world.write(5, b"bytes");
+    let grant = world.write(5, b"bytes");
+    // Only then is the seal in the journal alone.
+    world.fence(0, &grant);
     world.seal(&[0], 5, b"bytes");
     world.nodes[0].late = &["SyncDir(DiskPath { volume: 0, name: \"chunks/05\""];
     world.order(0, ToServer::Drop { chunk, version: V2, volume, reason: DropReason::Reclaimed });
