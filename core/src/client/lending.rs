@@ -1,15 +1,14 @@
 //! The client of a mount that has directories on loan: calls and their answers pass through [`Lent`].
 
 use alloc::boxed::Box;
-use alloc::vec::Vec;
 
 use super::appender::{Appender, Target};
 use super::machine::{Client, Fx};
 use super::{ClientRequest, ClientResponse};
 use crate::config::ms;
 use crate::id::{CallId, ExclusiveWriter, WriterId};
-use crate::machine::{Effect, Effects, Input, Level};
-use crate::mount::{Lent, LoanCall, Out};
+use crate::machine::{Effect, Effects, Input};
+use crate::mount::{Lent, LoanCall, Out, QueueReport};
 use crate::time::Time;
 
 impl Client {
@@ -20,8 +19,10 @@ impl Client {
 
     /// [`ClientRequest::Loans`] while nothing was ever borrowed.
     pub(super) fn on_loan_call(&mut self, call: CallId, asked: LoanCall, fx: &mut Fx) {
-        let response =
-            if asked == LoanCall::Losses { ClientResponse::Lost(Vec::new()) } else { ClientResponse::Done };
+        let response = match asked {
+            LoanCall::Poll { .. } => ClientResponse::Queue(QueueReport::Empty),
+            _ => ClientResponse::Done,
+        };
         if let LoanCall::Begin { host, options } = asked {
             self.lent = Some(Box::new(Lent::new(host, ms(self.config.operation_deadline_ms), options)));
         }
@@ -57,7 +58,6 @@ impl Client {
                     self.on_call(now, call, identity, request, &mut wanted)
                 }
                 Some(Out::Reply(call, result)) => fx.reply(call, result),
-                Some(Out::Alarm(text)) => fx.note(Level::Alarm, text),
                 Some(Out::Open(call, identity, pack)) => {
                     let (handle, file, chunk_bytes) = (self.next_handle(), pack.file, pack.chunk_bytes);
                     let (term, writer) = (ExclusiveWriter::NONE, WriterId(self.rng.u64() | 1));

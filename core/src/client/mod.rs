@@ -298,8 +298,8 @@ pub enum ClientResponse {
     Data(Vec<Bytes>),
     /// How old the oldest of them was, in milliseconds.
     Age(Option<u64>),
-    /// See [`LoanCall::Losses`](crate::mount::LoanCall::Losses).
-    Lost(Vec<FileId>),
+    /// See [`LoanCall::Poll`](crate::mount::LoanCall::Poll).
+    Queue(crate::mount::QueueReport),
 }
 
 /// Whatever answers client calls: a simulated client, or one on a real network.

@@ -27,7 +27,7 @@ impl Hash for Master {
             surveyor,
             next_tick,
         } = self;
-        let Clients { uploads, packs, recalls, waiters, refused, requests: _ } = clients;
+        let Clients { uploads, packs, recalls, waiters, refused, requests: _, availability: _ } = clients;
         (wall, phase, log, checkpoints, group).hash(state);
         (catalog, access, uploads, packs, recalls, waiters, refused).hash(state);
         (servers, early, witnesses, chunks, snapshot_jobs, surveyor, next_tick).hash(state);

@@ -30,8 +30,11 @@ pub const MOUNTS: u32 = 5;
 /// windows, cold data is coded, and mounts have directories on loan.
 pub const JOINED: u32 = 6;
 
+/// The holder of a revoked delegation may replay its queued changes.
+pub const SAFETY: u32 = 7;
+
 /// The level of this release.
-pub const LATEST: u32 = JOINED;
+pub const LATEST: u32 = SAFETY;
 
 /// The level that brought the record with this op code, if there is one.
 pub const fn of(op: u8) -> Option<u32> {
@@ -41,6 +44,7 @@ pub const fn of(op: u8) -> Option<u32> {
         39..=41 => Some(PACKS),
         42..=50 | 53..=55 | 59..=60 => Some(MOUNTS),
         51 | 56..=58 | 64..=70 | 75..=77 => Some(JOINED),
+        100 => Some(SAFETY),
         _ => None,
     }
 }

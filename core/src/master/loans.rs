@@ -1,7 +1,7 @@
-//! What the leader does for loans: it lends, tells holders that somebody waits, and ends those that don't give back.
+//! The leader's side of directory delegations: it grants them, recalls them when another client waits, and revokes those that are not returned.
 //!
-//! Who waits hears `Busy` and asks again, as clients of all releases do, so nothing is kept for them here. The door is in the catalog too: a change that
-//! was on its way when a directory was lent is turned away when it is applied.
+//! A waiting client gets `Busy` and retries, so the leader keeps no state for it. The timeouts count only time in which a healthy holder could have
+//! responded: not stalls of this master or its log, and not outages of the chunkservers.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -12,11 +12,13 @@ use super::catalog::{as_root, not_lent, on_loan, resolve_options};
 use super::command::Change;
 use super::levels;
 use super::machine::Fx;
+use crate::config::ms;
 use crate::error::MasterError;
 use crate::id::{ChunkId, ClientId, FileId, Peer, RequestId, UploadId};
 use crate::machine::Level;
 use crate::message::{
-    FileKind, Identity, LOAN_SILENCE, LentChange, MasterReply, MasterRequest, Recall, Step, StorageOptions,
+    FileKind, Identity, LOAN_SILENCE, LentChange, MAX_QUEUED_BYTES, MasterReply, MasterRequest, Recall, Step,
+    StorageOptions,
 };
 use crate::reached;
 use crate::time::{Span, Time};
@@ -30,7 +32,14 @@ const ABANDONED: Span = Span::from_ms(24 * 3_600_000);
 /// Who waits asks again within this time.
 const ASKS_AGAIN: Span = Span::from_ms(5_000);
 
-/// Nothing is lent unless chunkservers have room for so many chunks: a holder's programs would hear late that the cluster is full.
+/// In a full cluster a holder cannot flush until a client deletes something, which its delegations may block.
+const FULL_CLUSTER_TIMEOUT: Span = Span::from_ms(3_000);
+
+/// A gap between messages that exceeds the heartbeat interval by this much, or the maximum, means that this master was stalled or cut off.
+const GAP_MARGIN: Span = Span::from_ms(2_000);
+const MAX_GAP: Span = Span::from_ms(5_000);
+
+/// Delegations need free space for this many chunks, in addition to what the holders may queue.
 const ROOM_FOR: u64 = 4;
 
 /// So many recalls are told of.
@@ -49,7 +58,35 @@ pub(super) struct Wanted {
     is_ending: bool,
 }
 
+/// What the leader knows about its own availability to holders.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Availability {
+    last_message: Time,
+    /// Messages have arrived without a gap since then.
+    reachable_since: Time,
+    /// When a holder was last allowed to answer from memory.
+    last_lease: Time,
+    /// The applied index at the last background step, if records were waiting for the log then.
+    waiting_at: Option<u64>,
+}
+
+impl Availability {
+    /// A new leader cannot know which leases its predecessor granted.
+    pub(super) fn new(now: Time) -> Availability {
+        Availability { last_message: now, reachable_since: now, last_lease: now, waiting_at: None }
+    }
+}
+
 impl Master {
+    /// A message from a chunkserver or a user has arrived.
+    pub(super) fn note_contact(&mut self, now: Time) {
+        let availability = &mut self.clients.availability;
+        if now > availability.last_message + MAX_GAP.min(ms(self.config.heartbeat_ms) + GAP_MARGIN) {
+            availability.reachable_since = now;
+        }
+        availability.last_message = now;
+    }
+
     /// [`MasterRequest::Changes`].
     pub(super) fn on_steps(
         &mut self,
@@ -76,6 +113,12 @@ impl Master {
         if self.catalog.rules().level < levels::JOINED {
             return self.reply(from, asked.1, Err(MasterError::UploadGone(UploadId(holder.0))), fx);
         }
+        if matches!(
+            steps[..],
+            [Step { change: LentChange::Borrow { .. } | LentChange::BorrowTree { .. }, .. }]
+        ) {
+            self.clients.availability.last_lease = now;
+        }
         let (identity, client, undelete_ms) = (identity.clone(), asked.0, self.config.undelete_ms);
         let change =
             Change::Changes { identity, client, holder, pack, first, steps, options: resolved, undelete_ms };
@@ -87,11 +130,33 @@ impl Master {
         self.catalog.rules().level >= levels::JOINED && shares_packs && self.has_room(quorum)
     }
 
+    /// Whether the queues of all holders would fit. A mount acknowledges queued writes, so it must stop queueing before the cluster is full.
     fn has_room(&self, servers: u8) -> bool {
-        self.could_place(self.config.chunk_bytes.saturating_mul(ROOM_FOR), servers.max(1))
+        let replicas = self.catalog.active_holders() * usize::from(self.config.replication);
+        let queues = replicas.div_ceil(self.servers.usable().count().max(1)).max(1);
+        let bytes = self
+            .config
+            .chunk_bytes
+            .saturating_mul(ROOM_FOR)
+            .saturating_add((queues * MAX_QUEUED_BYTES) as u64);
+        self.could_place(bytes, servers.max(1))
     }
 
-    /// [`MasterRequest::Renew`].
+    fn default_quorum(&self) -> u8 {
+        self.config.replication / 2 + 1
+    }
+
+    fn has_write_quorum(&self) -> bool {
+        self.servers.usable().count() >= usize::from(self.default_quorum())
+    }
+
+    fn is_out_of_space(&self, now: Time) -> bool {
+        self.grace_is_over(now)
+            && self.has_write_quorum()
+            && !self.could_place(self.config.chunk_bytes, self.default_quorum())
+    }
+
+    /// [`MasterRequest::Renew`]. [`MasterError::NotEnoughServers`] tells the holder that the cluster is full.
     pub(super) fn renew(
         &mut self,
         now: Time,
@@ -100,8 +165,14 @@ impl Master {
     ) -> Result<MasterReply, MasterError> {
         self.catalog.check_holder(who, holder)?;
         self.clients.packs.insert(holder, now);
-        let is_scarce = self.grace_is_over(now) && !self.has_room(self.config.replication / 2 + 1);
-        let back = self.clients.recalls.contains_key(&holder) || is_scarce;
+        if self.is_out_of_space(now) {
+            return Err(MasterError::NotEnoughServers { needed: self.default_quorum(), live: 0 });
+        }
+        let is_scarce = self.grace_is_over(now) && !self.has_room(self.default_quorum());
+        let back = self.clients.recalls.contains_key(&holder) || self.catalog.is_revoked(holder) || is_scarce;
+        if !back {
+            self.clients.availability.last_lease = now;
+        }
         Ok(MasterReply::Renewed { back, clock: self.wall.at(now) })
     }
 
@@ -113,38 +184,77 @@ impl Master {
         by: &str,
         fx: &mut Fx,
     ) -> Result<(), MasterError> {
-        let takes_bytes =
-            !holders.is_empty() && self.servers.usable().count() > usize::from(self.config.replication / 2);
         for holder in &holders {
             let new = Wanted { since: now, last: now, could_since: now, by: String::new(), is_ending: false };
             let wanted = self.clients.recalls.entry(*holder).or_insert(new);
             (wanted.last, wanted.by) = (now, by.into());
-            if !takes_bytes {
-                wanted.could_since = now;
-            }
-            // A new leader counts from its own beginning.
-            let is_silent = self.clients.packs.get(holder).is_some_and(|heard| now >= *heard + LOAN_SILENCE);
-            if (is_silent || now >= wanted.could_since + PATIENCE)
-                && !core::mem::replace(&mut wanted.is_ending, true)
-            {
-                reached!("loans.holder_ended");
-                let (host, user) = self.catalog.holder_names(*holder).unwrap_or_default();
-                let text = alloc::format!(
-                    "the mount of {user} on {host} does not give back what it has on loan, and {by} waits: it loses what it has not sent"
-                );
-                fx.note(Level::Warn, text);
-                self.propose(now, Change::EndPack { identity: as_root(), pack: *holder });
+            if let Some(reason) = self.reason_to_revoke(now, *holder) {
+                self.revoke(now, *holder, reason, fx);
             }
         }
         if holders.is_empty() { Ok(()) } else { Err(on_loan()) }
     }
 
-    /// Ends loans that nobody will ever give back.
+    /// Why a recalled holder's time is up, if it is. Each rule waits until the holder has stopped answering from memory.
+    fn reason_to_revoke(&self, now: Time, holder: FileId) -> Option<&'static str> {
+        let wanted = self.clients.recalls.get(&holder).filter(|wanted| !wanted.is_ending)?;
+        let Availability { reachable_since, last_lease, .. } = self.clients.availability;
+        let heard = *self.clients.packs.get(&holder)?;
+        if now >= heard.max(reachable_since) + LOAN_SILENCE {
+            return Some("it does not respond");
+        }
+        if now >= wanted.could_since.max(reachable_since) + PATIENCE {
+            return Some("it has not flushed its changes in time");
+        }
+        let is_blocking = now >= wanted.since + FULL_CLUSTER_TIMEOUT && now >= last_lease + LOAN_SILENCE;
+        (is_blocking && self.allows_replay() && self.is_out_of_space(now)).then_some("the cluster is full")
+    }
+
+    fn allows_replay(&self) -> bool {
+        self.catalog.rules().level >= levels::SAFETY
+    }
+
+    fn revoke(&mut self, now: Time, holder: FileId, reason: &str, fx: &mut Fx) {
+        reached!("loans.holder_ended");
+        let Some(wanted) = self.clients.recalls.get_mut(&holder) else { return };
+        wanted.is_ending = true;
+        let (host, user) = self.catalog.holder_names(holder).unwrap_or_default();
+        let by = &wanted.by;
+        let text = alloc::format!(
+            "revoking the delegations of the mount of {user} on {host}: {reason}, and {by} is waiting. Its queued changes are not in the cluster"
+        );
+        fx.note(Level::Warn, text);
+        let change = match self.allows_replay() {
+            true => Change::RevokeDelegations { holder },
+            false => Change::EndPack { identity: as_root(), pack: holder },
+        };
+        self.propose(now, change);
+    }
+
+    /// Restarts the recall timeouts while holders cannot flush, whether or not a client is waiting at the moment.
+    pub(super) fn suspend_recalls(&mut self, now: Time) {
+        let waiting_at = (self.backlog() > 0).then(|| self.catalog.applied());
+        let before = core::mem::replace(&mut self.clients.availability.waiting_at, waiting_at);
+        let is_log_stalled = self.log.is_full() || waiting_at.is_some() && waiting_at == before;
+        if !self.clients.recalls.is_empty() && (is_log_stalled || !self.has_write_quorum()) {
+            self.clients.recalls.values_mut().for_each(|wanted| wanted.could_since = now);
+        }
+    }
+
+    /// Ends holders whose mounts are gone, revoked or not.
     pub(super) fn end_abandoned_loans(&mut self, now: Time, fx: &mut Fx) {
         let silent =
             self.clients.packs.iter().filter(|(_, heard)| now >= **heard + ABANDONED).map(|(pack, _)| *pack);
-        let holders = silent.filter(|pack| self.catalog.is_holder(*pack)).collect();
-        let _ = self.recall_loans(now, holders, "the master", fx);
+        let holders: Vec<FileId> = silent.filter(|pack| self.catalog.is_holder(*pack)).collect();
+        for holder in holders {
+            self.clients.packs.insert(holder, now);
+            let (host, user) = self.catalog.holder_names(holder).unwrap_or_default();
+            let text = alloc::format!(
+                "ending the delegations of the mount of {user} on {host}: it has not responded for a day"
+            );
+            fx.note(Level::Info, text);
+            self.propose(now, Change::EndPack { identity: as_root(), pack: holder });
+        }
     }
 
     /// Who holds whom up.

@@ -8,6 +8,7 @@ use super::catalog::Event;
 use super::command::{Change, Command};
 use super::deletes::OneByOne;
 use super::levels;
+use super::loans::Availability;
 use super::log::oplog::Outcome;
 use super::raft::Group;
 use super::requests::NO_SPACE;
@@ -138,7 +139,10 @@ impl Master {
             Message::MasterRequest { client, request, identity, stale_ms, body } => {
                 self.on_request(now, from, (client, request), identity, stale_ms, body, fx);
             }
-            Message::FromServer(message) => self.on_server_message(now, from, message, fx),
+            Message::FromServer(message) => {
+                self.note_contact(now);
+                self.on_server_message(now, from, message, fx);
+            }
             Message::Masters(letter) if self.access.is_master(&from) => {
                 let is_asked = !self.clients.waiters.is_empty();
                 self.drive(now, fx, |group, view, out| group.hear_master(view, &letter, is_asked, out));
@@ -188,6 +192,7 @@ impl Master {
                 fx.send(peer, keys);
             }
             self.group.leaders_key = self.access.key();
+            self.suspend_recalls(now);
             // Only what has to be logged waits for a full disk: copies do not.
             let is_trusted = self.is_trusted(now);
             if !self.log.is_full() && is_trusted {
@@ -394,6 +399,7 @@ impl Master {
             Change::SealGroup { group, .. } => self.chunks.coder.on_sealed(group),
             Change::EndGroup { group } | Change::DissolveGroup { group } => self.chunks.coder.on_ended(group),
             Change::StepClock { .. } => self.wall.on_stepped(),
+            Change::RevokeDelegations { holder } => drop(self.clients.recalls.remove(&holder)),
             _ => {}
         }
         if let Some(asked) = asked {
@@ -480,6 +486,7 @@ impl Master {
         self.clients.uploads = self.catalog.uploads().map(|(upload, _)| (upload, now)).collect();
         self.clients.packs = self.catalog.packs().map(|pack| (pack, now)).collect();
         self.clients.recalls.clear();
+        self.clients.availability = Availability::new(now);
         fx.note(
             Level::Info,
             format!("serving {} from log record {} on", self.catalog.cluster(), self.catalog.applied()),

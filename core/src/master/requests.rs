@@ -14,7 +14,7 @@ use super::catalog::dedup::{Dedup, Outcome};
 use super::catalog::{Catalog, OpenChunk, as_root, resolve_options};
 use super::command::Change;
 use super::levels;
-use super::loans::Recalls;
+use super::loans::{Availability, Recalls};
 use super::machine::{Fx, Phase, audit};
 use super::survey::About;
 use crate::config::{MasterConfig, ms};
@@ -43,6 +43,7 @@ pub(super) struct Clients {
     /// The same of packs.
     pub(super) packs: BTreeMap<FileId, Time>,
     pub(super) recalls: Recalls,
+    pub(super) availability: Availability,
     /// Who waits for the outcome of a proposed change.
     pub(super) waiters: BTreeMap<(ClientId, RequestId), Vec<Peer>>,
     /// Refusals that did not go through the log.
@@ -57,6 +58,7 @@ impl Clients {
             uploads: BTreeMap::new(),
             packs: BTreeMap::new(),
             recalls: Recalls::new(),
+            availability: Availability::default(),
             waiters: BTreeMap::new(),
             refused: Dedup::new(remembered),
             requests: 0,
@@ -88,6 +90,7 @@ impl Master {
             );
             if !(is_upkeep && self.is_ready()) {
                 self.group.callers.on_client(now, asked.0);
+                self.note_contact(now);
             }
             if let Err(error) = self.readiness(now)
                 && !(self.is_ready() && self.is_served_early(&body))

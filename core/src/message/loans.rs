@@ -13,6 +13,9 @@ use crate::time::{Span, UnixMs};
 /// Loans end for who waits when the master has not heard of their holder for so long.
 pub(crate) const LOAN_SILENCE: Span = Span::from_ms(10_000);
 
+/// The most file data that a holder acknowledges before it is stored.
+pub(crate) const MAX_QUEUED_BYTES: usize = 64 << 20;
+
 /// The most steps of one request, and the most that they may [weigh](Step::weight).
 pub(crate) const MAX_STEPS: usize = 1_000;
 pub(crate) const MAX_WEIGHT: usize = 512 << 10;

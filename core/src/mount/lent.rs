@@ -4,10 +4,12 @@
 //! All loans of a mount have one holder and go back together. Whatever this machine can't answer is asked for as without it, once all before it is in
 //! the log; if it would change names on loan, once they are given back.
 
+mod blocked;
 mod borrowing;
 mod losses;
 mod memory;
 mod queue;
+mod unsent;
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -17,14 +19,16 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
+use self::blocked::Shortage;
 use self::borrowing::{Borrowing, Streak};
 use self::losses::{Losses, lost};
 use self::memory::{Answer, Memory, Reach};
 use self::queue::{Errand, Queue};
+pub use self::unsent::{Location, Loss, Operation, QueueReport, Unsent, UnsentFile};
 use crate::client::{ClientRequest, ClientResponse, ClientResult};
 use crate::error::{ClientError, MasterError};
 use crate::id::{CallId, FileId};
-use crate::message::{Identity, MasterReply, MasterRequest, Pack, StorageOptions};
+use crate::message::{Identity, MasterReply, MasterRequest, Pack, SKEW_MS, StorageOptions};
 use crate::reached;
 use crate::time::{Span, Time, UnixMs};
 
@@ -44,7 +48,7 @@ const IDLE: Span = Span::from_ms(5_000);
 const PAUSE: Span = Span::from_ms(1_000);
 const LONGEST_PAUSE: Span = Span::from_ms(64_000);
 
-/// What a mount asks about its loans. → [`ClientResponse::Done`], but for the losses
+/// What a mount asks about its loans. → [`ClientResponse::Done`], except for [`LoanCall::Poll`]
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum LoanCall {
     /// Directories are borrowed from now on.
@@ -54,13 +58,21 @@ pub enum LoanCall {
         /// How the mount wants new files to be stored.
         options: StorageOptions,
     },
-    /// Waits until all that was done to a file or directory is in the log; with `None`, to any. A loss is told once; that of a directory for some seconds.
+    /// The host's wall clock. Writes carry its time, so new files must too, or they could appear older than earlier writes.
+    Clock(UnixMs),
+    /// Waits until all changes of a file or directory are committed; with `None`, all changes. Fails after an unacknowledged loss.
     Settle(Option<FileId>),
-    /// Fails if something of a file was lost and not told yet.
-    Check(FileId),
-    /// The files and directories of which something was lost since the last such call. They can't be changed before the next one: whoever has them
-    /// open has to be stopped by then. → [`ClientResponse::Lost`]
-    Losses,
+    /// Reports on the queue. → [`ClientResponse::Queue`]
+    Poll {
+        /// Return a copy of the queued changes, even if the queue is not blocked.
+        copy: bool,
+    },
+    /// The mount has saved the copy that [`LoanCall::Poll`] returned.
+    Saved,
+    /// Accepts a loss that [`LoanCall::Poll`] has reported, and allows changes again.
+    Acknowledge,
+    /// Queues no further changes. Returns at once.
+    Stop,
     /// Gives all back, and borrows no more.
     End,
 }
@@ -73,7 +85,6 @@ pub(crate) enum Out {
     /// The client opens a pack for appends. → [`ClientResponse::Appending`]
     Open(CallId, Arc<Identity>, Pack),
     Reply(CallId, ClientResult),
-    Alarm(String),
 }
 
 /// A call of the mount's.
@@ -92,7 +103,7 @@ enum Wait {
     Ask(u64),
     /// Then this is its answer.
     Tell(u64, ClientResponse),
-    Settle(u64, Option<FileId>),
+    Settle(u64),
     /// Room in the queue, or the end of the loans.
     Change,
 }
@@ -120,6 +131,7 @@ struct Holding {
     clock: (UnixMs, Time),
     used: Time,
     state: State,
+    shortage: Shortage,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -150,6 +162,10 @@ pub struct Lent {
     /// Files that are being changed by asking, and those that were while the last loan was asked for: that may tell of them as they were before.
     changing: BTreeMap<CallId, FileId>,
     changed_meanwhile: BTreeSet<FileId>,
+    /// The paths of deletions in flight that have overtaken a blocked queue.
+    deleting: BTreeMap<CallId, String>,
+    /// The last [`LoanCall::Clock`], and when it came.
+    host_clock: Option<(UnixMs, Time)>,
     paused_until: Time,
     pause: Span,
     losses: Losses,
@@ -197,19 +213,23 @@ impl Lent {
 
     /// Answers a call, passes it on, or has it wait.
     fn take(&mut self, now: Time, call: Call) {
-        match &call.request {
-            ClientRequest::Loans(asked) => return self.on_loan_call(now, asked.clone(), call),
-            ClientRequest::Edit { file, .. } if self.losses.is_fenced(*file) => {
-                return self.out.push_back(Out::Reply(call.id, Err(lost())));
-            }
-            _ => {}
+        if let ClientRequest::Loans(asked) = &call.request {
+            return self.on_loan_call(now, asked.clone(), call);
         }
+        if let Err(error) = self.losses.check()
+            && memory::goes_on_with(&call.request)
+        {
+            return self.out.push_back(Out::Reply(call.id, Err(error)));
+        }
+        let at = self.time_of_change(now);
         let Some(holding) = &mut self.holding else { return self.ask(now, call) };
+        if holding.is_blocked() {
+            return self.take_while_blocked(now, call);
+        }
         if now >= holding.answers_until {
             holding.leave();
         }
         if holding.state == State::Answers && call.identity == holding.identity {
-            let at = holding.masters_time(now);
             match holding.memory.answer(&call.request, holding.queue.room(), at) {
                 Some(Answer::Known(result)) => return self.out.push_back(Out::Reply(call.id, result)),
                 Some(Answer::Done { response, entry, takes_rights }) => {
@@ -237,32 +257,58 @@ impl Lent {
         }
     }
 
+    /// The time of a change made now: by the host's clock, unless the master would reject that as too far off.
+    fn time_of_change(&self, now: Time) -> UnixMs {
+        let masters = self.holding.as_ref().map_or(UnixMs(0), |holding| advanced(holding.clock, now));
+        let hosts = self.host_clock.map(|clock| advanced(clock, now));
+        hosts.filter(|hosts| hosts.0.abs_diff(masters.0) <= SKEW_MS).unwrap_or(masters)
+    }
+
     fn on_loan_call(&mut self, now: Time, asked: LoanCall, call: Call) {
-        let result = match asked {
-            LoanCall::Begin { host, options } => {
-                (self.host, self.options) = (Some(host), options);
-                Ok(ClientResponse::Done)
-            }
-            LoanCall::Check(file) => self.losses.check(file).map(|()| ClientResponse::Done),
-            LoanCall::Losses => Ok(ClientResponse::Lost(self.losses.hand_over())),
+        let mut result = Ok(ClientResponse::Done);
+        match asked {
+            LoanCall::Begin { host, options } => (self.host, self.options) = (Some(host), options),
+            LoanCall::Clock(clock) => self.host_clock = Some((clock, now)),
+            LoanCall::Poll { copy } => result = Ok(ClientResponse::Queue(self.report(copy))),
+            LoanCall::Saved => self
+                .holding
+                .iter_mut()
+                .for_each(|holding| holding.shortage.is_saved = holding.state > State::Answers),
+            LoanCall::Acknowledge => result = self.losses.acknowledge().and(result),
             LoanCall::Settle(file) => {
                 let holding = self
                     .holding
                     .as_ref()
                     .filter(|holding| file.is_none_or(|file| holding.memory.may_have(file)));
                 let end = holding.map_or(0, |holding| holding.queue.end());
-                return self.waiting.push_back((call, Wait::Settle(end, file)));
+                return self.waiting.push_back((call, Wait::Settle(end)));
             }
+            LoanCall::Stop => self.stop(),
             LoanCall::End => {
-                self.host = None;
-                if let Some(holding) = &mut self.holding {
-                    holding.leave();
+                self.stop();
+                if self.holding.is_some() {
                     return self.waiting.push_back((call, Wait::Change));
                 }
-                self.losses.tell(now, None).map(|()| ClientResponse::Done)
+                result = self.losses.check().and(result);
             }
-        };
+        }
         self.out.push_back(Out::Reply(call.id, result));
+    }
+
+    fn stop(&mut self) {
+        self.host = None;
+        self.holding.iter_mut().for_each(Holding::leave);
+    }
+
+    fn report(&mut self, copy: bool) -> QueueReport {
+        if let Some(loss) = self.losses.report() {
+            return QueueReport::Lost(loss);
+        }
+        match self.holding.as_ref().filter(|holding| holding.queue.done() < holding.queue.end()) {
+            None => QueueReport::Empty,
+            Some(holding) if copy || holding.needs_copy() => QueueReport::Copy(holding.unsent()),
+            Some(_) => QueueReport::Pending,
+        }
     }
 
     fn number(&mut self, own: Own) -> CallId {
@@ -285,6 +331,11 @@ impl Lent {
             );
             if self.changing.remove(&id).is_some() && is_open {
                 self.streak.doubt(now);
+            }
+            if let Some((path, holding)) = self.deleting.remove(&id).zip(self.holding.as_mut())
+                && result.is_ok()
+            {
+                holding.memory.remove(&path);
             }
             return self.out.push_back(Out::Reply(id, result));
         };
@@ -322,22 +373,22 @@ impl Lent {
         {
             self.lose();
         }
+        self.holding.iter_mut().for_each(|holding| holding.note_shortage(now));
+        let is_blocked = self.holding.as_ref().is_some_and(Holding::is_blocked);
         for (call, wait) in core::mem::take(&mut self.waiting) {
             let is_sent =
                 |end: &u64| self.holding.as_ref().is_none_or(|holding| holding.queue.has_sent(*end));
             let result = match wait {
                 Wait::Tell(end, response) if is_sent(&end) => Ok(response),
-                Wait::Settle(end, file) if is_sent(&end) => {
-                    self.losses.tell(now, file).map(|()| ClientResponse::Done)
-                }
+                Wait::Settle(end) if is_sent(&end) => self.losses.check().map(|()| ClientResponse::Done),
                 Wait::Ask(end) if is_sent(&end) => {
                     self.ask(now, call);
                     continue;
                 }
-                _ if now >= call.since + self.patience => {
-                    let trouble =
-                        self.holding.as_ref().map(|holding| holding.queue.trouble()).unwrap_or_default();
-                    Err(ClientError::Timeout(format!("what was done before is not stored yet: {trouble}")))
+                _ if now >= call.since + self.patience => Err(self.timeout()),
+                Wait::Ask(_) if is_blocked => {
+                    self.take(now, call);
+                    continue;
                 }
                 Wait::Change => {
                     self.take(now, call);
@@ -353,19 +404,28 @@ impl Lent {
         self.tend(now);
     }
 
-    /// The holder has ended. What it has not sent is never sent, nor what waits behind that.
-    fn lose(&mut self) {
-        let Some(holding) = &mut self.holding else { return };
-        let (sent, (count, files)) = (holding.queue.done(), holding.queue.give_up());
-        if count == 0 {
-            return;
+    /// The error of a call that has waited for the queue for too long.
+    fn timeout(&self) -> ClientError {
+        let holding = self.holding.as_ref();
+        if let Some(full) = holding.and_then(|holding| holding.shortage.error.clone()) {
+            return ClientError::Master(full);
         }
+        let trouble = holding.and_then(|holding| holding.queue.trouble());
+        let why = trouble.as_deref().unwrap_or("the cluster has not responded");
+        ClientError::Timeout(format!("earlier changes of this mount are not stored yet: {why}"))
+    }
+
+    /// The master accepts no further steps. The rest of the queue is lost, and so are the changes that wait behind it.
+    fn lose(&mut self) {
+        let Some(holding) =
+            self.holding.as_mut().filter(|holding| holding.queue.done() < holding.queue.end())
+        else {
+            return;
+        };
         reached!("loans.changes_lost");
-        let (names, why) = (holding.memory.names_of(&files), holding.queue.trouble());
-        self.out.push_back(Out::Alarm(format!(
-            "{count} changes that nobody had synced may be lost, of {names}: {why}"
-        )));
-        self.losses.add(files, |file| holding.memory.is_directory(file));
+        let (sent, unsent) = (holding.queue.done(), holding.unsent());
+        let reason = holding.queue.trouble().unwrap_or_else(|| "the master has ended the delegation".into());
+        self.losses.add(Loss { reason, affected: holding.queue.give_up(), unsent });
         for (call, wait) in core::mem::take(&mut self.waiting) {
             match wait {
                 Wait::Tell(end, _) if end > sent => self.out.push_back(Out::Reply(call.id, Err(lost()))),
@@ -410,13 +470,12 @@ impl Lent {
     }
 }
 
-impl Holding {
-    /// What the master's clock shows by now.
-    fn masters_time(&self, now: Time) -> UnixMs {
-        let (shown, heard) = self.clock;
-        UnixMs(shown.0.saturating_add(now.since(heard).as_ms()))
-    }
+/// What a clock shows by now, given one reading and the time of that reading.
+fn advanced((shown, heard): (UnixMs, Time), now: Time) -> UnixMs {
+    UnixMs(shown.0.saturating_add(now.since(heard).as_ms()))
+}
 
+impl Holding {
     /// It answers no more, and gives back when all is sent.
     fn leave(&mut self) {
         self.state = self.state.max(State::Leaves);
@@ -425,10 +484,12 @@ impl Holding {
     /// Returns whether the master has just called the loans back.
     fn on_renewed(&mut self, now: Time, sent: Time, result: ClientResult) -> bool {
         self.renew_at = Some(now + RENEW);
+        self.shortage.error = None;
         match result {
             Ok(ClientResponse::Master(MasterReply::Renewed { back: false, clock })) => {
                 // A clock that is heard late must not make later files older.
-                (self.answers_until, self.clock) = (sent + HOLDS, (clock.max(self.masters_time(now)), now));
+                (self.answers_until, self.clock) =
+                    (sent + HOLDS, (clock.max(advanced(self.clock, now)), now));
                 false
             }
             Ok(_) => {
@@ -438,6 +499,11 @@ impl Holding {
             }
             Err(ClientError::Master(MasterError::UploadGone(_))) => {
                 self.state = self.state.max(State::Ended);
+                false
+            }
+            Err(ClientError::Master(full @ MasterError::NotEnoughServers { .. })) => {
+                self.shortage.error = Some(full);
+                self.leave();
                 false
             }
             Err(_) => false,

@@ -14,7 +14,7 @@ mod write_buffer;
 pub use asked::Naming;
 pub use cached::Cached;
 pub(crate) use lent::Out;
-pub use lent::{Lent, LoanCall};
+pub use lent::{Lent, LoanCall, Location, Loss, Operation, QueueReport, Unsent, UnsentFile};
 pub use links::{MAX_LINKS, target_of};
 pub use listing::{Listing, Step};
 pub use locks::{Locks, Owner};

@@ -85,6 +85,11 @@ impl WriteBuffer {
         self.waiting.iter().chain(&self.begun).map(|(at, bytes)| (*at, &bytes[..]))
     }
 
+    /// A copy of all writes, oldest first.
+    pub fn writes(&self) -> Vec<(Option<u64>, Bytes)> {
+        self.sent().chain(self.unsent()).map(|(at, bytes)| (at, Bytes::copy_from_slice(bytes))).collect()
+    }
+
     /// Whether nothing is held.
     pub fn is_empty(&self) -> bool {
         self.bytes == 0

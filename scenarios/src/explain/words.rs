@@ -3,6 +3,7 @@
 use cairn_core::client::{ClientRequest, ClientResponse, ClientResult};
 use cairn_core::disk::DiskOk;
 use cairn_core::id::{ChunkUuid, ServerId};
+use cairn_core::mount::QueueReport;
 use runtime_sim::letters::shown;
 use runtime_sim::record::{Happening, Record, What};
 
@@ -80,7 +81,8 @@ fn answer(response: &ClientResult) -> String {
             format!("Data len={}", pieces.iter().map(|piece| piece.len()).sum::<usize>())
         }
         Ok(ClientResponse::Appending { handle, length, .. }) => format!("Appending {handle} len={length}"),
-        Ok(ClientResponse::Lost(files)) => format!("Lost count={}", files.len()),
+        Ok(ClientResponse::Queue(QueueReport::Lost(loss))) => format!("Lost count={}", loss.affected.len()),
+        Ok(ClientResponse::Queue(_)) => "Queue".to_owned(),
         Ok(ClientResponse::Age(ms)) => format!("Age ms={ms:?}"),
         Ok(ClientResponse::Appended { offset }) => format!("Appended at={offset}"),
         Ok(ClientResponse::Edited { offset, length, .. }) => format!("Edited at={offset} len={length}"),

@@ -83,6 +83,7 @@ pub(super) enum Plan<'a> {
     ForgetServer(ServerId),
     BeginPack(&'a Identity, StorageOptions),
     EndPack(FileId),
+    RevokeDelegations(FileId),
     Edit(EditFiles<'a>),
     MakeNode(MakeNode<'a>),
     Unlink(changes::Discard<'a>),
@@ -123,13 +124,18 @@ impl Catalog {
             crate::reached!("catalog.retry_applied");
             return Applied { reply, events: Vec::new() };
         }
-        let holders = self.lent_against(command.origin.map(|(client, _)| client), &command.change);
+        let client = command.origin.map(|(client, _)| client);
+        let holders = self.lent_against(client, &command.change);
         if !holders.is_empty() {
             crate::reached!("loans.turned_away_late");
             return Applied { reply: Err(on_loan()), events: Vec::from([Event::LoansWanted(holders)]) };
         }
         let mut events = Vec::new();
+        let conflicts = self.replay_conflicts(client, &command.change);
         let reply = self.carry_out(&command.change, command.at, &mut events);
+        if reply.is_ok() {
+            self.revoked.forbid_replay(&conflicts);
+        }
         self.note_age(command.at);
         if let Some((client, request)) = command.origin {
             self.dedup.remember(client, request, reply.clone(), self.applied);
@@ -285,6 +291,7 @@ impl Catalog {
             Change::Drain { identity, server, draining } => self.prepare_drain(identity, *server, *draining),
             Change::BeginPack { identity, options } => self.prepare_begin_pack(identity, *options),
             Change::EndPack { identity, pack } => self.prepare_end_pack(identity, *pack),
+            Change::RevokeDelegations { holder } => Ok(Plan::RevokeDelegations(*holder)),
             Change::Edit { identity, pack, edits, undelete_ms } => {
                 self.prepare_edit(identity, *pack, edits, *undelete_ms)
             }
@@ -473,6 +480,7 @@ impl Catalog {
                 self.end_loan(pack, at);
                 self.commit_end_pack(pack, at, events);
             }
+            Plan::RevokeDelegations(holder) => self.commit_revoke_delegations(holder, at, events),
             Plan::Edit(plan) => return self.commit_edit(&plan, at, events),
             Plan::MakeNode(plan) => return self.commit_make_node(plan, at),
             Plan::Unlink(plan) => return MasterReply::Trashed(self.commit_discard(&plan, at)),

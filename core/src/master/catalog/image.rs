@@ -13,7 +13,7 @@ use super::files::snapshot_only::SnapshotOnly;
 use super::files::tails::Tails;
 use super::files::uploads::Uploads;
 use super::history::History;
-use super::loans::Loans;
+use super::loans::{Loans, Revoked};
 use super::locks::Locks;
 use super::masters::Masters;
 use super::members::Members;
@@ -33,7 +33,7 @@ use crate::tree::image::Image;
 /// has the members as well, and is only written if there are any. Version 5 has packs and the numbers of contents, and is written from
 /// level 4 of the log on, which earlier releases don't read either; version 6 has locks, classes, snapshots and the names of files that have several, from
 /// level 5 on. Version 7, from level 6 on, has [`Latest`] and a tree of how files were stored. Version 8 has ages, groups with a tree, and loans. It is only
-/// written once something was cold, or while something is lent.
+/// written once something was cold, or while something is lent. Version 9 adds revoked delegations, and is only written while there are any.
 type Head = (ClusterId, u32, u64, UnixMs, Rules);
 
 /// Everything but the trees, in this order.
@@ -47,6 +47,9 @@ type Latest = (Ledger, bool, bool);
 
 /// What came with version 8, but for the loans.
 type Cold = (Ages, Groups);
+
+/// All of version 8, but for the trees.
+type Version8 = (Rest<(Head, u64, Masters, Members)>, (Packs, u64, Locks, Later), Latest, Cold, Loans);
 
 /// Trees of the present; those of snapshots follow.
 const TREES: usize = 9;
@@ -90,12 +93,15 @@ impl Catalog {
         if self.image_version() >= 8 {
             rest.extend(codec::encode(&(&self.classes.ages, &self.chunks.groups, &self.loans)));
         }
+        if self.image_version() >= 9 {
+            rest.extend(codec::encode(&self.revoked));
+        }
         let Namespace { nodes, entries, extents, notes, contents, links, .. } = &self.namespace;
         let (stored, groups) = (&self.classes.stored, &self.chunks.groups.rows);
         let trees =
             [nodes, entries, &extents.rows, &self.chunks.chunks, notes, contents, links, stored, groups];
         let count = match self.image_version() {
-            8 => 9,
+            8.. => 9,
             7 => 8,
             6 => 7,
             5 => 6,
@@ -110,6 +116,7 @@ impl Catalog {
     /// The format version of [`Catalog::image`].
     pub(in crate::master) fn image_version(&self) -> u32 {
         match self.has_members() {
+            _ if !self.revoked.is_empty() => 9,
             _ if self.has_cold() || !self.loans.is_empty() => 8,
             _ if self.joins_parts() => 7,
             _ if self.knows_mounts() => 6,
@@ -147,7 +154,7 @@ impl Catalog {
             <[_; TREES]>::try_from(trees).ok()?;
         let mut changed = (Packs::new(), 0, Locks::default(), Later::default());
         let mut latest_part = Latest::default();
-        let (mut cold, mut loans) = <(Cold, Loans)>::default();
+        let (mut cold, mut loans, mut revoked) = <(Cold, Loans, Revoked)>::default();
         let rest = match version {
             1 => {
                 let (head, a, b, c, d, e, f, g, h, i) =
@@ -183,12 +190,16 @@ impl Catalog {
                 (rest, changed, latest_part) = codec::decode::<All, MOST_BYTES>(&image.rest).ok()?;
                 rest
             }
-            _ => {
-                type All =
-                    (Rest<(Head, u64, Masters, Members)>, (Packs, u64, Locks, Later), Latest, Cold, Loans);
+            8 => {
                 let rest;
                 (rest, changed, latest_part, cold, loans) =
-                    codec::decode::<All, MOST_BYTES>(&image.rest).ok()?;
+                    codec::decode::<Version8, MOST_BYTES>(&image.rest).ok()?;
+                rest
+            }
+            _ => {
+                let rest;
+                ((rest, changed, latest_part, cold, loans), revoked) =
+                    codec::decode::<(Version8, Revoked), MOST_BYTES>(&image.rest).ok()?;
                 rest
             }
         };
@@ -226,6 +237,7 @@ impl Catalog {
             packs,
             locks,
             loans,
+            revoked,
             classes,
             snapshots,
             memory_only,

@@ -2,6 +2,7 @@
 //! the requests that it stands for, with the numbers and times that its programs were told.
 
 mod door;
+mod revoked;
 mod trees;
 
 use alloc::boxed::Box;
@@ -26,6 +27,7 @@ use crate::message::{
 use crate::mount::numbered;
 use crate::time::UnixMs;
 
+pub(super) use self::revoked::Revoked;
 pub use self::trees::not_lent;
 
 /// Who changes something above a loan looks at all of them.
@@ -62,6 +64,19 @@ impl Loans {
             self.lent.retain(|_, holder| *holder != pack);
         }
     }
+}
+
+/// The state of one holder of delegations.
+#[derive(Clone, Copy, Debug)]
+pub struct HolderStatus<'a> {
+    /// The pack that identifies it.
+    pub holder: FileId,
+    /// The host name that its mount reported.
+    pub host: &'a str,
+    /// How many of its steps are committed.
+    pub done: u64,
+    /// Whether the master has revoked its delegations.
+    pub is_revoked: bool,
 }
 
 /// A record of steps.
@@ -139,6 +154,21 @@ impl Catalog {
         self.loans.holders.contains_key(&pack)
     }
 
+    /// All holders of delegations, including revoked ones.
+    pub fn holders(&self) -> impl Iterator<Item = HolderStatus<'_>> {
+        self.loans.holders.iter().map(|(id, Holder { host, done, .. })| HolderStatus {
+            holder: *id,
+            host,
+            done: *done,
+            is_revoked: self.is_revoked(*id),
+        })
+    }
+
+    /// The number of holders whose delegations are in force.
+    pub(in crate::master) fn active_holders(&self) -> usize {
+        self.loans.holders.len() - self.revoked.len()
+    }
+
     /// The machine and the user that a holder is.
     pub(in crate::master) fn holder_names(&self, holder: FileId) -> Option<(&str, &str)> {
         let user = self.namespace.names.text(self.namespace.node(holder)?.owner);
@@ -205,6 +235,7 @@ impl Catalog {
     /// Whether who asks can have one more loan.
     fn may_hold(&self, plan: Steps<'_>) -> bool {
         self.loans.lent.len() < MAX_LOANS
+            && !self.is_revoked(plan.holder)
             && (plan.holder == FileId(0)
                 || self.check_holder((plan.identity, plan.client), plan.holder).is_ok())
     }
@@ -260,9 +291,11 @@ impl Catalog {
             return Err(MasterError::InvalidArgument(format!("the number {from} is not this holder's")));
         }
         if !self.is_lent_to(plan.holder, &step.change) {
-            return Err(MasterError::InvalidArgument(
-                "this is no change of what the holder has on loan".into(),
-            ));
+            let why = match self.is_revoked(plan.holder) {
+                true => "another client changed the directory after the master revoked its delegation",
+                false => "the change is outside the holder's delegated directories",
+            };
+            return Err(MasterError::InvalidArgument(why.into()));
         }
         let at = if step.at.0.abs_diff(at.0) <= SKEW_MS { step.at } else { at };
         let (change, next) = (plan.change(&step.change)?, self.namespace.number_from(step.number));
@@ -286,7 +319,13 @@ impl Catalog {
 
     /// Whether all that a step names is in a holder's directories, and it takes none of those away.
     fn is_lent_to(&self, holder: FileId, step: &LentChange) -> bool {
-        let is_own = |id: FileId| self.holder_above(id) == Some(holder);
+        let is_own = |id: FileId| {
+            self.holder_above(id).map_or_else(|| self.may_replay_at(holder, id), |its| its == holder)
+        };
+        let may_remove = |path: &str| {
+            self.node_at(path)
+                .is_none_or(|id| !self.loans.lent.contains_key(&id) && !self.revoked.protects(holder, id))
+        };
         let is_inside = |path: &str| self.start_of(path).is_some_and(|(directory, _)| is_own(directory));
         let is_file = |path: &str| {
             self.node_at(path)
@@ -296,11 +335,11 @@ impl Catalog {
         match step {
             LentChange::Borrow { .. } | LentChange::BorrowTree { .. } => false,
             LentChange::Make { path, .. } => is_inside(path),
-            LentChange::Unlink { path, .. } => {
-                is_inside(path) && self.node_at(path).is_none_or(|id| !self.loans.lent.contains_key(&id))
-            }
+            LentChange::Unlink { path, .. } => is_inside(path) && may_remove(path),
             // Nobody has looked how long the paths below a directory would be.
-            LentChange::Move { from, to, .. } => is_inside(from) && is_inside(to) && is_file(from),
+            LentChange::Move { from, to, .. } => {
+                is_inside(from) && is_inside(to) && is_file(from) && may_remove(to)
+            }
             LentChange::Attributes { file, .. } => is_own(*file),
             LentChange::Edits { edits } => edits.iter().all(|edit| {
                 let is_plain = matches!(

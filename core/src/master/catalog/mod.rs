@@ -27,7 +27,7 @@ pub use files::chunks::{Chunk, ChunkState, OpenChunk, Owner};
 pub(super) use files::groups::parity_of;
 pub use files::groups::{Group, GroupBytes, GroupRole};
 pub use files::uploads::{Upload, resolve_options};
-pub use loans::{not_lent, on_loan};
+pub use loans::{HolderStatus, not_lent, on_loan};
 pub use masters::Seat;
 pub use members::{Account, MAX_INVITATIONS, MAX_MEMBERS, MAX_VALID_MS};
 pub(super) use names::permission::{ROOT_USER, as_root};
@@ -47,7 +47,7 @@ use self::files::packs::Packs;
 use self::files::tails::Tails;
 use self::files::uploads::Uploads;
 use self::history::History;
-use self::loans::Loans;
+use self::loans::{Loans, Revoked};
 use self::locks::Locks;
 use self::masters::Masters;
 use self::members::Members;
@@ -182,6 +182,7 @@ pub struct Catalog {
     packs: Packs,
     locks: Locks,
     loans: Loans,
+    revoked: Revoked,
     /// See [`Change::Windows`](super::command::Change::Windows).
     windows: bool,
     classes: Classes,
@@ -289,6 +290,9 @@ impl Catalog {
         }
         if !self.loans.is_empty() {
             self.loans.hash(&mut hasher);
+        }
+        if !self.revoked.is_empty() {
+            self.revoked.hash(&mut hasher);
         }
         if self.classes.is_used() {
             self.classes.hash(&mut hasher);

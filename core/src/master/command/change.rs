@@ -725,4 +725,9 @@ changes! {
         /// The group.
         group: ChunkId,
     }
+    /// Opens a holder's directories to other clients. The holder may still send its queued changes, unless they conflict.
+    100 = RevokeDelegations {
+        /// The pack that identifies the holder.
+        holder: FileId,
+    }
 }

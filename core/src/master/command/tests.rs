@@ -255,6 +255,7 @@ fn examples() -> Vec<Change> {
         Change::Windows {},
         Change::SetCold { identity: staff(), path: "/d".into(), replicas: 3, after_ms: 9, at_once: true },
         Change::DissolveGroup { group: ChunkId(9) },
+        Change::RevokeDelegations { holder: FileId(8) },
     ]
 }
 
@@ -342,6 +343,7 @@ fn every_record_is_the_documented_bytes() {
     75 00cc00000000000000
     76 00cc00000000000000010000000000000075010000000000000001000000000000006702000000000000002f6403090000000000000001
     77 00cc000000000000000900000000000000
+    100 00cc000000000000000800000000000000
     ");
 }
 

@@ -1,5 +1,7 @@
 //! Directories on loan: a mount's machine beside a master, with no chunkserver that takes its bytes.
 
+mod full;
+mod revocation;
 mod trees;
 
 use alloc::collections::{BTreeMap, VecDeque};
@@ -10,7 +12,7 @@ use super::*;
 use crate::client::{ClientRequest, ClientResponse, ClientResult, FileEdit};
 use crate::error::ClientError;
 use crate::master::catalog::{Catalog, on_loan};
-use crate::mount::{Lent, LoanCall, Out, numbered};
+use crate::mount::{Lent, LoanCall, Out, QueueReport, numbered};
 
 const SERVERS: &[u64] = &[1, 2, 3];
 const HOST: u64 = 77;
@@ -24,6 +26,8 @@ struct Host {
     answers: BTreeMap<CallId, ClientResult>,
     calls: u64,
     appended: u64,
+    /// Appends get no response.
+    is_full: bool,
 }
 
 impl Host {
@@ -44,7 +48,7 @@ impl Host {
         let identity = Arc::new(Identity { user: user.into(), groups: Vec::from(["staff".into()]) });
         let (unsent, answers, calls, appended) = Default::default();
         let lent = Lent::new("laptop".into(), Span::from_ms(60_000), StorageOptions::default());
-        (Host { rig, lent, identity, unsent, answers, calls, appended }, above)
+        (Host { rig, lent, identity, unsent, answers, calls, appended, is_full: false }, above)
     }
 
     fn call(&mut self, request: impl Into<Asked>) -> CallId {
@@ -80,21 +84,26 @@ impl Host {
         self.rig.pass(30 * u64::from(self.lent.unsent().0 > 0), SERVERS);
         self.lent.go_on(self.rig.now);
         self.collect();
+        self.deliver();
+    }
+
+    fn deliver(&mut self) {
         while let Some(out) = self.unsent.pop_front() {
             let (call, result) = match out {
                 Out::Call(call, _, ClientRequest::Master(body)) => {
                     (call, self.master(body).map(ClientResponse::Master).map_err(ClientError::Master))
                 }
+                Out::Call(_, _, ClientRequest::Append { .. }) if self.is_full => continue,
                 Out::Call(call, _, ClientRequest::Append { record, .. }) => {
                     self.appended += record.len() as u64;
                     (call, Ok(ClientResponse::Appended { offset: self.appended - record.len() as u64 }))
                 }
                 Out::Call(call, ..) => (call, Ok(ClientResponse::Done)),
                 Out::Open(call, _, Pack { file, .. }) => {
-                    self.master(tail_of(file)).unwrap();
+                    assert!(self.master(tail_of(file)).is_ok() || self.is_full);
                     (call, Ok(ClientResponse::Appending { handle: HandleId(1), file, length: 0, term: 0 }))
                 }
-                Out::Reply(..) | Out::Alarm(_) => continue,
+                Out::Reply(..) => continue,
             };
             self.lent.on_reply(self.rig.now, call, result);
             self.collect();
@@ -104,6 +113,24 @@ impl Host {
     fn holder(&self) -> Option<FileId> {
         let catalog = self.rig.master.catalog();
         catalog.packs().find(|pack| catalog.is_holder(*pack))
+    }
+
+    fn is_revoked(&self) -> bool {
+        self.rig.master.catalog().holders().any(|holder| holder.is_revoked)
+    }
+
+    fn poll(&mut self) -> QueueReport {
+        match self.at_once(LoanCall::Poll { copy: false }) {
+            Some(Ok(ClientResponse::Queue(report))) => report,
+            other => panic!("a report, not {other:?}"),
+        }
+    }
+
+    /// The result of a call after everything was sent.
+    fn complete(&mut self, request: impl Into<Asked>) -> Option<ClientResult> {
+        let call = self.call(request);
+        self.send();
+        self.answers.remove(&call)
     }
 
     /// Whether somebody else is turned away.
@@ -157,6 +184,14 @@ fn borrow(change: LentChange) -> MasterRequest {
     one_step(FileId(0), 0, FileId(0), change)
 }
 
+fn unlink(directory: FileId, name: &str, is_directory: bool) -> MasterRequest {
+    MasterRequest::Unlink { path: at(directory, name), directory: is_directory, keep_ms: Some(0) }
+}
+
+fn list(directory: FileId) -> MasterRequest {
+    MasterRequest::List { path: numbered(directory), after: None, limit: 100 }
+}
+
 fn moved(from: String, to: String, replace: bool) -> MasterRequest {
     MasterRequest::Move { from, to, replace, keep_ms: None }
 }
@@ -208,7 +243,6 @@ fn the_master_comes_to_what_programs_were_told() {
             host.rig.pass(10, SERVERS);
             assert!(matches!(host.at_once(call), Some(Ok(_))));
         }
-        let list = |directory| MasterRequest::List { path: numbered(directory), after: None, limit: 10 };
         let plain = |reply| match reply {
             MasterReply::Entries { entries, .. } => entries
                 .into_iter()
@@ -238,7 +272,7 @@ fn others_wait_for_what_is_lent_and_for_what_is_above_it() {
     let path = String::from;
     let harmless = [
         stat("/above"),
-        MasterRequest::List { path: path("/above"), after: None, limit: 10 },
+        MasterRequest::List { path: path("/"), after: None, limit: 10 },
         MasterRequest::Mkdir { path: path("/above/beside"), parents: true, mode: 0o755 },
         MasterRequest::CreateSnapshot { path: path("/elsewhere"), name: path("s") },
     ];
@@ -246,6 +280,8 @@ fn others_wait_for_what_is_lent_and_for_what_is_above_it() {
     let files = Vec::from([FileToDelete { path: path("/above/top/unsent"), only: None }]);
     for request in [
         stat("/above/top/unsent"),
+        MasterRequest::List { path: path("/above"), after: None, limit: 10 },
+        MasterRequest::ListTrash { after: None, limit: 10 },
         MasterRequest::StatFile { file },
         MasterRequest::LocateFile { file, offset: 0, length: 1 },
         make(top, "unsent", 0o644),
@@ -301,33 +337,6 @@ fn a_silent_holder_goes_on_without_loss_if_nobody_waits() {
     host.send();
     assert_eq!(host.answers.remove(&synced), Some(Ok(ClientResponse::Done)));
     assert!(host.rig.exists("/above/top/file") && host.rig.exists("/above/top/late"));
-}
-
-#[test]
-fn a_silent_holder_ends_ten_seconds_after_a_leader_began_and_tells_what_is_lost() {
-    let (mut host, top) = Host::new("ann");
-    let file = told(host.at_once(make(top, "file", 0o644))).node;
-    host.send();
-    assert!(matches!(host.at_once(edit(file, [FileEdit::Stamp { modified: UnixMs(1) }])), Some(Ok(_))));
-    host.rig.pass(60_000, SERVERS);
-    host.rig = host.rig.copied(host.rig.now);
-    host.rig.settle();
-    SERVERS.iter().for_each(|server| host.rig.register(*server, 1));
-    host.rig.pass(9_900, SERVERS);
-    assert!(host.waits(stat("/above/top")) && host.holder().is_some());
-    host.rig.pass(100, SERVERS);
-    assert!(host.waits(stat("/above/top")) && host.holder().is_none());
-    let replace = host.call(moved(at(top, "file"), "/good".into(), true));
-    host.send();
-    assert!(is_lost(host.answers.remove(&replace)) && !host.rig.exists("/good"));
-    assert!(is_lost(host.at_once(edit(file, [write(0, 1)]))) && is_lost(host.at_once(LoanCall::Check(file))));
-    assert_eq!(host.at_once(LoanCall::Losses), Some(Ok(ClientResponse::Lost(Vec::from([file])))));
-    host.at_once(LoanCall::Losses);
-    for file in [Some(file), None] {
-        assert!(is_lost(host.at_once(LoanCall::Settle(file))));
-        host.rig.pass(10_000 * u64::from(file.is_none()), SERVERS);
-        assert_eq!(host.at_once(LoanCall::Settle(file)), Some(Ok(ClientResponse::Done)));
-    }
 }
 
 #[test]
@@ -424,36 +433,11 @@ fn a_holder_that_lives_is_not_ended_for_bytes_that_no_chunkserver_is_there_for()
 }
 
 #[test]
-fn what_lets_go_of_something_is_sent_after_a_loss() {
+fn a_new_file_takes_its_time_from_the_hosts_clock() {
     let (mut host, top) = Host::new("ann");
-    let Ok(MasterReply::Pack(locks)) =
-        host.master(MasterRequest::BeginPack { options: StorageOptions::default() })
-    else {
-        panic!("no pack")
-    };
-    told(host.at_once(make(top, "file", 0o644)));
-    let end = host.call(MasterRequest::EndPack { pack: locks.file });
-    host.rig.pass(10_000, SERVERS);
-    assert!(host.waits(stat("/above/top")) && host.holder().is_none());
-    host.send();
-    assert!(matches!(host.answers.remove(&end), Some(Ok(_))) && is_lost(host.at_once(LoanCall::End)));
-}
-
-#[test]
-fn all_who_sync_after_a_lost_renaming_hear_of_it() {
-    let (mut host, top) = Host::new("ann");
-    let [old, _] = ["saved", "draft"].map(|name| told(host.at_once(make(top, name, 0o644))).node);
-    host.send();
-    assert!(matches!(host.at_once(moved(at(top, "draft"), at(top, "saved"), true)), Some(Ok(_))));
-    host.rig.pass(10_000, SERVERS);
-    assert!(host.waits(stat("/above/top")) && host.holder().is_none());
-    host.send();
-    for _ in 0..3 {
-        host.at_once(LoanCall::Losses);
-    }
-    for file in [old, top, top] {
-        assert!(is_lost(host.at_once(LoanCall::Settle(Some(file)))));
-    }
-    host.rig.pass(10_000, SERVERS);
-    assert_eq!(host.at_once(LoanCall::Settle(Some(top))), Some(Ok(ClientResponse::Done)));
+    let ahead = UnixMs(host.rig.master.catalog().latest().0 + 700);
+    host.at_once(LoanCall::Clock(ahead));
+    assert_eq!(told(host.at_once(make(top, "stamp", 0o644))).modified, ahead);
+    host.complete(LoanCall::End);
+    assert_eq!(host.rig.stat("/above/top/stamp").modified, ahead);
 }

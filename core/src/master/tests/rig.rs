@@ -24,7 +24,7 @@ pub(super) struct Rig {
     pub(super) closed: Vec<Peer>,
     /// The last request number of the client.
     pub(super) requests: u64,
-    heartbeats: u64,
+    pub(super) heartbeats: u64,
     access: Option<Access>,
     /// Lines of the audit trail.
     pub(super) audit: Vec<String>,

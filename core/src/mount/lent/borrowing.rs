@@ -4,6 +4,7 @@ use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use super::blocked::Shortage;
 use super::memory::{self, Memory};
 use super::queue::Queue;
 use super::{Call, HOLDS, Holding, LONGEST_PAUSE, Lent, Out, Own, RENEW, State, Wait};
@@ -128,7 +129,7 @@ impl Lent {
         }
     }
 
-    fn pass_on(&mut self, call: Call) {
+    pub(super) fn pass_on(&mut self, call: Call) {
         if let Some(file) = memory::changed_file(&call.request) {
             self.changing.insert(call.id, file);
             self.changed_meanwhile.extend(self.is_borrowing.then_some(file));
@@ -186,6 +187,7 @@ impl Lent {
                 clock: (clock, now),
                 used: now,
                 state: State::Answers,
+                shortage: Shortage::default(),
             });
         }
         if let Some(holding) = self.holding.as_mut().filter(|holding| holding.holder == holder) {

@@ -1,74 +1,43 @@
-//! Files and directories of which programs were told something that never reached the log.
-
-use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::vec::Vec;
+//! What a mount does after it had to discard acknowledged changes.
+//!
+//! The cluster must hold a prefix of the host's operations. A later change anywhere in the mount may depend on a lost one: a job's completion marker,
+//! or the deletion of a file whose copy was lost. So every change and every sync fails until an operator acknowledges the loss.
 
 use crate::error::{ClientError, MasterError};
-use crate::id::FileId;
-use crate::time::{Span, Time};
 
-/// Of so many it is remembered that nobody was told: as many as ten full queues name.
-const MOST: usize = 300_000;
-
-/// Several programs may have changed a directory, and each syncs it right after: all hear of its loss who do so within this time of the first.
-const SHARED: Span = Span::from_ms(10_000);
+use super::unsent::Loss;
 
 #[derive(Debug, Default)]
 pub(super) struct Losses {
-    /// The mount has not heard of these, and has just heard of those. What programs write on would be the end of a story without its beginning.
-    new: BTreeSet<FileId>,
-    handed_over: BTreeSet<FileId>,
-    /// No sync of these has failed yet, and whether none of everything has.
-    untold: BTreeSet<FileId>,
-    is_untold: bool,
-    /// Which of these are directories, and until when syncs fail of those that were told of.
-    directories: BTreeSet<FileId>,
-    shared: BTreeMap<Option<FileId>, Time>,
+    is_fenced: bool,
+    /// Waits for the mount to save its data and to stop programs that have the files open.
+    unreported: Option<Loss>,
     pub(super) count: u64,
 }
 
-/// What programs hear of it: the same as of locks that have ended.
+/// The same error as for an expired lock, which the mount reports as `ESTALE`.
 pub(super) fn lost() -> ClientError {
-    let path = "a loan, with changes that were not sent,".into();
+    let path = "a delegation with unsent changes".into();
     ClientError::Master(MasterError::Taken { path, term: 0 })
 }
 
 impl Losses {
-    pub(super) fn add(&mut self, files: BTreeSet<FileId>, is_directory: impl Fn(FileId) -> bool) {
-        self.untold.extend(&files);
-        while self.untold.len() > MOST {
-            self.untold.pop_first();
-        }
-        self.directories.extend(files.iter().filter(|file| is_directory(**file)));
-        self.directories.retain(|directory| self.untold.contains(directory));
-        self.new.extend(files);
-        (self.is_untold, self.count) = (true, self.count + 1);
+    pub(super) fn add(&mut self, loss: Loss) {
+        (self.is_fenced, self.unreported, self.count) = (true, Some(loss), self.count + 1);
     }
 
-    pub(super) fn is_fenced(&self, file: FileId) -> bool {
-        self.new.contains(&file) || self.handed_over.contains(&file)
+    pub(super) fn report(&mut self) -> Option<Loss> {
+        self.unreported.take()
     }
 
-    pub(super) fn hand_over(&mut self) -> Vec<FileId> {
-        self.handed_over = core::mem::take(&mut self.new);
-        self.handed_over.iter().copied().collect()
+    /// Fails while a loss is not acknowledged.
+    pub(super) fn check(&self) -> Result<(), ClientError> {
+        if self.is_fenced { Err(lost()) } else { Ok(()) }
     }
 
-    pub(super) fn check(&self, file: FileId) -> Result<(), ClientError> {
-        if self.is_fenced(file) || self.untold.contains(&file) { Err(lost()) } else { Ok(()) }
-    }
-
-    /// What comes of a sync of a file, or of everything.
-    pub(super) fn tell(&mut self, now: Time, file: Option<FileId>) -> Result<(), ClientError> {
-        let is_lost = match file {
-            Some(file) => self.untold.remove(&file) || self.is_fenced(file),
-            None => core::mem::take(&mut self.is_untold),
-        };
-        self.shared.retain(|_, until| now < *until);
-        if is_lost && file.is_none_or(|file| self.directories.remove(&file)) {
-            self.shared.insert(file, now + SHARED);
-        }
-        let is_lost = is_lost || self.shared.contains_key(&file);
-        if is_lost { Err(lost()) } else { Ok(()) }
+    /// Allows changes again. A loss that the mount has not seen yet cannot be the one that the operator means.
+    pub(super) fn acknowledge(&mut self) -> Result<(), ClientError> {
+        self.is_fenced = self.unreported.is_some();
+        self.check()
     }
 }

@@ -1,10 +1,10 @@
 //! All that is in directories on loan, and the answers that the master would give there. Where there is any doubt that the master would agree, there is no answer.
 
 mod contents;
+mod names;
 mod trees;
 
 use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::ops::Bound;
@@ -28,9 +28,6 @@ const MOST_LOANS: usize = 256;
 const LONGEST_KEEP_MS: u64 = 60_000;
 
 const SET_GROUP: u16 = 0o2000;
-
-/// So many names are told of a loss.
-const NAMED: usize = 20;
 
 #[derive(Debug)]
 struct Node {
@@ -82,7 +79,7 @@ pub(super) enum Reach {
 }
 
 /// Whether a call may change something.
-fn changes(request: &ClientRequest) -> bool {
+pub(super) fn changes(request: &ClientRequest) -> bool {
     match request {
         ClientRequest::Master(request) => request.rules().changes,
         ClientRequest::Edit { .. } => true,
@@ -90,11 +87,24 @@ fn changes(request: &ClientRequest) -> bool {
     }
 }
 
-/// Whether a call goes on with what programs did before it. What only lets go of something must arrive whatever was lost.
+/// Whether a call may depend on earlier changes. Locks and their packs must still be taken and released after a loss.
 pub(super) fn goes_on_with(request: &ClientRequest) -> bool {
-    use MasterRequest::{EndPack, PurgeTrash, SetLock};
+    use MasterRequest::{BeginPack, EndPack, SetLock};
     changes(request)
-        && !matches!(request, ClientRequest::Master(SetLock { .. } | EndPack { .. } | PurgeTrash { .. }))
+        && !matches!(request, ClientRequest::Master(SetLock { .. } | BeginPack { .. } | EndPack { .. }))
+}
+
+/// The file or content that a call reads by its id.
+pub(super) fn read_file(request: &ClientRequest) -> Option<FileId> {
+    match request {
+        ClientRequest::OpenFile { file }
+        | ClientRequest::Master(
+            MasterRequest::StatFile { file }
+            | MasterRequest::Xattrs { file }
+            | MasterRequest::LocateFile { file, .. },
+        ) => Some(*file),
+        _ => None,
+    }
 }
 
 /// The file whose bytes or attributes a call changes.
@@ -165,20 +175,9 @@ impl Memory {
         }
     }
 
-    /// What operators are told that some of these are.
-    pub(super) fn names_of(&self, files: &BTreeSet<FileId>) -> String {
-        let path = |file: &FileId| {
-            let way =
-                core::iter::successors(Some(self.nodes.get(file)?), |node| self.nodes.get(&node.parent));
-            Some(way.fold(String::new(), |below, node| format!("/{}{below}", node.status.path)))
-        };
-        let names: Vec<String> =
-            files.iter().filter_map(path).take(NAMED).map(|path| format!("…{path}")).collect();
-        format!("{}{}", names.join(", "), if files.len() > names.len() { " and more" } else { "" })
-    }
-
-    pub(super) fn is_directory(&self, id: FileId) -> bool {
-        self.nodes.get(&id).is_some_and(|node| node.status.directory)
+    /// Takes [`Memory::forget`] back for a file whose change was never sent.
+    pub(super) fn remember(&mut self, file: FileId) {
+        self.nodes.entry(file).and_modify(|node| node.is_known = true);
     }
 
     fn is_root(&self) -> bool {
@@ -220,7 +219,7 @@ impl Memory {
         at: UnixMs,
     ) -> Option<Answer> {
         if !changes(request) {
-            return self.read(request);
+            return self.read(request, false);
         }
         let Some(turn) = number.map(|number| (number, at)) else {
             return self.is_named_by(request).then_some(Answer::NoRoom);
@@ -245,9 +244,12 @@ impl Memory {
         }
     }
 
-    fn read(&self, request: &ClientRequest) -> Option<Answer> {
-        let status =
-            |node: &Node, path: String| node.is_known.then(|| FileStatus { path, ..node.status.clone() });
+    /// With `must_list`, a listing shows forgotten files with their last known attributes, because the master's would lack queued names.
+    pub(super) fn read(&self, request: &ClientRequest, must_list: bool) -> Option<Answer> {
+        let is_lenient = must_list && matches!(request, ClientRequest::Master(MasterRequest::List { .. }));
+        let status = |node: &Node, path: String| {
+            (node.is_known || is_lenient).then(|| FileStatus { path, ..node.status.clone() })
+        };
         let ClientRequest::Master(request) = request else { return None };
         let reply = match request {
             MasterRequest::Stat { path } => {
@@ -405,12 +407,7 @@ impl Memory {
                 Reach::Behind
             }
             request if self.is_named_by(request) => Reach::Names,
-            ClientRequest::OpenFile { file }
-            | ClientRequest::Master(
-                MasterRequest::StatFile { file }
-                | MasterRequest::Xattrs { file }
-                | MasterRequest::LocateFile { file, .. },
-            ) => unless_apart(self.may_have(*file)),
+            request if let Some(file) = read_file(request) => unless_apart(self.may_have(file)),
             ClientRequest::Master(MasterRequest::Stat { path } | MasterRequest::List { path, .. }) => {
                 let is_near = |(id, rest): (FileId, &str)| {
                     let shows_loans =

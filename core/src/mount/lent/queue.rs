@@ -12,15 +12,14 @@ use crate::client::{ClientRequest, ClientResponse, ClientResult};
 use crate::error::{ClientError, MasterError};
 use crate::id::{Durability, FileId, HandleId};
 use crate::message::{
-    Changed, LentChange, MAX_STEPS, MAX_WEIGHT, MasterReply, MasterRequest, Numbers, Pack, Step,
-    StorageOptions,
+    Changed, Edit, LentChange, MAX_QUEUED_BYTES, MAX_STEPS, MAX_WEIGHT, MasterReply, MasterRequest, Numbers,
+    Pack, Step, StorageOptions,
 };
 use crate::reached;
 use crate::time::{Span, Time};
 
 /// Programs wait when so much is not in the log, or something for so long.
 const MOST_ENTRIES: usize = 10_000;
-const MOST_BYTES: usize = 64 << 20;
 const OLDEST: Span = Span::from_ms(5_000);
 
 /// Unless somebody waits, steps gather for so long. Sent one by one, each small file would take four syncs on other machines.
@@ -111,7 +110,7 @@ impl Queue {
     /// From which number on the next step takes its own; `None` if it has to wait.
     pub(super) fn room(&self) -> Option<FileId> {
         let is_full = self.entries.len() >= MOST_ENTRIES
-            || self.bytes >= MOST_BYTES
+            || self.bytes >= MAX_QUEUED_BYTES
             || self.is_late
             || self.is_pack_full();
         let first =
@@ -127,6 +126,46 @@ impl Queue {
         self.next_number = entry.step.number.0 + entry.numbers;
         self.bytes += entry.bytes.iter().map(Bytes::len).sum::<usize>();
         self.entries.push_back(Queued { missing: entry.bytes.len(), entry, since: now });
+    }
+
+    /// For a step that takes no numbers.
+    pub(super) fn next_number(&self) -> FileId {
+        FileId(self.next_number)
+    }
+
+    /// The steps that are not known to be committed, oldest first.
+    pub(super) fn entries(&self) -> impl Iterator<Item = &Entry> {
+        self.entries.iter().map(|queued| &queued.entry)
+    }
+
+    /// Whether a queued step names a file, or a name in a directory.
+    pub(super) fn mentions(&self, node: FileId) -> bool {
+        self.entries().any(|entry| entry.files.contains(&node))
+    }
+
+    /// The files that queued steps create, write or set attributes of.
+    pub(super) fn changed_files(&self) -> impl Iterator<Item = FileId> + '_ {
+        let changes_file = |entry: &&Entry| {
+            !matches!(entry.step.change, LentChange::Unlink { .. } | LentChange::Move { .. })
+        };
+        self.entries().filter(changes_file).filter_map(|entry| entry.files.first().copied())
+    }
+
+    /// Drops the queued data of a file that is being deleted. Its steps stay, as timestamps, because the master counts steps.
+    pub(super) fn discard_data(&mut self, file: FileId) {
+        for Queued { entry, missing, .. } in &mut self.entries {
+            if let LentChange::Edits { edits } = &mut entry.step.change
+                && entry.files.contains(&file)
+            {
+                *edits = Vec::from([Edit::Stamp { file, modified: entry.step.at }]);
+                self.bytes -= entry.bytes.drain(..).map(|bytes| bytes.len()).sum::<usize>();
+                *missing = 0;
+            }
+        }
+    }
+
+    pub(super) fn is_late(&self, now: Time) -> bool {
+        self.entries.front().is_some_and(|oldest| now >= oldest.since + OLDEST)
     }
 
     /// How many steps are in the log.
@@ -149,10 +188,8 @@ impl Queue {
     }
 
     /// What went wrong last.
-    pub(super) fn trouble(&self) -> String {
-        self.trouble
-            .as_ref()
-            .map_or_else(|| "the cluster has not answered in time".into(), ToString::to_string)
+    pub(super) fn trouble(&self) -> Option<String> {
+        self.trouble.as_ref().map(ToString::to_string)
     }
 
     pub(super) fn next_wake(&self) -> Option<Time> {
@@ -167,10 +204,9 @@ impl Queue {
         self.due.saturating_sub(self.done) as usize
     }
 
-    /// Nothing is sent any more. Returns how many steps were left, and of what.
-    pub(super) fn give_up(&mut self) -> (usize, BTreeSet<FileId>) {
-        let entries = core::mem::take(&mut self.entries);
-        (entries.len(), entries.into_iter().flat_map(|queued| queued.entry.files).collect())
+    /// Nothing is sent any more. Returns the files and directories that the remaining steps name.
+    pub(super) fn give_up(&mut self) -> BTreeSet<FileId> {
+        core::mem::take(&mut self.entries).into_iter().flat_map(|queued| queued.entry.files).collect()
     }
 
     /// The calls that end the pack. Bytes that are still needed go into another one.
@@ -191,7 +227,7 @@ impl Queue {
         if is_awaited || self.gathers_until().is_some_and(|until| now >= until) {
             self.due = self.end();
         }
-        self.is_late = self.entries.front().is_some_and(|oldest| now >= oldest.since + OLDEST);
+        self.is_late = self.is_late(now);
         let is_spent = self.is_pack_full() && self.entries.is_empty();
         let mut wishes = if is_spent { self.end_pack() } else { core::mem::take(&mut self.ending) };
         self.retry_at = self.retry_at.filter(|at| *at > now);
@@ -292,7 +328,10 @@ impl Queue {
                     }
                 }
             }
-            (Errand::Send(_), Err(ClientError::Master(UploadGone(_)))) => return Err(()),
+            (Errand::Send(_), Err(ClientError::Master(UploadGone(_)))) => {
+                self.trouble = None;
+                return Err(());
+            }
             (
                 Errand::Send(_),
                 Err(

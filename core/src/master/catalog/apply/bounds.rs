@@ -176,6 +176,7 @@ impl Catalog {
             | Change::SealChunk { .. }
             | Change::SealTail { .. }
             | Change::ExpireUpload { .. }
+            | Change::RevokeDelegations { .. }
             | Change::ReclaimTrash { .. }
             | Change::DropReplicas { .. } => (None, ["", ""]),
         };

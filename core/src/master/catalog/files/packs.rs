@@ -157,6 +157,7 @@ impl Catalog {
         self.packs.remove(&pack);
         self.locks.end(pack);
         self.loans.end(pack);
+        self.revoked.end(pack);
         self.discard_hidden(pack, at, 0, 0);
         events.push(Event::PackGone(pack));
     }

@@ -3,7 +3,7 @@
 //! A holder's own client reads there, and changes the bytes and attributes of files: it has sent all before, and forgotten what it knew of them. Names
 //! it changes by steps only.
 
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -20,12 +20,14 @@ use crate::requests::Tells;
 struct Door<'a> {
     catalog: &'a Catalog,
     client: Option<ClientId>,
-    holders: BTreeSet<FileId>,
+    /// The directories to check against, and their holders.
+    lent: &'a BTreeMap<FileId, FileId>,
+    touched: BTreeSet<FileId>,
 }
 
 impl Door<'_> {
     fn file(&mut self, id: FileId) {
-        self.holders.extend(self.catalog.holder_above(id));
+        self.touched.extend(self.catalog.ancestry(id).filter(|id| self.lent.contains_key(id)));
     }
 
     fn path(&mut self, path: &str) {
@@ -43,11 +45,10 @@ impl Door<'_> {
     }
 
     fn tree(&mut self, id: FileId) {
-        let Catalog { namespace, loans, .. } = self.catalog;
+        let Catalog { namespace, .. } = self.catalog;
         self.file(id);
         if namespace.node(id).is_some_and(|node| node.directory().is_some()) {
-            let below = loans.lent.iter().filter(|(lent, _)| namespace.is_below(**lent, id));
-            self.holders.extend(below.map(|(_, holder)| holder));
+            self.touched.extend(self.lent.keys().filter(|lent| namespace.is_below(**lent, id)));
         }
     }
 
@@ -58,10 +59,19 @@ impl Door<'_> {
         }
     }
 
+    /// A listing shows the entry count and times of each subdirectory, which queued changes in a delegated one alter.
+    fn entries(&mut self, path: &str) {
+        let Some(listed) = self.catalog.node_at(path) else { return };
+        let is_entry =
+            |id: &&FileId| self.catalog.namespace.node(**id).is_some_and(|node| node.parent == listed);
+        self.touched.extend(self.lent.keys().filter(is_entry));
+    }
+
     /// All that was found so far is open to its holder's client.
     fn let_own_pass(&mut self) {
         let holders = &self.catalog.loans.holders;
-        self.holders.retain(|holder| holders.get(holder).map(|holder| holder.client) != self.client);
+        let client_of = |directory: &FileId| Some(holders.get(self.lent.get(directory)?)?.client);
+        self.touched.retain(|directory| client_of(directory) != self.client);
     }
 
     /// Something about a node is changed that is not its place.
@@ -175,6 +185,7 @@ impl Door<'_> {
             | Change::DropReplicas { .. }
             | Change::BeginPack { .. }
             | Change::EndPack { .. }
+            | Change::RevokeDelegations { .. }
             | Change::SetLock { .. }
             | Change::DropSnapshot { .. }
             | Change::RenameSnapshot { .. } => {}
@@ -190,6 +201,12 @@ impl Door<'_> {
             Tells::File(file) => {
                 self.file(self.catalog.file_of(file));
             }
+        }
+        match request {
+            MasterRequest::List { path, .. } => self.entries(path),
+            // Any holder may have queued deletions.
+            MasterRequest::ListTrash { .. } => self.touched.extend(self.lent.keys()),
+            _ => {}
         }
         self.let_own_pass();
     }
@@ -223,18 +240,51 @@ impl Catalog {
             .filter(|error| matches!(error, MasterError::PermissionDenied { path, .. } if is_outside(path)))
     }
 
+    /// Those of `directories` that a change of a client other than their holder's touches. A new delegation counts as a change of its whole tree,
+    /// because its holder's steps are not checked one by one.
+    pub(super) fn touched_by_others(
+        &self,
+        directories: &BTreeMap<FileId, FileId>,
+        client: Option<ClientId>,
+        change: &Change,
+    ) -> BTreeSet<FileId> {
+        self.touched(directories, client, |door| {
+            door.change(change);
+            if let Change::Changes { steps, .. } = change
+                && let Some(LentChange::BorrowTree { directory, .. }) = steps.first().map(|step| &step.change)
+            {
+                door.tree(*directory);
+            }
+            door.let_own_pass();
+        })
+    }
+
     fn at_door(&self, client: Option<ClientId>, ask: impl FnOnce(&mut Door<'_>)) -> BTreeSet<FileId> {
-        let mut door = Door { catalog: self, client, holders: BTreeSet::new() };
-        if !self.loans.is_empty() {
+        let lent = &self.loans.lent;
+        self.touched(lent, client, ask).iter().map(|directory| lent[directory]).collect()
+    }
+
+    fn touched(
+        &self,
+        lent: &BTreeMap<FileId, FileId>,
+        client: Option<ClientId>,
+        ask: impl FnOnce(&mut Door<'_>),
+    ) -> BTreeSet<FileId> {
+        let mut door = Door { catalog: self, client, lent, touched: BTreeSet::new() };
+        if !lent.is_empty() {
             ask(&mut door);
         }
-        door.holders
+        door.touched
     }
 
     /// Who has a node on loan, or a directory above it. Loans end before a file gets a second name, and none lies in another.
     pub(super) fn holder_above(&self, id: FileId) -> Option<FileId> {
-        let mut way = core::iter::successors(Some(id), |id| Some(self.namespace.node(*id)?.parent));
-        way.find_map(|id| self.loans.lent.get(&id).copied())
+        self.ancestry(id).find_map(|id| self.loans.lent.get(&id).copied())
+    }
+
+    /// A node, then the directories above it.
+    pub(super) fn ancestry(&self, id: FileId) -> impl Iterator<Item = FileId> + '_ {
+        core::iter::successors(Some(id), |id| Some(self.namespace.node(*id)?.parent))
     }
 
     /// How far a path leads, whoever asks, and whether that is its end.

@@ -2,14 +2,6 @@
 
 use super::*;
 
-fn unlink(directory: FileId, name: &str, is_directory: bool) -> MasterRequest {
-    MasterRequest::Unlink { path: at(directory, name), directory: is_directory, keep_ms: Some(0) }
-}
-
-fn list(directory: FileId) -> MasterRequest {
-    MasterRequest::List { path: numbered(directory), after: None, limit: 100 }
-}
-
 /// `/above/old` with the directories `0` and `1`, and twenty files in each, which the mount knows nothing of.
 fn with_tree(user: &str) -> (Host, FileId, [FileId; 2]) {
     let (mut host, above) = Host::without_loans(user);
