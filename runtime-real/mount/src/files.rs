@@ -423,6 +423,14 @@ impl Files {
         });
     }
 
+    /// The usable files that a program has open for writing.
+    pub(crate) fn writable(&self) -> Vec<Arc<OpenFile>> {
+        let numbers: Vec<u64> = locked(&self.by_file).keys().copied().collect();
+        let written =
+            numbers.into_iter().filter(|number| self.find(*number, |handle| handle.how.writes).is_some());
+        written.flat_map(|number| self.sound(number)).collect()
+    }
+
     /// Those that hold something.
     fn written(&self) -> Vec<Arc<OpenFile>> {
         let numbers: Vec<u64> = locked(&self.by_file).keys().copied().collect();

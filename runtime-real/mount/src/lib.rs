@@ -9,7 +9,9 @@ mod loans;
 mod locks;
 mod owners;
 mod process;
+mod rescue;
 mod turns;
+mod write_back;
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,12 +19,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use cairn_client::{ClientError, Cluster, FileId, MasterError};
-use cairn_core::mount::{Naming, Nodes, numbered};
+use cairn_core::mount::{Naming, numbered};
 use tokio::sync::watch;
 
 use files::Files;
 use kernel::{Kernel, Unmounter};
 use locks::Locks;
+use write_back::WriteBack;
 
 /// What the names begin with that the table of mounts has for clusters. The type of file system can't tell: it is `fuse` for all that root
 /// mounts.
@@ -35,6 +38,21 @@ pub fn source(masters: &[String], path: &str) -> String {
     let named = format!("{}{path}", masters.join(","));
     let shown = |byte: u8| if plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") };
     named.bytes().map(shown).collect()
+}
+
+/// The extended attribute of a mount's root directory that describes an unacknowledged loss. Removing it acknowledges the loss.
+pub const LOSS_ATTRIBUTE: &str = "system.cairn.loss";
+
+/// When a mount commits the changes that programs make.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum CommitMode {
+    /// Names when their calls return, and file data when `close` or `fsync` does.
+    #[default]
+    OnClose,
+    /// Shortly after their calls return, in order, in directories for which the mount holds a delegation.
+    WriteBack,
+    /// Every `write` before it returns.
+    Sync,
 }
 
 /// How to mount.
@@ -52,8 +70,10 @@ pub struct MountOptions {
     pub read_only: bool,
     /// What programs delete and replace goes to the trash, as everywhere else. Otherwise it is gone.
     pub keeps_deleted: bool,
-    /// Have no directories on loan: names are stored when their calls return, and bytes when `close` does.
-    pub no_loans: bool,
+    /// When changes are committed.
+    pub mode: CommitMode,
+    /// Where a write-back mount saves changes that it cannot store; by default in the user's state directory.
+    pub rescue_dir: Option<PathBuf>,
 }
 
 /// Why there is no mount.
@@ -88,6 +108,7 @@ type Ended = watch::Receiver<Option<Result<(), String>>>;
 pub struct Mounted {
     unmounter: Unmounter,
     files: Arc<Files>,
+    write_back: Option<Arc<WriteBack>>,
     cluster: Cluster,
     ended: Ended,
 }
@@ -107,13 +128,12 @@ pub async fn mount(cluster: Cluster, at: &Path, options: MountOptions) -> Result
     }
     let masters = Arc::new(Masters { cluster: cluster.clone(), root: root.node, are_current: false.into() });
     masters.ask().await?;
-    let borrows = !options.no_loans && !options.read_only;
-    if borrows {
+    let (files, locks) = (Arc::new(Files::default()), Arc::new(Locks::new(cluster.clone())));
+    let kernel = Kernel::new(masters.clone(), (files.clone(), locks.clone()), (&root, at), &options).await;
+    let (write_back, (tell, ended)) = (kernel.write_back(), watch::channel(None));
+    if write_back.is_some() {
         loans::begin(&cluster).await?;
     }
-    let (files, locks) = (Arc::new(Files::default()), Arc::new(Locks::new(cluster.clone())));
-    let kernel = Kernel::new(masters.clone(), (files.clone(), locks.clone()), &root, &options).await;
-    let (nodes, (tell, ended)) = (kernel.nodes(), watch::channel(None));
     let (place, runtime) = (at.to_owned(), tokio::runtime::Handle::current());
     // It waits for the runtime, so it must not keep one of its threads.
     let mounting = move || kernel.mount(&place, &options, runtime, move |end| drop(tell.send(Some(end))));
@@ -122,11 +142,11 @@ pub async fn mount(cluster: Cluster, at: &Path, options: MountOptions) -> Result
     let unmounter =
         mounted.map_err(|error| MountError::Kernel { at: at.to_owned(), hint: hint(&error), error })?;
     tokio::spawn(tend(files.clone(), locks, ended.clone()));
-    if borrows {
-        tokio::spawn(heed_losses(cluster.clone(), files.clone(), nodes, ended.clone()));
+    if let Some(write_back) = &write_back {
+        tokio::spawn(write_back.clone().watch(ended.clone()));
     }
     tokio::spawn(masters.await_upgrade(ended.clone()));
-    Ok(Mounted { unmounter, files, cluster, ended })
+    Ok(Mounted { unmounter, files, write_back, cluster, ended })
 }
 
 /// The cluster, and what its masters understand.
@@ -182,21 +202,6 @@ async fn tend(files: Arc<Files>, locks: Arc<Locks>, mut ended: Ended) {
     }
 }
 
-/// Stops programs that have files open of which something was lost with a loan, and forgets what was believed of those.
-async fn heed_losses(cluster: Cluster, files: Arc<Files>, nodes: Arc<Mutex<Nodes>>, mut ended: Ended) {
-    let look = Duration::from_millis(500);
-    while tokio::time::timeout(look, ended.wait_for(Option::is_some)).await.is_err() {
-        let lost = loans::losses(&cluster).await;
-        if !lost.is_empty() {
-            cluster.forget_written();
-        }
-        for FileId(number) in lost {
-            files.of(number).iter().for_each(|file| file.lose());
-            locked(&nodes).lost(number);
-        }
-    }
-}
-
 fn locked<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
     of.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -215,36 +220,46 @@ fn hint(error: &std::io::Error) -> &'static str {
 }
 
 impl Mounted {
-    /// Waits until somebody unmounts it. Returns what went wrong, if anything did.
-    pub async fn ended(&mut self) -> Result<(), String> {
-        let end = self.unmounted().await;
-        self.give_back().await.and(end)
-    }
-
-    async fn give_back(&self) -> Result<(), String> {
-        loans::end(&self.cluster)
-            .await
-            .map_err(|error| format!("not all that programs did is stored: {error}"))
-    }
-
-    async fn unmounted(&mut self) -> Result<(), String> {
-        match self.ended.wait_for(Option::is_some).await {
+    /// Waits until another process unmounts it. Changes may still be unsent then: call [`Mounted::finish`].
+    pub async fn unmounted(&self) -> Result<(), String> {
+        match self.ended.clone().wait_for(Option::is_some).await {
             Ok(end) => end.clone().unwrap_or(Ok(())),
             Err(_) => Err("its thread is gone".to_owned()),
         }
     }
 
-    /// Unmounts it. Who still has files open there can use them for some seconds more.
-    pub async fn unmount(mut self) -> Result<(), String> {
-        if let Err(error) = self.files.send_all().await {
-            tracing::warn!("sending what was written: {error}");
+    /// Stores all remaining changes of a mount that is no longer in the mount table.
+    pub async fn finish(self) -> Result<(), String> {
+        self.stop(self.flush()).await
+    }
+
+    /// Unmounts it and stores all remaining changes. Programs that still have files open can use them for a few more seconds.
+    pub async fn unmount(self) -> Result<(), String> {
+        let unmounting = async {
+            let unmounter = self.unmounter.clone();
+            let asked = tokio::task::spawn_blocking(move || unmounter.unmount()).await;
+            let mut ended =
+                asked.map_err(|end| end.to_string()).and_then(|done| done.map_err(|error| error.to_string()));
+            if ended.is_ok() {
+                let in_use = || Err("it is still in use, and ends now for those who use it".to_owned());
+                ended = tokio::time::timeout(IN_USE, self.unmounted()).await.unwrap_or_else(|_| in_use());
+            }
+            self.flush().await.and(ended)
+        };
+        self.stop(unmounting).await
+    }
+
+    async fn stop(&self, flush: impl Future<Output = Result<(), String>>) -> Result<(), String> {
+        match &self.write_back {
+            Some(write_back) => write_back.stop(flush).await,
+            None => flush.await,
         }
-        let unmounter = self.unmounter.clone();
-        let asked = tokio::task::spawn_blocking(move || unmounter.unmount()).await;
-        asked.map_err(|end| end.to_string())?.map_err(|error| error.to_string())?;
-        let end = tokio::time::timeout(IN_USE, self.unmounted()).await;
-        self.give_back().await?;
-        end.unwrap_or_else(|_| Err("it is still in use, and ends now for those who use it".to_owned()))
+    }
+
+    async fn flush(&self) -> Result<(), String> {
+        // Both wait for the same cluster, so they share one timeout.
+        let (written, queued) = tokio::join!(self.files.send_all(), loans::end(&self.cluster));
+        queued.and(written).map_err(|error| format!("not all changes are stored: {error}"))
     }
 }
 

@@ -1,47 +1,47 @@
-//! What a mount asks of the [machine](cairn_core::mount::Lent) in its client that has directories on loan. Without loans each of these is done at once.
+//! Calls of a mount to the [delegation state machine](cairn_core::mount::Lent) in its client. Outside write-back mode each one returns at once.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use cairn_client::{Cluster, FileId, Result};
 use cairn_core::client::{Caller, ClientRequest, ClientResponse};
-use cairn_core::mount::LoanCall;
+use cairn_core::mount::{LoanCall, QueueReport};
 
-/// Loans that are not given back within this time end when somebody wants them.
-const GIVING_BACK: Duration = Duration::from_secs(2);
+/// The master revokes delegations that a stopping mount has not returned in this time, once another client needs them.
+const RETURN_TIMEOUT: Duration = Duration::from_secs(2);
 
-async fn ask(cluster: &Cluster, asked: LoanCall) -> Result<ClientResponse> {
-    cluster.call(ClientRequest::Loans(asked)).await
+pub(crate) async fn call(cluster: &Cluster, call: LoanCall) -> Result<()> {
+    cluster.call(ClientRequest::Loans(call)).await.map(drop)
 }
 
-/// Directories are borrowed from now on.
+/// Starts to request delegations.
 pub(crate) async fn begin(cluster: &Cluster) -> Result<()> {
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let host: String = name.chars().filter(|c| c.is_ascii_graphic()).collect();
     let host = if host.is_empty() { "a machine without a name".to_owned() } else { host };
-    ask(cluster, LoanCall::Begin { host, options: cluster.storage() }).await.map(drop)
+    call(cluster, LoanCall::Begin { host, options: cluster.storage() }).await
 }
 
-/// Waits until the log has all that was done to a file or directory; with `None`, to any.
+/// Passes this host's time on, for the file that is about to be created.
+pub(crate) async fn read_clock(cluster: &Cluster) {
+    let _ = call(cluster, LoanCall::Clock(SystemTime::now().into())).await;
+}
+
+/// Waits until all changes of a file or directory are committed; with `None`, all changes.
 pub(crate) async fn settle(cluster: &Cluster, file: Option<FileId>) -> Result<()> {
-    ask(cluster, LoanCall::Settle(file)).await.map(drop)
+    call(cluster, LoanCall::Settle(file)).await
 }
 
-/// Fails if something of a file was lost, and no sync has told of that.
-pub(crate) async fn check(cluster: &Cluster, file: FileId) -> Result<()> {
-    ask(cluster, LoanCall::Check(file)).await.map(drop)
-}
-
-/// The files and directories of which something was lost since the last call.
-pub(crate) async fn losses(cluster: &Cluster) -> Vec<FileId> {
-    match ask(cluster, LoanCall::Losses).await {
-        Ok(ClientResponse::Lost(files)) => files,
-        _ => Vec::new(),
+pub(crate) async fn poll(cluster: &Cluster, copy: bool) -> QueueReport {
+    match cluster.call(ClientRequest::Loans(LoanCall::Poll { copy })).await {
+        Ok(ClientResponse::Queue(report)) => report,
+        _ => QueueReport::Pending,
     }
 }
 
-/// Sends what is left, and gives all back.
+/// Flushes the queue and returns all delegations.
 pub(crate) async fn end(cluster: &Cluster) -> Result<()> {
+    call(cluster, LoanCall::Stop).await?;
     let sent = settle(cluster, None).await;
-    let _ = tokio::time::timeout(GIVING_BACK, ask(cluster, LoanCall::End)).await;
+    let _ = tokio::time::timeout(RETURN_TIMEOUT, call(cluster, LoanCall::End)).await;
     sent
 }

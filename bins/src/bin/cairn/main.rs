@@ -70,6 +70,10 @@ fn main() -> ExitCode {
         Command::Daemon(DaemonCommand::Master(args)) => bins::run_master(args),
         Command::Daemon(DaemonCommand::Chunkserver(args)) => bins::run_chunkserver(args),
         Command::Daemon(DaemonCommand::Gateway(args)) => bins::run_gateway(args),
+        Command::Mount(args) if args.acknowledge_loss => mount::loss::acknowledge(
+            Output { json: cli.global.json, quiet: cli.global.quiet, only_prints: false },
+            &args.at,
+        ),
         Command::Mount(args) if mount::starts_another(&args) => mount::in_background(
             Output { json: cli.global.json, quiet: cli.global.quiet, only_prints: false },
             &args,

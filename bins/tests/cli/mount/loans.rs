@@ -1,14 +1,30 @@
-//! Directories that a mount has on loan.
+//! Write-back mounts, which hold directory delegations.
 
 use super::*;
 
 const FILES: u64 = 200;
+const WRITE_BACK: &[&str] = &["-o", "writeback"];
 
-/// A mount whose process can be struck, and where it is.
-fn borrowing(dev: &Dev) -> (PathBuf, Killed, Mount) {
-    let at = dev.directory("mnt");
-    let process = served(dev.cairn_command(&["mount", "-f", at.to_str().unwrap()]));
-    (at.clone(), process, Mount::to_be(dev, at))
+/// A write-back mount in the foreground, so that a test can signal its process. Returns its mount point and its rescue directory too.
+fn write_back(cluster: &impl Target, arguments: &[&str]) -> (PathBuf, PathBuf, Killed, Mount) {
+    let (at, rescue) = (cluster.directory("mnt"), cluster.directory("rescue"));
+    let options = format!("writeback,rescue={}", rescue.display());
+    let mount = ["mount", "-f", "-o", &options, at.to_str().unwrap()];
+    let process = served(cluster.cairn_command(&[arguments, &mount].concat()));
+    (at.clone(), rescue, process, Mount::to_be(cluster, at))
+}
+
+/// Closes `new/queued` in a write-back mount while no chunkserver can store it. `new/stored` is committed.
+fn queue_file(cluster: &mut Daemons, at: &Path) {
+    fs::create_dir(at.join("new")).unwrap();
+    File::create(at.join("new/stored")).unwrap().sync_all().unwrap();
+    cluster.kill_servers();
+    fs::write(at.join("new/queued"), b"closed").unwrap();
+}
+
+/// The content of `new/queued` in a rescue directory.
+fn rescued(rescue: &Path) -> Option<Vec<u8>> {
+    names(rescue).iter().find_map(|saved| fs::read(rescue.join(saved).join("complete/new/queued")).ok())
 }
 
 /// As `tar` and `git` do.
@@ -28,7 +44,7 @@ fn unpack(top: &Path) {
 #[test]
 fn another_machine_sees_all_of_a_new_tree_at_once() {
     let Some(dev) = mountable() else { return };
-    let (one, other) = (Mount::at(&dev, "one", &[]), Mount::at(&dev, "other", &["-o", "noloans"]));
+    let (one, other) = (Mount::at(&dev, "one", WRITE_BACK), Mount::at(&dev, "other", &["-o", "noloans"]));
     let before = records(&dev);
     unpack(&other.path("slow"));
     let between = records(&dev);
@@ -51,7 +67,7 @@ fn another_machine_sees_all_of_a_new_tree_at_once() {
 #[test]
 fn a_tree_that_another_machine_has_made_is_removed_in_few_records() {
     let Some(dev) = mountable() else { return };
-    let (one, other) = (Mount::at(&dev, "one", &[]), Mount::at(&dev, "other", &["-o", "noloans"]));
+    let (one, other) = (Mount::at(&dev, "one", WRITE_BACK), Mount::at(&dev, "other", &["-o", "noloans"]));
     for n in 0..FILES {
         fs::create_dir_all(other.path(&format!("old/{}", n / 20))).unwrap();
         fs::write(other.path(&format!("old/{}/{n}", n / 20)), b"").unwrap();
@@ -65,7 +81,7 @@ fn a_tree_that_another_machine_has_made_is_removed_in_few_records() {
 #[test]
 fn what_was_synced_outlives_a_mount_and_others_hear_for_whom_they_wait() {
     let Some(dev) = mountable() else { return };
-    let (at, process, _mount) = borrowing(&dev);
+    let (at, _, process, _mount) = write_back(&dev, &[]);
     fs::create_dir(at.join("new")).unwrap();
     fs::write(at.join("new/before"), b"closed before").unwrap();
     let mut file = File::create(at.join("new/synced")).unwrap();
@@ -80,22 +96,70 @@ fn what_was_synced_outlives_a_mount_and_others_hear_for_whom_they_wait() {
 }
 
 #[test]
-fn a_mount_that_thaws_shows_what_others_did_and_tells_what_it_has_lost() {
+fn a_listing_of_the_parent_shows_what_the_holder_has_closed() {
     let Some(dev) = mountable() else { return };
-    let (at, process, _mount) = borrowing(&dev);
-    fs::create_dir(at.join("new")).unwrap();
-    // The first bytes wait for a pack and a chunk, so they are most likely caught here.
-    fs::write(at.join("new/file"), b"closed").unwrap();
+    let mount = Mount::at(&dev, "one", WRITE_BACK);
+    fs::create_dir(mount.path("new")).unwrap();
+    fs::write(mount.path("new/file"), b"closed").unwrap();
+    assert_eq!(dev.cairn(&["find", "/", "-empty"]).ok(), "");
+}
+
+#[test]
+fn a_revoked_mount_replays_its_queue_if_nothing_conflicts() {
+    let Some(mut cluster) = mountable_daemons() else { return };
+    let (at, rescue, process, _mount) = write_back(&cluster, &[]);
+    queue_file(&mut cluster, &at);
     send_signal(&process.0, Signal::STOP);
-    dev.cairn(&["mkdir", "/new/theirs"]).ok();
-    let seen = dev.cairn(&["cat", "/new/file"]).out;
+    cluster.start_servers();
+    cluster.cairn(&["mkdir", "/new/theirs"]).ok();
     send_signal(&process.0, Signal::CONT);
-    assert_eq!(refusal(fs::create_dir(at.join("new/theirs"))), Errno::EXIST);
-    if seen != b"closed" {
-        let mounted = File::open(&at).unwrap();
-        assert_eq!(refusal(mounted.sync_all()), Errno::STALE);
-        assert_eq!(refusal(mounted.sync_all()), Errno::STALE);
-        eventually("syncs go on", || mounted.sync_all().ok());
-        until("it shows what is there", || fs::read(at.join("new/file")).unwrap_or_default() == seen);
-    }
+    File::open(&at).unwrap().sync_all().unwrap();
+    assert_eq!(cluster.cairn(&["cat", "/new/queued"]).ok(), "closed");
+    assert_eq!(names(&at.join("new")), ["queued", "stored", "theirs"]);
+    assert!(names(&rescue).is_empty());
+}
+
+#[test]
+fn after_a_conflict_the_queue_is_saved_and_changes_fail_until_the_loss_is_acknowledged() {
+    let Some(mut cluster) = mountable_daemons() else { return };
+    let (at, rescue, process, _mount) = write_back(&cluster, &[]);
+    fs::write(at.join("source"), b"the only copy").unwrap();
+    queue_file(&mut cluster, &at);
+    send_signal(&process.0, Signal::STOP);
+    cluster.start_servers();
+    cluster.cairn(&["rm", "/new/stored"]).ok();
+    send_signal(&process.0, Signal::CONT);
+    assert_eq!(refusal(File::open(&at).unwrap().sync_all()), Errno::STALE);
+    assert_eq!(refusal(File::create(at.join("new/_SUCCESS"))), Errno::STALE);
+    assert_eq!(refusal(fs::remove_file(at.join("source"))), Errno::STALE);
+    assert_eq!(fs::read(at.join("source")).unwrap(), b"the only copy");
+
+    let said = cluster.cairn(&["mount", "--acknowledge-loss", at.to_str().unwrap()]).ok();
+    says(&said, rescue.join(&names(&rescue)[0]).to_str().unwrap());
+    assert_eq!(rescued(&rescue).unwrap(), b"closed");
+    fs::write(at.join("new/again"), b"stored").unwrap();
+    assert_eq!(cluster.cairn(&["cat", "/new/again"]).ok(), "stored");
+}
+
+#[test]
+fn sigterm_after_umount_does_not_cut_the_flush_short() {
+    let Some(mut cluster) = mountable_daemons() else { return };
+    let (at, rescue, mut process, _mount) = write_back(&cluster, &[]);
+    queue_file(&mut cluster, &at);
+    cluster.cairn(&["umount", "--lazy", at.to_str().unwrap()]).ok();
+    eventually("the mount saves a copy", || rescued(&rescue));
+    send_signal(&process.0, Signal::TERM);
+    cluster.start_servers();
+    assert!(process.0.wait().unwrap().success());
+    assert_eq!(cluster.cairn(&["cat", "/new/queued"]).ok(), "closed");
+    assert!(names(&rescue).is_empty());
+}
+
+#[test]
+fn a_mount_that_cannot_flush_saves_its_queue_and_fails() {
+    let Some(mut cluster) = mountable_daemons() else { return };
+    let (at, rescue, mut process, _mount) = write_back(&cluster, &["--timeout", "5"]);
+    queue_file(&mut cluster, &at);
+    assert_ne!(process.end(Signal::TERM), 0);
+    assert_eq!(rescued(&rescue).unwrap(), b"closed");
 }

@@ -2,6 +2,7 @@
 
 mod bytes;
 mod directories;
+mod durability;
 mod loans;
 mod processes;
 mod writes;

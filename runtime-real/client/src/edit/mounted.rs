@@ -18,6 +18,8 @@ pub(super) struct Mounted {
     stamps: bool,
     /// How often something was given up, and why the last time.
     losses: (u64, Option<ClientError>),
+    /// The writes that were last given up because a lock or a delegation had ended. A write-back mount saves them.
+    discarded: Vec<(Option<u64>, Bytes)>,
 }
 
 /// What is known of a file, at one moment.
@@ -56,6 +58,9 @@ impl State {
 
     fn lose(&mut self, error: &ClientError, give_up: impl FnOnce(&mut WriteBuffer) -> bool) {
         let Some(mounted) = &mut self.mounted else { return };
+        if matches!(error, ClientError::Master(MasterError::Taken { term: 0, .. })) && !self.held.is_empty() {
+            mounted.discarded = self.held.writes();
+        }
         if give_up(&mut self.held) {
             mounted.losses = (mounted.losses.0 + 1, Some(error.clone()));
             self.note_held(false);
@@ -71,7 +76,7 @@ fn drop_all(held: &mut WriteBuffer) -> bool {
 impl File {
     /// Makes it a file of a mount. `stamps`: the masters take the times of writes.
     pub fn mounted(self, stamps: bool) -> File {
-        self.state().mounted = Some(Mounted { stamps, losses: (0, None) });
+        self.state().mounted = Some(Mounted { stamps, losses: (0, None), discarded: Vec::new() });
         self
     }
 
@@ -116,6 +121,13 @@ impl File {
     /// How often something that was written had to be given up, and why the last time.
     pub fn losses(&self) -> (u64, Option<ClientError>) {
         self.state().mounted.as_ref().map(|mounted| mounted.losses.clone()).unwrap_or_default()
+    }
+
+    /// A copy of the writes that are not stored, oldest first. A write without an offset is an append.
+    pub fn unsent_writes(&self) -> Vec<(Option<u64>, Bytes)> {
+        let state = self.state();
+        let discarded = state.mounted.iter().flat_map(|mounted| mounted.discarded.iter().cloned());
+        discarded.chain(state.held.writes()).collect()
     }
 
     /// Gives up what is held because it could not be sent.

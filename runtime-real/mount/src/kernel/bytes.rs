@@ -9,7 +9,7 @@ use fuser::{AccessFlags, Errno, FallocateFlags, FileHandle, INodeNo, OpenFlags, 
 use super::Kernel;
 use super::words::of_bytes;
 use crate::files::{Handle, How};
-use crate::loans;
+use crate::{CommitMode, loans};
 
 impl Kernel {
     pub(super) async fn read_bytes(
@@ -42,11 +42,12 @@ impl Kernel {
         if end > handle.file.longest {
             return Err(Errno::EFBIG);
         }
+        self.check_fence()?;
         let has = |flag: i32| flags.is_some_and(|flags| flags.0 & flag != 0);
         let place = Some(offset).filter(|_| !has(libc::O_APPEND));
         let is_direct = handle.how.is_direct && flags.is_some();
         // What goes through the kernel's pages it syncs by itself, after all parts of the write.
-        let is_sync = is_direct && has(libc::O_DSYNC);
+        let is_sync = is_direct && (has(libc::O_DSYNC) || self.mode == CommitMode::Sync);
         let _busy = (!is_direct).then(|| self.pages.busy(number, context.request_id().0));
         let writing = async move { files.write((thread, &handle), place, &data, is_sync).await };
         let written = self.on_file(context, Box::pin(writing)).await;

@@ -17,6 +17,7 @@ use fuser::{
 use super::asking::SOON;
 use super::directories::Listed;
 use super::locking::kind_of;
+use super::loss::is_loss_attribute;
 use super::names::text;
 use super::{Kernel, words};
 use crate::locked;
@@ -306,6 +307,9 @@ impl AsyncFilesystem for Kernel {
     }
 
     async fn getxattr(&self, context: &RequestContext, number: INodeNo, name: &OsStr) -> Result<Vec<u8>> {
+        if is_loss_attribute(number, name) {
+            return self.describe_loss(context).await;
+        }
         // The kernel asks for others before writes.
         if !words::is_xattr(name) {
             return Err(Errno::ENODATA);
@@ -319,6 +323,9 @@ impl AsyncFilesystem for Kernel {
     }
 
     async fn removexattr(&self, context: &RequestContext, number: INodeNo, name: &OsStr) -> Result<()> {
+        if is_loss_attribute(number, name) {
+            return self.acknowledge_loss(context).await;
+        }
         self.set_xattr(context, number, name, None, Some(true)).await
     }
 

@@ -6,6 +6,7 @@ mod bytes;
 mod calls;
 mod directories;
 mod locking;
+mod loss;
 mod names;
 mod opening;
 mod pages;
@@ -26,7 +27,8 @@ use tokio::runtime::Handle;
 use crate::files::Files;
 use crate::locks::Locks;
 use crate::owners::Owners;
-use crate::{Masters, MountOptions, SCHEME, locked};
+use crate::write_back::WriteBack;
+use crate::{CommitMode, Masters, MountOptions, SCHEME, locked, rescue};
 use asking::Serves;
 use directories::Directory;
 use pages::Pages;
@@ -40,6 +42,8 @@ pub(crate) struct Kernel {
     serves: Serves,
     /// What is deleted goes to the trash.
     keeps: bool,
+    mode: CommitMode,
+    write_back: Option<Arc<WriteBack>>,
     nodes: Arc<Mutex<Nodes>>,
     files: Arc<Files>,
     locks: Arc<Locks>,
@@ -74,7 +78,7 @@ impl Kernel {
     pub(crate) async fn new(
         masters: Arc<Masters>,
         (files, locks): (Arc<Files>, Arc<Locks>),
-        root: &FileStatus,
+        (root, at): (&FileStatus, &Path),
         options: &MountOptions,
     ) -> Kernel {
         let owners = Owners::default();
@@ -84,11 +88,19 @@ impl Kernel {
             identity if identity == current_identity() => Serves::Account(identity.groups),
             _ => Serves::Named,
         };
+        let nodes = Arc::new(Mutex::new(Nodes::new(&root.path, known)));
+        let write_back = (options.mode == CommitMode::WriteBack && !options.read_only).then(|| {
+            let parents = rescue::parents(options.rescue_dir.as_deref(), at);
+            let cluster = (masters.cluster.clone(), root.node);
+            Arc::new(WriteBack::new(cluster, (files.clone(), nodes.clone()), at.to_owned(), parents))
+        });
         Kernel {
             masters,
             serves,
             keeps: options.keeps_deleted,
-            nodes: Arc::new(Mutex::new(Nodes::new(&root.path, known))),
+            mode: options.mode,
+            write_back,
+            nodes,
             files,
             locks,
             directories: Mutex::default(),
@@ -101,8 +113,8 @@ impl Kernel {
         }
     }
 
-    pub(crate) fn nodes(&self) -> Arc<Mutex<Nodes>> {
-        self.nodes.clone()
+    pub(crate) fn write_back(&self) -> Option<Arc<WriteBack>> {
+        self.write_back.clone()
     }
 
     /// Mounts it, and serves it on a thread of its own, which tells in the end how that went.
@@ -122,6 +134,10 @@ impl Kernel {
         ];
         if options.no_programs {
             config.mount_options.push(MountOption::NoExec);
+        }
+        if options.mode == CommitMode::Sync {
+            // The kernel then follows each write through its page cache with an fsync.
+            config.mount_options.push(MountOption::Sync);
         }
         if options.everybody {
             config.acl = SessionACL::All;

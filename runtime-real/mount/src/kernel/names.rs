@@ -3,7 +3,7 @@
 use std::ffi::OsStr;
 use std::sync::atomic::Ordering;
 
-use cairn_client::{Cluster, FileId, FileStatus, MasterReply, MasterRequest, TrashId};
+use cairn_client::{Cluster, FileStatus, MasterReply, MasterRequest, TrashId};
 use cairn_core::message::FileKind;
 use cairn_core::mount::Known;
 use fuser::asynchronous::{EntryResponse, RequestContext, Result};
@@ -113,6 +113,9 @@ impl Kernel {
         mode: u16,
         (kind, target): (FileKind, String),
     ) -> Result<FileStatus> {
+        if self.write_back.is_some() {
+            loans::read_clock(&self.masters.cluster).await;
+        }
         let options = self.masters.cluster.storage();
         let request = MasterRequest::MakeNode { path, mode: mode & 0o7777, kind, target, options };
         let made = self.status(context, request).await?;
@@ -218,8 +221,7 @@ impl Kernel {
             // Else a crash could leave an empty file in the place of a good one.
             self.settle(context, moved).await?;
             if replaced.is_some() {
-                let whole = self.files.check_whole(moved);
-                whole.and(loans::check(&self.masters.cluster, FileId(moved)).await).or(Err(Errno::EIO))?;
+                self.files.check_whole(moved).or(Err(Errno::EIO))?;
             }
         }
         let (cluster, keep_ms) = (self.cluster(context).await, self.keep_ms(replaced));

@@ -11,8 +11,8 @@ use super::Kernel;
 use super::names::Name;
 use super::words::{entry, errno, of_bytes};
 use crate::files::{Handle, How, is_missing};
-use crate::locked;
 use crate::locks::Owner;
+use crate::{CommitMode, locked};
 
 /// Among the flags of a file that is opened to be run.
 const TO_RUN: i32 = 0x20;
@@ -115,7 +115,7 @@ impl Kernel {
         if !is_new && flags.0 & libc::O_TRUNC != 0 {
             self.cut(context, &handle, 0).await.inspect_err(|_| self.files.close(id))?;
         }
-        locked(&handle.file.later).is_allowed = is_new && handle.how.writes;
+        locked(&handle.file.later).is_allowed = is_new && handle.how.writes && self.mode != CommitMode::Sync;
         self.found(name, &status).await;
         locked(&self.nodes).opened(number);
         let known = self.tell(number, self.seen(number, &status).await, true).await;
@@ -189,7 +189,11 @@ impl Kernel {
         let is_another = |other: &Handle| {
             other.how.writes && Arc::ptr_eq(&other.file, &handle.file) && !std::ptr::eq(other, &*handle)
         };
-        if handle.file.is_stuck() && self.files.find(number.0, is_another).is_none() {
+        let is_last_writer = self.files.find(number.0, is_another).is_none();
+        if let Some(write_back) = self.write_back.as_ref().filter(|_| is_last_writer && handle.how.writes) {
+            write_back.note_closed(&handle.file);
+        }
+        if handle.file.is_stuck() && is_last_writer {
             // `close` has failed, and nobody expects it to arrive.
             handle.file.give_up().await;
         }

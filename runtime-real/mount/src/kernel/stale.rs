@@ -71,6 +71,8 @@ impl Kernel {
     pub(super) fn refusal(&self, context: &RequestContext, error: &ClientError, named: &[FileId]) -> Errno {
         match named.iter().find(|file| is_gone(error, **file)) {
             Some(gone) if !self.stale.is_again(context.pid(), *gone) => Errno::ESTALE,
+            // A request about names needs no chunkserver, unless it waits behind a write-back queue in a full cluster.
+            _ if matches!(error, ClientError::Master(MasterError::NotEnoughServers { .. })) => Errno::ENOSPC,
             _ => errno(error),
         }
     }

@@ -23,10 +23,23 @@ pub(crate) struct MountArgs {
     /// Append to this file what the mount has to say once it is in the background.
     #[arg(long, value_name = "FILE", conflicts_with = "foreground")]
     pub(crate) log: Option<PathBuf>,
-    /// Options as for mount(8). With `trash` what programs delete there can be restored for a while, as everywhere else. With `noloans` what is closed
-    /// outlives this machine at once, not a moment later, and work with many files is slower.
+    /// Mount options, as for mount(8). By default, `close` and every change of a name return only once the change is committed.
+    ///
+    /// `writeback`: return first and commit moments later, in order. Much faster with many small files. A crash can lose the latest changes that
+    /// were not fsynced, and lock files are not safe across hosts.
+    ///
+    /// `sync`: commit every `write` before it returns.
+    ///
+    /// `rescue=DIR`: where a write-back mount saves changes that it cannot store (default: ~/.local/state/cairn).
+    ///
+    /// `trash`: move deleted files to the trash, where they can be restored.
+    ///
+    /// Also `ro`, `noexec`, `allow_other`, and `nodeleg` or `noloans` (no directory delegations, which is the default).
     #[arg(short, value_name = "OPTION[,OPTION…]", value_delimiter = ',')]
     pub(crate) options: Vec<String>,
+    /// Do not mount: let the write-back mount at this directory accept changes again after it has lost some.
+    #[arg(long, conflicts_with_all = ["path", "allow_other", "read_only", "foreground", "log", "options"])]
+    pub(crate) acknowledge_loss: bool,
 }
 
 #[derive(Debug, Args)]

@@ -94,6 +94,9 @@ pub(crate) struct BenchArgs {
     /// Measure a mount beside the client library instead: large and small files, and programs at work in a tree of --files files.
     #[arg(long, conflicts_with_all = ["records", "writes", "s3", "tls"])]
     pub(crate) mount: bool,
+    /// Mount with `-o writeback` for these measurements.
+    #[arg(long, requires = "mount")]
+    pub(crate) writeback: bool,
     /// Measure the mount beside this directory of another file system.
     #[arg(long, value_name = "DIR", requires = "mount")]
     pub(crate) beside: Option<PathBuf>,

@@ -71,7 +71,7 @@ pub(crate) fn translated(arguments: &[OsString]) -> Result<Option<Vec<OsString>>
             }
             // What mount(8) says unless the user has said otherwise.
             _ if option.is_empty() || *option == *"rw" => {}
-            _ if is_sloppy && !super::is_known(option) => {}
+            _ if is_sloppy && !super::options::is_known(option) => {}
             _ => left.push(option),
         }
     }

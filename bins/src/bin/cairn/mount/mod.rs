@@ -1,6 +1,8 @@
 //! `cairn mount` and `cairn umount`.
 
 pub(crate) mod helper;
+pub(crate) mod loss;
+mod options;
 mod table;
 
 use std::fs::{File, OpenOptions};
@@ -23,40 +25,6 @@ use crate::output::Output;
 /// Tells a process that it is the one in the background, and to say [`DONE`] once the mount is there.
 const BEHIND: &str = "CAIRN_MOUNT_IN_BACKGROUND";
 const DONE: &str = "mounted";
-/// Options of mount(8) that say when to mount, what is so anyway, or what this file system does not have.
-const NO_MATTER: [&str; 23] = [
-    "rw",
-    "defaults",
-    "auto",
-    "noauto",
-    "user",
-    "users",
-    "nouser",
-    "owner",
-    "group",
-    "nofail",
-    "_netdev",
-    "suid",
-    "nosuid",
-    "dev",
-    "nodev",
-    "exec",
-    "async",
-    "atime",
-    "noatime",
-    "relatime",
-    "norelatime",
-    "diratime",
-    "nodiratime",
-];
-
-/// Whether an option of mount(8) is known.
-fn is_known(option: &str) -> bool {
-    let is_comment = option.starts_with("x-") || option.starts_with("comment=");
-    ["allow_other", "loans", "noexec", "noloans", "ro", "sync", "trash"].contains(&option)
-        || NO_MATTER.contains(&option)
-        || is_comment
-}
 
 /// The process in the background keeps nothing that whoever started it had open: a lock, for example, would be held for as long as the mount.
 pub(crate) fn let_go() {
@@ -103,20 +71,8 @@ fn place(at: &Path) -> Result<PathBuf> {
 
 /// Mounts, and serves until it is unmounted or the process is told to end.
 pub(crate) async fn mount(cluster: &Cluster, masters: &[String], out: Output, args: MountArgs) -> Result<()> {
-    if let Some(other) = args.options.iter().find(|option| !option.is_empty() && !is_known(option)) {
-        return Err(usage(format!("-o {other}: there is no such option")));
-    }
-    let has = |wanted: &str| args.options.iter().any(|option| option == wanted);
     let at = place(&args.at)?;
-    let options = MountOptions {
-        path: args.path.clone(),
-        source: cairn_mount::source(masters, &args.path),
-        everybody: args.allow_other || has("allow_other"),
-        no_programs: has("noexec"),
-        read_only: args.read_only || has("ro"),
-        keeps_deleted: has("trash"),
-        no_loans: has("noloans") || has("sync"),
-    };
+    let options = options::parse(&args, masters, &at)?;
     let arguments: Vec<_> = std::env::args_os().collect();
     if helper::is_called(&arguments) && is_served(&at, &options.source)? {
         // `mount -a` asks for all that its table has, again and again.
@@ -128,8 +84,8 @@ pub(crate) async fn mount(cluster: &Cluster, masters: &[String], out: Output, ar
     // Before anything is mounted that they would leave behind.
     let mut signals =
         [signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?, signal(SignalKind::hangup())?];
-    let [interrupt, terminate, hang_up] = &mut signals;
-    let mut mounted = tokio::select! {
+    let ([interrupt, terminate, hang_up], mut quit) = (&mut signals, signal(SignalKind::quit())?);
+    let mounted = tokio::select! {
         mounted = mount_at(cluster, &at, options) => mounted?,
         _ = interrupt.recv() => return Err(Exit::Interrupted.because("interrupted")),
         _ = terminate.recv() => return Err(Exit::Terminated.because("terminated")),
@@ -148,17 +104,21 @@ pub(crate) async fn mount(cluster: &Cluster, masters: &[String], out: Output, ar
         let _ = mounted.unmount().await;
         return Err(error);
     }
-    let ended = tokio::select! {
-        ended = mounted.ended() => Some(ended),
+    let unmounted = tokio::select! {
+        ended = mounted.unmounted() => Some(ended),
         // A terminal that is closed ends what stays in its foreground.
         _ = hang_up.recv() => None,
         _ = interrupt.recv() => None,
         _ = terminate.recv() => None,
+        _ = quit.recv() => None,
     };
-    let ended = match ended {
-        Some(ended) => ended,
-        // Somebody took it away while it was in use, and another one may be there now.
-        None if table::at(&at)?.map(|entry| entry.device) != device => Ok(()),
+    // The signal handlers stay installed, so a further signal does not cut the flush short.
+    let ended = match unmounted {
+        Some(ended) => mounted.finish().await.and(ended),
+        // It was detached while in use, and another mount may be there now.
+        None if table::at(&at).is_ok_and(|entry| entry.map(|entry| entry.device) != device) => {
+            mounted.finish().await
+        }
         None => mounted.unmount().await,
     };
     ended.map_err(|why| Exit::Failed.because(format!("{}: {why}", at.display())))
@@ -237,12 +197,16 @@ pub(crate) fn umount(out: Output, args: &UmountArgs) -> Result<()> {
         // The machine may be switched off next. A mount that can't be opened is dead, or another user's.
         let mounted = if args.lazy { None } else { std::fs::File::open(&at).ok() };
         let synced = mounted.map_or(Ok(()), |mounted| mounted.sync_all());
+        let loss = if synced.is_err() { loss::describe(&at).ok().flatten() } else { None };
         take_down(&at, args.lazy)?;
+        if let Some(loss) = loss {
+            return Err(Exit::Failed.because(format!("{} is unmounted, but {loss}", at.display())));
+        }
         if let Err(error) = synced
             && Errno::from_io_error(&error) != Some(Errno::NOTCONN)
         {
             let text = format!(
-                "{} is unmounted, but not all that programs did there is stored: {error}. If the cluster is only away, the mount's process goes on trying until its timeout",
+                "{} is unmounted, but not all changes are stored: {error}. The mount's process retries until its timeout; a write-back mount saves what is left in its rescue directory",
                 at.display()
             );
             return Err(Exit::Failed.because(text));

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Result;
 use bins::exit::Exit;
 use cairn_core::id::Durability;
-use cairn_mount::{MountOptions, Mounted};
+use cairn_mount::{CommitMode, MountOptions, Mounted};
 use runtime_real::client::Cluster;
 use rustix::mount::UnmountFlags;
 use tokio::process::Command;
@@ -45,9 +45,10 @@ impl Drop for Place {
 
 impl Mount {
     /// With a client of its own, as `cairn mount` has.
-    pub(super) async fn new(entry: &Entry, everybody: bool) -> Result<Mount> {
+    pub(super) async fn new(entry: &Entry, everybody: bool, mode: CommitMode) -> Result<Mount> {
         let place = Place(tempfile::Builder::new().prefix("cairn-bench-mount-").tempdir()?.keep());
-        let options = MountOptions { source: "bench/".to_owned(), everybody, ..MountOptions::default() };
+        let options =
+            MountOptions { source: "bench/".to_owned(), everybody, mode, ..MountOptions::default() };
         let mounted = cairn_mount::mount(entry.client().connect(), &place.0, options).await;
         Ok(Mount { _mounted: mounted.map_err(|error| Exit::Refused.because(error))?, place })
     }
@@ -64,10 +65,11 @@ pub(super) async fn measure(
     args: &BenchArgs,
 ) -> Result<Vec<Figure>> {
     let beside = args.beside.as_deref().map(programs::directory_in).transpose()?;
-    let mount = Mount::new(entry, false).await?;
+    let mode = if args.writeback { CommitMode::WriteBack } else { CommitMode::OnClose };
+    let mount = Mount::new(entry, false, mode).await?;
     let is_root = rustix::process::geteuid().is_root();
     // `initdb` refuses to be root.
-    let for_all = if is_root { Some(Mount::new(entry, true).await?) } else { None };
+    let for_all = if is_root { Some(Mount::new(entry, true, mode).await?) } else { None };
     let tree = if args.files > 0 { Some(Tree::make(dir, args.files).await?) } else { None };
     let (mut ours, mut others) = (Vec::new(), Vec::new());
     for _ in 0..ROUNDS {

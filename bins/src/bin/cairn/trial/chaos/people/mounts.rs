@@ -8,7 +8,7 @@ use std::process::Stdio;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Context, Result};
-use cairn_mount::{MountOptions, Mounted};
+use cairn_mount::{CommitMode, MountOptions, Mounted};
 use runtime_real::client::Cluster;
 use rustix::mount::{UnmountFlags, unmount};
 use tokio::io::AsyncWriteExt;
@@ -121,8 +121,13 @@ impl Hosts {
             let at = places.join(format!("mount-{host}"));
             std::fs::create_dir_all(&at)?;
             // What is replaced must be gone in the end, as soon as all else is.
-            let options =
-                MountOptions { path: hosts.work.dir.clone(), keeps_deleted: true, ..Default::default() };
+            let mode = if host == 0 { CommitMode::WriteBack } else { CommitMode::OnClose };
+            let options = MountOptions {
+                path: hosts.work.dir.clone(),
+                keeps_deleted: true,
+                mode,
+                ..Default::default()
+            };
             let mounted = cairn_mount::mount(client(entry), &at, options).await.context("mounting")?;
             hosts.mounts.push((mounted, Place(at.clone())));
             for is_writer in [true, false] {

@@ -1,0 +1,121 @@
+//! The options of `cairn mount -o`.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::Result;
+use bins::exit::usage;
+use cairn_mount::{CommitMode, MountOptions};
+
+use super::place;
+use crate::args::MountArgs;
+
+const FLAGS: [&str; 9] =
+    ["allow_other", "loans", "nodeleg", "noexec", "noloans", "ro", "sync", "trash", "writeback"];
+const RESCUE: &str = "rescue=";
+
+/// Options of mount(8) that say when to mount, what is so anyway, or what this file system does not have.
+const NO_MATTER: [&str; 23] = [
+    "rw",
+    "defaults",
+    "auto",
+    "noauto",
+    "user",
+    "users",
+    "nouser",
+    "owner",
+    "group",
+    "nofail",
+    "_netdev",
+    "suid",
+    "nosuid",
+    "dev",
+    "nodev",
+    "exec",
+    "async",
+    "atime",
+    "noatime",
+    "relatime",
+    "norelatime",
+    "diratime",
+    "nodiratime",
+];
+
+/// Whether an option of mount(8) is known.
+pub(super) fn is_known(option: &str) -> bool {
+    let is_comment = option.starts_with("x-") || option.starts_with("comment=");
+    FLAGS.contains(&option) || option.starts_with(RESCUE) || NO_MATTER.contains(&option) || is_comment
+}
+
+pub(super) fn parse(args: &MountArgs, masters: &[String], at: &Path) -> Result<MountOptions> {
+    if let Some(other) = args.options.iter().find(|option| !option.is_empty() && !is_known(option)) {
+        return Err(usage(format!("-o {other}: there is no such option")));
+    }
+    let has = |wanted: &str| args.options.iter().any(|option| option == wanted);
+    let mode = commit_mode(has).map_err(usage)?;
+    let rescue_dir = args.options.iter().rev().find_map(|option| option.strip_prefix(RESCUE));
+    Ok(MountOptions {
+        path: args.path.clone(),
+        source: cairn_mount::source(masters, &args.path),
+        everybody: args.allow_other || has("allow_other"),
+        no_programs: has("noexec"),
+        read_only: args.read_only || has("ro"),
+        keeps_deleted: has("trash"),
+        mode,
+        rescue_dir: rescue_dir
+            .map(|directory| rescue_directory(Path::new(directory), mode, at))
+            .transpose()?,
+    })
+}
+
+fn commit_mode(has: impl Fn(&str) -> bool) -> Result<CommitMode, String> {
+    match ["sync", "nodeleg", "noloans"].into_iter().find(|option| has(option)) {
+        Some(other) if has("writeback") => {
+            Err(format!("-o writeback contradicts -o {other}; give only one of them"))
+        }
+        Some("sync") => Ok(CommitMode::Sync),
+        // `loans` is the released spelling, which the options above override.
+        None if has("writeback") || has("loans") => Ok(CommitMode::WriteBack),
+        _ => Ok(CommitMode::OnClose),
+    }
+}
+
+/// Checks the directory now: when it is needed, it is too late to report a typing error.
+fn rescue_directory(directory: &Path, mode: CommitMode, at: &Path) -> Result<PathBuf> {
+    let rejected = |why: &str| usage(format!("-o {RESCUE}{}: {why}", directory.display()));
+    if mode != CommitMode::WriteBack {
+        return Err(rejected("only a mount with -o writeback has changes to rescue"));
+    }
+    let directory = place(directory).ok().filter(|directory| directory.is_dir());
+    match directory.ok_or_else(|| rejected("no such directory; create it first"))? {
+        directory if directory.starts_with(at) => {
+            Err(rejected("it is inside the mount; choose a local disk"))
+        }
+        directory if rustix::fs::access(&directory, rustix::fs::Access::WRITE_OK).is_err() => {
+            Err(rejected("it is not writable"))
+        }
+        directory => Ok(directory),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn write_back_is_opt_in_and_contradictions_are_rejected() {
+        let mode =
+            |options: &str| commit_mode(|wanted| options.split(',').any(|option| option == wanted)).ok();
+        for (options, expected) in [
+            ("", Some(CommitMode::OnClose)),
+            ("noloans", Some(CommitMode::OnClose)),
+            ("loans,noloans", Some(CommitMode::OnClose)),
+            ("noloans,sync", Some(CommitMode::Sync)),
+            ("writeback", Some(CommitMode::WriteBack)),
+            ("loans", Some(CommitMode::WriteBack)),
+            ("writeback,sync", None),
+            ("nodeleg,writeback", None),
+        ] {
+            assert_eq!(mode(options), expected, "-o {options}");
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! Rescue directories: local copies of changes that a write-back mount has acknowledged and the cluster does not have.
+//!
+//! Only the mount's user can read one. File data is sorted by whether it can be copied back as it is, and everything is synced before a save returns.
+
+use std::fs::{DirBuilder, File, OpenOptions, Permissions};
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt, FileExt, PermissionsExt};
+use std::path::{Component, Path, PathBuf};
+
+use cairn_core::mount::{Location, Unsent};
+
+const README: &str = "\
+A Cairn mount in write-back mode saved changes here that it could not store in the cluster.
+
+operations.txt  the changes, in the order in which programs made them
+complete/       whole files under their cluster paths; copy them back as they are
+partial/        files of which only the written ranges are here, at their offsets; the rest is in the cluster
+appended/       data that belongs at the end of the file with the same path
+
+Delete this directory when you no longer need it.
+";
+
+/// Where a mount at `mount_point` creates rescue directories, in order of preference. A place inside the mount could not be written.
+pub(crate) fn parents(chosen: Option<&Path>, mount_point: &Path) -> Vec<PathBuf> {
+    let variable = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
+    let state = variable("XDG_STATE_HOME").or_else(|| Some(variable("HOME")?.join(".local/state")));
+    let all = [
+        chosen.map(Path::to_owned),
+        state.map(|state| state.join("cairn")),
+        Some("/var/tmp".into()),
+        Some(std::env::temp_dir()),
+    ];
+    all.into_iter().flatten().filter(|parent| !parent.starts_with(mount_point)).collect()
+}
+
+/// Saves changes in a new directory below the first parent that has room for them. `path_of` gives the cluster path of a location.
+pub(crate) fn create(
+    parents: &[PathBuf],
+    unsent: &Unsent,
+    path_of: &dyn Fn(&Location) -> String,
+) -> io::Result<PathBuf> {
+    let mut failures = Vec::new();
+    for parent in parents {
+        match create_in(parent, unsent, path_of) {
+            Ok(directory) => return Ok(directory),
+            Err(error) => failures.push(format!("{}: {error}", parent.display())),
+        }
+    }
+    Err(io::Error::other(failures.join("; ")))
+}
+
+fn create_in(parent: &Path, unsent: &Unsent, path_of: &dyn Fn(&Location) -> String) -> io::Result<PathBuf> {
+    DirBuilder::new().recursive(true).mode(0o700).create(parent)?;
+    let directory = tempfile::Builder::new()
+        .prefix("cairn-rescue-")
+        .permissions(Permissions::from_mode(0o700))
+        .tempdir_in(parent)?;
+    std::fs::write(directory.path().join("README.txt"), README)?;
+    add(directory.path(), unsent, path_of)?;
+    Ok(directory.keep())
+}
+
+/// Saves further changes in a rescue directory.
+pub(crate) fn add(
+    directory: &Path,
+    unsent: &Unsent,
+    path_of: &dyn Fn(&Location) -> String,
+) -> io::Result<()> {
+    let mut journal = String::new();
+    for operation in &unsent.operations {
+        let paths: Vec<String> = operation.locations.iter().map(|at| format!("{:?}", path_of(at))).collect();
+        journal += &format!("{}: {}\n", paths.join(" -> "), operation.action);
+    }
+    for (number, file) in unsent.files.iter().enumerate() {
+        let (path, folder) =
+            (path_of(&file.location), if file.is_complete() { "complete" } else { "partial" });
+        let mut open = |folder: &str, append| {
+            open_below(&directory.join(folder), &path, append).or_else(|_| {
+                // The cluster path may be too long here, or lead through a file that was saved before.
+                let other = format!("file-{number}-{}", file.location.base.0);
+                journal += &format!("{path:?}: saved as {folder}/{other}\n");
+                open_below(&directory.join(folder), &other, append)
+            })
+        };
+        let (placed, appended): (Vec<_>, Vec<_>) =
+            file.writes.iter().partition(|(offset, _)| offset.is_some());
+        if !placed.is_empty() {
+            let copy = open(folder, false)?;
+            placed
+                .iter()
+                .try_for_each(|(offset, data)| copy.write_all_at(data, offset.unwrap_or_default()))?;
+        }
+        if !appended.is_empty() {
+            let mut copy = open("appended", true)?;
+            appended.iter().try_for_each(|(_, data)| copy.write_all(data))?;
+        }
+    }
+    open_below(directory, "operations.txt", true)?.write_all(journal.as_bytes())?;
+    Ok(rustix::fs::syncfs(File::open(directory)?)?)
+}
+
+/// Opens a file for writing. Only plain names of `path` count, so it stays below `top`.
+fn open_below(top: &Path, path: &str, append: bool) -> io::Result<File> {
+    let names = Path::new(path).components().filter(|part| matches!(part, Component::Normal(_)));
+    let path = top.join(names.collect::<PathBuf>());
+    std::fs::create_dir_all(path.parent().unwrap_or(top))?;
+    OpenOptions::new().write(true).append(append).create(true).truncate(false).open(path)
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use cairn_client::FileId;
+    use cairn_core::mount::UnsentFile;
+
+    use super::*;
+
+    fn file(path: &str, length: u64, writes: &[(Option<u64>, &'static str)]) -> UnsentFile {
+        let writes = writes.iter().map(|(offset, data)| (*offset, Bytes::from(*data))).collect();
+        UnsentFile { location: Location { base: FileId(7), path: path.into() }, length, writes }
+    }
+
+    #[test]
+    fn files_are_sorted_by_completeness_and_an_unusable_parent_is_skipped() {
+        let parent = tempfile::tempdir().unwrap();
+        let files = vec![
+            file("/job/whole", 5, &[(Some(3), "lo"), (Some(0), "hel")]),
+            file("/job/tail", 4, &[(Some(2), "ab")]),
+            file("/../log", 9, &[(None, "1\n"), (None, "2\n")]),
+            file("/job/whole/below", 1, &[(Some(0), "x")]),
+        ];
+        let parents = ["/dev/null/nowhere".into(), parent.path().to_owned()];
+        let saved =
+            create(&parents, &Unsent { operations: Vec::new(), files }, &|at| at.path.clone()).unwrap();
+        let read = |path| std::fs::read_to_string(saved.join(path)).unwrap();
+        assert_eq!(read("complete/job/whole"), "hello");
+        assert_eq!(read("partial/job/tail"), "\0\0ab");
+        assert_eq!(read("appended/log"), "1\n2\n");
+        assert_eq!(read("complete/file-3-7"), "x");
+        assert_eq!(saved.metadata().unwrap().permissions().mode() & 0o777, 0o700);
+    }
+
+    #[test]
+    fn places_inside_the_mount_are_not_used() {
+        let parents = parents(Some(Path::new("/var/tmp/inside")), Path::new("/var"));
+        assert!(!parents.is_empty() && parents.iter().all(|parent| !parent.starts_with("/var")));
+    }
+}
