@@ -1,7 +1,10 @@
-//! All that the tree may be. A change that nobody answered may be carried out at any later time, or never. A host that dies or loses its loans may
-//! take the end of what it did with it, from any change on that it had not sent: never a part from the middle, and nothing that was synced.
+//! Every state that the shared tree may be in, given what programs were told.
+//!
+//! A change without a response may take effect at any later time, or never. A write-back host that dies or loses its delegation may take a suffix of
+//! its changes with it, never one from the middle and never a synced one. After a revocation it may replay that suffix in order, but not over another
+//! host's change.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
 use super::model::{Call, Heard, Tree};
@@ -24,28 +27,51 @@ struct World {
     tree: Tree,
     /// Changes of unknown fate that it lacks.
     lacks: BTreeSet<usize>,
-    /// Hosts whose calls are lost in it, and up to which.
-    loses: BTreeMap<usize, usize>,
+    /// For each window, the changes that are still in its host's queue, oldest first.
+    queued: BTreeMap<usize, VecDeque<usize>>,
 }
 
-/// Calls of a host of which an end may be lost.
-type Unsent = (usize, Range<usize>);
+/// A span of calls during which a host had queued changes.
+#[derive(Clone, Debug)]
+struct Window {
+    host: usize,
+    /// It ends at `usize::MAX` while the host still has a queue.
+    calls: Range<usize>,
+    /// The host died or reported a loss, so the end of its queue need never arrive.
+    is_lost: bool,
+    /// The calls during which the master committed replayed changes.
+    replays: BTreeSet<usize>,
+}
+
+impl Window {
+    fn is_open(&self) -> bool {
+        self.calls.end == usize::MAX
+    }
+
+    /// A replay during one call may take effect before or after that call.
+    fn may_replay_before(&self, call: usize) -> bool {
+        self.replays.range(call.saturating_sub(1)..=call).next().is_some()
+    }
+
+    /// The first call that no change of this window can precede any more.
+    fn end(&self) -> usize {
+        self.calls.end.max(self.replays.last().map_or(0, |last| last + 1))
+    }
+}
 
 #[derive(Debug)]
 pub(super) struct Judge {
     events: Vec<Event>,
     worlds: BTreeSet<World>,
-    /// What hosts had not sent when they died or heard of a loss, and from where on each may have something unsent now.
-    lost: Vec<Unsent>,
-    unsent: BTreeMap<usize, usize>,
-    /// The worlds have losses of which no host has heard yet.
+    windows: Vec<Window>,
+    /// The worlds assume delays in windows that are still open.
     is_ahead: bool,
 }
 
 impl Default for Judge {
     fn default() -> Judge {
-        let (events, lost, unsent, is_ahead) = Default::default();
-        Judge { events, worlds: BTreeSet::from([World::default()]), lost, unsent, is_ahead }
+        let (events, windows, is_ahead) = Default::default();
+        Judge { events, worlds: BTreeSet::from([World::default()]), windows, is_ahead }
     }
 }
 
@@ -77,77 +103,104 @@ impl Judge {
         let number = self.next();
         self.events.push(Event { host, call, heard, is_synced: false });
         let worlds = std::mem::take(&mut self.worlds);
-        match self.step(worlds, number, &[]) {
+        match self.step(worlds, number, None) {
             Ok(worlds) => self.worlds = worlds,
-            Err(text) => self.replay(number).map_err(|_| text)?,
+            Err(text) => self.recompute(number).map_err(|_| text)?,
         }
-        if is_unsent {
-            self.unsent.entry(host).or_insert(number);
+        if is_unsent && self.open_window(host).is_none() {
+            self.windows.push(Window {
+                host,
+                calls: number..usize::MAX,
+                is_lost: false,
+                replays: BTreeSet::new(),
+            });
         }
         Ok(())
     }
 
+    fn open_window(&mut self, host: usize) -> Option<&mut Window> {
+        self.windows.iter_mut().rfind(|window| window.host == host).filter(|window| window.is_open())
+    }
+
     /// A host has nothing left to send: it has sent all, or with `is_lost` given up the rest.
     pub(super) fn settled(&mut self, host: usize, is_lost: bool) -> Result<(), String> {
-        let Some(from) = self.unsent.remove(&host) else { return Ok(()) };
-        self.lost.extend(is_lost.then_some((host, from..self.next())));
+        let end = self.next();
+        let Some(window) = self.open_window(host) else { return Ok(()) };
+        (window.calls.end, window.is_lost) = (end, is_lost);
         match self.is_ahead {
-            true => {
-                self.replay(self.next()).map_err(|text| format!("host{host} has lost nothing, but {text}"))
-            }
+            true => self.recompute(end).map_err(|text| format!("host{host} has lost nothing, but {text}")),
             false => Ok(()),
+        }
+    }
+
+    /// The master has committed queued changes of a host whose delegation it revoked during the call `revoked_at`.
+    pub(super) fn replayed(&mut self, host: usize, revoked_at: usize) {
+        let now = self.next();
+        let is_its = |window: &&mut Window| window.host == host && window.calls.start <= revoked_at;
+        if let Some(window) = self.windows.iter_mut().rfind(is_its) {
+            window.replays.insert(now);
         }
     }
 
     /// A program was told that these changes are stored.
     pub(super) fn synced(&mut self, changes: &[usize]) -> Result<(), String> {
         changes.iter().for_each(|change| self.events[*change].is_synced = true);
-        let may_be_lost = |change: &usize| self.lost.iter().any(|(_, calls)| calls.contains(change));
+        let may_be_lost = |change: &usize| {
+            self.windows.iter().any(|window| window.is_lost && window.calls.contains(change))
+        };
         match self.is_ahead || changes.iter().any(may_be_lost) {
             true => self
-                .replay(self.next())
+                .recompute(self.next())
                 .map_err(|text| format!("something lost is said to be stored: {text}")),
             false => Ok(()),
         }
     }
 
-    /// Finds all worlds anew, with all losses that there may have been before the call with this number.
-    fn replay(&mut self, now: usize) -> Result<(), String> {
-        let unheard = self.unsent.iter().map(|(host, from)| (*host, *from..now));
-        let unsent: Vec<Unsent> = self.lost.iter().cloned().chain(unheard).collect();
+    /// Finds all worlds anew, with every delay and loss that may have begun before the call `now`.
+    fn recompute(&mut self, now: usize) -> Result<(), String> {
         let first = BTreeSet::from([World::default()]);
         self.worlds =
-            (0..self.next()).try_fold(first, |worlds, number| self.step(worlds, number, &unsent))?;
-        self.is_ahead = !self.unsent.is_empty();
-        Ok(())
+            (0..self.next()).try_fold(first, |worlds, number| self.step(worlds, number, Some(now)))?;
+        self.is_ahead = self.windows.iter().any(Window::is_open);
+        match self.before(self.worlds.clone(), self.next()).is_empty() {
+            true => Err("changes that another host did not see were never replayed".to_owned()),
+            false => Ok(()),
+        }
     }
 
-    /// The worlds after a call.
+    /// The worlds after a call. Only calls before `delays_until` may be the first that stays in a queue.
     fn step(
         &self,
         worlds: BTreeSet<World>,
         number: usize,
-        unsent: &[Unsent],
+        delays_until: Option<usize>,
     ) -> Result<BTreeSet<World>, String> {
-        let Event { host, call, heard, is_synced } = &self.events[number];
-        let may_end =
-            unsent.iter().find(|(its, calls)| its == host && calls.contains(&number) && call.is_change());
+        let Event { host, call, heard, .. } = &self.events[number];
+        let window =
+            self.windows.iter().rposition(|window| window.host == *host && window.calls.contains(&number));
+        let may_delay = |window: &usize| {
+            let window = &self.windows[*window];
+            let is_disturbed = window.is_open() || window.is_lost || !window.replays.is_empty();
+            is_disturbed && delays_until.is_some_and(|until| number < until)
+        };
         let (mut after, mut expected) = (BTreeSet::new(), None);
-        for mut world in self.with_late(worlds) {
-            world.loses.retain(|_, end| number < *end);
+        for mut world in self.before(worlds, number) {
             let Some(heard) = heard else {
                 world.lacks.extend(call.is_change().then_some(number));
                 after.insert(world);
                 continue;
             };
-            if world.loses.contains_key(host) {
-                after.extend((!is_synced).then_some(world));
+            let is_queued = call.is_change() && *heard == Heard::Done;
+            // The host answers from its memory, which is ahead of this world.
+            if let Some(queue) = window.and_then(|window| world.queued.get_mut(&window)) {
+                queue.extend(is_queued.then_some(number));
+                after.insert(world);
                 continue;
             }
-            if let Some((_, calls)) = may_end.filter(|_| !is_synced) {
-                let mut poorer = world.clone();
-                poorer.loses.insert(*host, calls.end);
-                after.insert(poorer);
+            if let Some(window) = window.filter(|window| is_queued && may_delay(window)) {
+                let mut behind = world.clone();
+                behind.queued.insert(window, VecDeque::from([number]));
+                after.insert(behind);
             }
             match world.tree.hears(call, heard) {
                 Ok(()) => drop(after.insert(world)),
@@ -160,20 +213,58 @@ impl Judge {
         }
     }
 
-    /// These worlds, and those that they become when changes arrive late.
-    fn with_late(&self, mut worlds: BTreeSet<World>) -> BTreeSet<World> {
-        let mut due: Vec<World> = worlds.iter().filter(|world| !world.lacks.is_empty()).cloned().collect();
+    /// The worlds that a call may find: these, and those that they become when changes arrive late.
+    fn before(&self, mut worlds: BTreeSet<World>, number: usize) -> BTreeSet<World> {
+        let is_pending = |world: &&World| !world.lacks.is_empty() || !world.queued.is_empty();
+        let mut due: Vec<World> = worlds.iter().filter(is_pending).cloned().collect();
         while let Some(before) = due.pop() {
-            for late in &before.lacks {
+            let late = before.lacks.iter().map(|late| {
                 let mut world = before.clone();
                 world.tree.carry_out(&self.events[*late].call);
                 world.lacks.remove(late);
+                world
+            });
+            let replayed =
+                before.queued.keys().filter_map(|window| self.replay_next(&before, *window, number));
+            for world in late.chain(replayed) {
                 if worlds.insert(world.clone()) {
                     due.push(world);
                 }
             }
         }
-        worlds
+        worlds.into_iter().filter_map(|world| self.without_ended_queues(world, number)).collect()
+    }
+
+    /// The world after the oldest queued change of a window, if that may be replayed before the call `number`.
+    fn replay_next(&self, before: &World, window: usize, number: usize) -> Option<World> {
+        self.windows[window].may_replay_before(number).then_some(())?;
+        let mut world = before.clone();
+        let queue = world.queued.get_mut(&window)?;
+        let change = queue.pop_front()?;
+        if queue.is_empty() {
+            world.queued.remove(&window);
+        }
+        let Event { host, call, .. } = &self.events[change];
+        let target = world.tree.target(call);
+        let is_conflict = |other: &Event| {
+            other.host != *host
+                && other.heard == Some(Heard::Done)
+                && target.is_some()
+                && other.call.changed() == target
+        };
+        let is_clean = !self.events[change..number].iter().any(is_conflict);
+        (is_clean && world.tree.hears(call, &Heard::Done).is_ok()).then_some(world)
+    }
+
+    /// Drops the queues that can no longer be replayed. `None` if one of them has a change that must not be lost.
+    fn without_ended_queues(&self, mut world: World, number: usize) -> Option<World> {
+        for (window, queue) in world.queued.extract_if(.., |window, _| number >= self.windows[*window].end())
+        {
+            let may_be_lost =
+                self.windows[window].is_lost && !queue.iter().any(|change| self.events[*change].is_synced);
+            may_be_lost.then_some(())?;
+        }
+        Some(world)
     }
 }
 
@@ -181,4 +272,46 @@ fn brief(what: &impl std::fmt::Debug) -> String {
     let mut text = format!("{what:?}");
     text.truncate(text.floor_char_boundary(300));
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::model::{TOP, Tag};
+    use super::*;
+
+    /// Host 0 has created `a` and `b` in its queue, and host 1 has seen neither.
+    fn revoked() -> Judge {
+        let mut judge = Judge::default();
+        for (name, tag) in [("a", 1), ("b", 2)] {
+            judge.learn(0, Call::Make((TOP, name), Tag::File(tag)), Some(Heard::Done), true).unwrap();
+        }
+        sees(&mut judge, &[]).unwrap();
+        judge
+    }
+
+    fn sees(judge: &mut Judge, names: &[(&str, u16)]) -> Result<(), String> {
+        let names = names.iter().map(|(name, tag)| ((*name).to_owned(), Tag::File(*tag))).collect();
+        judge.learn(1, Call::List(TOP), Some(Heard::Names(names)), false)
+    }
+
+    #[test]
+    fn a_replay_must_keep_the_order_and_may_stop_only_after_a_loss() {
+        let replayed = |is_lost, names: &[(&str, u16)]| {
+            let mut judge = revoked();
+            judge.replayed(0, 2);
+            judge
+                .settled(0, is_lost)
+                .and_then(|()| sees(&mut judge, names))
+                .and_then(|()| sees(&mut judge, names))
+                .is_ok()
+        };
+        assert!(replayed(false, &[("a", 1), ("b", 2)]) && replayed(true, &[("a", 1)]));
+        assert!(!replayed(true, &[("b", 2)]), "a hole");
+        assert!(!replayed(false, &[("a", 1)]), "an unreported loss");
+    }
+
+    #[test]
+    fn queued_changes_may_be_hidden_from_other_hosts_only_by_a_revocation() {
+        assert!(revoked().settled(0, false).is_err());
+    }
 }

@@ -1,30 +1,15 @@
-//! What programs may expect of a mount that has directories on loan: what `fsync` has promised stays, and who writes on behind a loss is stopped.
+//! What programs may expect of a write-back mount: what `fsync` has confirmed stays, and after a loss no change or sync succeeds until an operator
+//! acknowledges it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_core::client::Client;
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::FileId;
-use cairn_core::message::{MasterReply, Message};
 use cairn_core::mount::LoanCall;
 
 use super::Hosts;
 use super::model::Tag;
-use crate::cluster::Cluster;
-use crate::violation::Violations;
-
-/// What a program was told is done can't fail: the master refuses no step but for a pack that has ended.
-pub(super) fn watch(cluster: &Cluster, violations: &Violations) {
-    let violations = violations.clone();
-    cluster.world.observe_messages(move |_, _, to, message| {
-        if let Message::MasterReply { result: Ok(MasterReply::Changed(changed)), .. } = message
-            && let Some(refusal) =
-                changed.refusal.as_ref().filter(|why| !matches!(why, MasterError::UploadGone(_)))
-        {
-            violations.add(super::NAME, format!("a step of {to} was done, and is refused: {refusal}"));
-        }
-    });
-}
 
 /// What a host's programs have changed of files, by the judge's numbers.
 #[derive(Default)]
@@ -32,6 +17,8 @@ pub(super) struct Changes {
     /// Whether its mount has begun to borrow, and how often it has lost something.
     is_borrowing: bool,
     losses: u64,
+    /// The mount had lost changes before the current call began, and no operator has acknowledged that.
+    pub(super) is_fenced: bool,
     /// Since a sync of the file has failed last.
     unsynced: BTreeMap<Tag, Vec<usize>>,
     /// Since it was opened.
@@ -51,6 +38,10 @@ impl Changes {
 impl Hosts {
     /// Tells the judge what has become of all that hosts had not sent. Returns whether this one has something now.
     pub(super) fn look_at_loans(&mut self, asker: usize) -> Result<bool, String> {
+        for (name, revoked_at) in self.revocations.take_replays() {
+            let host = self.clients.iter().position(|client| client.name() == name);
+            host.into_iter().for_each(|host| self.judge.replayed(host, revoked_at));
+        }
         let mut is_unsent = false;
         for host in 0..self.hosts.len() {
             let state = self.cluster.world.inspect(self.clients[host].name(), Client::unsent);
@@ -82,9 +73,20 @@ impl Hosts {
         if !self.is_misled(host) && !self.rng.chance(1, 8) {
             return Ok(Vec::new());
         }
+        self.hosts[host].changes.is_fenced |= self.is_misled(host);
         self.write_behind_loss(host).await?;
         self.hosts[host].mount.losses = self.hosts[host].changes.losses;
         Ok(self.hosts[host].mount.take_losses().await)
+    }
+
+    /// Sooner or later an operator acknowledges a loss.
+    pub(super) async fn acknowledge_loss(&mut self, host: usize) {
+        if self.hosts[host].changes.is_fenced && self.rng.chance(1, 4) {
+            let changes_again = self.hosts[host].mount.loans(LoanCall::Acknowledge).await.is_ok();
+            let changes = &mut self.hosts[host].changes;
+            changes.is_fenced = !changes_again;
+            changes.unsynced.clear();
+        }
     }
 
     /// Until a mount has heard of a loss, it may show lengths that are gone.
@@ -115,6 +117,9 @@ impl Hosts {
     pub(super) async fn sync(&mut self, host: usize, (number, file): (u64, Tag)) -> Result<(), String> {
         let synced = self.hosts[host].mount.loans(LoanCall::Settle(Some(FileId(number)))).await;
         self.look_at_loans(host)?;
+        if self.hosts[host].changes.is_fenced && synced.is_ok() {
+            return Err(format!("a sync of {file:?} succeeded after an unacknowledged loss"));
+        }
         let unsynced = &mut self.hosts[host].changes.unsynced;
         match synced {
             Ok(_) => self.judge.synced(&unsynced.remove(&file).unwrap_or_default())?,

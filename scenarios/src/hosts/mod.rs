@@ -10,6 +10,7 @@ mod model;
 mod mount;
 mod pages;
 mod program;
+mod revocations;
 mod troubles;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,6 +26,7 @@ use self::judge::Judge;
 use self::model::{Call, Heard, TOP, Tag};
 use self::mount::Mount;
 use self::program::{Claim, Host, NAMES};
+use self::revocations::Revocations;
 use self::troubles::Lives;
 use crate::cluster::Cluster;
 use crate::nemesis::{Fault, Target};
@@ -52,6 +54,9 @@ pub struct Hosts {
     lives: Lives,
     hosts: Vec<Host>,
     judge: Judge,
+    revocations: Revocations,
+    /// The plan has no faults besides those of the hosts.
+    is_calm: bool,
     /// What is deleted while it is open has to stay: no full disk ends that.
     keeps: bool,
     /// Their mounts have directories on loan.
@@ -81,7 +86,8 @@ pub fn follow(
         // A master whose clock leaps ends holders that rightly believe in their loans.
         let leaps = |fault: &Fault| matches!(fault, Fault::Jump { target, .. } if target.is_master() || *target == Target::Cued);
         let jumps = plan.strikes.iter().any(|strike| leaps(&strike.fault));
-        loans::watch(&cluster, &violations);
+        let is_calm = plan.strikes.iter().all(|strike| strike.fault == Fault::Hosts);
+        let revocations = Revocations::watch(&cluster, &violations, is_calm);
         let mut rng = Rng::stream(plan.seed, "programs of hosts");
         let user = if rng.chance(1, 2) { "root" } else { "worker" };
         let identity = Identity { user: user.into(), groups: vec![user.into()] };
@@ -92,6 +98,7 @@ pub fn follow(
             let until = cluster.world.now() + lasts;
             let mut hosts = Hosts::begin(cluster, clients, rng, keeps, until).await?;
             hosts.borrows = hosts.rng.chance(2, 3) && !jumps;
+            (hosts.revocations, hosts.is_calm) = (revocations, is_calm);
             violations.add_err(NAME, hosts.work(until).await);
             Some(hosts)
         })
@@ -172,6 +179,8 @@ impl Hosts {
             hosts,
             judge,
             keeps,
+            revocations: Revocations::default(),
+            is_calm: false,
             borrows: false,
             unpacked: None,
             made,
@@ -209,6 +218,12 @@ impl Hosts {
 
     fn learn(&mut self, host: usize, call: Call, heard: Option<Heard>) -> Result<(), String> {
         self.cluster.world.note(format_args!("host{host}: {call:?} -> {heard:?}"));
+        if self.hosts[host].changes.is_fenced && call.is_change() && !self.has_died(host) {
+            return match heard {
+                Some(Heard::Done) => Err(format!("{call:?} was stored on top of an unacknowledged loss")),
+                _ => Ok(()),
+            };
+        }
         if let Some(file) = call.file().filter(|_| call.is_change()) {
             self.unsettled.extend(heard.is_none().then_some(file));
             let others = self.hosts.iter_mut().enumerate().filter(|(other, _)| *other != host);
@@ -221,6 +236,7 @@ impl Hosts {
         if matches!(call, Call::Look(..) | Call::Read(..)) && self.is_misled(host) {
             return Ok(());
         }
+        self.revocations.note_call(self.judge.next() + 1);
         self.judge.learn(host, call, heard, is_unsent)
     }
 

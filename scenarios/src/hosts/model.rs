@@ -74,6 +74,14 @@ impl Call {
         !matches!(self, Call::Find(_) | Call::List(_) | Call::Look(..) | Call::Read(..))
     }
 
+    /// The file that it creates or whose content or attributes it changes.
+    pub(super) fn changed(&self) -> Option<Tag> {
+        match self {
+            Call::Make(_, file) => Some(*file),
+            _ => self.file().filter(|_| self.is_change()),
+        }
+    }
+
     /// The file that it names by itself.
     pub(super) fn file(&self) -> Option<Tag> {
         match self {
@@ -113,6 +121,14 @@ impl Tree {
             }
             (right, _) if right == *heard => Ok(()),
             (right, _) => Err(right),
+        }
+    }
+
+    /// The existing file that a change would alter, delete or replace.
+    pub(super) fn target(&self, call: &Call) -> Option<Tag> {
+        match call {
+            Call::Unlink(place, ..) | Call::Move(_, place, _) => self.names.get(place).copied(),
+            _ => call.file(),
         }
     }
 

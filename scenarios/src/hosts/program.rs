@@ -88,6 +88,7 @@ impl Hosts {
         self.hosts[host].mount.catch_up();
         let lost = self.tend_loans(host).await?;
         self.abandon(host, &lost).await;
+        self.acknowledge_loss(host).await;
         if self.rng.chance(1, 8) {
             let ended = self.hosts[host].mount.keep_locks().await;
             self.abandon(host, &ended).await;

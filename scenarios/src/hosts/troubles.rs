@@ -45,6 +45,7 @@ impl Hosts {
     }
 
     pub(super) fn reboot(&mut self, host: usize) -> Result<(), String> {
+        self.revocations.note_trouble(self.clients[host].name(), self.cluster.world.now());
         self.cluster.world.kill_and_restart(self.clients[host].name());
         self.is_there(host).map(drop)
     }
@@ -60,6 +61,11 @@ impl Hosts {
         let (least_ms, most_ms) =
             [(11_000, 14_000), (11_000, 14_000), (3_000, 9_000), (0, 500)][self.rng.below(4) as usize];
         let lasts = Span::from_ms(self.rng.between(least_ms, most_ms)).min(until.since(world.now()));
+        if self.is_calm && self.rng.chance(1, 3) {
+            self.stall_masters(lasts);
+            return Ok(());
+        }
+        self.revocations.note_trouble(&name, world.now() + lasts);
         let others = self.cluster.node_names();
         match self.rng.below(4) {
             0 => return self.reboot(host),
@@ -75,5 +81,15 @@ impl Hosts {
             world.heal(&[&name], &others);
         });
         Ok(())
+    }
+
+    /// Freezes all masters, as when their virtual machines are paused. The hosts stay healthy.
+    fn stall_masters(&self, lasts: Span) {
+        let (world, masters) = (self.cluster.world.clone(), self.cluster.masters());
+        masters.iter().for_each(|master| world.pause(master));
+        world.clone().spawn(async move {
+            world.sleep(lasts).await;
+            masters.iter().for_each(|master| world.resume(master));
+        });
     }
 }

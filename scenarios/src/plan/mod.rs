@@ -169,6 +169,10 @@ impl Plan {
             users.iter_mut().for_each(Vec::clear);
         }
         let mut strikes = profile.strikes(&mut stream("faults"), &shape, chaos_ms);
+        if profile == Profile::Hosts && stream("only hosts fail").chance(1, 3) {
+            // Only without other faults can a checker tell that a mount was healthy.
+            strikes.clear();
+        }
         suit_old_disks(&strikes, &mut shape, &mut users);
         // Where nothing rots the scrubber has nothing to find: if it hardly comes round, others must find what is gone.
         let rots = shape.is_relaxed() || strikes.iter().any(|strike| strike.fault.rots());

@@ -6,7 +6,7 @@ use cairn_core::client::{ClientRequest, ClientResponse, FileEdit};
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::FileId;
 use cairn_core::message::{FileStatus, Lock, LockKind, MasterReply, MasterRequest, StorageOptions};
-use cairn_core::mount::{Known, LoanCall, Owner, Sight, WriteBuffer};
+use cairn_core::mount::{Known, LoanCall, Owner, QueueReport, Sight, WriteBuffer};
 use cairn_core::time::UnixMs;
 
 use super::{Answer, Mount, known, unexpected};
@@ -233,15 +233,21 @@ impl Mount {
         self.client.call(ClientRequest::Loans(asked)).await
     }
 
-    /// The files of which something was lost with a loan. What they hold is given up.
+    /// Reacts to a loss as the real mount does. Returns the open files, which can no longer be used.
     pub(in crate::hosts) async fn take_losses(&mut self) -> Vec<u64> {
-        let Ok(ClientResponse::Lost(files)) = self.loans(LoanCall::Losses).await else { return Vec::new() };
-        for file in &files {
-            self.give_up(file.0);
+        let Ok(ClientResponse::Queue(QueueReport::Lost(loss))) =
+            self.loans(LoanCall::Poll { copy: false }).await
+        else {
+            return Vec::new();
+        };
+        let open: Vec<u64> = self.open.keys().copied().collect();
+        open.iter().for_each(|number| self.give_up(*number));
+        for file in loss.affected {
+            self.spoil(file.0);
             self.open.entry(file.0).and_modify(|open| open.stored = Default::default());
             self.nodes.lost(file.0);
         }
-        files.into_iter().map(|file| file.0).collect()
+        open
     }
 
     fn end_locks(&mut self) -> Vec<u64> {

@@ -1,0 +1,103 @@
+//! Watches the masters' catalogs for revoked delegations and for replays, which the hosts themselves cannot always tell.
+//!
+//! In a run without other faults, the delegation of a healthy mount must never be revoked, however long the master stalls.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+
+use cairn_core::error::MasterError;
+use cairn_core::id::FileId;
+use cairn_core::message::{MasterReply, MasterRequest, Message};
+use cairn_core::time::Time;
+
+use crate::cluster::{Cluster, lock};
+use crate::violation::Violations;
+
+#[derive(Clone, Default)]
+pub(super) struct Revocations(Arc<Mutex<Seen>>);
+
+#[derive(Default)]
+struct Seen {
+    holders: BTreeMap<FileId, Holder>,
+    /// Holders whose mounts know of them. A mount that missed the master's response never renews its holder.
+    renewed: BTreeSet<FileId>,
+    /// For each host, until when it was last dead, frozen or cut off.
+    troubled_until: BTreeMap<String, Time>,
+    /// The number of the judge's next call.
+    call: usize,
+    /// Hosts that have replayed changes since the judge last heard, and the calls during which they were revoked.
+    replays: Vec<(String, usize)>,
+}
+
+struct Holder {
+    host: String,
+    since: Time,
+    done: u64,
+    revoked_at: Option<usize>,
+}
+
+impl Revocations {
+    /// `is_calm`: the plan has no faults besides those of the hosts.
+    pub(super) fn watch(cluster: &Cluster, violations: &Violations, is_calm: bool) -> Revocations {
+        let revocations = Revocations::default();
+        let (seen, found) = (revocations.0.clone(), violations.clone());
+        cluster.world.observe_master(move |now, master| {
+            let Seen { holders, renewed, troubled_until, call, replays } = &mut *lock(&seen);
+            for status in master.catalog().holders() {
+                let new = || Holder { host: status.host.to_owned(), since: now, done: 0, revoked_at: None };
+                let holder = holders.entry(status.holder).or_insert_with(new);
+                if status.is_revoked && holder.revoked_at.is_none() {
+                    holder.revoked_at = Some(*call);
+                    let is_healthy =
+                        troubled_until.get(&holder.host).is_none_or(|until| *until < holder.since);
+                    if is_calm && is_healthy && renewed.contains(&status.holder) {
+                        found.add(
+                            super::NAME,
+                            format!(
+                                "the master revoked the delegation of {}, which was healthy",
+                                holder.host
+                            ),
+                        );
+                    }
+                }
+                if status.done > holder.done {
+                    holder.done = status.done;
+                    replays.extend(holder.revoked_at.map(|at| (holder.host.clone(), at)));
+                }
+            }
+        });
+        let (seen, found) = (revocations.0.clone(), violations.clone());
+        cluster.world.observe_messages(move |_, _, to, message| match message {
+            Message::MasterRequest { body: MasterRequest::Renew { holder }, .. } => {
+                lock(&seen).renewed.insert(*holder);
+            }
+            // Only a revocation, or the end of the pack with its data, can make an acknowledged change fail.
+            Message::MasterReply { result: Ok(MasterReply::Changed(changed)), .. } => {
+                let Some(refusal) =
+                    changed.refusal.as_ref().filter(|why| !matches!(why, MasterError::UploadGone(_)))
+                else {
+                    return;
+                };
+                let seen = lock(&seen);
+                if !seen.holders.values().any(|holder| holder.host == to && holder.revoked_at.is_some()) {
+                    found.add(super::NAME, format!("a step of {to} was done, and is refused: {refusal}"));
+                }
+            }
+            _ => {}
+        });
+        revocations
+    }
+
+    pub(super) fn note_trouble(&self, host: &str, until: Time) {
+        let troubled = &mut lock(&self.0).troubled_until;
+        troubled.entry(host.to_owned()).and_modify(|known| *known = until.max(*known)).or_insert(until);
+    }
+
+    pub(super) fn note_call(&self, next: usize) {
+        lock(&self.0).call = next;
+    }
+
+    pub(super) fn take_replays(&self) -> Vec<(String, usize)> {
+        std::mem::take(&mut lock(&self.0).replays)
+    }
+}
