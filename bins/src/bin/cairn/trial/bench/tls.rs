@@ -66,7 +66,10 @@ pub(super) async fn measure(out: Output, dir: &Path, args: &BenchArgs) -> Result
 }
 
 async fn mount_both([open, closed]: [&Entry; 2]) -> Result<[Mount; 2]> {
-    Ok([Mount::new(open, false).await?, Mount::new(closed, false).await?])
+    Ok([
+        Mount::new(open, false, cairn_mount::CommitMode::OnClose).await?,
+        Mount::new(closed, false, cairn_mount::CommitMode::OnClose).await?,
+    ])
 }
 
 /// The rates of programs in a mount of each.
