@@ -126,7 +126,7 @@ impl Steps<'_> {
 /// What is told to who has to wait for a loan. It is no outcome: the same request is carried out when it comes again later.
 pub fn on_loan() -> MasterError {
     MasterError::Busy(
-        "a mount has that directory on loan, and is asked to give it back; `cairn status` says which".into(),
+        "a write-back mount holds a delegation on that directory, which is being recalled; `cairn status` names the mount".into(),
     )
 }
 

@@ -189,7 +189,11 @@ impl Queue {
 
     /// What went wrong last.
     pub(super) fn trouble(&self) -> Option<String> {
-        self.trouble.as_ref().map(ToString::to_string)
+        self.trouble.as_ref().map(|error| match error {
+            // The argument is the mount's own step, not anything that a user gave.
+            ClientError::Master(MasterError::InvalidArgument(why)) => why.clone(),
+            error => error.to_string(),
+        })
     }
 
     pub(super) fn next_wake(&self) -> Option<Time> {

@@ -136,7 +136,7 @@ fn status_text(status: &ClusterStatus) -> String {
     }
     for recall in &status.recalls {
         text.push_str(&format!(
-            "\nloans         {} has waited for {} s for directories that the mount of {} on {} has on loan",
+            "\ndelegations   {} has waited {} s for directories delegated to the mount of {} on {}",
             escaped(&recall.waiter),
             recall.waited_ms / 1_000,
             escaped(&recall.user),
