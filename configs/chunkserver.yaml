@@ -1,74 +1,85 @@
-# A chunkserver's settings. Every key is optional; the values here are the defaults. To change one, remove the `#` before it, and
-# before `tuning:` if it stands below that; or write a line of your own.
+# Configuration of cairn-chunkserver. Every key is optional and is shown here with its default value.
+# To change a setting, uncomment it (and `tuning:`, if it belongs to that section) or add a line of your own.
+# Durations take ms, s, m, h or d and default to milliseconds. Sizes take MiB, GiB, MB and so on, and default to bytes.
 
-# One directory for each disk. They must exist, and only one process may use them.
+# Data directories (volumes), one per disk. They must exist, and only one process may use them.
 #data:
 #  - /var/lib/cairn/chunkserver
 
-# What the directories are on, if what the system says of its disks is wrong, as virtual ones may: ram, ssd or hdd, one word for all of
-# them or a list with one for each. What is in memory is gone after a reboot, and counts for no durable file if the cluster has disks.
+# Overrides the detected medium, which can be wrong for virtual disks: `ram`, `ssd` or `hdd`. Give one value for all directories,
+# or a list with one per directory. If the cluster has disks, replicas in `ram` count only for the class `scratch`.
 #media: []
 
-# Refuse blank directories; false makes new volumes of them. Set it to true once the volumes are there: a disk that is
-# not mounted after a reboot then stops the start, instead of leaving a blank volume in its mount point.
+# Do not format empty directories. Enable this once the volumes exist: a disk that is not mounted after a reboot is then reported
+# as missing, instead of getting a new volume in its mount point. The chunkserver refuses to start only if all volumes are missing.
 #require_formatted: false
 
-# Where the data plane is served, and where /health and /metrics are ("" serves them nowhere). Port 0 takes a free port.
+# Address for chunk reads and writes. Port 0 selects a free port.
 #listen: 127.0.0.1:7410
+
+# Address of /health and /metrics. Empty disables them.
 #http_listen: 127.0.0.1:7411
 
-# Where clients and other chunkservers dial this one; "" means the address that `listen` was bound to.
+# Address at which clients and other chunkservers reach this chunkserver. Empty means the address that `listen` is bound to.
 #advertise: ""
 
-# The masters.
+# Addresses of the masters.
 #masters:
 #  - 127.0.0.1:7400
 
-# Servers of one rack fail together: the replicas of a chunk are spread over racks.
+# Failure domain of this machine. The master spreads the replicas of each chunk across racks.
 #rack: default
 
-# A chunkserver that has not joined a closed cluster (--join) has to be allowed here to listen on other than loopback addresses: whoever
-# reaches the port may read and write every chunk.
+# Allow ports without authentication on addresses other than loopback: `http_listen`, and `listen` if this chunkserver has not
+# joined a secure cluster. In that case any client that can reach the port can read and write every chunk.
 #insecure_any_interface: false
 
-# Log lines on standard error: text or json; the filter is in the syntax of Rust's `tracing`.
+# Format of the log on standard error: `text` or `json`.
 #log_format: text
+
+# Log filter, in the syntax of Rust's `tracing` crate.
 #log_filter: info
 
-# Threads for disk operations, for each data directory.
+# Number of threads for disk I/O, per data directory.
 #disk_threads: 4
 
-# Payload bytes in memory, over all connections and for one; inbound connections at the most.
+# Memory limit for received data, across all connections.
 #payload_bytes: 256MiB
+
+# Memory limit for received data, per connection.
 #payload_bytes_per_connection: 64MiB
+
+# Maximum number of inbound connections.
 #connections: 4096
 
-# The machine's own settings. Times in ms, s, m, h or d, without a unit in milliseconds; sizes in MiB, GiB, MB, …,
-# without a unit in bytes.
+# Timeouts and limits.
 #tuning:
-# Free space on each disk that is never used.
+# Space that the chunkserver always leaves free on each disk.
 #  reserve_bytes: 1GiB
-# Dropped replicas are kept so long before they are deleted.
+# Time for which dropped replicas stay in quarantine before their files are deleted.
 #  quarantine_ms: 1h
-# Scrubbing speed of each disk; 0 switches scrubbing off.
+# Scrub rate per disk. 0 disables scrubbing.
 #  scrub_bytes_per_second: 8MiB
-# A volume's journal is rewritten beyond this size.
+# Size at which the journal of a volume is rewritten.
 #  journal_bytes: 64MiB
-# Reads under way at once for one connection; more are answered "busy".
+# Maximum number of concurrent reads per connection. Further reads are rejected as busy.
 #  reads_per_connection: 64
-# Bytes on their way to disk for one open chunk; at least twice the clients' write_window_bytes.
+# Limit on data that is in flight to the disk, per open chunk. Keep it at least twice the clients' `write_window_bytes`.
 #  append_window_bytes: 32MiB
-# Pause before the master is dialled again.
+# Delay before reconnecting to a master.
 #  reconnect_ms: 1s
-# Copying replicas: size of one read, reads under way at once, and when another source is tried.
+# Size of one read when copying or scrubbing a replica, up to 1 MiB.
 #  copy_read_bytes: 1MiB
+# Number of concurrent reads when copying a replica.
 #  copy_reads: 4
+# A copy switches to another source after this time without a response.
 #  copy_timeout_ms: 10s
-# Chunks of async files are synced so long after they were sealed (0: as they are sealed), and so many bytes may wait on
-# each disk. After a power cut these are read before the disk is used.
+# Delay between sealing a chunk of an `async` file and syncing it. 0 syncs the chunk as it is sealed.
 #  lazy_sync_ms: 5s
+# Limit on sealed but unsynced data per disk. After a power loss, the chunkserver verifies this data before it uses the disk.
 #  lazy_sync_bytes: 2GiB
-# Writes of up to so many bytes are durable in the journal first, and lazy_sync_ms later in their files (0: each syncs its file).
+# Writes up to this size are made durable in the journal, and their chunk files are synced `lazy_sync_ms` later.
+# 0 syncs the chunk file for every write.
 #  small_write_bytes: 64KiB
-# The last chunk of a file that is appended to is sealed when nobody has written to it for so long.
+# The last chunk of an append log is sealed after this time without an append.
 #  tail_idle_ms: 24h

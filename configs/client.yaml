@@ -1,50 +1,58 @@
-# A client's settings. Every key is optional; the values here are the defaults. To change one, remove the `#` before it, and
-# before `tuning:` if it stands below that; or write a line of your own.
-# Looked for in $CAIRN_CONFIG, $XDG_CONFIG_HOME/cairn/client.yaml, ~/.config/cairn/client.yaml and /etc/cairn/client.yaml, in this
-# order.
+# Configuration of Cairn clients. Every key is optional and is shown here with its default value.
+# To change a setting, uncomment it (and `tuning:`, if it belongs to that section) or add a line of your own.
+# Durations take ms, s, m, h or d and default to milliseconds. Sizes take MiB, GiB, MB and so on, and default to bytes.
+# A client uses the first of these files that it finds: $CAIRN_CONFIG, $XDG_CONFIG_HOME/cairn/client.yaml,
+# ~/.config/cairn/client.yaml, /etc/cairn/client.yaml.
 
-# The masters.
+# Addresses of the masters.
 #masters:
 #  - 127.0.0.1:7400
 
-# As whom; empty: the member whose identity is used, else the user of the process, with that user's groups. In a closed cluster only root
-# may name others.
+# User to act as. Empty means the user of the identity file, or else the user of the process.
+# In a secure cluster only root may act as another user.
 #user: ""
+
+# Groups to act with. Empty means the groups of the user.
 #groups: []
 
-# The file that proves who this is in a closed cluster; empty: the one that `cairn join` wrote, if it is for these masters; none: none.
+# Identity file (key and certificate) for a secure cluster. Empty means the file that `cairn join` wrote, if it applies to
+# these masters. `none` connects without an identity.
 #identity: ""
 
-# The client's own settings. Times in ms, s, m, h or d, without a unit in milliseconds; sizes in MiB, GiB, MB, …,
-# without a unit in bytes.
+# Timeouts, limits and defaults for new files.
 #tuning:
-# A request to the master without an answer for so long is sent again.
+# The client resends a request to the master after this time without a response.
 #  request_timeout_ms: 5s
-# An operation that did not succeed for so long fails.
+# An operation fails after this time without success. `--timeout` overrides it.
 #  operation_deadline_ms: 1m
-# First pause before a retry; it doubles up to sixteen times as long.
+# Delay before the first retry. It doubles with each retry, up to 16 times this value.
 #  retry_ms: 100ms
-# What is only read may be so old, and then masters answer that don't lead; while none leads it may be older. 0: always the newest.
+# Allow stale reads from any master, up to this far out of date. While there is no leader, results may be older. 0 disables stale reads.
 #  stale_ms: 0s
-# A read without an answer for so long is tried at another replica.
+# The client tries another replica after this time without a response to a read.
 #  read_timeout_ms: 5s
-# A write without an acknowledgement for so long goes on in a new chunk.
+# The client continues in a new chunk after this time without an acknowledgement of a write.
 #  append_timeout_ms: 4s
-# How long a chunk that is written waits for its slowest replica before it is sealed without it.
+# Time to wait for the slowest replica before sealing a chunk without it.
 #  settle_ms: 0s
-# How often the master is told of a file that is still being written, so that it does not expire.
+# Interval at which the client renews an unfinished upload. Keep it well below the master's `upload_expiry_ms`.
 #  keep_upload_ms: 1m
-# Bytes sent and not yet acknowledged, for one open file; bytes in one frame.
+# Limit on unacknowledged data, per open file.
 #  write_window_bytes: 16MiB
+# Payload size of one frame sent to a chunkserver, up to 1 MiB.
 #  frame_bytes: 1MiB
-# Bytes of one read of a replica, and reads under way at once for one call.
+# Size of one read from a replica, up to 1 MiB.
 #  read_bytes: 1MiB
+# Number of concurrent replica reads per call.
 #  parallel_reads: 8
-# Chunk locations remembered.
+# Number of chunks whose locations the client caches.
 #  cache_entries: 65536
-# New files: replicas (N), replicas needed to acknowledge (W), chunk size; 0 takes the master's defaults.
+# Number of replicas of a new file (N). 0 uses the master's default.
 #  replication: 0
+# Number of replicas that must store a write before it is acknowledged (W). 0 uses the master's default.
 #  quorum: 0
+# Chunk size of a new file. 0 uses the master's default.
 #  chunk_bytes: 0
-# sync: acknowledged bytes survive power loss. async: they survive the death of every process.
+# Durability mode of a new file. With `sync`, acknowledged data survives a power loss. With `async`, it survives process
+# crashes, but not necessarily a power loss; see docs/reference/guarantees.md.
 #  durability: sync

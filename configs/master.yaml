@@ -1,93 +1,108 @@
-# A master's settings. Every key is optional; the values here are the defaults. To change one, remove the `#` before it, and
-# before `tuning:` if it stands below that; or write a line of your own.
+# Configuration of cairn-master. Every key is optional and is shown here with its default value.
+# To change a setting, uncomment it (and `tuning:`, if it belongs to that section) or add a line of your own.
+# Durations take ms, s, m, h or d and default to milliseconds. Sizes take MiB, GiB, MB and so on, and default to bytes.
 
-# Directory of the master's log. It must exist, and only one process may use it.
+# Directory for the operation log and checkpoints. It must exist, and only one process may use it.
 #data: /var/lib/cairn/master
 
-# Refuse a blank directory; false makes a new cluster in it. Set it to true once the cluster is there: a disk that is not
-# mounted after a reboot then stops the start, instead of leaving another cluster in its mount point.
+# Refuse to start on an empty directory. Enable this once the cluster exists: otherwise, if the disk is not mounted
+# after a reboot, the master creates a new cluster in the empty mount point.
 #require_formatted: false
 
-# Several masters: all of them, the same list as in the settings of chunkservers and clients, such as ["m1.example:7400",
-# "m2.example:7400", "m3.example:7400"], and where the others reach this one ("": the address of `listen`). If another one is named, a blank
-# or damaged directory is filled by the others, and never taken for a new cluster: the first master makes one when it is started once
-# with --new-cluster. `join: true` does the same without naming anybody.
+# Addresses of all masters, for high availability, such as ["m1.example:7400", "m2.example:7400", "m3.example:7400"].
+# Use the same list for chunkservers and clients. If the list names another master, this master fills an empty or damaged
+# directory from its peers instead of creating a cluster. To create the cluster, start the first master once with `--new-cluster`.
 #masters: []
+
+# Address at which other machines reach this master. Empty means the address that `listen` is bound to.
 #advertise: ""
+
+# Never create a cluster in an empty directory, and wait for the other masters to fill it. Implied if `masters` names another master.
 #join: false
 
-# Where gRPC is served, and where /health and /metrics are ("" serves them nowhere). Port 0 takes a free port.
+# Address of the gRPC service for clients, chunkservers and other masters. Port 0 selects a free port.
 #listen: 127.0.0.1:7400
+
+# Address of the status page, /health and /metrics. Empty disables them.
 #http_listen: 127.0.0.1:7401
 
-# A closed cluster serves its members alone, and may listen on any address. `cairn-master secure` comes first: see docs/security.md.
-# Its chunks travel encrypted; `plain` is for a network that nobody else listens to.
+# Require mutual TLS from every peer (a secure cluster). Run `cairn-master secure` first; see docs/guides/security.md.
+# A secure master may listen on any address.
 #closed: false
+
+# How chunk data travels in a secure cluster: `tls`, or `plain` (unencrypted) for a trusted network.
 #data_plane: tls
 
-# An open cluster has to be allowed here to listen on other than loopback addresses: whoever reaches the port may read and change
-# everything.
+# Allow ports without authentication on addresses other than loopback: `http_listen`, and `listen` of an insecure cluster.
+# Any client that can reach the gRPC port of an insecure cluster has full access to all files.
 #insecure_any_interface: false
 
-# Log lines on standard error: text or json; the filter is in the syntax of Rust's `tracing`.
+# Format of the log on standard error: `text` or `json`.
 #log_format: text
+
+# Log filter, in the syntax of Rust's `tracing` crate.
 #log_filter: info
 
-# Threads for disk operations.
+# Number of threads for disk I/O.
 #disk_threads: 2
 
-# The machine's own settings. Times in ms, s, m, h or d, without a unit in milliseconds; sizes in MiB, GiB, MB, …,
-# without a unit in bytes.
+# Timeouts, limits and defaults for new files.
 #tuning:
-# Chunkservers send heartbeats this often, and count as dead when silent for so long.
+# Interval between the heartbeats of a chunkserver.
 #  heartbeat_ms: 3s
+# A chunkserver counts as dead after this time without a heartbeat. Must be longer than `heartbeat_ms`.
 #  dead_after_ms: 15s
-# Chunkservers scan their disks and report this often.
+# Interval between block reports, in which a chunkserver lists its replicas.
 #  block_report_ms: 30s
-# How long a chunkserver may go on committing writes after it sent a heartbeat.
+# Time for which a chunkserver may commit writes after sending a heartbeat. From twice `heartbeat_ms` to twice `dead_after_ms`.
 #  lease_ms: 10s
-# Settling a chunk's length waits this long for replicas beyond the needed ones, and gives up after the timeout.
+# When sealing a chunk, the longest wait for further replicas once the required ones have responded.
 #  seal_grace_ms: 500ms
+# A seal fails if too few replicas respond within this time.
 #  seal_timeout_ms: 10s
-# An upload whose client is silent for so long is given up.
+# The master aborts an upload whose client has been silent for this long. Keep it well above the clients' `keep_upload_ms`.
 #  upload_expiry_ms: 1h
-# How long deleted files can be restored.
+# Retention time of deleted and replaced files in the trash.
 #  undelete_ms: 1d
-# Give up the oldest of the trash when writes would otherwise be refused for lack of space.
+# Purge the oldest trash entries early if writes would otherwise fail for lack of space.
 #  trash_yields: yes
-# After that, give up the oldest snapshots that were made by themselves (`cairn snapshot keep`).
+# If that is not enough, also delete the oldest scheduled snapshots (`cairn snapshot keep`).
 #  snapshots_yield: yes
-# After a start nothing is repaired or collected for so long, while reports come in.
+# After a start, the time to wait for block reports before any repair or garbage collection.
 #  startup_grace_ms: 20s
-# How long a chunk may miss a replica of a server that is not yet dead before repair begins.
+# Delay before repairing a chunk that lacks a replica on a chunkserver that does not count as dead yet.
 #  repair_delay_ms: 5s
-# Copies under way at once, in all and for one server; a silent copy is given up after the timeout.
+# Maximum number of concurrent repair copies in the cluster.
 #  repair_streams: 16
+# Maximum number of concurrent repair copies to or from one chunkserver.
 #  repair_streams_per_server: 4
+# The master abandons a repair copy after this time without a response.
 #  repair_timeout_ms: 2m
-# Data moves by itself from full disks to emptier ones, and to those that its class wants: so many bytes a second are read or written for
-# that by each chunkserver (0: none moves).
+# Bandwidth limit per chunkserver for rebalancing, storage class changes and erasure coding. 0 stops this work.
 #  background_bytes_per_second: 64MiB
-# Chunks of the class `cold` are coded at this age, unless `--cold-after` says another; shorter ones keep their replicas.
+# Age at which chunks of the class `cold` are erasure-coded, unless the class sets `--cold-after`.
 #  cold_after_ms: 1d
+# Chunks smaller than this stay replicated and are never erasure-coded.
 #  cold_least_bytes: 1MiB
-# A deleted chunk stays for so long, for the others of its group, unless a third of these is deleted or space is needed.
+# Longest time for which a stripe retains a deleted chunk. The stripe is rewritten sooner if a third of it is deleted or space is low.
 #  cold_dead_ms: 7d
-# A group that survives two more losses waits so long for a chunkserver that is away.
+# Time for which a stripe that can still lose two more shards waits for an absent chunkserver before it is repaired.
 #  cold_repair_delay_ms: 15m
-# A segment of the log is closed beyond this size.
+# Size at which the master starts a new segment of the operation log.
 #  log_segment_bytes: 64MiB
-# After so many bytes of the log all metadata is written to a checkpoint, and the log before it removed (0: never).
+# Amount of log after which the master writes a checkpoint and removes older log segments. 0 disables checkpoints.
 #  checkpoint_bytes: 64MiB
-# Of so many clients the last answers are remembered: a request that comes again gets its first answer.
+# Number of clients whose recent responses the master retains, so that a retried request takes effect only once.
 #  remembered_clients: 4096
-# In a cluster with members: how long a key signs the tokens that open chunks. Each is good for one to two times as long.
+# Rotation interval of the keys that sign chunk access tokens in a secure cluster. A token is valid for one to two intervals.
 #  token_key_ms: 1d
-# Defaults of new files: replicas (N), replicas needed to acknowledge (W; 0 is the majority), chunk size.
+# Default number of replicas of a new file (N), from 1 to 8.
 #  replication: 3
+# Default number of replicas that must store a write before it is acknowledged (W). 0 means a majority of N.
 #  quorum: 0
+# Default chunk size of a new file: a multiple of 4 KiB, up to 1 GiB.
 #  chunk_bytes: 64MiB
-# A volume with less free space gets no new chunks.
+# A volume with less free space than this receives no new chunks, except from compaction.
 #  min_free_bytes: 256MiB
-# Entries or chunks looked at in one step of background work.
+# Number of directory entries or chunks that the master examines in one step of background work.
 #  step_budget: 1000
