@@ -56,7 +56,7 @@ for key in ["_SUCCESS", "logs/"]:
     once.delete_object(Bucket="boto3", Key=key)
 
 # The manual has the calls of the model, each with its request. Later models have more, which is no fault of this build.
-manual = (pathlib.Path(__file__).parent.parent / "docs/s3.md").read_text()
+manual = (pathlib.Path(__file__).parent.parent / "docs/reference/s3-compatibility.md").read_text()
 requests = dict(re.findall(r"^\| `(\w+)` \| `([A-Z]+ /.*?)` \|", manual, re.MULTILINE))
 model = botocore.session.Session().get_service_model("s3")  # a client changes its own
 for name in model.operation_names:
@@ -65,7 +65,7 @@ for name in model.operation_names:
     if name in requests:
         assert requests[name].startswith(f"{http['method']} {path}"), name
     else:
-        say("docs/s3.md", f"has no row for {name}")
+        say("docs/reference/s3-compatibility.md", f"has no row for {name}")
 
 # Compare and swap: of many who believe the same, one succeeds.
 refused("PreconditionFailed", s3.put_object, **at, Body=b"x", IfNoneMatch="*")

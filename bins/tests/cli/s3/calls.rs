@@ -1,8 +1,8 @@
-//! The table of calls in `docs/s3.md` is true: each call is made as it stands there, by all kinds of users.
+//! Checks the tables of operations in `docs/reference/s3-compatibility.md`: sends each request as listed, as every kind of user.
 
 use super::*;
 
-const MANUAL: &str = include_str!("../../../../docs/s3.md");
+const MANUAL: &str = include_str!("../../../../docs/reference/s3-compatibility.md");
 
 struct Row {
     name: &'static str,
@@ -14,13 +14,13 @@ struct Row {
 }
 
 fn rows() -> Vec<Row> {
-    let section = MANUAL.split("\n## ").find(|section| section.starts_with("Every call")).unwrap();
+    let section = MANUAL.split("\n## ").find(|section| section.starts_with("Operations")).unwrap();
     let tables = section.split("\n### ").flat_map(|table| table.lines().map(move |line| (table, line)));
     let row = |(table, line): (&str, &'static str)| {
         let cells: Vec<&str> = line.strip_prefix("| `")?.split('|').map(|cell| cell.trim()).collect();
         let (method, target) = cells[1].trim_matches('`').split_once(' ').unwrap();
         let (name, said) = (cells[0].trim_matches('`'), cells[2].replace('`', ""));
-        Some(Row { name, method, target, said, is_done: table.starts_with("Done") })
+        Some(Row { name, method, target, said, is_done: table.starts_with("Supported") })
     };
     tables.filter_map(row).collect()
 }
@@ -77,7 +77,7 @@ fn every_call_is_answered_as_the_manual_says() {
         let (public, is_public) = (told("public", None), said.contains("public"));
         let is_right = if is_public { public.status == 200 } else { is_refusal(&public, 403) };
         assert!(is_right, "{name}: {public:?}");
-        if said != "a key" {
+        if said != "Any access key" {
             let (others, missing) = (told("own", Some(&eve)), told("missing", Some(&eve)));
             // What is refused to all may be refused before it is known who asks.
             let is_early = |reply: &Reply| !said.starts_with("404") && !row.is_done && reply.code() == said;
@@ -86,14 +86,14 @@ fn every_call_is_answered_as_the_manual_says() {
                 missing.code() == "404 NoSuchBucket" || row.method == "HEAD" && missing.status == 404;
             assert!(is_missing || is_early(&missing), "{name} in no bucket: {missing:?}");
         }
-        if row.is_done && said != "a key" {
-            // Entry is enough to read, and for nothing that changes.
+        if row.is_done && said != "Any access key" {
+            // Access to the bucket is enough for reads, but not for changes.
             let is_enough =
-                said.starts_with("entry") && ["GET", "HEAD"].contains(&row.method) && upload.is_empty();
+                said.starts_with("Access") && ["GET", "HEAD"].contains(&row.method) && upload.is_empty();
             let passing = told("passage", Some(&eve));
             let is_denied = passing.status == 403 || passing.text().contains("AccessDenied");
             let is_right = if is_enough { passing.status == 200 } else { is_denied };
-            assert!(is_right, "{name} with entry: {passing:?}");
+            assert!(is_right, "{name} with access only: {passing:?}");
         }
 
         let is_of_new = ["CreateBucket", "DeleteBucket"].contains(&name);
