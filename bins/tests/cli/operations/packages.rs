@@ -65,7 +65,7 @@ fn packages_have_the_pages_that_the_readme_leads_to() {
     let has_dpkg = Command::new("dpkg-deb").arg("--version").output().is_ok();
     assert_eq!((built.code == 0, listings.len()), (has_dpkg, 1 + usize::from(has_dpkg)), "{}", built.err);
     for listing in listings {
-        for page in ["README.md", "docs/operations.md", "monitoring/alerts.yaml", "configs/master.yaml"] {
+        for page in ["README.md", "docs/README.md", "monitoring/alerts.yaml", "configs/master.yaml"] {
             assert!(listing.contains(&format!("/{page}\n")), "{page} is missing in {listing}");
         }
     }
