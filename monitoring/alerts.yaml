@@ -1,4 +1,4 @@
-# Alert rules for Prometheus. They expect the jobs `cairn-master` and `cairn-chunkserver` (docs/operations.md has the scrape
+# Alert rules for Prometheus. They expect the jobs `cairn-master` and `cairn-chunkserver` (docs/guides/monitoring.md has the scrape
 # configuration). `critical` means that data can't be read or written now, or soon can't; `warning` can wait for the day.
 groups:
   - name: cairn

@@ -1,4 +1,4 @@
-//! Exit codes: what a script can tell from the end of a command. Documented in `docs/cli.md`.
+//! Exit codes: what a script can tell from the end of a command. Documented in `docs/reference/exit-codes.md`.
 
 use std::fmt;
 use std::io::Write;

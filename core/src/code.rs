@@ -1,5 +1,5 @@
 //! The erasure code of cold data: parity chunk j of a group is the sum of (2^j)^i · data chunk i, byte by byte in GF(2⁸) modulo x⁸+x⁴+x³+x²+1. With up
-//! to three parity chunks any k members give each of the others. Design: `docs/design/groups.md`.
+//! to three parity chunks any k members give each of the others. Design: `docs/internals/erasure-coding.md`.
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -69,7 +69,7 @@ impl Code {
         Some(rows.iter().map(|row| row[k]).collect())
     }
 
-    /// What stands behind the sum in parity chunk number `parity` of a group: all that it takes to use it without a master (`docs/on-disk.md`).
+    /// What stands behind the sum in parity chunk number `parity` of a group: all that it takes to use it without a master (`docs/internals/on-disk-format.md#parity-chunks`).
     pub fn trailer(self, group: ChunkId, parity: u8, data: &[SealedChunk]) -> Vec<u8> {
         let mut bytes = Vec::from(*MAGIC);
         bytes.extend([TRAILER_VERSION, self.data, self.parity, parity]);

@@ -1,4 +1,4 @@
-//! Marks: rare branches by name, so that a sweep can show that it reached them. See `docs/invariants.md`.
+//! Marks: rare branches by name, so that a sweep can show that it reached them. See `docs/internals/testing/invariants.md#coverage-marks`.
 
 use core::sync::atomic::{AtomicU64, Ordering};
 

@@ -2,7 +2,7 @@
 //!
 //! [`run`] starts one world from one seed on a fresh thread and hands a story the [`World`]: it starts nodes, lets clients
 //! work, and injects faults. The same seed is the same run, byte for byte of the trace. What is injected, and what must
-//! hold all the same, is in `docs/faults.md`; the models state it in their headers ([`network`] and [`disk`]).
+//! hold all the same, is in `docs/internals/testing/fault-injection.md`; the models state it in their headers ([`network`] and [`disk`]).
 #![forbid(unsafe_code)]
 
 #[cfg(not(madsim))]

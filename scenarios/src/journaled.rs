@@ -34,7 +34,7 @@ pub(crate) fn durable_bytes(
     })
 }
 
-/// Bytes of a chunk that a journal has, with their places (`docs/on-disk.md`, op 9).
+/// Bytes of a chunk that a journal has, with their places (`docs/internals/on-disk-format.md#journals`, op 9).
 fn logged_bytes(journal: &[u8], chunk: ChunkId) -> Vec<(u64, Vec<u8>)> {
     let mut found = Vec::new();
     let Some(mut scan) = scan(journal) else { return found };

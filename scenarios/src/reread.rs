@@ -1,4 +1,4 @@
-//! Journals and operation logs, read as `docs/on-disk.md` has them: a scan that overlooks damage must not excuse itself.
+//! Journals and operation logs, read as `docs/internals/on-disk-format.md` has them: a scan that overlooks damage must not excuse itself.
 
 use cairn_core::log::{FileHeader, HEADER_BYTES, MAX_RECORD, OP_GROUP, RECORD_OVERHEAD};
 

@@ -66,7 +66,7 @@ fn a_broken_promise_leads_back_to_the_step_that_broke_it() {
     let (run, data) = explained(&Plan::tiny(1), Defect::by_name("ack-before-data-sync"));
     let broken = data.broken.first().expect("the acknowledgement is found to be empty");
     assert_eq!((broken.checker.as_str(), broken.number.as_str()), ("ack-durability", "3"));
-    assert!(broken.promise.contains("is held by W members"), "{}", broken.promise);
+    assert!(broken.promise.contains("is held by W replicas"), "{}", broken.promise);
     assert!(broken.id >= 0 && data.events.kind.as_bytes()[broken.id as usize] == b':');
     assert!(run.focus.chunk.is_some() && run.focus.file.is_some(), "{:?}", run.focus);
     assert_eq!(data.story.last().map(|step| step.tone), Some(Tone::Broken));

@@ -1,4 +1,4 @@
-//! `cairn-gateway`: the cluster behind the interface of S3. See `cairn-gateway --help` and `docs/s3.md`.
+//! `cairn-gateway`: the cluster behind the interface of S3. See `cairn-gateway --help` and `docs/guides/s3.md`.
 
 use std::process::ExitCode;
 

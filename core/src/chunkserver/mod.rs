@@ -2,7 +2,7 @@
 //!
 //! Its folders are, from the ground up, `volume`, `replica` (what is kept, and reads of it), `stream` (bytes of an open chunk),
 //! `journal`, `orders` (of the master, about one chunk each), `upkeep`, `master` (the conversation with it), `start`. Each rests on those
-//! before it, and calls a later one where that has to go on. Rules are numbered as in `docs/design/chunk-protocol.md`.
+//! before it, and calls a later one where that has to go on. Rules are numbered as in `docs/internals/chunk-protocol.md`.
 
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzz;

@@ -1,5 +1,5 @@
 //! The append-only log that the master's operation log and every volume's journal are made of: records, groups, and a
-//! scan that tells a torn tail from damage. Format: `docs/on-disk.md`.
+//! scan that tells a torn tail from damage. Format: `docs/internals/on-disk-format.md`.
 
 mod scan;
 mod write;

@@ -1,5 +1,5 @@
 //! Directories on loan: a machine between a mount and its client. It sees every call, answers from [memory](memory) what can't fail there, and has the
-//! [queue](queue) send that right after. Design: `docs/design/loans.md`.
+//! [queue](queue) send that right after. Design: `docs/internals/delegations.md`.
 //!
 //! All loans of a mount have one holder and go back together. Whatever this machine can't answer is asked for as without it, once all before it is in
 //! the log; if it would change names on loan, once they are given back.

@@ -1,4 +1,4 @@
-//! What must hold. One file for each promise, in a folder by what it is about; `docs/invariants.md` numbers them.
+//! What must hold. One file for each promise, in a folder by what it is about; `docs/internals/testing/invariants.md` numbers them.
 
 pub mod bounds;
 mod chunks;

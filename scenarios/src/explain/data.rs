@@ -63,7 +63,7 @@ pub struct Broken {
     pub checker: String,
     /// What was found.
     pub text: String,
-    /// Number in `docs/invariants.md`; empty if it is not there.
+    /// Number in `docs/internals/testing/invariants.md`; empty if it is not there.
     pub number: String,
     /// What must hold.
     pub promise: String,

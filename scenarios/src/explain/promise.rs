@@ -26,10 +26,7 @@ mod tests {
     #[test]
     fn a_promise_about_others_says_them() {
         let about_others = promise("convergence").expect("it has a row").sentence;
-        assert!(
-            about_others.contains("Every sealed chunk has as many good replicas as its goal"),
-            "{about_others}"
-        );
+        assert!(about_others.contains("Every sealed chunk meets its replication target"), "{about_others}");
         assert_eq!(promise("panic"), None);
     }
 }

@@ -1,4 +1,4 @@
-//! What must hold in every state. Numbers in brackets are those of `docs/invariants.md`.
+//! What must hold in every state. Numbers in brackets are those of `docs/internals/testing/invariants.md`.
 
 use std::collections::HashMap;
 use std::sync::Arc;

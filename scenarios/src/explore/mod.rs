@@ -1,5 +1,5 @@
 //! Exhaustive exploration of small scopes: the production machines themselves, over every order of deliveries and disk
-//! completions and every place of a bounded number of faults. Design and limits: `docs/design/exploration.md`.
+//! completions and every place of a bounded number of faults. Design and limits: `docs/internals/testing/model-checking.md`.
 //!
 //! Where to look: `scope` lists what is explored; `start` builds the state that it begins from; `step` says what can happen,
 //! `take` what that makes of a state, `describe` says it in words; `node` runs one machine with its disk, `prompt` with a disk

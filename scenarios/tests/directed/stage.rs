@@ -82,7 +82,7 @@ pub(crate) fn tell(seed: u64, story: impl AsyncFnOnce(Stage) + Send + 'static) {
 /// The same on another cluster; `heals`: whether it must become whole at the end.
 pub(crate) fn tell_on(seed: u64, shape: Shape, heals: bool, story: impl AsyncFnOnce(Stage) + Send + 'static) {
     let mut world_options = options(&shape);
-    // A file for the trace of the story: see docs/debugging-a-seed.md.
+    // A file for the trace of the story: see docs/internals/testing/debugging-a-seed.md.
     let traced = std::env::var_os("CAIRN_TRACE");
     if traced.is_some() {
         world_options.trace = runtime_sim::TraceMode::Full;

@@ -1,6 +1,6 @@
-//! The promise behind a checker's name: its number and sentence, read from `docs/invariants.md`, where they stand once.
+//! The promise behind a checker's name: its number and sentence, read from `docs/internals/testing/invariants.md`, where they stand once.
 
-const TABLE: &str = include_str!("../../../docs/invariants.md");
+const TABLE: &str = include_str!("../../../docs/internals/testing/invariants.md");
 
 /// A row of the table.
 #[derive(Clone, Debug, PartialEq, Eq)]

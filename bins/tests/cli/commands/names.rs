@@ -1,4 +1,4 @@
-//! Commands on names, what they print, and the keys that `docs/cli.md` promises.
+//! Commands on names, what they print, and the keys that `docs/reference/json.md` promises.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Making a chunk out of others (`docs/design/groups.md`): new parity, a lost member of a group, and the trial of parity all go through one sum.
+//! Making a chunk out of others (`docs/internals/erasure-coding.md`): new parity, a lost member of a group, and the trial of parity all go through one sum.
 //!
 //! A piece of each term is pulled, the pieces are added up, and the result is written as a copy's bytes are; from there on it is a copy
 //! ([`super::copy`]). A term that is read whole must have its logged checksum: a wrong byte in it would be in all parity, where no trial sees it.

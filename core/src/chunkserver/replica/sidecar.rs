@@ -3,7 +3,7 @@
 //! A final sidecar takes its name only when the bytes that it describes are durable, so "it is there" means "the chunk is
 //! sealed". A provisional one names the boot whose page cache holds what it describes (see `flush`). So does a journaled one, which is as good
 //! as a final one while the journal is sound (see `write_back`). Format:
-//! `magic (8) | version (4) | bincode body | boot (8), unless final | crc32 (4)`, see `docs/on-disk.md`.
+//! `magic (8) | version (4) | bincode body | boot (8), unless final | crc32 (4)`, see `docs/internals/on-disk-format.md#sidecars`.
 
 use alloc::vec::Vec;
 use bytes::Bytes;

@@ -1,4 +1,4 @@
-//! Where things lie on a volume. The format is described in `docs/on-disk.md`.
+//! Where things lie on a volume. The format is described in `docs/internals/on-disk-format.md`.
 
 use alloc::format;
 use alloc::string::String;

@@ -1,5 +1,5 @@
 //! The catalog: all that is logged, from names, files and chunks to snapshots, locks and members. Changed only by applying log commands, so that every
-//! master that applies the same log has the same catalog. Design: `docs/design/catalog.md`.
+//! master that applies the same log has the same catalog. Design: `docs/internals/catalog.md`.
 
 mod apply;
 mod changes;

@@ -1,5 +1,5 @@
 //! The operation log on disk: commits groups of records with one write and one sync, rotates segments, and protects an
-//! idle log's last group with a mark. One disk operation is under way at a time. Format: `docs/on-disk.md`.
+//! idle log's last group with a mark. One disk operation is under way at a time. Format: `docs/internals/on-disk-format.md`.
 //!
 //! Invariants: a record is handed back as committed only after its sync succeeded; a segment's successor is created
 //! only when all of it is durable, so only the last segment can have a torn tail.

@@ -77,7 +77,7 @@ enum Call {
 }
 
 impl Call {
-    /// `docs/s3.md` has the same as a table, which a test goes through.
+    /// `docs/reference/s3-compatibility.md` has the same as a table, which a test goes through.
     fn named(name: &str) -> Call {
         match name {
             "CreateBucket" | "ListBuckets" => Call::Done(Needs::Key),

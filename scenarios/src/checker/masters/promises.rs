@@ -18,7 +18,7 @@ const NAME: &str = "promises";
 /// Of so many letters one is compared with the log: to read it takes its time.
 const EVERY: u64 = 8;
 
-/// Where the vote is kept (`docs/on-disk.md`).
+/// Where the vote is kept (`docs/internals/on-disk-format.md`).
 const VOTE: &str = "master-vote";
 
 /// Looks at disks as letters leave, and at terms as masters come back.

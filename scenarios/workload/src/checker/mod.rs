@@ -1,4 +1,4 @@
-//! What must hold of a simulated cluster and of real processes alike; `docs/invariants.md` numbers the promises.
+//! What must hold of a simulated cluster and of real processes alike; `docs/internals/testing/invariants.md` numbers the promises.
 
 pub mod durability;
 pub mod health;

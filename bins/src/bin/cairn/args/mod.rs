@@ -60,7 +60,7 @@ pub(crate) struct Global {
     /// Take paths as they are written: `*`, `?` and `[…]` in them are characters like others.
     #[arg(long, global = true)]
     pub(crate) literal: bool,
-    /// Print JSON (keys: docs/json.md).
+    /// Print JSON (keys: docs/reference/json.md).
     #[arg(long, global = true)]
     pub(crate) json: bool,
     /// No progress, no notes; errors still go to stderr.

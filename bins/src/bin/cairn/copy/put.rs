@@ -145,7 +145,7 @@ impl Copier<'_> {
     /// Whether the cluster keeps chunks in this directory: storing them would make more of them, without an end.
     pub(super) async fn is_own_volume(&self, place: &Place) -> Result<bool> {
         let Place::Local(local) = place else { return Ok(false) };
-        // See docs/on-disk.md: magic, version, cluster.
+        // See docs/internals/on-disk-format.md: magic, version, cluster.
         let Ok(identity) = std::fs::read(local.join(cairn_core::chunkserver::VOLUME_IDENTITY)) else {
             return Ok(false);
         };

@@ -1,4 +1,4 @@
-//! One rule for symbolic links: those that are named are followed, those in trees are kept (docs/cli.md#symbolic-links).
+//! One rule for symbolic links: those that are named are followed, those in trees are kept (docs/reference/cli.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Groups: k sealed chunks and m parity chunks, any k of which give the others (`docs/design/groups.md`). A group is named by its first parity chunk; the
+//! Groups: k sealed chunks and m parity chunks, any k of which give the others (`docs/internals/erasure-coding.md`). A group is named by its first parity chunk; the
 //! others have the next ids. Each member has a row in the chunk table, which says of which group it is.
 
 use alloc::collections::{BTreeMap, BTreeSet};

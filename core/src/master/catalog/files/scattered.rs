@@ -1,4 +1,4 @@
-//! Finding stretches of files that consist of so many small parts that it pays to write them together (docs/design/packs.md#gathering).
+//! Finding stretches of files that consist of so many small parts that it pays to write them together (docs/internals/packs-and-compaction.md#defragmentation).
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;

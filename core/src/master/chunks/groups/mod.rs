@@ -1,4 +1,4 @@
-//! Cold data in groups (`docs/design/groups.md`). `choosing.rs` finds chunks for new groups, `making.rs` has their parity made, `health.rs` knows which
+//! Cold data in groups (`docs/internals/erasure-coding.md`). `choosing.rs` finds chunks for new groups, `making.rs` has their parity made, `health.rs` knows which
 //! groups need something, and `mending.rs` sees to it. Here is what all of them ask: where members are, and whether a group is whole.
 
 pub(in crate::master) mod choosing;

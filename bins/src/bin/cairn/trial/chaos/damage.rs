@@ -48,7 +48,7 @@ pub(super) fn flip(volume: &Path, bits: u64, rng: &mut Rng) -> Result<Vec<String
 }
 
 /// Flips a bit of the journal of a volume whose process is down, and says which. The next process must notice it: no bit
-/// flips in the last group of records, where a length that grew looks like a write that the kill tore (docs/on-disk.md).
+/// flips in the last group of records, where a length that grew looks like a write that the kill tore (docs/internals/on-disk-format.md).
 pub(super) fn flip_journal(volume: &Path, rng: &mut Rng) -> Result<Option<String>> {
     // The number in its name is of fixed width; the latest is the one that is read.
     let journals = std::fs::read_dir(volume)?.flatten().map(|entry| entry.path()).filter(|path| {
@@ -90,7 +90,7 @@ fn flip_below(path: &Path, length: u64, rng: &mut Rng) -> Result<Option<String>>
     }
 }
 
-/// The id of a volume as it is formatted now (docs/on-disk.md).
+/// The id of a volume as it is formatted now (docs/internals/on-disk-format.md).
 pub(super) fn volume_id(volume: &Path) -> Option<u64> {
     let identity = std::fs::read(volume.join(cairn_core::chunkserver::VOLUME_IDENTITY)).ok()?;
     Some(u64::from_le_bytes(identity.get(28..36)?.try_into().ok()?))

@@ -169,7 +169,7 @@ pub(super) struct Stage {
 
 impl Stage {
     /// The strikes of one round, in order of time. Bytes are lost on one chunkserver at the most: a seal makes sure of two
-    /// holders only (docs/faults.md, "How much may be lost").
+    /// holders only (docs/internals/testing/fault-injection.md#how-much-data-a-run-may-destroy).
     pub(super) fn draw(&self, rng: &mut Rng) -> Vec<Strike> {
         let victim = rng.below(self.servers as u64) as usize;
         let master = if self.masters > 1 { rng.below(self.masters as u64) as usize } else { 0 };
