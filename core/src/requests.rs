@@ -3,6 +3,7 @@
 //! There is no `_` in it: a new request does not compile until each question has its answer.
 
 use alloc::string::String;
+use alloc::vec::Vec;
 
 use crate::id::{FileId, UploadId};
 use crate::message::{Edit, MasterRequest};
@@ -200,6 +201,67 @@ impl MasterRequest {
             Self::AddMaster { .. } | Self::RemoveMaster { .. } => {
                 Rules { early: Early::WithoutServers, ..REPEATABLE }
             }
+        }
+    }
+}
+
+/// Released API of the client library, for programs that wrap `Cluster::master`.
+impl MasterRequest {
+    /// Whether the request changes the catalog, so that the master must recognise a retry.
+    pub fn is_change(&self) -> bool {
+        self.rules().changes
+    }
+
+    /// Whether the master can answer a retry from its current state, without a stored outcome.
+    pub fn is_repeatable(&self) -> bool {
+        self.rules().repeatable
+    }
+
+    /// The paths that the request names. It is empty for a request that names files only by id, and for a mount's batched changes.
+    pub fn paths(&self) -> Vec<&str> {
+        match self {
+            Self::Mkdir { path, .. }
+            | Self::List { path, .. }
+            | Self::Stat { path }
+            | Self::Chmod { path, .. }
+            | Self::SetModified { path, .. }
+            | Self::Chown { path, .. }
+            | Self::Delete { path, .. }
+            | Self::DeleteWithSnapshots { path, .. }
+            | Self::BeginUpload { path, .. }
+            | Self::CreateFile { path, .. }
+            | Self::CheckCreate { path, .. }
+            | Self::MakeNode { path, .. }
+            | Self::Link { to: path, .. }
+            | Self::Unlink { path, .. }
+            | Self::Locate { path, .. }
+            | Self::SetClass { path, .. }
+            | Self::SetColdAfter { path, .. }
+            | Self::CheckClass { path, .. }
+            | Self::ListClasses { path: Some(path) }
+            | Self::CreateSnapshot { path, .. }
+            | Self::DeleteSnapshot { path, .. }
+            | Self::KeepSnapshots { path, .. }
+            | Self::WeighSnapshots { path, .. }
+            | Self::RestoreSnapshot { path, .. }
+            | Self::RenameSnapshot { path, .. }
+            | Self::DiffSnapshots { path, .. }
+            | Self::ListSnapshots { path: Some(path) } => Vec::from([path.as_str()]),
+            Self::Rename { from, to, .. }
+            | Self::Move { from, to, .. }
+            | Self::Publish { from, to, .. }
+            | Self::BorrowSnapshot { path: from, copy: to, .. } => Vec::from([from.as_str(), to.as_str()]),
+            Self::Restore { path, to, .. } => [path].into_iter().chain(to).map(String::as_str).collect(),
+            Self::Concat { sources, to, .. } => sources.iter().chain([to]).map(String::as_str).collect(),
+            Self::DeleteFiles { files } => files.iter().map(|file| file.path.as_str()).collect(),
+            Self::Edit { edits, .. } => {
+                let created = edits.iter().filter_map(|edit| match edit {
+                    Edit::Make { path, .. } => Some(path.as_str()),
+                    _ => None,
+                });
+                created.collect()
+            }
+            _ => Vec::new(),
         }
     }
 }

@@ -11,7 +11,7 @@ use cairn_settings::{ClientOptions, ConfigError, is_loopback};
 use cairn_trust::{Authority, Credentials, Identity, Invitation, Key, random_secret};
 
 use crate::Cluster;
-use cairn_node::membership::Membership;
+pub use cairn_node::membership::Membership;
 
 /// What `options` have a client show. An identity that is not named is used for the masters that it was made for, and for all that are on
 /// other machines: a master may have moved, and nothing may go there in the clear. A cluster on this machine may be another one.
