@@ -27,8 +27,8 @@ impl Master {
             | MasterRequest::SetColdAfter { replicas, .. } => *replicas,
             _ => return Ok(()),
         };
-        let possible =
-            self.server_statuses(now).iter().filter(|server| server.live && !server.draining).count();
+        // A chunkserver that is down counts, because it is expected back and repair then adds the missing replicas.
+        let possible = self.server_statuses(now).iter().filter(|server| !server.draining).count();
         if usize::from(replicas) <= possible {
             return Ok(());
         }

@@ -51,6 +51,17 @@ fn a_class_gives_files_more_or_fewer_replicas() {
 }
 
 #[test]
+fn class_is_set_with_a_note_while_a_chunkserver_is_down() {
+    let mut cluster = Daemons::start(3);
+    cluster.servers[2].kill();
+    cluster.wait_for("the chunkserver is dead", |status| servers(status, true) == 2);
+    cluster
+        .cairn(&["class", "set", "standard", "--replicas", "3", "/"])
+        .refused(0, "only 2 chunkservers are live");
+    assert_eq!(cluster.json(&["class", "show", "/"])["replicas"], 3);
+}
+
+#[test]
 fn scratch_files_are_in_memory_and_others_are_not() {
     let mut cluster = Daemons::start(3);
     let settings = "media: [hdd, ram]\ntuning: { reserve_bytes: 1048576, reconnect_ms: 100 }\n";

@@ -126,6 +126,22 @@ fn a_class_with_more_replicas_than_servers_is_refused() {
 }
 
 #[test]
+fn class_with_one_replica_per_server_is_accepted_while_a_server_is_down() {
+    let mut rig = Rig::with_servers(3);
+    rig.lose(3);
+    rig.pass(rig.master.config.dead_after_ms + 1_000, &[1, 2]);
+    let Ok(MasterReply::Cluster(status)) = rig.call(MasterRequest::ClusterStatus) else {
+        panic!("no status")
+    };
+    assert_eq!(status.servers.iter().filter(|server| server.live).count(), 2);
+    let mut set = |replicas| {
+        rig.call(MasterRequest::SetClass { path: "/".into(), class: Some(StorageClass::Standard), replicas })
+    };
+    set(3).unwrap();
+    assert!(matches!(set(4), Err(MasterError::InvalidArgument(_))));
+}
+
+#[test]
 fn a_cluster_of_memory_goes_on_without_a_server_that_the_next_master_never_meets() {
     let mut rig = Rig::with_servers(3);
     let servers = one_each(Medium::Ram, &[1; 3]);
