@@ -31,7 +31,7 @@ pub(crate) fn encoding_of(header: Option<String>) -> Option<String> {
 
 /// The headers of a request that are kept.
 macro_rules! headers {
-    ($input:expr) => {
+    ($input:expr, $extensions:expr) => {
         Headers {
             content_type: $input.content_type.clone(),
             content_encoding: $crate::answers::encoding_of($input.content_encoding.clone()),
@@ -39,6 +39,7 @@ macro_rules! headers {
             content_disposition: $input.content_disposition.clone(),
             cache_control: $input.cache_control.clone(),
             expires: $input.expires.clone(),
+            expires_text: $crate::expires::verbatim($extensions),
         }
     };
 }
@@ -59,7 +60,7 @@ macro_rules! describe {
         $output.content_language = $input.response_content_language.or(headers.content_language);
         $output.content_disposition = $input.response_content_disposition.or(headers.content_disposition);
         $output.cache_control = $input.response_cache_control.or(headers.cache_control);
-        $output.expires = $input.response_expires.or(headers.expires);
+        $output.expires = headers.expires;
         $output.metadata = Some(notes.metadata.clone().into_iter().collect());
         $output.parts_count = $span.parts;
         $output.content_range = $span.header(status);

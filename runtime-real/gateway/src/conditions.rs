@@ -147,7 +147,7 @@ fn of_unchanged(status: &FileStatus, notes: &Notes) -> HeaderMap {
         (ETAG, etag(status, notes).to_http_header().ok()),
         (LAST_MODIFIED, date(&modified(status))),
         (CACHE_CONTROL, cached.and_then(|value| HeaderValue::from_str(value).ok())),
-        (EXPIRES, notes.headers.expires.as_ref().and_then(date)),
+        (EXPIRES, notes.headers.expires.as_ref().and_then(date).or_else(|| notes.headers.verbatim_expires())),
     ];
     headers.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
 }

@@ -9,6 +9,7 @@ mod checks;
 mod conditions;
 mod door;
 mod errors;
+mod expires;
 mod ids;
 mod keys;
 mod names;

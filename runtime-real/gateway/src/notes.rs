@@ -65,6 +65,16 @@ pub(crate) struct Headers {
     pub(crate) cache_control: Option<String>,
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) expires: Option<Timestamp>,
+    /// An `Expires` header that is not in the preferred date format. It has its own key because earlier gateways parse `expires` as a date.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) expires_text: Option<String>,
+}
+
+impl Headers {
+    /// [`Headers::expires_text`] as a header value.
+    pub(crate) fn verbatim_expires(&self) -> Option<HeaderValue> {
+        HeaderValue::from_str(self.expires_text.as_deref()?).ok()
+    }
 }
 
 /// Where an upload of several parts is to go.

@@ -154,7 +154,7 @@ impl S3 for Store {
         }
         let mode = user.of_object(input.acl.as_ref().map(ObjectCannedACL::as_str), &input.bucket).await?;
         let mut notes = Notes {
-            headers: headers!(input),
+            headers: headers!(input, &req.extensions),
             metadata: metadata(input.metadata)?,
             tags: tags_of(input.tagging.as_deref())?,
             ..Notes::default()

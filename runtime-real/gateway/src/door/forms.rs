@@ -145,7 +145,9 @@ impl Written {
 
 /// Forms have tags as XML.
 fn tags_of_form(xml: &str) -> S3Result<String> {
-    let tagging = Tagging::deserialize(&mut Deserializer::new(xml.as_bytes()));
+    let xml = super::xml::normalize(xml.as_bytes())?;
+    let mut document = Deserializer::new(xml.as_bytes());
+    let tagging = Tagging::deserialize(&mut document).and_then(|tags| document.expect_eof().map(|()| tags));
     let tagging = tagging.map_err(|_| s3_error!(MalformedXML, "the field tagging has no tags"))?;
     let url = Encoding(Some(EncodingType::from_static(EncodingType::URL)));
     let encoded = |text: Option<String>| url.of(&text.unwrap_or_default());

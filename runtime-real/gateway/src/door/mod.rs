@@ -11,6 +11,7 @@ mod received;
 mod signed;
 pub(crate) mod silence;
 mod unsupported;
+mod xml;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -182,8 +183,12 @@ impl Door {
         body: Body,
         refuses: oneshot::Sender<S3Error>,
     ) -> S3Result<Body> {
-        let query = unsupported::check(head, &self.hosts.path(head))?;
+        let path = self.hosts.path(head);
+        let query = unsupported::check(head, &path)?;
         signed::check(head, &query)?;
+        if xml::has_document(&head.method, &path, &query) {
+            head.extensions.insert(xml::HasDocument);
+        }
         if query.iter().any(|(name, _)| name == "X-Amz-Signature") {
             unsupported::take_headers(head, &query)?;
         }

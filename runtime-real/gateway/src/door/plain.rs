@@ -4,7 +4,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use async_trait::async_trait;
-use axum::http::header::{AUTHORIZATION, CONTENT_RANGE, RANGE};
+use axum::http::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_RANGE, RANGE};
 use axum::http::{Extensions, HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use futures_util::{StreamExt as _, stream};
 use s3s::dto::{Range, StreamingBlob};
@@ -13,10 +13,11 @@ use s3s::service::S3Service;
 use s3s::{Body, HttpRequest, S3Error, S3Request, S3Response, S3Result, TrailingHeaders, s3_error};
 
 use super::unsupported::without_signature;
+use super::{MOST_XML, xml};
 use crate::checks::pairs;
-use crate::conditions;
 use crate::errors::broken_body;
 use crate::sums::{Claim, Hashing};
+use crate::{conditions, expires};
 
 /// The access key with which a request was signed.
 #[derive(Clone)]
@@ -33,8 +34,8 @@ fn range(headers: &HeaderMap) -> Option<HeaderValue> {
 }
 
 /// An address without what a presigned link has in it.
-fn unsigned(uri: &Uri) -> S3Result<Uri> {
-    let address = format!("{}?{}", uri.path(), without_signature(uri.query().unwrap_or_default()));
+fn unsigned(path: &str, query: &str) -> S3Result<Uri> {
+    let address = format!("{path}?{}", without_signature(query));
     address.parse().map_err(|_| s3_error!(InvalidURI, "the address can't be read"))
 }
 
@@ -75,6 +76,22 @@ fn checked(body: Body, hashing: Option<Hashing>, trailers: Option<TrailingHeader
     StreamingBlob::wrap(bytes).into()
 }
 
+/// Reads a [`checked`] XML body to its end, and returns it in the form that `s3s` reads correctly.
+async fn read_document(body: Body, fault: &Fault) -> S3Result<String> {
+    let (mut body, mut document) = (StreamingBlob::from(body), Vec::new());
+    while let Some(next) = body.next().await {
+        let Ok(bytes) = next else {
+            let cause = fault.lock().unwrap_or_else(PoisonError::into_inner).take();
+            return Err(cause.unwrap_or_else(|| s3_error!(IncompleteBody)));
+        };
+        if document.len() + bytes.len() > MOST_XML {
+            return Err(s3_error!(MaxMessageLengthExceeded, "an XML body may have at most {MOST_XML} bytes"));
+        }
+        document.extend_from_slice(&bytes);
+    }
+    xml::normalize(&document)
+}
+
 #[async_trait]
 impl S3Route for Plain {
     fn is_match(&self, _: &Method, _: &Uri, _: &HeaderMap, _: &mut Extensions) -> bool {
@@ -92,6 +109,10 @@ impl S3Route for Plain {
             input, method, uri, mut headers, mut extensions, credentials, trailing_headers, ..
         } = request;
         conditions::take(&mut headers, &mut extensions)?;
+        expires::take_header(&mut headers, &mut extensions);
+        let query = expires::take_override(uri.query().unwrap_or_default(), &mut extensions)?;
+        // Anonymous clients may only read. Their bodies are not buffered, because admission rejects them before `s3s` reads a body.
+        let has_document = credentials.is_some() && extensions.get::<xml::HasDocument>().is_some();
         match range(&headers) {
             Some(range) => headers.insert(RANGE, range),
             None => headers.remove(RANGE),
@@ -104,8 +125,14 @@ impl S3Route for Plain {
             extensions.insert(trailers);
         }
         let fault = Fault::default();
-        let mut plain = HttpRequest::new(checked(input, hashing, trailing_headers, fault.clone()));
-        (*plain.method_mut(), *plain.uri_mut()) = (method, unsigned(&uri)?);
+        let mut body = checked(input, hashing, trailing_headers, fault.clone());
+        if has_document {
+            let document = read_document(body, &fault).await?;
+            headers.insert(CONTENT_LENGTH, document.len().into());
+            body = Body::from(document);
+        }
+        let mut plain = HttpRequest::new(body);
+        (*plain.method_mut(), *plain.uri_mut()) = (method, unsigned(uri.path(), &query)?);
         (*plain.headers_mut(), *plain.extensions_mut()) = (headers, extensions);
         let answer = self.0.call(plain).await.map_err(|error| s3_error!(InternalError, "{:?}", error))?;
         if let Some(error) = fault.lock().unwrap_or_else(PoisonError::into_inner).take() {
@@ -143,8 +170,7 @@ mod tests {
 
     #[test]
     fn an_address_loses_its_signature_alone() {
-        let signed =
-            "/b/a%20b?X-Amz-Signature=a&response-content-type=text%2Fplain&X-Amz-Date=b".parse().unwrap();
-        assert_eq!(unsigned(&signed).unwrap(), "/b/a%20b?response-content-type=text%2Fplain");
+        let signed = "X-Amz-Signature=a&response-content-type=text%2Fplain&X-Amz-Date=b";
+        assert_eq!(unsigned("/b/a%20b", signed).unwrap(), "/b/a%20b?response-content-type=text%2Fplain");
     }
 }

@@ -16,14 +16,14 @@ pub(super) type Query = Vec<(String, String)>;
 
 /// What a path names.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Level {
+pub(super) enum Level {
     Root,
     Bucket,
     Object,
 }
 
 impl Level {
-    fn of(path: &str) -> Level {
+    pub(super) fn of(path: &str) -> Level {
         let path = decoded(path);
         match path.strip_prefix('/').unwrap_or(&path).split_once('/') {
             None if path.len() <= 1 => Level::Root,

@@ -68,7 +68,8 @@ pub(crate) async fn copy(store: &Store, req: S3Request<CopyObjectInput>) -> Answ
     if from == to && !new_notes {
         return Err(s3_error!(InvalidRequest, "a copy to itself changes nothing without other metadata"));
     }
-    let given = (headers!(input), metadata(input.metadata)?, tags_of(input.tagging.as_deref())?);
+    let given =
+        (headers!(input, &req.extensions), metadata(input.metadata)?, tags_of(input.tagging.as_deref())?);
     let algorithm = input.checksum_algorithm.as_ref().map(ChecksumAlgorithm::as_str);
     for _ in 0..ATTEMPTS {
         let (status, old) = user.readable(&from).await?;

@@ -4,15 +4,15 @@ use std::ops;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use axum::http::header::{CONTENT_RANGE, IF_RANGE};
-use axum::http::{HeaderMap, HeaderValue, StatusCode};
+use axum::http::header::{CONTENT_RANGE, EXPIRES, IF_RANGE};
+use axum::http::{Extensions, HeaderMap, HeaderValue, StatusCode};
 use bytes::Bytes;
 use cairn_client::{ClientError, FileReader, FileStatus};
 use futures_util::{Stream, StreamExt as _};
 use s3s::dto::*;
 use s3s::{S3Error, S3Request, S3Response, S3Result, s3_error};
 
-use crate::answers::{Answer, answer, bytes, describe};
+use crate::answers::{Answer, bytes, describe};
 use crate::checks::check_version;
 use crate::conditions::{Conditions, date};
 use crate::door::User;
@@ -145,6 +145,15 @@ fn has_same(headers: &HeaderMap, status: &FileStatus, notes: &Notes) -> bool {
     }
 }
 
+/// The response, with the `Expires` header that `s3s` cannot format.
+fn with_expires<T>(output: T, request: &Extensions, notes: &Notes) -> S3Response<T> {
+    let mut response = S3Response::new(output);
+    if let Some(value) = crate::expires::response_header(request, &notes.headers) {
+        response.headers.insert(EXPIRES, value);
+    }
+    response
+}
+
 pub(crate) async fn get(store: &Store, req: S3Request<GetObjectInput>) -> Answer<GetObjectOutput> {
     let input = req.input;
     check_version(input.version_id.as_deref())?;
@@ -158,7 +167,7 @@ pub(crate) async fn get(store: &Store, req: S3Request<GetObjectInput>) -> Answer
     // Its bytes may be more by now than its ETag is of.
     output.body =
         reader.map(|reader| StreamingBlob::wrap(Body::new(reader, span.bytes.start, span.length())));
-    answer(output)
+    Ok(with_expires(output, &req.extensions, &notes))
 }
 
 pub(crate) async fn head(store: &Store, req: S3Request<HeadObjectInput>) -> Answer<HeadObjectOutput> {
@@ -170,7 +179,7 @@ pub(crate) async fn head(store: &Store, req: S3Request<HeadObjectInput>) -> Answ
     let span = Span::of((input.range, input.part_number), &req.headers, (&status, &notes))?;
     let mut output = HeadObjectOutput::default();
     describe!(output, input, &status, &notes, span);
-    let mut answer = S3Response::new(output);
+    let mut answer = with_expires(output, &req.extensions, &notes);
     if !notes.tags.is_empty() {
         answer.headers.insert("x-amz-tagging-count", notes.tags.len().into());
     }

@@ -48,7 +48,7 @@ pub(crate) async fn create(
     };
     check_joinable(algorithm.as_deref(), is_full)?;
     let notes = Notes {
-        headers: headers!(input),
+        headers: headers!(input, &req.extensions),
         metadata: metadata(input.metadata)?,
         tags: tags_of(input.tagging.as_deref())?,
         upload: Some(Upload {
