@@ -34,6 +34,8 @@ const HEADERS_WITHIN: Duration = Duration::from_secs(30);
 const TAKES_WITHIN: Duration = Duration::from_secs(60);
 /// What is read from a connection at once. Uploads wait in buffers of this size, which more would leave half empty.
 const READ_BYTES: usize = 128 * 1024;
+/// Each metadata entry is a header, and `hyper` allows only 100 by default. With this limit, the size limit of the metadata applies first.
+const MAX_HEADERS: usize = 2048;
 /// Answers under way may take so long after the end was asked for.
 const ENDS_WITHIN: Duration = Duration::from_secs(10);
 
@@ -129,6 +131,9 @@ impl Gateway {
             Hosts::new(&domains).ok_or_else(|| GatewayError::Domain(wrong().cloned().unwrap_or_default()))?;
         let store = Store::new(cluster, &root, bucket_mode);
         store.prepare().await?;
+        for warning in store.keys.warnings().await? {
+            tracing::warn!("S3: {warning}");
+        }
         let (address, stop) = (listener.local_addr()?, CancellationToken::new());
         let (keys, counts) = (store.keys.clone(), Arc::new(Counts::default()));
         tokio::spawn(sweep(store.clone(), stop.clone()));
@@ -195,6 +200,7 @@ async fn serve(listener: TcpListener, door: Arc<Door>, stop: CancellationToken) 
     // With HTTP/2 a client can ask for as much as it likes, and take nothing of it for as long as it likes.
     let mut server = http1::Builder::new();
     server.timer(TokioTimer::new()).header_read_timeout(HEADERS_WITHIN).max_buf_size(READ_BYTES);
+    server.max_headers(MAX_HEADERS);
     let crowd = Crowd::new(WITHOUT_KEY);
     // Each connection has one of these: when all are gone, none is left.
     let (open, mut all_ended) = mpsc::channel::<()>(1);

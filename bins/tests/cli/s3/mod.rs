@@ -5,6 +5,7 @@ mod calls;
 mod forms;
 mod http;
 mod members;
+mod parsing;
 mod privacy;
 mod replacing;
 mod sums;
@@ -350,7 +351,7 @@ fn who_makes_the_directory_of_the_keys_first_does_not_become_root() {
 }
 
 #[test]
-fn nobody_but_root_can_rename_a_directory_on_the_way_to_the_keys() {
+fn root_directory_that_other_users_can_change_is_served_with_a_warning() {
     let cluster = Daemons::start(2);
     let create =
         |user| cluster.cairn(&["--user", user, "admin", "s3-key", "create", "ann", "--root", "/srv/exports"]);
@@ -360,18 +361,38 @@ fn nobody_but_root_can_rename_a_directory_on_the_way_to_the_keys() {
     create("root").ok();
     for path in ["/", "/srv", "/srv/exports"] {
         cluster.cairn(&["chown", "eve", path]).ok();
-        create("root").refused(2, &format!(" {path} belongs to eve"));
-        // Nor is a key believed that is there.
-        cluster.cairn(&["admin", "s3-key", "list", "--root", "/srv/exports"]).failed(2);
+        create("root").refused(0, &format!(" {path} belongs to eve"));
+        cluster.cairn(&["admin", "s3-key", "list", "--root", "/srv/exports"]).refused(0, "belongs to eve");
         cluster.cairn(&["chown", "root", path]).ok();
         cluster.cairn(&["chmod", "775", path]).ok();
-        create("root").refused(2, &format!("`cairn chmod 1775 {path}`"));
+        create("root").refused(0, &format!("`cairn chmod 1775 {path}`"));
         cluster.cairn(&["chmod", "1777", path]).ok();
-        create("root").ok();
+        create("root").refused_as(0, "");
     }
     for path in ["/srv", "/srv/exports", "/srv/exports/.s3"] {
         cluster.cairn(&["--user", "eve", "mv", path, &format!("{path}-old")]).failed(3);
     }
+
+    cluster.cairn(&["chown", "eve", "/srv/exports"]).ok();
+    let gateway = cluster.gateway_with("gateway", &["--root", "/srv/exports"]);
+    says(&gateway.log(), "/srv/exports belongs to eve");
+    let key = cluster.json(&["admin", "s3-key", "create", "ann", "--root", "/srv/exports"]);
+    let ann = Credentials::new(key["access_key"].as_str().unwrap(), key["secret_key"].as_str().unwrap());
+    assert_eq!(new_bucket(&gateway, "team", &ann).put("object", "", b"data").0, 200);
+}
+
+#[test]
+fn secure_cluster_rejects_only_the_first_key_below_a_directory_of_another_user() {
+    let mut cluster = Daemons::start(2);
+    close(&mut cluster);
+    cluster.cairn(&["mkdir", "/team"]).ok();
+    let create_below = |owner| {
+        cluster.cairn(&["chown", owner, "/team"]).ok();
+        cluster.cairn(&["admin", "s3-key", "create", "root", "--root", "/team"])
+    };
+    create_below("eve").refused(2, "/team belongs to eve");
+    create_below("root").ok();
+    create_below("eve").refused(0, "warning: /team belongs to eve");
 }
 
 #[test]

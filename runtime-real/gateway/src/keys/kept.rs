@@ -2,7 +2,7 @@
 //! are on every chunkserver. Only root can read notes there.
 //!
 //! Whoever can write where they are can make one that is root's, so nothing is believed there unless all of it is root's alone. Whoever
-//! can rename a directory above them can end them all, or put others in their place, so the same goes for the way there.
+//! can rename a directory above them can disable them all. Deployments with such a root exist, so that is only a warning.
 
 use cairn_client::{ClientError, FileStatus, MasterError, Replaces};
 use serde::{Deserialize, Serialize};
@@ -47,39 +47,64 @@ fn check_roots_alone(path: &str, status: &FileStatus) -> cairn_client::Result<()
     )))
 }
 
-/// Refuses a directory above the gateways' own in which somebody else than root can rename what is root's.
-fn check_on_the_way(path: &str, status: &FileStatus) -> cairn_client::Result<()> {
+/// The warning for an ancestor of the key directory in which a user other than root can rename root's entries.
+fn ancestor_warning(path: &str, status: &FileStatus) -> Option<String> {
     let FileStatus { owner, mode, .. } = status;
-    if !status.directory {
-        return Err(ClientError::Master(MasterError::NotADirectory(path.to_owned())));
-    }
-    if owner == "root" && (mode & 0o022 == 0 || mode & STICKY != 0) {
-        return Ok(());
-    }
-    Err(invalid(format!(
-        "{path} belongs to {owner} and has the mode {mode:o}, but whoever can rename what is in it can end all access keys: as root, \
-         `cairn chown root {path}` and `cairn chmod {:o} {path}`; with 1777 everybody can make buckets there, with 1775 its group",
-        mode | STICKY
-    )))
+    let is_protected = owner == "root" && (mode & 0o022 == 0 || mode & STICKY != 0);
+    (!is_protected).then(|| {
+        format!(
+            "{path} belongs to {owner} and has the mode {mode:o}, so a user other than root can disable all access keys by renaming its \
+             entries. To prevent that, run `cairn chown root {path}` and `cairn chmod {:o} {path}` as root; with 1777 all users can create \
+             buckets there, with 1775 its group",
+            mode | STICKY
+        )
+    })
+}
+
+fn check_directory(path: &str, status: &FileStatus) -> cairn_client::Result<()> {
+    if status.directory { Ok(()) } else { Err(MasterError::NotADirectory(path.to_owned()).into()) }
 }
 
 /// Refuses a directory that is not as it must be.
 type Check = fn(&str, &FileStatus) -> cairn_client::Result<()>;
 
 impl Keys {
+    /// The directories from `/` to the gateway's root.
+    fn ancestors(&self) -> Vec<String> {
+        let own = self.own();
+        own.match_indices('/').map(|(at, _)| own[..at.max(1)].to_owned()).collect()
+    }
+
     /// The directories from `/` to that of the keys, each with the mode of a new one.
     fn way(&self) -> Vec<(String, u16, Check)> {
-        let own = self.own();
-        let above = own
-            .match_indices('/')
-            .map(|(at, _)| (own[..at.max(1)].to_owned(), 0o755, check_on_the_way as Check));
+        let above = self.ancestors().into_iter().map(|path| (path, 0o755, check_directory as Check));
         // Users need what is beside the keys.
         above
             .chain([
-                (own.clone(), 0o755, check_roots_alone as Check),
+                (self.own(), 0o755, check_roots_alone as Check),
                 (self.directory(), 0o700, check_roots_alone),
             ])
             .collect()
+    }
+
+    /// One message for each directory from `/` to the gateway's root through which a user other than root could disable the keys.
+    pub async fn warnings(&self) -> cairn_client::Result<Vec<String>> {
+        let mut warnings = Vec::new();
+        for path in self.ancestors() {
+            let Some(status) = if_there(self.cluster.stat(&path).await)? else { break };
+            warnings.extend(ancestor_warning(&path, &status));
+        }
+        Ok(warnings)
+    }
+
+    /// Refuses to set up a new key directory in a secure cluster where [`Keys::warnings`] has any. No deployment depends on it yet.
+    pub(super) async fn check_first_key(&self) -> cairn_client::Result<()> {
+        let Some(warning) = self.warnings().await?.into_iter().next() else { return Ok(()) };
+        let is_first = if_there(self.cluster.stat(self.directory()).await)?.is_none();
+        if is_first && self.cluster.is_closed().await? {
+            return Err(invalid(format!("the first access key was not created: {warning}")));
+        }
+        Ok(())
     }
 
     /// What has everything of the gateways.
@@ -105,15 +130,15 @@ impl Keys {
                 },
                 there => there.map(|_| false)?,
             };
-            let checked = check(&path, &self.cluster.stat(&path).await?);
-            if is_new && checked.is_err() {
+            let status = self.cluster.stat(&path).await?;
+            if is_new && check_roots_alone(&path, &status).is_err() {
                 // Left there, it would be in the way of every gateway.
                 self.cluster.delete(&path, false).await?;
                 return Err(invalid(
                     "only root can make access keys: `cairn --user root admin s3-key`".into(),
                 ));
             }
-            checked?;
+            check(&path, &status)?;
         }
         let mut listing = self.cluster.list(self.directory());
         while let Some(page) = listing.next_page().await? {
@@ -123,8 +148,8 @@ impl Keys {
     }
 
     async fn check_directories(&self) -> cairn_client::Result<()> {
-        for (path, _, check) in self.way() {
-            check(&path, &self.cluster.stat(&path).await?)?;
+        for path in [self.own(), self.directory()] {
+            check_roots_alone(&path, &self.cluster.stat(&path).await?)?;
         }
         Ok(())
     }

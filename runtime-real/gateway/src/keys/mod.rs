@@ -104,6 +104,7 @@ impl Keys {
                 "{NOBODY} is who reads public buckets without a key: make the key for another name"
             )));
         }
+        self.check_first_key().await?;
         self.prepare().await?;
         let (member, is_closed) = (self.member(user).await?, self.cluster.is_closed().await?);
         let groups = match &member {

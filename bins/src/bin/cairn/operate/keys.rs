@@ -19,7 +19,9 @@ pub(crate) async fn keys(cluster: &Cluster, out: Output, command: S3KeyCommand) 
                 )));
             }
             let groups = if of.of_groups.is_empty() { vec![of.owner.clone()] } else { of.of_groups };
-            let key = Keys::new(cluster.clone(), &root.root).create(&of.owner, &groups).await?;
+            let keys = Keys::new(cluster.clone(), &root.root);
+            let key = keys.create(&of.owner, &groups).await?;
+            warn(&keys, out).await?;
             let text =
                 format!("export AWS_ACCESS_KEY_ID={}\nexport AWS_SECRET_ACCESS_KEY={}", key.id, key.secret);
             let value = json!({
@@ -28,7 +30,9 @@ pub(crate) async fn keys(cluster: &Cluster, out: Output, command: S3KeyCommand) 
             out.result(&text, &value)
         }
         S3KeyCommand::List { root } => {
-            let keys = Keys::new(cluster.clone(), &root.root).list().await?;
+            let keys = Keys::new(cluster.clone(), &root.root);
+            warn(&keys, out).await?;
+            let keys = keys.list().await?;
             let state = |key: &AccessKey| {
                 if key.is_void { "void: made for somebody who is no member any more" } else { "good" }
             };
@@ -48,6 +52,10 @@ pub(crate) async fn keys(cluster: &Cluster, out: Output, command: S3KeyCommand) 
             )
         }
     }
+}
+
+async fn warn(keys: &Keys, out: Output) -> Result<()> {
+    keys.warnings().await?.iter().try_for_each(|warning| out.note(&format!("warning: {warning}")))
 }
 
 pub(crate) async fn public(cluster: &Cluster, out: Output, args: PublicArgs) -> Result<()> {
