@@ -12,6 +12,7 @@ mod names;
 mod private;
 mod readers;
 mod refusals;
+mod skipped;
 mod snapshots;
 mod trees;
 mod verbs;

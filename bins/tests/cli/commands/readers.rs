@@ -23,8 +23,6 @@ fn to(dev: &Dev, arguments: &[&str], out: Stdio) -> Done {
 fn tree(dev: &Dev) {
     for number in 0..FILES {
         dev.local(&format!("tree/f{number:02}"), format!("file {number}").as_bytes());
-        // Each brings a note that it is left out.
-        make_pipe(&dev.home().join(format!("tree/pipe{number:02}")));
     }
 }
 

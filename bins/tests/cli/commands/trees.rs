@@ -193,7 +193,7 @@ fn what_sync_cannot_copy_keeps_what_has_its_name() {
     }
     let done = dev.cairn(&["sync", "cairn:/a", "local", "--delete"]);
     assert!(done.err.contains("/a/pipe: left out, not a file or directory"), "{}", done.err);
-    assert_eq!(summary(done), "0 files copied (0 B), 1 deleted");
+    assert_eq!((done.code, done.text().trim()), (1, "0 files copied (0 B), 1 deleted"));
     for (name, stays) in [("pipe", true), ("socket", true), ("sub/file", true), ("other", false)] {
         assert_eq!(dev.home().join("local").join(name).exists(), stays, "{name}");
     }
@@ -205,9 +205,7 @@ fn what_sync_cannot_copy_keeps_what_has_its_name() {
         fs::rename(&path, dev.home().join(name)).unwrap();
         make_pipe(&path);
     }
-    assert_eq!(
-        summary(dev.cairn(&["sync", "local", "cairn:/b", "--delete"])),
-        "0 files copied (0 B), 1 unchanged"
-    );
+    let done = dev.cairn(&["sync", "local", "cairn:/b", "--delete"]);
+    assert_eq!((done.code, done.text().trim()), (1, "0 files copied (0 B), 1 unchanged"));
     assert_eq!(dev.cairn(&["find", "/b", "-type", "f"]).ok(), "/b/pipe\n/b/socket\n/b/sub/file\n");
 }

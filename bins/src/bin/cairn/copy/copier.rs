@@ -10,6 +10,7 @@ use std::path::Path;
 use std::rc::Rc;
 
 use anyhow::Result;
+use bins::exit::Exit;
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::UploadId;
 use cairn_core::message::FileStatus;
@@ -133,13 +134,9 @@ impl<'a> Copier<'a> {
         self.tally.count(self.out, ended)
     }
 
-    /// People see what is left out of local trees on standard output.
+    /// Reports an entry that cannot be copied. The command goes on, but fails at its end, because the copy is incomplete.
     pub(super) fn leave_out(&self, what: &Place, why: &str) -> Result<()> {
-        let text = format!("{}: left out, {why}", what.show());
-        match what {
-            Place::Local(_) if !self.out.json => self.out.say(&text),
-            _ => self.out.note(&text),
-        }
+        self.count(Err(Exit::Failed.because(format!("{}: left out, {why}", what.show()))))
     }
 
     /// Copies a directory with all that is in it. One in the cluster comes with its `status`.
@@ -164,13 +161,13 @@ impl<'a> Copier<'a> {
                 (Place::Local(path), what, None)
             }
             Found::Stored(status) => {
-                let what = match &ends.to {
-                    // Within the cluster there is one way for all that is no directory. It was counted when it was listed.
-                    Place::Stored(_) if status.directory => What::Directory,
-                    Place::Stored(_) => What::File,
-                    Place::Local(_) => {
+                let what = match (&ends.to, What::stored(&status)) {
+                    // Within the cluster, links are copied like files. The entry was counted when it was listed.
+                    (Place::Stored(_), What::Link(_)) => What::File,
+                    (Place::Stored(_), what) => what,
+                    (Place::Local(_), what) => {
                         self.tally.add();
-                        What::stored(&status)
+                        what
                     }
                 };
                 (ends.from.at(&status.path), what, Some(status))

@@ -7,11 +7,9 @@ use std::collections::BTreeMap;
 use std::fs::{DirBuilder, Permissions};
 use std::io::ErrorKind;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
-use std::path::Path;
 
 use anyhow::Result;
 use bins::exit::{Exit, exit_of, usage};
-use bins::text::shown;
 use cairn_core::error::{ClientError, MasterError};
 use runtime_real::client::Cluster;
 use serde_json::json;
@@ -106,7 +104,7 @@ pub(crate) async fn sync(cluster: &Cluster, out: Output, args: SyncArgs, stop: S
     }
     sync.tell()?;
     if let (Place::Stored(source), Place::Stored(target), false) = (&sync.from, &sync.to, args.dry_run) {
-        Scratch::find(cluster).await?.secure(source, target).await?;
+        Scratch::find(cluster, out).await?.secure(source, target).await?;
     }
     tally.end("synced", None)
 }
@@ -213,12 +211,22 @@ impl Sync<'_> {
     async fn directory(&self, path: String, entry: Entry) -> Result<Vec<Step>> {
         let (from, to) = (self.from.at(&path), self.to.at(&path));
         if self.copier.is_own_volume(&from).await? {
+            if path.is_empty() {
+                self.copier.tally.add();
+            }
             self.copier.leave_out(&from, OWN_VOLUME)?;
             return Ok(Vec::new());
         }
         let (source, left_out) = from.list(self.cluster).await?;
         for (name, why) in left_out {
-            self.out.note(&format!("{}: left out, {why}", shown(Path::new(&name))))?;
+            // The user may exclude what cannot be copied, and so have a run that succeeds.
+            let relative = below(&path, &name.file_name().unwrap_or_default().to_string_lossy());
+            let is_directory = matches!(from, Place::Local(_))
+                && name.symlink_metadata().is_ok_and(|metadata| metadata.is_dir());
+            if !self.excluded.has(&relative, is_directory) {
+                self.copier.tally.add();
+                self.copier.leave_out(&Place::Local(name), why)?;
+            }
         }
         let mut target = match to.list(self.cluster).await {
             Ok((entries, _)) => entries,
@@ -236,10 +244,8 @@ impl Sync<'_> {
             }
             self.copier.tally.add();
             if entry.link.is_some() && old.as_ref().is_some_and(|old| old.directory) {
-                self.out.note(&format!(
-                    "{}: left out, a symbolic link where a directory is there",
-                    self.from.at(&path).show()
-                ))?;
+                self.copier
+                    .leave_out(&self.from.at(&path), "a symbolic link where the target has a directory")?;
                 continue;
             }
             let old = match old {

@@ -1,0 +1,59 @@
+//! A copy that leaves anything out says so on standard error and fails.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+
+use cairn_core::message::{FileKind, MasterRequest, StorageOptions};
+
+use super::*;
+
+#[test]
+fn skipped_entries_fail_every_tree_copy_in_every_output_mode() {
+    let dev = Dev::start();
+    dev.local("tree/file", b"data");
+    dev.cairn(&["put", "-r", "tree", "/tree"]).ok();
+    make_pipe(&dev.home().join("tree/pipe"));
+    ask(&dev, "root", async |cluster| {
+        let (path, target, options) = ("/tree/pipe".into(), String::new(), StorageOptions::default());
+        let request = MasterRequest::MakeNode { path, mode: 0o644, kind: FileKind::Fifo, target, options };
+        cluster.master(request).await.unwrap();
+    });
+    for mode in ["--quiet", "--json"] {
+        for (number, (command, source, prefix)) in [
+            ("put -r", "tree", "/"),
+            ("get -r", "/tree", "./"),
+            ("cp -r", "/tree", "/"),
+            ("sync", "tree", "cairn:/"),
+            ("sync", "cairn:/tree", "./"),
+            ("sync", "cairn:/tree", "cairn:/"),
+        ]
+        .into_iter()
+        .enumerate()
+        {
+            let target = format!("{prefix}copy{number}{mode}");
+            let line = format!("{mode} {command} {source} {target}");
+            dev.cairn(&line.split(' ').collect::<Vec<_>>()).refused_all(1, &["tree/pipe: left out", "1 of"]);
+            match prefix {
+                "./" => assert_eq!(names(&dev.home().join(target)), ["file"]),
+                _ => assert_eq!(dev.cairn(&["ls", &target]).ok(), "file\n"),
+            }
+        }
+    }
+    dev.cairn(&["cp", "-r", "--at-once", "/tree", "/whole"]).refused(1, "/whole: was not made");
+}
+
+#[test]
+fn sync_fails_for_names_it_cannot_store_unless_they_are_excluded() {
+    let dev = Dev::start();
+    let tree = dev.directory("tree");
+    fs::create_dir(tree.join(OsStr::from_bytes(b"caf\xe9"))).unwrap();
+    symlink(OsStr::from_bytes(b"caf\xe9"), tree.join("latest")).unwrap();
+    symlink("elsewhere", tree.join("photos")).unwrap();
+    dev.cairn(&["mkdir", "-p", "/backup/photos"]).ok();
+    let sync = ["--quiet", "sync", "tree", "cairn:/backup"];
+    dev.cairn(&sync)
+        .refused_all(1, &["tree/caf", "tree/latest: left out", "tree/photos: left out", "3 of 3"]);
+    let excluded = ["--exclude", "caf*/", "--exclude", "latest", "--exclude", "photos"];
+    let done = dev.cairn(&[&sync[..], &excluded].concat());
+    assert_eq!((done.code, done.err.as_str()), (0, ""));
+}
