@@ -1,9 +1,9 @@
-//! Symbolic links: those that are named are followed, those in trees are kept.
+//! Symbolic links: commands treat those in their arguments as the POSIX tools do, and keep those in trees.
 
 use super::*;
 
 #[test]
-fn every_command_follows_the_links_that_it_is_given() {
+fn commands_on_file_contents_follow_named_links() {
     let dev = Dev::start();
     let tree = dev.directory("tree");
     dev.local("tree/v1/f", b"one\n");
@@ -31,7 +31,8 @@ fn every_command_follows_the_links_that_it_is_given() {
     assert_eq!(dev.cairn(&["ls", "/t/current"]).ok(), "both\nf\nlatest\nnew\n");
     assert_eq!(dev.cairn(&["cat", "/t/v1/latest"]).ok(), "One\ntwo");
     assert_eq!(dev.json(&["stat", "/t/v1/f"])["mode"], "0600");
-    dev.cairn(&["ls", "/t/circle"]).refused(2, "circle");
+    dev.cairn(&["cat", "/t/circle"]).refused(2, "circle");
+    assert_eq!(dev.cairn(&["ls", "/t/circle"]).ok(), "/t/circle\n");
 
     dev.cairn(&["cp", "-r", "/t", "/copy"]).ok();
     assert_eq!(dev.json(&["stat", "/copy/current"])["type"], "link");
@@ -66,4 +67,78 @@ fn no_link_leads_a_change_to_what_nobody_meant() {
     dev.cairn(&["--user", "root", "chown", "eve", "/plant*"]).ok();
     dev.cairn(&["chmod", "711", "/planted"]).refused(2, "eve");
     assert_eq!(mode(), before);
+}
+
+/// `/app` with a directory `v1`, a link `current` to it, a link `config` to a file in it, and a dangling link `previous`.
+fn releases() -> Dev {
+    let dev = Dev::start();
+    dev.local("app/v1/sub/file", b"one\n");
+    for (target, name) in [("v1", "current"), ("v1/sub/file", "config"), ("v0", "previous")] {
+        symlink(target, dev.home().join("app").join(name)).unwrap();
+    }
+    dev.cairn(&["put", "-r", "app", "/app"]).ok();
+    dev
+}
+
+fn run(dev: &Dev, command: &str) -> Done {
+    dev.cairn(&command.split(' ').collect::<Vec<_>>())
+}
+
+/// The values of one key in the JSON output of a command.
+fn values(dev: &Dev, command: &str, key: &str) -> String {
+    let lines = run(dev, &format!("--json {command}")).json();
+    lines.iter().map(|line| line[key].as_str().unwrap()).collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn listings_describe_named_and_matched_links_and_print_paths_as_written() {
+    let dev = releases();
+    let all = "/app/config /app/current /app/previous /app/v1";
+    for (command, paths) in [
+        ("find /app/* -maxdepth 0", all),
+        ("ls -d /app/*", all),
+        ("du /app/*", all),
+        ("class show /app/*", all),
+        ("find /app/current", "/app/current"),
+        ("ls -l /app/current", "/app/current"),
+        ("ls /app/config /app/previous", "/app/config /app/previous"),
+        ("ls /app/current", "sub"),
+        ("ls -l /app/current/", "sub"),
+        ("ls /app/current/sub/file", "/app/current/sub/file"),
+        ("find /app/current/", "/app/current/ /app/current/sub /app/current/sub/file"),
+        ("find /app/current/s*/* -type f", "/app/current/sub/file"),
+        ("get /app/config fetched", "/app/config"),
+    ] {
+        assert_eq!(values(&dev, command, "path"), paths, "{command}");
+    }
+    assert_eq!(values(&dev, "ls -ld /app/*", "type"), "link link link directory");
+    assert_eq!(dev.json(&["du", "/app/current"])["directories"], 0);
+    assert_eq!(dev.json(&["du", "/app/current/"])["directories"], 2);
+}
+
+#[test]
+fn recursive_changes_act_on_a_named_link_and_leave_its_target_alone() {
+    let dev = releases();
+    run(&dev, "mkdir /copy").ok();
+    run(&dev, "cp -r /app/* /copy").ok();
+    assert_eq!(values(&dev, "ls /copy", "type"), "link link link directory");
+    run(&dev, "cp -r /app/current /link").ok();
+    run(&dev, "cp -r /app/current/ /directory").ok();
+    assert_eq!(values(&dev, "stat /link /directory", "type"), "link directory");
+
+    run(&dev, "cp -rf /app/previous /copy/config").ok();
+    run(&dev, "cp -rfT /app/previous /copy/current").ok();
+    assert_eq!(values(&dev, "stat /copy/config /copy/current", "target"), "v0 v0");
+    dev.assert_has("/copy/v1/sub/file", b"one\n");
+
+    for command in ["cp /app/config /app/previous", "put app/config /app/previous", "mkdir -p /app/previous"]
+    {
+        assert_ne!(run(&dev, command).code, 0, "{command}");
+    }
+    run(&dev, "stat /app/v0").failed(2);
+
+    run(&dev, "chown -R ann /app/current").ok();
+    assert_eq!(values(&dev, "stat /app/current /app/v1/sub", "owner"), "ann root");
+    run(&dev, "chown -R bob /app/current/").ok();
+    assert_eq!(values(&dev, "stat /app/current /app/v1/sub", "owner"), "ann bob");
 }

@@ -175,7 +175,7 @@ pub(crate) struct SyncArgs {
 #[derive(Clone, Debug, Args)]
 pub(crate) struct CpArgs {
     /// Paths in Cairn.
-    #[arg(required = true, value_name = "SOURCE", value_parser = remote_path, add = remote_completer())]
+    #[arg(required = true, value_name = "SOURCE", value_parser = remote_target, add = remote_completer())]
     pub(crate) sources: Vec<String>,
     /// Where to; into it, if it is a directory.
     #[arg(value_name = "TARGET", value_parser = remote_target, add = remote_completer())]

@@ -6,6 +6,8 @@ mod members;
 mod mount;
 mod names;
 mod operate;
+#[cfg(test)]
+mod released;
 mod trial;
 
 use std::convert::Infallible;
@@ -194,7 +196,7 @@ pub(crate) enum DaemonCommand {
 }
 
 impl Command {
-    /// Paths in which `*`, `?` and `[…]` stand for what is there.
+    /// Paths in which `*`, `?` and `[…]` stand for what is there. `ls`, `find` and `du` expand theirs into operands instead.
     pub(crate) fn patterns(&mut self) -> Option<&mut Vec<String>> {
         Some(match self {
             Command::Get(args) => &mut args.sources,
@@ -203,15 +205,12 @@ impl Command {
             Command::Mv(args) => &mut args.from,
             Command::Cat(args) => &mut args.paths.all,
             Command::Head(args) => &mut args.paths.all,
-            Command::Ls(args) => &mut args.paths.all,
-            Command::Find(args) => &mut args.paths.all,
             Command::Rm(args) => &mut args.paths.all,
             Command::Chmod(args) => &mut args.paths.all,
-            Command::Chown(args) => &mut args.paths.all,
+            Command::Chown(args) => &mut args.paths,
             Command::Truncate(args) => &mut args.paths.all,
             Command::Stat(paths) | Command::Sha256sum(paths) => &mut paths.all,
             Command::Checksum(args) => &mut args.paths.all,
-            Command::Du(args) => &mut args.paths.all,
             Command::Class(
                 ClassCommand::Set { paths, .. } | ClassCommand::Show(paths) | ClassCommand::Unset(paths),
             ) => &mut paths.all,

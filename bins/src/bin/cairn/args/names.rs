@@ -11,6 +11,7 @@ use super::{octal_mode, remote_path, remote_target};
 use crate::complete::remote_completer;
 use crate::names::attributes::Mode;
 use crate::names::find::{Amount, Compared};
+use crate::names::links::Operand;
 
 #[derive(Debug, Args)]
 pub(crate) struct Paths {
@@ -22,8 +23,11 @@ pub(crate) struct Paths {
 #[derive(Debug, Args)]
 pub(crate) struct PathsOrRoot {
     /// Paths in Cairn.
-    #[arg(default_value = "/", value_name = "PATHS", value_parser = remote_path, add = remote_completer())]
+    #[arg(default_value = "/", value_name = "PATHS", value_parser = remote_target, add = remote_completer())]
     pub(crate) all: Vec<String>,
+    /// `all` with patterns expanded and links resolved.
+    #[arg(skip)]
+    pub(crate) operands: Vec<Operand>,
 }
 
 /// `-h` asks for units here, as of the commands that people know; help is `--help`.
@@ -270,8 +274,9 @@ pub(crate) struct ChmodArgs {
 pub(crate) struct ChownArgs {
     /// `OWNER`, `OWNER:GROUP` or `:GROUP`.
     pub(crate) owner: String,
-    #[command(flatten)]
-    pub(crate) paths: Paths,
+    /// Paths in Cairn.
+    #[arg(required = true, value_name = "PATHS", value_parser = remote_target, add = remote_completer())]
+    pub(crate) paths: Vec<String>,
     /// Also of all that is in the directories.
     #[arg(short = 'R', long)]
     pub(crate) recursive: bool,

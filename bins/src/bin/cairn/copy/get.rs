@@ -82,7 +82,9 @@ async fn claim(copier: &Copier<'_>, source: &str, target: &Place, into: bool) ->
     let path = contents.unwrap_or(without_slash(source));
     // What is named is wanted, not a link to it.
     let status = copier.cluster.stat_target(path).await?;
-    let (named, from) = (Place::Stored(path.to_owned()), Place::Stored(status.path.clone()));
+    let named = Place::Stored(path.to_owned());
+    // The master lists only real paths. A file is opened through its link, so that the output names what the user named.
+    let from = if status.directory { Place::Stored(status.path.clone()) } else { named.clone() };
     let to = if into && contents.is_none() { target.at(&named.name()?) } else { target.clone() };
     let is_free = copier.claims.claim(copier.out, source, &to.show(), status.directory)?;
     Ok(is_free.then_some((from, status, to)))

@@ -22,7 +22,7 @@ use crate::names::{base_name, check_target, contents_of, if_there, into_director
 use crate::output::{Output, status_json};
 
 pub(crate) async fn concat(cluster: &Cluster, out: Output, args: ConcatArgs) -> Result<()> {
-    let scratch = Scratch::find(cluster).await?;
+    let scratch = Scratch::find(cluster, out).await?;
     let made = cluster.concat(args.sources.clone(), &args.target, args.force, masked(0o644)).await;
     let status = made.map_err(|error| unless_forced(args.force, error))?;
     for source in &args.sources {
@@ -86,7 +86,7 @@ pub(crate) async fn cp(cluster: &Cluster, out: Output, args: CpArgs) -> Result<(
     let options = Options { force: args.force, preserve: args.preserve, ..Options::default() };
     let mut copier = Copier::new(cluster, out, &tally, options, None);
     copier.claims = Claims::of(&args.sources);
-    let copied = sources(&copier, &args, &Scratch::find(cluster).await?).await;
+    let copied = sources(&copier, &args, &Scratch::find(cluster, out).await?).await;
     copier.end(copied).await?;
     tally.end("copied", None)
 }
@@ -128,7 +128,11 @@ async fn claim(copier: &Copier<'_>, args: &CpArgs, source: &str) -> Result<Optio
     copier.tally.add();
     let contents = contents_of(source);
     let from = contents.unwrap_or(without_slash(source));
-    let status = copier.cluster.stat_target(from).await?;
+    // As in POSIX, `-r` copies a link as a link, unless a trailing slash or `/.` asks for the directory behind it.
+    let status = match args.recursive && from == source {
+        true => copier.cluster.stat(from).await?,
+        false => copier.cluster.stat_target(from).await?,
+    };
     let to = match args.no_target_directory || contents.is_some() {
         true => without_slash(&args.target).to_owned(),
         // Several have a directory as their target.
@@ -137,7 +141,7 @@ async fn claim(copier: &Copier<'_>, args: &CpArgs, source: &str) -> Result<Optio
     };
     // A copy of one moment is not mixed with another one.
     let is_merged = status.directory && !args.at_once;
-    let is_free = copier.claims.claim(copier.out, source, &to, is_merged)?;
+    let is_free = copier.claims.claim(copier.out, without_slash(source), &to, is_merged)?;
     Ok(is_free.then(|| (status.path.clone(), status, to)))
 }
 

@@ -224,10 +224,10 @@ pub(crate) async fn chown(cluster: &Cluster, out: Output, args: ChownArgs) -> Re
         out.done(&json!({ "path": path, "owner": some(owner), "group": some(group) }))
     };
     if !args.recursive {
-        return each(out, &args.paths.all, "changed", async |path: &String| change(path).await).await;
+        return each(out, &args.paths, "changed", async |path: &String| change(path).await).await;
     }
     let change = async |path: &str, _: &FileStatus| change(path).await.map(|()| None);
-    each_below(cluster, out, &args.paths.all, change, async |_, ()| Ok(())).await
+    each_below(cluster, out, &args.paths, change, async |_, ()| Ok(())).await
 }
 
 pub(crate) async fn touch(cluster: &Cluster, out: Output, args: TouchArgs) -> Result<()> {

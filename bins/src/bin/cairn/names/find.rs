@@ -8,7 +8,8 @@ use cairn_core::message::{FileKind, FileStatus};
 use glob::{MatchOptions, Pattern};
 use runtime_real::client::Cluster;
 
-use super::{base_name, join, now_ms, pages, pattern};
+use super::links::Operand;
+use super::{base_name, now_ms, pages, pattern};
 use crate::args::{FindArgs, KindArg};
 use crate::copy::results::{Tally, each};
 use crate::output::{Output, status_json};
@@ -114,10 +115,10 @@ pub(crate) async fn find(cluster: &Cluster, out: Output, args: FindArgs) -> Resu
         value["path"] = path.into();
         out.result(path, &value)
     };
-    let below = async |top: &String| {
+    let below = async |top: &Operand| {
         let tally = Tally::default();
-        let status = cluster.stat(top).await?;
-        tell(top, &status, 0)?;
+        let status = top.stat(cluster).await?;
+        tell(&top.shown, &status, 0)?;
         let mut due = if status.directory { vec![(top.clone(), 1)] } else { Vec::new() };
         while let Some((directory, depth)) = due.pop() {
             if args.maxdepth.is_some_and(|most| depth > most) {
@@ -125,12 +126,12 @@ pub(crate) async fn find(cluster: &Cluster, out: Output, args: FindArgs) -> Resu
             }
             tally.add();
             let mut directories = Vec::new();
-            let listed = pages(cluster, &directory, |entries| {
+            let listed = pages(cluster, &directory.path, |entries| {
                 for entry in entries {
-                    let path = join(&directory, &entry.path);
-                    tell(&path, &entry, depth)?;
+                    let child = directory.child(&entry.path);
+                    tell(&child.shown, &entry, depth)?;
                     if entry.directory {
-                        directories.push((path, depth + 1));
+                        directories.push((child, depth + 1));
                     }
                 }
                 Ok(())
@@ -140,7 +141,7 @@ pub(crate) async fn find(cluster: &Cluster, out: Output, args: FindArgs) -> Resu
         }
         tally.end("searched", None)
     };
-    each(out, &args.paths.all, "searched", below).await
+    each(out, &args.paths.operands, "searched", below).await
 }
 
 #[cfg(test)]

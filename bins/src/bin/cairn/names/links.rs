@@ -1,26 +1,56 @@
-//! One rule for symbolic links: those that are named are followed, those in trees are kept (docs/cli.md#symbolic-links).
+//! Which symbolic links a command follows in its arguments. Links in the middle of a path are always followed. For the last component, each
+//! command does what the POSIX tool of the same name does. Links inside a tree are never followed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
 use bins::exit::usage;
-use runtime_real::client::Cluster;
+use cairn_core::error::ClientError;
+use runtime_real::client::{Cluster, FileKind, FileStatus};
 
 use super::{join, pattern};
-use crate::args::{CLUSTER, ClassCommand, Command, SnapshotCommand, without_slash};
+use crate::args::{CLUSTER, ClassCommand, Command, CpArgs, SnapshotCommand, without_slash};
 use crate::connect::only_reads;
 
 /// Whether the last name of a path is followed, too.
 #[derive(Clone, Copy, PartialEq)]
 enum Last {
     Followed,
+    /// Followed unless the link is dangling, so that nothing is created at a place that the user did not name.
+    IfPresent,
+    /// Followed only if the link leads to a directory.
+    IfDirectory,
     /// The command is about the name itself, or follows it for itself each time that it reads.
     Kept,
 }
 
+/// An argument of `ls`, `find` or `du`. Scripts pass the output of these commands to `rm`, so it never names a link's target in place of
+/// the link.
+#[derive(Clone, Debug)]
+pub(crate) struct Operand {
+    /// The path as the user wrote it, for output.
+    pub(crate) shown: String,
+    /// The path for requests.
+    pub(crate) path: String,
+}
+
+impl Operand {
+    /// The entry `name` of this directory.
+    pub(crate) fn child(&self, name: &str) -> Operand {
+        Operand { shown: join(&self.shown, name), path: join(&self.path, name) }
+    }
+
+    /// Its attributes, under the path that is shown.
+    pub(crate) async fn stat(&self, cluster: &Cluster) -> Result<FileStatus> {
+        let mut status = cluster.stat(&self.path).await?;
+        status.path.clone_from(&self.shown);
+        Ok(status)
+    }
+}
+
 /// The paths in the cluster that a command names.
 fn named(command: &mut Command) -> Vec<(&mut String, Last)> {
-    use Last::{Followed, Kept};
+    use Last::{Followed, IfPresent, Kept};
     fn all(paths: &mut [String], last: Last) -> Vec<(&mut String, Last)> {
         paths.iter_mut().map(|path| (path, last)).collect()
     }
@@ -33,10 +63,11 @@ fn named(command: &mut Command) -> Vec<(&mut String, Last)> {
         paths
     }
     match command {
-        Command::Put(args) => vec![(&mut args.target, Followed)],
+        Command::Put(args) => vec![(&mut args.target, IfPresent)],
         Command::Get(args) => all(&mut args.sources, Kept),
-        Command::Cp(args) => and(all(&mut args.sources, Kept), &mut args.target, Followed),
-        Command::Concat(args) => and(all(&mut args.sources, Kept), &mut args.target, Followed),
+        // `resolve` decides about the target, which depends on the source.
+        Command::Cp(args) => and(all(&mut args.sources, Kept), &mut args.target, Kept),
+        Command::Concat(args) => and(all(&mut args.sources, Kept), &mut args.target, IfPresent),
         Command::Mv(args) => {
             // As everywhere, a slash at the end means the directory.
             let last = if args.to.ends_with('/') { Followed } else { Kept };
@@ -49,7 +80,11 @@ fn named(command: &mut Command) -> Vec<(&mut String, Last)> {
         Command::Append(args) => vec![(&mut args.path, Kept)],
         Command::Write(args) => vec![(&mut args.path, Kept)],
         Command::Tail(args) => vec![(&mut args.path, Kept)],
-        Command::Mkdir(args) => all(&mut args.paths.all, if args.parents { Followed } else { Kept }),
+        Command::Mkdir(args) => all(&mut args.paths.all, if args.parents { IfPresent } else { Kept }),
+        Command::Chown(args) => {
+            let last = |path: &str| if args.recursive && !path.ends_with('/') { Kept } else { Followed };
+            args.paths.iter_mut().map(|path| (last(path), path)).map(|(last, path)| (path, last)).collect()
+        }
         Command::Touch(args) => all(&mut args.paths.all, Followed),
         Command::Snapshot(command) => match command {
             SnapshotCommand::List { path } => all(path.as_mut_slice(), Followed),
@@ -63,11 +98,7 @@ fn named(command: &mut Command) -> Vec<(&mut String, Last)> {
         command => {
             let is_followed = matches!(
                 command,
-                Command::Ls(_)
-                    | Command::Find(_)
-                    | Command::Du(_)
-                    | Command::Chmod(_)
-                    | Command::Chown(_)
+                Command::Chmod(_)
                     | Command::Class(
                         ClassCommand::Set { .. } | ClassCommand::Show(_) | ClassCommand::Unset(_)
                     )
@@ -78,53 +109,172 @@ fn named(command: &mut Command) -> Vec<(&mut String, Last)> {
     }
 }
 
+/// Resolves the paths of one command.
+struct Resolver<'a> {
+    cluster: &'a Cluster,
+    /// Whether the command changes something, and so must not follow a link that another user may have planted.
+    changes: bool,
+    /// Whether patterns are expanded.
+    expands: bool,
+    /// The real path of each parent directory seen so far.
+    parents: BTreeMap<String, String>,
+}
+
+impl Resolver<'_> {
+    async fn real(&self, path: &str) -> Result<String, ClientError> {
+        match self.changes {
+            true => self.cluster.trusted_path(path).await,
+            false => self.cluster.real_path(path).await,
+        }
+    }
+
+    /// `path` with the links resolved in all components but the last.
+    async fn through_parent(&mut self, path: &str) -> Result<String> {
+        let parent = path.rsplit_once('/').filter(|(parent, _)| parent.starts_with('/'));
+        let Some((directory, name)) = parent else { return Ok(path.to_owned()) };
+        if !self.parents.contains_key(directory) {
+            let real = self.real(directory).await?;
+            self.parents.insert(directory.to_owned(), real);
+        }
+        let there = &self.parents[directory];
+        if there == directory {
+            return Ok(path.to_owned());
+        }
+        let own = common_suffix(there, directory);
+        if self.expands && there.rsplit('/').skip(own).any(pattern::is_pattern) {
+            let text =
+                format!("{directory} leads to {there}, which would be taken for a pattern: give --literal");
+            return Err(usage(text));
+        }
+        Ok(join(there, name))
+    }
+
+    /// `path`, or what its last component leads to if `last` says so.
+    async fn follow(&self, path: &str, last: Last) -> Result<String> {
+        let real = match (last, path.starts_with('/')) {
+            (Last::Kept, _) | (_, false) => return Ok(path.to_owned()),
+            (Last::IfDirectory, _) => match self.real(path).await {
+                // A loop of links leads to no directory.
+                Err(ClientError::Master(_)) if !self.changes => return Ok(path.to_owned()),
+                real => real?,
+            },
+            _ => self.real(path).await?,
+        };
+        if last == Last::Followed || real == path {
+            return Ok(real);
+        }
+        let is_followed = match self.cluster.stat(&real).await {
+            Ok(status) => status.directory || last == Last::IfPresent,
+            Err(ClientError::Master(_)) => false,
+            Err(error) => return Err(error.into()),
+        };
+        Ok(if is_followed { real } else { path.to_owned() })
+    }
+
+    /// The operands for which the arguments of `ls`, `find` or `du` stand.
+    async fn operands(&mut self, arguments: &[String], last: Last) -> Result<Vec<Operand>> {
+        let mut operands = Vec::new();
+        for argument in arguments {
+            let named = without_slash(argument);
+            let resolved = self.through_parent(named).await?;
+            let mut paths = vec![resolved.clone()];
+            if self.expands {
+                pattern::expand(self.cluster, &mut paths).await?;
+            }
+            for path in paths {
+                // Only the components that links did not change can hold a pattern.
+                let kept = common_suffix(&resolved, named);
+                let shown = match () {
+                    () if resolved == named => path.clone(),
+                    () if path == resolved => named.to_owned(),
+                    () => format!("{}{}", split_suffix(named, kept).0, split_suffix(&path, kept).1),
+                };
+                // A slash at the end means the directory that a link leads to.
+                let has_slash = argument.len() > named.len();
+                let real = self.follow(&path, if has_slash { Last::IfDirectory } else { last }).await?;
+                let shown = if has_slash && real != path { shown + "/" } else { shown };
+                operands.push(Operand { shown, path: real });
+            }
+        }
+        Ok(operands)
+    }
+
+    /// How `cp` treats a target that is a link. It writes a file through it, but a copied link or directory never replaces what it leads to.
+    async fn cp_target_rule(&self, args: &CpArgs) -> Last {
+        let ([source], true) = (&args.sources[..], args.recursive) else { return Last::IfPresent };
+        let status = self.cluster.stat(without_slash(source)).await;
+        if args.target.ends_with('/') || status.is_ok_and(|s| !s.directory && s.kind != FileKind::Link) {
+            Last::IfPresent
+        } else if args.no_target_directory {
+            Last::Kept
+        } else {
+            Last::IfDirectory
+        }
+    }
+
+    /// Applies [`Resolver::follow`] to an argument, which keeps its prefix and its trailing slashes.
+    async fn follow_argument(&self, argument: &mut String, last: Last) -> Result<()> {
+        if let Some((prefix, path, slashes)) = parts(argument) {
+            *argument = format!("{prefix}{}{slashes}", self.follow(path, last).await?);
+        }
+        Ok(())
+    }
+}
+
+/// The number of components at the end that two paths share.
+fn common_suffix(one: &str, other: &str) -> usize {
+    one.rsplit('/').zip(other.rsplit('/')).take_while(|(one, other)| one == other).count()
+}
+
+/// Splits a path before the slash that begins its last `count` components.
+fn split_suffix(path: &str, count: usize) -> (&str, &str) {
+    path.split_at(path.rmatch_indices('/').take(count).last().map_or(path.len(), |(at, _)| at))
+}
+
 /// Puts in the place of each path where its links lead, and of each pattern what it matches, unless paths are `literal`.
 pub(crate) async fn resolve(cluster: &Cluster, command: &mut Command, literal: bool) -> Result<()> {
     if is_refused_anyway(command) {
         return Ok(());
     }
     let changes = !only_reads(command);
-    let real = async |path: &str| match changes {
-        true => cluster.trusted_path(path).await,
-        false => cluster.real_path(path).await,
+    let mut resolver = Resolver { cluster, changes, expands: !literal, parents: BTreeMap::new() };
+    let listed = match command {
+        Command::Ls(args) if !args.long && !args.directory => Some((&mut args.paths, Last::IfDirectory)),
+        Command::Ls(args) => Some((&mut args.paths, Last::Kept)),
+        Command::Find(args) => Some((&mut args.paths, Last::Kept)),
+        Command::Du(args) => Some((&mut args.paths, Last::Kept)),
+        _ => None,
     };
-    let expands = !literal && command.patterns().is_some();
-    let mut known: BTreeMap<String, String> = BTreeMap::new();
-    for (named, _) in named(command) {
-        let Some((prefix, path, slashes)) = parts(named) else { continue };
-        let Some((directory, name)) = path.rsplit_once('/').filter(|(directory, _)| !directory.is_empty())
-        else {
-            continue;
-        };
-        if !known.contains_key(directory) {
-            known.insert(directory.to_owned(), real(directory).await?);
-        }
-        let there = &known[directory];
-        if there == directory {
-            continue;
-        }
-        let own =
-            there.rsplit('/').zip(directory.rsplit('/')).take_while(|(one, other)| one == other).count();
-        if expands && there.rsplit('/').skip(own).any(pattern::is_pattern) {
-            let text =
-                format!("{directory} leads to {there}, which would be taken for a pattern: give --literal");
-            return Err(usage(text));
-        }
-        *named = format!("{prefix}{}{slashes}", join(there, name));
+    if let Some((paths, last)) = listed {
+        paths.operands = resolver.operands(&paths.all, last).await?;
+        return Ok(());
     }
-    let matched = match command.patterns().filter(|_| expands) {
+    resolver.expands &= command.patterns().is_some();
+    for (named, _) in named(command) {
+        if let Some((prefix, path, slashes)) = parts(named) {
+            *named = format!("{prefix}{}{slashes}", resolver.through_parent(path).await?);
+        }
+    }
+    let matched = match command.patterns().filter(|_| resolver.expands) {
         Some(paths) => pattern::expand(cluster, paths).await?,
         None => BTreeSet::new(),
     };
     for (named, last) in named(command) {
-        // Nobody has named what a pattern matched: it may be a link that somebody has put there.
-        let is_followed = last == Last::Followed && !(changes && matched.contains(named.as_str()));
-        if let Some((prefix, path, slashes)) = parts(named).filter(|_| is_followed) {
-            *named = format!("{prefix}{}{slashes}", real(path).await?);
+        // The user did not name what a pattern matched: it may be a link that another user has put there.
+        if !matched.contains(named.as_str()) {
+            resolver.follow_argument(named, last).await?;
         }
     }
-    if let Command::Rm(args) = command {
-        args.matched = matched;
+    match command {
+        Command::Rm(args) => args.matched = matched,
+        Command::Chown(args) => {
+            args.paths.iter_mut().for_each(|path| path.truncate(without_slash(path).len()))
+        }
+        Command::Cp(args) => {
+            let last = resolver.cp_target_rule(args).await;
+            resolver.follow_argument(&mut args.target, last).await?;
+        }
+        _ => {}
     }
     Ok(())
 }

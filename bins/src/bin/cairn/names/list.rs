@@ -7,6 +7,7 @@ use cairn_core::message::{FileKind, FileStatus};
 use runtime_real::client::Cluster;
 use serde_json::{Value, json};
 
+use super::links::Operand;
 use super::{join, pages};
 use crate::args::{DuArgs, LsArgs};
 use crate::copy::results::{Tally, each};
@@ -14,26 +15,26 @@ use crate::output::{self, Output, status_json};
 
 pub(crate) async fn ls(cluster: &Cluster, out: Output, args: LsArgs) -> Result<()> {
     if args.directory {
-        let list = async |path: &String| {
-            let status = cluster.stat(path).await?;
+        let list = async |operand: &Operand| {
+            let status = operand.stat(cluster).await?;
             show(out, &args, vec![status])
         };
-        return each(out, &args.paths.all, "listed", list).await;
+        return each(out, &args.paths.operands, "listed", list).await;
     }
     if args.recursive {
         return tree(cluster, out, &args).await;
     }
-    let headed = args.paths.all.len() > 1;
-    let list = async |path: &String| {
+    let headed = args.paths.operands.len() > 1;
+    let list = async |operand: &Operand| {
         if headed {
-            let status = cluster.stat(path).await?;
+            let status = operand.stat(cluster).await?;
             if !status.directory {
                 return show(out, &args, vec![status]);
             }
         }
-        directory(cluster, out, &args, path, headed).await.map(drop)
+        directory(cluster, out, &args, operand, headed).await.map(drop)
     };
-    each(out, &args.paths.all, "listed", list).await
+    each(out, &args.paths.operands, "listed", list).await
 }
 
 /// Lists a directory, or one file; `headed` by its path. Returns the directories in it.
@@ -41,18 +42,24 @@ async fn directory(
     cluster: &Cluster,
     out: Output,
     args: &LsArgs,
-    path: &str,
+    operand: &Operand,
     headed: bool,
-) -> Result<Vec<String>> {
+) -> Result<Vec<Operand>> {
     let sorted = args.by_time || args.by_size || args.reverse;
     let (mut is_headed, mut all, mut directories) = (!headed, Vec::new(), Vec::new());
-    pages(cluster, path, |entries| {
+    pages(cluster, &operand.path, |mut entries| {
+        // The master lists a file as one entry with its whole path.
+        if let [only] = &mut entries[..]
+            && only.path == operand.path
+        {
+            only.path.clone_from(&operand.shown);
+        }
         if !std::mem::replace(&mut is_headed, true) {
-            out.say(&format!("{path}:"))?;
+            out.say(&format!("{}:", operand.shown))?;
         }
         if args.recursive {
             let below = entries.iter().filter(|entry| entry.directory);
-            directories.extend(below.map(|entry| join(path, &entry.path)));
+            directories.extend(below.map(|entry| operand.child(&entry.path)));
         }
         if sorted {
             all.extend(entries);
@@ -76,16 +83,18 @@ async fn directory(
 /// `ls -R`: a directory after the other, as they are met.
 async fn tree(cluster: &Cluster, out: Output, args: &LsArgs) -> Result<()> {
     let tally = Tally::default();
-    let mut due: Vec<String> = args.paths.all.iter().rev().cloned().collect();
+    let mut due: Vec<Operand> = args.paths.operands.iter().rev().cloned().collect();
     let mut is_first = true;
-    while let Some(path) = due.pop() {
+    while let Some(operand) = due.pop() {
         tally.add();
         if !std::mem::replace(&mut is_first, false) {
             out.say("")?;
         }
-        match directory(cluster, out, args, &path, true).await {
+        match directory(cluster, out, args, &operand, true).await {
             Ok(below) => due.extend(below.into_iter().rev()),
-            Err(error) if args.paths.all.len() == 1 && path == args.paths.all[0] => return Err(error),
+            Err(error) if args.paths.operands.len() == 1 && operand.path == args.paths.operands[0].path => {
+                return Err(error);
+            }
             Err(error) => tally.count(out, Err(error))?,
         }
     }
@@ -105,7 +114,11 @@ fn show(out: Output, args: &LsArgs, entries: Vec<FileStatus>) -> Result<()> {
 }
 
 fn name_of(entry: &FileStatus) -> String {
-    if entry.directory && entry.path != "/" { format!("{}/", entry.path) } else { entry.path.clone() }
+    if entry.directory && !entry.path.ends_with('/') {
+        format!("{}/", entry.path)
+    } else {
+        entry.path.clone()
+    }
 }
 
 /// Lines of `ls -l`. Names come last, as they are: they may end with spaces.
@@ -129,12 +142,12 @@ fn long(entries: &[FileStatus], bytes: bool) -> Vec<String> {
 }
 
 pub(crate) async fn du(cluster: &Cluster, out: Output, args: DuArgs) -> Result<()> {
-    let sum = async |path: &String| {
-        let status = cluster.stat(path).await?;
+    let sum = async |operand: &Operand| {
+        let status = operand.stat(cluster).await?;
         let (mut bytes, mut files, mut directories) = (0, 0_u64, 0_u64);
         let mut pending = Vec::new();
         if status.directory {
-            pending.push(path.clone());
+            pending.push(operand.path.clone());
         } else {
             (bytes, files) = (status.length, 1);
         }
@@ -153,6 +166,7 @@ pub(crate) async fn du(cluster: &Cluster, out: Output, args: DuArgs) -> Result<(
             })
             .await?;
         }
+        let path = &operand.shown;
         let text = format!(
             "{}  {files} files  {directories} directories  {path}",
             if args.units.bytes { bytes.to_string() } else { output::size(bytes) }
@@ -160,5 +174,5 @@ pub(crate) async fn du(cluster: &Cluster, out: Output, args: DuArgs) -> Result<(
         let value = json!({ "path": path, "bytes": bytes, "files": files, "directories": directories });
         out.result(&text, &value)
     };
-    each(out, &args.paths.all, "summed", sum).await
+    each(out, &args.paths.operands, "summed", sum).await
 }

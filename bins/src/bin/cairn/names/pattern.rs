@@ -9,6 +9,7 @@ use glob::{MatchOptions, Pattern};
 use runtime_real::client::Cluster;
 
 use super::{join, pages};
+use crate::args::without_slash;
 
 /// As a shell has it: a dot at the beginning must be written out.
 const NAMES: MatchOptions =
@@ -28,7 +29,7 @@ pub(crate) async fn expand(cluster: &Cluster, paths: &mut Vec<String>) -> Result
     let mut matched = BTreeSet::new();
     let mut all = Vec::with_capacity(paths.len());
     for path in std::mem::take(paths) {
-        if !is_pattern(&path) || !path.starts_with('/') || exists(cluster, &path).await? {
+        if !is_pattern(&path) || !path.starts_with('/') || exists(cluster, without_slash(&path)).await? {
             all.push(path);
             continue;
         }
