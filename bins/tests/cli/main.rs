@@ -2,6 +2,7 @@
 
 mod cluster;
 mod commands;
+mod compatibility;
 mod local;
 mod mount;
 mod operations;

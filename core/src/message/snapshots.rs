@@ -91,6 +91,13 @@ pub struct Difference {
     pub from: Option<String>,
 }
 
+impl Difference {
+    /// A difference at `path`. `from` is the former path of an entry that was moved.
+    pub fn new(kind: DifferenceKind, path: String, from: Option<String>) -> Difference {
+        Difference { kind, path, from }
+    }
+}
+
 /// How far somebody has read a comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct DiffPlace {

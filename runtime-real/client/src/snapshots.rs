@@ -1,5 +1,7 @@
 //! Going back to snapshots, comparing them, and copying from them.
 
+mod fallback;
+
 use std::time::Duration;
 
 use cairn_core::error::{ClientError, MasterError};
@@ -10,6 +12,11 @@ use super::{Cluster, Result};
 
 /// Whoever has borrowed a snapshot says so often that it is needed.
 const STILL_NEEDED: Duration = Duration::from_secs(5);
+
+/// Whether the master is of an earlier release that does not know the request. It has then changed nothing.
+fn is_unsupported(error: &ClientError) -> bool {
+    matches!(error, ClientError::Master(MasterError::Protocol(_)))
+}
 
 impl Cluster {
     /// Makes a directory what it was in a snapshot, in one step and without moving data. What it is now becomes the snapshot `keep_as`; files that
@@ -39,6 +46,7 @@ impl Cluster {
     }
 
     /// What became of a directory between two snapshots, or between one and the moment at which the first page is asked for.
+    /// With a master that lacks this request, the client lists both trees and returns one page.
     pub fn diff_snapshots(
         &self,
         path: impl Into<String>,
@@ -56,23 +64,32 @@ impl Cluster {
     }
 
     /// As [`Cluster::delete`], and the snapshots of the directory and of those below it go for good, in the same step.
+    ///
+    /// A master that lacks this request deletes the snapshots one by one and then the directory, so a failure can leave the directory without
+    /// some of its snapshots.
     pub async fn delete_with_snapshots(&self, path: impl Into<String>, recursive: bool) -> Result<TrashId> {
-        match self
-            .master(MasterRequest::DeleteWithSnapshots { path: path.into(), recursive, dry_run: false })
-            .await?
-        {
-            MasterReply::Trashed(entry) => Ok(entry),
-            other => unreachable!("{other:?} in answer to DeleteWithSnapshots"),
+        let path = path.into();
+        let request = MasterRequest::DeleteWithSnapshots { path: path.clone(), recursive, dry_run: false };
+        match self.master(request).await {
+            Ok(MasterReply::Trashed(entry)) => Ok(entry),
+            Ok(other) => unreachable!("{other:?} in answer to DeleteWithSnapshots"),
+            Err(error) if is_unsupported(&error) => fallback::delete(self, &path, recursive).await,
+            Err(error) => Err(error),
         }
     }
 
-    /// Fails as [`Cluster::delete_with_snapshots`] would, and deletes nothing.
+    /// Fails as [`Cluster::delete_with_snapshots`] would, and deletes nothing. With a master that lacks this request, permissions are not checked.
     pub async fn check_delete_with_snapshots(&self, path: impl Into<String>, recursive: bool) -> Result<()> {
-        self.done(MasterRequest::DeleteWithSnapshots { path: path.into(), recursive, dry_run: true }).await
+        let path = path.into();
+        let request = MasterRequest::DeleteWithSnapshots { path: path.clone(), recursive, dry_run: true };
+        match self.done(request).await {
+            Err(error) if is_unsupported(&error) => fallback::check_delete(self, &path, recursive).await,
+            result => result,
+        }
     }
 
     /// Makes a snapshot to copy from. If this program dies, the master deletes it after half a minute, and what was made at the path `copy`
-    /// meanwhile and is still there.
+    /// meanwhile and is still there. A master that lacks this request creates an ordinary snapshot, which only [`BorrowedSnapshot::end`] deletes.
     pub async fn borrow_snapshot(
         &self,
         path: impl Into<String>,
@@ -94,7 +111,13 @@ impl Cluster {
         let request =
             MasterRequest::BorrowSnapshot { path: path.clone(), name: name.clone(), pack, copy: copy.into() };
         let borrowed = BorrowedSnapshot { cluster: self.clone(), path, name, pack, keeper };
-        self.done(request).await.map(|()| borrowed)
+        match self.done(request).await {
+            Err(error) if is_unsupported(&error) => {
+                self.create_snapshot(&borrowed.path, &borrowed.name).await?
+            }
+            result => result?,
+        }
+        Ok(borrowed)
     }
 }
 
@@ -160,6 +183,12 @@ impl Differences {
                     if after.is_some_and(|place| place.line == 0 || self.to.is_some()) =>
                 {
                     told = told.max(self.after.take().map_or(0, |place| place.line));
+                }
+                Err(error) if is_unsupported(&error) && after.is_none() && told == 0 => {
+                    let all =
+                        fallback::diff(&self.cluster, &self.path, &self.from, self.to.as_deref()).await?;
+                    self.ended = true;
+                    return Ok(Some(all).filter(|all| !all.is_empty()));
                 }
                 Err(error) => return Err(error),
             }

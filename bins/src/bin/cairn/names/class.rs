@@ -12,7 +12,7 @@ use runtime_real::config::as_time;
 use runtime_real::status::{Health, cold_json, health};
 use serde_json::{Value, json};
 
-use super::join;
+use super::{class_fallback, join};
 use crate::args::{ClassArg, ClassCommand};
 use crate::copy::results::each;
 use crate::operate::cold;
@@ -64,9 +64,15 @@ pub(crate) async fn class(
             if let Some(medium) = medium_of(class) {
                 out.note(&format!("`{}` is {}", class.name(), about(&cluster.status().await?, medium)))?;
             }
+            note_missing_servers(cluster, out, replicas).await?;
             let until = timeout.map(|timeout| Instant::now() + timeout);
             for path in paths.all.iter().filter(|_| wait) {
-                settle(cluster, out, path, until).await?;
+                match settle(cluster, out, path, until).await {
+                    Err(error) if class_fallback::is_unsupported(&error) => {
+                        return class_fallback::wait_for_cluster(cluster, timeout).await;
+                    }
+                    result => result?,
+                }
             }
             Ok(())
         }
@@ -98,6 +104,20 @@ pub(crate) async fn class(
         }
         ClassCommand::List => list(cluster, out).await,
     }
+}
+
+/// Tells the user if too few chunkservers are live for the replicas that were just requested.
+async fn note_missing_servers(cluster: &Cluster, out: Output, replicas: u8) -> Result<()> {
+    if replicas == 0 {
+        return Ok(());
+    }
+    let live = cluster.status().await?.servers.iter().filter(|server| server.live).count();
+    if live >= usize::from(replicas) {
+        return Ok(());
+    }
+    out.note(&format!(
+        "the class asks for {replicas} replicas, but only {live} chunkservers are live; it takes full effect when the others are back"
+    ))
 }
 
 /// `1.2 of 3.4 TiB`.
@@ -214,20 +234,21 @@ async fn settle(cluster: &Cluster, out: Output, path: &str, until: Option<Instan
 /// Where files are in memory alone. What comes from there to another place has to be on disks before anybody is told that it is there.
 pub(crate) struct Scratch<'a> {
     cluster: &'a Cluster,
+    out: Output,
     /// With slashes at their ends.
     paths: Vec<String>,
 }
 
 impl Scratch<'_> {
     /// As it is before anything is moved.
-    pub(crate) async fn find(cluster: &Cluster) -> Result<Scratch<'_>> {
+    pub(crate) async fn find(cluster: &Cluster, out: Output) -> Result<Scratch<'_>> {
         let classes = match cluster.classes().await {
             // A master that knows no classes.
             Err(ClientError::Master(MasterError::Protocol(_))) => Vec::new(),
             classes => classes?,
         };
         let scratch = classes.iter().filter(|said| said.keeping.class == StorageClass::Scratch);
-        Ok(Scratch { cluster, paths: scratch.map(|said| join(&said.from, "")).collect() })
+        Ok(Scratch { cluster, out, paths: scratch.map(|said| join(&said.from, "")).collect() })
     }
 
     /// Waits until no power cut takes what came from one path to another, for as long as that gets on.
@@ -249,6 +270,9 @@ impl Scratch<'_> {
             Ok(page.in_memory == 0)
         };
         let followed = follow(self.cluster, to, is_over).await;
+        if followed.as_ref().is_err_and(class_fallback::is_unsupported) {
+            return class_fallback::warn_unconfirmed(self.out, to);
+        }
         match followed
             .map_err(|error| error.context(format!("{to}: is there, but not safe from a power cut yet")))?
             .missing

@@ -2,6 +2,7 @@
 
 pub(crate) mod attributes;
 pub(crate) mod class;
+mod class_fallback;
 pub(crate) mod edit;
 pub(crate) mod find;
 pub(crate) mod links;
@@ -92,7 +93,7 @@ pub(crate) async fn mv(cluster: &Cluster, out: Output, args: MvArgs) -> Result<(
     check_target(cluster, args.from.len(), &args.to, args.no_target_directory).await?;
     // `-f` replaces what was there before, not what this command has put there.
     let mut moved = HashMap::new();
-    let scratch = Scratch::find(cluster).await?;
+    let scratch = Scratch::find(cluster, out).await?;
     let rename = async |from: &String| {
         let to = if args.no_target_directory {
             without_slash(&args.to).to_owned()
@@ -185,7 +186,7 @@ pub(crate) async fn restore(cluster: &Cluster, out: Output, args: RestoreArgs) -
     };
     out.result(&restored, &json!({ "path": restored }))?;
     // Who names an entry by its number does not say where it was.
-    Scratch::find(cluster).await?.secure(if path.is_empty() { "/" } else { &path }, &restored).await
+    Scratch::find(cluster, out).await?.secure(if path.is_empty() { "/" } else { &path }, &restored).await
 }
 
 /// What to do about something that can't be brought back. `path` is empty if its number was given.

@@ -44,7 +44,7 @@ pub(crate) async fn snapshot(cluster: &Cluster, out: Output, command: SnapshotCo
             each(out, &names, "deleted", delete).await
         }
         SnapshotCommand::Restore { path, name, keep_as } => {
-            let scratch = Scratch::find(cluster).await?;
+            let scratch = Scratch::find(cluster, out).await?;
             let restore = async |keep_as: &str| cluster.restore_snapshot(&path, &name, keep_as).await;
             let kept = named(keep_as, "before-restore-", restore).await?;
             let at = join(&join(&path, DIRECTORY), &kept);
