@@ -156,7 +156,8 @@ impl Mount {
         loop {
             match listing.at(all.len() as u64) {
                 Step::End => return Ok(all),
-                Step::Entries(entries) => all.extend_from_slice(entries),
+                Step::Entries(entries) => all.extend(entries.iter().map(|(_, status)| status.clone())),
+                Step::Expired => unreachable!("this listing never seeks back"),
                 Step::Ask(after) => {
                     let path = self.naming.directory(&self.nodes, number).unwrap_or_default();
                     match master(&self.client, MasterRequest::List { path, after, limit }).await? {

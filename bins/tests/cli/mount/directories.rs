@@ -125,3 +125,46 @@ fn who_rewinds_a_directory_before_reading_it_sees_what_has_come() {
     open.rewind();
     assert!(open.any(|entry| entry.unwrap().file_name() == c"new"));
 }
+
+/// One `getdents64` call with a buffer that holds a few long names. Returns each name with the offset that follows it.
+fn read_entries(directory: &File) -> Vec<(String, u64)> {
+    let mut buffer = [std::mem::MaybeUninit::uninit(); 1024];
+    let mut reader = rustix::fs::RawDir::new(directory, &mut buffer);
+    let mut entries = Vec::new();
+    while let Some(entry) = reader.next() {
+        let entry = entry.unwrap();
+        entries.push((entry.file_name().to_str().unwrap().to_owned(), entry.next_entry_cookie()));
+        if reader.is_buffer_empty() {
+            break;
+        }
+    }
+    entries
+}
+
+#[test]
+fn a_small_buffer_and_seeks_skip_no_entry_while_listed_files_are_deleted() {
+    let Some((_dev, mount)) = mounted() else { return };
+    fs::create_dir(mount.path("d")).unwrap();
+    let directory = File::open(mount.path("d")).unwrap();
+    // More than one page of the master.
+    let created: Vec<String> = (0..1_020).map(|number| format!("{number:0200}")).collect();
+    created.iter().for_each(|name| make(&directory, name).unwrap());
+
+    let directory = File::open(mount.path("d")).unwrap();
+    let mut listed: Vec<(String, u64)> = Vec::new();
+    for entries in
+        std::iter::repeat_with(|| read_entries(&directory)).take_while(|entries| !entries.is_empty())
+    {
+        for (name, offset) in entries.into_iter().filter(|(name, _)| !name.starts_with('.')) {
+            if listed.len() < 10 {
+                unlinkat(&directory, &name, AtFlags::empty()).unwrap();
+            }
+            listed.push((name, offset));
+        }
+    }
+    assert!(listed.iter().map(|(name, _)| name).eq(&created), "{} of {}", listed.len(), created.len());
+    for index in [500, 9, 1_010, 999] {
+        rustix::fs::seek(&directory, rustix::fs::SeekFrom::Start(listed[index].1)).unwrap();
+        assert_eq!(read_entries(&directory)[0], listed[index + 1], "after entry {index}");
+    }
+}

@@ -31,7 +31,7 @@ pub(super) struct OpenDirectory {
 
 /// One name of a listing.
 pub(super) struct Listed<'a> {
-    /// The next one's place.
+    /// The offset at which the listing continues after this name.
     pub(super) offset: u64,
     pub(super) name: &'a str,
     pub(super) number: u64,
@@ -48,10 +48,17 @@ impl Kernel {
         (number, open): (INodeNo, &mut OpenDirectory),
         after: Option<String>,
     ) -> Result<Answer<()>> {
-        open.as_of = Some((Instant::now(), self.changes.load(Ordering::Relaxed)));
+        // A page that takes several requests is as old as the first of them.
+        let as_of = match open.listing.is_partly_reloaded() {
+            true => open.as_of,
+            false => Some((Instant::now(), self.changes.load(Ordering::Relaxed))),
+        };
         let request = MasterRequest::List { path: self.path(number)?, after, limit: PAGE };
         Ok(self.ask(context, request).await?.map(|reply| match reply {
-            MasterReply::Entries { entries, more } => open.listing.take(entries, more),
+            MasterReply::Entries { entries, more } => {
+                open.listing.take(entries, more);
+                open.as_of = as_of;
+            }
             other => unreachable!("{other:?} in answer to List"),
         }))
     }
@@ -110,7 +117,7 @@ impl Kernel {
         let mut open = directory.lock().await;
         // Whoever begins anew wants to see what is there now. A `rewinddir` before the first read looks like none.
         if offset == 0 && (!std::mem::take(&mut open.unread) || self.is_old(open.as_of)) {
-            open.listing = Listing::default();
+            open.listing.rewind();
         }
         let mut place = offset;
         for (name, number) in [(".", number.0), ("..", above)].into_iter().skip(offset as usize) {
@@ -124,16 +131,23 @@ impl Kernel {
             let as_of = open.as_of;
             let after = match open.listing.at(place - 2) {
                 Step::End => return Ok(()),
+                Step::Expired => {
+                    tracing::warn!(
+                        "a program returned to a directory position that is too old to be remembered; it must rewind the directory"
+                    );
+                    return Err(Errno::ESTALE);
+                }
                 // What is here already need not wait for more.
                 Step::Ask(_) if any => return Ok(()),
                 Step::Ask(after) => after,
                 Step::Entries(entries) => {
-                    for status in entries {
+                    for (position, status) in entries {
+                        let next = position + 2;
                         let (name, found) = (&*status.path, status.node.0);
                         let seen = Known::of(status, self.owners.of(status).await);
                         let known = if is_plus { self.tell(found, seen, false).await } else { seen };
                         let is_old = self.is_guess(found, &known) || self.is_old(as_of);
-                        if !add(Listed { offset: place + 1, name, number: found, known, is_old }) {
+                        if !add(Listed { offset: next, name, number: found, known, is_old }) {
                             return Ok(());
                         }
                         match (is_plus, is_old) {
@@ -141,7 +155,7 @@ impl Kernel {
                             (true, false) => drop(locked(&self.nodes).found(found, number.0, name, seen)),
                             (false, _) => {}
                         }
-                        (place, any) = (place + 1, true);
+                        (place, any) = (next, true);
                     }
                     continue;
                 }
