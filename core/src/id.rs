@@ -68,7 +68,7 @@ impl FileId {
     /// A file of a snapshot has that one's number from this bit on: numbers of files are far below it.
     pub const SNAPSHOT_BIT: u32 = 52;
 
-    /// The number that a file of a snapshot has, or had, outside of it.
+    /// The id without its snapshot number. It equals the id that the file has outside the snapshot only until snapshot numbers are first reused.
     pub fn of_present(self) -> FileId {
         FileId(self.0 & ((1 << FileId::SNAPSHOT_BIT) - 1))
     }

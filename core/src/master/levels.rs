@@ -30,8 +30,12 @@ pub const MOUNTS: u32 = 5;
 /// windows, cold data is coded, and mounts have directories on loan.
 pub const JOINED: u32 = 6;
 
+/// Hard links are protected as on Linux. A file with several names gets the most demanding of their storage classes, including the default class.
+/// A user who moves another user's file or directory cannot lower its class. File ids of deleted snapshots are not reused.
+pub const SAFETY: u32 = 7;
+
 /// The level of this release.
-pub const LATEST: u32 = JOINED;
+pub const LATEST: u32 = SAFETY;
 
 /// The level that brought the record with this op code, if there is one.
 pub const fn of(op: u8) -> Option<u32> {

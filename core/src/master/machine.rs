@@ -379,9 +379,6 @@ impl Master {
                 fx.note(Level::Info, text);
                 self.on_shutdown(now, fx);
             }
-            Change::Chmod { path, .. } | Change::Chown { path, .. } if applied.reply.is_ok() => {
-                self.on_rights_changed(now, &path, fx);
-            }
             Change::DropReplicas { drops } => self.chunks.drops.on_ordered(drops),
             Change::SealChunk { chunk, .. } | Change::SealTail { chunk, .. } => {
                 if let Err(error) = &applied.reply {
@@ -425,6 +422,7 @@ impl Master {
                 self.chunks.walk.begin_at(id);
                 self.chunks.mover.begin();
             }
+            Event::PermissionsChanged(id) => self.on_permissions_changed(now, id, fx),
             Event::GroupEnded(group) => self.chunks.locations.touch_group(group),
             Event::GoalsSet(chunks) => {
                 self.chunks.coder.round.on_change();
@@ -480,6 +478,8 @@ impl Master {
         self.clients.uploads = self.catalog.uploads().map(|(upload, _)| (upload, now)).collect();
         self.clients.packs = self.catalog.packs().map(|pack| (pack, now)).collect();
         self.clients.recalls.clear();
+        // The previous leader may have stopped between a change of permissions and the seal that enforces it.
+        self.recheck_tails();
         fx.note(
             Level::Info,
             format!("serving {} from log record {} on", self.catalog.cluster(), self.catalog.applied()),

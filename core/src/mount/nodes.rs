@@ -129,8 +129,8 @@ pub struct Nodes {
     nodes: BTreeMap<u64, Node>,
     /// What was found at each place.
     places: BTreeMap<Place, u64>,
-    /// What snapshots are called, by their numbers, of which there are some thousands.
-    snapshots: BTreeMap<u64, Arc<str>>,
+    /// The name of each snapshot, and the bits that its generation flips in file ids. The keys are snapshot numbers, so there are at most 4,096.
+    snapshots: BTreeMap<u64, (Arc<str>, u64)>,
 }
 
 impl Nodes {
@@ -191,16 +191,17 @@ impl Nodes {
     /// the same for one and the same. So a file has one number in all snapshots for as long as nothing about it changes, a directory in all of one
     /// name, and neither has that of the present.
     pub fn shown(&self, number: u64, known: &Known) -> u64 {
-        let name = self.snapshots.get(&snapshot_of(number));
+        let snapshot = self.snapshots.get(&snapshot_of(number));
+        let (name, mask) = snapshot.map_or((None, 0), |(name, mask)| (Some(name), *mask));
+        let original = |id: FileId| id.of_present().0 ^ mask;
         if snapshot_of(number) == 0 || known.directory && name.is_none() {
             return number;
         }
-        let mut sum = Sha256::new_with_prefix(FileId(number).of_present().0.to_le_bytes());
+        let mut sum = Sha256::new_with_prefix(original(FileId(number)).to_le_bytes());
         match name.filter(|_| known.directory) {
             Some(name) => sum.update(name.as_bytes()),
             None => {
-                for figure in [known.content.of_present().0, known.length, known.modified.0, known.changed.0]
-                {
+                for figure in [original(known.content), known.length, known.modified.0, known.changed.0] {
                     sum.update(figure.to_le_bytes());
                 }
             }
@@ -227,7 +228,9 @@ impl Nodes {
     /// The kernel is told that a name in a directory leads to this file.
     pub fn found(&mut self, number: u64, directory: u64, name: &str, seen: Known) -> Known {
         if ![0, snapshot_of(number)].contains(&snapshot_of(directory)) {
-            self.snapshots.insert(snapshot_of(number), name.into());
+            // A snapshot's top directory and the list of snapshots have the same original id.
+            let mask = FileId(number ^ directory).of_present().0;
+            self.snapshots.insert(snapshot_of(number), (name.into(), mask));
         }
         let node = self.nodes.entry(number).or_insert_with(|| Node::new(seen));
         node.known = seen.newest(node.known);

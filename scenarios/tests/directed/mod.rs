@@ -4,6 +4,7 @@ mod counterexamples;
 mod damage;
 mod failover;
 mod limits;
+mod links;
 mod logs;
 mod lonely;
 mod marks;

@@ -144,13 +144,18 @@ impl Catalog {
         events: &mut Vec<Event>,
     ) -> Result<MasterReply, MasterError> {
         let plan = self.prepare(change)?;
-        let moved = self.moved_by(&plan).map(|node| (node, self.said_of(node).0));
+        // With this number of replicas the comparison also shows whether the default class has started or ceased to count.
+        let class_of = |catalog: &Catalog, node| catalog.said_of(node, u8::MAX).0;
+        let moved = self.moved_by(&plan).map(|node| (node, class_of(self, node)));
+        let restricted = self.restricted_by(&plan);
+        self.update_floor(change, &plan);
         let reply = self.commit(plan, at, events);
         if let Some((node, said)) = moved
-            && said != self.said_of(node).0
+            && said != class_of(self, node)
         {
             events.push(Event::ClassSet(node));
         }
+        events.extend(restricted.map(Event::PermissionsChanged));
         if let (Change::Edit { pack, edits, .. }, MasterReply::Edited { edits: done }) = (change, &reply) {
             self.raise_moved(*pack, edits, done, events);
         }
@@ -159,14 +164,19 @@ impl Catalog {
 
     /// What gets another place, if that may be one with another storage class.
     fn moved_by(&self, plan: &Plan<'_>) -> Option<FileId> {
-        match plan {
+        let node = match plan {
             _ if !self.has_classes() => None,
             Plan::Rename(rename) | Plan::Move(rename) => Some(rename.node),
             Plan::Publish(publish) => publish.moved(),
             Plan::Restore(restore) => self.trash.entry(restore.entry).map(|deleted| deleted.node),
             Plan::Link(file, ..) => Some(*file),
+            // The file's other names decide from now on.
+            Plan::Delete(discard) | Plan::Unlink(discard) => {
+                Some(discard.node).filter(|name| self.namespace.file_at(*name) != *name)
+            }
             _ => None,
-        }
+        };
+        node.map(|node| self.namespace.file_at(node))
     }
 
     /// Whether `change` could be applied now: for refusing without a log entry what is bound to be refused.
@@ -388,6 +398,7 @@ impl Catalog {
                 self.chunks.skip(leap);
                 self.namespace.skip(leap);
                 self.uploads.skip(leap);
+                self.skip_generations(drawn.unwrap_or(at.0));
                 self.history.adopt(at);
                 self.newly_accepted = self.rules.level >= levels::JOINED;
                 // Whoever agreed on the longer log has no say any more.
@@ -452,6 +463,7 @@ impl Catalog {
             Plan::Revoke(name) => self.commit_revoke(name, events),
             Plan::Raise(rules) => {
                 self.newly_accepted = false;
+                self.start_generations(rules.level);
                 self.rules = rules;
                 self.dedup.keep(rules.clients);
                 self.stamp_snapshots();

@@ -282,12 +282,12 @@ impl Catalog {
 
     /// Returns what becomes of what was replaced.
     pub(super) fn commit_rename(&mut self, plan: Rename<'_>, at: UnixMs) -> Option<TrashId> {
-        let replaced = plan.replaced.as_ref().map(|replaced| {
-            self.inherit_class(replaced.node, plan.node);
-            self.commit_discard(replaced, at)
-        });
+        let replaced = plan.replaced.as_ref().map(|replaced| self.commit_discard(replaced, at));
         self.namespace.detach(plan.node, at);
         self.namespace.attach(plan.node, plan.to.parent, plan.to.name, at);
+        if let Some(Discard { node, by, .. }) = plan.replaced {
+            self.inherit_class_from(node, plan.node, self.may_set_class(&by.user, plan.node));
+        }
         replaced
     }
 
@@ -338,6 +338,7 @@ impl Catalog {
 
     /// Detaches a file or a whole tree in one step and lists it in the trash.
     pub(super) fn commit_discard(&mut self, plan: &Discard<'_>, at: UnixMs) -> TrashId {
+        self.update_floor_on_unlink(&plan.by.user, plan.node);
         self.namespace.detach(plan.node, at);
         let node = self.namespace.known(plan.node);
         if let Kind::Name(file) = node.kind {

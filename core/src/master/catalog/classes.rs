@@ -2,6 +2,9 @@
 //! enough for any tree. What differs from its class is found by a slow walk of the leader ([`crate::master::chunks::class_scan`]), whose records name
 //! files, and chunks that several files share; what they are to be like follows from the catalog itself.
 
+mod floors;
+mod resolve;
+
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
@@ -9,11 +12,11 @@ use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
 use serde::{Deserialize, Serialize};
 
+use self::floors::Floors;
 use super::apply::Plan;
 use super::files::ages::{Ages, ColdAge};
 use super::files::chunks::{Chunk, Owner};
 use super::files::file::{Extent, File};
-use super::names::namespace::{NOWHERE, ROOT};
 use super::names::node::{Kind, Node};
 use super::names::path::Path;
 use super::names::permission;
@@ -38,6 +41,8 @@ pub(super) struct Classes {
     pub(super) stored: Tree,
     #[serde(skip)]
     pub(super) ages: Ages,
+    #[serde(skip)]
+    pub(super) floors: Floors,
 }
 
 /// Logs of earlier levels have the digests that they had.
@@ -50,6 +55,9 @@ impl Hash for Classes {
         if self.ages.is_used() {
             self.ages.hash(state);
         }
+        if !self.floors.is_empty() {
+            self.floors.hash(state);
+        }
     }
 }
 
@@ -59,6 +67,12 @@ impl Classes {
         self.said.remove(&id);
         self.ages.said.remove(&id);
         self.stored.remove(&key(id.0));
+        self.floors.remove(id);
+    }
+
+    /// Whether every file has the default class.
+    fn is_empty(&self) -> bool {
+        !self.is_used || self.said.is_empty() && self.floors.is_empty()
     }
 
     /// How a file was stored that has these options now.
@@ -178,58 +192,30 @@ impl Catalog {
         }
     }
 
-    /// What is said of a file or directory or, if that is nothing, of the nearest directory above it; and whether it can be found by a path at
-    /// all, or lies in the trash.
-    pub(super) fn said_of(&self, id: FileId) -> (Option<(FileId, Keeping)>, bool) {
-        let own = self.classes.said.get(&id).map(|keeping| (id, *keeping));
-        let mut names = self.namespace.names_of(id).peekable();
-        if names.peek().is_none() {
-            return self.said_above(id, own);
-        }
-        // Of several names, the most demanding one counts; where nothing is said, files are on disks.
-        let demand = |said: &(Option<(FileId, Keeping)>, bool)| {
-            let (found, is_there) = *said;
-            let of = found.map_or((StorageClass::Standard, 0), |(_, k)| (k.class, k.replicas));
-            (is_there, of)
-        };
-        names.map(|name| self.said_above(name, own)).max_by_key(demand).unwrap_or((own, false))
-    }
-
-    fn said_above(
-        &self,
-        id: FileId,
-        mut found: Option<(FileId, Keeping)>,
-    ) -> (Option<(FileId, Keeping)>, bool) {
-        let mut at = id;
-        loop {
-            found = found.or_else(|| self.classes.said.get(&at).map(|keeping| (at, *keeping)));
-            match self.namespace.node(at) {
-                _ if at == ROOT => return (found, true),
-                Some(node) if node.parent != NOWHERE => at = node.parent,
-                _ => return (found, false),
-            }
-        }
-    }
-
-    /// The class of what is or would be at a path.
-    fn said_at(&self, path: &str) -> Option<(FileId, Keeping)> {
-        if self.classes.said.is_empty() {
-            return None;
-        }
+    /// The nearest existing directory above a path.
+    fn directory_for(&self, path: &str) -> Option<FileId> {
         let (path, root) = (Path::parse(path).ok()?, permission::as_root());
         let above = path.parts().len().saturating_sub(1);
         let (id, _) = self.namespace.deepest(&root, &Path::parse(path.prefix(above)).ok()?).ok()?;
-        self.said_of(id).0
+        Some(id)
+    }
+
+    /// The class of a new file at a path, whose writer asks for `replicas`.
+    fn class_at(&self, path: &str, replicas: u8) -> Option<Keeping> {
+        if self.classes.is_empty() {
+            return None;
+        }
+        self.said_of(self.directory_for(path)?, replicas).0.map(|(_, keeping)| keeping)
     }
 
     /// How a new file is kept at a path, if that has a class.
     pub fn keeping_at(&self, path: &str) -> Option<Keeping> {
-        self.said_at(path).map(|(_, keeping)| keeping)
+        self.class_at(path, 0)
     }
 
     /// How a new file is stored at a path: what its class says counts more than what was asked for.
     pub fn options_at(&self, path: &str, options: StorageOptions) -> StorageOptions {
-        self.keeping_at(path).map_or(options, |keeping| adapted(options, keeping))
+        self.class_at(path, options.replication).map_or(options, |keeping| adapted(options, keeping))
     }
 
     /// The class of a file that is there.
@@ -238,7 +224,7 @@ impl Catalog {
     }
 
     fn keeping_for(&self, id: FileId) -> Option<Keeping> {
-        if self.classes.said.is_empty() { None } else { self.said_of(id).0.map(|(_, keeping)| keeping) }
+        if self.classes.is_empty() { None } else { self.said_of(id, 0).0.map(|(_, keeping)| keeping) }
     }
 
     /// The class of a new chunk of a file, and with what options it is granted.
@@ -253,8 +239,14 @@ impl Catalog {
 
     /// A file took the place of another one: what was said of that holds for it.
     pub(super) fn inherit_class(&mut self, from: FileId, to: FileId) {
-        let Classes { said, ages, .. } = &mut self.classes;
-        if let Some(keeping) = said.get(&from).copied().filter(|_| !said.contains_key(&to)) {
+        self.inherit_class_from(from, to, true);
+    }
+
+    /// As [`Catalog::inherit_class`]. `is_by_owner` is false if a user other than its owner or root has moved the file there.
+    pub(super) fn inherit_class_from(&mut self, from: FileId, to: FileId, is_by_owner: bool) {
+        let class = self.classes.said.get(&from).copied().filter(|_| !self.classes.is_said_of(to));
+        if let Some(keeping) = class.filter(|keeping| self.may_inherit((from, *keeping), to, is_by_owner)) {
+            let Classes { said, ages, .. } = &mut self.classes;
             said.insert(to, keeping);
             let age = ages.said.get(&from).copied();
             ages.said.extend(age.map(|age| (to, age)));
@@ -310,6 +302,7 @@ impl Catalog {
         age: Option<ColdAge>,
         events: &mut Vec<Event>,
     ) {
+        self.remove_all_floors(id);
         self.classes.ages.said.remove(&id);
         if let Some(age) = age {
             self.classes.ages.said.insert(id, age);
@@ -328,7 +321,7 @@ impl Catalog {
         let (id, node) = self.namespace.find(identity, &Path::parse(path)?)?;
         let own = node.file().map_or(0, |file| self.classes.as_stored(id, file.options).replication);
         let none = Keeping { class: StorageClass::Standard, replicas: own };
-        Ok(match self.said_of(id).0 {
+        Ok(match self.said_of(id, own).0 {
             Some((from, keeping)) => self.said_at_path(from, keeping, self.path_of(from).unwrap_or_default()),
             None => ClassStatus { from: String::new(), keeping: none, cold_after_ms: None },
         })
@@ -348,8 +341,8 @@ impl Catalog {
 
     /// How a file is to be kept. Of one that has no class, what it was stored with counts. `None`: it is as good as gone, and stays as it is.
     fn keeping_of(&self, id: FileId, file: &File) -> Option<Keeping> {
-        let (said, is_there) = self.said_of(id);
         let replicas = self.classes.as_stored(id, file.options).replication;
+        let (said, is_there) = self.said_of(id, replicas);
         let own = Keeping { class: StorageClass::Standard, replicas };
         is_there.then(|| said.map_or(own, |(_, keeping)| keeping))
     }
@@ -357,8 +350,9 @@ impl Catalog {
     /// What a file that is to be kept so wants of its chunks at a time.
     fn demand_of(&self, id: FileId, keeping: Keeping, now: UnixMs) -> Demand {
         let young = || {
-            let (said, modified) = (self.said_of(id).0?.0, self.namespace.node(id)?.modified);
-            Some(self.classes.ages.first_young(said, modified, now))
+            let modified = self.namespace.node(id)?.modified;
+            let sources = self.cold_sources(id).into_iter();
+            sources.map(|source| self.classes.ages.first_young(source, modified, now)).min()
         };
         let young = if keeping.class == StorageClass::Cold { young() } else { None };
         Demand { keeping, young: young.unwrap_or_default() }

@@ -20,7 +20,7 @@ use super::members::Members;
 use super::names::namespace::Namespace;
 use super::names::trash::Trash;
 use super::servers::Places;
-use super::snapshots::{Ledger, Snapshots};
+use super::snapshots::{Generations, Ledger, Snapshots};
 use super::{Catalog, Rules};
 use crate::codec;
 use crate::id::{ClusterId, ServerId};
@@ -33,7 +33,8 @@ use crate::tree::image::Image;
 /// has the members as well, and is only written if there are any. Version 5 has packs and the numbers of contents, and is written from
 /// level 4 of the log on, which earlier releases don't read either; version 6 has locks, classes, snapshots and the names of files that have several, from
 /// level 5 on. Version 7, from level 6 on, has [`Latest`] and a tree of how files were stored. Version 8 has ages, groups with a tree, and loans. It is only
-/// written once something was cold, or while something is lent.
+/// written once something was cold, or while something is lent. Version 9, from level 7 on, adds the generations of snapshots and a tree of class floors,
+/// and is written only while one of the two is in use.
 type Head = (ClusterId, u32, u64, UnixMs, Rules);
 
 /// Everything but the trees, in this order.
@@ -49,7 +50,7 @@ type Latest = (Ledger, bool, bool);
 type Cold = (Ages, Groups);
 
 /// Trees of the present; those of snapshots follow.
-const TREES: usize = 9;
+const TREES: usize = 10;
 
 /// More than any record is: what a file claims is bounded by its size.
 const MOST_BYTES: usize = 1 << 40;
@@ -90,11 +91,26 @@ impl Catalog {
         if self.image_version() >= 8 {
             rest.extend(codec::encode(&(&self.classes.ages, &self.chunks.groups, &self.loans)));
         }
+        if self.image_version() >= 9 {
+            rest.extend(codec::encode(&self.snapshots.generations));
+        }
         let Namespace { nodes, entries, extents, notes, contents, links, .. } = &self.namespace;
+        let floors = &self.classes.floors.0;
         let (stored, groups) = (&self.classes.stored, &self.chunks.groups.rows);
-        let trees =
-            [nodes, entries, &extents.rows, &self.chunks.chunks, notes, contents, links, stored, groups];
+        let trees = [
+            nodes,
+            entries,
+            &extents.rows,
+            &self.chunks.chunks,
+            notes,
+            contents,
+            links,
+            stored,
+            groups,
+            floors,
+        ];
         let count = match self.image_version() {
+            9 => 10,
             8 => 9,
             7 => 8,
             6 => 7,
@@ -110,6 +126,7 @@ impl Catalog {
     /// The format version of [`Catalog::image`].
     pub(in crate::master) fn image_version(&self) -> u32 {
         match self.has_members() {
+            _ if self.snapshots.generations.is_used() || !self.classes.floors.is_empty() => 9,
             _ if self.has_cold() || !self.loans.is_empty() => 8,
             _ if self.joins_parts() => 7,
             _ if self.knows_mounts() => 6,
@@ -136,18 +153,23 @@ impl Catalog {
         }
         if version < 7 {
             // No file remembered how it was stored.
-            trees.insert(trees.len().min(TREES - 2), Tree::default());
+            trees.insert(trees.len().min(TREES - 3), Tree::default());
         }
         if version < 8 {
             // Nothing was coded.
+            trees.insert(trees.len().min(TREES - 2), Tree::default());
+        }
+        if version < 9 {
+            // No node had a class floor.
             trees.insert(trees.len().min(TREES - 1), Tree::default());
         }
         let of_snapshots = if trees.len() > TREES { trees.split_off(TREES) } else { Vec::new() };
-        let [nodes, entries, extents, table, notes, contents, links, stored, groups] =
+        let [nodes, entries, extents, table, notes, contents, links, stored, groups, floors] =
             <[_; TREES]>::try_from(trees).ok()?;
         let mut changed = (Packs::new(), 0, Locks::default(), Later::default());
         let mut latest_part = Latest::default();
         let (mut cold, mut loans) = <(Cold, Loans)>::default();
+        let mut generations = Generations::default();
         let rest = match version {
             1 => {
                 let (head, a, b, c, d, e, f, g, h, i) =
@@ -183,11 +205,19 @@ impl Catalog {
                 (rest, changed, latest_part) = codec::decode::<All, MOST_BYTES>(&image.rest).ok()?;
                 rest
             }
-            _ => {
+            8 => {
                 type All =
                     (Rest<(Head, u64, Masters, Members)>, (Packs, u64, Locks, Later), Latest, Cold, Loans);
                 let rest;
                 (rest, changed, latest_part, cold, loans) =
+                    codec::decode::<All, MOST_BYTES>(&image.rest).ok()?;
+                rest
+            }
+            _ => {
+                type Earlier = (Rest<(Head, u64, Masters, Members)>, (Packs, u64, Locks, Later), Latest);
+                type All = (Earlier, Cold, Loans, Generations);
+                let rest;
+                ((rest, changed, latest_part), cold, loans, generations) =
                     codec::decode::<All, MOST_BYTES>(&image.rest).ok()?;
                 rest
             }
@@ -202,6 +232,7 @@ impl Catalog {
         (classes.stored, (snapshots.ledger, memory_only, windows)) = (stored, latest_part);
         (classes.ages, chunks.groups) = cold;
         chunks.groups.rows = groups;
+        (classes.floors.0, snapshots.generations) = (floors, generations);
         snapshots.take_trees(of_snapshots, &namespace)?;
         let ((cluster, epoch, applied, latest, rules), term, masters, members) = head;
         chunks.kept.now = applied;

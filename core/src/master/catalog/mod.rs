@@ -95,6 +95,8 @@ pub enum Event {
     LoansWanted(BTreeSet<FileId>),
     /// A file or directory has another storage class.
     ClassSet(FileId),
+    /// The mode, owner or group of a file with an open tail has changed, or that of a directory that may be above such a file.
+    PermissionsChanged(FileId),
     /// Chunks are to be kept in another way.
     GoalsSet(Vec<ChunkId>),
     /// A group is no more.
@@ -290,7 +292,7 @@ impl Catalog {
         if !self.loans.is_empty() {
             self.loans.hash(&mut hasher);
         }
-        if self.classes.is_used() {
+        if self.classes.is_used() || !self.classes.floors.is_empty() {
             self.classes.hash(&mut hasher);
         }
         if !self.snapshots.is_empty() {

@@ -13,7 +13,7 @@ use super::files::uploads::check_options;
 use super::names::namespace::Place;
 use super::names::node::{Directory, Kind, Node};
 use super::names::path::Path;
-use super::names::permission::{self, WRITE};
+use super::names::permission::{self, READ, WRITE};
 use super::names::search_rights::conceal;
 use crate::error::MasterError;
 use crate::id::{FileId, TrashId};
@@ -27,6 +27,9 @@ use crate::time::UnixMs;
 const MAX_NAMES: usize = 1_000;
 /// The bits by which a program runs as its owner or group.
 const SET_ID: u16 = 0o6000;
+const SET_USER: u16 = 0o4000;
+/// The set-group-ID bit together with the group's execute bit, without which it has no such effect.
+const RUNS_AS_GROUP: u16 = 0o2010;
 /// What replaces nothing.
 pub(super) const NO_ENTRY: TrashId = TrashId(0);
 
@@ -95,6 +98,10 @@ impl Catalog {
             {
                 let why = "edits can have times once all masters are of this release";
                 Err(MasterError::InvalidArgument(why.into()))
+            }
+            // Masters of an earlier release would apply such a record, so the leader keeps it out of the log.
+            Change::Link { identity, file, to } if self.rules.level < levels::SAFETY => {
+                self.namespace.node(*file).map_or(Ok(()), |node| self.check_link_source(identity, &node, to))
             }
             Change::Move { identity, from, to, replace, undelete_ms, .. }
                 if self.start_of(from).or(self.start_of(to)).is_some() =>
@@ -224,8 +231,26 @@ impl Catalog {
             let text = format!("{file} has {MAX_NAMES} names, and can't have more");
             return Err(MasterError::InvalidArgument(text));
         }
-        let place = self.change_by_path(identity, to, |to| self.free_place(identity, to))?;
-        Ok(Plan::Link(file, place, to, identity))
+        let place = self.change_by_path(identity, to, |to| self.free_place(identity, to));
+        // As on Linux, an existing name is reported first.
+        if self.rules.level >= levels::SAFETY && !matches!(place, Err(MasterError::AlreadyExists(_))) {
+            self.check_link_source(identity, &node, to)?;
+        }
+        Ok(Plan::Link(file, place?, to, identity))
+    }
+
+    /// The rule of Linux with `fs.protected_hardlinks=1`. The error names the new path, because the caller may not be allowed to know the others.
+    fn check_link_source(&self, identity: &Identity, node: &Node, to: &str) -> Result<(), MasterError> {
+        let is_safe = node.file().is_some()
+            && node.mode & SET_USER == 0
+            && node.mode & RUNS_AS_GROUP != RUNS_AS_GROUP
+            && self.namespace.require(identity, node, READ | WRITE, "").is_ok();
+        if is_safe || self.namespace.owns(identity, node) {
+            return Ok(());
+        }
+        // Released mounts return EPERM only if the text contains "owner".
+        let needs = "ownership of the file to link, or read and write permission on a regular file without set-ID bits";
+        Err(permission::denied(to, needs))
     }
 
     pub(super) fn commit_link(

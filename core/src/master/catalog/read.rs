@@ -11,7 +11,7 @@ use super::names::node::{Kind, Node};
 use super::names::path::Path;
 use super::names::permission::{self, READ};
 use super::names::search_rights::conceal;
-use super::snapshots::past::{Past, marked};
+use super::snapshots::past::Past;
 use super::{Catalog, GroupRole};
 use crate::access::Tokens;
 use crate::error::MasterError;
@@ -265,7 +265,7 @@ impl Catalog {
                 group: None,
             })
         });
-        let number = marked(snapshot, file.content.unwrap_or(id));
+        let number = self.marked(snapshot, file.content.unwrap_or(id));
         FilePlan { file: number, length: file.length, extents: extents.collect(), tail: None }
     }
 

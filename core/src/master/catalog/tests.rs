@@ -3,10 +3,12 @@
 mod copies;
 mod deletes;
 mod edits;
+mod generations;
 mod members;
 mod mounts;
 mod notes;
 mod permissions;
+mod redundancy;
 mod restores;
 mod schedules;
 mod search_rights;

@@ -54,6 +54,8 @@ pub(in crate::master) struct Growing {
     next_below: ChunkId,
     /// Tails before this chunk are sealed with the next round: somebody who appends may have lost the right to.
     seals_below: ChunkId,
+    /// Tails before this chunk are sealed with the next round if the permissions on their path may have changed.
+    rechecks_below: ChunkId,
     /// Tails before this chunk go on without a server that was found to be slow since.
     slow_below: ChunkId,
 }
@@ -329,12 +331,17 @@ impl Master {
         }
     }
 
-    /// What may be done with a file has changed: whoever appends to it asks for another tail, and is let in or not.
-    pub(in crate::master) fn on_rights_changed(&mut self, now: Time, path: &str, fx: &mut Fx) {
-        let tail = self.catalog.file_at(path).and_then(|file| self.catalog.tail(file));
-        if let Some((chunk, ..)) = tail.filter(|_| self.is_ready()) {
-            self.want_seal(now, chunk, fx);
+    /// Seals the tails that the permissions of a file or directory govern. Their appenders then request a new tail, and are checked again.
+    pub(in crate::master) fn on_permissions_changed(&mut self, now: Time, id: FileId, fx: &mut Fx) {
+        match self.catalog.tail(id).filter(|_| self.is_ready()) {
+            Some((chunk, ..)) => self.want_seal(now, chunk, fx),
+            None => self.recheck_tails(),
         }
+    }
+
+    /// Has the background step seal each open tail whose permissions may have changed since it was opened.
+    pub(in crate::master) fn recheck_tails(&mut self) {
+        self.chunks.growing.rechecks_below = self.catalog.next_chunk();
     }
 
     /// The same of all files, some at a time: somebody is no member any more.
@@ -354,7 +361,8 @@ impl Master {
             let is_over = self.catalog.is_discarded(file)
                 || self.misses_member(chunk)
                 || self.must_leave_memory(file, chunk)
-                || chunk < self.chunks.growing.seals_below;
+                || chunk < self.chunks.growing.seals_below
+                || chunk < self.chunks.growing.rechecks_below && self.catalog.may_be_restricted(file);
             if have_come && is_over || chunk < self.chunks.growing.slow_below && self.is_held_up(chunk) {
                 self.want_seal(now, chunk, fx);
             } else if have_come && chunk < self.chunks.growing.asks_below {

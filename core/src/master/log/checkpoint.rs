@@ -27,7 +27,7 @@ use crate::tree::image::{ImageReader, ImageWriter};
 
 const MAGIC: &[u8; 8] = b"CAIRNCKP";
 /// The newest format. What is written has [`Catalog::image_version`].
-const VERSION: u32 = 8;
+const VERSION: u32 = 9;
 /// Magic, version, cluster, last record, checksum.
 pub(in crate::master) const HEADER_BYTES: usize = 32;
 /// What is being written has this name.

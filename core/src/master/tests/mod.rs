@@ -1,6 +1,7 @@
 //! Stories of one master, with a disk in memory that completes in order and chunkservers played by hand.
 
 mod accepted;
+mod appenders;
 mod asking;
 mod classes;
 mod deletes;

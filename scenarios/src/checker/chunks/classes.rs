@@ -53,7 +53,7 @@ struct Word {
 }
 
 /// Says how a directory or file is to be kept.
-pub(crate) fn say(cluster: &Cluster, path: &str, keeping: Option<Keeping>, cold_after_ms: Option<u64>) {
+pub fn say(cluster: &Cluster, path: &str, keeping: Option<Keeping>, cold_after_ms: Option<u64>) {
     let Some(client) = cluster.clients.first().cloned() else { return };
     let (said, world, path) = (cluster.said.clone(), cluster.world.clone(), path.to_owned());
     let word = Word { path: path.clone(), keeping, asked: world.now(), heard: None, refused: false };
@@ -182,7 +182,10 @@ impl Wanted {
             return (held, BTreeMap::new());
         }
         for (path, status, parts) in stored::files_below(catalog, String::new()) {
-            let stored = Keeping { class: StorageClass::Standard, replicas: status.replication };
+            // A name without a class demands what the file was stored with, whatever its other names have made of it since.
+            let replicas =
+                if status.names > 1 { catalog.default_replicas(status.node) } else { status.replication };
+            let stored = Keeping { class: StorageClass::Standard, replicas };
             let keeping = nearest(&held, &path).unwrap_or(stored);
             for part in parts {
                 let new = || (Wanted { keeping, path: path.clone(), is_all: false, is_coded: false }, 0, 0);

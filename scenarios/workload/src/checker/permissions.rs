@@ -28,6 +28,9 @@ const READ: u16 = 4;
 const WRITE: u16 = 2;
 const SEARCH: u16 = 1;
 const STICKY: u16 = 0o1000;
+const SET_GROUP: u16 = 0o2000;
+const SET_USER: u16 = 0o4000;
+const GROUP_EXECUTES: u16 = 0o010;
 
 /// Things tried in one run.
 const TRIED: usize = 12;
@@ -60,9 +63,11 @@ enum Attempt {
     Restore,
     /// The same by its number in the trash, which may have been told.
     RestoreNumber,
+    /// A hard link to it, in a directory that is open to all.
+    Link,
 }
 
-const ATTEMPTS: [Attempt; 19] = [
+const ATTEMPTS: [Attempt; 20] = [
     Attempt::Stat,
     Attempt::List,
     Attempt::Read,
@@ -82,6 +87,7 @@ const ATTEMPTS: [Attempt; 19] = [
     Attempt::Upload,
     Attempt::Restore,
     Attempt::RestoreNumber,
+    Attempt::Link,
 ];
 
 /// Owner, group and mode.
@@ -116,6 +122,11 @@ impl Guard {
         class & needs == needs
     }
 
+    /// Whether a program with this mode would run as its owner or group.
+    fn sets_id(self) -> bool {
+        self.mode & SET_USER != 0 || self.mode & SET_GROUP != 0 && self.mode & GROUP_EXECUTES != 0
+    }
+
     /// Whether the stranger may remove an entry of a directory with this guard; `theirs`: they own the entry.
     fn removes(self, theirs: bool) -> bool {
         let sticky = self.mode & STICKY != 0;
@@ -137,7 +148,11 @@ impl Case {
             Attempt::Restore | Attempt::RestoreNumber if !restores => Attempt::Delete,
             attempt => attempt,
         };
-        Case { attempt, directory: Guard::draw(rng), file: Guard::draw(rng) }
+        let (directory, mut file) = (Guard::draw(rng), Guard::draw(rng));
+        if attempt == Attempt::Link {
+            file.mode |= [0, 0, SET_GROUP, SET_USER][rng.below(4) as usize];
+        }
+        Case { attempt, directory, file }
     }
 
     fn is_allowed(self) -> bool {
@@ -155,6 +170,7 @@ impl Case {
             Attempt::Chmod | Attempt::OwnGroup => enters && file.is_strangers(),
             Attempt::Note => enters && (file.is_strangers() || file.grants(WRITE)),
             Attempt::Restore | Attempt::RestoreNumber => changes && file.is_strangers(),
+            Attempt::Link => enters && (file.is_strangers() || file.grants(READ | WRITE) && !file.sets_id()),
             Attempt::GiveAway | Attempt::OtherGroup | Attempt::Upload => false,
         }
     }
@@ -318,6 +334,12 @@ async fn attempt<C: Caller>(
                 _ => Ok(()),
             };
         }
+        Attempt::Link => match master(root, MasterRequest::Stat { path: file }).await? {
+            MasterReply::Status(status) => {
+                MasterRequest::Link { file: status.node, to: format!("{place}/link") }
+            }
+            other => return Err(unexpected("a request for attributes", &other)),
+        },
         Attempt::Stat => MasterRequest::Stat { path: file },
         Attempt::List => MasterRequest::List { path: directory, after: None, limit: 10 },
         Attempt::Mkdir => {
@@ -375,5 +397,15 @@ mod tests {
         assert!(!case(Attempt::Note, (keeper, 0o755), (keeper, 0o644)), "who reads does not write notes");
         assert!(case(Attempt::Note, (keeper, 0o755), (keeper, 0o606)));
         assert!(!case(Attempt::GiveAway, (STRANGER, 0o777), (STRANGER, 0o777)), "root only");
+    }
+
+    #[test]
+    fn linking_needs_ownership_or_read_and_write_permission_without_set_id() {
+        let may_link = |file| case(Attempt::Link, ("keeper", 0o711), file);
+        assert!(may_link((STRANGER, 0o4000)) && may_link(("keeper", 0o606)) && may_link(("keeper", 0o2606)));
+        for mode in [0o604, 0o602, 0o4606, 0o2616] {
+            assert!(!may_link(("keeper", mode)), "{mode:o}");
+        }
+        assert!(!case(Attempt::Link, ("keeper", 0o700), (STRANGER, 0o600)), "no search permission");
     }
 }

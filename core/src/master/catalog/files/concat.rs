@@ -14,7 +14,6 @@ use crate::master::catalog::names::namespace::Place;
 use crate::master::catalog::names::node::Node;
 use crate::master::catalog::names::path::Path;
 use crate::master::catalog::names::permission::{self, READ};
-use crate::master::catalog::snapshots::past::marked;
 use crate::master::catalog::{Catalog, Event};
 use crate::message::{Identity, MasterReply, StorageOptions};
 use crate::time::UnixMs;
@@ -62,7 +61,7 @@ impl Catalog {
                 *first = file.options;
             }
             extents += file.extents as usize;
-            found.push(marked(snapshot, id));
+            found.push(self.marked(snapshot, id));
         }
         let options =
             options.ok_or_else(|| MasterError::InvalidArgument("there is no file to make it of".into()))?;

@@ -1,6 +1,7 @@
 //! What files consist of: their extents, the chunks behind them, and how bytes become part of a file or leave it.
 
 pub(super) mod ages;
+mod appenders;
 pub(super) mod chunks;
 pub(super) mod cleaning;
 pub(super) mod concat;

@@ -9,6 +9,7 @@ use crate::error::MasterError;
 use crate::id::FileId;
 use crate::master::catalog::Catalog;
 use crate::master::catalog::apply::Plan;
+use crate::master::catalog::changes::Rename;
 use crate::master::catalog::names::path::Path;
 use crate::master::catalog::names::permission::WRITE;
 use crate::master::catalog::names::search_rights::conceal;
@@ -29,6 +30,14 @@ impl Publish<'_> {
     /// The file, if it gets another place.
     pub(in crate::master::catalog) fn moved(&self) -> Option<FileId> {
         self.moved.as_ref().map(|_| self.node)
+    }
+
+    /// The rename that moves the file, if there is one.
+    pub(in crate::master::catalog) fn rename(&self) -> Option<&Rename<'_>> {
+        match self.moved.as_deref() {
+            Some(Plan::Rename(rename)) => Some(rename),
+            _ => None,
+        }
     }
 }
 

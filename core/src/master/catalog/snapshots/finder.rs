@@ -7,7 +7,6 @@ use core::cmp::Reverse;
 use core::hash::{Hash, Hasher};
 
 use super::NAME;
-use super::past::marked;
 use super::places::{ASKING, Place, Places, Ranges};
 use crate::error::MasterError;
 use crate::id::{ChunkId, FileId};
@@ -134,7 +133,7 @@ impl Catalog {
 
     /// Whether a file still has this part of a chunk there.
     fn has_place(&self, number: u16, place: &Place) -> bool {
-        let Some((names, ..)) = self.names_with(marked(number, place.file)) else { return false };
+        let Some((names, ..)) = self.names_with(self.marked(number, place.file)) else { return false };
         let node = names.node(place.file);
         let Some(file) = node.as_ref().and_then(Node::file) else { return false };
         match place.offset {
@@ -147,12 +146,13 @@ impl Catalog {
 
     fn live_part(&self, number: u16, place: &Place) -> Option<LivePart> {
         let Place { file: id, offset, extent: Extent { chunk, offset: at, length } } = *place;
-        let (names, ..) = self.names_with(marked(number, id))?;
+        let (names, ..) = self.names_with(self.marked(number, id))?;
         // What has no name is a pack, or an old place that is kept for a while.
         let node = names.node(id).filter(|node| !node.name.is_empty())?;
         let file = node.file()?;
-        let (content, replication) = (marked(number, file.content.unwrap_or(id)), file.options.replication);
-        let place = PartPlace { file: marked(number, id), offset: offset.unwrap_or(0) };
+        let (content, replication) =
+            (self.marked(number, file.content.unwrap_or(id)), file.options.replication);
+        let place = PartPlace { file: self.marked(number, id), offset: offset.unwrap_or(0) };
         Some(LivePart { place, content, chunk, at, length, replication })
     }
 

@@ -6,6 +6,7 @@
 mod compare;
 mod diff;
 mod finder;
+mod generations;
 mod holders;
 mod loans;
 pub(super) mod moves;
@@ -31,11 +32,13 @@ use super::names::permission;
 use super::{Catalog, Event};
 use crate::error::MasterError;
 use crate::id::{ChunkId, FileId};
+use crate::master::levels;
 use crate::message::{Identity, Period, PeriodKind, Schedule, ScheduleStatus, SnapshotStatus};
 use crate::time::UnixMs;
 use crate::tree::Tree;
 pub(in crate::master) use diff::Diff;
 pub(in crate::master) use finder::Finder;
+pub(super) use generations::Generations;
 pub(in crate::master) use holders::Holders;
 pub(super) use loans::Loan;
 pub(super) use restore::Restoration;
@@ -91,7 +94,7 @@ struct Stamp {
     period: Option<Period>,
 }
 
-/// What is known of snapshots from [`levels::JOINED`](crate::master::levels::JOINED) on.
+/// What is known of snapshots from [`levels::JOINED`] on.
 #[derive(Clone, Debug, Default, PartialEq, Hash, Serialize, Deserialize)]
 pub(super) struct Ledger {
     stamps: BTreeMap<u16, Stamp>,
@@ -112,6 +115,8 @@ pub(super) struct Snapshots {
     dropped: u64,
     #[serde(skip)]
     pub(super) ledger: Ledger,
+    #[serde(skip)]
+    pub(super) generations: Generations,
 }
 
 /// Logs of earlier levels have the digests that they had.
@@ -120,6 +125,9 @@ impl Hash for Snapshots {
         (&self.all, self.last, &self.schedules, self.dropped).hash(state);
         if self.ledger != Ledger::default() {
             self.ledger.hash(state);
+        }
+        if self.generations.is_used() {
+            self.generations.hash(state);
         }
     }
 }
@@ -285,6 +293,8 @@ impl Catalog {
                 break;
             }
         }
+        let has_wrapped = number <= self.snapshots.last;
+        self.snapshots.generations.assign(number, has_wrapped && self.rules.level >= levels::SAFETY);
         self.snapshots.last = number;
         let names = Some(Arc::new(self.namespace.clone()));
         let next_chunk = self.chunks.next();
@@ -394,6 +404,7 @@ impl Catalog {
 
     pub(super) fn commit_drop_snapshot(&mut self, number: u16) {
         self.snapshots.all.remove(&number);
+        self.snapshots.generations.remove(number);
         self.snapshots.ledger.stamps.remove(&number);
         self.snapshots.ledger.unlend(number);
         self.snapshots.dropped += 1;

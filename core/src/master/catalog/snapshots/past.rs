@@ -24,16 +24,16 @@ pub(in crate::master::catalog) enum Past<'a> {
     Found { number: u16, names: &'a Namespace, id: FileId, node: Node },
 }
 
-/// A file of snapshot `number`.
-pub(in crate::master::catalog) fn marked(number: u16, id: FileId) -> FileId {
-    FileId(u64::from(number) << BITS | id.0)
-}
-
-fn mark(number: u16, status: &mut FileStatus) {
-    (status.id, status.node) = (marked(number, status.id), marked(number, status.node));
-}
-
 impl Catalog {
+    /// The id under which clients know a file of snapshot `number`. [`Catalog::names_with`] is the inverse.
+    pub(in crate::master::catalog) fn marked(&self, number: u16, id: FileId) -> FileId {
+        FileId(u64::from(number) << BITS | (id.0 ^ self.snapshots.generations.mask(number)))
+    }
+
+    fn mark(&self, number: u16, status: &mut FileStatus) {
+        (status.id, status.node) = (self.marked(number, status.id), self.marked(number, status.node));
+    }
+
     /// Where a path leads that goes through the snapshots of a directory; `None` if it does not.
     pub(in crate::master::catalog) fn past_at(
         &self,
@@ -67,7 +67,10 @@ impl Catalog {
     pub(in crate::master::catalog) fn names_with(&self, id: FileId) -> Option<(&Namespace, FileId, u16)> {
         match (id.0 >> BITS) as u16 {
             0 => Some((&self.namespace, id, 0)),
-            number => Some((self.names_of_then(number)?, id.of_present(), number)),
+            number => {
+                let id = FileId(id.of_present().0 ^ self.snapshots.generations.mask(number));
+                Some((self.names_of_then(number)?, id, number))
+            }
         }
     }
 
@@ -126,12 +129,12 @@ impl Catalog {
                 status.length = all.clone().count() as u64;
                 status.modified = all.map(|snapshot| snapshot.at).max().unwrap_or_default();
                 status.mode &= 0o555;
-                mark(LIST, &mut status);
+                self.mark(LIST, &mut status);
                 status
             }
             Past::Found { number, names, id, node } => {
                 let mut status = names.status(*id, node, path);
-                mark(*number, &mut status);
+                self.mark(*number, &mut status);
                 status
             }
         };
@@ -153,7 +156,7 @@ impl Catalog {
                 let of = |(number, snapshot): (&u16, &Snapshot)| {
                     let names = snapshot.names.as_ref().filter(|_| snapshot.directory == directory)?;
                     let mut status = names.status(directory, &names.node(directory)?, &snapshot.name);
-                    mark(*number, &mut status);
+                    self.mark(*number, &mut status);
                     Some(status)
                 };
                 let mut all: Vec<FileStatus> = self.snapshots.all.iter().filter_map(of).collect();
@@ -166,7 +169,7 @@ impl Catalog {
             Past::Found { number, names, id, node } if node.directory().is_some() => {
                 names.require(identity, &node, READ, path)?;
                 let (mut page, more) = names.page(id, after, limit);
-                page.iter_mut().for_each(|status| mark(number, status));
+                page.iter_mut().for_each(|status| self.mark(number, status));
                 (page, more)
             }
             Past::Found { ref node, .. } if after.is_some_and(|after| *node.name <= *after) => {

@@ -158,9 +158,7 @@ fn who_may_only_append_is_not_told_the_checksum_of_what_others_did() {
     // Nor by giving it another name.
     story.ok(mkdir("ann", "/open"));
     story.ok(chmod("ann", "/open", 0o777));
-    for (user, expected) in [("ann", 77), ("eve", 0)] {
-        let link = Change::Link { identity: who(user), file, to: alloc::format!("/open/{user}") };
-        let status = story.status_of(link);
-        assert_eq!(status.crc, expected, "{user}");
-    }
+    let link = |user| Change::Link { identity: who(user), file, to: alloc::format!("/open/{user}") };
+    assert_eq!(story.status_of(link("ann")).crc, 77);
+    story.refused_for("ownership", link("eve"));
 }

@@ -1,0 +1,93 @@
+//! A change of permissions seals the tail of a file, so that its appenders are checked again.
+
+use super::*;
+
+const SERVERS: [u64; 3] = [1, 2, 3];
+
+/// `/d/log` with an open tail, and an unrelated log beside `/d`.
+fn with_logs() -> (Rig, FileId, ChunkId) {
+    let mut rig = Rig::with_servers(3);
+    rig.mkdir("/d").unwrap();
+    let (file, grant) = rig.open_log("/d/log", 2);
+    rig.open_log("/unrelated", 2);
+    rig.pass(3_000, &SERVERS);
+    (rig, file, grant.chunk)
+}
+
+/// The chunks that the master starts to seal within the next few seconds.
+fn fenced(rig: &mut Rig) -> Vec<ChunkId> {
+    rig.pass(4_000, &SERVERS);
+    let chunks = rig.orders(1).into_iter().filter_map(|order| match order {
+        ToServer::Fence { chunk, .. } => Some(chunk),
+        _ => None,
+    });
+    chunks.collect::<alloc::collections::BTreeSet<_>>().into_iter().collect()
+}
+
+fn set_attributes(
+    file: FileId,
+    mode: Option<u16>,
+    owner: Option<&str>,
+    group: Option<&str>,
+) -> MasterRequest {
+    let (owner, group) = (owner.map(String::from), group.map(String::from));
+    MasterRequest::SetAttributes { file, mode, owner, group, modified: None }
+}
+
+#[test]
+fn chmod_chown_and_chgrp_of_a_file_or_its_directory_seal_its_tail_by_path_and_by_id() {
+    for (path, way) in ["/d/log", "/d"].into_iter().flat_map(|path| (0..6).map(move |way| (path, way))) {
+        let (mut rig, file, chunk) = with_logs();
+        let id = if path == "/d" { rig.stat(path).node } else { file };
+        let request = match way {
+            0 => MasterRequest::Chmod { path: path.into(), mode: 0o700 },
+            1 => MasterRequest::Chown { path: path.into(), owner: Some("ann".into()), group: None },
+            2 => MasterRequest::Chown { path: path.into(), owner: None, group: Some("staff".into()) },
+            3 => set_attributes(id, Some(0o700), None, None),
+            4 => set_attributes(id, None, Some("ann"), None),
+            _ => set_attributes(id, None, None, Some("staff")),
+        };
+        rig.call(request.clone()).unwrap();
+        assert_eq!(fenced(&mut rig), [chunk], "{request:?}");
+    }
+}
+
+#[test]
+fn changes_that_take_no_permission_away_leave_the_tail_open() {
+    let (mut rig, file, _) = with_logs();
+    let modified = Some(UnixMs(5));
+    rig.call(MasterRequest::SetAttributes { file, mode: None, owner: None, group: None, modified }).unwrap();
+    rig.call(MasterRequest::Chmod { path: "/d".into(), mode: 0o777 }).unwrap();
+    assert_eq!(fenced(&mut rig), []);
+}
+
+#[test]
+fn a_new_leader_seals_the_tail_that_the_previous_one_left_open() {
+    let (mut rig, file, chunk) = with_logs();
+    rig.call(set_attributes(file, Some(0o600), None, None)).unwrap();
+    rig.restart_with(&SERVERS);
+    assert_eq!(fenced(&mut rig), [chunk]);
+}
+
+#[test]
+fn a_chmod_under_a_delegation_seals_the_tail() {
+    let mut rig = Rig::with_servers(3);
+    let one_step = |holder, change| MasterRequest::Changes {
+        holder,
+        pack: FileId(0),
+        first: 0,
+        steps: Vec::from([Step { number: FileId(0), at: UnixMs(0), change }]),
+        options: StorageOptions::default(),
+    };
+    let path = format!("{}/d/", crate::mount::numbered(rig.stat("/").node));
+    let borrow = LentChange::Borrow { path, mode: 0o755, host: "host".into() };
+    let Ok(MasterReply::Changed(changed)) = rig.call(one_step(FileId(0), borrow)) else {
+        panic!("no delegation")
+    };
+    let holder = changed.loan.expect("a delegation").holder;
+    let (file, grant) = rig.open_log("/d/log", 2);
+    let chmod = LentChange::Attributes { file, mode: Some(0o600), owner: None, group: None, modified: None };
+    let reply = rig.call(one_step(holder, chmod));
+    assert!(matches!(&reply, Ok(MasterReply::Changed(changed)) if changed.done == 1), "{reply:?}");
+    assert_eq!(fenced(&mut rig), [grant.chunk]);
+}
