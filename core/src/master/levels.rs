@@ -31,6 +31,8 @@ pub const MOUNTS: u32 = 5;
 pub const JOINED: u32 = 6;
 
 /// The holder of a revoked delegation may replay its queued changes.
+/// Hard links are protected as on Linux. A file with several names gets the most demanding of their storage classes, including the default class.
+/// A user who moves another user's file or directory cannot lower its class. File ids of deleted snapshots are not reused.
 pub const SAFETY: u32 = 7;
 
 /// The level of this release.
