@@ -18,7 +18,7 @@ use crate::checker::classes::Said;
 use crate::checker::decided::Decided;
 use crate::checker::grants::granted;
 use crate::checker::health;
-use crate::masters::{Records, found, is_master, master_name, read_records};
+use crate::masters::{Records, found, is_master, master_name, read_segments};
 use crate::nemesis::Target;
 use crate::plan::keeps_trash;
 use crate::shape::{ServerShape, Shape};
@@ -146,16 +146,19 @@ impl Cluster {
         let (seen, disks) = (memory.clone(), world.clone());
         world.observe_disks(move |_, node, request| match request {
             DiskRequest::Remove(path) if is_master(node) && is_log_segment(&path.name) => {
-                // Another leader's records have taken, or may take, the place of what the next segment has too, and of what is not applied.
+                // A later leader may have replaced records of this segment, in any later segment, and may still replace what is not applied.
                 let applied = disks.inspect(node, Master::applied_index).unwrap_or(0);
-                let later =
-                    log_segments(&disks, node).into_iter().find(|(name, _)| name.as_str() > &*path.name);
-                let next = later.and_then(|(name, _)| segment_index(&name)).unwrap_or(u64::MAX);
-                if let Some(segment) = disks.durable_file(node, 0, &path.name) {
-                    let mut records = Records::new();
-                    read_records(&segment, &mut records);
-                    records.split_off(&next.min(applied + 1));
-                    lock(&seen).removed_log.extend(records);
+                let mut segments = log_segments(&disks, node);
+                segments.retain(|(name, _)| name.as_str() >= &*path.name);
+                let later = segments.iter().find(|(name, _)| name.as_str() > &*path.name);
+                let next = later.and_then(|(name, _)| segment_index(name)).unwrap_or(u64::MAX);
+                let (mut records, complete_from) = read_segments(&disks, node, &segments);
+                records.split_off(&next.min(applied + 1));
+                let removed = &mut lock(&seen).removed_log;
+                for (index, record) in records {
+                    if index >= complete_from || !removed.contains_key(&index) {
+                        removed.insert(index, record);
+                    }
                 }
             }
             _ => {}

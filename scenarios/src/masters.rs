@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use cairn_core::config::{ClientConfig, MasterConfig};
 use cairn_core::id::Address;
-use cairn_core::master::Master;
 use cairn_core::master::catalog::Catalog;
+use cairn_core::master::{Master, segment_index};
 use cairn_core::message::{ClusterStatus, MasterRequest};
 use cairn_core::time::Span;
 use runtime_sim::World;
@@ -126,17 +126,30 @@ impl Cluster {
     /// A master's whole operation log as it would survive now: with what a checkpoint has made needless, and without what another leader's
     /// records took the place of.
     pub(crate) fn records(&self, master: &str) -> Records {
-        let mut records = Records::new();
-        for (path, _) in log_segments(&self.world, master) {
-            self.world.with_durable(master, 0, &path, |segment| read_records(segment, &mut records));
-        }
+        let (mut records, complete_from) =
+            read_segments(&self.world, master, &log_segments(&self.world, master));
         // Segments are removed in any order, so there may be older ones than those that are gone.
         let last = records.last_key_value().map_or(u64::MAX, |(index, _)| *index);
         for (index, record) in self.removed_log().into_iter().take_while(|(index, _)| *index < last) {
-            records.entry(index).or_insert(record);
+            if index < complete_from || !records.contains_key(&index) {
+                records.insert(index, record);
+            }
         }
         records
     }
+}
+
+/// The durable records of a master's segments, and the index from which no segment is missing. A missing segment may have replaced earlier records.
+pub(crate) fn read_segments(world: &World, master: &str, segments: &[(String, u64)]) -> (Records, u64) {
+    let (mut records, mut complete_from) = (Records::new(), 0);
+    for (path, _) in segments {
+        let first = segment_index(path).unwrap_or(0);
+        if records.last_key_value().is_some_and(|(last, _)| first > last + 1) {
+            complete_from = first;
+        }
+        world.with_durable(master, 0, path, |segment| read_records(segment, &mut records));
+    }
+    (records, complete_from)
 }
 
 /// Adds a segment's records, which take the place of whatever there is from the first one on.
