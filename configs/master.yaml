@@ -91,3 +91,6 @@
 #  min_free_bytes: 256MiB
 # Entries or chunks looked at in one step of background work.
 #  step_budget: 1000
+# After --accept-backup on one of several masters, replicas of older chunks are not deleted for this long, because the other masters may
+# still be running and need them. Set it to 0 to free the space once they are known to be lost.
+#  accept_backup_hold_ms: 7d

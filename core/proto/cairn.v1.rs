@@ -3261,6 +3261,16 @@ pub struct LogPosition {
     #[prost(uint64, tag = "3")]
     pub index: u64,
 }
+/// Identifies a history of the cluster across --accept-backup.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Lineage {
+    /// When an operator last ran --accept-backup on this log.
+    #[prost(uint64, optional, tag = "1")]
+    pub accepted: ::core::option::Option<u64>,
+    /// When the last change that a client requested was proposed.
+    #[prost(uint64, tag = "2")]
+    pub changed: u64,
+}
 /// What a chunkserver tells the master.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FromServer {
@@ -3294,6 +3304,9 @@ pub mod from_server {
         /// Where its volumes are, for people.
         #[prost(string, repeated, tag = "10")]
         pub paths: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+        /// The history that `obeyed` belongs to.
+        #[prost(message, optional, tag = "70")]
+        pub lineage: ::core::option::Option<super::Lineage>,
     }
     #[derive(Clone, PartialEq, ::prost::Message)]
     pub struct Heartbeat {
@@ -3476,6 +3489,12 @@ pub mod to_server {
         /// Where all masters of the cluster are, if there are several.
         #[prost(string, repeated, tag = "4")]
         pub masters: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+        /// The history that `position` belongs to.
+        #[prost(message, optional, tag = "70")]
+        pub lineage: ::core::option::Option<super::Lineage>,
+        /// The leader reaches too few chunkservers: the receiver is to send each other master a Register with bit 128 of `knows`, which opens no session.
+        #[prost(bool, tag = "71")]
+        pub probe: bool,
     }
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Fence {

@@ -26,6 +26,7 @@ pub const UNREACHED: &[(&str, &str)] = &[
     ("record.Revoke", MEMBERS),
     ("record.SetMemoryOnly", "each simulated chunkserver has a disk; `master::tests::classes` has it"),
     ("record.SetModified", "programs use SetAttributes; `catalog::tests` has it"),
+    ("record.SkipChunkIds", "needs `--accept-backup` during a partition; `directed::split_brain` has it"),
     ("record.Tell", "a clock has to be right for an hour; `catalog::tests::members` has it"),
     ("request.AddMaster", "every storm with several masters begins with it, before anything is counted"),
     ("request.AskCleaning", "only daemons heed it; `cli::secure` has it"),

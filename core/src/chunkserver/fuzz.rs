@@ -37,6 +37,7 @@ pub fn volume_files(input: &[u8]) {
         0 => {}
         1 if bytes.len() >= 16 => put_right(&mut bytes, b"CAIRNSUM", 1),
         2 if bytes.len() == 40 && mode >= 128 => put_right(&mut bytes, b"CAIRNPOS", 1),
+        2 if bytes.len() == 56 && mode >= 128 => put_right(&mut bytes, b"CAIRNPOS", 2),
         2 if bytes.len() == 40 => put_right(&mut bytes, b"CAIRNVOL", 1),
         2 if bytes.len() >= 24 => put_right(&mut bytes, b"CAIRNMAS", 1),
         3 if bytes.len() >= 16 => {
@@ -60,8 +61,8 @@ pub fn volume_files(input: &[u8]) {
     if let Some((number, masters)) = known::decode(&bytes) {
         assert_eq!(known::encode(number, &masters), bytes, "one list of masters has one encoding");
     }
-    if let Some(position) = obeyed::decode(&bytes) {
-        assert_eq!(obeyed::encode(position), bytes, "one position has one encoding");
+    if let Some((position, lineage)) = obeyed::decode(&bytes) {
+        assert_eq!(obeyed::encode(position, lineage), bytes, "one position has one encoding");
     }
 }
 

@@ -86,6 +86,8 @@ pub struct MasterConfig {
     pub min_free_bytes: u64,
     /// Namespace entries or chunks looked at in one background step.
     pub step_budget: u32,
+    /// How long after `--accept-backup` on one of several masters no replica of an older chunk is deleted: the other masters may still need it.
+    pub accept_backup_hold_ms: u64,
 }
 
 impl Default for MasterConfig {
@@ -120,6 +122,7 @@ impl Default for MasterConfig {
             chunk_bytes: DEFAULT_CHUNK_BYTES,
             min_free_bytes: 256 * 1024 * 1024,
             step_budget: 1_000,
+            accept_backup_hold_ms: 7 * 24 * 60 * 60 * 1000,
         }
     }
 }

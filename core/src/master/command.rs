@@ -8,7 +8,7 @@ mod change;
 use serde::{Deserialize, Serialize};
 
 pub use self::change::Change;
-use crate::codec::DecodeError;
+use crate::codec::{self, DecodeError};
 use crate::consensus::Seating;
 use crate::id::{ChunkId, ChunkVersion, ClientId, RequestId, ServerId, VolumeId};
 use crate::message::{DropReason, Keeping};
@@ -47,6 +47,21 @@ pub struct Command {
     pub at: UnixMs,
     /// What is to change.
     pub change: Change,
+}
+
+impl Command {
+    /// Whether a client asked for this command. Only a master that serves clients proposes such a command.
+    pub(super) fn is_from_client(&self) -> bool {
+        self.origin.is_some() || matches!(self.change, Change::GrantChunk { .. } | Change::GrantTail { .. })
+    }
+}
+
+/// When a record was proposed, if it names a client's request as its origin. The change itself is not decoded.
+pub(super) fn requested_at(payload: &[u8]) -> Option<UnixMs> {
+    type Head = (Option<(ClientId, RequestId)>, UnixMs);
+    const HEAD_BYTES: usize = 25;
+    let (origin, at) = codec::decode::<Head, HEAD_BYTES>(payload.get(..HEAD_BYTES)?).ok()?;
+    origin.map(|_| at)
 }
 
 /// What a master has a say in.

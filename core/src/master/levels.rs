@@ -30,8 +30,12 @@ pub const MOUNTS: u32 = 5;
 /// windows, cold data is coded, and mounts have directories on loan.
 pub const JOINED: u32 = 6;
 
+/// A log can skip the chunk ids of a history that was accepted by mistake. Masters report their clock with an accepted history, and understand
+/// the probes of chunkservers.
+pub const SAFETY: u32 = 7;
+
 /// The level of this release.
-pub const LATEST: u32 = JOINED;
+pub const LATEST: u32 = SAFETY;
 
 /// The level that brought the record with this op code, if there is one.
 pub const fn of(op: u8) -> Option<u32> {
@@ -41,6 +45,7 @@ pub const fn of(op: u8) -> Option<u32> {
         39..=41 => Some(PACKS),
         42..=50 | 53..=55 | 59..=60 => Some(MOUNTS),
         51 | 56..=58 | 64..=70 | 75..=77 => Some(JOINED),
+        79 => Some(SAFETY),
         _ => None,
     }
 }

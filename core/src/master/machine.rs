@@ -209,7 +209,10 @@ impl Master {
                 self.note_media(now);
                 self.step_walk(now);
                 self.step_snapshots(now, fx);
-                self.make_room(now, fx);
+                // Giving up the trash frees no space while replicas are held.
+                if !self.holds_older_replicas(now) {
+                    self.make_room(now, fx);
+                }
                 self.step_drops(now, fx);
                 self.tell_time(now);
                 self.forget_absent(now, fx);
@@ -370,6 +373,7 @@ impl Master {
         }
         match command.change {
             Change::Start {} => self.on_started(now, fx),
+            Change::SkipChunkIds { .. } => self.on_ids_skipped(now, fx),
             Change::Accept { .. } if !self.group.adopts => self.leap_behind_outranked(now),
             Change::Accept { .. } => {
                 let text = format!(
@@ -484,6 +488,7 @@ impl Master {
             Level::Info,
             format!("serving {} from log record {} on", self.catalog.cluster(), self.catalog.applied()),
         );
+        self.announce_hold(now, fx);
         for registration in core::mem::take(&mut self.early) {
             self.on_register(now, registration, fx);
         }

@@ -13,17 +13,13 @@ use super::machine::{Fx, Phase};
 use super::raft::actions::{Action, Actions};
 use super::raft::{Group, View};
 use super::requests::{Clients, NO_SPACE};
-use super::servers::{Server, Servers};
+use super::servers::Servers;
 use super::{Master, read_record};
-use crate::config::ms;
 use crate::consensus::{Entry, Standing};
 use crate::error::MasterError;
 use crate::id::Peer;
 use crate::reached;
 use crate::time::{Time, UnixMs};
-
-/// A chunkserver whose heartbeat is so late does not count as one that reaches this master.
-const LATE_MS: u64 = 500;
 
 impl Master {
     /// Who decides on records, as far as this master knows.
@@ -178,16 +174,13 @@ impl Master {
             return;
         }
         self.drive(now, fx, Group::tick);
-        let heartbeat = self.config.heartbeat_ms;
-        let lately = ms(heartbeat + (heartbeat * 2).min(LATE_MS));
-        let is_there = |server: &Server| server.peer.is_some() && now < server.last_heard + lately;
-        let connected = self.servers.iter().filter(|(_, server)| is_there(server)).count();
-        self.group.callers.set_connected(connected as u32);
+        self.count_reach(now);
         if self.group.takes_part() && !self.is_ready() {
             self.start_checkpoint(now, fx);
         }
         self.drive(now, fx, Group::tend_roll);
         self.drive(now, fx, Group::adopt_if_alone);
+        self.drive(now, fx, Group::tend_contest);
         let is_ready = self.is_ready();
         self.drive(now, fx, |group, view, out| group.tend_members(view, is_ready, out));
         let is_quiet = self.checkpoints.is_idle();

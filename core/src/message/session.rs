@@ -23,12 +23,23 @@ pub struct LogPosition {
     pub index: u64,
 }
 
+/// Identifies a history of the cluster across `--accept-backup`, and says how recently clients used it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Lineage {
+    /// When an operator last ran `--accept-backup` on this log.
+    pub accepted: Option<UnixMs>,
+    /// When the last change that a client requested was proposed.
+    pub changed: UnixMs,
+}
+
 /// A bit of `knows` in [`FromServer::Register`]: its heartbeats say which run of a master is written down as the one that it obeys.
 pub const CONFIRMS_RUNS: u32 = 1;
 /// Another one: it knows tokens for windows of chunks.
 pub const CHECKS_WINDOWS: u32 = 4;
 /// Another one: it takes [`ToServer::Derive`], [`ToServer::Try`] and [`ToServer::Confirm`].
 pub const DERIVES: u32 = 16;
+/// Another one: the message asks for no session. It only shows that the chunkserver reaches this master.
+pub const PROBES: u32 = 128;
 
 /// Heartbeats come at least so often: a silent master is noticed by them, and a slow chunkserver.
 pub(crate) const BEAT: Span = Span::from_ms(1_000);
@@ -60,6 +71,8 @@ pub enum FromServer {
         knows: u32,
         /// Where its volumes are, for people; none from one that does not tell.
         paths: Vec<String>,
+        /// The history that `obeyed` belongs to, if its master reported that.
+        lineage: Option<Lineage>,
     },
     /// I live.
     Heartbeat {
@@ -256,6 +269,10 @@ pub enum ToServer {
         position: Option<LogPosition>,
         /// Where all masters of the cluster are: to be remembered. None where there never were several.
         masters: Vec<Address>,
+        /// The history that `position` belongs to.
+        lineage: Option<Lineage>,
+        /// The leader reaches too few chunkservers: the receiver is to probe the other masters (see [`PROBES`]).
+        probe: bool,
     },
     /// Scan now and report.
     RequestReport,

@@ -137,6 +137,7 @@ fn register() -> Message {
         rack: "r".into(),
         volumes: vec![],
         obeyed: None,
+        lineage: None,
         knows: 0,
         paths: Vec::new(),
     })

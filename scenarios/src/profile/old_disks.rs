@@ -111,6 +111,10 @@ pub(crate) fn suit(strikes: &[Strike], shape: &mut Shape, users: &mut [Vec<Step>
         (shape.master.log_segment_bytes, shape.master.checkpoint_bytes) = (2_048, 4_096);
         shape.lone_checkpoints = true;
     }
+    if has(|fault| matches!(fault, Fault::GivenUp)) {
+        // The run must end with no surplus replica left.
+        shape.master.accept_backup_hold_ms = 2_000;
+    }
     if has(Fault::parts_histories) {
         // Chunks that were stored since would be on too few disks.
         shape.servers.iter_mut().for_each(|server| server.volumes = 1);

@@ -139,6 +139,7 @@ async fn register(world: &World, name: &str, server: u64, process: u64, cluster:
         rack: String::new(),
         volumes: volumes(server),
         obeyed: None,
+        lineage: None,
         knows: 0,
         paths: Vec::new(),
     };

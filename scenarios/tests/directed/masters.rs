@@ -1,5 +1,8 @@
 //! Several masters with one log, and one of them cut off.
 
+use scenarios::checker::one_log;
+use scenarios::cluster::server_name;
+
 use super::*;
 
 /// Tells a story on three masters for each seed.
@@ -10,7 +13,7 @@ fn tell_each(seeds: Range<u64>, story: impl AsyncFnOnce(Stage, u64) + Clone + Se
     }
 }
 
-async fn mkdir(client: &ClientHandle, path: &str) -> Answer<MasterReply> {
+pub(super) async fn mkdir(client: &ClientHandle, path: &str) -> Answer<MasterReply> {
     master(client, MasterRequest::Mkdir { path: path.into(), parents: false, mode: 0o755 }).await
 }
 
@@ -71,6 +74,106 @@ fn a_leader_that_can_not_do_its_work_hands_over() {
         let gaps = measure(3, death, 4, 1).expect("another master leads");
         assert!(gaps.longest_ms < 30_000, "{gaps:?}");
     }
+}
+
+/// The deposed leader's uncommitted records span two segments, and the second one also has the records that replace them.
+#[test]
+fn logs_agree_after_a_segment_with_replaced_records_is_removed() {
+    for seed in 40..42 {
+        let mut shape = Shape { masters: 3, lone_checkpoints: true, ..shape() };
+        (shape.master.log_segment_bytes, shape.master.checkpoint_bytes) = (16_384, 2_048);
+        tell_on(seed, shape, true, async move |stage| {
+            let (world, cluster) = (&stage.world, &stage.cluster);
+            let name = |kind: &str, number: u32| format!("/{kind}-{number}-{}", "x".repeat(200));
+            assert_eq!(cluster.leader(), MASTER, "only the first master removes segments");
+            let segment_length = || {
+                let segments = world.files(MASTER, 0).into_iter().filter(|(path, _)| path.ends_with(".log"));
+                segments.max().map_or(0, |(_, length)| length)
+            };
+            for number in (0..).take_while(|_| segment_length() < 15_500) {
+                mkdir(&cluster.clients[0], &name("early", number)).await.expect("the cluster serves");
+            }
+            world.partition(&[MASTER], &stage.all_but(|node| node == MASTER || node == "client0"));
+            for number in 0..8 {
+                let (client, path) = (cluster.clients[0].clone(), name("uncommitted", number));
+                world.spawn(async move { mkdir(&client, &path).await });
+                stage.pass(20).await;
+            }
+            for number in 0..2 {
+                mkdir(&cluster.clients[1], &name("committed", number)).await.expect("the majority serves");
+            }
+            world.heal_all();
+            // A master that starts from a checkpoint has none of these records on its disk.
+            let blank =
+                cluster.masters().into_iter().rfind(|name| *name != cluster.leader()).expect("a follower");
+            stage.pass(2_000).await;
+            world.kill_and_wipe(&blank, 0);
+            world.restart(&blank);
+            let violations = Violations::default();
+            for number in 0..30 {
+                mkdir(&cluster.clients[1], &name("later", number)).await.expect("the cluster serves");
+                one_log::check(cluster, &violations).await;
+                assert_eq!(violations.take(), [], "seed {seed}");
+            }
+        });
+    }
+}
+
+/// Stores a file with this replication and quorum, and returns whether that succeeded.
+async fn stores(stage: &Stage, (replication, quorum): (u8, u8)) -> bool {
+    let put =
+        Operation::put("/f", content(1, 100), true, 16_384, Storage { replication, quorum, ..storage() });
+    matches!(stage.perform(&put).await, Outcome::Stored { .. })
+}
+
+/// Keeps writing for a minute, during which there must be no election.
+async fn expect_stable_leader(stage: &Stage, options: (u8, u8), is_stored: bool) {
+    let term = || stage.cluster.master(|master| master.standing().term);
+    let (before, until) = (term(), stage.world.now() + Span::from_ms(60_000));
+    while stage.world.now() < until {
+        assert_eq!(stores(stage, options).await, is_stored);
+        stage.pass(5_000).await;
+        assert_eq!(term(), before, "leadership moved");
+    }
+}
+
+#[test]
+fn a_leader_with_too_few_chunkservers_for_a_write_transfers_leadership_once() {
+    for (masters, servers, options, reached) in [(3, 3, (3, 2), 1), (3, 3, (3, 3), 2), (5, 6, (5, 4), 3)] {
+        let servers = (0..servers).map(|i| ServerShape::new(i, 1)).collect();
+        tell_on(60, Shape { masters, servers, ..shape() }, true, async move |stage| {
+            let (world, cluster) = (&stage.world, &stage.cluster);
+            let (leader, servers) = (cluster.leader(), cluster.server_names());
+            world.partition(&[&leader], &servers[reached..]);
+            // This follower has none of the leader's chunkservers, which are too many to do without.
+            let poor = cluster.masters().into_iter().rfind(|name| *name != leader).expect("a follower");
+            world.partition(&[&poor], &servers[..servers.len() - usize::from(options.1) + 1]);
+            let until = world.now() + Span::from_ms(30_000);
+            stage.pass(1_500).await;
+            while !stores(&stage, options).await {
+                assert!(
+                    world.now() < until,
+                    "{leader} still leads with {reached} chunkservers for {options:?}"
+                );
+                stage.pass(1_000).await;
+            }
+            assert!(![leader, poor].contains(&cluster.leader()));
+            expect_stable_leader(&stage, options, true).await;
+            world.heal_all();
+        });
+    }
+}
+
+#[test]
+fn leadership_stays_when_no_master_reaches_enough_chunkservers() {
+    tell_on(61, Shape { masters: 3, ..three_servers() }, true, async move |stage| {
+        for (i, name) in stage.cluster.masters().iter().enumerate() {
+            stage.world.partition(&[name], &[server_name(i)]);
+        }
+        stage.pass(2_000).await;
+        expect_stable_leader(&stage, (3, 3), false).await;
+        stage.world.heal_all();
+    });
 }
 
 #[test]

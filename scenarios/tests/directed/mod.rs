@@ -12,6 +12,7 @@ mod memory;
 mod puppet;
 mod restart;
 mod slow;
+mod split_brain;
 mod stage;
 
 use std::collections::BTreeMap;

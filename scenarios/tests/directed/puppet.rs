@@ -65,6 +65,8 @@ impl Puppet {
                 lease_ms: 60_000,
                 position: None,
                 masters: vec![],
+                lineage: None,
+                probe: false,
             },
             _ => return,
         };

@@ -3,7 +3,7 @@
 //! begins to lead may have to wait until most servers would speak against any other master.
 //!
 //! `master-position` on one of the volumes: `magic (8) | version (4) | run (8) | began (8) | index (8) | crc32 (4)`, little-endian,
-//! replaced by write, sync, rename, directory sync. Whoever finds several goes by the youngest run.
+//! replaced by write, sync, rename, directory sync. Version 2 has the lineage before the checksum: `accepted (8, 0 for never) | changed (8)`. Whoever finds several goes by the youngest run.
 
 use alloc::vec::Vec;
 
@@ -11,16 +11,16 @@ use crate::chunkserver::Chunkserver;
 use crate::chunkserver::out::Then;
 use crate::chunkserver::volume::script::Script;
 use crate::disk::DiskResult;
-use crate::message::LogPosition;
+use crate::message::{Lineage, LogPosition};
 use crate::time::{Span, Time, UnixMs};
 
 /// The file.
 pub(in crate::chunkserver) const FILE: &str = "master-position";
 const FILE_NEW: &str = "master-position.new";
 const MAGIC: &[u8; 8] = b"CAIRNPOS";
-const VERSION: u32 = 1;
-/// Length of the file in bytes.
-const BYTES: usize = 40;
+/// Version and length in bytes of the file without a lineage, and with one.
+const PLAIN: (u32, usize) = (1, 40);
+const WITH_LINEAGE: (u32, usize) = (2, 56);
 /// Within a run of the master the position is written so often at the most: what is stored in between shows by itself that it is
 /// younger than an older log.
 const EVERY: Span = Span::from_ms(3_000);
@@ -29,6 +29,8 @@ const EVERY: Span = Span::from_ms(3_000);
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::chunkserver) struct Obeyed {
     position: Option<LogPosition>,
+    /// The history that `position` belongs to. Masters of earlier releases do not report it.
+    lineage: Option<Lineage>,
     /// What this process has made durable, and on which volume. What was found at the start may not be: the process that wrote it
     /// may have ended before its last sync.
     written: Option<Written>,
@@ -50,20 +52,28 @@ impl Obeyed {
         self.position
     }
 
+    pub(super) fn lineage(&self) -> Option<Lineage> {
+        self.lineage
+    }
+
     /// Takes what a volume says after a start.
     pub(in crate::chunkserver) fn found(&mut self, bytes: &[u8]) {
         let age = |position: LogPosition| (position.began, position.index);
-        let Some(position) = decode(bytes) else { return };
+        let Some((position, lineage)) = decode(bytes) else { return };
         if self.position.is_none_or(|known| age(known) < age(position)) {
-            self.position = Some(position);
+            (self.position, self.lineage) = (Some(position), lineage);
         }
     }
 }
 
-pub(in crate::chunkserver) fn encode(position: LogPosition) -> Vec<u8> {
+pub(in crate::chunkserver) fn encode(position: LogPosition, lineage: Option<Lineage>) -> Vec<u8> {
     let mut bytes = MAGIC.to_vec();
-    bytes.extend_from_slice(&VERSION.to_le_bytes());
-    for part in [position.run, position.began.0, position.index] {
+    let (version, _) = if lineage.is_some() { WITH_LINEAGE } else { PLAIN };
+    bytes.extend_from_slice(&version.to_le_bytes());
+    let lineage = lineage.map(|lineage| [lineage.accepted.map_or(0, |at| at.0), lineage.changed.0]);
+    for part in
+        [position.run, position.began.0, position.index].into_iter().chain(lineage.into_iter().flatten())
+    {
         bytes.extend_from_slice(&part.to_le_bytes());
     }
     let crc = crc32fast::hash(&bytes);
@@ -72,14 +82,19 @@ pub(in crate::chunkserver) fn encode(position: LogPosition) -> Vec<u8> {
 }
 
 /// `None` for anything else: what can't be read protects nobody, and must not keep a server from starting.
-pub(crate) fn decode(bytes: &[u8]) -> Option<LogPosition> {
-    let (content, crc) = bytes.split_at_checked(BYTES - 4)?;
-    let is_ours = content[..8] == *MAGIC && content[8..12] == VERSION.to_le_bytes();
+pub(crate) fn decode(bytes: &[u8]) -> Option<(LogPosition, Option<Lineage>)> {
+    let (version, length) = [PLAIN, WITH_LINEAGE].into_iter().find(|(_, length)| *length == bytes.len())?;
+    let (content, crc) = bytes.split_at(length - 4);
+    let is_ours = content[..8] == *MAGIC && content[8..12] == version.to_le_bytes();
     if !is_ours || *crc != crc32fast::hash(content).to_le_bytes() {
         return None;
     }
     let number = |at: usize| content[at..at + 8].iter().rev().fold(0, |n, byte| n << 8 | u64::from(*byte));
-    Some(LogPosition { run: number(12), began: UnixMs(number(20)), index: number(28) })
+    let lineage = (version == WITH_LINEAGE.0).then(|| Lineage {
+        accepted: Some(UnixMs(number(36))).filter(|at| at.0 != 0),
+        changed: UnixMs(number(44)),
+    });
+    Some((LogPosition { run: number(12), began: UnixMs(number(20)), index: number(28) }, lineage))
 }
 
 impl Chunkserver {
@@ -95,8 +110,9 @@ impl Chunkserver {
     }
 
     /// The master that gives orders told how far its log is.
-    pub(super) fn on_position(&mut self, position: LogPosition) {
+    pub(super) fn on_position(&mut self, position: LogPosition, lineage: Option<Lineage>) {
         self.master.obeyed.position = Some(position);
+        self.master.obeyed.lineage = lineage;
         self.write_position();
     }
 
@@ -117,7 +133,9 @@ impl Chunkserver {
         }
         let Some(&volume) = volumes.get(self.master.obeyed.failures % volumes.len().max(1)) else { return };
         let mut script = Script::default();
-        script.replace(volume, (FILE_NEW, FILE), encode(position));
+        // Always version 2: a shorter file would not overwrite all of one that a crash left behind.
+        let lineage = self.master.obeyed.lineage.unwrap_or(Lineage { accepted: None, changed: UnixMs(0) });
+        script.replace(volume, (FILE_NEW, FILE), encode(position, Some(lineage)));
         if is_new_run {
             // Until the last step is done, the disk may name either.
             self.master.obeyed.written = None;
@@ -156,10 +174,10 @@ mod tests {
     #[test]
     fn a_position_is_the_documented_bytes_and_every_flipped_bit_is_noticed() {
         let position = LogPosition { run: 0x0102, began: UnixMs(3), index: 4 };
-        let bytes = encode(position);
+        let bytes = encode(position, None);
         let hex: alloc::string::String = bytes.iter().map(|b| alloc::format!("{b:02x}")).collect();
         assert!(hex.starts_with("434149524e504f5301000000020100000000000003000000000000000400000000000000"));
-        assert_eq!(decode(&bytes), Some(position));
+        assert_eq!(decode(&bytes), Some((position, None)));
         assert_eq!(decode(&bytes[..bytes.len() - 1]), None);
         for bit in 0..bytes.len() * 8 {
             let mut damaged = bytes.clone();
@@ -169,12 +187,26 @@ mod tests {
     }
 
     #[test]
+    fn a_lineage_is_stored_as_version_2_and_read_after_a_restart() {
+        let position = LogPosition { run: 1, began: UnixMs(2), index: 3 };
+        for accepted in [None, Some(UnixMs(4))] {
+            let lineage = Some(Lineage { accepted, changed: UnixMs(5) });
+            let bytes = encode(position, lineage);
+            assert_eq!((bytes.len(), bytes[8], bytes[44]), (56, 2, 5));
+            let mut obeyed = Obeyed::default();
+            obeyed.found(&bytes);
+            assert_eq!((obeyed.position(), obeyed.lineage()), (Some(position), lineage));
+            assert_eq!(decode(&bytes[..40]), None);
+        }
+    }
+
+    #[test]
     fn of_several_the_youngest_run_counts() {
         let at = |run, began, index| LogPosition { run, began: UnixMs(began), index };
         let (old, young) = (at(90, 1_000, 95), at(50, 2_000, 60));
         for order in [[old, young], [young, old]] {
             let mut obeyed = Obeyed::default();
-            order.into_iter().for_each(|position| obeyed.found(&encode(position)));
+            order.into_iter().for_each(|position| obeyed.found(&encode(position, None)));
             obeyed.found(b"something else");
             assert_eq!(obeyed.position(), Some(young), "a restored log may be shorter");
         }

@@ -18,7 +18,9 @@ use crate::disk::{DiskError, DiskResult};
 use crate::id::{Address, ChunkId, ClusterId, Peer, SessionId};
 use crate::machine::{Effect, Level};
 use crate::masters::Masters;
-use crate::message::{BEAT, CHECKS_WINDOWS, CONFIRMS_RUNS, DERIVES, FromServer, LEAST_SYNC, ToServer};
+use crate::message::{
+    BEAT, CHECKS_WINDOWS, CONFIRMS_RUNS, DERIVES, FromServer, LEAST_SYNC, PROBES, ToServer,
+};
 use crate::reached;
 use crate::time::{Span, Time};
 
@@ -34,6 +36,8 @@ const TURN: u64 = 20;
 const HURRY: u64 = 1_000;
 /// The share of the lease that is used: the rest is for clocks that drift.
 const LEASE_TENTHS: u64 = 9;
+/// The time between two probes of the other masters. A master remembers a probe for more than twice as long.
+const PROBE_INTERVAL: Span = Span::from_ms(1_000);
 
 /// Where the conversation is.
 #[derive(Clone, Debug, Default, Hash)]
@@ -76,6 +80,7 @@ pub(in crate::chunkserver) struct Session {
     block_report: Span,
     next_heartbeat: Time,
     next_report: Time,
+    next_probe: Time,
     sequence: u64,
     /// When unanswered heartbeats were sent.
     sent: VecDeque<(u64, Time)>,
@@ -217,10 +222,10 @@ impl Chunkserver {
         self.master.session.phase = Phase::Asked(self.now);
         // It stays this one, whatever is learned of others.
         self.master.session.master = Some(master.clone());
-        self.register_with(Peer::Dial(master));
+        self.register_with(Peer::Dial(master), 0);
     }
 
-    fn register_with(&mut self, master: Peer) {
+    fn register_with(&mut self, master: Peer, flags: u32) {
         let register = FromServer::Register {
             server: self.server,
             cluster: Some(self.cluster).filter(|c| c.0 != 0),
@@ -230,10 +235,26 @@ impl Chunkserver {
             rack: self.setup.rack.clone(),
             volumes: self.volume_statuses(),
             obeyed: self.master.obeyed.position(),
-            knows: CONFIRMS_RUNS | CHECKS_WINDOWS | DERIVES,
+            knows: CONFIRMS_RUNS | CHECKS_WINDOWS | DERIVES | flags,
             paths: self.setup.paths.clone(),
+            lineage: self.master.obeyed.lineage(),
         };
         self.out.send(master, register);
+    }
+
+    /// Shows the other masters that this server reaches them, so that the leader can tell which of them would reach more chunkservers.
+    fn probe_other_masters(&mut self) {
+        if self.now < self.master.session.next_probe {
+            return;
+        }
+        self.master.session.next_probe = self.now + PROBE_INTERVAL;
+        let leader = self.master_peer();
+        let others: Vec<Peer> = self.master.session.masters.told().iter().cloned().map(Peer::Dial).collect();
+        for peer in others.into_iter().filter(|peer| Some(peer) != leader.as_ref()) {
+            // A master closes the connection of a probe. If the last one is still open, further probes would only queue up on it.
+            self.close_master(peer.clone());
+            self.register_with(peer, PROBES);
+        }
     }
 
     /// Asks the next one of the other masters, if this one has been silent for long enough.
@@ -251,7 +272,7 @@ impl Chunkserver {
         let until = now + self.patience(SCOUTED_WITHIN);
         if let Some(master) = next {
             reached!("session.asks_another_master");
-            self.register_with(Peer::Dial(master.clone()));
+            self.register_with(Peer::Dial(master.clone()), 0);
             self.master.session.scout = Some(Scout { master, asked: Some(now), until });
         }
     }
@@ -353,11 +374,14 @@ impl Chunkserver {
             ToServer::Refused { reason } => self.on_refused(from, reason),
             ToServer::Declined { reason } => self.on_declined(from, reason),
             _ if self.master.session.id().is_none() => {}
-            ToServer::HeartbeatAck { sequence, lease_ms, position, masters } => {
+            ToServer::HeartbeatAck { sequence, lease_ms, position, masters, lineage, probe } => {
                 self.on_heartbeat_ack(sequence, lease_ms);
                 self.on_masters_told(masters);
                 if let Some(position) = position {
-                    self.on_position(position);
+                    self.on_position(position, lineage);
+                }
+                if probe {
+                    self.probe_other_masters();
                 }
             }
             ToServer::RequestReport => self.start_report(),

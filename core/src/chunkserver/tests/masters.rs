@@ -116,6 +116,8 @@ impl Masters {
                 lease_ms: 10_000,
                 position: None,
                 masters: self.told.clone(),
+                lineage: None,
+                probe: false,
             },
             _ => return,
         };

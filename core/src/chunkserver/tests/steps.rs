@@ -239,7 +239,14 @@ pub(super) fn fence(grant: &Grant, node: usize, awaits: u64) -> ToServer {
 
 /// The master's answer to a heartbeat.
 pub(super) fn acknowledged(sequence: u64, position: Option<LogPosition>) -> ToServer {
-    ToServer::HeartbeatAck { sequence, lease_ms: 5_000, position, masters: Vec::new() }
+    ToServer::HeartbeatAck {
+        sequence,
+        lease_ms: 5_000,
+        position,
+        masters: Vec::new(),
+        lineage: None,
+        probe: false,
+    }
 }
 
 /// Bytes that differ from place to place.

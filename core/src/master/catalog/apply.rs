@@ -39,6 +39,7 @@ pub(super) enum Plan<'a> {
     Format(ClusterId),
     Start,
     Adopt(Option<u64>),
+    SkipChunkIds(u64),
     Mkdir(changes::Mkdir<'a>),
     Attributes(changes::NewAttributes<'a>),
     Rename(changes::Rename<'a>),
@@ -117,6 +118,9 @@ impl Catalog {
         self.applied += 1;
         self.chunks.kept.now = self.applied;
         self.latest = command.at;
+        if command.is_from_client() {
+            self.last_client_change = command.at;
+        }
         if let Some((client, request)) = command.origin
             && let Some(reply) = self.outcome_of(client, request)
         {
@@ -184,6 +188,7 @@ impl Catalog {
             Change::Start {} => Ok(Plan::Start),
             Change::Adopt {} => Ok(Plan::Adopt(None)),
             Change::Accept { drawn } => Ok(Plan::Adopt(Some(*drawn))),
+            Change::SkipChunkIds { drawn } => Ok(Plan::SkipChunkIds(*drawn)),
             Change::Tell {} => Ok(Plan::Answered(MasterReply::Done)),
             Change::Windows {} => Ok(Plan::Windows),
             Change::Lead { term } => Ok(Plan::Lead(*term)),
@@ -380,6 +385,7 @@ impl Catalog {
                 self.history.begin(self.applied, at);
                 self.end_begun_groups(events);
             }
+            Plan::SkipChunkIds(drawn) => self.chunks.skip(Leap::Drawn { at, drawn }),
             Plan::Adopt(drawn) => {
                 // The longer log gave out ids that this one does not know of: none of them may be given out again.
                 let by_time = Leap::ByTime { at, level: self.rules.level };

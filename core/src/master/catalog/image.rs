@@ -231,6 +231,7 @@ impl Catalog {
             memory_only,
             windows,
             newly_accepted: false,
+            last_client_change: latest,
         })
     }
 }

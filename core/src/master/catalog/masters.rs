@@ -8,7 +8,7 @@ use super::names::permission;
 use crate::error::MasterError;
 use crate::id::Address;
 use crate::master::command::Role;
-use crate::message::{Identity, LogPosition};
+use crate::message::{Identity, Lineage, LogPosition};
 use crate::time::UnixMs;
 
 /// A master that belongs to the cluster.
@@ -27,6 +27,16 @@ impl Catalog {
     /// When an operator last had this log go on without others that had more.
     pub fn adopted(&self) -> Option<UnixMs> {
         self.history.adopted()
+    }
+
+    /// Which history of the cluster this log is, and when a client last changed it.
+    pub(in crate::master) fn lineage(&self) -> Lineage {
+        Lineage { accepted: self.adopted(), changed: self.last_client_change }
+    }
+
+    /// When this log was accepted, if other masters shared it. They may have been unreachable, not lost.
+    pub(in crate::master) fn left_group_at(&self) -> Option<UnixMs> {
+        self.adopted().filter(|_| self.term > 0)
     }
 
     /// Whether an operator has accepted this log in place of others, and most chunkservers have not told since what they have: whatever others

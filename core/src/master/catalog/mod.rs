@@ -190,6 +190,8 @@ pub struct Catalog {
     memory_only: bool,
     /// See [`Catalog::is_newly_accepted`]. A checkpoint does not have it.
     newly_accepted: bool,
+    /// See [`Catalog::lineage`]. A checkpoint does not store it: the time of the checkpoint's last record stands in for it.
+    last_client_change: UnixMs,
 }
 
 impl Catalog {

@@ -94,7 +94,7 @@ impl Master {
         let mut drops = Vec::new();
         while drops.len() < BATCH {
             let Some((_, drop)) = self.chunks.drops.queue.pop_first() else { break };
-            if self.may_drop(&drop) {
+            if self.may_drop(&drop) && !self.is_held(now, drop.chunk) {
                 drops.push(drop);
             }
         }

@@ -154,6 +154,7 @@ impl Master {
         avoid: &[ServerId],
         floor: u64,
     ) -> Result<Vec<Member>, MasterError> {
+        self.servers.note_demand(now, options.quorum);
         let floor = floor.saturating_add(options.chunk_bytes);
         let mut candidates = self.candidates_with(floor, class, avoid, |_| true);
         // What was reserved for other chunks spreads them, but nobody is refused for it: most take less.

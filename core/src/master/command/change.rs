@@ -725,4 +725,10 @@ changes! {
         /// The group.
         group: ChunkId,
     }
+    /// Skips the chunk ids that a master gave out after it was started with `--accept-backup` by mistake. Replicas with these ids are left
+    /// alone, and the seals that this master made of open chunks are taken over.
+    79 = SkipChunkIds {
+        /// How far to skip, as in [`Change::Accept`].
+        drawn: u64,
+    }
 }

@@ -255,6 +255,7 @@ fn examples() -> Vec<Change> {
         Change::Windows {},
         Change::SetCold { identity: staff(), path: "/d".into(), replicas: 3, after_ms: 9, at_once: true },
         Change::DissolveGroup { group: ChunkId(9) },
+        Change::SkipChunkIds { drawn: 9 },
     ]
 }
 
@@ -267,6 +268,7 @@ fn every_record_is_the_documented_bytes() {
         let command = Command { origin, at: UnixMs(0xcc), change };
         let (written, payload) = command.encode();
         assert_eq!(written, *op);
+        assert_eq!(requested_at(&payload), with_origin.then_some(command.at));
         assert_eq!(Command::decode(written, &payload).as_ref(), Ok(&command));
         let hex: String = payload.iter().map(|byte| format!("{byte:02x}")).collect();
         lines += &format!("{op} {hex}\n");
@@ -342,6 +344,7 @@ fn every_record_is_the_documented_bytes() {
     75 00cc00000000000000
     76 00cc00000000000000010000000000000075010000000000000001000000000000006702000000000000002f6403090000000000000001
     77 00cc000000000000000900000000000000
+    79 00cc000000000000000900000000000000
     ");
 }
 

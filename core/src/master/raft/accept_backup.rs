@@ -80,7 +80,7 @@ impl Group {
         }
         // It judges for itself whether it was given up or was there all the time.
         if level >= KNOWS {
-            return self.write_at(view, address, from, Letter::Stand(self.own_stand(view)), out);
+            return self.answer_with_stand(view, (from, address, level), self.own_stand(view), out);
         }
         // It makes people empty a directory: only who serves may say so.
         if self.serves(view) {

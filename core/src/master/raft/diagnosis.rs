@@ -51,6 +51,9 @@ impl Group {
         if let Some(why) = self.rivalry(view) {
             return Err(MasterError::Outdated(why));
         }
+        if let Some(why) = self.why_superseded(view) {
+            return Err(MasterError::Unavailable(why));
+        }
         if let Some((address, position)) = self.objector(view) {
             let index = position.index;
             return Err(MasterError::Outdated(match self.is_mutual(view.now) {
@@ -73,6 +76,9 @@ impl Group {
 
     /// Why nobody leads, as far as this master can tell, and what to do.
     pub(in crate::master) fn why_nobody_leads(&self, view: View<'_>) -> String {
+        if let Some(why) = self.why_superseded(view) {
+            return why;
+        }
         if let Some(Parted { same, .. }) = self.consensus.standing().parted {
             return format!(
                 "after record {same} this master's log and the one of the others differ, and both were decided: {COMPARE}"

@@ -3,6 +3,9 @@
 //! A leader that can't is of no use to anybody, however healthy it looks to the other masters. Each master counts who turns to it: chunkservers and
 //! clients that get no answer from the leader ask the others again and again. So the others know whom the leader does not reach, and tell it; it
 //! hands over to the one that is reached by many more.
+//!
+//! A leader with too few chunkservers for a write also has its own chunkservers probe the other masters. Each follower then knows exactly how many
+//! reach it, and leadership moves only to one that reaches enough, and more than the leader. So it does not move back while the network stays as it is.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -30,6 +33,8 @@ const WAITED: Span = Span::from_ms(900);
 const FOUND_WITHIN: Span = Span::from_ms(5_000);
 /// So long a leader has been of less use than another master before it hands over, and between two attempts.
 const SUSTAINED: Span = Span::from_ms(2_000);
+/// A shortage of chunkservers must last this long: followers go on counting a chunkserver that has died for [`HOLDS`].
+const SHORTAGE_SUSTAINED: Span = Span(HOLDS.0 + SUSTAINED.0);
 /// More callers need not be told apart.
 const MOST_CALLERS: usize = 10_000;
 /// Where no master reaches everybody, they don't take turns: with each time it has handed over, a master leads for twice as long before it does again.
@@ -55,6 +60,8 @@ pub(in crate::master) struct Callers {
     clients: BTreeMap<ClientId, (Time, Time)>,
     /// Chunkservers in whose sessions something was heard lately.
     connected: u32,
+    /// If those are too few for some write: how many a leader must reach, and since when they are too few.
+    shortage: Option<(u32, Time)>,
     /// Until when this master's disk counts as slow.
     slow_until: Option<Time>,
     /// What the others said last of themselves.
@@ -94,6 +101,17 @@ impl Callers {
     /// So many chunkservers have been heard of lately in their sessions.
     pub(in crate::master) fn set_connected(&mut self, count: u32) {
         self.connected = count;
+    }
+
+    /// How many chunkservers a leader must reach, if this one reaches too few.
+    pub(in crate::master) fn set_needed(&mut self, now: Time, needed: Option<u32>) {
+        let since = self.shortage.map_or(now, |(_, since)| since);
+        self.shortage = needed.map(|needed| (needed, since));
+    }
+
+    /// The same, once the shortage has lasted for `span`.
+    fn needed_for(&self, now: Time, span: Span) -> Option<u32> {
+        self.shortage.filter(|(_, since)| now >= *since + span).map(|(needed, _)| needed)
     }
 
     /// How long a write took, or has taken so far.
@@ -146,6 +164,13 @@ impl Group {
                 self.write_to(view, *master, Letter::Signs(key), out);
             }
         }
+    }
+
+    /// Whether the chunkservers of this leader are to probe the other masters.
+    pub(in crate::master) fn wants_probes(&self, view: View<'_>) -> bool {
+        self.callers.needed_for(view.now, SUSTAINED).is_some()
+            && view.catalog.voters() > 1
+            && view.catalog.rules().level >= levels::SAFETY
     }
 
     /// Who leads and can't do a leader's work lets somebody lead who can.
@@ -209,6 +234,13 @@ impl Group {
         let by_servers = able(&|other| other.servers > 2 * own.servers);
         if !by_servers.is_empty() {
             return ("chunkservers reach another master, and not this one: that one is to lead", by_servers);
+        }
+        if let Some(needed) = self.callers.needed_for(view.now, SHORTAGE_SUSTAINED) {
+            let with_enough = able(&|other| other.servers >= needed && other.servers > own.servers);
+            if !with_enough.is_empty() {
+                let why = "this master reaches too few chunkservers for a write: transferring leadership to one that reaches enough";
+                return (why, with_enough);
+            }
         }
         let why = "clients reach another master, and not this one: that one is to lead";
         (why, able(&|other| other.clients > 2 * own.clients))

@@ -12,6 +12,7 @@ use crate::access::SigningKey;
 use crate::codec;
 use crate::id::{Address, ClusterId};
 use crate::message::LogPosition;
+use crate::time::UnixMs;
 use crate::wire::control::MAX_CONTROL_BYTES;
 
 /// A letter with who wrote it, and to whom.
@@ -64,6 +65,9 @@ pub(super) enum Letter {
     Succeeded,
     /// With this the leader of a closed cluster signs tokens, so that the reader can let users at chunks while none leads.
     Signs(SigningKey),
+    /// [`Letter::Stand`] from an accepted history, with the sender's wall clock, so that the receiver can place the time of the acceptance on its
+    /// own clock. Requires level 7.
+    AcceptedStand { stand: Stand, clock: UnixMs },
 }
 
 impl Envelope {
@@ -108,7 +112,7 @@ pub fn fuzz(input: &[u8]) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::time::{Time, UnixMs};
+    use crate::time::Time;
     use alloc::vec;
     use proptest::prelude::*;
 
@@ -134,6 +138,8 @@ mod tests {
             }),
             any::<u64>().prop_map(|index| Letter::Supplied { index }),
             stand().prop_map(Letter::Stand),
+            (stand(), any::<u64>())
+                .prop_map(|(stand, at)| Letter::AcceptedStand { stand, clock: UnixMs(at) }),
             any::<(bool, u32, u32, u64)>().prop_map(|(is_quick, servers, clients, served_ms)| {
                 Letter::Able(Able { is_quick, servers, clients, served_ms })
             }),

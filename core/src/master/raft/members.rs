@@ -134,6 +134,16 @@ impl Group {
             }
         }
         let is_own = cluster == view.catalog.cluster() && from != me;
+        let is_outsider = is_own && !view.catalog.masters().contains_key(&from);
+        let letter = match letter {
+            Letter::AcceptedStand { stand, clock } => {
+                if is_own && stand.adopted > view.catalog.adopted() {
+                    self.contest.place_acceptance(stand.adopted, clock, view.at);
+                }
+                Letter::Stand(stand)
+            }
+            letter => letter,
+        };
         if is_own && self.is_double(view, from, &address) {
             return self.meet_double(view, from, address, out);
         }
@@ -145,10 +155,21 @@ impl Group {
         }
         match letter {
             // Who serves does not go away because this one was told to go on without it.
-            Letter::Stand(ref stand) if is_own && !stand.serves && self.is_foreign(view, from) => {
+            Letter::Stand(ref stand)
+                if is_own
+                    && !stand.serves
+                    && stand.adopted == view.catalog.adopted()
+                    && self.is_foreign(view, from) =>
+            {
+                // The receiver may not know this leader, and believes it only if both have the same history.
+                if stand.asks.is_some() {
+                    self.write_at(view, &address, from, Letter::Stand(self.own_stand(view)), out);
+                }
                 return self.turn_away(view, (from, level), address, out);
             }
-            Letter::Stand(stand) if is_own => return self.hear_stand(view, (from, address), stand, out),
+            Letter::Stand(stand) if is_own => {
+                return self.hear_stand(view, (from, address, level), stand, out);
+            }
             Letter::Stand(_) => return,
             Letter::Overruled(theirs) if is_own && to == me => {
                 return self.on_overruled(view, &address, theirs, out);
@@ -156,11 +177,19 @@ impl Group {
             Letter::Agree(_) if is_own && !view.catalog.has_masters() => {
                 return self.answer_given_up(view, (from, &address), level, out);
             }
+            // The group that this master left still writes to its old id. It must not take this master in as a successor.
+            Letter::Agree(_) if is_outsider && to != me && view.catalog.adopted().is_some() => {
+                return self.answer_given_up(view, (from, &address), level, out);
+            }
+            // A successor starts without a log. One with a log of its own would mix two histories.
+            Letter::Moved { .. } if is_outsider => return,
+            Letter::Gone | Letter::Succeeded if is_outsider && !self.has_same_history(view, from) => return,
             Letter::Free => return self.on_invited(view, &address, Some(from), to, out),
             Letter::Taken => return self.on_invited(view, &address, None, to, out),
             Letter::Invite => {
                 // An operator may name a master otherwise than it does itself.
                 let is_member = cluster == view.catalog.cluster() && view.catalog.has_masters();
+                let is_member = is_member && (!is_outsider || self.has_same_history(view, from));
                 let letter = if is_member { Letter::Free } else { Letter::Taken };
                 return self.write_at(view, &address, from, letter, out);
             }

@@ -64,6 +64,8 @@ pub(in crate::master) struct RollCall {
     callers: Vec<(Peer, ServerId, Option<LogPosition>)>,
     /// Runs in the log that do not count yet.
     later: Vec<(u64, UnixMs)>,
+    /// When the latest client request in the log was proposed, whether or not it is known to be committed.
+    pub(super) last_request: UnixMs,
     ahead: u64,
     has_gone_ahead: bool,
     /// Whether it has wanted to lead without waiting for its turn.
@@ -99,6 +101,7 @@ impl RollCall {
         if let Some(began) = command::begun(entry.op, &entry.payload) {
             self.later.push((entry.index, began));
         }
+        self.last_request = command::requested_at(&entry.payload).unwrap_or(self.last_request);
     }
 
     /// Everything is read from the beginning.
@@ -171,7 +174,7 @@ impl Group {
         let (servers, words) = self.words(view);
         // Half of them do if they agree.
         let most = if words * 2 > servers { self.heard_words(view.now).count() } else { 0 };
-        against * 2 > most || self.objector(view).is_some()
+        against * 2 > most || self.objector(view).is_some() || self.superseded_by(view).is_some()
     }
 
     /// How far the cluster's log was, if this one lacks some of it.
@@ -380,10 +383,13 @@ impl Group {
             let heard = self.membership.heard.get(master).map(|heard| &heard.address);
             self.write_at(view, heard.unwrap_or(&seat.address), *master, letter, out);
         }
-        if !nobody_leads {
+        // They may all have other addresses now. Or they are the group that this one left, which knows only the address of its former member.
+        let accepted = view.catalog.left_group_at();
+        let has_just_left =
+            accepted.is_some_and(|at| view.at.0.saturating_sub(at.0) < view.config.accept_backup_hold_ms);
+        if !nobody_leads && !has_just_left {
             return;
         }
-        // They may all have other addresses now.
         let seats = || view.catalog.masters().values().map(|seat| &seat.address);
         for address in &self.membership.named {
             if *address != self.membership.address && !seats().any(|known| known == address) {
@@ -402,7 +408,7 @@ impl Group {
     pub(super) fn hear_stand(
         &mut self,
         view: View<'_>,
-        (from, address): (u64, Address),
+        (from, address, level): (u64, Address, u32),
         stand: Stand,
         out: &mut Actions,
     ) {
@@ -411,9 +417,9 @@ impl Group {
         }
         if stand.asks.is_some() {
             let own = Stand { answers: stand.asks, ..self.own_stand(view) };
-            self.write_at(view, &address, from, Letter::Stand(own), out);
+            self.answer_with_stand(view, (from, &address, level), own, out);
         }
-        if self.compare_histories(view, (from, &address), &stand, out) {
+        if self.compare_histories(view, (from, &address, level), &stand, out) {
             return;
         }
         self.compare_with_leader(view.now, from, &stand);

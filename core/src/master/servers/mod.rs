@@ -5,6 +5,8 @@
 
 pub(super) mod drain;
 mod pace;
+mod reach;
+pub(super) mod rivals;
 pub(super) mod sessions;
 pub(super) mod witnesses;
 
@@ -14,11 +16,14 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use self::pace::Tempo;
+use self::reach::Demand;
 use crate::id::{
     Address, BootId, ChunkId, ClusterId, Durability, Peer, ProcessId, ServerId, SessionId, VolumeId,
 };
 use crate::master::machine::Fx;
-use crate::message::{LogPosition, Medium, Member, Pace, ToServer, Traffic, VolumeCondition, VolumeStatus};
+use crate::message::{
+    Lineage, LogPosition, Medium, Member, Pace, ToServer, Traffic, VolumeCondition, VolumeStatus,
+};
 use crate::reached;
 use crate::time::{Span, Time};
 
@@ -35,6 +40,8 @@ pub(super) struct Registration {
     pub(super) volumes: Vec<VolumeStatus>,
     /// How far the log was of the master that it obeyed last.
     pub(super) obeyed: Option<LogPosition>,
+    /// The history that `obeyed` belongs to.
+    pub(super) lineage: Option<Lineage>,
     /// Whether it says when it has written down whom it obeys.
     pub(super) confirms: bool,
     pub(super) checks_windows: bool,
@@ -169,6 +176,7 @@ pub(super) struct Servers {
     contenders: BTreeMap<ServerId, Registration>,
     epoch: u32,
     sessions: u32,
+    demand: Demand,
 }
 
 impl Servers {
@@ -472,6 +480,7 @@ pub(super) mod tests {
             rack: "rack".to_string(),
             volumes: Vec::new(),
             obeyed: None,
+            lineage: None,
             confirms: true,
             checks_windows: true,
             derives: true,

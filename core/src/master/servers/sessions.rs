@@ -14,8 +14,8 @@ use crate::master::expected;
 use crate::master::levels;
 use crate::master::machine::{Fx, Phase, audit};
 use crate::message::{
-    CHECKS_WINDOWS, CONFIRMS_RUNS, DERIVES, DropReason, FromServer, ReplicaReport, ReplicaState, ToServer,
-    VolumeStatus,
+    CHECKS_WINDOWS, CONFIRMS_RUNS, DERIVES, DropReason, FromServer, PROBES, ReplicaReport, ReplicaState,
+    ToServer, VolumeStatus,
 };
 use crate::reached;
 use crate::time::{Span, Time};
@@ -45,8 +45,12 @@ impl Master {
             obeyed,
             knows,
             paths,
+            lineage,
         } = message
         {
+            if knows & PROBES != 0 {
+                return self.on_probe(now, from, server, cluster, fx);
+            }
             let confirms = knows & CONFIRMS_RUNS != 0;
             let peer = from;
             let asked = Registration {
@@ -59,6 +63,7 @@ impl Master {
                 rack,
                 volumes,
                 obeyed,
+                lineage,
                 confirms,
                 checks_windows: knows & CHECKS_WINDOWS != 0,
                 derives: knows & DERIVES != 0,
@@ -141,7 +146,9 @@ impl Master {
         {
             // It tries the next master.
             if asked.cluster == Some(self.catalog.cluster()) && self.catalog.has_masters() {
-                return self.group.hear_caller(asked.peer, asked.server, asked.obeyed);
+                let is_returning = self.comes_from_mistaken_history(now, &asked);
+                let obeyed = if is_returning { self.catalog.position() } else { asked.obeyed };
+                return self.group.hear_caller(asked.peer, asked.server, obeyed);
             }
             return self.hang_up(asked.peer, fx);
         }
@@ -157,7 +164,7 @@ impl Master {
             return fx.send(asked.peer, ToServer::Declined { reason });
         }
         if asked.cluster == Some(self.log.cluster())
-            && let Some(reason) = self.hear_witness(now, (asked.server, &asked.address), asked.obeyed, fx)
+            && let Some(reason) = self.check_history(now, &asked, fx)
         {
             return fx.send(asked.peer, ToServer::Declined { reason });
         }
@@ -289,13 +296,16 @@ impl Master {
         // Who has what this log does not know must not take it for the right one.
         let is_trusted = self.chunks.locations.has_told_all(server)
             && self.witnesses.outdated().is_none()
+            && !self.awaits_skipped_ids(server)
             && self.group.objector(self.view(now)).is_none();
         let position = if is_trusted { self.catalog.position() } else { None };
         if position.is_some() {
             self.group.on_told(now, server, sequence);
         }
         let (lease_ms, masters) = (self.config.lease_ms, self.master_addresses());
-        fx.send(from, ToServer::HeartbeatAck { sequence, lease_ms, position, masters });
+        let lineage = position.map(|_| self.catalog.lineage());
+        let probe = self.group.wants_probes(self.view(now));
+        fx.send(from, ToServer::HeartbeatAck { sequence, lease_ms, position, masters, lineage, probe });
     }
 
     /// A server that was taken for dead speaks on its old connection.
@@ -333,7 +343,7 @@ impl Master {
             self.take_vote_back(server, chunk);
         }
         if !self.catalog.gave_out(chunk) {
-            if chunk >= self.catalog.next_chunk() {
+            if chunk >= self.catalog.next_chunk() && !self.skip_if_of_mistaken_history(now, server, chunk) {
                 self.hear_of_later(now, server, chunk, fx);
             }
             return;
@@ -353,6 +363,9 @@ impl Master {
             None if replica.state == ReplicaState::Sealed || replica.version > entry.version => {
                 if self.is_accepted(chunk) {
                     return self.take_seal_over(now, chunk, fx);
+                }
+                if self.skip_if_of_mistaken_history(now, server, chunk) {
+                    return;
                 }
                 let what = format!("{chunk} {:?} at {}", replica.state, replica.version);
                 self.hear_of_unknown(server, &what, fx);

@@ -9,6 +9,7 @@ use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
 
+use super::rivals::Returned;
 use crate::config::ms;
 use crate::id::{Address, ChunkId, ClusterId, ServerId};
 use crate::machine::Level;
@@ -39,6 +40,7 @@ pub(in crate::master) struct Witnesses {
     foreign: Option<ClusterId>,
     /// The newest chunk that another log gave out in whose place this one was accepted.
     outranked: ChunkId,
+    pub(super) returned: Returned,
 }
 
 impl Witnesses {
@@ -200,7 +202,7 @@ impl Master {
         }
     }
 
-    fn weigh(&mut self, server: ServerId, speaks_for: bool, what: &str, fx: &mut Fx) {
+    pub(super) fn weigh(&mut self, server: ServerId, speaks_for: bool, what: &str, fx: &mut Fx) {
         self.witnesses.voices.insert(server, speaks_for);
         let are_against = self.witnesses.are_against();
         if are_against && self.witnesses.outdated.is_none() {

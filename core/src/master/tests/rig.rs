@@ -366,6 +366,7 @@ impl Rig {
             rack: server.rack.to_string(),
             volumes: server.volumes,
             obeyed: server.obeyed,
+            lineage: None,
             knows: self.knows,
             paths: Vec::new(),
         };

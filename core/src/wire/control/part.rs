@@ -9,11 +9,11 @@ use crate::message::{
     AccessStatus, Backlog, Changed, Chore, ChunkUser, ChunkUsers, ClassProgress, ClassStatus, ClusterStatus,
     ColdStatus, Deletion, DiffPlace, Difference, DifferenceKind, DropReason, Edit, Edited, ExtentPlan,
     FileKind, FilePlan, FileStatus, FileToDelete, Finding, Grant, GroupMember, GroupPlan, GroupProblem,
-    Invitation, Keeping, LentChange, LivePart, Loan, Lock, LockKind, LockPlace, LogPosition, MasterStatus,
-    Medium, Member, MemberStatus, Numbers, Pace, Pack, PartPlace, Period, PeriodKind, Piece, Problem, Recall,
-    Replaces, ReplicaPlace, ReplicaReport, ReplicaState, Schedule, ScheduleStatus, SealedChunk, ServerStatus,
-    SnapshotStatus, Step, StorageClass, StorageOptions, Stranger, Stray, Term, Traffic, TrashEntry, UserKind,
-    VolumeCondition, VolumeStatus, Vote, WriterMark, Xattr,
+    Invitation, Keeping, LentChange, Lineage, LivePart, Loan, Lock, LockKind, LockPlace, LogPosition,
+    MasterStatus, Medium, Member, MemberStatus, Numbers, Pace, Pack, PartPlace, Period, PeriodKind, Piece,
+    Problem, Recall, Replaces, ReplicaPlace, ReplicaReport, ReplicaState, Schedule, ScheduleStatus,
+    SealedChunk, ServerStatus, SnapshotStatus, Step, StorageClass, StorageOptions, Stranger, Stray, Term,
+    Traffic, TrashEntry, UserKind, VolumeCondition, VolumeStatus, Vote, WriterMark, Xattr,
 };
 use crate::wire::{proto, shape};
 
@@ -199,6 +199,7 @@ record!(
 );
 record!(Finding = proto::Finding { chunk, path, problem, good, goal, class, lacks_racks, in_group } max 10_000);
 record!(LogPosition = proto::LogPosition { run, began, index });
+record!(Lineage = proto::Lineage { accepted, changed });
 record!(Incarnation = proto::Incarnation { volume, boot, process });
 record!(ReplicaReport = proto::ReplicaReport { chunk, volume, version, length, crc, state } max 100_000);
 

@@ -8,7 +8,7 @@ variants! {
     FromServer = proto::FromServer, proto::from_server::Body;
     unit ;
     value ReplicaChanged;
-    Register(proto::from_server::Register) { server, cluster, boot, process, address, rack, volumes, obeyed, knows, paths }
+    Register(proto::from_server::Register) { server, cluster, boot, process, address, rack, volumes, obeyed, knows, paths, lineage }
     Heartbeat(proto::from_server::Heartbeat) { sequence, acked, volumes, load, traffic, written, pace }
     BlockReport(proto::from_server::BlockReport) { report, replicas, last }
     Vote(proto::from_server::FenceVote) { chunk, version, incarnation, vote, marks }
@@ -28,7 +28,7 @@ variants! {
     Keys(proto::to_server::Keys) { keys, closed }
     Refused(proto::to_server::Refused) { reason }
     Declined(proto::to_server::Declined) { reason }
-    HeartbeatAck(proto::to_server::HeartbeatAck) { sequence, lease_ms, position, masters }
+    HeartbeatAck(proto::to_server::HeartbeatAck) { sequence, lease_ms, position, masters, lineage, probe }
     Fence(proto::to_server::Fence) { chunk, version, incarnation, durability, awaits }
     Complete(proto::to_server::Complete) { chunk, version, incarnation, length, crc, sources, marks, tokens }
     Measure(proto::to_server::Measure) { chunk, version, question }

@@ -153,6 +153,7 @@ impl Catalog {
             | Change::Start {}
             | Change::Adopt {}
             | Change::Accept { .. }
+            | Change::SkipChunkIds { .. }
             | Change::Tell {}
             | Change::Windows {}
             | Change::Raise { .. }

@@ -143,6 +143,7 @@ impl Door<'_> {
             | Change::Start {}
             | Change::Adopt {}
             | Change::Accept { .. }
+            | Change::SkipChunkIds { .. }
             | Change::Tell {}
             | Change::Windows {}
             | Change::Raise { .. }

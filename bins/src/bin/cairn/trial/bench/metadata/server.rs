@@ -110,6 +110,7 @@ impl Server {
             rack: String::new(),
             volumes: vec![volume],
             obeyed: None,
+            lineage: None,
             knows: 0,
             paths: Vec::new(),
         });

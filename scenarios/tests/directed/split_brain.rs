@@ -1,0 +1,276 @@
+//! `--accept-backup` on one of several masters: by mistake, while the others serve behind a partition, and rightly, when they are down.
+
+use scenarios::masters::master_name;
+
+use super::masters::mkdir;
+use super::*;
+
+const SERVERS: usize = 5;
+/// Files with one replica each, so that some exist only on the accepted master's side.
+const SINGLES: u32 = 6;
+
+/// What is restarted when the partition heals.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Restart {
+    Nothing,
+    /// The majority's masters, one after the other.
+    Rolling,
+    /// The majority's masters and all chunkservers. The chunkservers return first, and find only the accepted master.
+    Everything,
+    /// The same, but the accepted side is switched off first, so the masters never meet.
+    WithoutAcceptedSide,
+}
+
+/// One variation of the mistake.
+#[derive(Clone, Copy, Debug)]
+struct Mistake {
+    masters: usize,
+    /// Blank masters that are added to the accepted one.
+    blanks: usize,
+    /// Chunkservers on its side of the partition.
+    servers: usize,
+    restart: Restart,
+    /// How far its clock is ahead.
+    skew_ms: u64,
+}
+
+fn cluster_of(masters: usize) -> Shape {
+    Shape { masters, servers: (0..SERVERS as u64).map(|i| ServerShape::new(i, 1)).collect(), ..shape() }
+}
+
+fn single_replica() -> Storage {
+    Storage { replication: 1, quorum: 1, ..storage() }
+}
+
+async fn put_single(client: &ClientHandle, path: &str, number: u32) {
+    let put = Operation::put(path, content(number, 1_000), true, 16_384, single_replica());
+    let outcome = perform(client, &put).await;
+    assert!(matches!(outcome, Outcome::Stored { .. }), "put {path}: {outcome:?}");
+}
+
+async fn append(client: &ClientHandle, first: u32) -> Outcome {
+    let (path, lengths) = ("/log".to_owned(), vec![100]);
+    perform(
+        client,
+        &Operation::Append { path, first, lengths, storage: storage(), at_once: false, alone: false },
+    )
+    .await
+}
+
+async fn until_served(client: &ClientHandle, path: &str) {
+    let mut result = mkdir(client, path).await;
+    for _ in 0..3 {
+        if result.is_err() {
+            result = mkdir(client, path).await;
+        }
+    }
+    result.unwrap_or_else(|error| panic!("mkdir {path}: {error}"));
+}
+
+async fn accept_backup(stage: &Stage, name: &str) {
+    stage.world.kill(name);
+    stage.world.accept_backup(name);
+    stage.until("the backup is accepted", || !stage.world.is_up(name)).await;
+    assert_eq!(stage.world.failures(), []);
+    stage.world.restart(name);
+}
+
+/// Starts blank masters that reach none of `hidden`, and has client 1 add them.
+async fn add_blanks(stage: &Stage, count: usize, hidden: &[String]) -> Vec<String> {
+    let names: Vec<String> = (0..count).map(|i| master_name(stage.cluster.shape.masters + i)).collect();
+    for name in &names {
+        stage.world.start_joining_master(name, stage.cluster.shape.master.clone());
+        stage.world.partition(&[name], hidden);
+        let add = MasterRequest::AddMaster { address: Address::new(name), votes: true };
+        master(&stage.cluster.clients[1], add).await.expect("the accepted master adds a blank one");
+        stage.pass(1_000).await;
+    }
+    names
+}
+
+async fn delete_permanently(client: &ClientHandle, path: String) {
+    let deleted = master(client, MasterRequest::Delete { path, recursive: false }).await;
+    let Ok(MasterReply::Trashed(entry)) = deleted else { panic!("{deleted:?}") };
+    master(client, MasterRequest::PurgeTrash { entries: vec![entry] }).await.expect("the trash is purged");
+}
+
+async fn restart_at_heal(stage: &Stage, restart: Restart, majority: &[String], accepted: &[String]) {
+    let (world, servers) = (&stage.world, stage.cluster.server_names());
+    match restart {
+        Restart::Nothing => world.heal_all(),
+        Restart::Rolling => {
+            for name in majority {
+                stage.pass(3_000).await;
+                world.kill_and_restart(name);
+            }
+            world.heal_all();
+        }
+        Restart::Everything | Restart::WithoutAcceptedSide => {
+            if restart == Restart::WithoutAcceptedSide {
+                accepted.iter().for_each(|name| world.kill(name));
+            }
+            majority.iter().chain(&servers).for_each(|name| world.kill(name));
+            world.heal_all();
+            servers.iter().for_each(|name| world.restart(name));
+            stage.pass(5_000).await;
+            for name in majority {
+                world.restart(name);
+                stage.pass(3_000).await;
+            }
+        }
+    }
+}
+
+/// The majority must keep running with all its data, and the accepted side must stop.
+fn expect_majority_to_win(seed: u64, mistake: Mistake) {
+    tell_on(seed, cluster_of(mistake.masters), false, async move |stage| {
+        let (world, cluster) = (&stage.world, &stage.cluster);
+        let (near, far) = (&cluster.clients[0], &cluster.clients[1]);
+        for number in 0..SINGLES {
+            put_single(near, &format!("/single-{number}"), number).await;
+        }
+        append(near, 0).await;
+        let mut majority = cluster.masters();
+        majority.sort_by_key(|name| *name != cluster.leader());
+        let cut_off = majority.split_off(mistake.masters / 2 + 1);
+        let mut far_side = [&cut_off[..], &cluster.server_names()[..mistake.servers]].concat();
+        far_side.push(far.name().to_owned());
+        let near_side = stage.all_but(|node| far_side.iter().any(|name| name == node));
+        world.partition(&far_side, &near_side);
+        stage.pass(3_000).await;
+
+        if mistake.skew_ms > 0 {
+            world.jump_clock(&cut_off[0], Span::from_ms(mistake.skew_ms));
+        }
+        accept_backup(&stage, &cut_off[0]).await;
+        until_served(far, "/far").await;
+        let mut accepted = add_blanks(&stage, mistake.blanks, &near_side).await;
+        accepted.push(cut_off[0].clone());
+        put_single(far, "/far/file", 100).await;
+        // With enough members of the log's open chunk, this side can seal it.
+        world.kill_and_restart(&far_side[cut_off.len()]);
+        append(far, 100).await;
+        for number in 0..SINGLES {
+            delete_permanently(far, format!("/single-{number}")).await;
+        }
+        stage.pass(3_000).await;
+        until_served(near, "/near").await;
+        stage.pass(4_000).await;
+
+        restart_at_heal(&stage, mistake.restart, &majority, &accepted).await;
+        let is_stopped = || accepted.iter().all(|name| !world.is_up(name));
+        stage.until(&format!("{mistake:?}: the accepted side stops"), is_stopped).await;
+        // The second round shows that the next leader accepts the chunkservers, too.
+        for round in 0..2 {
+            assert!(
+                cluster.until_ready(Span::from_ms(30_000)).await,
+                "{mistake:?}: {:?}",
+                stage.status().await
+            );
+            stage.pass(4_000).await;
+            stage.ask(MasterRequest::Stat { path: "/near".into() }).await;
+            for number in 0..SINGLES {
+                stage.expect(&format!("/single-{number}"), content(number, 1_000)).await;
+            }
+            stage.put("/after", content(200 + round, CHUNK)).await;
+            let appended = append(near, 200 + round).await;
+            let is_placed = matches!(&appended, Outcome::Appended(placed) if placed[0].is_some());
+            assert!(is_placed, "{mistake:?}: {appended:?}");
+            for name in majority.iter().chain(&cut_off[1..]) {
+                assert_eq!(world.state(name), NodeState::Up, "{mistake:?}: {name}");
+            }
+            world.kill_and_restart(&cluster.leader());
+        }
+    });
+}
+
+const SIMPLE: Mistake = Mistake { masters: 3, blanks: 1, servers: 1, restart: Restart::Rolling, skew_ms: 0 };
+
+#[test]
+fn the_majority_wins_however_many_masters_were_added_to_the_accepted_one() {
+    for (blanks, restart) in
+        [(0, Restart::Everything), (1, Restart::Rolling), (2, Restart::Nothing), (2, Restart::Everything)]
+    {
+        expect_majority_to_win(1, Mistake { blanks, restart, ..SIMPLE });
+    }
+}
+
+#[test]
+fn a_master_that_was_cut_off_with_the_accepted_one_rejoins_the_majority_of_five() {
+    for restart in [Restart::Rolling, Restart::Everything] {
+        expect_majority_to_win(2, Mistake { masters: 5, blanks: 2, servers: 2, restart, ..SIMPLE });
+    }
+}
+
+#[test]
+fn the_majority_wins_when_most_chunkservers_followed_the_accepted_master() {
+    for (servers, restart) in
+        [(3, Restart::Nothing), (4, Restart::WithoutAcceptedSide), (SERVERS, Restart::Everything)]
+    {
+        expect_majority_to_win(3, Mistake { servers, restart, ..SIMPLE });
+    }
+}
+
+#[test]
+fn the_majority_wins_when_the_clock_of_the_accepted_master_is_ahead() {
+    expect_majority_to_win(
+        4,
+        Mistake { blanks: 0, restart: Restart::Everything, skew_ms: 300_000, ..SIMPLE },
+    );
+}
+
+#[test]
+fn masters_that_were_down_stop_when_they_return_and_the_accepted_group_keeps_serving() {
+    for (masters, blanks) in [(3, 0), (3, 2), (5, 2)] {
+        tell_on(5, cluster_of(masters), false, async move |stage| {
+            let (world, cluster) = (&stage.world, &stage.cluster);
+            let mut lost = cluster.masters();
+            lost.sort_by_key(|name| *name != cluster.leader());
+            let survivor = lost.pop().expect("a follower");
+            // The survivor lags, so the others have committed more than it has.
+            world.kill(&survivor);
+            until_served(&cluster.clients[0], "/given-up").await;
+            stage.pass(2_000).await;
+            lost.iter().for_each(|name| world.kill(name));
+            accept_backup(&stage, &survivor).await;
+            until_served(&cluster.clients[1], "/accepted").await;
+            let mut group = add_blanks(&stage, blanks, &[]).await;
+            group.push(survivor);
+            lost.iter().for_each(|name| world.restart(name));
+            for number in 0..10 {
+                mkdir(&cluster.clients[1], &format!("/accepted/{number}"))
+                    .await
+                    .expect("the accepted group serves");
+                stage.pass(500).await;
+            }
+            for name in &lost {
+                assert!(matches!(world.state(name), NodeState::Halted { failed: false, .. }), "{name} runs");
+            }
+            assert!(group.iter().all(|name| world.is_up(name)));
+        });
+    }
+}
+
+#[test]
+fn older_chunks_are_deleted_only_after_the_hold() {
+    let mut shape = cluster_of(3);
+    shape.master.accept_backup_hold_ms = 20_000;
+    tell_on(6, shape, false, async move |stage| {
+        let (world, cluster) = (&stage.world, &stage.cluster);
+        let client = &cluster.clients[0];
+        let replicas =
+            || cluster.server_names().iter().map(|name| cluster.chunk_files(name).len()).sum::<usize>();
+        put_single(client, "/old", 1).await;
+        let survivor = cluster.leader();
+        cluster.masters().iter().for_each(|name| world.kill(name));
+        accept_backup(&stage, &survivor).await;
+        until_served(client, "/accepted").await;
+        put_single(client, "/new", 2).await;
+        for path in ["/old", "/new"] {
+            delete_permanently(client, path.into()).await;
+        }
+        stage.pass(8_000).await;
+        assert_eq!(replicas(), 1, "only the chunk from before the acceptance is held");
+        stage.until("the hold ends", || replicas() == 0).await;
+    });
+}
