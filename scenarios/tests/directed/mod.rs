@@ -13,6 +13,7 @@ mod memory;
 mod puppet;
 mod restart;
 mod slow;
+mod split_brain;
 mod stage;
 
 use std::collections::BTreeMap;
