@@ -113,3 +113,17 @@ tests:
         exp_samples:
           - {labels: 'ALERTS{alertname="CairnGroupsHurt", alertstate="firing", severity="warning", job="cairn-master", instance="stuck"}', value: 1}
           - {labels: 'ALERTS{alertname="CairnCodingFails", alertstate="firing", severity="warning", job="cairn-master", instance="stuck"}', value: 1}
+  - name: stripes at risk alert if their number does not fall, and soon if one more failure loses data
+    interval: 1m
+    input_series:
+      - {series: 'cairn_master_at_risk_stripes{job="cairn-master", instance="restoring"}', values: '0x40 900-1x100'}
+      - {series: 'cairn_master_at_risk_stripes{job="cairn-master", instance="blocked"}', values: '0x40 9x100'}
+      - {series: 'cairn_master_stripe_server_tolerance{job="cairn-master", instance="restoring"}', values: '2x40 0x2 1x100'}
+      - {series: 'cairn_master_stripe_server_tolerance{job="cairn-master", instance="blocked"}', values: '2x40 0x100'}
+    promql_expr_test:
+      - {expr: 'count(ALERTS{alertstate="firing"})', eval_time: 50m, exp_samples: [{labels: '{}', value: 1}]}
+      - expr: 'ALERTS{alertstate="firing"}'
+        eval_time: 100m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="CairnStripesAtRisk", alertstate="firing", severity="warning", job="cairn-master", instance="blocked"}', value: 1}
+          - {labels: 'ALERTS{alertname="CairnStripesWithoutRedundancy", alertstate="firing", severity="critical", job="cairn-master", instance="blocked"}', value: 1}

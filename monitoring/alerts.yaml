@@ -44,7 +44,7 @@ groups:
         annotations:
           summary: >-
             {{ $value }} chunks have no readable replica. Bring the chunkservers and disks back that `cairn status` shows as dead, lost or missing, and
-            wipe nothing before; `cairn fsck` names the files.
+            wipe nothing before; `cairn fsck` names the files, and says which chunks are corrupt instead.
       - alert: CairnRepairStuck
         expr: >-
           cairn_master_under_replicated_chunks > cairn_master_missing_chunks and cairn_master_copies == 0
@@ -66,6 +66,25 @@ groups:
           summary: >-
             {{ $value }} groups of cold data survive fewer losses than they should, and they don't get fewer. `cairn fsck` says whether members are
             lost or share a chunkserver; each needs one of its own, with room. Bring chunkservers back or add one.
+      - alert: CairnStripesWithoutRedundancy
+        expr: cairn_master_stripe_server_tolerance == 0 unless on (job, instance) cairn_master_leads == 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            The loss of one more chunkserver would destroy erasure-coded data. Do not stop any. `cairn status` says whether a repair is running, or
+            why none can; bring chunkservers back, add some, or free space.
+      - alert: CairnStripesAtRisk
+        expr: >-
+          cairn_master_at_risk_stripes > 0 and cairn_master_at_risk_stripes >= cairn_master_at_risk_stripes offset 30m
+          unless on (job, instance) cairn_master_leads == 0
+        # Longer than `cold_repair_delay_ms`.
+        for: 45m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            {{ $value }} stripes survive fewer chunkserver or rack failures than guaranteed, and their number is not falling. The first line of
+            `cairn status` says which failure would lose data, and what keeps the master from restoring the tolerance.
       - alert: CairnCodingFails
         # Each chunkserver that dies ends a few.
         expr: increase(cairn_master_derive_errors_total[15m]) > 0

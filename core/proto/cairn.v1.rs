@@ -2717,6 +2717,9 @@ pub struct ExtentPlan {
     /// Of a chunk that is coded.
     #[prost(message, optional, tag = "7")]
     pub group: ::core::option::Option<GroupPlan>,
+    /// If `replicas` is empty: how many replicas on live chunkservers are corrupt.
+    #[prost(uint32, tag = "40")]
+    pub corrupt: u32,
 }
 /// How many data and parity chunks a group has.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2760,7 +2763,7 @@ pub struct Term {
     #[prost(bytes = "vec", tag = "4")]
     pub tokens: ::prost::alloc::vec::Vec<u8>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ColdStatus {
     /// Of new groups; without one, why there are none.
     #[prost(message, optional, tag = "1")]
@@ -2793,6 +2796,50 @@ pub struct ColdStatus {
     /// Lost members that were made again since this master leads.
     #[prost(uint64, tag = "12")]
     pub derived: u64,
+    /// The failures that every stripe survives now, and those that it should survive.
+    #[prost(message, optional, tag = "40")]
+    pub tolerance: ::core::option::Option<FaultTolerance>,
+    #[prost(message, optional, tag = "41")]
+    pub guaranteed: ::core::option::Option<FaultTolerance>,
+    #[prost(message, optional, tag = "42")]
+    pub risk: ::core::option::Option<StripeRisk>,
+    /// The codes of existing stripes.
+    #[prost(message, repeated, tag = "43")]
+    pub codes: ::prost::alloc::vec::Vec<Code>,
+    /// Fault tolerances are still being computed after a change in the cluster.
+    #[prost(bool, tag = "44")]
+    pub assessing: bool,
+}
+/// How many chunkservers, or alternatively racks, can fail at once without data loss.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FaultTolerance {
+    #[prost(uint32, tag = "1")]
+    pub servers: u32,
+    #[prost(uint32, tag = "2")]
+    pub racks: u32,
+}
+/// Stripes that are below their guaranteed fault tolerance.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StripeRisk {
+    #[prost(uint64, tag = "1")]
+    pub stripes: u64,
+    #[prost(uint64, tag = "2")]
+    pub bytes: u64,
+    /// Those that survive too few chunkserver failures, and those that a rack failure would destroy.
+    #[prost(uint64, tag = "3")]
+    pub by_servers: u64,
+    #[prost(uint64, tag = "4")]
+    pub by_rack: u64,
+    /// Examples of failures that would destroy data.
+    #[prost(string, repeated, tag = "5")]
+    pub fatal_servers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "6")]
+    pub fatal_rack: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(bool, tag = "7")]
+    pub is_moving: bool,
+    /// Why the master cannot restore the tolerance.
+    #[prost(string, optional, tag = "8")]
+    pub obstacle: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplicaPlace {
@@ -2924,6 +2971,12 @@ pub struct ClusterStatus {
     pub recalls: ::prost::alloc::vec::Vec<Recall>,
     #[prost(message, optional, tag = "50")]
     pub cold: ::core::option::Option<ColdStatus>,
+    /// Missing chunks that have a corrupt replica on a live chunkserver.
+    #[prost(uint64, tag = "140")]
+    pub corrupt: u64,
+    /// Until the master can start the next repair.
+    #[prost(uint64, optional, tag = "141")]
+    pub next_repair_ms: ::core::option::Option<u64>,
 }
 /// Who is let in.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3189,6 +3242,12 @@ pub struct Finding {
     /// What is wrong with it as a member of a group.
     #[prost(enumeration = "GroupProblem", optional, tag = "8")]
     pub in_group: ::core::option::Option<i32>,
+    /// A live chunkserver has a corrupt replica of it.
+    #[prost(bool, tag = "40")]
+    pub corrupt: bool,
+    /// Of its stripe.
+    #[prost(message, optional, tag = "41")]
+    pub tolerance: ::core::option::Option<FaultTolerance>,
 }
 /// What a replica's promises hang on.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -64,6 +64,8 @@ pub struct Birth {
     pub joins: bool,
     /// What its volumes are made of.
     pub media: Vec<Option<Medium>>,
+    /// The rack that an operator has given a chunkserver since its first start.
+    pub rack: Option<String>,
 }
 
 impl Birth {
@@ -81,7 +83,7 @@ impl Birth {
             boot: self.boot,
             process: self.process,
             address: self.address.clone(),
-            rack: rack.to_owned(),
+            rack: self.rack.as_deref().unwrap_or(rack).to_owned(),
             masters,
             volumes,
             paths: Vec::new(),
@@ -192,6 +194,8 @@ pub(crate) struct Node {
     pub(crate) is_ready: bool,
     /// Whether the next process is a master that goes on with an older log.
     pub(crate) accepts_backup: bool,
+    /// See [`Birth::rack`].
+    pub(crate) rack: Option<String>,
     /// What its settings say of a blank directory.
     pub(crate) joins: bool,
     /// When its machine asked to be woken last, by its own clock, and when that is.
@@ -234,7 +238,17 @@ impl Node {
         let (boot, process, address) = (self.boot, self.process, Address(self.name.clone()));
         let (accepts_backup, joins) = (self.accepts_backup, self.joins);
         let media = self.volumes.iter().map(|volume| volume.medium).collect();
-        Birth { seed: 0, boot, process, wall: WallClock { at_zero }, address, accepts_backup, joins, media }
+        Birth {
+            seed: 0,
+            boot,
+            process,
+            wall: WallClock { at_zero },
+            address,
+            accepts_backup,
+            joins,
+            media,
+            rack: self.rack.clone(),
+        }
     }
 
     /// Whether this is a sync, and hangs.

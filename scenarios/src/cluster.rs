@@ -247,10 +247,15 @@ impl Cluster {
 
     /// Names of the chunkservers in a rack.
     pub fn servers_of_rack(&self, rack: &str) -> Vec<String> {
-        let first = self.shape.servers.iter().map(|server| server.rack.clone());
-        let racks: Vec<String> = first.chain(lock(&self.memory).joined.iter().cloned()).collect();
+        let racks = self.initial_racks();
         let here = |i: &usize| racks.get(*i).is_some_and(|its| its == rack);
         (0..racks.len()).filter(here).map(server_name).collect()
+    }
+
+    /// The rack that each chunkserver was first started in, in the order of their names.
+    pub(crate) fn initial_racks(&self) -> Vec<String> {
+        let first = self.shape.servers.iter().map(|server| server.rack.clone());
+        first.chain(lock(&self.memory).joined.iter().cloned()).collect()
     }
 
     /// The rack of a server that was there from the start.

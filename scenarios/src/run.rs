@@ -304,6 +304,8 @@ async fn story(world: World, plan: Plan, violations: Violations, watch: impl FnO
         }
     }
     once::check(&cluster, &violations);
+    // Last, because the cluster does not get its servers back.
+    groups::shrinking::check(&cluster, &plan, &violations).await;
     (figures.ordered, figures.undecided) = (judgement.calls as u64, judgement.undecided as u64);
     figures
 }

@@ -497,6 +497,7 @@ impl ReadCall {
         }
         if cx.now >= self.progress + cx.patience() {
             let error = self.trouble.take().unwrap_or(ClientError::NoReplica(piece.extent.chunk.chunk));
+            let error = piece.extent.corruption().unwrap_or(error);
             return self.fail(cx, sources, error);
         }
         self.retry_at = Some(cx.now + pause(self.attempt, cx.config.retry_ms, cx.rng));

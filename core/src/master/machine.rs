@@ -93,7 +93,7 @@ impl Machine for Master {
             let outcome = self.log.advance(now);
             self.take_log_outcome(now, outcome, fx);
         }
-        if self.chunks.locations.has_touched_groups() {
+        if self.has_stripes_to_assess() {
             self.judge_replicas(now);
         }
     }
@@ -182,6 +182,7 @@ impl Master {
             self.settle_acceptance(now);
             self.compare_servers(now, fx);
             self.compare_media();
+            self.compare_layout(now);
             self.measure_backlog(now);
             let sessions = self.servers.iter().filter_map(|(id, server)| Some((id, server.peer.clone()?)));
             for (peer, keys) in self.access.turn_keys(now, sessions) {
@@ -437,7 +438,7 @@ impl Master {
                     }
                 }
             }
-            Event::Drain(server, draining) => self.on_drain(server, draining, fx),
+            Event::Drain(server, draining) => self.on_drain(now, server, draining, fx),
             Event::Revoked(name) => self.on_revoked(now, &name, fx),
         }
     }

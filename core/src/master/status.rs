@@ -7,6 +7,7 @@ use super::Master;
 use super::catalog::{Chunk, OpenChunk, Owner, resolve_options};
 use super::chunks::locations::Replica;
 use super::machine::Phase;
+use super::outlook::put_risk_metrics;
 use super::servers::Server;
 use crate::config::ms;
 use crate::error::MasterError;
@@ -140,7 +141,9 @@ impl Master {
             snapshot_trouble,
             snapshot_trouble_since,
             few_racks: self.chunks.racks.len() + self.chunks.health.harm.few_racks,
-            cold: Some(self.cold_status()),
+            cold: Some(self.cold_status(now)),
+            corrupt: if missing > 0 { self.corrupt_chunks().min(missing) } else { 0 },
+            next_repair_ms: self.next_repair(now).map(|at| at.since(now).as_ms()),
             recalls: self.recalls(now),
         }
     }
@@ -231,6 +234,8 @@ impl Master {
                 class: Some(class.while_young()),
                 lacks_racks: 0,
                 in_group: None,
+                corrupt: false,
+                tolerance: None,
             })
         }));
         MasterReply::Findings { findings, next: next.map(|file| ChunkId(OF_FILES + file.0)) }
@@ -315,7 +320,9 @@ impl Master {
         };
         // Earlier releases know no class `cold`.
         let (path, class) = (self.catalog.chunk_path(chunk), Some(entry.class.while_young()));
-        Some(Finding { chunk, path, problem, good, goal, class, lacks_racks, in_group })
+        let corrupt = self.corrupt_replicas(chunk) > 0;
+        let tolerance = entry.group.and_then(|(stripe, _)| self.stripe_tolerance(stripe));
+        Some(Finding { chunk, path, problem, good, goal, class, lacks_racks, in_group, corrupt, tolerance })
     }
 
     pub(super) fn metrics(&self, now: Time) -> Metrics {
@@ -490,6 +497,9 @@ impl Master {
         };
         for (kind, name, help, value) in figures.iter().chain(of_group) {
             put(&mut metrics, *kind, name, help, *value);
+        }
+        if !self.group.follows(now) {
+            put_risk_metrics(&mut metrics, &status);
         }
         metrics
     }

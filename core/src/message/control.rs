@@ -574,6 +574,20 @@ pub struct ExtentPlan {
     pub replicas: Vec<ReplicaPlace>,
     /// Of a chunk that is coded.
     pub group: Option<Box<GroupPlan>>,
+    /// If `replicas` is empty: how many replicas on live chunkservers are corrupt.
+    pub corrupt: u8,
+}
+
+impl ExtentPlan {
+    /// The error of a failed read if the chunk is corrupt, so that the user does not look for absent chunkservers.
+    pub fn corruption(&self) -> Option<crate::error::ClientError> {
+        (self.corrupt > 0).then(|| crate::error::ClientError::Unreadable {
+            chunk: self.chunk.chunk,
+            tried: self.corrupt.into(),
+            last: "the chunk is corrupt (damaged on disk), and too few intact copies or shards are available to rebuild it; see `cairn fsck`"
+                .into(),
+        })
+    }
 }
 
 /// A replica and how to reach it.

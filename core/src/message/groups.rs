@@ -72,6 +72,48 @@ pub struct ColdStatus {
     pub parity_bytes: u64,
     /// What chunks take that nobody needs but their groups.
     pub dead_bytes: u64,
+    /// The failures that every stripe survives now. `None` without stripes, while `assessing`, and from older masters.
+    pub tolerance: Option<FaultTolerance>,
+    /// The failures that every stripe should survive.
+    pub guaranteed: Option<FaultTolerance>,
+    /// The stripes that survive fewer failures than they should, if there are any.
+    pub risk: Option<StripeRisk>,
+    /// The codes of existing stripes.
+    pub codes: Vec<Code>,
+    /// Whether the master is still computing fault tolerances after a change in the cluster.
+    pub assessing: bool,
+}
+
+/// How many simultaneous failures lose no data, whichever chunkservers or racks fail. Lower values sort first, chunkservers before racks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "building"), non_exhaustive)]
+pub struct FaultTolerance {
+    /// The number of chunkservers.
+    pub servers: u8,
+    /// Alternatively, the number of whole racks.
+    pub racks: u8,
+}
+
+/// Stripes that are below their guaranteed fault tolerance.
+#[derive(Clone, Debug, Default, PartialEq, Hash, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "building"), non_exhaustive)]
+pub struct StripeRisk {
+    /// How many there are.
+    pub stripes: u64,
+    /// The bytes of their data chunks.
+    pub bytes: u64,
+    /// Those that survive fewer chunkserver failures than they have parity shards.
+    pub by_servers: u64,
+    /// Those that a rack failure would destroy, in a cluster with several racks.
+    pub by_rack: u64,
+    /// A smallest set of chunkservers whose loss would destroy data. Empty if `by_servers` is 0.
+    pub fatal_servers: Vec<Address>,
+    /// A rack whose loss would destroy data.
+    pub fatal_rack: Option<String>,
+    /// Whether shards of the most endangered stripes are being copied.
+    pub is_moving: bool,
+    /// Why the master cannot restore the tolerance, and what the operator can do.
+    pub obstacle: Option<String>,
 }
 
 /// What is wrong with a chunk as a member of its group.

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::Role;
 use crate::id::{Address, ChunkId, ClusterId, ServerId, VolumeId};
-use crate::message::{ColdStatus, GroupPlan, GroupProblem, StorageClass};
+use crate::message::{ColdStatus, FaultTolerance, GroupPlan, GroupProblem, StorageClass};
 use crate::time::UnixMs;
 
 /// The cluster's state, in figures.
@@ -101,6 +101,10 @@ pub struct ClusterStatus {
     pub cold: Option<Box<ColdStatus>>,
     /// Who waits for directories that mounts have on loan.
     pub recalls: Vec<super::Recall>,
+    /// Missing chunks that have a corrupt replica on a live chunkserver. A lower bound if there are very many.
+    pub corrupt: u64,
+    /// Milliseconds until the master can start the next repair. `None` if there is nothing that it can repair, and from older masters.
+    pub next_repair_ms: Option<u64>,
 }
 
 impl ClusterStatus {
@@ -387,6 +391,10 @@ pub struct Finding {
     pub lacks_racks: u8,
     /// What is wrong with it as a member of a group: [`Problem::UnderReplicated`], too.
     pub in_group: Option<GroupProblem>,
+    /// Whether a live chunkserver has a corrupt replica of it.
+    pub corrupt: bool,
+    /// The fault tolerance of its stripe, if it is in one.
+    pub tolerance: Option<FaultTolerance>,
 }
 
 /// What can be wrong with a chunk.

@@ -54,9 +54,9 @@ pub use cairn_core::id::Durability;
 pub use cairn_core::id::{Address, ChunkId, FileId, ServerId, TrashId, UploadId};
 pub use cairn_core::message::{
     Backlog, Chore, ChunkUser, ChunkUsers, ClassProgress, ClassStatus, ClusterStatus, ColdStatus, Difference,
-    DifferenceKind, FileKind, FileStatus, Finding, GroupMember, GroupPlan, GroupProblem, Identity, Keeping,
-    MasterReply, MasterRequest, MemberStatus, Period, PeriodKind, Replaces, Schedule, ScheduleStatus,
-    SnapshotStatus, StorageClass, Stray, TrashEntry, UserKind,
+    DifferenceKind, FaultTolerance, FileKind, FileStatus, Finding, GroupMember, GroupPlan, GroupProblem,
+    Identity, Keeping, MasterReply, MasterRequest, MemberStatus, Period, PeriodKind, Replaces, Schedule,
+    ScheduleStatus, SnapshotStatus, StorageClass, Stray, StripeRisk, TrashEntry, UserKind,
 };
 pub use cairn_core::time::UnixMs;
 pub use cairn_settings::{ClientOptions, ConfigError};

@@ -1,6 +1,6 @@
 //! A cluster's state as JSON, as `cairn status --json` prints it and `/status.json` begins.
 
-use cairn_core::message::{ClusterStatus, MasterStatus, Medium, Stranger};
+use cairn_core::message::{ClusterStatus, FaultTolerance, MasterStatus, Medium, Stranger};
 use serde_json::{Value, json};
 
 use super::words::{condition_word, headline, health, server_state};
@@ -68,12 +68,26 @@ pub fn cluster_json(status: &ClusterStatus) -> Value {
 /// How cold data is coded, and how much of it; null from a master that knows of none.
 pub fn cold_json(status: &ClusterStatus) -> Value {
     let Some(cold) = &status.cold else { return Value::Null };
+    let risk = cold.risk.as_ref().map(|risk| {
+        json!({
+            "stripes": risk.stripes, "bytes": risk.bytes, "by_servers": risk.by_servers, "by_rack": risk.by_rack,
+            "fatal_servers": risk.fatal_servers.iter().map(ToString::to_string).collect::<Vec<_>>(),
+            "fatal_rack": risk.fatal_rack, "obstacle": risk.obstacle, "next_repair_ms": status.next_repair_ms,
+        })
+    });
     json!({
+        "tolerance": cold.tolerance.map(tolerance_json), "guaranteed": cold.guaranteed.map(tolerance_json), "at_risk": risk,
+        "codes": cold.codes.iter().map(ToString::to_string).collect::<Vec<_>>(),
         "code": cold.code.map(|code| code.to_string()), "why_not": cold.code.is_none().then_some(&cold.why_not),
         "groups": cold.groups, "hurt": cold.hurt, "too_wide": cold.too_wide, "making": cold.making, "widest": cold.widest,
         "derived": cold.derived, "coded_bytes": cold.coded_bytes, "saved_bytes": cold.saved_bytes,
         "parity_bytes": cold.parity_bytes, "dead_member_bytes": cold.dead_bytes,
     })
+}
+
+/// How many chunkservers, or alternatively racks, can fail without data loss.
+pub fn tolerance_json(tolerance: FaultTolerance) -> Value {
+    json!({ "servers": tolerance.servers, "racks": tolerance.racks })
 }
 
 /// A master's state.

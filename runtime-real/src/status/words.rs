@@ -2,6 +2,8 @@
 
 use cairn_core::message::{ClusterStatus, MasterStatus, Medium, ServerStatus, VolumeCondition, VolumeStatus};
 
+use super::risk::{missing, risk, with_outlook};
+
 /// A cluster in a word; the first that holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Health {
@@ -20,8 +22,14 @@ pub enum Health {
         /// How many chunkservers it takes.
         goal: u8,
     },
-    /// Chunks are below their replication factor.
+    /// Chunks or stripes lack redundancy, and a repair is running.
     Repairing,
+    /// They lack redundancy, and no repair is running at the moment.
+    Waiting,
+    /// Stripes are below their guaranteed fault tolerance, and the master cannot restore it.
+    AtRisk,
+    /// The master is computing the fault tolerance of stripes after a change in the cluster.
+    Assessing,
     /// A chunkserver's connection is lost, and it is not given up yet.
     Silent,
     /// The cluster has nothing but memory, and a power cut takes all.
@@ -41,12 +49,14 @@ impl Health {
     pub fn word(self) -> &'static str {
         match self {
             Health::Outdated => "outdated",
-            Health::Starting => "starting",
+            Health::Starting | Health::Assessing => "starting",
             Health::Missing => "missing",
             Health::LogFull => "log-full",
             Health::NoWrites => "no-writes",
             Health::Degraded { .. } => "degraded",
             Health::Repairing => "repairing",
+            Health::Waiting => "waiting",
+            Health::AtRisk => "at-risk",
             Health::Silent => "silent",
             Health::MasterAway => "master-away",
             // Programs wait for this word, and nothing is left to wait for.
@@ -69,8 +79,17 @@ pub fn health(status: &ClusterStatus) -> Health {
         Health::NoWrites
     } else if let Some(goal) = lacking(status) {
         Health::Degraded { goal }
-    } else if status.under_replicated > 0 {
-        Health::Repairing
+    } else if status.under_replicated > 0 || risk(status).is_some() {
+        let is_blocked = risk(status).is_some_and(|risk| risk.obstacle.is_some());
+        if is_repairing(status) {
+            Health::Repairing
+        } else if is_blocked && status.next_repair_ms.is_none() {
+            Health::AtRisk
+        } else {
+            Health::Waiting
+        }
+    } else if status.cold.as_ref().is_some_and(|cold| cold.assessing) {
+        Health::Assessing
     } else if silent(status).next().is_some() {
         Health::Silent
     } else if is_in_memory(status) {
@@ -84,6 +103,10 @@ pub fn health(status: &ClusterStatus) -> Health {
     } else {
         Health::Replicated
     }
+}
+
+fn is_repairing(status: &ClusterStatus) -> bool {
+    status.repairs > 0 || risk(status).is_some_and(|risk| risk.is_moving)
 }
 
 /// Why chunkservers take nothing that is to last, if that is so: before there were classes memory counted as a disk.
@@ -131,7 +154,7 @@ fn takers(status: &ClusterStatus) -> usize {
 }
 
 /// Disks that live chunkservers can't use, each with what is wrong: a server's address, and the path there.
-fn disks_out(status: &ClusterStatus) -> impl Iterator<Item = String> {
+pub(super) fn disks_out(status: &ClusterStatus) -> impl Iterator<Item = String> {
     use VolumeCondition::{Failed, Missing, ReadOnly};
     let live = status.servers.iter().filter(|server| server.live && server.connected);
     live.flat_map(|server| {
@@ -187,22 +210,21 @@ pub fn away(status: &ClusterStatus) -> Vec<String> {
 /// What [`health`] found, and what to do about it.
 pub fn headline(status: &ClusterStatus, health: Health) -> String {
     let below = status.under_replicated;
+    let outlook = |first: Option<String>| with_outlook(status, first, is_repairing(status));
+    let lacking = (below > 0).then(|| format!("{below} chunks below their replication factor"));
+    // These states have advice of their own, and stripes at risk must not hide behind it.
+    let with_risk = |text: String| if risk(status).is_some() { outlook(Some(text)) } else { text };
     match health {
         Health::Outdated => format!("OUTDATED: {}", status.outdated.as_deref().unwrap_or_default()),
         Health::Starting => "STARTING: waiting for the chunkservers' reports".to_owned(),
-        Health::Missing => format!(
-            "DATA MISSING: {} chunks have no live replica; bring their chunkservers back{}",
-            status.missing,
-            match away(status) {
-                away if away.is_empty() => String::new(),
-                away => format!(": {}", away.join(", ")),
-            }
+        Health::Missing => format!("DATA MISSING: {}", missing(status)),
+        Health::LogFull => with_risk(
+            concat!(
+                "LOG FULL: no space for the master's operation log; ",
+                "reads and repairs go on, nothing else changes until there is some on its disk"
+            )
+            .to_owned(),
         ),
-        Health::LogFull => concat!(
-            "LOG FULL: no space for the master's operation log; ",
-            "reads and repairs go on, nothing else changes until there is some on its disk"
-        )
-        .to_owned(),
         Health::NoWrites => {
             let (takers, live) = (takers(status), usable(status));
             let are = |count: usize| if count == 1 { "is" } else { "are" };
@@ -210,9 +232,9 @@ pub fn headline(status: &ClusterStatus, health: Health) -> String {
                 true => format!("{live} {} live, {takers} of them can take any", are(live)),
                 false => format!("{live} {} live", are(live)),
             };
-            format!("NO WRITES: new files need {} chunkservers, {why}", status.quorum)
+            with_risk(format!("NO WRITES: new files need {} chunkservers, {why}", status.quorum))
         }
-        Health::Degraded { goal } => format!(
+        Health::Degraded { goal } => with_risk(format!(
             "DEGRADED: {below} chunks below their replication factor; it takes {goal} chunkservers, {} live{}: \
              {}start more{}",
             match takers(status) {
@@ -227,8 +249,16 @@ pub fn headline(status: &ClusterStatus, health: Health) -> String {
                 _ => String::new(),
             },
             in_memory(status),
-        ),
-        Health::Repairing => format!("REPAIRING: {below} chunks below their replication factor"),
+        )),
+        Health::Repairing => format!("REPAIRING: {}", outlook(lacking)),
+        Health::Waiting if status.next_repair_ms.is_none() => {
+            format!("WAITING: {}; no repair is running", outlook(lacking))
+        }
+        Health::Waiting => format!("WAITING: {}", outlook(lacking)),
+        Health::AtRisk => format!("AT RISK: {}", outlook(lacking)),
+        Health::Assessing => {
+            "CHECKING: the master is computing the fault tolerance of erasure-coded data".to_owned()
+        }
         Health::Silent => {
             let left = |server: &ServerStatus| status.dead_after_ms.saturating_sub(server.last_heartbeat_ms);
             let left = silent(status).map(left).max().unwrap_or(0);
@@ -444,7 +474,7 @@ pub(super) mod tests {
             ClusterStatus { under_replicated: 2, wanted: Some(3), ..cluster(vec![server(true, true, true)]) };
         let said = "DEGRADED: 2 chunks below their replication factor; it takes 3 chunkservers, 1 is live: start more";
         assert_eq!(words(&degraded).0, said);
-        let enough = ClusterStatus { wanted: Some(1), ..degraded.clone() };
+        let enough = ClusterStatus { wanted: Some(1), repairs: 1, ..degraded.clone() };
         assert_eq!(health(&enough), Health::Repairing);
         let full = ClusterStatus { log_full: true, ..degraded };
         assert!(!is_healthy(&full) && words(&full).0.starts_with("LOG FULL: "));

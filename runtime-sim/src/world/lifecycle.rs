@@ -133,6 +133,7 @@ impl World {
                 clock: boot_clock(&state, now, &mut rng),
                 mailbox: VecDeque::new(),
                 accepts_backup: false,
+                rack: None,
                 joins: false,
                 is_ready: false,
                 wake: None,
@@ -292,6 +293,11 @@ impl World {
             ix
         };
         self.start_process(ix);
+    }
+
+    /// Changes the rack in a chunkserver's settings. It takes effect at the next start.
+    pub fn set_rack(&self, name: &str, rack: &str) {
+        self.lock().node(name).rack = Some(rack.to_owned());
     }
 
     /// Starts a master that is down with `--accept-backup`: it has the cluster go on with the log that it has, and ends.

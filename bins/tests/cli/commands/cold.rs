@@ -103,6 +103,33 @@ fn members_read_cold_files_without_a_server_and_a_drain_says_what_it_takes() {
 }
 
 #[test]
+fn corrupt_shards_are_not_blamed_on_absent_chunkservers() {
+    let cluster = Daemons::start(5);
+    cluster.put("/f", &noise(4, 2 * MIB));
+    cluster.cairn(&["class", "set", "cold", "--wait", "--timeout", "90", "/f"]).ok();
+    until("one copy of each shard", || on_disks(&cluster, 0..5) == 4);
+    says(&cluster.cairn(&["class", "list"]).ok(), "survives the loss of any 2 chunkservers");
+    assert_eq!(cluster.json(&["status"])["cold"]["tolerance"]["servers"], 2);
+
+    let list = |dir| fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    let volumes = (1..=5).map(|server| cluster.data(&format!("cs{server}")).join("chunks"));
+    for path in volumes.flat_map(list).flat_map(list) {
+        let mut bytes = fs::read(&path).unwrap();
+        if bytes.len() >= MIB {
+            bytes[0] ^= 1;
+            fs::write(&path, bytes).unwrap();
+        }
+    }
+    until("the reader is told", || {
+        cluster.cairn(&["--timeout", "2", "cat", "/f"]).err.contains("chunk is corrupt")
+    });
+    cluster.wait_for("the loss is known", |status| status["health"] == "missing");
+    let status = cluster.cairn(&["status"]).ok();
+    assert!(status.contains("are corrupt") && !status.contains("chunkservers back"), "{status}");
+    says(&cluster.cairn(&["fsck"]).text(), "(corrupt)");
+}
+
+#[test]
 fn coding_reading_and_a_repair_are_measured() {
     let home = tempdir().unwrap();
     let mut bench = command(CAIRN, home.path());

@@ -223,9 +223,10 @@ impl Master {
         let candidates = self.candidates(sealed.length, goal.class, &avoid, |id| takers.contains(&id));
         let racks = self.racks_of(holders.iter().chain(&targets).copied());
         let chosen = placement::choose(&candidates, wanted, &racks, &mut self.rng);
+        let count = chosen.len() - usize::from(self.awaits_other_rack((sealed, goal), &racks, &chosen));
         let tokens = self.access.read_tokens((chunk, sealed.version), sources.iter().map(|source| source.2));
         let addresses: Vec<Address> = sources.into_iter().map(|s| s.3).collect();
-        for target in chosen {
+        for target in chosen.into_iter().take(count) {
             let Some(peer) = self.servers.peer(target.server) else { continue };
             if self.chunks.repair.under_way() >= self.config.repair_streams as usize {
                 return;

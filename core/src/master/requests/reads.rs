@@ -132,6 +132,9 @@ impl Master {
                 Some(_) => self.members_of(extent.chunk.chunk),
                 None => self.places(extent.chunk.chunk),
             };
+            if extent.replicas.is_empty() {
+                extent.corrupt = self.corrupt_replicas(extent.chunk.chunk);
+            }
             if self.catalog.has_cold() {
                 // The other members are other people's files.
                 let reads_all = !self.access.has_members() || self.catalog.require_root(identity).is_ok();

@@ -40,8 +40,9 @@ impl Master {
         }
     }
 
-    pub(in crate::master) fn on_drain(&mut self, server: ServerId, draining: bool, fx: &mut Fx) {
+    pub(in crate::master) fn on_drain(&mut self, now: Time, server: ServerId, draining: bool, fx: &mut Fx) {
         self.chunks.locations.set_draining(server, draining);
+        self.compare_layout(now);
         let what = if draining { "is being emptied, to be taken away" } else { "stays after all" };
         fx.note(Level::Info, format!("{server} {what}"));
     }
@@ -67,7 +68,7 @@ impl Master {
         let is_known = |id| self.servers.vouches(id) && self.chunks.locations.has_told_all(id);
         let mut others = self.servers.iter().filter(|(id, other)| *id != server && other.live);
         // While chunks are looked at again, the index may not know yet what a dead server had.
-        let all_told = !self.chunks.locations.has_touched_groups()
+        let all_told = !self.has_stripes_to_assess()
             && self.chunks.locations.is_judged()
             && self.chunks.locations.has_told_all(server)
             && others.all(|(id, _)| is_known(id));
@@ -81,7 +82,9 @@ impl Master {
         let unseen =
             if self.servers.by_id(server).is_some_and(Server::has_disk_out) { below } else { missing };
         // A member may have a replica that stays, and be of no use to its group there.
-        let unseen = unseen + self.chunks.health.harm.homeless.saturating_sub(standing.needed_for(server));
+        let harm = self.chunks.health.harm;
+        let unseen =
+            unseen + harm.homeless.max(harm.needs_leaver).saturating_sub(standing.needed_for(server));
         Some(standing.needed_for(server) + unseen + self.catalog.open_on(server))
     }
 }

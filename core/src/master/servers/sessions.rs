@@ -200,6 +200,7 @@ impl Master {
                 self.chunks.locations.set_volumes(server, &asked.volumes);
                 self.forget_gone_servers(fx);
                 self.compare_media();
+                self.compare_layout(now);
                 fx.note(Level::Info, format!("{server} at {} registered as {session}", asked.address));
                 fx.send(
                     asked.peer.clone(),

@@ -1,6 +1,7 @@
 //! What replicas are on, how many a class wants, and disks of which some are full.
 
 mod groups;
+mod tolerance;
 
 use super::space::file;
 use super::*;

@@ -8,12 +8,12 @@ use crate::id::{Durability, Incarnation};
 use crate::message::{
     AccessStatus, Backlog, Changed, Chore, ChunkUser, ChunkUsers, ClassProgress, ClassStatus, ClusterStatus,
     ColdStatus, Deletion, DiffPlace, Difference, DifferenceKind, DropReason, Edit, Edited, ExtentPlan,
-    FileKind, FilePlan, FileStatus, FileToDelete, Finding, Grant, GroupMember, GroupPlan, GroupProblem,
-    Invitation, Keeping, LentChange, LivePart, Loan, Lock, LockKind, LockPlace, LogPosition, MasterStatus,
-    Medium, Member, MemberStatus, Numbers, Pace, Pack, PartPlace, Period, PeriodKind, Piece, Problem, Recall,
-    Replaces, ReplicaPlace, ReplicaReport, ReplicaState, Schedule, ScheduleStatus, SealedChunk, ServerStatus,
-    SnapshotStatus, Step, StorageClass, StorageOptions, Stranger, Stray, Term, Traffic, TrashEntry, UserKind,
-    VolumeCondition, VolumeStatus, Vote, WriterMark, Xattr,
+    FaultTolerance, FileKind, FilePlan, FileStatus, FileToDelete, Finding, Grant, GroupMember, GroupPlan,
+    GroupProblem, Invitation, Keeping, LentChange, LivePart, Loan, Lock, LockKind, LockPlace, LogPosition,
+    MasterStatus, Medium, Member, MemberStatus, Numbers, Pace, Pack, PartPlace, Period, PeriodKind, Piece,
+    Problem, Recall, Replaces, ReplicaPlace, ReplicaReport, ReplicaState, Schedule, ScheduleStatus,
+    SealedChunk, ServerStatus, SnapshotStatus, Step, StorageClass, StorageOptions, Stranger, Stray,
+    StripeRisk, Term, Traffic, TrashEntry, UserKind, VolumeCondition, VolumeStatus, Vote, WriterMark, Xattr,
 };
 use crate::wire::{proto, shape};
 
@@ -103,7 +103,25 @@ record!(
         coded_bytes,
         saved_bytes,
         parity_bytes,
-        dead_bytes
+        dead_bytes,
+        tolerance,
+        guaranteed,
+        risk,
+        codes,
+        assessing
+    }
+);
+record!(FaultTolerance = proto::FaultTolerance { servers, racks });
+record!(
+    StripeRisk = proto::StripeRisk {
+        stripes,
+        bytes,
+        by_servers,
+        by_rack,
+        fatal_servers,
+        fatal_rack,
+        is_moving,
+        obstacle
     }
 );
 record!(Lock = proto::Lock { owner, process, kind, place });
@@ -123,7 +141,7 @@ record!(ChunkUsers = proto::Users { length, replicas, needed, users, count, grou
 record!(Stray = proto::Stray { chunk, server, volume, length } max 100_000);
 record!(FilePlan = proto::FilePlan { file, length, extents, tail });
 record!(WriterMark = proto::WriterMark { writer, number, end } max 10_000);
-record!(ExtentPlan = proto::ExtentPlan { index, file_offset, chunk_offset, length, chunk, replicas, group }
+record!(ExtentPlan = proto::ExtentPlan { index, file_offset, chunk_offset, length, chunk, replicas, group, corrupt }
     max 10_000 if shape::extent);
 record!(ReplicaPlace = proto::ReplicaPlace { server, address, rack, token, slow, medium });
 record!(TokenKey = proto::TokenKey { number, secret, left_ms } max 64);
@@ -171,7 +189,9 @@ record!(
         snapshot_trouble_since,
         few_racks,
         cold,
-        recalls
+        recalls,
+        corrupt,
+        next_repair_ms
     }
 );
 record!(ServerStatus = proto::ServerStatus {
@@ -197,7 +217,7 @@ record!(
         medium
     }
 );
-record!(Finding = proto::Finding { chunk, path, problem, good, goal, class, lacks_racks, in_group } max 10_000);
+record!(Finding = proto::Finding { chunk, path, problem, good, goal, class, lacks_racks, in_group, corrupt, tolerance } max 10_000);
 record!(LogPosition = proto::LogPosition { run, began, index });
 record!(Incarnation = proto::Incarnation { volume, boot, process });
 record!(ReplicaReport = proto::ReplicaReport { chunk, volume, version, length, crc, state } max 100_000);

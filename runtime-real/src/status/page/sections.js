@@ -1,6 +1,6 @@
 // The parts of the page, each from what /status.json says.
 const MEDIA = { ram: "memory", ssd: "SSD", hdd: "disk" };
-const TONES = { replicated: "good", starting: "odd", repairing: "odd", silent: "odd" };
+const TONES = { replicated: "good", starting: "odd", repairing: "odd", waiting: "odd", silent: "odd" };
 
 // What needs somebody, in sentences, besides what the headline says.
 function worries(state) {
@@ -10,7 +10,6 @@ function worries(state) {
   });
   if (!state.servers.length) found.push("No chunkserver has registered yet: start one with --master and this master's address");
   else if (state.free_bytes < state.total_bytes / 10) found.push(`Only ${size(state.free_bytes)} of ${size(state.total_bytes)} are free`);
-  if (state.cold?.too_wide) found.push(`The loss of a rack would break ${counted(state.cold.too_wide, "group", "groups")} of cold data: the other racks need more chunkservers`);
   return found;
 }
 const isWell = (server) => server.live && server.connected && server.volumes.every(isGood);
@@ -110,7 +109,8 @@ function renderFacts(state) {
     ["Above it", count(state.over_replicated)],
     ["In fewer racks than they could be", count(state.few_racks), odd(state.few_racks, "odd")],
     ...ifCold(() => [["Groups of cold chunks", `${count(cold.groups)}, ${cold.code ? `new ones are ${cold.code}` : "no new ones"}`],
-      ["Groups that are not whole", count(cold.hurt), odd(cold.hurt, "odd")]]),
+      ["Groups that are not whole", count(cold.hurt), odd(cold.hurt, "odd")],
+      ["Every stripe survives the loss of", cold.tolerance ? `${counted(cold.tolerance.servers, "chunkserver", "chunkservers")} or ${counted(cold.tolerance.racks, "rack", "racks")}` : "not computed yet", odd(cold.at_risk, "odd")]]),
     ["Lost with the memory that they were in", count(state.lost_scratch), odd(state.lost_scratch, "odd")],
     ["To move to emptier disks", size(state.bytes_to_move)],
     ["Repairs under way", count(state.repairs)], ["Copied between chunkservers", rate(state.copied_bytes_per_second)],

@@ -62,7 +62,7 @@ pub(crate) struct DrainArgs {
     /// Keep it after all.
     #[arg(long, conflicts_with = "wait")]
     pub(crate) cancel: bool,
-    /// Go on though too few chunkservers are left for the groups of cold data, which then takes more space.
+    /// Continue although the remaining chunkservers or racks cannot hold the stripes of cold data, which then takes more space.
     #[arg(long, conflicts_with = "cancel")]
     pub(crate) force: bool,
     /// Wait until it can be taken away; at the most `--timeout`.

@@ -4,15 +4,27 @@ use cairn_core::id::ServerId;
 use cairn_core::message::{ClusterStatus, GroupPlan, Medium, ServerStatus};
 use serde_json::{Value, json};
 
+use super::tolerance;
 use crate::output;
 
 /// What the class `cold` means in this cluster.
 pub(crate) fn about(status: &ClusterStatus) -> String {
     let Some(cold) = &status.cold else { return "not known to this master".to_owned() };
+    let existing = tolerance::of_stripes(cold);
     let Some(code) = cold.code else {
-        return format!("not coded, so it is kept as `standard`: {}", cold.why_not);
+        let existing = existing.map(|text| format!("; data that is already erasure-coded {text}"));
+        return format!(
+            "not coded, so it is kept as `standard`: {}{}",
+            cold.why_not,
+            existing.unwrap_or_default()
+        );
     };
     let times = code.width() as f64 / f64::from(code.data);
+    // New stripes may have less parity than the existing ones.
+    let is_weaker = cold.risk.is_none() && cold.tolerance.is_some_and(|stored| code.parity < stored.servers);
+    if let Some(existing) = existing.filter(|_| !is_weaker) {
+        return format!("coded {code}: it takes {times:.1} times its length, and {existing}");
+    }
     format!(
         "coded {code}: it takes {times:.1} times its length, and survives the loss of any {} chunkservers",
         code.parity
@@ -49,7 +61,9 @@ pub(super) fn lines(status: &ClusterStatus) -> String {
         cold.code
             .map_or_else(|| format!("no new ones: {}", cold.why_not), |code| format!("new ones are {code}")),
     );
-    if cold.too_wide > 0 {
+    if let Some(existing) = tolerance::of_stripes(cold) {
+        text.push_str(&format!("\n              erasure-coded data {existing}"));
+    } else if cold.too_wide > 0 {
         let groups = groups(cold.too_wide);
         text.push_str(&format!(
             "\n              the loss of a rack would break {groups}: the other racks need more chunkservers"
@@ -67,12 +81,13 @@ pub(super) fn without(status: &ClusterStatus, leaver: ServerId) -> Option<String
     let cold = status.cold.as_ref().filter(|cold| stay.len() < cold.widest.into())?;
     Some(format!(
         "without {} there are {} chunkservers, and groups of cold data have up to {} members: their chunks get replicas again, which takes up to {} more, \
-         and {} are free there",
+         and {} are free there{}",
         leaves.first()?.address,
         stay.len(),
         cold.widest,
         // Parity goes only when the replicas are there.
         output::size(cold.saved_bytes),
         output::size(stay.iter().map(|server| server.free_bytes).fold(0, u64::saturating_add)),
+        tolerance::encoded_again(status, leaver),
     ))
 }

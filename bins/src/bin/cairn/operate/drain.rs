@@ -11,7 +11,7 @@ use runtime_real::status::chunks;
 use serde_json::json;
 
 use crate::args::DrainArgs;
-use crate::operate::{cold, health};
+use crate::operate::{cold, health, tolerance};
 use crate::output::Output;
 
 pub(crate) async fn drain(
@@ -22,11 +22,15 @@ pub(crate) async fn drain(
 ) -> Result<()> {
     let status = cluster.status().await?;
     let server = find(&status, &args.server)?.server;
-    if let Some(warning) = cold::without(&status, server).filter(|_| !args.cancel) {
+    let objection = cold::without(&status, server).or_else(|| tolerance::rack_objection(&status, server));
+    if let Some(warning) = objection.filter(|_| !args.cancel) {
         if !args.force {
             let text = format!("{warning}. Start another chunkserver first, or go on with --force");
             return Err(Exit::Refused.because(text));
         }
+        out.note(&warning)?;
+    }
+    if let Some(warning) = tolerance::drain_warning(&status, server).filter(|_| !args.cancel) {
         out.note(&warning)?;
     }
     cluster.drain(server, !args.cancel).await?;

@@ -9,16 +9,19 @@ use bins::text::escaped;
 use cairn_core::chunkserver::chunk_path;
 use cairn_core::message::{ClusterStatus, GroupProblem, Medium, Problem, ServerStatus, StorageClass};
 use runtime_real::client::{Backlog, Chore, Cleaned, ClientError, Cluster, MasterError, MasterRequest};
-use runtime_real::status::{Health, chunks, cluster_json, headline, health, server_state};
+use runtime_real::status::{Health, chunks, cluster_json, headline, health, server_state, tolerance_json};
 pub(crate) use runtime_real::status::{away, usable};
 use serde_json::json;
 
 use crate::args::{CleanArgs, DfArgs, StatusArgs};
-use crate::operate::{cold, masters};
+use crate::operate::{cold, masters, tolerance};
 use crate::output::{self, Output};
 
 /// Between two looks at a cluster that is waited for.
 const PAUSE: Duration = Duration::from_millis(500);
+
+/// How long `fsck` waits for the master to compute the fault tolerance of stripes.
+const ASSESSMENT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What `is_over` says yes to, or how things stood when the time was over; and whether it said yes.
 pub(crate) async fn wait_until(
@@ -429,7 +432,7 @@ pub(crate) async fn fsck(cluster: &Cluster, out: Output) -> Result<()> {
             let problem = match finding.problem {
                 Problem::Missing if finding.class == Some(StorageClass::Scratch) => "lost-scratch",
                 Problem::Missing => {
-                    missing += 1;
+                    missing += u64::from(!finding.corrupt);
                     "missing"
                 }
                 _ if finding.in_group == Some(GroupProblem::Lost) => "group-hurt",
@@ -441,13 +444,19 @@ pub(crate) async fn fsck(cluster: &Cluster, out: Output) -> Result<()> {
                 _ => "unknown",
             };
             let path = finding.path.as_deref().unwrap_or("(no file)");
+            let corrupt = if finding.corrupt { " (corrupt)" } else { "" };
+            let stripe = finding.tolerance.filter(|_| finding.problem != Problem::Missing);
+            let stripe = stripe
+                .map(|stripe| format!(", its stripe {}", tolerance::survives(stripe)))
+                .unwrap_or_default();
             let text = format!(
-                "{}  {problem}  {} of {} replicas  {path}",
+                "{}  {problem}  {} of {} replicas{corrupt}{stripe}  {path}",
                 finding.chunk, finding.good, finding.goal
             );
             let value = json!({
                 "chunk": finding.chunk.0, "path": finding.path, "problem": problem,
                 "good": finding.good, "goal": finding.goal,
+                "corrupt": finding.corrupt, "tolerance": finding.tolerance.map(tolerance_json),
                 "away": if finding.problem == Problem::Missing { away.clone() } else { Vec::new() },
             });
             out.result(&text, &value)?;
@@ -458,6 +467,16 @@ pub(crate) async fn fsck(cluster: &Cluster, out: Output) -> Result<()> {
             "chunkservers that are not here: {}; what is missing is on their disks",
             away.join(", ")
         ))?;
+    }
+    let is_assessed = |status: &ClusterStatus| Ok(status.cold.as_ref().is_none_or(|cold| !cold.assessing));
+    let (status, _) = wait_until(cluster, Some(ASSESSMENT_TIMEOUT), is_assessed).await?;
+    if let Some(cold) = status.cold.as_ref().filter(|cold| cold.risk.is_some() || cold.assessing) {
+        let text = format!("erasure-coded data {}", tolerance::of_stripes(cold).unwrap_or_default());
+        match (found, &cold.risk) {
+            (0, Some(_)) => return Err(Exit::Failed.because(text)),
+            (0, None) => return Err(Exit::Unavailable.because(format!("{text}; try again shortly"))),
+            _ => out.note(&text)?,
+        }
     }
     if found > 0 {
         return Err(Exit::Failed.because(format!("{found} chunks are not as they should be")));

@@ -8,4 +8,5 @@ pub(crate) mod keys;
 pub(crate) mod masters;
 pub(crate) mod members;
 pub(crate) mod stats;
+mod tolerance;
 pub(crate) mod why;

@@ -5,8 +5,10 @@ use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::cmp::Reverse;
 
 use super::homes::{LEAST_SERVERS, Place, code_for, homes, is_whole};
+use super::merging::{is_narrow, receivers};
 use super::{Counting, Part};
 use crate::code::Code;
 use crate::config::{MAX_CHUNK_BYTES, ms};
@@ -50,6 +52,7 @@ struct Unit {
 #[derive(Clone, Copy, Debug, Hash)]
 struct Met {
     name: ChunkId,
+    is_stripe: bool,
     count: usize,
     shortest: u64,
     longest: u64,
@@ -59,13 +62,14 @@ impl Met {
     fn of(unit: &Unit) -> Met {
         let lengths = || unit.parts.iter().map(|part| part.sealed.length);
         let (shortest, longest) = (lengths().min().unwrap_or(0), lengths().max().unwrap_or(0));
-        Met { name: unit.name, count: unit.parts.len(), shortest, longest }
+        let is_stripe = unit.parts.iter().any(|part| part.is_coded);
+        Met { name: unit.name, is_stripe, count: unit.parts.len(), shortest, longest }
     }
 
     /// Both together, if a group can have them: the shortest has three quarters of the longest one's length.
     fn with(self, other: Met, code: Code) -> Option<Met> {
         let (shortest, longest) = (self.shortest.min(other.shortest), self.longest.max(other.longest));
-        let both = Met { name: self.name, count: self.count + other.count, shortest, longest };
+        let both = Met { count: self.count + other.count, shortest, longest, ..self };
         (both.count <= code.data.into() && shortest * 4 >= longest * 3).then_some(both)
     }
 }
@@ -86,6 +90,8 @@ pub(in crate::master) struct Round {
     is_last_hope: bool,
     /// The last one ended so: no room comes of groups.
     was_in_vain: bool,
+    /// No chunks were on their way between stripes when this round began, so none are about to fill the gaps that it finds.
+    may_merge: bool,
     next_step: Time,
 }
 
@@ -99,6 +105,12 @@ impl Round {
     pub(in crate::master) fn on_change(&mut self) {
         self.stir();
         (self.is_last_hope, self.was_in_vain) = (false, false);
+    }
+
+    fn add_to_pool(&mut self, unit: &Unit) {
+        if self.pool.len() <= POOL && self.pool.iter().all(|met| met.name != unit.name) {
+            self.pool.push_back(Met::of(unit));
+        }
     }
 
     /// Whether all is coded that can be.
@@ -162,6 +174,7 @@ impl Master {
         }
         if self.config.background_bytes_per_second == 0 {
             self.chunks.coder.round = Round { is_at_rest: true, was_in_vain: true, ..Round::default() };
+            self.chunks.coder.to_encode.clear();
             return;
         }
         // Without one, groups can still be dissolved.
@@ -170,10 +183,11 @@ impl Master {
             self.chunks.coder.round.is_at_rest = false;
         }
         // Without a server that is just away, groups would be narrower for good.
-        if self.hosts().any(|server| !server.is_usable())
-            || !self.chunks.locations.is_judged()
-            || self.could_repair()
-        {
+        if self.hosts().any(|server| !server.is_usable()) || !self.chunks.locations.is_judged() {
+            return;
+        }
+        self.encode_again(now, code);
+        if self.could_repair() {
             return;
         }
         let mut looks = 0;
@@ -184,6 +198,64 @@ impl Master {
         self.chunks.coder.round.next_step = now + BREATH;
     }
 
+    /// Offers the chunks of dissolved stripes to new ones. This does not wait for repairs: further stripes are dissolved only as these chunks
+    /// give their space back.
+    fn encode_again(&mut self, now: Time, code: Code) {
+        let waiting: Vec<ChunkId> =
+            self.chunks.coder.to_encode.iter().copied().take(self.config.step_budget as usize).collect();
+        for chunk in waiting {
+            let stripe = self.part(chunk).and_then(|part| part.goal.group);
+            if stripe.is_some_and(|stripe| self.chunks.coder.ending.contains(&stripe)) {
+                continue;
+            }
+            if let Some(unit) = self.unit_now(now, code, chunk) {
+                match self.choose(now, code, &unit, true) {
+                    Some(choice) if !self.has_time_for(now, &choice) => return,
+                    Some(choice) => self.begin_chosen(now, choice),
+                    None => self.chunks.coder.round.add_to_pool(&unit),
+                }
+            }
+            self.chunks.coder.to_encode.remove(&chunk);
+        }
+    }
+
+    /// Whether chunks of dissolved stripes are on their way to new ones.
+    fn has_chunks_in_transit(&self) -> bool {
+        let (coder, health) = (&self.chunks.coder, &self.chunks.health);
+        health.harm.dissolving > 0
+            || !health.finished.is_empty()
+            || !coder.to_encode.is_empty()
+            || !coder.ending.is_empty()
+    }
+
+    /// Dissolves a narrow stripe if its chunks fill other narrow stripes of the pool. Returns whether it did.
+    fn merge(&mut self, now: Time, code: Code, unit: &Unit, fx: &mut Fx) -> bool {
+        let (donor, round) = (Met::of(unit), &self.chunks.coder.round);
+        if !donor.is_stripe || donor.count >= code.data.into() || !round.may_merge || self.is_room_wanted() {
+            return false;
+        }
+        let others = || round.pool.iter().filter(|met| met.name != donor.name);
+        // Joining units that make a full stripe as they are takes less work.
+        let is_partner =
+            |met: &Met| donor.with(*met, code).is_some_and(|both| both.count == code.data.into());
+        let singles = others().filter(|met| met.count == 1 && donor.with(**met, code).is_some()).count();
+        if others().any(is_partner) || donor.count + singles >= code.data.into() {
+            return false;
+        }
+        let fits = |met: &&Met| met.is_stripe && Met { count: 1, ..donor }.with(**met, code).is_some();
+        let (names, counts): (Vec<ChunkId>, Vec<usize>) =
+            others().filter(fits).map(|met| (met.name, met.count)).unzip();
+        let Some(chosen) = receivers(code, donor.count, &counts) else { return false };
+        let Some((_, parts)) = self.parts(unit.name) else { return false };
+        if !self.dissolve_paced(now, (unit.name, &parts), false, fx) {
+            return false;
+        }
+        self.chunks.coder.round.stir();
+        // No other stripe may count on the same gaps.
+        self.chunks.coder.round.pool.retain(|met| chosen.iter().all(|index| names[*index] != met.name));
+        true
+    }
+
     /// Looks at the next row, or gives the oldest of the pool its last chance. How long that took; `None`: this is enough for now.
     fn look_on(&mut self, now: Time, code: Code, fx: &mut Fx) -> Option<usize> {
         let round = &mut self.chunks.coder.round;
@@ -192,8 +264,11 @@ impl Master {
                 let (found, was_in_vain) = (round.found, round.is_last_hope);
                 let (is_at_rest, is_last_hope) =
                     (!found && self.chunks.coder.making.is_empty(), self.is_room_wanted());
+                let may_merge = self.chunks.coder.making.is_empty() && !self.has_chunks_in_transit();
                 self.chunks.coder.round = Round {
-                    is_at_rest,
+                    // A round that could not merge may have passed over something.
+                    is_at_rest: is_at_rest && (self.chunks.coder.round.may_merge || !may_merge),
+                    may_merge,
                     is_last_hope,
                     was_in_vain,
                     next_step: now + self.tick(),
@@ -202,6 +277,11 @@ impl Master {
                 return None;
             };
             let Some(unit) = self.unit_now(now, code, oldest.name) else { return Some(1) };
+            // A stripe that chunks in transit may soon fill is not rewritten as a narrow one meanwhile.
+            let may_be_filled = unit.is_due && self.has_chunks_in_transit() && !self.is_room_wanted();
+            if self.merge(now, code, &unit, fx) || may_be_filled {
+                return Some(LOOKS_FOR_PARTNERS);
+            }
             match self.choose(now, code, &unit, true) {
                 Some(choice) if !self.has_time_for(now, &choice) => {
                     self.chunks.coder.round.pool.push_front(oldest);
@@ -230,7 +310,7 @@ impl Master {
         match self.choose(now, code, &unit, false) {
             Some(choice) if !self.has_time_for(now, &choice) => return None,
             Some(choice) => self.begin_chosen(now, choice),
-            None => self.chunks.coder.round.pool.push_back(Met::of(&unit)),
+            None => self.chunks.coder.round.add_to_pool(&unit),
         }
         self.chunks.coder.round.cursor = id;
         Some(LOOKS_FOR_PARTNERS)
@@ -272,7 +352,7 @@ impl Master {
     }
 
     /// What is coded in a group that had better be replaced: a third of it is not needed any more, or some of it for long or in a full cluster. Or it is
-    /// so narrow that two of its kind make one.
+    /// narrower than the cluster allows.
     fn replaceable(&self, now: Time, code: Code, name: ChunkId) -> Option<Unit> {
         let (dead_since, (old, parts)) = (self.catalog.group(name)?.dead_since, self.parts(name)?);
         let (coded, others): (Vec<Part>, Vec<Part>) =
@@ -295,7 +375,7 @@ impl Master {
             && !self.chunks.coder.ending.contains(&name)
             && coded.iter().all(|part| !self.sources(part).is_empty())
             && others.iter().all(|part| !part.is_living || self.stands_alone(part));
-        (can && (is_due || coded.len() * 2 <= code.data.into() && others.is_empty())).then_some(Unit {
+        (can && (is_due || is_narrow(old, code) && others.is_empty())).then_some(Unit {
             name,
             parts: coded,
             is_due,
@@ -315,7 +395,7 @@ impl Master {
             .pool
             .iter()
             .copied()
-            .filter(|met| all.with(*met, code).is_some())
+            .filter(|met| met.name != unit.name && all.with(*met, code).is_some())
             .collect();
         if all.count > code.data.into()
             || all.count + fitting.iter().map(|met| met.count).sum::<usize>() < least
@@ -325,20 +405,23 @@ impl Master {
         if !is_last {
             fitting.reverse();
         }
+        // Single chunks fill any gap, so whole stripes go first.
+        fitting.sort_by_key(|met| Reverse(met.count));
         // What frees space may use what others must leave.
         let floor = if self.is_room_wanted() { 0 } else { self.config.min_free_bytes };
-        let longest = fitting.iter().take(TRIES).map(|met| met.longest).fold(all.longest, u64::max);
+        let longest = fitting.iter().map(|met| met.longest).fold(all.longest, u64::max);
         let candidates =
             self.candidates_with(floor.saturating_add(longest * 2), StorageClass::Standard, &[], |_| true);
         let takers = placement::choose(&candidates, 2 * code.width(), &[], &mut self.rng);
         let places: Vec<Place<'_>> = takers.iter().map(|taker| (taker.server, taker.rack.as_str())).collect();
         let mut data = unit.parts.clone();
-        for met in fitting.into_iter().take(TRIES) {
-            let Some((both, other)) =
-                all.with(met, code).and_then(|both| Some((both, self.unit_now(now, code, met.name)?)))
-            else {
-                continue;
-            };
+        let mut tries = 0..TRIES;
+        for met in fitting {
+            let Some(both) = all.with(met, code) else { continue };
+            if tries.next().is_none() {
+                break;
+            }
+            let Some(other) = self.unit_now(now, code, met.name) else { continue };
             let more = [&data[..], &other.parts[..]].concat();
             if other.parts.len() == met.count && self.place_group(code, &more, &places, is_last).is_some() {
                 (all, data) = (both, more);

@@ -5,16 +5,18 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::ops::Bound;
 
-use super::homes::{fits_racks, homes, is_whole};
+use super::homes::{Place, fits_racks, homes, is_whole};
+use super::risk::{Layout, Tolerances};
+use super::tolerance::guarantee;
 use super::{Counting, Part};
 use crate::code::Code;
 use crate::id::ChunkId;
 use crate::master::Master;
-use crate::message::{ColdStatus, GroupProblem};
+use crate::message::{ColdStatus, FaultTolerance, GroupProblem};
 use crate::time::Time;
 
 /// The turn of groups for which nothing can be derived, and that share no server.
-pub(super) const LATER: u8 = u8::MAX;
+const LATER: FaultTolerance = FaultTolerance { servers: u8::MAX, racks: u8::MAX };
 /// Groups that are seen to in one step: so many of the most endangered, and as many others in turn.
 const ROUND: usize = 32;
 /// Somebody waits for so many chunks at the most.
@@ -34,11 +36,21 @@ pub(in crate::master) struct Harm {
     /// Groups that have too many in one rack, and could be spread.
     pub(in crate::master) few_racks: u64,
     /// Groups that have lost some, or share a server.
-    hurt: u64,
+    pub(super) hurt: u64,
     /// Groups that only wait for replicas to end.
     ending: u64,
     /// Those of them that were dissolved, and of which something is still to be copied.
     pub(super) dissolving: u64,
+    /// Stripes below their guaranteed fault tolerance, and the bytes of their data.
+    pub(super) at_risk: u64,
+    pub(super) at_risk_bytes: u64,
+    /// Those that survive too few server failures, and those that do not survive a rack failure.
+    pub(super) server_risk: u64,
+    pub(super) rack_risk: u64,
+    /// Stripes whose code is too wide for the racks.
+    too_wide: u64,
+    /// Stripes that would fall below their guarantee without draining servers and read-only disks.
+    pub(in crate::master) needs_leaver: u64,
 }
 
 impl Harm {
@@ -52,6 +64,12 @@ impl Harm {
             hurt: how(self.hurt, other.hurt),
             ending: how(self.ending, other.ending),
             dissolving: how(self.dissolving, other.dissolving),
+            at_risk: how(self.at_risk, other.at_risk),
+            at_risk_bytes: how(self.at_risk_bytes, other.at_risk_bytes),
+            server_risk: how(self.server_risk, other.server_risk),
+            rack_risk: how(self.rack_risk, other.rack_risk),
+            too_wide: how(self.too_wide, other.too_wide),
+            needs_leaver: how(self.needs_leaver, other.needs_leaver),
         }
     }
 }
@@ -60,8 +78,11 @@ impl Harm {
 #[derive(Clone, Copy, Debug, Hash)]
 pub(super) struct Needy {
     pub(super) harm: Harm,
-    /// How many more losses it survives, or [`LATER`].
-    pub(super) turn: u8,
+    pub(super) tolerance: FaultTolerance,
+    /// Its place in the repair order: its tolerance, or [`LATER`].
+    turn: FaultTolerance,
+    /// It was dissolved, and nothing is left to copy.
+    is_finished: bool,
     /// Since when.
     pub(super) since: Time,
 }
@@ -70,15 +91,21 @@ pub(super) struct Needy {
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::master) struct Health {
     pub(super) needy: BTreeMap<ChunkId, Needy>,
-    order: BTreeSet<(u8, ChunkId)>,
+    order: BTreeSet<(FaultTolerance, ChunkId)>,
+    /// Dissolved stripes for which nothing is left to copy.
+    pub(super) finished: BTreeSet<ChunkId>,
+    pub(super) tolerances: Tolerances,
+    pub(super) layout: Layout,
+    /// The stripes after this one have not been assessed since the layout changed.
+    pub(super) rescan: Option<ChunkId>,
     pub(in crate::master) harm: Harm,
     /// Where the next look at the less endangered ones begins, and the slow one at all groups.
-    cursor: (u8, ChunkId),
+    cursor: (FaultTolerance, ChunkId),
     slow_cursor: ChunkId,
     /// Members that somebody wants to read, and can't.
     pub(super) asked: BTreeSet<ChunkId>,
     /// All groups were looked at once since this master leads.
-    was_judged: bool,
+    pub(super) was_judged: bool,
 }
 
 impl Health {
@@ -93,39 +120,52 @@ impl Health {
         }
     }
 
-    fn set(&mut self, now: Time, name: ChunkId, found: Option<(Harm, u8)>) {
+    fn set(&mut self, name: ChunkId, found: Option<Needy>) {
+        self.tolerances.set(name, found.map(|found| found.tolerance));
         let before = self.needy.remove(&name);
         if let Some(before) = before {
             self.order.remove(&(before.turn, name));
+            self.finished.remove(&name);
             self.harm = self.harm.with(before.harm, u64::saturating_sub);
         }
-        let Some((harm, turn)) = found.filter(|(harm, _)| *harm != Harm::default()) else { return };
-        let since = before.filter(|before| before.harm.lost > 0).map_or(now, |before| before.since);
-        self.needy.insert(name, Needy { harm, turn, since });
-        self.order.insert((turn, name));
-        self.harm = self.harm.with(harm, u64::saturating_add);
+        let Some(found) = found.filter(|found| found.harm != Harm::default()) else { return };
+        let degraded = before.filter(|before| before.harm.hurt + before.harm.at_risk > 0);
+        self.needy.insert(name, Needy { since: degraded.unwrap_or(found).since, ..found });
+        self.order.insert((found.turn, name));
+        if found.is_finished {
+            self.finished.insert(name);
+        }
+        self.harm = self.harm.with(found.harm, u64::saturating_add);
     }
 
-    /// Groups to see to, each with its turn, the most endangered last.
+    /// The stripes for one repair step, each with the number of server failures that it survives, the most endangered last.
     pub(in crate::master) fn round(&mut self) -> Vec<(u8, ChunkId)> {
         let later: Vec<_> =
             self.order.range((Bound::Excluded(self.cursor), Bound::Unbounded)).take(ROUND).collect();
         self.cursor = if later.len() < ROUND { <_>::default() } else { *later[ROUND - 1] };
-        let all: BTreeSet<_> = self.order.iter().take(ROUND).chain(later).copied().collect();
-        all.into_iter().rev().collect()
+        let mut all: BTreeSet<_> = self.order.iter().take(ROUND).chain(later).copied().collect();
+        // Their data takes the most space that it ever does, so they do not wait for the cursor.
+        all.extend(
+            self.finished.iter().take(ROUND).filter_map(|name| Some((self.needy.get(name)?.turn, *name))),
+        );
+        all.into_iter().rev().map(|(turn, name)| (turn.servers, name)).collect()
     }
 }
 
 impl Master {
     /// Whether there are groups to look at. While chunkservers are still arriving, each would be looked at for each of them.
     pub(in crate::master) fn has_groups_to_judge(&self, now: Time) -> bool {
-        self.chunks.locations.has_touched_groups()
+        self.has_stripes_to_assess()
             && (self.chunks.health.was_judged || self.grace_is_over(now) || self.has_heard_all())
+    }
+
+    pub(in crate::master) fn has_stripes_to_assess(&self) -> bool {
+        self.chunks.locations.has_touched_groups() || self.chunks.health.rescan.is_some()
     }
 
     /// Whether it is known which lost chunks are missing.
     pub(in crate::master) fn knows_groups(&self) -> bool {
-        self.chunks.health.was_judged || !self.chunks.locations.has_touched_groups()
+        self.chunks.health.was_judged || !self.has_stripes_to_assess()
     }
 
     /// How many groups are looked at in one step.
@@ -138,11 +178,18 @@ impl Master {
         if !self.has_groups_to_judge(now) {
             return;
         }
-        for name in self.chunks.locations.take_touched_groups(self.groups_a_step()) {
-            let found = self.parts(name).map(|(code, parts)| self.harm_of(code, &parts));
-            self.chunks.health.set(now, name, found);
+        let mut names = self.chunks.locations.take_touched_groups(self.groups_a_step());
+        if let Some(after) = self.chunks.health.rescan {
+            let page: Vec<ChunkId> = self.catalog.groups_after(after).take(self.groups_a_step()).collect();
+            self.chunks.health.rescan = page.get(self.groups_a_step() - 1).copied();
+            names.extend(page);
         }
-        self.chunks.health.was_judged |= !self.chunks.locations.has_touched_groups();
+        let racks = self.hosts_by_rack();
+        for name in names {
+            let found = self.parts(name).map(|(code, parts)| self.assess(now, code, &parts, &racks));
+            self.chunks.health.set(name, found);
+        }
+        self.chunks.health.was_judged |= !self.has_stripes_to_assess();
     }
 
     /// Has some groups looked at of which nothing was heard: all their members may be away, or the racks be others.
@@ -158,32 +205,59 @@ impl Master {
         self.readable(part).next().is_none()
     }
 
-    fn harm_of(&self, code: Code, parts: &[Part]) -> (Harm, u8) {
+    /// Computes a stripe's fault tolerance and what it needs. `racks` has the number of hosts in each rack.
+    fn assess(&self, now: Time, code: Code, parts: &[Part], racks: &[usize]) -> Needy {
+        let tolerance_with = |counting| self.fatal_failures(code, parts, counting).tolerance(code);
+        let (tolerance, guaranteed) = (tolerance_with(Counting::There), guarantee(code, racks.len()));
+        let (server_risk, rack_risk) =
+            (tolerance.servers < guaranteed.servers, tolerance.racks < guaranteed.racks);
+        let at_risk = server_risk || rack_risk;
+        let remaining = tolerance_with(Counting::Staying);
+        let data = parts.iter().filter(|part| part.is_living);
+        let harm = Harm {
+            at_risk: at_risk.into(),
+            at_risk_bytes: if at_risk { data.map(|part| part.sealed.length).sum() } else { 0 },
+            server_risk: server_risk.into(),
+            rack_risk: rack_risk.into(),
+            too_wide: (!fits_racks(code, racks)).into(),
+            needs_leaver: (remaining.servers < tolerance.servers
+                || remaining.racks < tolerance.racks.min(guaranteed.racks))
+            .into(),
+            ..self.harm_of(code, parts, racks.iter().sum())
+        };
+        // Nothing can be done soon for a stripe that has lost data.
+        let is_urgent = (harm.hurt > 0 || at_risk) && harm.spared == harm.lost;
+        let is_finished = harm.dissolving == 0 && parts.iter().any(|part| part.is_leaving);
+        Needy { harm, tolerance, turn: if is_urgent { tolerance } else { LATER }, is_finished, since: now }
+    }
+
+    fn harm_of(&self, code: Code, parts: &[Part], hosts: usize) -> Harm {
         let is_needed = parts.iter().any(|part| part.is_coded);
         let (staying, is_spread) = self.best_homes(code, &self.places_of(parts, Counting::Staying));
-        let is_copied =
-            |part: &Part| part.is_leaving && (1..part.goal.replicas).contains(&self.good_replicas(part.id()));
+        let is_copied = |part: &Part| {
+            let reachable = hosts.min(part.goal.replicas.into());
+            part.is_leaving && !self.is_lost_part(part) && self.good_places(part.id()).len() < reachable
+        };
         let (ending, dissolving) = ((!is_needed).into(), parts.iter().any(is_copied).into());
         if is_spread {
-            return (Harm { ending, dissolving, ..Harm::default() }, LATER);
+            return Harm { ending, dissolving, ..Harm::default() };
         }
         let count = |is: &dyn Fn(&Part) -> bool| parts.iter().filter(|part| is(part)).count() as u64;
         let lost = count(&|part| self.is_lost_part(part));
         let is_broken = lost > code.parity.into();
         let unhoused = |homes: &[Option<_>]| homes.iter().filter(|home| home.is_none()).count() as u64 - lost;
         let shared = unhoused(&homes(&self.places_of(parts, Counting::There), usize::MAX));
-        let harm = Harm {
+        Harm {
             lost,
             spared: count(&|part| self.is_lost_part(part) && !(is_broken && part.is_living)),
             shared: if is_needed { shared } else { 0 },
             homeless: if is_needed { unhoused(&staying) } else { 0 },
-            few_racks: (is_needed && is_whole(&staying) && fits_racks(code, &self.hosts_by_rack())).into(),
+            few_racks: (is_needed && is_whole(&staying)).into(),
             hurt: (lost > 0 || is_needed && shared > 0).into(),
             ending,
             dissolving,
-        };
-        let survives = u64::from(code.parity).saturating_sub(lost + harm.shared) as u8;
-        (harm, if harm.hurt > 0 && !is_broken { survives } else { LATER })
+            ..Harm::default()
+        }
     }
 
     /// Whether a chunk that nobody has can be derived, or is needed by no file.
@@ -209,7 +283,32 @@ impl Master {
         };
         let shares = needy.harm.shared > 0 && is_left_out(Counting::There, usize::MAX);
         let crowds = needy.harm.few_racks > 0 && is_left_out(Counting::Staying, self.per_rack(code));
-        (shares.then_some(GroupProblem::SharedServer), crowds)
+        // With lost shards, those are the finding; the others are where they belong.
+        let is_exposed =
+            needy.harm.rack_risk > 0 && needy.harm.lost == 0 && self.is_in_fatal_rack(code, &parts, chunk);
+        (shares.then_some(GroupProblem::SharedServer), crowds || is_exposed)
+    }
+
+    /// Whether a shard is only in one rack, together with more shards than the stripe can lose.
+    fn is_in_fatal_rack(&self, code: Code, parts: &[Part], chunk: ChunkId) -> bool {
+        let places = self.places_of(parts, Counting::There);
+        let Some((_, own)) = parts.iter().zip(&places).find(|(part, _)| part.id() == chunk) else {
+            return false;
+        };
+        own.first().is_some_and(|(_, rack)| {
+            let is_confined = |copies: &Vec<Place<'_>>| copies.iter().all(|(_, other)| other == rack);
+            is_confined(own)
+                && places.iter().filter(|copies| is_confined(copies)).count() > code.parity.into()
+        })
+    }
+
+    /// The first stripes in the repair order that lack a shard or are below their guarantee.
+    pub(super) fn most_endangered_stripes(&self) -> impl Iterator<Item = (Needy, Code, Vec<Part>)> {
+        let Health { order, needy, .. } = &self.chunks.health;
+        order.iter().take(ROUND).filter_map(|(_, name)| {
+            let needy = needy.get(name).filter(|needy| needy.harm.hurt + needy.harm.at_risk > 0)?;
+            self.parts(*name).map(|(code, parts)| (*needy, code, parts))
+        })
     }
 
     /// How many servers it takes for the most endangered groups that share one.
@@ -220,7 +319,7 @@ impl Master {
         shares.filter_map(|(_, name)| Some(self.catalog.group(*name)?.code().width() as u8)).max()
     }
 
-    pub(in crate::master) fn cold_status(&self) -> Box<ColdStatus> {
+    pub(in crate::master) fn cold_status(&self, now: Time) -> Box<ColdStatus> {
         let (codes, bytes, racks) =
             (self.catalog.group_codes(), self.catalog.group_bytes(), self.hosts_by_rack());
         let code = self.code();
@@ -241,6 +340,11 @@ impl Master {
             saved_bytes: bytes.saved,
             parity_bytes: bytes.parity,
             dead_bytes: bytes.dead,
+            tolerance: self.lowest_tolerance(),
+            guaranteed: self.lowest_guarantee(),
+            risk: self.stripe_risk(now),
+            codes: codes.keys().copied().collect(),
+            assessing: self.is_assessing_stripes(),
         })
     }
 }

@@ -21,12 +21,12 @@ pub(super) const LEAST_SERVERS: usize = 5;
 pub(super) type Place<'a> = (ServerId, &'a str);
 
 /// The code for racks with so many servers each. One server is to spare, for repairs.
-pub(super) fn code_for(racks: &[usize]) -> Option<Code> {
+pub fn code_for(racks: &[usize]) -> Option<Code> {
     CODES.into_iter().find(|code| racks.iter().sum::<usize>() > code.width() && fits_racks(*code, racks))
 }
 
 /// Whether a group can be spread so that the loss of a rack does not break it. In a single rack nothing survives that.
-pub(super) fn fits_racks(code: Code, racks: &[usize]) -> bool {
+pub fn fits_racks(code: Code, racks: &[usize]) -> bool {
     racks.len() < 2
         || racks.iter().map(|servers| *servers.min(&code.parity.into())).sum::<usize>() >= code.width()
 }

@@ -67,6 +67,8 @@ pub(in crate::master) struct Coder {
     pub(super) making: BTreeMap<ChunkId, Making>,
     /// Groups whose end is on its way into the log, or the first step to it.
     pub(super) ending: BTreeSet<ChunkId>,
+    /// Chunks of dissolved stripes that have their replicas, and have not been offered to a new stripe yet.
+    pub(super) to_encode: BTreeSet<ChunkId>,
     pub(in crate::master) round: Round,
     /// Lost members that were made again.
     pub(in crate::master) derived: u64,
@@ -76,7 +78,7 @@ pub(in crate::master) struct Coder {
 
 impl Coder {
     pub(in crate::master) fn table_sizes(&self) -> [(&'static str, usize); 1] {
-        [("groups that are made or ended", self.making.len() + self.ending.len())]
+        [("groups that are made or ended", self.making.len() + self.ending.len() + self.to_encode.len())]
     }
 
     pub(super) fn under_way(&self) -> usize {

@@ -6,9 +6,10 @@ use alloc::vec::Vec;
 
 use super::health::Needy;
 use super::homes::homes;
+use super::restoring::{AT_EASE, Remedy};
+use super::tolerance::on_fullest_server;
 use super::{Counting, Part};
 use crate::code::Code;
-use crate::config::ms;
 use crate::id::{ChunkId, ServerId, VolumeId};
 use crate::machine::Level;
 use crate::master::Master;
@@ -21,9 +22,6 @@ use crate::message::{SealedChunk, StorageClass, ToServer};
 use crate::reached;
 use crate::time::Time;
 
-/// A group that survives so many more losses waits for servers that are away: most come back.
-const AT_EASE: u8 = 2;
-
 /// What will do as a member's server.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Need {
@@ -33,6 +31,8 @@ enum Need {
     Own,
     /// That, in a rack that has room for one more.
     Rack,
+    /// One that holds fewer shards than this.
+    Fewer(usize),
 }
 
 impl Master {
@@ -54,13 +54,14 @@ impl Master {
     /// Begins what a group needs, as far as servers have the time.
     pub(in crate::master) fn mend_group(&mut self, now: Time, name: ChunkId, fx: &mut Fx) {
         let needy = self.chunks.health.needy.get(&name).copied();
-        let Some((Needy { harm, turn, since }, (code, parts))) = needy.zip(self.parts(name)) else { return };
+        let Some((needy, (code, parts))) = needy.zip(self.parts(name)) else { return };
+        let (Needy { harm, since, .. }, turn) = (needy, needy.tolerance.servers);
         if parts.iter().all(|part| !part.is_living || self.stands_alone(part)) {
+            self.chunks.coder.to_encode.extend(parts.iter().filter(|part| part.is_leaving).map(Part::id));
             return self.end_group(now, name);
         }
-        let is_away = !self.has_heard_all() || self.servers.iter().any(|(_, server)| !server.is_usable());
-        let waits = is_away && now < since + ms(self.config.cold_repair_delay_ms);
-        if harm.lost > code.parity.into() {
+        let waits = self.awaits_servers_until(now, since).is_some();
+        if harm.lost > harm.spared {
             reached!("groups.broken");
             // What is left has one replica, and nothing else. But a long outage must not fill the cluster.
             let space = |of: fn(&Server) -> u64| self.hosts().map(of).fold(0, u64::saturating_add);
@@ -69,17 +70,25 @@ impl Master {
             }
             return;
         }
-        let lost: Vec<usize> = (0..parts.len()).filter(|member| self.is_lost_part(&parts[*member])).collect();
+        let can_reconstruct = harm.lost <= code.parity.into();
+        let lost: Vec<usize> =
+            (0..parts.len()).filter(|member| can_reconstruct && self.is_lost_part(&parts[*member])).collect();
         for member in lost.into_iter().filter(|_| turn < AT_EASE || !waits) {
             self.derive_member(now, (name, code, &parts), member, fx);
         }
-        if harm.homeless > harm.shared && self.hosts().count() < code.width() {
-            // Servers are to go, and too few stay.
-            return self.dissolve(now, name, &parts, fx);
+        let remedy = self.remedy(now, &needy, code, &parts);
+        if remedy == Remedy::Dissolve {
+            let is_urgent = turn < AT_EASE || harm.homeless + harm.needs_leaver > 0;
+            // Until its turn comes, only moves that separate shards on one server are worth their cost.
+            if self.dissolve_paced(now, (name, &parts), is_urgent, fx) || harm.shared == 0 {
+                return;
+            }
         }
+        let may_change_racks = !matches!(remedy, Remedy::DissolveAt(_))
+            && (self.config.background_bytes_per_second > 0 || harm.needs_leaver > 0);
         let (need, per_rack) = match (harm.homeless, harm.few_racks) {
             (1.., _) => (Need::Own, usize::MAX),
-            (0, 1..) if self.config.background_bytes_per_second > 0 => (Need::Rack, self.per_rack(code)),
+            (0, 1..) if may_change_racks => (Need::Rack, self.per_rack(code)),
             _ => return,
         };
         let homes = homes(&self.places_of(&parts, Counting::Staying), per_rack);
@@ -93,6 +102,24 @@ impl Master {
             {
                 reached!("groups.member_moves");
                 self.pay(now, to.0, part.sealed.length);
+            }
+        }
+        if harm.shared > 0 && harm.lost == 0 && remedy != Remedy::Dissolve {
+            self.even_out(now, code, &parts, fx);
+        }
+    }
+
+    /// Copies one shard from the fullest server to one that holds at least two fewer. The old copy stays until the stripe is whole.
+    fn even_out(&mut self, now: Time, code: Code, parts: &[Part], fx: &mut Fx) {
+        if parts.iter().any(|part| self.chunks.repair.targets(part.id()).next().is_some()) {
+            return;
+        }
+        let (shards, load) = on_fullest_server(&self.places_of(parts, Counting::Staying));
+        for part in shards.into_iter().map(|shard| &parts[shard]).filter(|_| load > 2) {
+            if let Some(to) = self.taker(code, parts, part, Need::Fewer(load - 1))
+                && self.order_move(now, part.sealed, to, false, fx)
+            {
+                return self.pay(now, to.0, part.sealed.length);
             }
         }
     }
@@ -112,6 +139,7 @@ impl Master {
         candidates.retain(|to| match need {
             Need::Any => self.servers.by_id(to.server).is_some_and(|server| server.derives),
             Need::Own => members_on(to.server) == 0,
+            Need::Fewer(shards) => members_on(to.server) < shards,
             Need::Rack => {
                 members_on(to.server) == 0
                     && taken.iter().filter(|(_, rack)| *rack == to.rack).count() < per_rack

@@ -3,15 +3,20 @@
 
 pub(in crate::master) mod choosing;
 pub(in crate::master) mod health;
-mod homes;
+pub(in crate::master) mod homes;
 pub(in crate::master) mod making;
 mod mending;
+mod merging;
+mod restoring;
+mod risk;
+mod tolerance;
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use self::homes::{Place, homes, is_whole};
+use self::tolerance::{rack_limit, spread_evenly};
 use super::locations::{Goal, Quality, Replica};
 use crate::code::Code;
 use crate::id::{ChunkId, ServerId};
@@ -107,10 +112,11 @@ impl Master {
 
     /// Servers that new members could be on.
     fn hosts(&self) -> impl Iterator<Item = &Server> {
-        self.servers
-            .iter()
-            .filter(|(id, server)| server.live && self.stays(*id) && server.has_disk())
-            .map(|(_, server)| server)
+        self.hosts_with_ids().map(|(_, server)| server)
+    }
+
+    fn hosts_with_ids(&self) -> impl Iterator<Item = (ServerId, &Server)> {
+        self.servers.iter().filter(|(id, server)| server.live && self.stays(*id) && server.has_disk())
     }
 
     /// How many of them each rack has.
@@ -124,7 +130,11 @@ impl Master {
     fn per_rack(&self, code: Code) -> usize {
         let mut racks = self.hosts().map(|server| &server.rack);
         let first = racks.next();
-        if racks.any(|rack| Some(rack) != first) { code.parity.into() } else { usize::MAX }
+        if racks.any(|rack| Some(rack) != first) {
+            rack_limit(code, &self.hosts_by_rack())
+        } else {
+            usize::MAX
+        }
     }
 
     /// A server of its own for as many members as can have one, and whether each has one and no rack has too many.
@@ -175,7 +185,8 @@ impl Master {
     /// Where the other members count, or are on their way to.
     fn others<'a>(&'a self, code: Code, parts: &[Part], chunk: ChunkId) -> Vec<Place<'a>> {
         let others: Vec<Part> = parts.iter().copied().filter(|part| part.id() != chunk).collect();
-        let (homes, _) = self.best_homes(code, &self.places_of(&others, Counting::Staying));
+        let places = self.places_of(&others, Counting::Staying);
+        let homes = spread_evenly(&places, self.best_homes(code, &places).0);
         let coming = others.iter().flat_map(|part| self.chunks.repair.targets(part.id()));
         homes.into_iter().flatten().chain(coming.filter_map(|id| Some((id, self.rack_of(id)?)))).collect()
     }

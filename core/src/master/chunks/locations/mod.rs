@@ -21,7 +21,7 @@ use smallvec::SmallVec;
 
 use self::index::{Health, Index};
 use self::rows::{Replicas, Row, Rows};
-use self::set::ChunkSet;
+pub(super) use self::set::ChunkSet;
 use crate::id::{ChunkId, ChunkVersion, ServerId, VolumeId};
 use crate::master::catalog::Chunk;
 use crate::master::chunks::few::sort_few;

@@ -7,14 +7,14 @@ use crate::id::ChunkId;
 
 /// The set, in the order of ids.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct ChunkSet(RoaringTreemap);
+pub(in crate::master::chunks) struct ChunkSet(RoaringTreemap);
 
 impl ChunkSet {
-    pub(super) fn insert(&mut self, chunk: ChunkId) {
+    pub(in crate::master::chunks) fn insert(&mut self, chunk: ChunkId) {
         self.0.insert(chunk.0);
     }
 
-    pub(super) fn remove(&mut self, chunk: ChunkId) {
+    pub(in crate::master::chunks) fn remove(&mut self, chunk: ChunkId) {
         self.0.remove(chunk.0);
     }
 
@@ -22,11 +22,11 @@ impl ChunkSet {
         if is_in { self.insert(chunk) } else { self.remove(chunk) }
     }
 
-    pub(super) fn contains(&self, chunk: ChunkId) -> bool {
+    pub(in crate::master::chunks) fn contains(&self, chunk: ChunkId) -> bool {
         self.0.contains(chunk.0)
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(in crate::master::chunks) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
@@ -40,7 +40,7 @@ impl ChunkSet {
     }
 
     /// Those from `first` on.
-    pub(super) fn from(&self, first: ChunkId) -> impl Iterator<Item = ChunkId> {
+    pub(in crate::master::chunks) fn from(&self, first: ChunkId) -> impl Iterator<Item = ChunkId> {
         let mut chunks = self.0.iter();
         chunks.advance_to(first.0);
         chunks.map(ChunkId)

@@ -73,12 +73,12 @@ fn content(cluster: &Cluster, number: u32) -> Content {
     Content { number: u32::MAX - 2_047 + 8 * number, length: 2 * chunk - number % 3 * (chunk / 11) }
 }
 
-fn set_class(cluster: &Cluster, class: StorageClass) {
+pub(super) fn set_class(cluster: &Cluster, class: StorageClass) {
     classes::say(cluster, ROOT, Some(Keeping { class, replicas: 3 }), None);
 }
 
 /// Returns the numbers of the files that are there.
-async fn store(cluster: &Cluster) -> Vec<u32> {
+pub(super) async fn store(cluster: &Cluster) -> Vec<u32> {
     let (client, storage) = (&cluster.clients[0], cluster.shape.storages[0]);
     perform(client, &Operation::Mkdir { path: ROOT.to_owned(), parents: true }).await;
     set_class(cluster, StorageClass::Standard);
@@ -158,7 +158,7 @@ async fn lose(cluster: &Cluster, deed: Deed, files: &[u32], rng: &mut Rng) -> Re
     read
 }
 
-async fn read(cluster: &Cluster, files: &[u32]) -> Result<(), String> {
+pub(super) async fn read(cluster: &Cluster, files: &[u32]) -> Result<(), String> {
     for number in files {
         let until = cluster.world.now() + READ_WITHIN;
         loop {

@@ -2,6 +2,8 @@
 //! nobody needs; and no group ends before its chunks have replicas again. Whether a replica may be dropped is judged in `beliefs`.
 
 pub mod losses;
+pub mod shrinking;
+mod tolerance;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -78,6 +80,12 @@ pub fn check(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
     if cold.hurt > 0 || cold.making > 0 {
         return Err(format!("{} groups are hurt, {} are being made", cold.hurt, cold.making));
     }
+    if cold.too_wide > 0 || cold.risk.is_some() || cold.assessing {
+        return Err(format!(
+            "{} stripes are too wide for the racks; at risk: {:?}",
+            cold.too_wide, cold.risk
+        ));
+    }
     let length =
         |id: &ChunkId| chunks.get(id).and_then(|chunk| chunk.sealed(*id)).map_or(0, |sealed| sealed.length);
     let those = |is: &dyn Fn(&Chunk) -> bool| {
@@ -120,26 +128,20 @@ pub fn check(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
         if warm == group.data.len() || cold.code.is_some() && warm * 3 >= group.data.len() {
             return Err(format!("{warm} of the chunks of {name} need it no more"));
         }
-        check_group(cluster, group, &members, cold.too_wide == 0)
-            .map_err(|text| format!("the group {name}: {text}"))?;
+        check_group(cluster, group, &members).map_err(|text| format!("the group {name}: {text}"))?;
     }
-    Ok(())
+    tolerance::check_reported(cluster, &tolerance::racks_of_servers(cluster))
 }
 
 /// `members`: the files of each.
-fn check_group(
-    cluster: &Cluster,
-    group: &Group,
-    members: &[&[Place]],
-    fits_racks: bool,
-) -> Result<(), String> {
+fn check_group(cluster: &Cluster, group: &Group, members: &[&[Place]]) -> Result<(), String> {
     let servers: Vec<Vec<&str>> =
         members.iter().map(|files| files.iter().map(|(server, ..)| &**server).collect()).collect();
     if !is_whole(&servers, &[]) {
         return Err(format!("its members are on {servers:?}"));
     }
     let racks = cluster.shape.racks();
-    for rack in racks.iter().filter(|_| racks.len() > 1 && fits_racks) {
+    for rack in racks.iter().filter(|_| racks.len() > 1) {
         let here = cluster.servers_of_rack(rack);
         let lost = servers
             .iter()

@@ -1,0 +1,152 @@
+//! The parts of the status headline that say what is lost, what is at risk, and what the master does about it.
+
+use cairn_core::message::{ClusterStatus, StripeRisk};
+
+use super::words::{away, disks_out};
+
+/// The stripes that are below their guaranteed fault tolerance, if there are any.
+pub(super) fn risk(status: &ClusterStatus) -> Option<&StripeRisk> {
+    status.cold.as_ref()?.risk.as_ref()
+}
+
+/// `1 stripe`, `2 stripes`.
+pub fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+fn size(bytes: u64) -> String {
+    let power = (bytes.max(1).ilog2() / 10).clamp(1, 5);
+    let unit = ["KiB", "MiB", "GiB", "TiB", "PiB"][power as usize - 1];
+    format!("{:.1} {unit}", bytes as f64 / (1_u64 << (10 * power)) as f64)
+}
+
+/// What would be lost by which failure.
+fn exposure(status: &ClusterStatus) -> Option<String> {
+    let (risk, tolerance) = (risk(status)?, status.cold.as_ref()?.tolerance);
+    let example = |names: String| if names.is_empty() { names } else { format!(" (for example {names})") };
+    let mut failures = Vec::new();
+    if risk.by_servers > 0 {
+        // Disconnected servers lower the tolerance, and the example does not include them.
+        let known = risk.fatal_servers.len().max(1);
+        let count = tolerance.map_or(known, |tolerance| usize::from(tolerance.servers) + 1);
+        let names: Vec<String> =
+            risk.fatal_servers.iter().filter(|_| count == known).map(ToString::to_string).collect();
+        failures.push(format!("{}{}", counted(count as u64, "more chunkserver"), example(names.join(", "))));
+    }
+    if risk.by_rack > 0 {
+        failures.push(format!("one rack{}", example(risk.fatal_rack.clone().unwrap_or_default())));
+    }
+    Some(format!(
+        "losing {} can destroy erasure-coded data: {} ({}) at risk",
+        failures.join(" or "),
+        counted(risk.stripes, "stripe"),
+        size(risk.bytes)
+    ))
+}
+
+/// Joins `first` with what is at risk and, unless a repair is running, when one starts or why none can.
+pub(super) fn with_outlook(status: &ClusterStatus, first: Option<String>, is_running: bool) -> String {
+    let delay = status.next_repair_ms.filter(|_| !is_running).map(|ms| ms.div_ceil(1_000));
+    let unless = match away(status) {
+        away if away.is_empty() => String::new(),
+        away => {
+            format!(", unless {} return{} first", away.join(", "), if away.len() == 1 { "s" } else { "" })
+        }
+    };
+    let start = delay.map(|seconds| match seconds {
+        0 => "the next repair starts in a moment".to_owned(),
+        1..120 => format!("the repair starts in {seconds} s{unless}"),
+        _ => format!("the repair starts in {} min{unless}", seconds.div_ceil(60)),
+    });
+    let obstacle = risk(status).and_then(|risk| risk.obstacle.clone());
+    [first, start, exposure(status), obstacle].into_iter().flatten().collect::<Vec<_>>().join("; ")
+}
+
+/// Why chunks cannot be read, and what may bring them back.
+pub(super) fn missing(status: &ClusterStatus) -> String {
+    let (missing, corrupt, away) = (status.missing, status.corrupt, away(status).join(", "));
+    let disks = disks_out(status).collect::<Vec<_>>().join(", ");
+    let what = match corrupt {
+        0 => format!("{missing} chunks have no live replica"),
+        _ if corrupt == missing => {
+            format!(
+                "{missing} chunks are corrupt (damaged on disk), with too few intact copies or shards to rebuild them"
+            )
+        }
+        _ => format!(
+            "{missing} chunks have no live replica, and {corrupt} of them are corrupt (damaged on disk)"
+        ),
+    };
+    let advice = if away.is_empty() && disks.is_empty() {
+        "all chunkservers are connected, so restore the files that `cairn fsck` lists from a backup"
+            .to_owned()
+    } else if away.is_empty() {
+        format!("intact copies may be on these disks: {disks}")
+    } else if corrupt == missing {
+        format!("intact copies may be on {away}")
+    } else {
+        format!("bring their chunkservers back: {away}")
+    };
+    format!("{what}; {advice}")
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_core::id::Address;
+    use cairn_core::message::{ColdStatus, FaultTolerance};
+
+    use super::super::words::tests::{cluster, server};
+    use super::super::words::{headline, health};
+    use super::*;
+
+    fn words(status: &ClusterStatus) -> (&'static str, String) {
+        (health(status).word(), headline(status, health(status)))
+    }
+
+    fn with_risk(servers: u8, risk: StripeRisk) -> ClusterStatus {
+        let cold = ColdStatus {
+            tolerance: Some(FaultTolerance { servers, racks: 0 }),
+            risk: Some(StripeRisk { stripes: 3, bytes: 12 << 20, ..risk }),
+            ..ColdStatus::default()
+        };
+        let servers = vec![server(true, true, true), server(false, false, true)];
+        ClusterStatus { cold: Some(Box::new(cold)), ..cluster(servers) }
+    }
+
+    #[test]
+    fn the_headline_says_repairing_only_while_a_repair_runs() {
+        let fatal_servers = vec![Address::new("b:1"), Address::new("c:1")];
+        let mut status = with_risk(1, StripeRisk { by_servers: 3, fatal_servers, ..StripeRisk::default() });
+        (status.under_replicated, status.next_repair_ms) = (3, Some(890_000));
+        let below = "3 chunks below their replication factor";
+        let exposure = "losing 2 more chunkservers (for example b:1, c:1) can destroy erasure-coded data: 3 stripes (12.0 MiB) at risk";
+        let waiting =
+            format!("WAITING: {below}; the repair starts in 15 min, unless a:1 returns first; {exposure}");
+        assert_eq!(words(&status), ("waiting", waiting));
+        status.repairs = 1;
+        assert_eq!(words(&status), ("repairing", format!("REPAIRING: {below}; {exposure}")));
+    }
+
+    #[test]
+    fn a_blocked_rack_risk_is_the_headline_although_no_chunk_is_under_replicated() {
+        let (fatal_rack, obstacle) = (Some("a".to_owned()), Some("no room".to_owned()));
+        let status = with_risk(2, StripeRisk { by_rack: 3, fatal_rack, obstacle, ..StripeRisk::default() });
+        let said = "AT RISK: losing one rack (for example a) can destroy erasure-coded data: 3 stripes (12.0 MiB) at risk; no room";
+        assert_eq!(words(&status), ("at-risk", said.to_owned()));
+    }
+
+    #[test]
+    fn the_advice_for_missing_data_names_chunkservers_only_if_some_are_away() {
+        for (is_away, corrupt, advice) in [
+            (false, 2, "from a backup"),
+            (false, 0, "from a backup"),
+            (true, 2, "intact copies may be on a:1"),
+            (true, 1, "bring their chunkservers back: a:1"),
+        ] {
+            let status =
+                ClusterStatus { missing: 2, corrupt, ..cluster(vec![server(!is_away, !is_away, true)]) };
+            let (_, said) = words(&status);
+            assert!(said.ends_with(advice) && said.contains("corrupt") == (corrupt > 0), "{said}");
+        }
+    }
+}

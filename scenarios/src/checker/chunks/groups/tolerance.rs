@@ -1,0 +1,121 @@
+//! The reported fault tolerance never exceeds the true one (invariant 74). The true one comes from the files on the simulated disks, by trying
+//! failures; the master gets there from the other side, by trying sets of shards.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cairn_core::id::ChunkId;
+use cairn_core::master::Master;
+use cairn_core::master::catalog::Catalog;
+use cairn_core::message::FaultTolerance;
+
+use super::all;
+use crate::cluster::Cluster;
+
+/// No stripe has more parity, so larger failures need not be tried.
+const MAX_FAILURES: u8 = 3;
+
+/// The chunkservers that count, each with its rack.
+pub(super) type Racks = BTreeMap<String, String>;
+
+pub(super) fn racks_of_servers(cluster: &Cluster) -> Racks {
+    cluster.server_names().into_iter().zip(cluster.initial_racks()).collect()
+}
+
+/// Chunks that protect each other: a stripe, or a replicated chunk on its own, which has no parity.
+pub(super) struct Protected {
+    /// Each with whether files may refer to it.
+    pub(super) chunks: Vec<(ChunkId, bool)>,
+    pub(super) parity: u8,
+}
+
+pub(super) fn stripes(catalog: &Catalog) -> BTreeMap<ChunkId, Protected> {
+    let holds_data = |id: ChunkId| (id, catalog.chunk(id).is_some_and(|chunk| chunk.is_living()));
+    let stripes = all(catalog).into_iter();
+    stripes
+        .map(|(name, stripe)| {
+            (
+                name,
+                Protected { chunks: stripe.members(name).map(holds_data).collect(), parity: stripe.parity },
+            )
+        })
+        .collect()
+}
+
+/// Which servers have each chunk on their disks.
+pub(super) struct Disks<'a> {
+    racks: &'a Racks,
+    holders: BTreeMap<ChunkId, Vec<&'a str>>,
+}
+
+impl<'a> Disks<'a> {
+    pub(super) fn read(cluster: &Cluster, racks: &'a Racks) -> Disks<'a> {
+        let mut holders: BTreeMap<ChunkId, Vec<&str>> = BTreeMap::new();
+        for server in racks.keys() {
+            cluster
+                .chunks_on(server)
+                .into_iter()
+                .for_each(|chunk| holders.entry(chunk).or_default().push(server));
+        }
+        Disks { racks, holders }
+    }
+
+    pub(super) fn tolerance(&self, data: &Protected) -> FaultTolerance {
+        FaultTolerance {
+            servers: self.survived(data, |server| server),
+            racks: self.survived(data, |server| &self.racks[server]),
+        }
+    }
+
+    fn survived(&self, data: &Protected, domain_of: impl Fn(&'a str) -> &'a str) -> u8 {
+        let domains_of = |chunk: &ChunkId| -> Vec<&str> {
+            self.holders.get(chunk).into_iter().flatten().map(|server| domain_of(server)).collect()
+        };
+        let chunks: Vec<(Vec<&str>, bool)> =
+            data.chunks.iter().map(|(id, is_data)| (domains_of(id), *is_data)).collect();
+        let domains =
+            Vec::from_iter(BTreeSet::from_iter(chunks.iter().flat_map(|(at, _)| at.iter().copied())));
+        let loses_data = |failed: &[&str]| {
+            let mut gone = chunks.iter().filter(|(at, _)| at.iter().all(|domain| failed.contains(domain)));
+            gone.clone().count() > data.parity.into() && gone.any(|(_, is_data)| *is_data)
+        };
+        let is_survived = |count: &u8| !any_failure(&domains, *count, &mut Vec::new(), &loses_data);
+        (1..=MAX_FAILURES).take_while(is_survived).count() as u8
+    }
+}
+
+/// Whether `failed` and up to `more` of `domains` are fatal.
+fn any_failure<'a>(
+    domains: &[&'a str],
+    more: u8,
+    failed: &mut Vec<&'a str>,
+    is_fatal: &dyn Fn(&[&str]) -> bool,
+) -> bool {
+    is_fatal(failed)
+        || more > 0
+            && (0..domains.len()).any(|index| {
+                failed.push(domains[index]);
+                let found = any_failure(&domains[index + 1..], more - 1, failed, is_fatal);
+                failed.pop();
+                found
+            })
+}
+
+/// Compares what the leader reports at this instant with the disks of these servers.
+pub(super) fn check_reported(cluster: &Cluster, racks: &Racks) -> Result<(), String> {
+    let read = |master: &Master| {
+        let with_report = |(name, stripe)| (name, stripe, master.stripe_tolerance(name));
+        (Vec::from_iter(stripes(master.catalog()).into_iter().map(with_report)), master.lowest_tolerance())
+    };
+    let Some((stripes, lowest)) = cluster.master(read).filter(|(stripes, _)| !stripes.is_empty()) else {
+        return Ok(());
+    };
+    let disks = Disks::read(cluster, racks);
+    for (name, stripe, reported) in stripes {
+        let real = disks.tolerance(&stripe);
+        let exceeds = |told: &FaultTolerance| told.servers > real.servers || told.racks > real.racks;
+        if let Some(told) = reported.into_iter().chain(lowest).find(exceeds) {
+            return Err(format!("the master reports {told:?}, but on the disks stripe {name} has {real:?}"));
+        }
+    }
+    Ok(())
+}
