@@ -2717,6 +2717,28 @@ pub struct ExtentPlan {
     /// Of a chunk that is coded.
     #[prost(message, optional, tag = "7")]
     pub group: ::core::option::Option<GroupPlan>,
+    /// Of an erasure-coded chunk, if the reader is not given the other shards of its stripe.
+    #[prost(message, optional, tag = "50")]
+    pub decode: ::core::option::Option<DecodePlan>,
+}
+/// How to have a chunkserver decode an extent whose shard is unavailable.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DecodePlan {
+    /// The stripe's layout and encrypted read tokens, in the encoding of the data plane. The reader passes it on unchanged.
+    #[prost(bytes = "vec", tag = "1")]
+    pub ticket: ::prost::alloc::vec::Vec<u8>,
+    #[prost(message, repeated, tag = "2")]
+    pub decoders: ::prost::alloc::vec::Vec<Decoder>,
+}
+/// A chunkserver that accepts the ticket of a DecodePlan.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Decoder {
+    /// Its token covers the ticket and the extent's byte range.
+    #[prost(message, optional, tag = "1")]
+    pub place: ::core::option::Option<ReplicaPlace>,
+    /// The ticket key, encrypted for this chunkserver.
+    #[prost(bytes = "vec", tag = "2")]
+    pub key: ::prost::alloc::vec::Vec<u8>,
 }
 /// How many data and parity chunks a group has.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

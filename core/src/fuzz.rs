@@ -39,7 +39,7 @@ pub fn frame(input: &[u8]) {
     let Some((&mode, bytes)) = input.split_first() else { return };
     let mut bytes = bytes.to_vec();
     if mode & 1 == 1 && bytes.len() >= frame::PREFIX_BYTES {
-        let start = [b'C', b'R', b'N', b'1', 1, bytes[5] % 20, 0, 0];
+        let start = [b'C', b'R', b'N', b'1', 1, bytes[5] % 21, 0, 0];
         bytes[..8].copy_from_slice(&start);
         let header = u32::from_le_bytes([bytes[8], bytes[9], bytes[10], bytes[11]]) as usize;
         let header = header.min(bytes.len() - frame::PREFIX_BYTES);

@@ -26,6 +26,7 @@ pub mod run;
 pub mod shape;
 pub mod shrink;
 pub mod sweep;
+pub mod user;
 
 pub use ::workload;
 pub use ::workload::violation;

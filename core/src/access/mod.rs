@@ -1,5 +1,6 @@
 //! Who is let in: what a connection's other end has proven, and what a master is told of a cluster with members.
 
+mod ticket;
 mod token;
 
 use alloc::string::String;
@@ -8,6 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::id::{ClientId, RequestId};
 
+pub use ticket::{MAX_TICKET_BYTES, ShardSource, Ticket, TicketShard};
 pub use token::{Right, TOKEN_BYTES, Token, TokenKey, Tokens, part_of_key};
 pub(crate) use token::{SigningKey, part_of, whole_key};
 

@@ -64,6 +64,11 @@ impl Right {
         }
     }
 
+    /// To have these bytes of a shard decoded, with the ticket that has this digest and no other.
+    pub(super) fn decode(digest: &[u8; 32], bytes: Range<u32>) -> Right {
+        Right { purpose: 4, covered: codec::encode(&(digest, bytes.start, bytes.end)), window: Some(bytes) }
+    }
+
     /// To write a chunk as granted, and in no other way.
     pub fn write(grant: &Grant) -> Right {
         Right { purpose: 2, covered: codec::encode(grant), window: None }
@@ -88,6 +93,11 @@ impl Token {
     pub fn allows(&self, secret: &Secret, right: &Right) -> bool {
         let expected = mac(secret, &[&[self.flags, right.purpose], &right.covered]);
         expected.verify_truncated_left(&self.mac).is_ok()
+    }
+
+    /// Encrypts or decrypts its MAC, which is the only secret part.
+    pub(super) fn xor_mac(&mut self, pad: &[u8; 32]) {
+        self.mac.iter_mut().zip(pad).for_each(|(byte, pad)| *byte ^= pad);
     }
 
     /// The number of its key, if it says that.
@@ -216,7 +226,7 @@ pub(crate) fn part_of(key: &Secret, server: ServerId) -> Secret {
     Secret(mac(key, &[&server.0.to_le_bytes()]).finalize().into_bytes().into())
 }
 
-fn mac(secret: &Secret, parts: &[&[u8]]) -> Hmac<Sha256> {
+pub(super) fn mac(secret: &Secret, parts: &[&[u8]]) -> Hmac<Sha256> {
     let mut mac = Hmac::<Sha256>::new_from_slice(&secret.0).expect("HMAC takes keys of any length");
     parts.iter().for_each(|part| mac.update(part));
     mac

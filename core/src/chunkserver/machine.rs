@@ -56,6 +56,7 @@ impl Machine for Chunkserver {
             (scrub, "scrub"),
             (self.flush_wake(), "lazy sync"),
             (settle, "sync of a volume"),
+            (self.decodes.wake(), "late shard"),
         ]
         .into_iter()
         .filter_map(|(at, reason)| Some((at?, reason)))
@@ -69,9 +70,11 @@ impl Chunkserver {
         self.scrub_due();
         self.flush_due();
         self.write_back_due();
+        self.decodes_due();
         if self.next_housekeeping <= self.now {
             self.next_housekeeping = self.now + HOUSEKEEPING;
             self.expire_pulls();
+            self.expire_decodes();
             self.purge();
             self.start_duplicates();
             self.mark_journals();
@@ -97,6 +100,15 @@ impl Chunkserver {
                     Ok(()) => self.on_next(from, read, (chunk, version), offset, length),
                     Err(error) => self.out.send(from, ReadMessage::Reply { read, result: Err(error) }),
                 }
+            }
+            Message::Read(ReadMessage::Decode { read, offset, length, token, key, mut ticket }) => {
+                match self.admit_ticket(&from, (token, &key), &mut ticket, (offset, length)) {
+                    Ok(()) => self.on_decode(from, read, *ticket, (offset, length)),
+                    Err(error) => self.out.send(from, ReadMessage::Reply { read, result: Err(error) }),
+                }
+            }
+            Message::Read(ReadMessage::Reply { read, result }) if self.decodes.owns(read) => {
+                self.on_shard(Some(&from), read, result);
             }
             Message::Read(ReadMessage::Reply { read, result }) => self.on_pull_reply(&from, read, result),
             Message::ToServer(message) => self.on_to_server(&from, message),
@@ -190,6 +202,7 @@ impl Chunkserver {
         self.on_stream_peer_lost(peer);
         self.on_reader_lost(peer);
         self.on_pull_peer_lost(peer);
+        self.on_decode_peer_lost(peer);
     }
 
     fn on_call(&mut self, call: CallId, request: ChunkserverCall) {

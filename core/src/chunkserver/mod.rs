@@ -3,7 +3,9 @@
 //! Its folders are, from the ground up, `volume`, `replica` (what is kept, and reads of it), `stream` (bytes of an open chunk),
 //! `journal`, `orders` (of the master, about one chunk each), `upkeep`, `master` (the conversation with it), `start`. Each rests on those
 //! before it, and calls a later one where that has to go on. Rules are numbered as in `docs/design/chunk-protocol.md`.
+//! `decode` serves degraded reads on top of `replica`.
 
+mod decode;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzz;
 mod journal;
@@ -109,6 +111,7 @@ pub struct Chunkserver {
     replicas: replicas::Replicas,
     tables: tables::Tables,
     reads: read::Reads,
+    decodes: decode::Decodes,
     openings: stream::Openings,
     orders: orders::Orders,
     upkeep: upkeep::Upkeep,
@@ -183,6 +186,7 @@ impl Chunkserver {
             replicas: replicas::Replicas::default(),
             tables: tables::Tables::default(),
             reads: read::Reads::default(),
+            decodes: decode::Decodes::default(),
             openings: stream::Openings::default(),
             orders: orders::Orders::default(),
             upkeep: upkeep::Upkeep::new(setup.volumes),
@@ -322,6 +326,7 @@ impl Chunkserver {
             ("lesser replicas", self.start.duplicates.len()),
         ]);
         sizes.extend(self.master.guard.table_sizes());
+        sizes.extend(self.decodes.table_sizes());
         sizes
     }
 

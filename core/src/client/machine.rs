@@ -220,7 +220,7 @@ impl Client {
                 self.reads.remove(&call);
                 self.timers.set(Sleeper::Read(call), None);
             } else {
-                self.timers.set(Sleeper::Read(call), read.next_wake());
+                self.timers.set(Sleeper::Read(call), read.next_wake(&self.config));
             }
         }
     }
@@ -406,6 +406,8 @@ impl Client {
                     self.with_read(now, call, fx, |waiting, cx, sources| {
                         waiting.on_read_reply(cx, sources, (from, read), result);
                     });
+                } else if result.is_ok() {
+                    self.sources.on_late_reply(read);
                 }
             }
             // Nobody sends these to a client.
@@ -413,7 +415,9 @@ impl Client {
             | Message::FromServer(_)
             | Message::ToServer(_)
             | Message::Masters(_)
-            | Message::Read(ReadMessage::Request { .. } | ReadMessage::Next { .. }) => {}
+            | Message::Read(
+                ReadMessage::Request { .. } | ReadMessage::Next { .. } | ReadMessage::Decode { .. },
+            ) => {}
         }
     }
 

@@ -1,6 +1,8 @@
 //! One read of a range of a file: cut into pieces, each fetched from some replica, and from another one if that fails.
 
 mod cache;
+mod decode;
+mod piece;
 pub(super) mod sources;
 mod sum;
 
@@ -11,12 +13,14 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
+use self::decode::Decoding;
+use self::piece::Piece;
 use self::sources::{Flight, Sources};
 use self::sum::Sum;
 use super::ClientResponse;
 use super::action::{Action, Context, Origin};
 use super::retry::pause;
-use crate::config::ms;
+use crate::config::{ClientConfig, ms};
 use crate::error::{ChunkError, ClientError, MasterError};
 use crate::id::{CallId, FileId, Peer, ServerId};
 use crate::machine::Level;
@@ -47,68 +51,14 @@ pub(super) struct ReadCall {
     retry_at: Option<Time>,
     attempt: u32,
     progress: Time,
+    /// When a server that this call waits for was last seen to deliver data to another call: the replies may just be queued behind others.
+    heard: Time,
     /// The last trouble, for the error message.
     trouble: Option<ClientError>,
     /// The master is of an older release, which knows files by their paths only.
     by_path: bool,
     /// Answered: can be forgotten.
     pub(super) gone: bool,
-}
-
-/// Consecutive bytes of one extent. Without a flight it waits for a fresh location.
-#[derive(Debug)]
-struct Piece {
-    at: u64,
-    length: u32,
-    extent: Arc<ExtentPlan>,
-    tried: Vec<ServerId>,
-    flight: Option<Flight>,
-    /// Another replica, asked because the first one is late.
-    second: Option<Flight>,
-    /// The other members of its group, asked because its replica is late or fails.
-    sum: Option<Sum>,
-    /// Its last replica had too much to do: others are not given k times as much at once.
-    was_refused: bool,
-}
-
-impl Piece {
-    fn new(at: u64, length: u32, extent: Arc<ExtentPlan>) -> Piece {
-        Piece {
-            at,
-            length,
-            extent,
-            tried: Vec::new(),
-            flight: None,
-            second: None,
-            sum: None,
-            was_refused: false,
-        }
-    }
-
-    fn waits(&self) -> bool {
-        self.flights().next().is_none()
-    }
-
-    fn chunk_offset(&self) -> u64 {
-        self.extent.chunk_offset + (self.at - self.extent.file_offset)
-    }
-
-    fn flights(&self) -> impl Iterator<Item = &Flight> {
-        self.flight.iter().chain(&self.second).chain(self.sum.iter().flat_map(Sum::flights))
-    }
-
-    /// The read under way of which this holds.
-    fn find(&self, is: impl Fn(&Flight) -> bool) -> Option<u64> {
-        self.flights().find(|flight| is(flight)).map(|flight| flight.read)
-    }
-
-    /// Ends a read. If there is another one, it goes on as the first.
-    fn end(&mut self, read: u64) -> Option<Flight> {
-        if self.flight.as_ref().is_some_and(|flight| flight.read == read) {
-            return core::mem::replace(&mut self.flight, self.second.take());
-        }
-        self.second.take_if(|second| second.read == read)
-    }
 }
 
 impl ReadCall {
@@ -218,6 +168,7 @@ impl ReadCall {
             {
                 piece.extent = extent;
                 piece.tried.clear();
+                piece.decoding = Decoding::default();
                 piece.sum.iter_mut().for_each(|sum| sum.failed.clear());
             }
             let end = piece.extent.file_offset + piece.extent.length;
@@ -226,8 +177,12 @@ impl ReadCall {
                 continue;
             }
             // Until its place is known nobody has the rest.
-            let extent =
-                Arc::new(ExtentPlan { replicas: Vec::new(), group: None, ..(*piece.extent).clone() });
+            let extent = Arc::new(ExtentPlan {
+                replicas: Vec::new(),
+                group: None,
+                decode: None,
+                ..(*piece.extent).clone()
+            });
             let length = core::mem::replace(&mut piece.length, room) - room;
             self.pieces.push(Piece::new(end, length, extent));
         }
@@ -245,28 +200,23 @@ impl ReadCall {
         let Some(index) = self.pieces.iter().position(flies) else { return };
         let piece = &self.pieces[index];
         let is_term = piece.sum.iter().flat_map(Sum::flights).any(|flight| flight.read == read);
+        let is_decode = piece.decoding.flights.iter().any(|flight| flight.read == read);
         match result {
             Ok(payload) if is_term => self.on_term(cx, sources, (index, read), Some(payload), true),
             Ok(payload)
                 if payload.offset == piece.chunk_offset() && payload.len() == u64::from(piece.length) =>
             {
                 let mut piece = self.pieces.swap_remove(index);
-                piece
-                    .sum
-                    .iter()
-                    .flat_map(Sum::flights)
-                    .for_each(|term| sources.landed(term.read, &term.replica));
-                if let Some(flight) = piece.end(read) {
+                if let Some(flight) = piece.end(read).or_else(|| piece.decoding.end(read)) {
                     sources.landed(read, &flight.replica);
-                    sources.trust(flight.replica.server);
-                    sources.answered(cx.now.since(flight.began));
-                    if let Some(other) = piece.flight {
-                        sources.landed(other.read, &other.replica);
-                        if other.began < flight.began {
-                            reached!("client.second_read_won");
-                            sources.suspect(other.replica.server, cx.now + ms(cx.config.read_timeout_ms));
-                        }
+                    sources.trust(cx.now, flight.replica.server);
+                    if is_decode {
+                        reached!("client.read_decoded");
+                        sources.decoded(cx.now.since(flight.began));
+                    } else {
+                        sources.answered(cx.now.since(flight.began));
                     }
+                    piece.abandon_others(cx, sources, &flight);
                 }
                 self.progress = cx.now;
                 self.attempt = 0;
@@ -275,6 +225,11 @@ impl ReadCall {
             Ok(payload) => {
                 let text = format!("{from} sent {} bytes at {}", payload.len(), payload.offset);
                 self.fail_over(cx, sources, (index, read), text, true);
+            }
+            Err(error) if is_decode => {
+                // The decoder itself works, so it is not avoided for the shards that it holds.
+                self.pieces[index].decoding.rejections += 1;
+                self.fail_over(cx, sources, (index, read), error.to_string(), false);
             }
             Err(error) => {
                 let corrupt = matches!(error, ChunkError::DataCorrupt { .. });
@@ -307,6 +262,10 @@ impl ReadCall {
     }
 
     pub(super) fn on_wake(&mut self, cx: &mut Context<'_>, sources: &mut Sources) {
+        // The process was suspended, so the chunkservers are not to blame for the lack of progress.
+        if self.next_wake(cx.config).is_some_and(|due| cx.now > due + Span(cx.patience().0 / 2)) {
+            self.progress = cx.now;
+        }
         for index in 0..self.pieces.len() {
             loop {
                 let late = self.pieces[index].flights().find(|flight| flight.expires <= cx.now);
@@ -320,18 +279,30 @@ impl ReadCall {
                     cx.out.push(Action::Close { peer: Peer::Dial(address) });
                 }
             }
-            let flight = self.pieces[index].flight.as_mut();
-            if flight.is_some_and(|flight| flight.late_at.take_if(|at| *at <= cx.now).is_some()) {
-                self.ask_twice(cx, sources, index);
+            if self.pieces[index].mark_late(cx, sources) {
+                self.hedge(cx, sources, index);
             }
+        }
+        let direct = self.pieces.iter().flat_map(|piece| &piece.direct);
+        self.heard = direct.map(|flight| sources.heard(flight.replica.server)).fold(self.heard, Time::max);
+        if cx.now >= self.deadline(cx.config)
+            && let Some(index) = self.pieces.iter().position(|piece| !piece.waits())
+        {
+            return self.time_out(cx, sources, index);
         }
         self.pump(cx, sources);
     }
 
     /// When to call [`ReadCall::on_wake`].
-    pub(super) fn next_wake(&self) -> Option<Time> {
+    pub(super) fn next_wake(&self, config: &ClientConfig) -> Option<Time> {
+        let deadline = self.deadline(config);
         let flights = self.pieces.iter().flat_map(Piece::flights);
-        flights.flat_map(|f| [Some(f.expires), f.late_at]).flatten().chain(self.retry_at).min()
+        flights.flat_map(|f| [Some(f.expires.min(deadline)), f.late_at]).flatten().chain(self.retry_at).min()
+    }
+
+    /// When the call fails without waiting for the reads in flight, whose own timeouts could add up to a multiple of the operation timeout.
+    fn deadline(&self, config: &ClientConfig) -> Time {
+        self.progress.max(self.heard) + ms(config.operation_deadline_ms)
     }
 
     /// The lowest byte for which a location is needed.
@@ -367,37 +338,48 @@ impl ReadCall {
     fn dispatch(&mut self, cx: &mut Context<'_>, sources: &mut Sources, index: usize) -> bool {
         let piece = &self.pieces[index];
         let replica = sources.choose(cx, &piece.extent.replicas, &piece.tried);
-        let is_doubtful = replica.as_ref().is_none_or(|replica| sources.is_suspect(cx.now, replica.server));
-        if is_doubtful && (!piece.was_refused || self.attempt > 1) && self.add_up(cx, sources, index) {
+        // While a shard is searched for, every chunkserver that lacked the previous chunk is a suspect.
+        let is_search = piece.extent.decode.as_ref().is_some_and(|plan| !plan.ticket.is_located);
+        let is_doubtful =
+            replica.as_ref().is_none_or(|it| !is_search && sources.is_suspect(cx.now, it.server));
+        if is_doubtful && (!piece.was_refused || self.attempt > 1) && self.read_degraded(cx, sources, index) {
             return true;
         }
-        let (piece, Some(replica)) = (&self.pieces[index], replica) else { return false };
-        let late_after = match piece.extent.replicas.len() > piece.tried.len() + 1 {
-            true => Some(sources.late_after(cx.config)),
-            // A sum takes k reads.
-            false => piece.extent.group.as_ref().map(|_| ms(cx.config.read_timeout_ms / 20)),
-        };
-        let late_at = late_after.map(|after| cx.now + after);
-        let flight = self.take_off(cx, sources, index, replica, late_at);
-        self.pieces[index].flight = Some(flight);
+        let Some(replica) = replica else { return false };
+        self.take_off(cx, sources, index, replica);
         true
     }
 
-    /// The first replica is late: another one is asked, too, and the first answer counts.
-    fn ask_twice(&mut self, cx: &mut Context<'_>, sources: &mut Sources, index: usize) {
+    /// A read of a piece is late, or has failed while others go on. If no source is expected to reply in time, another one is tried as well, and the
+    /// first reply counts.
+    fn hedge(&mut self, cx: &mut Context<'_>, sources: &mut Sources, index: usize) {
         let piece = &self.pieces[index];
-        let asked = piece.flights().map(|flight| flight.replica.server);
-        let tried: Vec<ServerId> = piece.tried.iter().copied().chain(asked).collect();
-        let Some(replica) = sources.choose(cx, &piece.extent.replicas, &tried) else {
-            if piece.extent.group.is_some() && sources.spend() {
-                self.add_up(cx, sources, index);
-            }
+        if !piece.direct.iter().all(Flight::is_late) {
             return;
-        };
-        if piece.second.is_none() && sources.spend() {
+        }
+        let asked = piece.direct.iter().map(|flight| flight.replica.server);
+        let tried: Vec<ServerId> = piece.tried.iter().copied().chain(asked).collect();
+        let replica = sources.choose(cx, &piece.extent.replicas, &tried);
+        // A degraded read that began in place of a suspect replica first tries its own alternatives.
+        if (replica.is_none() || piece.direct.is_empty())
+            && self.read_degraded(cx, sources, index)
+            && !self.pieces[index].flights().all(Flight::is_late)
+        {
+            return;
+        }
+        if let Some(replica) = replica {
             reached!("client.read_asked_twice");
-            let flight = self.take_off(cx, sources, index, replica, None);
-            self.pieces[index].second = Some(flight);
+            self.take_off(cx, sources, index, replica);
+        }
+    }
+
+    /// Starts or continues a degraded read of a piece, on a chunkserver or in this client. Returns whether a reply is due.
+    fn read_degraded(&mut self, cx: &mut Context<'_>, sources: &mut Sources, index: usize) -> bool {
+        let piece = &mut self.pieces[index];
+        let range = (piece.chunk_offset(), piece.length);
+        match &piece.extent.decode {
+            Some(plan) => piece.decoding.ask(cx, sources, self.call, plan, range),
+            None => self.add_up(cx, sources, index),
         }
     }
 
@@ -421,41 +403,38 @@ impl ReadCall {
         suspect: bool,
     ) {
         let Piece { extent, sum: Some(sum), .. } = &mut self.pieces[index] else { return };
-        let Some(((replica, has_come), group)) = sum.land(sources, read, payload).zip(extent.group.as_ref())
+        let Some(((term, has_come), group)) = sum.land(sources, read, payload).zip(extent.group.as_ref())
         else {
             return;
         };
         if has_come {
-            sources.trust(replica.server);
+            sources.trust(cx.now, term.replica.server);
+            sources.answered(cx.now.since(term.began));
             self.progress = cx.now;
         } else if suspect {
-            sources.suspect(replica.server, cx.now + ms(2 * cx.config.read_timeout_ms));
+            sources.suspect(term.replica.server, cx.now + ms(2 * cx.config.read_timeout_ms));
         }
         let Some(bytes) = has_come.then(|| sum.bytes(sources, group)).flatten() else {
-            sum.ask(cx, sources, self.call, group);
+            if sum.ask(cx, sources, self.call, group) {
+                self.hedge(cx, sources, index);
+            }
             return;
         };
         reached!("client.read_added_up");
         let piece = self.pieces.swap_remove(index);
-        piece.flights().for_each(|flight| sources.landed(flight.read, &flight.replica));
-        if let Some(late) = &piece.flight {
-            sources.suspect(late.replica.server, cx.now + ms(cx.config.read_timeout_ms));
-        }
+        piece.abandon_others(cx, sources, &term);
         self.attempt = 0;
         self.done.insert(piece.at, bytes);
     }
 
-    fn take_off(
-        &self,
-        cx: &mut Context<'_>,
-        sources: &mut Sources,
-        index: usize,
-        replica: ReplicaPlace,
-        late_at: Option<Time>,
-    ) -> Flight {
-        let piece = &self.pieces[index];
+    fn take_off(&mut self, cx: &mut Context<'_>, sources: &mut Sources, index: usize, replica: ReplicaPlace) {
+        let piece = &mut self.pieces[index];
+        let has_alternative = piece.extent.replicas.len() > piece.tried.len() + piece.direct.len() + 1;
+        let late_at = (has_alternative || piece.is_coded()).then(|| cx.now + sources.late_after(cx.config));
         let range = (piece.chunk_offset(), piece.length);
-        Flight { late_at, ..sources.fly(cx, self.call, replica, piece.extent.chunk, range) }
+        piece
+            .direct
+            .push(Flight { late_at, ..sources.fly(cx, self.call, replica, piece.extent.chunk, range) });
     }
 
     /// Notes that a piece's replica failed; [`ReadCall::pump`] then sends it to another one.
@@ -468,7 +447,8 @@ impl ReadCall {
         suspect: bool,
     ) {
         let piece = &mut self.pieces[index];
-        let Some(flight) = piece.end(read) else {
+        let is_direct = piece.direct.iter().any(|flight| flight.read == read);
+        let Some(flight) = piece.end(read).or_else(|| piece.decoding.end(read)) else {
             return self.on_term(cx, sources, (index, read), None, suspect);
         };
         reached!("client.read_failed_over");
@@ -477,9 +457,28 @@ impl ReadCall {
         if suspect {
             sources.suspect(flight.replica.server, cx.now + ms(2 * cx.config.read_timeout_ms));
         }
-        piece.tried.push(flight.replica.server);
+        piece.tried.extend(is_direct.then_some(flight.replica.server));
         let chunk = piece.extent.chunk.chunk;
-        self.trouble = Some(ClientError::Unreadable { chunk, tried: piece.tried.len() as u32, last: why });
+        // The failure of the shard itself says more than that of a decoder.
+        if is_direct {
+            self.trouble =
+                Some(ClientError::Unreadable { chunk, tried: piece.tried.len() as u32, last: why });
+        }
+        if !self.pieces[index].waits() {
+            self.hedge(cx, sources, index);
+        }
+    }
+
+    /// The operation timeout has passed without progress, while reads of a piece are still in flight.
+    fn time_out(&mut self, cx: &mut Context<'_>, sources: &mut Sources, index: usize) {
+        let piece = &self.pieces[index];
+        if let Some(flight) = piece.direct.last() {
+            let (chunk, tried) = (piece.extent.chunk.chunk, (piece.tried.len() + piece.direct.len()) as u32);
+            let waited = cx.now.since(flight.began).as_ms();
+            let last = format!("{} did not answer for {waited} ms", flight.replica.address);
+            self.trouble.get_or_insert(ClientError::Unreadable { chunk, tried, last });
+        }
+        self.start_over(cx, sources, index);
     }
 
     /// No replica is left to try for a piece: after a pause the master is asked again.

@@ -1,6 +1,7 @@
 //! Clients' requests: reads are answered from the applied state, changes go recall → check → propose.
 
 mod changes;
+mod degraded;
 mod reads;
 
 use alloc::collections::BTreeMap;

@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 use super::Master;
 use super::machine::Phase;
 use super::requests::MAX_EXTENTS;
+use crate::code::Code;
 use crate::error::MasterError;
 use crate::message::{ANY_AGE, FilePlan, Identity, MasterReply, MasterRequest, ReplicaPlace};
 use crate::requests::Stale;
@@ -48,7 +49,9 @@ impl Master {
         if age_ms.unwrap_or(ANY_AGE) > stale_ms {
             return Err(behind);
         }
-        let extents = (MOST_PLACES / self.catalog.places().count().max(1)).clamp(1, MAX_EXTENTS);
+        // For an erasure-coded extent, every chunkserver is named once for each shard.
+        let shards = if self.catalog.has_cold() { Code::MOST.width() } else { 1 };
+        let extents = (MOST_PLACES / shards / self.catalog.places().count().max(1)).clamp(1, MAX_EXTENTS);
         let reply = match &body {
             MasterRequest::Locate { path, offset, length } => {
                 self.anywhere(self.catalog.plan(identity, path, *offset, *length, extents)?)?
@@ -86,7 +89,10 @@ impl Master {
             ReplicaPlace { server, address, rack, token: None, slow: false, medium: None }
         });
         let servers: Vec<ReplicaPlace> = servers.collect();
-        plan.extents.iter_mut().for_each(|extent| extent.replicas.clone_from(&servers));
+        for extent in &mut plan.extents {
+            extent.replicas.clone_from(&servers);
+            extent.decode = self.unlocated_decode_plan(extent.chunk.chunk, &servers);
+        }
         if self.access.is_closed() {
             let why = "chunkservers let readers in by keys of a master that leads, and this one has heard of none since its start";
             let key = self.group.leaders_key.as_ref().ok_or_else(|| MasterError::Outdated(why.into()))?;

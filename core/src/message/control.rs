@@ -574,6 +574,8 @@ pub struct ExtentPlan {
     pub replicas: Vec<ReplicaPlace>,
     /// Of a chunk that is coded.
     pub group: Option<Box<GroupPlan>>,
+    /// Of an erasure-coded chunk, if the reader is not given the other shards of its stripe.
+    pub decode: Option<Box<super::DecodePlan>>,
 }
 
 /// A replica and how to reach it.

@@ -1,10 +1,11 @@
 //! The data plane: frames over TCP, header in bincode, payload raw.
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use super::Grant;
-use crate::access::Token;
+use crate::access::{Secret, Ticket, Token};
 use crate::error::ChunkError;
 use crate::id::{ChunkId, ChunkVersion, ServerId, WriterId};
 use crate::payload::Payload;
@@ -222,5 +223,20 @@ pub enum ReadMessage {
         read: u64,
         /// The bytes.
         result: Result<Payload, ChunkError>,
+    },
+    /// Asks a chunkserver to decode a range of a shard from the other shards of its stripe. The response is a `Reply`.
+    Decode {
+        /// As in `Request`.
+        read: u64,
+        /// First byte in the wanted shard.
+        offset: u64,
+        /// Bytes wanted, at most [`crate::payload::MAX_PAYLOAD`].
+        length: u32,
+        /// Allows this ticket and a byte range on this chunkserver.
+        token: Option<Token>,
+        /// The ticket key, encrypted for this chunkserver.
+        key: Secret,
+        /// The stripe, as the master described it.
+        ticket: Box<Ticket>,
     },
 }

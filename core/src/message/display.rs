@@ -303,6 +303,14 @@ impl Display for ReadMessage {
             ReadMessage::Next { read, chunk, version, offset, length, .. } => {
                 write!(f, "ChunkNext {} at={offset} len={length} read={read}", At(*chunk, *version))
             }
+            ReadMessage::Decode { read, offset, length, ticket, .. } => {
+                let shard = ticket.wanted_shard();
+                write!(
+                    f,
+                    "ChunkDecode {} at={offset} len={length} read={read}",
+                    At(shard.chunk, shard.version)
+                )
+            }
             ReadMessage::Reply { read, result: Ok(payload) } => {
                 write!(f, "ChunkData at={} len={} read={read}", payload.offset, payload.len())
             }

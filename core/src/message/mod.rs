@@ -2,6 +2,7 @@
 
 mod control;
 mod data;
+mod degraded;
 mod display;
 mod edit;
 mod groups;
@@ -13,6 +14,7 @@ mod status;
 
 pub use control::*;
 pub use data::*;
+pub use degraded::*;
 pub use edit::*;
 pub use groups::*;
 pub use loans::*;
@@ -77,6 +79,7 @@ impl Message {
         match self {
             Message::Append(message) => message.token(),
             Message::Read(ReadMessage::Request { token, .. } | ReadMessage::Next { token, .. }) => *token,
+            Message::Read(ReadMessage::Decode { token, .. }) => *token,
             _ => None,
         }
     }

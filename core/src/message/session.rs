@@ -29,6 +29,8 @@ pub const CONFIRMS_RUNS: u32 = 1;
 pub const CHECKS_WINDOWS: u32 = 4;
 /// Another one: it takes [`ToServer::Derive`], [`ToServer::Try`] and [`ToServer::Confirm`].
 pub const DERIVES: u32 = 16;
+/// A bit of `knows`: the chunkserver accepts [`super::ReadMessage::Decode`].
+pub const DECODES: u32 = 256;
 
 /// Heartbeats come at least so often: a silent master is noticed by them, and a slow chunkserver.
 pub(crate) const BEAT: Span = Span::from_ms(1_000);

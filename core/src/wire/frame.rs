@@ -16,13 +16,14 @@
 //!
 //! A header is the chunk tokens of what opens a chunk, then what the kind says, then the place and checksums of a payload.
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::shape;
-use crate::access::Tokens;
+use crate::access::{Ticket, Token, Tokens};
 use crate::codec;
 use crate::message::{AppendMessage, Grant, Message, ReadMessage};
 use crate::payload::{MAX_PAYLOAD, Payload};
@@ -87,11 +88,12 @@ enum Kind {
     ReadData = 17,
     ReadFailed = 18,
     ReadNext = 19,
+    ReadDecode = 20,
 }
 
 impl Kind {
     fn parse(byte: u8) -> Result<Kind, FrameError> {
-        const ALL: [Kind; 15] = [
+        const ALL: [Kind; 16] = [
             Kind::AppendOpen,
             Kind::AppendData,
             Kind::AppendReady,
@@ -107,6 +109,7 @@ impl Kind {
             Kind::ReadData,
             Kind::ReadFailed,
             Kind::ReadNext,
+            Kind::ReadDecode,
         ];
         ALL.into_iter().find(|kind| *kind as u8 == byte).ok_or(FrameError::UnknownKind(byte))
     }
@@ -213,6 +216,9 @@ fn encode_read(message: &ReadMessage) -> Result<(Bytes, Bytes), FrameError> {
         ReadMessage::Next { read, chunk, version, offset, length, token } => {
             with_tokens(Kind::ReadNext, &Tokens::from(*token), (read, chunk, version, offset, length))
         }
+        ReadMessage::Decode { read, offset, length, token, key, ticket } => {
+            with_tokens(Kind::ReadDecode, &Tokens::from(*token), (read, offset, length, key, ticket))
+        }
         ReadMessage::Reply { read, result: Ok(payload) } => with_payload(Kind::ReadData, read, payload),
         ReadMessage::Reply { read, result: Err(error) } => plain(Kind::ReadFailed, (read, error)),
     }
@@ -313,14 +319,19 @@ pub fn finish(prefix: Prefix, header: &[u8], payload: Bytes) -> Result<Message, 
         }
         Kind::ReadRequest | Kind::ReadNext => {
             let (tokens, (read, chunk, version, offset, length)) = opening::<(_, _, _, u64, u32)>(header)?;
-            let token = tokens.at(0);
-            if tokens.len() > 1 || length > MAX_PAYLOAD || offset.checked_add(u64::from(length)).is_none() {
-                return Err(FrameError::Malformed);
-            }
+            let token = read_token(&tokens, offset, length)?;
             match prefix.kind {
                 Kind::ReadNext => ReadMessage::Next { read, chunk, version, offset, length, token }.into(),
                 _ => ReadMessage::Request { read, chunk, version, offset, length, token }.into(),
             }
+        }
+        Kind::ReadDecode => {
+            let (tokens, (read, offset, length, key, ticket)) = opening::<(_, _, _, _, Box<Ticket>)>(header)?;
+            let token = read_token(&tokens, offset, length)?;
+            if !ticket.is_valid() {
+                return Err(FrameError::Malformed);
+            }
+            ReadMessage::Decode { read, offset, length, token, key, ticket }.into()
         }
         Kind::ReadData => {
             let (read, payload) = carrying(header, payload)?;
@@ -332,6 +343,14 @@ pub fn finish(prefix: Prefix, header: &[u8], payload: Bytes) -> Result<Message, 
         }
     };
     Ok(message)
+}
+
+/// The token of a read, if the read has at most one and its range is possible.
+fn read_token(tokens: &Tokens, offset: u64, length: u32) -> Result<Option<Token>, FrameError> {
+    if tokens.len() > 1 || length > MAX_PAYLOAD || offset.checked_add(u64::from(length)).is_none() {
+        return Err(FrameError::Malformed);
+    }
+    Ok(tokens.at(0))
 }
 
 /// What the kind says, of messages that need no token.

@@ -8,7 +8,7 @@ mod invent;
 use proptest::prelude::{Strategy, any};
 
 use self::invent::Inventor;
-use crate::access::Tokens;
+use crate::access::{Ticket, Tokens};
 use crate::code::Code;
 use crate::config::MAX_REPLICATION;
 use crate::message::{
@@ -70,6 +70,11 @@ impl Inventor {
             ReadMessage::Request { offset, length, .. } | ReadMessage::Next { offset, length, .. } => {
                 *offset %= 1 << 40;
                 *length %= MAX_PAYLOAD + 1;
+            }
+            ReadMessage::Decode { offset, length, ticket, .. } => {
+                *offset %= 1 << 40;
+                *length %= MAX_PAYLOAD + 1;
+                self.fit_ticket(ticket);
             }
             ReadMessage::Reply { result: Ok(payload), .. } => *payload = self.payload(longest),
             ReadMessage::Reply { result: Err(_), .. } => {}
@@ -140,6 +145,17 @@ impl Inventor {
         extent.length /= 2;
         extent.chunk.length = extent.chunk.length.max(extent.chunk_offset + extent.length);
         extent.group.iter_mut().for_each(|group| self.fit_group(group));
+        extent.decode.iter_mut().for_each(|plan| self.fit_ticket(&mut plan.ticket));
+    }
+
+    fn fit_ticket(&mut self, ticket: &mut Ticket) {
+        ticket.code = self.code();
+        ticket.wanted %= ticket.code.width() as u8;
+        ticket.shards.resize_with(ticket.code.width(), || self.any());
+        ticket.servers.push(self.any());
+        for source in ticket.shards.iter_mut().flat_map(|shard| &mut shard.sources) {
+            source.server %= ticket.servers.len() as u16;
+        }
     }
 
     fn fit_group(&mut self, group: &mut GroupPlan) {

@@ -1,6 +1,7 @@
 //! Files that are changed in place: bytes written anywhere, cut and added.
 
 mod ahead;
+mod failed_reads;
 mod holes;
 mod mounted;
 mod recent;
@@ -22,6 +23,7 @@ use cairn_core::message::{FileKind, FileStatus, MasterRequest};
 use cairn_core::mount::WriteBuffer;
 use tokio::sync::Mutex;
 
+use self::failed_reads::MIN_RETRY_TIMEOUT;
 use super::options::Options;
 use super::{Cluster, FileReader, Result};
 
@@ -342,6 +344,7 @@ impl File {
     async fn read_stored(&self, offset: u64, length: usize) -> Result<Bytes> {
         let (mut tries, mut turn) = (0, None);
         loop {
+            let began = Instant::now();
             let read = match self.reader(tries > 0).await {
                 Ok(reader) => self.read_on(&reader, offset, length).await,
                 Err(error @ ClientError::Timeout(_)) => return Err(error),
@@ -349,7 +352,15 @@ impl File {
             };
             match read {
                 // Its content was changed meanwhile.
-                Err(_) if tries < TRIES => tries += 1,
+                Err(ClientError::Stale(_) | ClientError::Master(MasterError::NotFound(_)))
+                    if tries < TRIES =>
+                {
+                    tries += 1
+                }
+                // An attempt that has waited for the cluster is not repeated, which would multiply the timeout.
+                Err(_) if tries < TRIES && began.elapsed() < MIN_RETRY_TIMEOUT.min(self.timeout()) => {
+                    tries += 1
+                }
                 read => return read,
             }
             if turn.is_none() {
@@ -357,6 +368,11 @@ impl File {
                 turn = Some(self.turn.lock().await);
             }
         }
+    }
+
+    /// The time after which an operation without progress fails.
+    fn timeout(&self) -> Duration {
+        Duration::from_millis(self.cluster.tuning().operation_deadline_ms)
     }
 
     /// What reads the present content.

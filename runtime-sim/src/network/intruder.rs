@@ -1,8 +1,9 @@
 //! Somebody without rights who has heard what others show to chunkservers, and shows it again with changes. No answer reaches them.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
-use cairn_core::access::{TOKEN_BYTES, Token, Tokens};
+use cairn_core::access::{TOKEN_BYTES, Ticket, Token, Tokens};
 use cairn_core::id::{ChunkId, ChunkVersion};
 use cairn_core::message::{AppendMessage, Grant, Message, ReadMessage};
 use cairn_core::time::{Span, Time};
@@ -59,6 +60,19 @@ impl Stolen {
         for read in here().filter(has_window).take(WINDOWS) {
             attempts.extend(around(read));
         }
+        if let Some(decode) =
+            here().find(|message| matches!(message, Message::Read(ReadMessage::Decode { .. })))
+        {
+            attempts.extend(forged_decodes(decode));
+        }
+        attempts.extend(
+            self.latest
+                .iter()
+                .rev()
+                .find_map(|(_, message)| with_ticket_tokens(message))
+                .into_iter()
+                .flatten(),
+        );
         if let Some(Message::Append(open)) = here().find(|message| matches!(message, Message::Append(_))) {
             attempts.extend(changed(open, |grant| grant.tokens = Tokens::default()));
             attempts.extend(changed(open, |_| {}));
@@ -108,9 +122,50 @@ fn around(message: &Message) -> Vec<Message> {
     asks.into_iter().map(ask).collect()
 }
 
+/// A decode request with a false description of the stripe, or for bytes outside its token's range.
+fn forged_decodes(message: &Message) -> Vec<Message> {
+    type Lie = fn(&mut Ticket, &mut u64, Range<u32>);
+    let lies: [Lie; 5] = [
+        |ticket, _, _| ticket.wanted = (ticket.wanted + 1) % ticket.code.data,
+        |ticket, _, _| {
+            let last = ticket.shards.len() - 1;
+            ticket.shards.swap(last - 1, last);
+        },
+        |ticket, _, _| {
+            ticket.shards.iter_mut().filter(|it| !it.sources.is_empty()).take(1).for_each(|it| it.length = 0)
+        },
+        |_, offset, window| *offset = window.end.into(),
+        |_, offset, window| *offset = window.start.saturating_sub(1).into(),
+    ];
+    let forge = |lie: Lie| {
+        let mut forged = message.clone();
+        let Message::Read(ReadMessage::Decode { offset, length, token, ticket, .. }) = &mut forged else {
+            return None;
+        };
+        lie(ticket, offset, (*token)?.window()?);
+        *length = 1;
+        Some(forged)
+    };
+    lies.into_iter().filter_map(forge).collect()
+}
+
+/// Direct reads of the other shards of a stripe, with the encrypted tokens from a decode request.
+fn with_ticket_tokens(message: &Message) -> Option<Vec<Message>> {
+    let Message::Read(ReadMessage::Decode { read, offset, ticket, .. }) = message else { return None };
+    let reads = ticket.shards.iter().filter_map(|shard| {
+        let (chunk, version, token) = (shard.chunk, shard.version, shard.sources.first()?.token);
+        Some(ReadMessage::Request { read: *read, chunk, version, offset: *offset, length: 1, token }.into())
+    });
+    Some(reads.collect())
+}
+
 fn with_token(message: &Message, shown: Option<Token>) -> Option<Message> {
     let mut message = message.clone();
-    let Message::Read(ReadMessage::Request { token, .. } | ReadMessage::Next { token, .. }) = &mut message
+    let Message::Read(
+        ReadMessage::Request { token, .. }
+        | ReadMessage::Next { token, .. }
+        | ReadMessage::Decode { token, .. },
+    ) = &mut message
     else {
         return None;
     };

@@ -53,6 +53,8 @@ pub fn check(cluster: &Cluster) -> Result<(), String> {
                 "changes" | "block checksums" | "quarantine" | "checks" => replicas + SLACK,
                 "tombstones" | "tails" => given_out,
                 "keys" => KEYS,
+                "shard sources" => servers + SLACK,
+                "shard locations" => given_out,
                 "proven connections" => servers + cluster.clients.len() + SLACK,
                 _ => 0,
             };

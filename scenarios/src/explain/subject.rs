@@ -280,6 +280,13 @@ impl Walk {
                 }
                 about
             }
+            Message::Read(ReadMessage::Decode { read, ticket, .. }) => {
+                let about = self.about_chunk(ticket.wanted_shard().chunk);
+                if let (Some(from), Some(to)) = (from, to) {
+                    self.reads.insert((from, to, *read), about);
+                }
+                about
+            }
             Message::Read(ReadMessage::Reply { read, .. }) => {
                 let key = to.zip(from).map(|(to, from)| (to, from, *read));
                 key.and_then(|key| self.reads.get(&key).copied()).unwrap_or_default()

@@ -15,7 +15,8 @@ pub(super) fn draw(
     strikes: &mut Vec<Strike>,
     chaos_ms: u64,
 ) {
-    if rng.chance(1, 2) {
+    // Only in a secure cluster do ordinary users depend on chunkservers to decode erasure-coded data.
+    if rng.chance(1, 2) && profile != Profile::Cold {
         return;
     }
     shape.members = Some(MembersShape { private: rng.chance(1, 3) });

@@ -2,6 +2,7 @@
 
 mod counterexamples;
 mod damage;
+mod degraded;
 mod failover;
 mod limits;
 mod logs;

@@ -10,11 +10,11 @@ fn on_disks(cluster: &Daemons, servers: impl IntoIterator<Item = usize>) -> usiz
     files.map(|file| file.len() as usize / MIB).sum()
 }
 
-fn chunks(cluster: &Daemons, path: &str) -> Vec<Value> {
+pub(super) fn chunks(cluster: &Daemons, path: &str) -> Vec<Value> {
     cluster.json(&["stat", path])["chunks"].as_array().unwrap().clone()
 }
 
-fn holder(cluster: &Daemons, chunk: &Value) -> usize {
+pub(super) fn holder(cluster: &Daemons, chunk: &Value) -> usize {
     cluster.servers.iter().position(|server| chunk["replicas"][0]["address"] == server.address()).unwrap()
 }
 
@@ -82,7 +82,7 @@ fn members_read_cold_files_without_a_server_and_a_drain_says_what_it_takes() {
     cluster.put("/f", &bytes);
     cluster.cairn(&["class", "set", "cold", "--wait", "--timeout", "90", "/f"]).ok();
 
-    // Long before a server is dead, root adds chunks up, and for others they are computed again.
+    // Long before a server is dead, root's client decodes, and a chunkserver decodes for other users.
     let away = holder(&cluster, &chunks(&cluster, "/f")[1]);
     cluster.servers[away].kill();
     assert!(cluster.cairn(&["--timeout", "30", "cat", "/f"]).bytes() == bytes);

@@ -3,6 +3,7 @@
 mod classes;
 mod cold;
 mod copies;
+mod degraded;
 mod edits;
 mod files;
 mod interrupted;

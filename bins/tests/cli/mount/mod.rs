@@ -4,6 +4,7 @@ mod bytes;
 mod directories;
 mod loans;
 mod processes;
+mod timeouts;
 mod writes;
 
 use std::os::fd::AsRawFd;

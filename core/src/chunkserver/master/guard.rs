@@ -7,8 +7,9 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use core::ops::Range;
 
-use crate::access::{Right, Secret, Token, TokenKey};
+use crate::access::{Right, Secret, Ticket, Token, TokenKey};
 use crate::chunkserver::Chunkserver;
 use crate::config::ms;
 use crate::error::ChunkError;
@@ -72,6 +73,15 @@ impl Guard {
     }
 }
 
+/// The byte range that a token claims, if that contains the requested bytes.
+fn window_around(token: Option<Token>, (offset, length): (u64, u32)) -> Option<Range<u32>> {
+    let bytes = offset..offset.saturating_add(length.into());
+    token?.window().filter(|window| {
+        let is_within = u64::from(window.start) <= bytes.start && bytes.end <= u64::from(window.end);
+        is_within && !window.is_empty()
+    })
+}
+
 impl Chunkserver {
     /// [`crate::message::ToServer::Keys`]. As with leases, their time counts from when something was sent that the master has answered
     /// since: no key is good for longer than the master thinks.
@@ -96,15 +106,33 @@ impl Chunkserver {
         if !self.asks_for_tokens() {
             return Ok(());
         }
-        let bytes = offset..offset.saturating_add(length.into());
         // Outside of its window a token is judged as one for the whole chunk, which it is not.
-        let window = token.and_then(|token| token.window()).filter(|window| {
-            let is_within = u64::from(window.start) <= bytes.start && bytes.end <= u64::from(window.end);
-            is_within && !window.is_empty()
-        });
+        let window = window_around(token, (offset, length));
         let right = window
             .map_or_else(|| Right::read(chunk, version), |window| Right::read_within(chunk, version, window));
         self.check_token(from, token, chunk, &right)
+    }
+
+    /// Checks that the master issued exactly this ticket for these bytes, and decrypts the ticket's read tokens with `key`.
+    pub(in crate::chunkserver) fn admit_ticket(
+        &mut self,
+        from: &Peer,
+        (token, key): (Option<Token>, &Secret),
+        ticket: &mut Ticket,
+        range: (u64, u32),
+    ) -> Result<(), ChunkError> {
+        let digest = ticket.digest();
+        // The master signs no empty range, so a request outside the token's range fails the check.
+        let right = digest.right(window_around(token, range).unwrap_or(0..0));
+        if self.asks_for_tokens() {
+            self.check_token(from, token, ticket.wanted_shard().chunk, &right)?;
+        }
+        // While authentication is being enabled, the sources may require tokens although this chunkserver does not.
+        let mut secrets = self.master.guard.keys.values().map(|(secret, _)| secret);
+        if let Some(secret) = token.and_then(|token| secrets.rfind(|secret| token.allows(secret, &right))) {
+            ticket.decrypt(&digest.wrap_key(key, secret));
+        }
+        Ok(())
     }
 
     /// Whether a chunk may be opened on this connection as this grant says.

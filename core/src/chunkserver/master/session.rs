@@ -18,7 +18,9 @@ use crate::disk::{DiskError, DiskResult};
 use crate::id::{Address, ChunkId, ClusterId, Peer, SessionId};
 use crate::machine::{Effect, Level};
 use crate::masters::Masters;
-use crate::message::{BEAT, CHECKS_WINDOWS, CONFIRMS_RUNS, DERIVES, FromServer, LEAST_SYNC, ToServer};
+use crate::message::{
+    BEAT, CHECKS_WINDOWS, CONFIRMS_RUNS, DECODES, DERIVES, FromServer, LEAST_SYNC, ToServer,
+};
 use crate::reached;
 use crate::time::{Span, Time};
 
@@ -230,7 +232,7 @@ impl Chunkserver {
             rack: self.setup.rack.clone(),
             volumes: self.volume_statuses(),
             obeyed: self.master.obeyed.position(),
-            knows: CONFIRMS_RUNS | CHECKS_WINDOWS | DERIVES,
+            knows: CONFIRMS_RUNS | CHECKS_WINDOWS | DERIVES | DECODES,
             paths: self.setup.paths.clone(),
         };
         self.out.send(master, register);

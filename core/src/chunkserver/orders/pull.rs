@@ -273,6 +273,12 @@ impl Pulls {
     pub(in crate::chunkserver) fn len(&self) -> usize {
         self.under_way.len()
     }
+
+    /// A number for a read that belongs to no job, but shares connections with those that do.
+    pub(in crate::chunkserver) fn next_read(&mut self) -> u64 {
+        self.last += 1;
+        self.last
+    }
 }
 
 /// What the next one is called decides nothing.

@@ -23,7 +23,8 @@ use crate::reached;
 /// A read under way.
 #[derive(Clone, Debug, Hash)]
 struct Read {
-    peer: Peer,
+    /// `None` if a degraded read on this chunkserver needs the bytes.
+    peer: Option<Peer>,
     read: u64,
     chunk: ChunkId,
     generation: u64,
@@ -80,11 +81,32 @@ impl Chunkserver {
             return self.out.send(from, ReadMessage::Reply { read, result });
         }
         *self.reads.of.entry(from.clone()).or_default() += 1;
+        self.start_read((Some(from), read), (chunk, generation), (offset, length));
+    }
+
+    /// Reads a range of a local shard for a degraded read. Unless this fails at once, the result goes to [`Chunkserver::on_shard`] later.
+    pub(in crate::chunkserver) fn read_own_shard(
+        &mut self,
+        read: u64,
+        (chunk, version): (ChunkId, ChunkVersion),
+        (offset, length): (u64, u32),
+    ) -> Result<(), ChunkError> {
+        let generation = self.check_read(chunk, version, offset, length)?;
+        self.start_read((None, read), (chunk, generation), (offset, length));
+        Ok(())
+    }
+
+    fn start_read(
+        &mut self,
+        (peer, read): (Option<Peer>, u64),
+        (chunk, generation): (ChunkId, u64),
+        (offset, length): (u64, u32),
+    ) {
         self.next_key += 1;
         let key = self.next_key;
         let (length, table, parts) = (u64::from(length), Arc::default(), Vec::new());
         let limit = self.replicas.get(&chunk).map_or(0, |replica| replica.length);
-        let read = Read { peer: from, read, chunk, generation, offset, length, limit, table, parts };
+        let read = Read { peer, read, chunk, generation, offset, length, limit, table, parts };
         self.reads.under_way.insert(key, read);
         match self.table_of(chunk) {
             Some(table) => self.start_parts(key, table),
@@ -245,20 +267,21 @@ impl Chunkserver {
 
     fn answer_read(&mut self, key: u64, result: Result<Payload, ChunkError>) {
         let Some(read) = self.reads.under_way.remove(&key) else { return };
-        if let Some(count) = self.reads.of.get_mut(&read.peer) {
+        let Some(peer) = read.peer else { return self.on_shard(None, read.read, result) };
+        if let Some(count) = self.reads.of.get_mut(&peer) {
             *count -= 1;
             if *count == 0 {
-                self.reads.of.remove(&read.peer);
+                self.reads.of.remove(&peer);
             }
         }
         self.upkeep.traffic.read_bytes += result.as_ref().map_or(0, Payload::len);
-        self.out.send(read.peer, ReadMessage::Reply { read: read.read, result });
+        self.out.send(peer, ReadMessage::Reply { read: read.read, result });
     }
 
     /// The asker is gone: its answers would go nowhere.
     pub(in crate::chunkserver) fn on_reader_lost(&mut self, peer: &Peer) {
         if self.reads.of.remove(peer).is_some() {
-            self.reads.under_way.retain(|_, read| read.peer != *peer);
+            self.reads.under_way.retain(|_, read| read.peer.as_ref() != Some(peer));
         }
     }
 }

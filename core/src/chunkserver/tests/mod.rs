@@ -1,5 +1,6 @@
 //! Stories of three chunkservers, with a scripted master and writer.
 
+mod decode;
 mod derive;
 mod disks;
 mod duplicates;

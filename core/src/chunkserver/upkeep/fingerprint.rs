@@ -22,6 +22,7 @@ impl Hash for Chunkserver {
             replicas,
             tables,
             reads,
+            decodes,
             openings,
             orders,
             upkeep,
@@ -32,7 +33,7 @@ impl Hash for Chunkserver {
         } = self;
         (setup.boot, setup.process, now, started, stopping, next_housekeeping).hash(state);
         out.under_way().for_each(|then| then.hash(state));
-        (server, cluster, volumes, replicas, tables, reads).hash(state);
+        (server, cluster, volumes, replicas, tables, reads, decodes).hash(state);
         (openings, orders, &upkeep.scrubs, &upkeep.reports, master, start).hash(state);
     }
 }

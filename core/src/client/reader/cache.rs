@@ -103,6 +103,7 @@ mod tests {
                 },
                 replicas: Vec::new(),
                 group: None,
+                decode: None,
             })
             .collect();
         FilePlan { file: FileId(file), length: 1_000, extents, tail: None }

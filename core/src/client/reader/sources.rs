@@ -19,16 +19,26 @@ pub(in crate::client) struct Sources {
     last_read: u64,
     /// The call that waits for each read under way.
     owners: BTreeMap<u64, CallId>,
-    /// Reads under way at each server.
-    load: BTreeMap<ServerId, u32>,
-    /// Servers that failed lately, and until when others go before them.
-    suspects: BTreeMap<ServerId, Time>,
+    /// Servers with reads under way.
+    load: BTreeMap<ServerId, Load>,
+    /// Servers that failed lately, and until when others go before them. If there is a read number, a reply to that read clears the server.
+    suspects: BTreeMap<ServerId, (Time, Option<u64>)>,
     /// Reads that had to go to another replica.
     pub(in crate::client) failovers: u64,
     /// What a read takes as a rule.
     usual: Option<Span>,
+    /// The same for a read that a chunkserver decodes.
+    usual_decode: Option<Span>,
     /// Tenths of a read that may be asked for twice.
     spare: u32,
+}
+
+/// The reads in flight at one server.
+#[derive(Debug, Default)]
+struct Load {
+    reads: u32,
+    /// When it last delivered data.
+    heard: Time,
 }
 
 /// A read of a replica under way.
@@ -38,8 +48,15 @@ pub(super) struct Flight {
     pub(super) replica: ReplicaPlace,
     pub(super) began: Time,
     pub(super) expires: Time,
-    /// When it is late.
+    /// When another source is tried in addition; `None` if that has happened or there is none.
     pub(super) late_at: Option<Time>,
+}
+
+impl Flight {
+    /// Whether the reader has stopped waiting for this read alone.
+    pub(super) fn is_late(&self) -> bool {
+        self.late_at.is_none()
+    }
 }
 
 /// How many reads may be asked for twice in a row. In the long run it is one in ten, so that a cluster that is busy does not get busier.
@@ -56,6 +73,7 @@ impl Sources {
             suspects: BTreeMap::new(),
             failovers: 0,
             usual: None,
+            usual_decode: None,
             spare: SPARE * 10,
         }
     }
@@ -84,12 +102,12 @@ impl Sources {
     pub(super) fn rank(&self, now: Time, replica: &ReplicaPlace) -> (bool, u32) {
         (
             self.is_suspect(now, replica.server) || replica.slow,
-            self.load.get(&replica.server).copied().unwrap_or(0),
+            self.load.get(&replica.server).map_or(0, |load| load.reads),
         )
     }
 
     pub(super) fn is_suspect(&self, now: Time, server: ServerId) -> bool {
-        self.suspects.get(&server).is_some_and(|until| *until > now)
+        self.suspects.get(&server).is_some_and(|(until, _)| *until > now)
     }
 
     /// When a read that is still not answered is late: another replica is asked beside the first one.
@@ -99,8 +117,30 @@ impl Sources {
         Span(late.clamp(timeout.0 / 1_000, timeout.0 / 20))
     }
 
+    /// The same for a decode request, which takes two round trips.
+    pub(super) fn decode_late_after(&self, config: &ClientConfig) -> Span {
+        let timeout = ms(config.read_timeout_ms.max(1));
+        let late = self.usual_decode.map_or(timeout.0 / 50, |usual| usual.0 * 4);
+        Span(late.clamp(timeout.0 / 500, timeout.0 / 20))
+    }
+
+    /// Whether another source may be tried for a read that is late.
+    ///
+    /// That is rationed for a server that is merely busy. It is not for one that seems to hang: all reads of an erasure-coded chunk go to one server,
+    /// and those beyond the ration would wait for the full read timeout.
+    pub(super) fn may_hedge(&mut self, cx: &Context<'_>, flight: &Flight) -> bool {
+        let server = flight.replica.server;
+        let is_silent = cx.now >= flight.began.max(self.heard(server)) + ms(cx.config.read_timeout_ms / 20);
+        is_silent || self.is_suspect(cx.now, server) || self.spend()
+    }
+
+    /// When a server with reads in flight last delivered data.
+    pub(super) fn heard(&self, server: ServerId) -> Time {
+        self.load.get(&server).map_or(Time::ZERO, |load| load.heard)
+    }
+
     /// Whether a read may be asked for twice now, which is then noted.
-    pub(super) fn spend(&mut self) -> bool {
+    fn spend(&mut self) -> bool {
         let may = self.spare >= 10;
         if may {
             self.spare -= 10;
@@ -110,8 +150,13 @@ impl Sources {
 
     /// A read was answered after this time.
     pub(super) fn answered(&mut self, took: Span) {
-        let usual = self.usual.map_or(took.0, |usual| usual.0 - usual.0 / 8 + took.0 / 8);
-        self.usual = Some(Span(usual));
+        self.usual = Some(moving_average(self.usual, took));
+        self.spare = (self.spare + 1).min(SPARE * 10);
+    }
+
+    /// A decode request succeeded after this time.
+    pub(super) fn decoded(&mut self, took: Span) {
+        self.usual_decode = Some(moving_average(self.usual_decode, took));
         self.spare = (self.spare + 1).min(SPARE * 10);
     }
 
@@ -119,7 +164,7 @@ impl Sources {
     pub(in crate::client) fn take_off(&mut self, call: CallId, replica: &ReplicaPlace) -> u64 {
         self.last_read += 1;
         self.owners.insert(self.last_read, call);
-        *self.load.entry(replica.server).or_default() += 1;
+        self.load.entry(replica.server).or_default().reads += 1;
         self.last_read
     }
 
@@ -132,12 +177,27 @@ impl Sources {
         of: SealedChunk,
         (offset, length): (u64, u32),
     ) -> Flight {
-        let read = self.take_off(call, &replica);
         let (chunk, version, token) = (of.chunk, of.version, replica.token);
-        cx.send(
-            Peer::Dial(replica.address.clone()),
-            ReadMessage::Request { read, chunk, version, offset, length, token },
-        );
+        self.send(cx, call, replica, |read| ReadMessage::Request {
+            read,
+            chunk,
+            version,
+            offset,
+            length,
+            token,
+        })
+    }
+
+    /// Sends the request that `request` makes from a new read number.
+    pub(super) fn send(
+        &mut self,
+        cx: &mut Context<'_>,
+        call: CallId,
+        replica: ReplicaPlace,
+        request: impl FnOnce(u64) -> ReadMessage,
+    ) -> Flight {
+        let read = self.take_off(call, &replica);
+        cx.send(Peer::Dial(replica.address.clone()), request(read));
         let expires = cx.now + ms(cx.config.read_timeout_ms.max(1));
         Flight { read, replica, began: cx.now, expires, late_at: None }
     }
@@ -148,8 +208,8 @@ impl Sources {
             return;
         }
         if let Some(load) = self.load.get_mut(&replica.server) {
-            *load -= 1;
-            if *load == 0 {
+            load.reads -= 1;
+            if load.reads == 0 {
                 self.load.remove(&replica.server);
             }
         }
@@ -166,10 +226,29 @@ impl Sources {
     }
 
     pub(super) fn suspect(&mut self, server: ServerId, until: Time) {
-        self.suspects.insert(server, until);
+        self.suspects.insert(server, (until, None));
     }
 
-    pub(super) fn trust(&mut self, server: ServerId) {
-        self.suspects.remove(&server);
+    /// Suspects a server until it replies to a read that another source has served. Avoiding the only holder of a shard costs k reads for each
+    /// piece, which a short delay does not justify.
+    pub(super) fn suspect_until_reply(&mut self, flight: &Flight, until: Time) {
+        self.suspects.insert(flight.replica.server, (until, Some(flight.read)));
     }
+
+    /// Data arrived for a read that no call waits for any more.
+    pub(in crate::client) fn on_late_reply(&mut self, read: u64) {
+        self.suspects.retain(|_, (_, awaited)| *awaited != Some(read));
+    }
+
+    /// A server delivered data.
+    pub(super) fn trust(&mut self, now: Time, server: ServerId) {
+        self.suspects.remove(&server);
+        if let Some(load) = self.load.get_mut(&server) {
+            load.heard = now;
+        }
+    }
+}
+
+fn moving_average(average: Option<Span>, sample: Span) -> Span {
+    Span(average.map_or(sample.0, |average| average.0 - average.0 / 8 + sample.0 / 8))
 }

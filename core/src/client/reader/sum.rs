@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::sources::{Flight, Sources};
 use crate::client::action::Context;
 use crate::id::{CallId, ChunkId, ServerId};
-use crate::message::{GroupPlan, ReplicaPlace};
+use crate::message::GroupPlan;
 use crate::payload::Payload;
 
 /// Bytes of a chunk: where they begin, and how many.
@@ -30,6 +30,10 @@ impl Sum {
 
     pub(super) fn flights(&self) -> impl Iterator<Item = &Flight> {
         self.flights.iter().map(|(.., flight)| flight)
+    }
+
+    pub(super) fn flights_mut(&mut self) -> impl Iterator<Item = &mut Flight> {
+        self.flights.iter_mut().map(|(.., flight)| flight)
     }
 
     /// Members whose bytes are here, each with its number.
@@ -69,22 +73,27 @@ impl Sum {
         open.sort_by_key(|(_, replica)| sources.rank(cx.now, replica));
         let lacking =
             usize::from(group.code.data).saturating_sub(self.terms(group).count() + self.flights.len());
-        let enough = if open.len() >= lacking { lacking } else { 0 };
+        // A late read may still succeed, but another shard is read in its place.
+        let late = self.flights().filter(|flight| flight.is_late()).count();
+        let expected = self.terms(group).count() + self.flights.len() - late;
+        let wanted = usize::from(group.code.data).saturating_sub(expected);
+        let enough = if open.len() >= lacking { wanted } else { 0 };
+        let late_at = Some(cx.now + sources.late_after(cx.config));
         for (member, replica) in open.into_iter().take(enough) {
             let length = length.min((member.length - offset).min(u32::MAX.into()) as u32);
             let flight = sources.fly(cx, call, replica, member, (offset, length));
-            self.flights.push((member.chunk, length, flight));
+            self.flights.push((member.chunk, length, Flight { late_at, ..flight }));
         }
         !self.flights.is_empty()
     }
 
-    /// A member's server answered, or won't. Returns who that is, and whether it sent the bytes.
+    /// A member's server answered, or won't. Returns its read, and whether it sent the bytes.
     pub(super) fn land(
         &mut self,
         sources: &mut Sources,
         read: u64,
         payload: Option<Payload>,
-    ) -> Option<(ReplicaPlace, bool)> {
+    ) -> Option<(Flight, bool)> {
         let at = self.flights.iter().position(|(.., flight)| flight.read == read)?;
         let (member, length, flight) = self.flights.swap_remove(at);
         sources.landed(read, &flight.replica);
@@ -95,7 +104,7 @@ impl Sum {
             Some(payload) => drop(self.arrived.insert(member, payload.bytes)),
             None => self.failed.push((member, flight.replica.server)),
         }
-        Some((flight.replica, has_come))
+        Some((flight, has_come))
     }
 
     /// The bytes, once k members have sent theirs.

@@ -554,6 +554,7 @@ impl Cluster {
                     chunk: sealed,
                     replicas: (1..=SERVERS).map(place).collect(),
                     group: None,
+                    decode: None,
                 });
             }
             at += sealed.length;

@@ -7,13 +7,14 @@
 use alloc::collections::BTreeMap;
 use alloc::string::ToString;
 use alloc::vec::Vec;
+use core::ops::Range;
 
 use super::Access;
 use crate::access::{
     Right, Role, Secret, SigningKey, Token, TokenKey, Tokens, part_of, part_of_key, whole_key,
 };
 use crate::id::{ChunkId, ChunkVersion, Peer, ServerId};
-use crate::message::{FilePlan, Grant, SealedChunk, ToServer};
+use crate::message::{DecodePlan, FilePlan, Grant, SealedChunk, ToServer};
 use crate::reached;
 use crate::time::{Span, Time};
 
@@ -133,9 +134,14 @@ impl Access {
 
     /// Lets who asked read what the plan names. `windows`: and no other byte of those chunks.
     pub(in crate::master) fn sign_plan(&self, plan: &mut FilePlan, windows: bool) {
-        if self.has_members() {
-            sign(plan, windows, |server, right| self.token(server, right));
-        }
+        let Some(authority) = &self.authority else { return };
+        let key_of = |server| {
+            let given = self.signer.given.get(&server)?;
+            Some((self.signer.first + given.signs, given.secret.clone()))
+        };
+        let keys =
+            PlanKeys { key_of: &key_of, master_secret: &authority.secret, is_private: authority.private };
+        sign(plan, windows, &keys);
     }
 
     /// The key that signs now, for the other masters of a closed cluster: letters between those are encrypted.
@@ -155,9 +161,8 @@ impl Access {
         windows: bool,
     ) {
         let is_private = self.authority.as_ref().is_some_and(|authority| authority.private);
-        sign(plan, windows, |server, right| {
-            Some(Token::sign(&part_of(key, server), *number, server, is_private, right))
-        });
+        let key_of = |server| Some((*number, part_of(key, server)));
+        sign(plan, windows, &PlanKeys { key_of: &key_of, master_secret: key, is_private });
     }
 
     /// Lets who asked write as granted. The addresses are signed, too: chunkservers dial them.
@@ -169,7 +174,53 @@ impl Access {
     }
 }
 
-fn sign(plan: &mut FilePlan, windows: bool, token: impl Fn(ServerId, &Right) -> Option<Token>) {
+/// The keys with which a leader or a follower signs a file's locations.
+struct PlanKeys<'a> {
+    /// The number of the current key and a chunkserver's part of it; `None` if that chunkserver cannot check tokens.
+    key_of: &'a dyn Fn(ServerId) -> Option<(u64, Secret)>,
+    /// A secret that only masters know.
+    master_secret: &'a Secret,
+    is_private: bool,
+}
+
+impl PlanKeys<'_> {
+    fn token(&self, server: ServerId, right: &Right) -> Option<Token> {
+        let (number, secret) = (self.key_of)(server)?;
+        Some(Token::sign(&secret, number, server, self.is_private, right))
+    }
+
+    /// Lets the reader have `bytes` of the wanted shard decoded, and lets the decoders, but not the reader, read the other shards. Without `windows`
+    /// some chunkservers know only tokens for whole chunks. Returns whether the ticket is still small enough to be used.
+    fn sign_decode(
+        &self,
+        DecodePlan { ticket, decoders }: &mut DecodePlan,
+        bytes: Range<u32>,
+        windows: bool,
+    ) -> bool {
+        for shard in &mut ticket.shards {
+            let right = match windows {
+                true => Right::read_within(shard.chunk, shard.version, bytes.clone()),
+                false => Right::read(shard.chunk, shard.version),
+            };
+            for source in &mut shard.sources {
+                source.token = self.token(ticket.servers[usize::from(source.server)].0, &right);
+            }
+        }
+        let key = ticket.encrypt(self.master_secret);
+        let digest = ticket.digest();
+        let right = digest.right(bytes);
+        for decoder in decoders {
+            if let Some((_, secret)) = (self.key_of)(decoder.place.server) {
+                decoder.place.token = self.token(decoder.place.server, &right);
+                decoder.key = digest.wrap_key(&key, &secret);
+            }
+        }
+        ticket.fits_in_frame()
+    }
+}
+
+fn sign(plan: &mut FilePlan, windows: bool, keys: &PlanKeys<'_>) {
+    let token = |server, right: &Right| keys.token(server, right);
     // The open end of a log is that file's alone, and who follows it reads beyond what is there now.
     let tail = plan.tail.as_ref().map(|tail| tail.file_offset);
     for extent in plan.extents.iter_mut().chain(&mut plan.tail) {
@@ -186,6 +237,8 @@ fn sign(plan: &mut FilePlan, windows: bool, token: impl Fn(ServerId, &Right) -> 
         for place in &mut extent.replicas {
             place.token = token(place.server, &right);
         }
+        let bytes = extent.chunk_offset as u32..(extent.chunk_offset + extent.length) as u32;
+        extent.decode.take_if(|decode| !keys.sign_decode(decode, bytes, windows));
         for member in extent.group.iter_mut().flat_map(|group| &mut group.members) {
             let right = Right::read(member.chunk.chunk, member.chunk.version);
             member.replicas.iter_mut().for_each(|place| place.token = token(place.server, &right));

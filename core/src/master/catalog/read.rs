@@ -263,6 +263,7 @@ impl Catalog {
                 chunk: self.whole(&extent).or_else(|| self.unsealed(&extent))?,
                 replicas: Vec::new(),
                 group: None,
+                decode: None,
             })
         });
         let number = marked(snapshot, file.content.unwrap_or(id));

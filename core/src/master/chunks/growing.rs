@@ -278,6 +278,7 @@ impl Master {
             chunk: SealedChunk { chunk, version, length, crc: 0 },
             replicas: self.members_of(chunk),
             group: None,
+            decode: None,
         };
         plan.length = file_offset + length;
         let reaches = plan

@@ -136,12 +136,15 @@ impl Master {
                 // The other members are other people's files.
                 let reads_all = !self.access.has_members() || self.catalog.require_root(identity).is_ok();
                 extent.group = self.group_plan(extent.chunk.chunk, reads_all);
+                if !reads_all {
+                    extent.decode = self.decode_plan(extent.chunk.chunk);
+                }
             }
         }
         let is_away =
             |first: &&ExtentPlan| first.replicas.iter().all(|at| self.servers.peer(at.server).is_none());
         if let Some(first) = plan.extents.first().filter(|first| first.group.is_some()).filter(is_away) {
-            // Not every reader can add the others up.
+            // Clients of earlier releases may be unable to do a degraded read.
             self.chunks.health.ask_for(first.chunk.chunk);
         }
         let first = plan.extents.first().filter(|first| first.replicas.is_empty());
@@ -150,7 +153,9 @@ impl Master {
         {
             return Err(lost("the file"));
         }
-        if first.is_some() && self.awaits_reports(now) {
+        let is_decodable =
+            |first: &ExtentPlan| first.group.as_ref().is_some_and(|it| it.there >= it.code.data);
+        if first.is_some_and(|first| !is_decodable(first)) && self.awaits_reports(now) {
             reached!("requests.awaits_reports");
             return Err(self.awaiting_reports());
         }

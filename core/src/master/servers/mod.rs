@@ -40,6 +40,8 @@ pub(super) struct Registration {
     pub(super) checks_windows: bool,
     /// Whether it can add chunks up.
     pub(super) derives: bool,
+    /// Whether it decodes for readers.
+    pub(super) decodes: bool,
     /// Where its volumes are.
     pub(super) paths: Vec<String>,
 }
@@ -60,6 +62,8 @@ pub(super) struct Server {
     pub(super) checks_windows: bool,
     /// Whether it can add chunks up.
     pub(super) derives: bool,
+    /// Whether it decodes for readers.
+    pub(super) decodes: bool,
     /// Where they are.
     pub(super) paths: Vec<String>,
     /// What was taken off their free bytes since they were told.
@@ -263,6 +267,7 @@ impl Servers {
             confirms: asked.confirms,
             checks_windows: asked.checks_windows,
             derives: asked.derives,
+            decodes: asked.decodes,
             paths: asked.paths,
             reserved: BTreeMap::new(),
             told_before: ChunkId(0),
@@ -475,6 +480,7 @@ pub(super) mod tests {
             confirms: true,
             checks_windows: true,
             derives: true,
+            decodes: true,
             paths: Vec::new(),
         }
     }

@@ -14,8 +14,8 @@ use crate::master::expected;
 use crate::master::levels;
 use crate::master::machine::{Fx, Phase, audit};
 use crate::message::{
-    CHECKS_WINDOWS, CONFIRMS_RUNS, DERIVES, DropReason, FromServer, ReplicaReport, ReplicaState, ToServer,
-    VolumeStatus,
+    CHECKS_WINDOWS, CONFIRMS_RUNS, DECODES, DERIVES, DropReason, FromServer, ReplicaReport, ReplicaState,
+    ToServer, VolumeStatus,
 };
 use crate::reached;
 use crate::time::{Span, Time};
@@ -62,6 +62,7 @@ impl Master {
                 confirms,
                 checks_windows: knows & CHECKS_WINDOWS != 0,
                 derives: knows & DERIVES != 0,
+                decodes: knows & DECODES != 0,
                 paths: paths.into_iter().take(MAX_PATHS).collect(),
             };
             return self.on_register(now, asked, fx);

@@ -5,7 +5,8 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::{ConvertError, MAX_STRING_BYTES, Wire};
-use crate::access::{Secret, Token, Tokens};
+use crate::access::{MAX_TICKET_BYTES, Secret, Ticket, Token, Tokens};
+use crate::codec;
 use crate::id::{
     Address, BootId, ChunkId, ChunkVersion, ClientId, ClusterId, ExclusiveWriter, FileId, ProcessId,
     RequestId, ServerId, SessionId, TrashId, UploadId, VolumeId, WriterId,
@@ -134,6 +135,17 @@ impl Wire<Vec<u8>> for Option<Token> {
     fn take(proto: Vec<u8>, field: &'static str) -> Result<Self, ConvertError> {
         let tokens = Tokens::from_bytes(&proto).filter(|tokens| tokens.len() <= 1);
         Ok(tokens.ok_or(ConvertError::Inconsistent(field))?.at(0))
+    }
+}
+
+impl Wire<Vec<u8>> for Ticket {
+    fn put(&self) -> Vec<u8> {
+        codec::encode(self)
+    }
+
+    fn take(proto: Vec<u8>, field: &'static str) -> Result<Self, ConvertError> {
+        let ticket = codec::decode::<Ticket, MAX_TICKET_BYTES>(&proto).ok();
+        ticket.filter(Ticket::is_valid).ok_or(ConvertError::Inconsistent(field))
     }
 }
 

@@ -15,6 +15,7 @@ use crate::message::{
     SnapshotStatus, Step, StorageClass, StorageOptions, Stranger, Stray, Term, Traffic, TrashEntry, UserKind,
     VolumeCondition, VolumeStatus, Vote, WriterMark, Xattr,
 };
+use crate::message::{DecodePlan, Decoder};
 use crate::wire::{proto, shape};
 
 plain_enum!(Durability = proto::Durability { Sync, Async });
@@ -123,9 +124,11 @@ record!(ChunkUsers = proto::Users { length, replicas, needed, users, count, grou
 record!(Stray = proto::Stray { chunk, server, volume, length } max 100_000);
 record!(FilePlan = proto::FilePlan { file, length, extents, tail });
 record!(WriterMark = proto::WriterMark { writer, number, end } max 10_000);
-record!(ExtentPlan = proto::ExtentPlan { index, file_offset, chunk_offset, length, chunk, replicas, group }
+record!(ExtentPlan = proto::ExtentPlan { index, file_offset, chunk_offset, length, chunk, replicas, group, decode }
     max 10_000 if shape::extent);
 record!(ReplicaPlace = proto::ReplicaPlace { server, address, rack, token, slow, medium });
+record!(DecodePlan = proto::DecodePlan { ticket, decoders });
+record!(Decoder = proto::Decoder { place, key });
 record!(TokenKey = proto::TokenKey { number, secret, left_ms } max 64);
 record!(
     ClusterStatus = proto::ClusterStatus {

@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::{Arc, PoisonError, Weak};
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use tokio::sync::{OnceCell, Semaphore, SemaphorePermit};
 
 use super::File;
+use super::failed_reads::FailedReads;
 use crate::{FileReader, Result};
 
 const BLOCK: u64 = 1 << 20;
@@ -27,9 +29,24 @@ struct Block {
 }
 
 impl Block {
-    async fn bytes(&self, reader: &FileReader, number: u64) -> Option<&Bytes> {
-        let read = || async { reader.read_at(number * BLOCK, BLOCK as usize).await.ok() };
+    async fn bytes(&self, source: &Source, number: u64) -> Option<&Bytes> {
+        let read = || async { source.read(number * BLOCK..(number + 1) * BLOCK).await.ok() };
         self.bytes.get_or_init(read).await.as_ref()
+    }
+}
+
+/// One content, as a mount reads it.
+#[derive(Clone)]
+struct Source {
+    reader: Arc<FileReader>,
+    failed: Arc<FailedReads>,
+    timeout: Duration,
+}
+
+impl Source {
+    async fn read(&self, range: Range<u64>) -> Result<Bytes> {
+        let read = self.reader.read_at(range.start, (range.end - range.start) as usize);
+        self.failed.limit(range, self.timeout, read).await
     }
 }
 
@@ -39,6 +56,7 @@ pub(super) struct Ahead {
     reader: Weak<FileReader>,
     run: Range<u64>,
     blocks: BTreeMap<u64, Arc<Block>>,
+    failed: Arc<FailedReads>,
 }
 
 /// Makes a read part of a run, or the beginning of another one. Returns the blocks that are worth having now.
@@ -59,22 +77,35 @@ impl File {
         length: usize,
     ) -> Result<Bytes> {
         let read = offset..reader.len().min(offset.saturating_add(length as u64));
-        if self.state().mounted.is_some()
-            && !read.is_empty()
-            && let Some(blocks) = self.blocks_of(reader, read.clone())
-            && let Some(bytes) = cut(reader, blocks, read).await
+        if self.state().mounted.is_none() || read.is_empty() {
+            return reader.read_at(offset, length).await;
+        }
+        let source = self.source(reader, read.start);
+        if let Some(blocks) = self.blocks_of(&source, read.clone())
+            && let Some(bytes) = cut(&source, blocks, read.clone()).await
         {
             return Ok(bytes);
         }
-        reader.read_at(offset, length).await
+        source.read(read).await
+    }
+
+    /// Makes `reader`'s content the one that is followed. If it was another one, a new run begins at `offset`.
+    fn source(&self, reader: &Arc<FileReader>, offset: u64) -> Source {
+        let mut ahead = self.ahead.lock().unwrap_or_else(PoisonError::into_inner);
+        if !Weak::ptr_eq(&ahead.reader, &Arc::downgrade(reader)) {
+            // Failures are kept: a file that is being written has a new content every moment, with the same unreadable chunks.
+            let failed = ahead.failed.clone();
+            *ahead =
+                Ahead { reader: Arc::downgrade(reader), run: offset..offset, failed, ..Ahead::default() };
+        }
+        Source { reader: reader.clone(), failed: ahead.failed.clone(), timeout: self.timeout() }
     }
 
     /// The blocks that have these bytes, if all are here or on their way.
-    fn blocks_of(&self, reader: &Arc<FileReader>, read: Range<u64>) -> Option<Vec<(u64, Arc<Block>)>> {
-        let mut ahead = self.ahead.lock().unwrap_or_else(PoisonError::into_inner);
+    fn blocks_of(&self, source: &Source, read: Range<u64>) -> Option<Vec<(u64, Arc<Block>)>> {
+        let (reader, mut ahead) = (&source.reader, self.ahead.lock().unwrap_or_else(PoisonError::into_inner));
         if !Weak::ptr_eq(&ahead.reader, &Arc::downgrade(reader)) {
-            *ahead =
-                Ahead { reader: Arc::downgrade(reader), run: read.start..read.start, ..Ahead::default() };
+            return None;
         }
         let wanted = follow(&mut ahead.run, read.clone());
         ahead.blocks.retain(|number, _| (wanted.start.saturating_sub(1)..wanted.end).contains(number));
@@ -82,10 +113,10 @@ impl File {
             if !ahead.blocks.contains_key(&number)
                 && let Ok(room) = BLOCKS.try_acquire()
             {
-                let (block, reader) =
-                    (Arc::new(Block { bytes: OnceCell::new(), _room: room }), reader.clone());
+                let (block, source) =
+                    (Arc::new(Block { bytes: OnceCell::new(), _room: room }), source.clone());
                 ahead.blocks.insert(number, block.clone());
-                tokio::spawn(async move { block.bytes(&reader, number).await.is_some() });
+                tokio::spawn(async move { block.bytes(&source, number).await.is_some() });
             }
         }
         let numbers = read.start / BLOCK..read.end.div_ceil(BLOCK);
@@ -98,10 +129,10 @@ impl File {
     }
 }
 
-async fn cut(reader: &FileReader, blocks: Vec<(u64, Arc<Block>)>, read: Range<u64>) -> Option<Bytes> {
+async fn cut(source: &Source, blocks: Vec<(u64, Arc<Block>)>, read: Range<u64>) -> Option<Bytes> {
     let mut whole = BytesMut::new();
     for (number, block) in &blocks {
-        let (bytes, first) = (block.bytes(reader, *number).await?, number * BLOCK);
+        let (bytes, first) = (block.bytes(source, *number).await?, number * BLOCK);
         let part = read.start.saturating_sub(first) as usize..(read.end - first).min(BLOCK) as usize;
         if blocks.len() == 1 {
             return Some(bytes.slice(part));

@@ -61,7 +61,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             memory.followed.insert((from.to_owned(), *read), (*chunk, *version));
         }
         // Whoever was killed and is back gives its reads the same numbers again.
-        Message::Read(ReadMessage::Request { read, .. }) => {
+        Message::Read(ReadMessage::Request { read, .. } | ReadMessage::Decode { read, .. }) => {
             memory.followed.remove(&(from.to_owned(), *read));
         }
         Message::Read(ReadMessage::Reply { read, result }) => {

@@ -16,6 +16,7 @@ mod registered;
 pub mod replication;
 pub mod seal_basis;
 pub mod sessions;
+mod tickets;
 pub mod tokens;
 pub mod versions;
 pub mod votes;

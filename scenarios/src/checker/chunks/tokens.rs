@@ -1,17 +1,23 @@
 //! Where a cluster has members, whoever reads or opens a chunk shows bytes that the master gave out for these bytes of that chunk and for that server, not too
 //! long ago; whoever does is not turned away; and the master signs only with keys that it sent in time (invariant 51). Tokens are compared, no
 //! MAC is computed.
+//!
+//! A chunkserver decodes only with the unchanged ticket and within the bytes that the master gave out, and an ordinary user gets no token that opens
+//! another shard of the stripe (invariant 76).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
-use cairn_core::access::{Token, Tokens};
+use cairn_core::access::{Ticket, Token, Tokens};
 use cairn_core::error::ChunkError;
-use cairn_core::id::{Address, ChunkId, ChunkVersion, Peer, ProcessId, ServerId};
-use cairn_core::message::{AppendMessage, FromServer, Grant, MasterReply, Message, ReadMessage, ToServer};
+use cairn_core::id::{Address, ChunkId, ChunkVersion, Peer, ProcessId, RequestId, ServerId};
+use cairn_core::message::{
+    AppendMessage, FilePlan, FromServer, Grant, MasterReply, MasterRequest, Message, ReadMessage, ToServer,
+};
 use cairn_core::time::{Span, Time};
 
+use super::tickets::Tickets;
 use crate::cluster::{Cluster, lock};
 use crate::violation::Violations;
 
@@ -26,6 +32,8 @@ enum Right {
     /// Which bytes, at which version.
     Read(ChunkId, Option<ChunkVersion>, Range<u64>),
     Write(Box<Grant>),
+    /// To have these bytes decoded with this ticket.
+    Decode(Box<Ticket>, Range<u64>),
 }
 
 impl Right {
@@ -41,6 +49,9 @@ impl Right {
                     && window.start <= bytes.start
                     && bytes.end <= window.end
             }
+            (Right::Decode(ticket, window), Right::Decode(shown, bytes)) => {
+                ticket == shown && window.start <= bytes.start && bytes.end <= window.end
+            }
             _ => self == wanted,
         }
     }
@@ -55,6 +66,9 @@ struct Memory {
     opens: BTreeMap<(String, Peer, ChunkId), String>,
     /// Reads that were asked for with a good token.
     rightful: BTreeSet<(String, Peer, u64)>,
+    /// Requests for locations by users other than root, by master, connection and number.
+    of_users: BTreeSet<(String, Peer, RequestId)>,
+    tickets: Tickets,
     keys: Keys,
     windows: bool,
 }
@@ -104,6 +118,11 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                     found.add(NAME, format!("{from} serves a read to {to} {why}"));
                 }
             }
+            Message::Read(ReadMessage::Request { chunk, version, token: Some(token), .. }) => {
+                if let Peer::Dial(source) = to {
+                    found.add_err(NAME, memory.on_shard_read(from, source, (*chunk, *version), *token));
+                }
+            }
             Message::Append(AppendMessage::Failed { chunk, .. }) => {
                 memory.opens.remove(&(from.to_owned(), to.clone(), *chunk));
             }
@@ -113,6 +132,12 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                     let mut places = plan.extents.iter().flat_map(|extent| &extent.replicas);
                     memory.windows |=
                         places.any(|place| place.token.is_some_and(|token| token.window().is_some()));
+                }
+                if let Message::MasterReply { request, result } = message {
+                    let is_user = memory.of_users.remove(&(from.to_owned(), to.clone(), *request));
+                    if let Ok(MasterReply::Located(plan)) = result {
+                        found.add_err(NAME, memory.on_located(from, plan, is_user));
+                    }
                 }
                 for (token, right, address) in gifts(message, memory.windows) {
                     // For a clock that jumped, whole periods were over at once.
@@ -136,6 +161,13 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         if let Message::ToServer(ToServer::Keys { keys, .. }) = message {
             memory.keys.had.extend(keys.iter().map(|key| (to.to_owned(), process, key.number)));
         }
+        if let Message::MasterRequest { request, identity, body, .. } = message {
+            let asked = (to.to_owned(), peer.clone(), *request);
+            let is_locate = matches!(body, MasterRequest::Locate { .. } | MasterRequest::LocateFile { .. });
+            // A restarted master numbers its connections from the beginning.
+            memory.of_users.remove(&asked);
+            memory.of_users.extend((is_locate && identity.user != "root").then_some(asked));
+        }
         let Some(wanted) = wanted(message) else { return };
         let judged = memory.judge(world.now(), period, to, message.token(), &wanted);
         if let (Ok(age), Message::Read(ReadMessage::Request { read, token: Some(token), .. })) =
@@ -148,9 +180,22 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         {
             memory.rightful.insert((to.to_owned(), peer.clone(), *read));
         }
+        if judged.is_ok()
+            && let Some((Right::Decode(ticket, bytes), _, issued)) =
+                message.token().and_then(|token| memory.given.get(&token).cloned())
+        {
+            memory.tickets.on_presented(to, &ticket, &bytes, issued);
+        }
         let Err(why) = judged else { return };
         match (message, wanted) {
-            (Message::Read(ReadMessage::Request { read, .. } | ReadMessage::Next { read, .. }), _) => {
+            (
+                Message::Read(
+                    ReadMessage::Request { read, .. }
+                    | ReadMessage::Next { read, .. }
+                    | ReadMessage::Decode { read, .. },
+                ),
+                _,
+            ) => {
                 memory.reads.insert((to.to_owned(), peer.clone(), *read), why);
             }
             (_, Right::Write(grant)) => {
@@ -180,6 +225,9 @@ fn wanted(message: &Message) -> Option<Right> {
             ReadMessage::Request { chunk, version, offset, length, .. }
             | ReadMessage::Next { chunk, version, offset, length, .. },
         ) => Some(Right::Read(*chunk, Some(*version), *offset..offset.saturating_add(u64::from(*length)))),
+        Message::Read(ReadMessage::Decode { offset, length, ticket, .. }) => {
+            Some(Right::Decode(ticket.clone(), *offset..offset.saturating_add(u64::from(*length))))
+        }
         Message::Append(
             AppendMessage::Open { grant, .. }
             | AppendMessage::OpenTail { grant, .. }
@@ -210,6 +258,12 @@ fn gifts(message: &Message, windows: bool) -> Vec<(Token, Right, Address)> {
                 let (chunk, bytes) =
                     (extent.chunk.chunk, extent.chunk_offset..extent.chunk_offset + extent.length);
                 let is_tail = plan.tail.as_ref().is_some_and(|tail| tail.chunk.chunk == chunk);
+                if let Some(decode) = &extent.decode {
+                    let right = Right::Decode(Box::new(decode.ticket.clone()), bytes.clone());
+                    let places = decode.decoders.iter().map(|decoder| &decoder.place);
+                    gifts
+                        .extend(places.filter_map(|at| Some((at.token?, right.clone(), at.address.clone()))));
+                }
                 // What the file has of the chunk, whatever the token says of itself.
                 let right = match windows && !is_tail {
                     true => Right::Read(chunk, Some(extent.chunk.version), bytes),
@@ -248,6 +302,38 @@ fn gifts(message: &Message, windows: bool) -> Vec<(Token, Right, Address)> {
 }
 
 impl Memory {
+    /// A master sends the locations of a file; `is_user`: to a user other than root.
+    fn on_located(&mut self, master: &str, plan: &FilePlan, is_user: bool) -> Result<(), String> {
+        for extent in &plan.extents {
+            extent.decode.iter().for_each(|decode| self.tickets.on_issued(&decode.ticket));
+            if is_user && extent.group.as_ref().is_some_and(|group| !group.members.is_empty()) {
+                return Err(format!("{master} gives an ordinary user the stripe of {}", extent.chunk.chunk));
+            }
+        }
+        Ok(())
+    }
+
+    /// A node sends a read to `source`. If it got the token from a ticket, the token counts as given out from now on.
+    fn on_shard_read(
+        &mut self,
+        node: &str,
+        source: &Address,
+        (chunk, version): (ChunkId, ChunkVersion),
+        token: Token,
+    ) -> Result<(), String> {
+        if self.tickets.is_visible_to_clients(&token) {
+            return Err(format!("{node} reads {chunk} with a token that a client has seen in a ticket"));
+        }
+        if let Some((bytes, issued)) = self.tickets.explain(&(node.to_owned(), chunk, source.clone()), &token)
+            && (token.window().is_some() || !self.windows)
+        {
+            let right = Right::Read(chunk, Some(version), bytes);
+            let (.., at) = self.given.entry(token).or_insert((right, source.clone(), issued));
+            *at = issued.max(*at);
+        }
+        Ok(())
+    }
+
     /// Whether a chunkserver may do what it is asked for, and how old the token is; else why not.
     fn judge(
         &self,

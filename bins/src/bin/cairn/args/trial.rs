@@ -45,6 +45,12 @@ pub(crate) enum BenchOf {
         #[arg(long, default_value = "1GiB")]
         size: ByteSize,
     },
+    /// Compare an ordinary user's degraded read with root's, in a secure cluster with one chunkserver down.
+    Degraded {
+        /// Bytes of the file.
+        #[arg(long, default_value = "256MiB")]
+        size: ByteSize,
+    },
     /// What files cost the master, without a cluster: memory, and time for the changes that make them.
     Metadata {
         /// Files to make, each with one chunk.

@@ -78,3 +78,12 @@ pub(crate) async fn invite_servers(entry: &Entry) -> Result<String> {
     let client = entry.client().connect();
     Ok(membership::invite(&client, cluster, Role::Server, Default::default(), VALID).await?.to_string())
 }
+
+/// Has root invite a user, and joins as that user.
+pub(crate) async fn join_as_user(root: &Entry, name: &str) -> Result<Entry> {
+    let identity = root.membership.credentials().context("an insecure cluster has no users")?.identity();
+    let cluster = (root.masters.clone(), identity.authority_digest());
+    let (client, user) = (root.client().connect(), (name.to_owned(), Vec::new()));
+    let invitation = membership::invite(&client, cluster, Role::User, user, VALID).await?;
+    entry(root.masters.clone(), membership::join(&invitation, None).await?.identity(&invitation))
+}

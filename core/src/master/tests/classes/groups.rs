@@ -2,6 +2,7 @@
 
 use super::super::space::file;
 use super::*;
+use crate::message::DECODES;
 
 const ALL: [u64; 5] = [1, 2, 3, 4, 5];
 
@@ -139,6 +140,20 @@ fn where_there_are_members_only_root_is_told_of_the_other_chunks_of_a_group() {
         let Some(Ok(MasterReply::Located(plan))) = rig.answer(999) else { panic!("a plan") };
         let group = plan.extents[0].group.as_ref().expect("a group");
         assert_eq!((group.there, group.members.len()), (4, members), "{user}");
+    }
+}
+
+#[test]
+fn only_chunkservers_that_support_decoding_are_offered_as_decoders() {
+    for (knows, user, decoders) in
+        [(DERIVES, "ann", 0), (DERIVES | DECODES, "ann", 3), (DERIVES | DECODES, "root", 0)]
+    {
+        let (mut rig, _) = cold(true, knows);
+        serve(&mut rig, 30, |_| false);
+        let body = MasterRequest::Locate { path: "/a".into(), offset: 0, length: 5 };
+        rig.send(CLIENT, (ClientId(2), RequestId(999)), named(user), body);
+        let Some(Ok(MasterReply::Located(plan))) = rig.answer(999) else { panic!("a plan") };
+        assert_eq!(plan.extents[0].decode.as_ref().map_or(0, |plan| plan.decoders.len()), decoders, "{user}");
     }
 }
 

@@ -15,11 +15,12 @@ use crate::cluster::Cluster;
 use crate::nemesis::{Cue, Stagehand};
 use crate::plan::Plan;
 use crate::profile::Profile;
+use crate::user::AsUser;
 use crate::violation::Violations;
 use crate::workload::checker::namespace::short;
 use crate::workload::content::Content;
 use crate::workload::operation::{Operation, Outcome};
-use crate::workload::perform::{master, perform};
+use crate::workload::perform::{Caller, master, perform};
 
 const ROOT: &str = "/cold";
 const FILES: u32 = 7;
@@ -159,10 +160,16 @@ async fn lose(cluster: &Cluster, deed: Deed, files: &[u32], rng: &mut Rng) -> Re
 }
 
 async fn read(cluster: &Cluster, files: &[u32]) -> Result<(), String> {
+    // A chunkserver decodes for an ordinary user, and root's client decodes by itself.
+    read_as(cluster, &AsUser(&cluster.clients[0]), files).await?;
+    read_as(cluster, &cluster.clients[0], files).await
+}
+
+async fn read_as(cluster: &Cluster, reader: &impl Caller, files: &[u32]) -> Result<(), String> {
     for number in files {
         let until = cluster.world.now() + READ_WITHIN;
         loop {
-            match perform(&cluster.clients[0], &Operation::Get { path: path(*number) }).await {
+            match perform(reader, &Operation::Get { path: path(*number) }).await {
                 Outcome::Read { content: Some(read), .. } if read == content(cluster, *number) => break,
                 Outcome::Failed(_) if cluster.world.now() < until => cluster.world.sleep(STEP).await,
                 found => return Err(format!("{} was stored, and is now {}", path(*number), short(&found))),

@@ -179,7 +179,11 @@ async fn hot_read(cluster: &Cluster, size: u64) -> Result<f64> {
 }
 
 /// Waits for something, and says when it came.
-async fn until(cluster: &Cluster, what: &str, has_come: impl Fn(&ClusterStatus) -> bool) -> Result<Instant> {
+pub(super) async fn until(
+    cluster: &Cluster,
+    what: &str,
+    has_come: impl Fn(&ClusterStatus) -> bool,
+) -> Result<Instant> {
     let start = Instant::now();
     while !has_come(&cluster.status().await?) {
         anyhow::ensure!(start.elapsed() < WITHIN, "{what}: not within {} s", WITHIN.as_secs());

@@ -4,6 +4,7 @@
 mod appends;
 mod ceiling;
 mod cold;
+mod degraded;
 mod edits;
 mod log_ceiling;
 mod metadata;
@@ -77,6 +78,9 @@ pub(crate) async fn run(out: Output, args: BenchArgs) -> Result<()> {
     let dir = temporary.path();
     if let Some(BenchOf::Cold { size }) = args.of {
         return cold::measure(out, dir, size.0).await;
+    }
+    if let Some(BenchOf::Degraded { size }) = args.of {
+        return degraded::measure(out, dir, size.0).await;
     }
     if let Some(BenchOf::Metadata { files, packed, snapshots, copies }) = args.of {
         let stock = metadata::Stock { files, packed, snapshots, copies };

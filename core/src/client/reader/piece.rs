@@ -1,0 +1,100 @@
+//! One piece of a read, and the requests that are in flight for it.
+
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+use super::decode::Decoding;
+use super::sources::{Flight, Sources};
+use super::sum::Sum;
+use crate::client::action::Context;
+use crate::config::ms;
+use crate::id::ServerId;
+use crate::message::ExtentPlan;
+use crate::reached;
+
+/// Consecutive bytes of one extent. Without a flight it waits for a fresh location.
+#[derive(Debug)]
+pub(super) struct Piece {
+    pub(super) at: u64,
+    pub(super) length: u32,
+    pub(super) extent: Arc<ExtentPlan>,
+    pub(super) tried: Vec<ServerId>,
+    /// Reads of its replicas, oldest first. There are several if the earlier ones are late.
+    pub(super) direct: Vec<Flight>,
+    /// The other members of its group, asked because its replica is late or fails.
+    pub(super) sum: Option<Sum>,
+    /// Takes the place of `sum` if a chunkserver has to decode.
+    pub(super) decoding: Decoding,
+    /// Its last replica had too much to do: others are not given k times as much at once.
+    pub(super) was_refused: bool,
+}
+
+impl Piece {
+    pub(super) fn new(at: u64, length: u32, extent: Arc<ExtentPlan>) -> Piece {
+        Piece {
+            at,
+            length,
+            extent,
+            tried: Vec::new(),
+            direct: Vec::new(),
+            sum: None,
+            decoding: Decoding::default(),
+            was_refused: false,
+        }
+    }
+
+    pub(super) fn waits(&self) -> bool {
+        self.flights().next().is_none()
+    }
+
+    /// Whether its chunk is part of a stripe.
+    pub(super) fn is_coded(&self) -> bool {
+        self.extent.group.is_some() || self.extent.decode.is_some()
+    }
+
+    pub(super) fn chunk_offset(&self) -> u64 {
+        self.extent.chunk_offset + (self.at - self.extent.file_offset)
+    }
+
+    pub(super) fn flights(&self) -> impl Iterator<Item = &Flight> {
+        self.direct.iter().chain(&self.decoding.flights).chain(self.sum.iter().flat_map(Sum::flights))
+    }
+
+    /// The read under way of which this holds.
+    pub(super) fn find(&self, is: impl Fn(&Flight) -> bool) -> Option<u64> {
+        self.flights().find(|flight| is(flight)).map(|flight| flight.read)
+    }
+
+    /// Ends a read of a replica.
+    pub(super) fn end(&mut self, read: u64) -> Option<Flight> {
+        self.direct.extract_if(.., |flight| flight.read == read).next()
+    }
+
+    /// Marks the overdue reads for which another source may be tried now, and returns whether there are any. The others are checked again later.
+    pub(super) fn mark_late(&mut self, cx: &Context<'_>, sources: &mut Sources) -> bool {
+        let terms = self.sum.iter_mut().flat_map(Sum::flights_mut);
+        let flights = self.direct.iter_mut().chain(&mut self.decoding.flights).chain(terms);
+        let mut any = false;
+        for flight in flights.filter(|flight| flight.late_at.is_some_and(|at| at <= cx.now)) {
+            let may_hedge = sources.may_hedge(cx, flight);
+            flight.late_at = (!may_hedge).then(|| cx.now + sources.late_after(cx.config));
+            any |= may_hedge;
+        }
+        any
+    }
+
+    /// `winner` has completed the piece. Ends the remaining reads, and suspects the servers whose late reads it overtook.
+    pub(super) fn abandon_others(&self, cx: &Context<'_>, sources: &mut Sources, winner: &Flight) {
+        let until = cx.now + ms(cx.config.read_timeout_ms);
+        for other in self.flights() {
+            sources.landed(other.read, &other.replica);
+            if other.is_late() && other.read < winner.read {
+                reached!("client.second_read_won");
+                match self.is_coded() {
+                    true => sources.suspect_until_reply(other, until),
+                    false => sources.suspect(other.replica.server, until),
+                }
+            }
+        }
+    }
+}

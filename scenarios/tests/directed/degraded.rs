@@ -1,0 +1,220 @@
+//! Degraded reads of erasure-coded files, by ordinary users of a secure cluster and by root.
+
+use cairn_core::message::ExtentPlan;
+use scenarios::user::AsUser;
+use scenarios::workload::perform::Caller;
+
+use super::*;
+
+/// The default, so that waiting for it cannot be mistaken for a hedged read.
+const READ_TIMEOUT_MS: u64 = 5_000;
+/// No read in these tests may take longer.
+const AT_ONCE: Span = Span::from_ms(1_000);
+
+/// A secure cluster in one rack. A read sends many requests at once, and the master does not notice a hung chunkserver.
+fn secure(servers: usize, private: bool) -> Shape {
+    let mut shape = Shape { members: Some(MembersShape { private }), ..shape() };
+    shape.servers = vec![ServerShape::new(0, 1); servers];
+    (shape.master.cold_least_bytes, shape.master.dead_after_ms) = (4_096, 600_000);
+    shape.master.repair_delay_ms = 600_000;
+    (shape.chunkserver.scrub_bytes_per_second, shape.chunkserver.copy_timeout_ms) = (0, 10_000);
+    (shape.client.read_bytes, shape.client.parallel_reads) = (2_048, 32);
+    shape.client.read_timeout_ms = READ_TIMEOUT_MS;
+    shape
+}
+
+/// Stores `/f` as one stripe whose last data shard is short. Returns its content and the holders of the shards, in the order of the code.
+async fn store_stripe(stage: &Stage, data_shards: u64) -> (Content, Vec<String>) {
+    let file = content(1, data_shards * CHUNK - 5_000);
+    stage.put("/f", file).await;
+    stage
+        .ask(MasterRequest::SetClass { path: "/f".into(), class: Some(StorageClass::Cold), replicas: 3 })
+        .await;
+    for _ in 0..300 {
+        stage.pass(100).await;
+        let Some(stripe) = first_extent(stage).await.group else { continue };
+        if stripe.members.iter().all(|shard| shard.replicas.len() == 1) {
+            assert_eq!(u64::from(stripe.code.data), data_shards);
+            return (
+                file,
+                stripe.members.iter().map(|shard| shard.replicas[0].address.0.to_string()).collect(),
+            );
+        }
+    }
+    panic!("/f is not erasure-coded: {:?}", stage.status().await.cold);
+}
+
+async fn first_extent(stage: &Stage) -> ExtentPlan {
+    match stage.ask(MasterRequest::Locate { path: "/f".into(), offset: 0, length: 1 }).await {
+        MasterReply::Located(mut plan) => plan.extents.remove(0),
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Reads `/f`, and returns the outcome and how long that took.
+async fn timed_get(stage: &Stage, reader: &impl Caller) -> (Outcome, Span) {
+    let began = stage.world.now();
+    let outcome = perform(reader, &Operation::Get { path: "/f".into() }).await;
+    (outcome, stage.world.now().since(began))
+}
+
+async fn expect_at_once(stage: &Stage, reader: &impl Caller, file: Content, what: &str) {
+    let (outcome, took) = timed_get(stage, reader).await;
+    assert!(matches!(outcome, Outcome::Read { crc, .. } if crc == file.crc()), "{what}: {outcome:?}");
+    assert!(took < AT_ONCE, "{what}: {} ms", took.as_ms());
+}
+
+fn is_decode(message: &Message) -> bool {
+    matches!(message, Message::Read(ReadMessage::Decode { .. }))
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Failure {
+    Dead,
+    Hung,
+    /// For clients and other chunkservers, but not for the master.
+    Unreachable,
+    Corrupt,
+}
+
+fn inject(stage: &Stage, failure: Failure, server: &str) {
+    match failure {
+        Failure::Dead => stage.world.kill(server),
+        Failure::Hung => stage.world.pause(server),
+        Failure::Unreachable => {
+            stage.world.partition(&[server], &stage.all_but(|node| node == server || node == MASTER));
+        }
+        Failure::Corrupt => {
+            for (volume, path, ..) in stage.cluster.chunk_files(server) {
+                assert!(stage.world.flip_bit(server, volume, &path, 8));
+            }
+        }
+    }
+}
+
+#[test]
+fn users_and_root_read_at_once_while_m_shards_are_unavailable() {
+    let failures = [Failure::Dead, Failure::Hung, Failure::Unreachable, Failure::Corrupt];
+    for (seed, (servers, data_shards)) in (0..24).zip([(5, 2), (7, 4), (10, 6)].into_iter().cycle()) {
+        tell_on(seed, secure(servers, seed % 5 < 2), false, async move |stage| {
+            let (file, mut holders) = store_stripe(&stage, data_shards).await;
+            // One data shard and any others, which fail in the same way in half of the runs.
+            holders.swap(0, seed as usize % data_shards as usize);
+            stage.world.rng("victims").shuffle(&mut holders[1..]);
+            for (number, server) in (0..).zip(&holders[..holders.len() - data_shards as usize]) {
+                inject(&stage, failures[(seed + number * (seed / 12)) as usize % 4], server);
+            }
+            let (decodes, clients) = (stage.count(is_decode), &stage.cluster.clients);
+            let root = stage.clone();
+            let root = stage.world.spawn(async move {
+                expect_at_once(&root, &root.cluster.clients[0], file, &format!("root, seed {seed}")).await;
+            });
+            expect_at_once(&stage, &AsUser(&clients[1]), file, &format!("user, seed {seed}")).await;
+            root.await.unwrap();
+            assert!(decodes() > 0, "seed {seed}");
+        });
+    }
+}
+
+#[test]
+fn holder_that_hangs_in_the_middle_of_a_read_delays_it_briefly() {
+    for seed in 0..4 {
+        tell_on(seed, secure(5, false), false, async move |stage| {
+            let (file, holders) = store_stripe(&stage, 2).await;
+            // Its replies trickle in, so that it has answered after most requests were sent.
+            stage.world.set_slowness(&holders[0], Span(200_000));
+            let replies = stage.count(|message| matches!(message, Message::Read(ReadMessage::Reply { .. })));
+            let world = stage.world.clone();
+            stage.world.spawn(async move {
+                while replies() < 2 {
+                    world.sleep_exactly(Span(100_000)).await;
+                }
+                world.pause(&holders[0]);
+            });
+            let decodes = stage.count(is_decode);
+            expect_at_once(&stage, &AsUser(&stage.cluster.clients[1]), file, "user").await;
+            assert!(decodes() > 8, "seed {seed}: {}", decodes());
+        });
+    }
+}
+
+#[test]
+fn user_reads_at_once_from_a_restarted_master_that_still_waits_for_a_dead_chunkserver() {
+    tell_on(1, secure(7, true), false, async move |stage| {
+        let (file, holders) = store_stripe(&stage, 4).await;
+        stage.world.kill(&holders[0]);
+        stage.world.kill_and_restart(MASTER);
+        expect_at_once(&stage, &AsUser(&stage.cluster.clients[1]), file, "user").await;
+    });
+}
+
+#[test]
+fn read_that_cannot_succeed_fails_after_the_operation_timeout() {
+    for (seed, failure) in (0..).zip([Failure::Dead, Failure::Hung, Failure::Corrupt]) {
+        let mut shape = secure(7, false);
+        shape.client.operation_deadline_ms = 3_000;
+        tell_on(seed, shape, false, async move |stage| {
+            let (_, holders) = store_stripe(&stage, 4).await;
+            holders[..3].iter().for_each(|server| inject(&stage, failure, server));
+            let clients = &stage.cluster.clients;
+            let reads = [timed_get(&stage, &AsUser(&clients[1])).await, timed_get(&stage, &clients[0]).await];
+            for (outcome, took) in reads {
+                assert!(matches!(outcome, Outcome::Failed(_)), "{failure:?}: {outcome:?}");
+                assert!((3_000..4_000).contains(&took.as_ms()), "{failure:?}: {} ms", took.as_ms());
+            }
+        });
+    }
+}
+
+#[test]
+fn replicated_read_survives_two_hung_replicas_and_times_out_with_three() {
+    let mut shape = secure(3, false);
+    shape.client.operation_deadline_ms = 3_000;
+    tell_on(1, shape, false, async move |stage| {
+        let file = content(1, CHUNK);
+        stage.put_whole("/f", file).await;
+        ["cs0", "cs1"].iter().for_each(|server| stage.world.pause(server));
+        expect_at_once(&stage, &stage.cluster.clients[0], file, "two hung").await;
+        stage.world.pause("cs2");
+        let (outcome, took) = timed_get(&stage, &stage.cluster.clients[1]).await;
+        assert!(matches!(outcome, Outcome::Failed(_)) && took.as_ms() < 4_000, "{outcome:?} after {took:?}");
+    });
+}
+
+#[test]
+fn stale_reader_decodes_while_there_is_no_leader() {
+    for (seed, failure) in (0..).zip([Failure::Dead, Failure::Hung]) {
+        // Simulated clients have no certificates, and followers sign only where those are required. `cli::commands::degraded` covers that.
+        let shape = Shape { masters: 3, members: None, ..secure(7, false) };
+        tell_on(seed, shape, false, async move |stage| {
+            let (file, holders) = store_stripe(&stage, 4).await;
+            stage.pass(2_500).await;
+            let masters = stage.cluster.masters();
+            masters[..2].iter().for_each(|name| stage.world.kill(name));
+            holders[..2].iter().for_each(|server| inject(&stage, failure, server));
+            stage.pass(20_000).await;
+            let config = ClientConfig { stale_ms: 3_000, ..stage.cluster.shape.client.clone() };
+            let reader = stage.world.start_client("stale", config, root(), &masters);
+            // The first request spends some time looking for a leader.
+            master(&reader, MasterRequest::Stat { path: "/f".into() }).await.expect("a stale response");
+            expect_at_once(&stage, &reader, file, &format!("{failure:?}")).await;
+        });
+    }
+}
+
+#[test]
+fn forged_decode_requests_are_rejected() {
+    tell_on(1, secure(7, false), false, async move |stage| {
+        let (file, holders) = store_stripe(&stage, 4).await;
+        // The last requests of the read are the decode requests, which the intruder remembers.
+        inject(&stage, Failure::Unreachable, &holders[3]);
+        expect_at_once(&stage, &AsUser(&stage.cluster.clients[1]), file, "user").await;
+        let decodes = stage.count(is_decode);
+        for server in &holders {
+            stage.world.intrude(server);
+        }
+        // The token checker reports any request that is served.
+        stage.pass(2_000).await;
+        assert!(decodes() >= 5, "{}", decodes());
+    });
+}
