@@ -118,9 +118,9 @@ impl Ticket {
 }
 
 impl TicketDigest {
-    /// The right to have these bytes of the wanted shard decoded.
-    pub(crate) fn right(&self, bytes: Range<u32>) -> Right {
-        Right::decode(&self.0, bytes)
+    /// The right to have these bytes of the wanted shard decoded, by the decoder that `wrapped_key` is for.
+    pub(crate) fn right(&self, wrapped_key: &Secret, bytes: Range<u32>) -> Right {
+        Right::decode(&self.0, wrapped_key, bytes)
     }
 
     /// Encrypts the ticket key for the chunkserver that holds the token key `secret`. Applied again, it decrypts.

@@ -64,9 +64,13 @@ impl Right {
         }
     }
 
-    /// To have these bytes of a shard decoded, with the ticket that has this digest and no other.
-    pub(super) fn decode(digest: &[u8; 32], bytes: Range<u32>) -> Right {
-        Right { purpose: 4, covered: codec::encode(&(digest, bytes.start, bytes.end)), window: Some(bytes) }
+    /// To have these bytes of a shard decoded, with the ticket that has this digest and with this encrypted ticket key.
+    pub(super) fn decode(digest: &[u8; 32], key: &Secret, bytes: Range<u32>) -> Right {
+        Right {
+            purpose: 4,
+            covered: codec::encode(&(digest, key, bytes.start, bytes.end)),
+            window: Some(bytes),
+        }
     }
 
     /// To write a chunk as granted, and in no other way.

@@ -263,7 +263,7 @@ impl ReadCall {
 
     pub(super) fn on_wake(&mut self, cx: &mut Context<'_>, sources: &mut Sources) {
         // The process was suspended, so the chunkservers are not to blame for the lack of progress.
-        if self.next_wake(cx.config).is_some_and(|due| cx.now > due + Span(cx.patience().0 / 2)) {
+        if self.next_timer().is_some_and(|due| cx.now > due + Span(cx.patience().0 / 2)) {
             self.progress = cx.now;
         }
         for index in 0..self.pieces.len() {
@@ -295,9 +295,14 @@ impl ReadCall {
 
     /// When to call [`ReadCall::on_wake`].
     pub(super) fn next_wake(&self, config: &ClientConfig) -> Option<Time> {
-        let deadline = self.deadline(config);
+        let deadline = self.pieces.iter().any(|piece| !piece.waits()).then(|| self.deadline(config));
+        self.next_timer().into_iter().chain(deadline).min()
+    }
+
+    /// When the next read becomes late or times out, or the pause before a retry ends.
+    fn next_timer(&self) -> Option<Time> {
         let flights = self.pieces.iter().flat_map(Piece::flights);
-        flights.flat_map(|f| [Some(f.expires.min(deadline)), f.late_at]).flatten().chain(self.retry_at).min()
+        flights.flat_map(|f| [Some(f.expires), f.late_at]).flatten().chain(self.retry_at).min()
     }
 
     /// When the call fails without waiting for the reads in flight, whose own timeouts could add up to a multiple of the operation timeout.
@@ -498,7 +503,8 @@ impl ReadCall {
             let error = self.trouble.take().unwrap_or(ClientError::NoReplica(piece.extent.chunk.chunk));
             return self.fail(cx, sources, error);
         }
-        self.retry_at = Some(cx.now + pause(self.attempt, cx.config.retry_ms, cx.rng));
+        let retry_at = cx.now + pause(self.attempt, cx.config.retry_ms, cx.rng);
+        self.retry_at = Some(retry_at.min(self.progress + cx.patience()));
         self.attempt += 1;
     }
 

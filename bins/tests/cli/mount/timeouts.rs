@@ -12,6 +12,6 @@ fn read_of_unavailable_bytes_fails_after_one_timeout_despite_kernel_retries() {
     cluster.kill_servers();
     let began = Instant::now();
     assert_eq!(refusal(file.read(&mut [0; 4_096])), Errno::IO);
-    // The failed read-ahead takes up to 1.6 s more than the timeout, and each of the kernel's retries takes a second.
+    // Each of the kernel's retries adds a second.
     assert!((TIMEOUT..2 * TIMEOUT).contains(&began.elapsed()), "{:?}", began.elapsed());
 }

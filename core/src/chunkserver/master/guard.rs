@@ -123,7 +123,7 @@ impl Chunkserver {
     ) -> Result<(), ChunkError> {
         let digest = ticket.digest();
         // The master signs no empty range, so a request outside the token's range fails the check.
-        let right = digest.right(window_around(token, range).unwrap_or(0..0));
+        let right = digest.right(key, window_around(token, range).unwrap_or(0..0));
         if self.asks_for_tokens() {
             self.check_token(from, token, ticket.wanted_shard().chunk, &right)?;
         }

@@ -61,8 +61,8 @@ impl Stripe {
         let mut ticket = Box::new(self.ticket.clone());
         let key = ticket.encrypt(&SECRET);
         let digest = ticket.digest();
-        let token = Some(sign(&self.world, 0, &digest.right(FILE)));
         let key = digest.wrap_key(&key, &key_of(&self.world, 0));
+        let token = Some(sign(&self.world, 0, &digest.right(&key, FILE)));
         ReadMessage::Decode { read: 1, offset: offset.into(), length, token, key, ticket }
     }
 

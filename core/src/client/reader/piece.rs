@@ -73,10 +73,12 @@ impl Piece {
     /// Marks the overdue reads for which another source may be tried now, and returns whether there are any. The others are checked again later.
     pub(super) fn mark_late(&mut self, cx: &Context<'_>, sources: &mut Sources) -> bool {
         let terms = self.sum.iter_mut().flat_map(Sum::flights_mut);
-        let flights = self.direct.iter_mut().chain(&mut self.decoding.flights).chain(terms);
+        let plain = self.direct.iter_mut().chain(terms).map(|flight| (flight, false));
+        let flights = plain.chain(self.decoding.flights.iter_mut().map(|flight| (flight, true)));
         let mut any = false;
-        for flight in flights.filter(|flight| flight.late_at.is_some_and(|at| at <= cx.now)) {
-            let may_hedge = sources.may_hedge(cx, flight);
+        for (flight, is_decode) in flights.filter(|(flight, _)| flight.late_at.is_some_and(|at| at <= cx.now))
+        {
+            let may_hedge = sources.may_hedge(cx, flight, is_decode);
             flight.late_at = (!may_hedge).then(|| cx.now + sources.late_after(cx.config));
             any |= may_hedge;
         }

@@ -128,9 +128,11 @@ impl Sources {
     ///
     /// That is rationed for a server that is merely busy. It is not for one that seems to hang: all reads of an erasure-coded chunk go to one server,
     /// and those beyond the ration would wait for the full read timeout.
-    pub(super) fn may_hedge(&mut self, cx: &Context<'_>, flight: &Flight) -> bool {
+    pub(super) fn may_hedge(&mut self, cx: &Context<'_>, flight: &Flight, is_decode: bool) -> bool {
         let server = flight.replica.server;
-        let is_silent = cx.now >= flight.began.max(self.heard(server)) + ms(cx.config.read_timeout_ms / 20);
+        let usual = if is_decode { self.usual_decode } else { self.usual };
+        let silence = ms(cx.config.read_timeout_ms / 20).max(Span(usual.map_or(0, |usual| usual.0 * 4)));
+        let is_silent = cx.now >= flight.began.max(self.heard(server)) + silence;
         is_silent || self.is_suspect(cx.now, server) || self.spend()
     }
 

@@ -208,11 +208,11 @@ impl PlanKeys<'_> {
         }
         let key = ticket.encrypt(self.master_secret);
         let digest = ticket.digest();
-        let right = digest.right(bytes);
         for decoder in decoders {
             if let Some((_, secret)) = (self.key_of)(decoder.place.server) {
-                decoder.place.token = self.token(decoder.place.server, &right);
                 decoder.key = digest.wrap_key(&key, &secret);
+                decoder.place.token =
+                    self.token(decoder.place.server, &digest.right(&decoder.key, bytes.clone()));
             }
         }
         ticket.fits_in_frame()
