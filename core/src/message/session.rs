@@ -40,6 +40,8 @@ pub const CHECKS_WINDOWS: u32 = 4;
 pub const DERIVES: u32 = 16;
 /// Another one: the message asks for no session. It only shows that the chunkserver reaches this master.
 pub const PROBES: u32 = 128;
+/// A bit of `knows`: the chunkserver accepts [`super::ReadMessage::Decode`].
+pub const DECODES: u32 = 256;
 
 /// Heartbeats come at least so often: a silent master is noticed by them, and a slow chunkserver.
 pub(crate) const BEAT: Span = Span::from_ms(1_000);

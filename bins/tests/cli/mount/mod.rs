@@ -5,6 +5,7 @@ mod directories;
 mod durability;
 mod loans;
 mod processes;
+mod timeouts;
 mod writes;
 
 use std::os::fd::AsRawFd;

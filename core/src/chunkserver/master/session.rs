@@ -19,7 +19,7 @@ use crate::id::{Address, ChunkId, ClusterId, Peer, SessionId};
 use crate::machine::{Effect, Level};
 use crate::masters::Masters;
 use crate::message::{
-    BEAT, CHECKS_WINDOWS, CONFIRMS_RUNS, DERIVES, FromServer, LEAST_SYNC, PROBES, ToServer,
+    BEAT, CHECKS_WINDOWS, CONFIRMS_RUNS, DECODES, DERIVES, FromServer, LEAST_SYNC, PROBES, ToServer,
 };
 use crate::reached;
 use crate::time::{Span, Time};
@@ -235,7 +235,7 @@ impl Chunkserver {
             rack: self.setup.rack.clone(),
             volumes: self.volume_statuses(),
             obeyed: self.master.obeyed.position(),
-            knows: CONFIRMS_RUNS | CHECKS_WINDOWS | DERIVES | flags,
+            knows: CONFIRMS_RUNS | CHECKS_WINDOWS | DERIVES | DECODES | flags,
             paths: self.setup.paths.clone(),
             lineage: self.master.obeyed.lineage(),
         };

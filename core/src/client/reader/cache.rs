@@ -104,6 +104,7 @@ mod tests {
                 replicas: Vec::new(),
                 group: None,
                 corrupt: 0,
+                decode: None,
             })
             .collect();
         FilePlan { file: FileId(file), length: 1_000, extents, tail: None }

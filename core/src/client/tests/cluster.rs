@@ -555,6 +555,7 @@ impl Cluster {
                     replicas: (1..=SERVERS).map(place).collect(),
                     group: None,
                     corrupt: 0,
+                    decode: None,
                 });
             }
             at += sealed.length;

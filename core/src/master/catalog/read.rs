@@ -264,6 +264,7 @@ impl Catalog {
                 replicas: Vec::new(),
                 group: None,
                 corrupt: 0,
+                decode: None,
             })
         });
         let number = self.marked(snapshot, file.content.unwrap_or(id));

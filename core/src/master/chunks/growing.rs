@@ -281,6 +281,7 @@ impl Master {
             replicas: self.members_of(chunk),
             group: None,
             corrupt: 0,
+            decode: None,
         };
         plan.length = file_offset + length;
         let reaches = plan

@@ -14,7 +14,7 @@ use crate::master::expected;
 use crate::master::levels;
 use crate::master::machine::{Fx, Phase, audit};
 use crate::message::{
-    CHECKS_WINDOWS, CONFIRMS_RUNS, DERIVES, DropReason, FromServer, PROBES, ReplicaReport, ReplicaState,
+    CHECKS_WINDOWS, CONFIRMS_RUNS, DECODES, DERIVES, DropReason, FromServer, PROBES, ReplicaReport, ReplicaState,
     ToServer, VolumeStatus,
 };
 use crate::reached;
@@ -67,6 +67,7 @@ impl Master {
                 confirms,
                 checks_windows: knows & CHECKS_WINDOWS != 0,
                 derives: knows & DERIVES != 0,
+                decodes: knows & DECODES != 0,
                 paths: paths.into_iter().take(MAX_PATHS).collect(),
             };
             return self.on_register(now, asked, fx);
