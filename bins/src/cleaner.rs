@@ -21,6 +21,8 @@ const LEAST_BYTES: u64 = 256 << 20;
 const FULL: &[u8] = &[80, 50, 20];
 const USUAL: &[u8] = &[50];
 const ASKED: &[u8] = &[20];
+/// Every compaction separates storage classes. This one does nothing else.
+const MIXED_ONLY: &[u8] = &[100];
 /// A file that nobody has changed for so long is written together, unless it has few parts.
 const RESTS_MS: u64 = 60_000;
 /// The pause between two looks for such files, and the share of the master's time that they take at the most.
@@ -102,17 +104,21 @@ async fn clean(cluster: Cluster, address: &str, reserve: u64) {
             && (status.repairs, status.under_replicated, status.missing) == (0, 0, 0);
         let is_asked =
             is_calm && std::mem::replace(&mut asked, status.cleanings_asked) < status.cleanings_asked;
-        let Some((percents, keep)) = due(&status, reserve).or(is_asked.then_some((ASKED, true))) else {
+        let is_rested = rests.is_zero() || status.dead_bytes > known || is_asked;
+        let for_space = due(&status, reserve).or(is_asked.then_some((ASKED, true))).filter(|_| is_rested);
+        let Some((percents, keep)) = for_space.or_else(|| separation_due(&status, reserve)) else {
             continue;
         };
-        if !rests.is_zero() && status.dead_bytes <= known && !is_asked {
-            continue;
+        if for_space.is_some() {
+            (rests, known) = (REST, status.dead_bytes);
         }
-        (rests, known) = (REST, status.dead_bytes);
         for dead_percent in percents {
             match cluster.clean(*dead_percent, MOST_BYTES, keep).await {
                 Ok(cleaned) if cleaned.parts > 0 => {
-                    tracing::info!("{} bytes were moved out of chunks that were mostly dead", cleaned.bytes);
+                    tracing::info!(
+                        "{} bytes were moved out of chunks that were mostly dead or mixed storage classes",
+                        cleaned.bytes
+                    );
                     rests = Duration::ZERO;
                     // Where writers wait for room it can't be too quick.
                     if keep {
@@ -136,6 +142,11 @@ fn due(status: &ClusterStatus, reserve: u64) -> Option<(&'static [u8], bool)> {
     }
     let is_worth_it = dead_bytes >= LEAST_BYTES && dead_bytes > file_bytes / 4;
     (under_replicated == 0 && missing == 0 && is_worth_it).then_some((USUAL, true))
+}
+
+/// Whether it is time to separate the storage classes in mixed chunks. The master stops counting a chunk that cannot be separated.
+fn separation_due(status: &ClusterStatus, reserve: u64) -> Option<(&'static [u8], bool)> {
+    (status.mixed_chunks > 0 && status.repairs == 0).then(|| (MIXED_ONLY, !is_nearly_full(status, reserve)))
 }
 
 /// Whether hardly anything is free beside what writers leave free on each volume.

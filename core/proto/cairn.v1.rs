@@ -936,6 +936,18 @@ pub struct ClassProgress {
     pub bytes: u64,
     #[prost(uint64, tag = "7")]
     pub coded_bytes: u64,
+    /// Bytes that are not erasure-coded, by reason: the file has another class; the chunk is too young; other files or snapshots need its
+    /// replicas; it is shorter than `cold_least_bytes`; too few chunks of similar length are left for a stripe.
+    #[prost(uint64, tag = "60")]
+    pub other_class_bytes: u64,
+    #[prost(uint64, tag = "61")]
+    pub young_bytes: u64,
+    #[prost(uint64, tag = "62")]
+    pub shared_bytes: u64,
+    #[prost(uint64, tag = "63")]
+    pub short_bytes: u64,
+    #[prost(uint64, tag = "64")]
+    pub unmatched_bytes: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListPartsRequest {
@@ -2484,6 +2496,9 @@ pub struct FileStatus {
     /// Nobody appends to it: `growing` only says that its checksum is not known, which is how earlier releases learn that.
     #[prost(bool, tag = "24")]
     pub unsummed: bool,
+    /// Clients put only data with equal keys into one pack. It follows from the storage class; 0 without one.
+    #[prost(uint64, tag = "60")]
+    pub pack_key: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Pack {
@@ -2518,6 +2533,12 @@ pub struct LivePart {
     pub length: u32,
     #[prost(uint32, tag = "6")]
     pub replication: u32,
+    /// The compactor puts only extents with equal keys into one pack.
+    #[prost(uint64, tag = "60")]
+    pub pack_key: u64,
+    /// The next extent belongs to the same new stripe.
+    #[prost(bool, tag = "61")]
+    pub is_continued: bool,
 }
 /// One for each edit, in their order.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2924,6 +2945,9 @@ pub struct ClusterStatus {
     pub recalls: ::prost::alloc::vec::Vec<Recall>,
     #[prost(message, optional, tag = "50")]
     pub cold: ::core::option::Option<ColdStatus>,
+    /// Chunks that hold files of different storage classes and wait for compaction.
+    #[prost(uint64, tag = "160")]
+    pub mixed_chunks: u64,
 }
 /// Who is let in.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -59,6 +59,23 @@ pub(crate) trait Target: Home {
         assert!(self.cairn(&["cat", path]).bytes() == bytes, "{path} differs");
     }
 
+    /// The chunks that these files have extents of.
+    fn chunks_of(&self, paths: &[String]) -> std::collections::BTreeSet<u64>
+    where
+        Self: Sized,
+    {
+        use runtime_real::client::{MasterReply, MasterRequest};
+        ask(self, "root", async |client| {
+            let mut chunks = std::collections::BTreeSet::new();
+            for path in paths {
+                let locate = MasterRequest::Locate { path: path.clone(), offset: 0, length: 1 << 30 };
+                let Ok(MasterReply::Located(plan)) = client.master(locate).await else { panic!("no {path}") };
+                chunks.extend(plan.extents.iter().map(|extent| extent.chunk.chunk.0));
+            }
+            chunks
+        })
+    }
+
     /// What a command says in JSON: its first line.
     #[track_caller]
     fn json(&self, arguments: &[&str]) -> Value {

@@ -107,6 +107,8 @@ pub(super) enum Origin {
     Draft { call: CallId, draft: Box<Draft> },
     /// A file that was to be small becomes an upload.
     DraftGrows(HandleId),
+    /// Small files need the pack key of the directory with this path.
+    DirectoryKey(String),
     /// A pack begins.
     BeginPack(u64),
     /// Files are changed by what a pack has.

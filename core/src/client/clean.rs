@@ -37,7 +37,8 @@ pub struct Cleaned {
     pub left: u64,
 }
 
-/// Moves everything out of the chunks of which at least `dead_percent` is dead, until `most_bytes` were moved. Root only. With `keep` the old chunks
+/// Moves everything out of the chunks of which at least `dead_percent` is dead, and separates files of different storage classes that share a chunk, until
+/// `most_bytes` were moved. The master chooses the new packs, and paces cold data by how fast it is encoded again. Root only. With `keep` the old chunks
 /// stay for as long as something deleted: a backup of the master's directory may refer to them.
 ///
 /// # Errors
@@ -52,11 +53,13 @@ pub async fn clean<C: Caller>(
     // A chunk of which a part can't be moved stays anyway, and must not hold up those behind it.
     let mut stuck = BTreeSet::new();
     let mut before = cleaned;
+    // A stripe that is only partly written could not be encoded.
+    let mut is_in_stripe = false;
     loop {
         let (parts, next) =
             page(caller, MasterRequest::ListParts { after, limit: PAGE, dead_percent }).await?;
         let mut rest = &parts[..];
-        while !rest.is_empty() && cleaned.bytes < most_bytes {
+        while !rest.is_empty() && (cleaned.bytes < most_bytes || is_in_stripe) {
             let mut bytes = 0;
             let fits = |part: &&LivePart| {
                 bytes += u64::from(part.length);
@@ -65,6 +68,7 @@ pub async fn clean<C: Caller>(
             let count = rest.iter().take(AT_ONCE).take_while(fits).count().max(1);
             let (now, later) = rest.split_at(count);
             rest = later;
+            is_in_stripe = now.last().is_some_and(|part| part.is_continued);
             // What files have in common is moved for one of them first, so that the others can share it there, too.
             let mut moves = (ChunkId(0), 0);
             let (first, others): (Vec<&LivePart>, Vec<&LivePart>) = now.iter().partition(|part| {
@@ -97,7 +101,7 @@ pub async fn clean<C: Caller>(
         match next {
             // There are more than were listed: whoever finds nothing that moves ends.
             Some(place) if place.offset == u64::MAX && cleaned.parts == before.parts => return Ok(cleaned),
-            Some(place) if cleaned.bytes < most_bytes => {
+            Some(place) if cleaned.bytes < most_bytes || is_in_stripe => {
                 before = if place.offset == u64::MAX { cleaned } else { before };
                 after = next;
             }
@@ -123,7 +127,9 @@ fn unexpected(response: &ClientResponse) -> ClientError {
 }
 
 async fn move_part<C: Caller>(caller: &C, part: &LivePart, keep: bool) -> Result<(), ClientError> {
-    let LivePart { place: PartPlace { file, offset }, content, chunk, at, length, replication } = *part;
+    let LivePart {
+        place: PartPlace { file, offset }, content, chunk, at, length, replication, pack_key, ..
+    } = *part;
     let (handle, ends) = match caller.call(ClientRequest::OpenFile { file: content }).await? {
         ClientResponse::Opened { handle, length, .. } => (handle, length),
         other => return Err(unexpected(&other)),
@@ -136,7 +142,7 @@ async fn move_part<C: Caller>(caller: &C, part: &LivePart, keep: bool) -> Result
         return Err(ClientError::Master(MasterError::Changed(text)));
     }
     let edits = Vec::from([FileEdit::Move { offset, chunk, at, data, keep, shares: true }]);
-    caller.call(ClientRequest::Edit { file, storage: (replication, 0), edits }).await.map(drop)
+    caller.call(ClientRequest::Edit { file, storage: (replication, 0), pack_key, edits }).await.map(drop)
 }
 
 fn joined(read: ClientResponse) -> Result<Bytes, ClientError> {
@@ -196,8 +202,8 @@ async fn gather_stretch<C: Caller>(caller: &C, stretch: LivePart, keep: bool) ->
         let shares = data.iter().any(|byte| *byte != 0);
         FileEdit::Move { offset, chunk, at: at as u32, data, keep, shares }
     });
-    let (file, storage) = (stretch.place.file, (stretch.replication, 0));
-    caller.call(ClientRequest::Edit { file, storage, edits: edits.collect() }).await?;
+    let (file, storage, pack_key) = (stretch.place.file, (stretch.replication, 0), stretch.pack_key);
+    caller.call(ClientRequest::Edit { file, storage, pack_key, edits: edits.collect() }).await?;
     Ok(places.len() as u64)
 }
 

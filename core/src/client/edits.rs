@@ -4,6 +4,7 @@
 //! one file keep their order.
 
 mod choice;
+mod directory_keys;
 mod pack_end;
 mod parts;
 pub(super) mod small_files;
@@ -13,6 +14,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
+use self::directory_keys::DirectoryKeys;
 use self::parts::{Part, parts_of};
 use self::small_files::was_closed;
 use super::action::Origin;
@@ -24,7 +26,8 @@ use super::{ClientResponse, ClientResult, FileEdit};
 use crate::error::{ClientError, MasterError};
 use crate::id::{CallId, ChunkId, ExclusiveWriter, FileId, HandleId, UploadId, WriterId};
 use crate::message::{
-    Deletion, Edit, Edited, Identity, MasterReply, MasterRequest, Pack as Begun, Piece, StorageOptions,
+    Deletion, Edit, Edited, Identity, MasterReply, MasterRequest, Pack as Begun, PackKey, Piece,
+    StorageOptions,
 };
 use crate::payload::MAX_BATCH;
 use crate::reached;
@@ -63,6 +66,7 @@ pub(super) struct Packs {
     missed: u32,
     /// The masters know no packs, as far as is known until then.
     unknown_until: Time,
+    directory_keys: DirectoryKeys,
 }
 
 /// A piece of a change.
@@ -78,6 +82,8 @@ struct Pack {
     identity: Arc<Identity>,
     /// How it is stored, with zeros for the master's settings.
     options: StorageOptions,
+    /// The key of all data in it; `None` until it gets its first job.
+    key: Option<PackKey>,
     /// The only file for which it may be used.
     only: Option<FileId>,
     /// It has zeros alone. A few of them are shared by whatever is long and empty, and nothing else may stay for their sake.
@@ -116,6 +122,7 @@ struct Job {
     number: u64,
     call: CallId,
     file: FileId,
+    key: PackKey,
     changes: Vec<FileEdit>,
     parts: Vec<Part>,
     /// Pieces that are not in the pack yet; `None` before any was sent.
@@ -149,12 +156,12 @@ impl Client {
         now: Time,
         call: CallId,
         identity: Arc<Identity>,
-        (file, options): (FileId, StorageOptions),
+        (file, options, key): (FileId, StorageOptions, PackKey),
         changes: Vec<FileEdit>,
         fx: &mut Fx,
     ) {
         let number = self.packs.next();
-        let job = Job { number, call, file, changes, parts: Vec::new(), missing: None, is_again: false };
+        let job = Job { number, call, file, key, changes, parts: Vec::new(), missing: None, is_again: false };
         self.enqueue(now, identity, options, job, fx);
     }
 

@@ -296,6 +296,11 @@ impl Client {
             ClientRequest::Follow { handle, offset, length } => {
                 self.on_follow(now, call, handle, (offset, length.max(1)), fx)
             }
+            ClientRequest::SetPackKey { handle, pack_key } => {
+                self.drafts.entry(handle).and_modify(|draft| draft.pack_key = Some(pack_key));
+                fx.reply(call, Ok(ClientResponse::Done));
+                true
+            }
             ClientRequest::Abort { handle } if self.drafts.contains_key(&handle) => {
                 self.on_draft_abort(handle, call, fx);
                 true
@@ -315,11 +320,11 @@ impl Client {
                 self.ask(now, identity.clone(), body, Origin::Open { call, path, identity }, fx);
                 true
             }
-            ClientRequest::Edit { file, storage: (replication, quorum), edits } => {
+            ClientRequest::Edit { file, storage: (replication, quorum), pack_key, edits } => {
                 let options =
                     StorageOptions { replication, quorum, chunk_bytes: 0, durability: Durability::Sync };
                 let options = self.options(options);
-                self.on_edit(now, call, identity, (file, options), edits, fx);
+                self.on_edit(now, call, identity, (file, options, pack_key), edits, fx);
                 true
             }
             ClientRequest::Read { handle, offset, length } => {
@@ -475,6 +480,7 @@ impl Client {
             Origin::Follow { call } => self.on_follow_located(now, call, result, fx),
             Origin::Draft { call, draft } => self.on_draft_checked(now, call, *draft, result, fx),
             Origin::DraftGrows(handle) => self.on_draft_grows(now, handle, result, fx),
+            Origin::DirectoryKey(path) => self.on_directory_key(now, path, &result, fx),
             Origin::BeginPack(number) => self.on_pack_begun(now, number, result, fx),
             Origin::Edited(number) => self.on_edited(now, number, result, fx),
             Origin::PackEnded(number) => self.on_pack_ended(now, number, result, fx),

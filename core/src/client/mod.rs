@@ -28,7 +28,7 @@ use serde::{Deserialize, Serialize};
 use crate::config::ClientConfig;
 use crate::error::ClientError;
 use crate::id::{Address, ChunkId, FileId, HandleId, UploadId};
-use crate::message::{FilePlan, FileStatus, Identity, MasterReply, MasterRequest, StorageOptions};
+use crate::message::{FilePlan, FileStatus, Identity, MasterReply, MasterRequest, PackKey, StorageOptions};
 use crate::time::UnixMs;
 
 /// What a client is built from.
@@ -79,6 +79,14 @@ pub enum ClientRequest {
     Close {
         /// From `Created` or `Appending`.
         handle: HandleId,
+    },
+    /// Sets the pack key of a created file that will be moved to another directory. It has no effect on a file with chunks of its own.
+    /// → [`ClientResponse::Done`]
+    SetPackKey {
+        /// From `Created`.
+        handle: HandleId,
+        /// The [`FileStatus::pack_key`] of that directory.
+        pack_key: PackKey,
     },
     /// Gives an unfinished file up. → [`ClientResponse::Done`]
     Abort {
@@ -137,6 +145,8 @@ pub enum ClientRequest {
         file: FileId,
         /// How many replicas it has, and how many of them must hold the bytes; 0: the majority.
         storage: (u8, u8),
+        /// Its [`FileStatus::pack_key`].
+        pack_key: PackKey,
         /// How. All are carried out in one step, up to the first that is refused.
         edits: Vec<FileEdit>,
     },

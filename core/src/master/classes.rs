@@ -1,12 +1,15 @@
 //! What the leader tells of storage classes: whether one can be, and how far files are from theirs.
 
+use alloc::collections::BTreeSet;
 use alloc::format;
 
 use super::Master;
 use super::catalog::Wish;
+use super::chunks::class_scan::Conflict;
 use super::chunks::grants::tier;
+use super::machine::Fx;
 use crate::error::MasterError;
-use crate::id::FileId;
+use crate::id::{ChunkId, FileId};
 use crate::message::{ClassProgress, Identity, MasterReply, MasterRequest, Medium, StorageClass};
 use crate::time::Time;
 
@@ -15,6 +18,20 @@ pub(super) const SCRATCH_REPLICAS: u8 = 2;
 
 /// Names and chunks that are looked at for one page.
 const LOOKS: usize = 2_000;
+
+/// Open chunks with cold data that a client waits for. A writer that has ended leaves its last chunk open until a timeout, and only sealed chunks are encoded.
+#[derive(Clone, Debug, Default, Hash)]
+pub(super) struct AwaitedTails {
+    /// Only chunks older than the latest change of a class are sealed, so that polling does not cut an active writer's chunks short again and again.
+    before: Option<ChunkId>,
+    to_seal: BTreeSet<ChunkId>,
+}
+
+impl AwaitedTails {
+    pub(super) fn on_class_set(&mut self, next_chunk: ChunkId) {
+        self.before = Some(next_chunk);
+    }
+}
 
 impl Master {
     /// Refuses a class with more replicas than there are chunkservers. The cluster's own default is its operator's affair.
@@ -76,7 +93,8 @@ impl Master {
         let (bytes, coded) = self.catalog.coded_share(file);
         (progress.bytes, progress.coded_bytes) =
             (progress.bytes.saturating_add(bytes), progress.coded_bytes.saturating_add(coded));
-        let mut is_due = false;
+        self.count_unencoded(now, file, bytes.saturating_sub(coded), progress);
+        let (mut is_due, mut awaits_scan) = (false, false);
         for Wish { id, chunk, asked, goal } in wishes.iter().filter(|wish| wish.chunk.open().is_none()) {
             let (locations, expected) = (&self.chunks.locations, self.expected(*id));
             if !locations.is_readable(*id, expected) {
@@ -99,7 +117,15 @@ impl Master {
                 && match chunk.class {
                     // One that leaves a group gets its chance when that has ended.
                     StorageClass::Cold => !self.chunks.coder.round.is_at_rest() || chunk.group.is_some(),
-                    _ => chunk.in_parts && self.chunks.walk.may_lower(*id),
+                    _ if !chunk.in_parts || is_held => false,
+                    _ => match self.chunks.walk.conflict(*id) {
+                        Some(Conflict::Mixed) => self.surveyor.compaction.will_separate(*id),
+                        Some(Conflict::Replicated) => false,
+                        None => {
+                            awaits_scan = true;
+                            true
+                        }
+                    },
                 };
             let lacks = good < if chunk.is_coded() { 1 } else { goal.replicas };
             is_due |= changes;
@@ -110,7 +136,46 @@ impl Master {
         }
         if is_due {
             self.chunks.walk.hurry(file);
+        } else if awaits_scan {
+            self.chunks.walk.wake();
         }
         wishes.len()
+    }
+
+    /// Counts the `unencoded` bytes of a file by reason, and as pending those chunks that will be encoded once they are sealed or compacted.
+    fn count_unencoded(&mut self, now: Time, file: FileId, unencoded: u64, progress: &mut ClassProgress) {
+        let Some(young) = self.catalog.first_young_chunk(file, self.wall.at(now)) else {
+            progress.other_class_bytes = progress.other_class_bytes.saturating_add(unencoded);
+            return;
+        };
+        let before = young.min(*self.surveyor.tails.before.get_or_insert(self.catalog.next_chunk()));
+        let tail = self.catalog.tail(file).map(|(chunk, ..)| (chunk, 0));
+        for (id, bytes) in self.catalog.bytes_by_chunk(file).into_iter().chain(tail) {
+            let Some(chunk) = self.catalog.chunk(id).filter(|chunk| !chunk.is_coded()) else { continue };
+            let length = chunk.sealed(id).map(|sealed| sealed.length);
+            if length.is_none() && id < before && self.is_stuck(now, id).is_none() {
+                self.surveyor.tails.to_seal.insert(id);
+                progress.pending += 1;
+            } else if self.surveyor.compaction.is_encoding(id) && chunk.class != StorageClass::Cold {
+                progress.pending += 1;
+            }
+            let reason = match (length, chunk.class) {
+                (Some(length), StorageClass::Cold) if length < self.config.cold_least_bytes => {
+                    &mut progress.short_bytes
+                }
+                (Some(_), StorageClass::Cold) => &mut progress.unmatched_bytes,
+                (Some(_), _) if id < young => &mut progress.shared_bytes,
+                _ => &mut progress.young_bytes,
+            };
+            *reason = reason.saturating_add(bytes);
+        }
+    }
+
+    pub(super) fn seal_awaited_tails(&mut self, now: Time, fx: &mut Fx) {
+        if self.is_trusted(now) {
+            for chunk in core::mem::take(&mut self.surveyor.tails.to_seal) {
+                self.want_seal(now, chunk, fx);
+            }
+        }
     }
 }

@@ -62,14 +62,14 @@ impl Master {
     ) {
         let resolved = resolve_options(options, &self.config);
         if let [Step { change: LentChange::Borrow { path, mode, .. }, .. }] = &steps[..]
-            && !self.may_lend(resolved.quorum)
+            && !(self.may_lend(resolved.quorum) && self.catalog.has_class_of_holder(holder, &steps[0].change))
         {
             let (path, mode, kind, target) = (path.clone(), *mode, FileKind::Regular, String::new());
             let body = MasterRequest::MakeNode { path, mode, kind, target, options };
             return self.carry_out(now, from, asked, identity, body, ChunkId(u64::MAX), fx);
         }
         if matches!(steps[..], [Step { change: LentChange::BorrowTree { .. }, .. }])
-            && !self.may_lend(resolved.quorum)
+            && !(self.may_lend(resolved.quorum) && self.catalog.has_class_of_holder(holder, &steps[0].change))
         {
             return self.reply(from, asked.1, Err(not_lent()), fx);
         }

@@ -197,6 +197,7 @@ impl Master {
             }
             self.start_checkpoint(now, fx);
             self.step_questions(now, fx);
+            self.step_compaction(now, fx);
             if is_trusted {
                 self.step_growing(now, fx);
             }
@@ -359,6 +360,9 @@ impl Master {
     /// Applies a durable command, tells the volatile side, and answers.
     pub(super) fn apply(&mut self, now: Time, proposal: Proposal, fx: &mut Fx) {
         let Proposal { command, asked, one_by_one } = proposal;
+        if let Change::Edit { identity, pack, edits, .. } = &command.change {
+            self.note_edits(now, identity, *pack, edits);
+        }
         let mut applied = self.catalog.apply(&command);
         if let Some(all) = one_by_one {
             applied.reply = self.all_deleted(asked, &all);
@@ -423,6 +427,7 @@ impl Master {
             Event::LoansWanted(holders) => drop(self.recall_loans(now, holders, "somebody", fx)),
             Event::ClassSet(id) => {
                 self.chunks.walk.begin_at(id);
+                self.surveyor.on_class_set(self.catalog.next_chunk());
                 self.chunks.mover.begin();
             }
             Event::GroupEnded(group) => self.chunks.locations.touch_group(group),
@@ -540,6 +545,7 @@ impl Master {
             self.fill_addresses(grant);
             self.access.sign_grant(grant);
         }
+        result.iter_mut().for_each(|reply| self.catalog.fill_pack_keys(reply));
         result
     }
 }

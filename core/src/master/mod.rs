@@ -9,6 +9,7 @@ mod chunks;
 mod classes;
 mod clock;
 pub mod command;
+mod compaction;
 mod deletes;
 mod diffs;
 mod fingerprint;

@@ -129,6 +129,7 @@ impl Master {
             quorum: resolve_options(StorageOptions::default(), &self.config).quorum,
             backlog: self.left_to_do(now),
             cleanings_asked: self.surveyor.asked,
+            mixed_chunks: self.mixed_chunks(now),
             moves,
             bytes_to_move,
             move_rate: self.config.background_bytes_per_second,

@@ -5,7 +5,9 @@ use alloc::vec::Vec;
 
 use super::Master;
 use super::catalog::{Finder, Holders, Space, Survey, Uses};
+use super::classes::AwaitedTails;
 use super::command::{Change, ChunkGoal, MAX_FREED, MAX_GOALS};
+use super::compaction::{Compaction, Pace, Plan, Step};
 use super::machine::Fx;
 use super::requests::MAX_PAGE;
 use crate::config::ms;
@@ -27,6 +29,10 @@ const LONG_REST: u64 = 20;
 const LEAST_REST: Span = Span::from_ms(500);
 /// Parts of files that are listed for one cleaning.
 const MOST_PARTS: usize = 200_000;
+/// The same if storage classes are in use: planning looks up the class of each extent's file in one step.
+const MAX_PLANNED_PARTS: usize = 50_000;
+/// A compactor that waits for its next step gets an empty page after this time, and asks again.
+const POLL_TIMEOUT: Span = Span::from_ms(1_000);
 /// A list of which nobody has asked for more for so long is forgotten.
 const FORGOTTEN: Span = Span::from_ms(60_000);
 /// Questions that wait.
@@ -77,6 +83,20 @@ struct List {
     is_cut: bool,
     /// Bytes of those that nobody was told of yet.
     left: u64,
+    /// The number of leading parts that a compactor may have now.
+    released: usize,
+    /// The steps behind those; `None` if there is nothing to wait for, not even the encoding of the last step.
+    steps: Option<VecDeque<Step>>,
+}
+
+/// A request for the next page of the list.
+#[derive(Clone, Debug, Hash)]
+struct PageRequest {
+    from: Peer,
+    asked: (ClientId, RequestId),
+    at: Time,
+    after: PartPlace,
+    limit: usize,
 }
 
 /// All that is known.
@@ -99,9 +119,28 @@ pub(super) struct Surveyor {
     handed_out: u64,
     /// See [`crate::message::ClusterStatus::cleanings_asked`].
     pub(super) asked: u64,
+    /// The compactor that waits for its next step.
+    waiting: Option<PageRequest>,
+    pub(super) compaction: Compaction,
+    pub(super) tails: AwaitedTails,
 }
 
 impl Surveyor {
+    pub(super) fn uses(&self) -> &Uses {
+        &self.uses
+    }
+
+    /// Whether a compactor has asked for a new list, which will replace the current one.
+    pub(super) fn has_list_request(&self) -> bool {
+        self.questions.iter().any(|question| matches!(question.about, About::Parts { .. }))
+    }
+
+    /// A storage class was set when `next_chunk` was the next chunk to be allocated.
+    pub(super) fn on_class_set(&mut self, next_chunk: ChunkId) {
+        self.compaction.on_class_set();
+        self.tails.on_class_set(next_chunk);
+    }
+
     pub(super) fn table_sizes(&self) -> [(&'static str, usize); 1] {
         let job = match &self.job {
             Some(Job::Survey(survey) | Job::Weigh(survey)) => survey.len(),
@@ -186,23 +225,64 @@ impl Master {
         let limit = limit.clamp(1, MAX_PAGE) as usize;
         match after.filter(|after| after.offset != MORE) {
             Some(after) => {
-                let page = self.next_parts(after, limit);
-                self.reply(from, asked.1, Ok(page), fx);
+                self.serve_page(now, PageRequest { from, asked, at: now, after, limit }, fx);
             }
             None => self.on_question(now, from, asked, About::Parts { dead_percent, limit }, fx),
         }
     }
 
+    /// Answers with the next page. At the end of a step that waits until the new stripes allow another one.
+    fn serve_page(&mut self, now: Time, request: PageRequest, fx: &mut Fx) {
+        let (list, after) = (&self.surveyor.list, request.after);
+        let is_at_step = after.file.0 == list.since && after.offset >= list.released as u64;
+        if let Some(next) = list.steps.as_ref().filter(|_| is_at_step).map(|steps| steps.front().copied()) {
+            let pace = self.pace_compaction(now, request.asked.0, next, fx);
+            let list = &mut self.surveyor.list;
+            match pace {
+                Pace::Continue => {
+                    let step = list.steps.as_mut().and_then(VecDeque::pop_front);
+                    list.released = step.map_or(list.released, |step| step.end);
+                }
+                Pace::Wait if now < request.at + POLL_TIMEOUT => {
+                    // A request that is displaced is repeated by its client.
+                    self.surveyor.waiting = Some(request);
+                    return;
+                }
+                Pace::Wait => {}
+                Pace::Replan | Pace::Stop => {
+                    let has_more = pace == Pace::Replan || list.is_cut && next.is_none();
+                    *list = List::default();
+                    let next = has_more.then_some(PartPlace { offset: MORE, ..after });
+                    let end = MasterReply::Parts { parts: Vec::new(), next };
+                    return self.reply(request.from, request.asked.1, Ok(end), fx);
+                }
+            }
+        }
+        let page = self.next_parts(now, after, request.limit);
+        self.reply(request.from, request.asked.1, Ok(page), fx);
+    }
+
+    pub(super) fn answer_waiting_compactor(&mut self, now: Time, fx: &mut Fx) {
+        if let Some(request) = self.surveyor.waiting.take() {
+            self.serve_page(now, request, fx);
+        }
+    }
+
     /// A page of [`About::Parts`].
-    fn next_parts(&mut self, after: PartPlace, limit: usize) -> MasterReply {
+    fn next_parts(&mut self, now: Time, after: PartPlace, limit: usize) -> MasterReply {
         let list = &mut self.surveyor.list;
-        let from = if after.file.0 == list.since { after.offset as usize } else { list.parts.len() };
-        let parts: Vec<LivePart> = list.parts.iter().skip(from).take(limit).copied().collect();
+        if after.file.0 != list.since {
+            return MasterReply::Parts { parts: Vec::new(), next: None };
+        }
+        let from = after.offset as usize;
+        let parts: Vec<LivePart> =
+            list.parts[..list.released].iter().skip(from).take(limit).copied().collect();
+        self.surveyor.compaction.on_listed(now, &parts);
         let bytes = bytes_of(&parts).min(list.left);
         list.left -= bytes;
         self.surveyor.handed_out += bytes;
         let (file, end) = (FileId(list.since), from.saturating_add(parts.len()));
-        let next = match end < list.parts.len() {
+        let next = match end < list.parts.len() || list.steps.is_some() {
             true => Some(PartPlace { file, offset: end as u64 }),
             false => (list.is_cut && !parts.is_empty()).then_some(PartPlace { file, offset: MORE }),
         };
@@ -232,7 +312,7 @@ impl Master {
                 let bytes = survey.rest(&self.catalog);
                 self.answer_first(|_, _| MasterReply::Weight { bytes }, fx);
             }
-            Job::Find(finder) => self.answer_first(|master, about| master.found(finder, about), fx),
+            Job::Find(finder) => self.answer_first(|master, about| master.found(now, finder, about), fx),
             Job::Hold(holders) => self.end_holders(now, holders),
         }
     }
@@ -245,17 +325,21 @@ impl Master {
 
     fn next_job(&mut self, now: Time) -> Option<Job> {
         let state = State { kept: self.catalog.kept_state(), parts: self.catalog.parts_state() };
-        let Surveyor { surveyed, began, ended, uses, questions, .. } = &self.surveyor;
+        let Surveyor { surveyed, began, ended, questions, .. } = &self.surveyor;
         let is_known = *surveyed == Some(state);
         match questions.front() {
+            Some(Question { about: About::Parts { .. }, asked, .. })
+                if self.surveyor.compaction.is_busy_for(now, asked.0) =>
+            {
+                return None;
+            }
             // What was there when somebody asked is known.
             Some(Question { about: About::Parts { dead_percent, .. }, at, .. })
                 if is_known || began >= at =>
             {
-                let dead = self.catalog.mostly_dead(uses, *dead_percent);
-                // Those first that give back most for each byte that moves.
-                let wanted = dead.into_iter().map(|(chunk, dead)| (chunk, 100 - dead)).collect();
-                return Some(Job::Find(Finder::new(&self.catalog, wanted, MOST_PARTS)));
+                let wanted = self.select_for_compaction(*dead_percent);
+                let most = if self.catalog.has_classes() { MAX_PLANNED_PARTS } else { MOST_PARTS };
+                return Some(Job::Find(Finder::new(&self.catalog, wanted, most)));
             }
             Some(Question { about: About::Parts { .. }, .. }) => {}
             Some(Question { about: About::Users(chunk), .. }) => {
@@ -313,13 +397,14 @@ impl Master {
     }
 
     /// What comes of a search for parts.
-    fn found(&mut self, finder: Finder, about: &About) -> MasterReply {
+    fn found(&mut self, now: Time, finder: Finder, about: &About) -> MasterReply {
         let (since, is_cut) = (finder.since, finder.is_cut);
         match about {
             About::Parts { limit, .. } => {
-                let parts = self.catalog.movable(finder);
-                self.surveyor.list = List { since, left: bytes_of(&parts), parts, is_cut };
-                self.next_parts(PartPlace { file: FileId(since), offset: 0 }, *limit)
+                let Plan { parts, unpaced: released, steps } = self.plan_compaction(now, finder);
+                let steps = Some(VecDeque::from(steps)).filter(|steps| !steps.is_empty());
+                self.surveyor.list = List { since, left: bytes_of(&parts), parts, is_cut, released, steps };
+                self.next_parts(now, PartPlace { file: FileId(since), offset: 0 }, *limit)
             }
             About::Users(chunk) => {
                 let group = self.group_plan(*chunk, false);

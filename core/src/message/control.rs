@@ -358,6 +358,10 @@ pub struct FileStatus {
     /// How many names lead to it: none if it was deleted while somebody had it open. 0 also from masters of earlier releases.
     #[serde(skip)]
     pub names: u32,
+    /// Selects the pack for data that is written to this file, or to a new file in this directory.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub pack_key: super::PackKey,
 }
 
 impl FileStatus {

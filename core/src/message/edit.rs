@@ -228,6 +228,36 @@ pub struct Pack {
     pub alone: bool,
 }
 
+/// Selects a pack: a client never puts data with different keys into the same pack. The master derives the key from a file's storage class, and clients only
+/// compare keys. Files without a class have the default key, as have all files of a master that predates keys.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct PackKey(pub(crate) u64);
+
+/// The default key adds nothing, so that the catalog's digest of remembered replies is the same in all releases.
+impl core::hash::Hash for PackKey {
+    fn hash<H: core::hash::Hasher>(&self, state: &mut H) {
+        if self.0 != 0 {
+            self.0.hash(state);
+        }
+    }
+}
+
+impl PackKey {
+    /// The key of moved data that is due for erasure coding, and is not laid out as a stripe.
+    pub(crate) const DUE_FOR_ENCODING: PackKey = PackKey(0xe);
+
+    /// The key of a storage class. `cold_after_ms` counts, because a chunk is encoded only when all of its files are old enough.
+    pub(crate) fn of_class(keeping: super::Keeping, cold_after_ms: u64) -> PackKey {
+        let class = keeping.class as u64 + 1;
+        PackKey(class | u64::from(keeping.replicas) << 4 | cold_after_ms << 12)
+    }
+
+    /// The key of a pack that compaction fills with one data shard of a new stripe. It differs from the key of every class.
+    pub(crate) fn of_shard(stripe: u64, shard: u8) -> PackKey {
+        PackKey(0xf | u64::from(shard) << 4 | stripe << 12)
+    }
+}
+
 /// A place in a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct PartPlace {
@@ -252,4 +282,8 @@ pub struct LivePart {
     pub length: u32,
     /// How many replicas the file has.
     pub replication: u8,
+    /// The pack that the extent is to be moved into.
+    pub pack_key: PackKey,
+    /// The next extent belongs to the same new stripe, so the compactor should not stop after this one.
+    pub is_continued: bool,
 }

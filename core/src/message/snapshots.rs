@@ -116,6 +116,16 @@ pub struct ClassProgress {
     pub bytes: u64,
     /// The same of those that are coded.
     pub coded_bytes: u64,
+    /// Bytes that are not erasure-coded because their files have another class.
+    pub other_class_bytes: u64,
+    /// Bytes that are not erasure-coded because their chunks are not old enough, or are still being written.
+    pub young_bytes: u64,
+    /// Bytes that are not erasure-coded because a file of another class, a younger file or a snapshot needs the replicas of their chunks.
+    pub shared_bytes: u64,
+    /// Bytes that are not erasure-coded because their chunks are shorter than `cold_least_bytes`.
+    pub short_bytes: u64,
+    /// Bytes that are not erasure-coded because too few cold chunks of similar length are left to fill a stripe.
+    pub unmatched_bytes: u64,
     /// Continue after this; `None` at the end.
     pub next: Option<FileId>,
 }

@@ -77,6 +77,8 @@ pub struct ClusterStatus {
     pub backlog: Vec<Backlog>,
     /// How often this master was asked to clean by members who may not do it themselves.
     pub cleanings_asked: u64,
+    /// Chunks that hold files of different storage classes and wait for compaction to separate them.
+    pub mixed_chunks: u64,
     /// Chunks that are on their way to disks where they are kept better.
     pub moves: u64,
     /// Bytes that are still to move from disks that are much fuller than others.

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use cairn_core::client::{Caller, ClientRequest, FileEdit};
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::FileId;
-use cairn_core::message::{FileKind, FileStatus, MasterRequest};
+use cairn_core::message::{FileKind, FileStatus, MasterRequest, PackKey};
 use cairn_core::mount::WriteBuffer;
 use tokio::sync::Mutex;
 
@@ -117,6 +117,7 @@ impl File {
         };
         let state = State {
             stored: (status.id, status.length),
+            pack_key: status.pack_key,
             stamp: None,
             looked: Instant::now(),
             held: WriteBuffer::default(),
@@ -164,6 +165,8 @@ pub struct File {
 struct State {
     /// The file's content and length, as far as is known, without what is held.
     stored: (FileId, u64),
+    /// Follows from the file's storage class when it was last looked at.
+    pack_key: PackKey,
     /// When that was written, if through this `File`.
     stamp: Option<SystemTime>,
     looked: Instant,
@@ -336,6 +339,7 @@ impl File {
         let status = self.cluster.file_status(MasterRequest::StatFile { file: self.node }).await?;
         let mut state = self.state();
         state.hear(before, (status.id, status.length));
+        state.pack_key = status.pack_key;
         Ok(state.stored)
     }
 

@@ -9,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 use cairn_core::client::{Caller, ClientRequest, ClientResponse};
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::{Durability, HandleId, UploadId};
-use cairn_core::message::{FileStatus, MasterRequest};
+use cairn_core::message::{FileStatus, MasterRequest, PackKey};
 use tokio::io::AsyncWrite;
 use tokio::sync::oneshot;
 
@@ -159,6 +159,12 @@ impl FileWriter {
         let (cluster, upload) = (self.cluster.clone(), self.upload);
         drop(self);
         cluster.abort_upload(upload).await
+    }
+
+    /// Packs the file, if it stays small, with the files of the directory to which the caller will move it.
+    #[doc(hidden)]
+    pub async fn set_pack_key(&mut self, pack_key: PackKey) -> Result<()> {
+        self.cluster.call(ClientRequest::SetPackKey { handle: self.handle, pack_key }).await.map(drop)
     }
 
     /// What the master calls the file until it is complete; for [`Cluster::abort_upload`]. Zero for a file that began

@@ -2,6 +2,7 @@
 
 use async_trait::async_trait;
 use cairn_client::{ClientError, MasterError};
+use cairn_core::message::PackKey;
 use s3s::dto::*;
 use s3s::{S3, S3Request, S3Response, s3_error};
 
@@ -162,10 +163,11 @@ impl S3 for Store {
         notes.checked_text()?;
         let claim = claim.or(input.checksum_algorithm.as_ref().map(ChecksumAlgorithm::as_str));
         let content = Content { body: input.body, length: input.content_length, claim, trailers };
-        if !place.is_directory {
-            user.check_place(&place, &conditions).await?;
-        }
-        let stored = user.store(content, mode.unwrap_or(OBJECT_MODE)).await?;
+        let pack_key = match place.is_directory {
+            true => PackKey::default(),
+            false => user.check_place(&place, &conditions).await?,
+        };
+        let stored = user.store(content, mode.unwrap_or(OBJECT_MODE), pack_key).await?;
         (notes.length, notes.etag, notes.sums) = (stored.length, stored.etag, stored.sums);
         let status = if place.is_directory {
             user.discard(&stored.path, false).await;

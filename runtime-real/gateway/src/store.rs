@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_client::{ClientError, Cluster, FileKind, FileStatus, MasterError, Replaces};
+use cairn_core::message::PackKey;
 use futures_util::StreamExt as _;
 use s3s::dto::StreamingBlob;
 use s3s::{S3Error, S3ErrorCode, S3Result, TrailingHeaders, s3_error};
@@ -125,8 +126,8 @@ impl User {
         }
     }
 
-    /// Refuses an object that could not get its place, before its bytes are sent.
-    pub(crate) async fn check_place(&self, place: &Place, conditions: &Conditions) -> S3Result<()> {
+    /// Refuses an object that could not get its place, before its bytes are sent. Returns the pack key of that place.
+    pub(crate) async fn check_place(&self, place: &Place, conditions: &Conditions) -> S3Result<PackKey> {
         let of_cairn = |error| refused(error, &place.bucket);
         let above = match self.cluster.stat(parent(&place.path)).await {
             // It is made in the last directory that is there.
@@ -140,7 +141,7 @@ impl User {
         let above = match above {
             // Others make and remove directories at this moment.
             Err(ClientError::Master(MasterError::NotFound(missing))) if missing != place.bucket => {
-                return Ok(());
+                return Ok(PackKey::default());
             }
             above => above.map_err(of_cairn)?,
         };
@@ -155,16 +156,17 @@ impl User {
         if keeps_others && self.cluster.stat(&place.path).await.is_ok_and(|there| there.owner != self.name) {
             return Err(denied());
         }
-        self.replaces(place, conditions).await.map(drop)
+        self.replaces(place, conditions).await.map(|_| above.pack_key)
     }
 
-    /// Stores bytes in a place of the user's own. Whoever sends them waits while they are written.
-    pub(crate) async fn store(&self, content: Content, mode: u16) -> S3Result<Stored> {
+    /// Stores bytes in a place of the user's own. Whoever sends them waits while they are written. `pack_key` is that of their final place.
+    pub(crate) async fn store(&self, content: Content, mode: u16, pack_key: PackKey) -> S3Result<Stored> {
         let Content { body, length, claim, trailers } = content;
         let of_cairn = |error| refused(error, "");
         let (path, mut hashing) = (self.own_path()?, Hashing::new(claim)?);
         let create = || self.cluster.create(&path).mode(mode).into_future();
         let mut file = self.at_home(create).await.map_err(of_cairn)?;
+        file.set_pack_key(pack_key).await.map_err(of_cairn)?;
         let mut stored = 0;
         if let Some(mut body) = body {
             let stalled =

@@ -183,6 +183,7 @@ impl Walk {
             ClientRequest::Write { handle, .. }
             | ClientRequest::Close { handle }
             | ClientRequest::Abort { handle }
+            | ClientRequest::SetPackKey { handle, .. }
             | ClientRequest::Append { handle, .. }
             | ClientRequest::Flush { handle }
             | ClientRequest::Follow { handle, .. }

@@ -58,6 +58,7 @@ fn call(request: &ClientRequest) -> String {
             format!("OpenAppend path={path:?} exclusive={}", mode.exclusive)
         }
         ClientRequest::Append { handle, record, .. } => format!("Append {handle} len={}", record.len()),
+        ClientRequest::SetPackKey { handle, .. } => format!("SetPackKey {handle}"),
         ClientRequest::Flush { handle } => format!("Flush {handle}"),
         ClientRequest::Follow { handle, offset, .. } => format!("Follow {handle} at={offset}"),
         ClientRequest::Fetch(plan) => format!("Fetch {} parts={}", plan.file, plan.extents.len()),

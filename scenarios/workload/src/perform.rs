@@ -365,7 +365,10 @@ async fn edit_draft(client: &impl Caller, draft: &str, content: Content, storage
             continue;
         }
         let storage = (status.replication, storage.quorum);
-        match client.call(ClientRequest::Edit { file: status.node, storage, edits }).await? {
+        match client
+            .call(ClientRequest::Edit { file: status.node, storage, pack_key: status.pack_key, edits })
+            .await?
+        {
             ClientResponse::Edited { length, .. } => last = length,
             other => return Err(unexpected("Edit", &other)),
         }

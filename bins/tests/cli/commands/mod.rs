@@ -9,6 +9,7 @@ mod interrupted;
 mod links;
 mod logs;
 mod names;
+mod packs;
 mod private;
 mod readers;
 mod refusals;

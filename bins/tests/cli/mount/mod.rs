@@ -1,6 +1,7 @@
 //! A cluster as a directory of this machine. Where nobody may mount, there is nothing to try.
 
 mod bytes;
+mod classes;
 mod directories;
 mod loans;
 mod processes;

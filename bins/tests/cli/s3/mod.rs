@@ -261,6 +261,21 @@ fn objects_are_files_through_any_gateway_whoever_dies() {
 }
 
 #[test]
+fn small_objects_are_packed_by_the_class_of_their_bucket() {
+    let (cluster, gateway, ann) = start();
+    let buckets = ["cold", "plain"].map(|name| new_bucket(&gateway, name, &ann));
+    cluster.cairn(&["class", "set", "cold", "--replicas", "2", "/cold"]).ok();
+    for n in 0..12 {
+        for (bucket, name) in buckets.iter().zip(["cold", "plain"]) {
+            assert_eq!(bucket.call("PUT", &format!("/{name}/{n}"), &[], &noise(n, 3_000)).status, 200);
+        }
+    }
+    let [cold, plain] = ["cold", "plain"]
+        .map(|name| cluster.chunks_of(&Vec::from_iter((0..12).map(|n| format!("/{name}/{n}")))));
+    assert!(cold.len() < 12 && cold.is_disjoint(&plain), "{cold:?} and {plain:?}");
+}
+
+#[test]
 fn a_gateway_that_may_lag_lists_while_most_masters_are_gone() {
     let mut cluster = Daemons::start(2);
     let mut others = cluster.add_masters();

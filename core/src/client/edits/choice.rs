@@ -1,4 +1,4 @@
-//! Which pack takes a change. Most share one. Zeros have their own, and so has each large file: short ones don't wait behind its bytes, and its
+//! Which pack takes a change. Most share one for each storage class. Zeros have their own, and so has each large file: short ones don't wait behind its bytes, and its
 //! chunks go when it does, without any cleaning.
 
 use alloc::sync::Arc;
@@ -9,7 +9,7 @@ use crate::client::FileEdit;
 use crate::client::action::Origin;
 use crate::client::machine::{Client, Fx};
 use crate::id::FileId;
-use crate::message::{Identity, MasterRequest, StorageOptions};
+use crate::message::{Identity, MasterRequest, PackKey, StorageOptions};
 use crate::time::Time;
 
 /// A file is large that gets so much in one piece: a full batch of 8 MiB, less a write that did not fit.
@@ -35,14 +35,15 @@ impl Client {
             && job.changes.iter().all(|change| {
                 matches!(change, FileEdit::Grow { .. } | FileEdit::Guard { .. } | FileEdit::Stamp { .. })
             });
-        let has_own = self.find_pack(&identity, options, (Some(job.file), false)).is_some();
+        let has_own = self.find_pack(&identity, options, Some(job.key), (Some(job.file), false)).is_some();
         let is_apart = now < self.packs.alone_until || !is_zeros && (has_own || is_large(&job));
         let only = is_apart.then_some(job.file);
-        let found = self.find_pack(&identity, options, (only, is_zeros));
+        let found = self.find_pack(&identity, options, Some(job.key), (only, is_zeros));
         let number = found.unwrap_or_else(|| self.add_pack(now, identity, options, (only, is_zeros)));
         if let Some(pack) = self.packs.packs.get_mut(&number) {
             // Changes of a file keep their order, also those that were in another pack first.
             let place = pack.jobs.partition_point(|other| other.number < job.number).max(pack.asked);
+            pack.key = Some(job.key);
             pack.jobs.insert(place, job);
             pack.used = now;
         }
@@ -69,16 +70,18 @@ impl Client {
         }
     }
 
-    /// A pack that takes more, for one file alone or for zeros alone if that is asked for.
+    /// A pack that takes more, for one file alone or for zeros alone if that is asked for. Without a `key`, a pack of any storage class will do.
     fn find_pack(
         &self,
         identity: &Identity,
         options: StorageOptions,
+        key: Option<PackKey>,
         kind: (Option<FileId>, bool),
     ) -> Option<u64> {
         let fits = |pack: &Pack| {
             let its = (pack.options, (pack.only, pack.is_zeros), pack.is_full);
-            its == (options, kind, false) && *pack.identity == *identity
+            let has_key = key.zip(pack.key).is_none_or(|(wanted, its)| wanted == its);
+            its == (options, kind, false) && has_key && *pack.identity == *identity
         };
         self.packs.packs.iter().find(|(_, pack)| fits(pack)).map(|(number, _)| *number)
     }
@@ -107,7 +110,7 @@ impl Client {
         if now < self.packs.alone_until.max(self.packs.unknown_until) {
             return false;
         }
-        if let Some(number) = self.find_pack(identity, options, (None, false)) {
+        if let Some(number) = self.find_pack(identity, options, None, (None, false)) {
             let pack = self.packs.packs.get_mut(&number);
             return pack.filter(|pack| pack.open.is_some()).is_some_and(|pack| {
                 pack.used = now;

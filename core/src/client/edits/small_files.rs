@@ -15,7 +15,7 @@ use crate::client::machine::{Client, Fx, unexpected};
 use crate::client::{ClientResponse, FileEdit};
 use crate::error::{ClientError, MasterError};
 use crate::id::{CallId, Durability, FileId, HandleId, UploadId};
-use crate::message::{Identity, MasterReply, MasterRequest, StorageOptions};
+use crate::message::{Identity, MasterReply, MasterRequest, PackKey, StorageOptions};
 use crate::reached;
 use crate::time::Time;
 
@@ -25,8 +25,10 @@ const SMALL: u64 = 1 << 20;
 /// A file that may stay small.
 #[derive(Clone, Debug)]
 pub(in crate::client) struct Draft {
-    identity: Arc<Identity>,
-    path: String,
+    pub(super) identity: Arc<Identity>,
+    pub(super) path: String,
+    /// Takes the place of its directory's key.
+    pub(in crate::client) pack_key: Option<PackKey>,
     replace: bool,
     mode: u16,
     options: StorageOptions,
@@ -57,9 +59,19 @@ impl Client {
             return false;
         }
         let path = path.clone();
-        let (data, asked) = (Vec::new(), None);
-        let draft =
-            Draft { identity: identity.clone(), path, replace, mode, options, data, length: 0, asked };
+        let (data, asked, pack_key) = (Vec::new(), None, None);
+        let draft = Draft {
+            identity: identity.clone(),
+            path,
+            pack_key,
+            replace,
+            mode,
+            options,
+            data,
+            length: 0,
+            asked,
+        };
+        self.request_directory_key(now, &draft, fx);
         let body = MasterRequest::CheckCreate { path: draft.path.clone(), replace, mode };
         self.ask(now, identity.clone(), body, Origin::Draft { call, draft: Box::new(draft) }, fx);
         true
@@ -165,10 +177,18 @@ impl Client {
             return asked.push(Asked::Close(call));
         }
         let Some(draft) = self.drafts.remove(&handle) else { return };
+        match draft.pack_key {
+            Some(key) => self.store_draft(now, call, draft, key, fx),
+            None => self.store_with_directory_key(now, call, draft, fx),
+        }
+    }
+
+    /// Puts a closed file into a pack with this key.
+    pub(super) fn store_draft(&mut self, now: Time, call: CallId, draft: Draft, key: PackKey, fx: &mut Fx) {
         let data = joined(draft.data);
         let (path, replace, mode) = (draft.path, draft.replace, draft.mode);
         let edits = Vec::from([FileEdit::Make { path, replace, mode, data }]);
-        self.on_edit(now, call, draft.identity, (FileId(0), draft.options), edits, fx);
+        self.on_edit(now, call, draft.identity, (FileId(0), draft.options, key), edits, fx);
     }
 
     pub(in crate::client) fn on_draft_abort(&mut self, handle: HandleId, call: CallId, fx: &mut Fx) {

@@ -10,7 +10,7 @@ use crate::client::FileEdit;
 /// Writes to the beginning of a file.
 fn write(data: &'static [u8]) -> ClientRequest {
     let edits = Vec::from([FileEdit::Write { offset: 0, data: Bytes::from_static(data) }]);
-    ClientRequest::Edit { file: FileId(4_711), storage: (0, 0), edits }
+    ClientRequest::Edit { file: FileId(4_711), storage: (0, 0), pack_key: PackKey::default(), edits }
 }
 
 /// The lengths of what edits write.
@@ -114,7 +114,7 @@ fn each_call_gets_its_own_answers_whatever_was_refused_to_others() {
     let write = |offset| FileEdit::Write { offset, data: Bytes::from_static(b"bytes") };
     let of_file = |(file, offsets): (u64, &[u64])| {
         let edits = offsets.iter().copied().map(write).collect();
-        ClientRequest::Edit { file: FileId(file), storage: (0, 0), edits }
+        ClientRequest::Edit { file: FileId(file), storage: (0, 0), pack_key: PackKey::default(), edits }
     };
     let first = cluster.call(of_file((9, &[0])));
     let all: [(u64, &[u64]); 4] = [(1, &[REFUSED, 0, 10]), (2, &[0]), (3, &[0, REFUSED]), (4, &[0, 10])];
@@ -160,7 +160,12 @@ fn change_three(cluster: &mut Cluster) -> usize {
     for _ in 0..3 {
         let edits = Vec::from([FileEdit::Append { data: Bytes::from_static(b"bytes") }]);
         let file = FileId(10_000 + cluster.sent.len() as u64);
-        assert!(is_done(&cluster.ask(ClientRequest::Edit { file, storage: (0, 0), edits })));
+        assert!(is_done(&cluster.ask(ClientRequest::Edit {
+            file,
+            storage: (0, 0),
+            pack_key: PackKey::default(),
+            edits
+        })));
     }
     cluster.sent[before..].iter().filter_map(pack_of).collect::<BTreeSet<_>>().len()
 }
@@ -183,7 +188,12 @@ fn a_pack_from_before_the_members_is_shared_no_more() {
     cluster.alone = true;
     // Zeros have a pack of their own, by which the client hears of it.
     let edits = Vec::from([FileEdit::Grow { from: 0, length: 9 }]);
-    assert!(is_done(&cluster.ask(ClientRequest::Edit { file: FileId(9), storage: (0, 0), edits })));
+    assert!(is_done(&cluster.ask(ClientRequest::Edit {
+        file: FileId(9),
+        storage: (0, 0),
+        pack_key: PackKey::default(),
+        edits
+    })));
     assert_eq!(store_small(&mut cluster), 0);
     assert_eq!(change_three(&mut cluster), 3);
 }
@@ -191,7 +201,12 @@ fn a_pack_from_before_the_members_is_shared_no_more() {
 /// Adds so many bytes to a file. Returns the pack that took them.
 fn add(cluster: &mut Cluster, file: u64, length: usize) -> FileId {
     let edits = Vec::from([FileEdit::Append { data: std::vec![7; length].into() }]);
-    assert!(is_done(&cluster.ask(ClientRequest::Edit { file: FileId(file), storage: (0, 0), edits })));
+    assert!(is_done(&cluster.ask(ClientRequest::Edit {
+        file: FileId(file),
+        storage: (0, 0),
+        pack_key: PackKey::default(),
+        edits
+    })));
     cluster.sent.iter().rev().find_map(pack_of).expect("an edit")
 }
 

@@ -2,6 +2,8 @@
 //! enough for any tree. What differs from its class is found by a slow walk of the leader ([`crate::master::chunks::class_scan`]), whose records name
 //! files, and chunks that several files share; what they are to be like follows from the catalog itself.
 
+pub(super) mod packing;
+
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
@@ -9,6 +11,7 @@ use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
 use serde::{Deserialize, Serialize};
 
+use self::packing::{Requirement, SharedDemand};
 use super::apply::Plan;
 use super::files::ages::{Ages, ColdAge};
 use super::files::chunks::{Chunk, Owner};
@@ -433,7 +436,7 @@ impl Catalog {
         &self,
         id: FileId,
         now: UnixMs,
-        shared: &mut BTreeMap<ChunkId, Keeping>,
+        shared: &mut BTreeMap<ChunkId, SharedDemand>,
         mut spare: impl FnMut(ChunkGoal),
     ) -> (bool, usize) {
         let node = self.namespace.node(id);
@@ -442,16 +445,19 @@ impl Catalog {
             // Its chunks must not lose anything while it can be restored.
             for (_, _, extent) in self.namespace.extents.from(id, file, 0) {
                 if let Some(chunk) = self.chunk(extent.chunk).filter(|chunk| chunk.in_parts) {
-                    demand(shared, extent.chunk, chunk.keeping());
+                    shared.entry(extent.chunk).or_default().hold(chunk.keeping());
                 }
             }
             return (true, 1 + file.extents as usize);
         };
         let mut is_right = self.options_for(id, file, wanted) == file.options;
+        let key = self.class_key(id, wanted);
         for Wish { id, chunk, asked, goal } in self.wishes(id, file, wanted, now) {
             is_right &= goal == chunk.keeping();
             if chunk.in_parts {
-                demand(shared, id, asked);
+                let demand = shared.entry(id).or_default();
+                demand.add_file(Requirement { keeping: asked, key });
+                demand.is_stale |= chunk.open().is_some();
             } else if asked != goal {
                 spare(ChunkGoal { chunk: id, refs: chunk.refs, keeping: asked });
             }
@@ -597,8 +603,4 @@ fn tell(changed: BTreeSet<ChunkId>, events: &mut Vec<Event>) {
     if !changed.is_empty() {
         events.push(Event::GoalsSet(changed.into_iter().collect()));
     }
-}
-
-fn demand(shared: &mut BTreeMap<ChunkId, Keeping>, chunk: ChunkId, keeping: Keeping) {
-    shared.entry(chunk).and_modify(|known| *known = best(*known, keeping)).or_insert(keeping);
 }

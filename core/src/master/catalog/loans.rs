@@ -139,6 +139,20 @@ impl Catalog {
         self.loans.holders.contains_key(&pack)
     }
 
+    /// Whether a requested directory has the storage class of those that are delegated to a holder already. A holder writes all of them into one pack.
+    pub(in crate::master) fn has_class_of_holder(&self, holder: FileId, request: &LentChange) -> bool {
+        let directory = match request {
+            _ if !self.has_classes() => None,
+            LentChange::Borrow { path, .. } => self.start_of(path).map(|(parent, _)| parent),
+            LentChange::BorrowTree { directory, .. } => Some(*directory),
+            _ => None,
+        };
+        directory.is_none_or(|directory| {
+            let held = self.loans.lent.iter().find(|(_, its)| **its == holder);
+            held.is_none_or(|(held, _)| self.pack_key(*held) == self.pack_key(directory))
+        })
+    }
+
     /// The machine and the user that a holder is.
     pub(in crate::master) fn holder_names(&self, holder: FileId) -> Option<(&str, &str)> {
         let user = self.namespace.names.text(self.namespace.node(holder)?.owner);

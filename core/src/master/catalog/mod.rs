@@ -22,6 +22,7 @@ mod servers;
 mod snapshots;
 mod xattrs;
 
+pub(super) use classes::packing::{Requirement, SharedDemand};
 pub(super) use classes::{Wish, if_held};
 pub use files::chunks::{Chunk, ChunkState, OpenChunk, Owner};
 pub(super) use files::groups::parity_of;

@@ -10,7 +10,7 @@ use core::mem::take;
 use crate::error::{GONE_WITH_MEMORY, MasterError};
 use crate::id::{ChunkId, FileId};
 use crate::master::Master;
-use crate::master::catalog::{Catalog, Chunk, Holders, as_root, if_held};
+use crate::master::catalog::{Catalog, Chunk, Holders, SharedDemand, as_root, if_held};
 use crate::master::command::{Change, ChunkGoal, MAX_DELETED, MAX_GOALS};
 use crate::message::{FileToDelete, Keeping, MasterRequest, StorageClass};
 use crate::reached;
@@ -51,6 +51,15 @@ impl Older {
     }
 }
 
+/// Why a shared chunk is stored better than some of its files need.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(in crate::master) enum Conflict {
+    /// Its files have different classes. Compaction separates them.
+    Mixed,
+    /// Some of its files are due for erasure coding, and younger or deleted ones need replicas.
+    Replicated,
+}
+
 /// Where it is, and what it has seen.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::master) struct Walk {
@@ -59,7 +68,9 @@ pub(in crate::master) struct Walk {
     /// Where the walk through all files goes on.
     next: FileId,
     /// What files demand of chunks that they share, in this round.
-    demands: BTreeMap<ChunkId, Keeping>,
+    demands: BTreeMap<ChunkId, SharedDemand>,
+    /// As of the last whole round.
+    conflicts: BTreeMap<ChunkId, Conflict>,
     /// Shared chunks that were kept better than anybody demanded in the last round, and how many bytes of them files had.
     spare: BTreeMap<ChunkId, (Keeping, u64)>,
     older: Older,
@@ -91,6 +102,29 @@ impl Walk {
         self.hurry(id);
         self.is_spoilt = true;
         self.older.doubtful.clear();
+        self.conflicts.clear();
+    }
+
+    /// Compaction moved an extent out of a chunk, so what is known of the chunk's files is out of date.
+    pub(in crate::master) fn on_moved_from(&mut self, chunk: ChunkId) {
+        self.demands.entry(chunk).and_modify(|demand| demand.is_stale = true);
+        if self.conflicts.remove(&chunk).is_some() {
+            self.wake();
+        }
+    }
+
+    /// Goes on at full speed until a whole round finds nothing.
+    pub(in crate::master) fn wake(&mut self) {
+        (self.is_over, self.found) = (false, true);
+    }
+
+    pub(in crate::master) fn conflict(&self, chunk: ChunkId) -> Option<Conflict> {
+        self.conflicts.get(&chunk).copied()
+    }
+
+    /// Chunks that hold files of different classes.
+    pub(in crate::master) fn mixed(&self) -> impl Iterator<Item = ChunkId> {
+        self.conflicts.iter().filter(|(_, it)| **it == Conflict::Mixed).map(|(chunk, _)| *chunk)
     }
 
     /// Somebody waits for a file or directory.
@@ -99,7 +133,7 @@ impl Walk {
         if self.due.len() < MAX_DUE && !self.due.iter().any(|(due, from)| *due == id && from.is_empty()) {
             self.due.push((id, String::new()));
         }
-        (self.is_over, self.found) = (false, true);
+        self.wake();
     }
 
     /// Chunks that would be kept less well, if no snapshot has them.
@@ -118,11 +152,6 @@ impl Walk {
     /// Whether a snapshot is known to keep a chunk better than its files need.
     pub(in crate::master) fn is_held(&self, chunk: ChunkId) -> bool {
         self.older.held.contains(&chunk)
-    }
-
-    /// Whether a chunk that is used in parts may soon be found to be kept better than anybody needs.
-    pub(in crate::master) fn may_lower(&self, chunk: ChunkId) -> bool {
-        !self.is_over || self.ordering || self.spare.contains_key(&chunk)
     }
 
     /// A step is made now.
@@ -200,11 +229,20 @@ impl Walk {
             self.demands.clear();
             return goals;
         }
-        for (id, demand) in take(&mut self.demands) {
+        self.conflicts.clear();
+        for (id, users) in take(&mut self.demands) {
             let Some(chunk) = catalog.chunk(id).filter(|chunk| chunk.in_parts && chunk.open().is_none())
             else {
                 continue;
             };
+            let Some(demand) = users.keeping() else { continue };
+            if users.is_stale {
+                self.is_over = false;
+            } else if users.is_mixed() {
+                self.conflicts.insert(id, Conflict::Mixed);
+            } else if users.wants_cold && demand.class != StorageClass::Cold {
+                self.conflicts.insert(id, Conflict::Replicated);
+            }
             let Keeping { class, replicas } = chunk.keeping();
             let less = Keeping { class: class.min(demand.class), replicas: replicas.min(demand.replicas) };
             if less == chunk.keeping() {

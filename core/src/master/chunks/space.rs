@@ -69,7 +69,7 @@ impl Master {
 
     /// Whether somebody waits for room.
     pub(super) fn is_room_wanted(&self) -> bool {
-        self.chunks.room.wanted.is_some()
+        self.chunks.room.wanted.is_some() || self.surveyor.compaction.needs_reserve
     }
 
     /// One step, if room is wanted.

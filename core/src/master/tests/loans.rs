@@ -136,7 +136,7 @@ fn make(directory: FileId, name: &str, mode: u16) -> MasterRequest {
 }
 
 fn edit<const N: usize>(file: FileId, edits: [FileEdit; N]) -> Asked {
-    Asked(ClientRequest::Edit { file, storage: (3, 0), edits: edits.into() })
+    Asked(ClientRequest::Edit { file, storage: (3, 0), pack_key: Default::default(), edits: edits.into() })
 }
 
 fn write(offset: u64, length: usize) -> FileEdit {

@@ -226,7 +226,7 @@ impl Memory {
             return self.is_named_by(request).then_some(Answer::NoRoom);
         };
         match request {
-            ClientRequest::Edit { file, storage, edits } => self.edit(turn, *file, *storage, edits),
+            ClientRequest::Edit { file, storage, edits, .. } => self.edit(turn, *file, *storage, edits),
             ClientRequest::Master(MasterRequest::MakeNode { path, mode, kind, target, options })
                 if *options == self.options.0 =>
             {
@@ -307,6 +307,7 @@ impl Memory {
             names: 1,
             replication: stored.replication,
             chunk_bytes: stored.chunk_bytes,
+            pack_key: above.status.pack_key,
             ..FileStatus::default()
         };
         let room = if directory { above.room - name.len() - 1 } else { contents::MOST_EDITS };

@@ -10,6 +10,7 @@ use crate::id::{
     Address, BootId, ChunkId, ChunkVersion, ClientId, ClusterId, ExclusiveWriter, FileId, ProcessId,
     RequestId, ServerId, SessionId, TrashId, UploadId, VolumeId, WriterId,
 };
+use crate::message::PackKey;
 use crate::time::UnixMs;
 
 macro_rules! same {
@@ -57,6 +58,7 @@ macro_rules! newtypes {
 same!(u32, u64, bool);
 narrow!(u8, u16);
 newtypes!(u32: ChunkVersion);
+newtypes!(u64: PackKey);
 newtypes!(u64: BootId, ChunkId, ClientId, ClusterId, ExclusiveWriter, FileId, ProcessId, RequestId, ServerId, SessionId, TrashId,
     UnixMs, UploadId, VolumeId, WriterId);
 

@@ -39,7 +39,7 @@ plain_enum!(Role = proto::MemberRole { User, Server, Master });
 record!(StorageOptions = proto::StorageOptions { replication, quorum, chunk_bytes, durability });
 record!(FileStatus = proto::FileStatus {
     path, id, directory, length, mode, owner, group, modified, replication, chunk_bytes, extents, crc,
-    growing, unsummed, notes, node, kind, changed, names
+    growing, unsummed, notes, node, kind, changed, names, pack_key
 } max 10_000 as grows_if_unsummed, grows_unless_unsummed);
 
 /// Earlier releases take every checksum for known unless the file grows.
@@ -54,7 +54,9 @@ fn grows_unless_unsummed(status: proto::FileStatus) -> proto::FileStatus {
 record!(TrashEntry = proto::TrashEntry { id, path, deleted, expires, directory, by, bytes } max 10_000);
 record!(FileToDelete = proto::FileToDelete { path, only });
 record!(PartPlace = proto::PartPlace { file, offset });
-record!(LivePart = proto::LivePart { place, content, chunk, at, length, replication });
+record!(
+    LivePart = proto::LivePart { place, content, chunk, at, length, replication, pack_key, is_continued }
+);
 record!(Piece = proto::Piece { at, length, crc });
 record!(Pack = proto::Pack { file, chunk_bytes, alone });
 // As many as there are of the shortest names in `Xattr::MAX_ALL`, and some more.
@@ -65,7 +67,22 @@ record!(SnapshotStatus = proto::SnapshotStatus { path, name, at, by_schedule, fr
 record!(Period = proto::Period { kind, number });
 record!(Difference = proto::Difference { kind, path, from });
 record!(DiffPlace = proto::DiffPlace { diff, line });
-record!(ClassProgress = proto::ClassProgress { pending, in_memory, missing, held, bytes, coded_bytes, next });
+record!(
+    ClassProgress = proto::ClassProgress {
+        pending,
+        in_memory,
+        missing,
+        held,
+        bytes,
+        coded_bytes,
+        next,
+        other_class_bytes,
+        young_bytes,
+        shared_bytes,
+        short_bytes,
+        unmatched_bytes
+    }
+);
 record!(Keeping = proto::Keeping { class, replicas });
 record!(ClassStatus = proto::ClassStatus { from, keeping, cold_after_ms } max 100_000 as without_cold, with_cold);
 
@@ -141,6 +158,7 @@ record!(
         over_replicated,
         backlog,
         cleanings_asked,
+        mixed_chunks,
         repairs,
         uploads,
         log_index,

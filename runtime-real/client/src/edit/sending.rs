@@ -76,7 +76,7 @@ impl File {
         written: SystemTime,
         done: impl FnOnce(&mut State),
     ) -> Result<u64> {
-        let before = {
+        let (before, pack_key) = {
             let state = self.state();
             if let Some(holder) = state.guard {
                 edits.insert(0, FileEdit::Guard { holder });
@@ -84,12 +84,14 @@ impl File {
             if state.stamps() {
                 edits.push(FileEdit::Stamp { modified: written.into() });
             }
-            state.stored
+            (state.stored, state.pack_key)
         };
         let mut unanswered = Unanswered(has_appends(&edits).then_some(self));
         let written_here = self.state().mounted.is_some().then(|| edits.clone());
-        let answer =
-            self.cluster.call(ClientRequest::Edit { file: self.node, storage: self.storage, edits }).await;
+        let answer = self
+            .cluster
+            .call(ClientRequest::Edit { file: self.node, storage: self.storage, pack_key, edits })
+            .await;
         unanswered.0 = None;
         match answer? {
             ClientResponse::Edited { offset, length, content } => {

@@ -1,6 +1,7 @@
 //! Objects made of others. No data moves.
 
 use cairn_client::{FileStatus, Replaces};
+use cairn_core::message::PackKey;
 use s3s::dto::*;
 use s3s::{S3Request, S3Result, s3_error};
 
@@ -100,7 +101,7 @@ pub(crate) async fn copy(store: &Store, req: S3Request<CopyObjectInput>) -> Answ
             let is_usual = asked_mode.is_none() && of_marker(mode) == DIRECTORY_MODE;
             user.mark(&to, notes, Some(mode).filter(|_| !is_usual)).await?
         } else if status.directory {
-            let empty = user.store(Content::default(), mode & 0o666).await?;
+            let empty = user.store(Content::default(), mode & 0o666, PackKey::default()).await?;
             user.publish(&empty.path, &to, &conditions, &Notes { etag: empty.etag, ..notes }).await?
         } else if from == to {
             if let Some(mode) = asked_mode {

@@ -8,6 +8,7 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use cairn_client::{ClientError, FileId, FileStatus, MasterError, Replaces};
+use cairn_core::message::PackKey;
 use s3s::dto::CompletedPart;
 use s3s::{S3Error, S3Result, s3_error};
 
@@ -51,6 +52,8 @@ pub(crate) struct Under {
     pub(crate) upload: Upload,
     /// Whether its object was stored.
     is_over: bool,
+    /// Of the object's place; known once a part is to be stored.
+    pack_key: PackKey,
 }
 
 fn gone() -> S3Error {
@@ -111,7 +114,7 @@ impl User {
         let upload = notes.upload.clone().filter(|upload| (&*upload.bucket, &*upload.key) == (bucket, key));
         let upload = upload.ok_or_else(|| s3_error!(NoSuchUpload, "the upload is to another object"))?;
         let is_over = self.is_over(&path, &notes, &upload).await?;
-        Ok(Under { path, is_old: is_name(id), notes, upload, is_over })
+        Ok(Under { path, is_old: is_name(id), notes, upload, is_over, pack_key: PackKey::default() })
     }
 
     /// Whether the object of an upload was stored: see the module.
@@ -199,13 +202,13 @@ impl User {
     pub(crate) async fn upload_for(&self, id: &str, bucket: &str, key: &str, number: i32) -> S3Result<Under> {
         let under = self.upload(id, bucket, key).await?;
         check_number(number)?;
-        self.check_place(&self.root.place(bucket, key)?, &Conditions::default()).await?;
-        Ok(under)
+        let pack_key = self.check_place(&self.root.place(bucket, key)?, &Conditions::default()).await?;
+        Ok(Under { pack_key, ..under })
     }
 
     /// Stores a part, and returns what is noted with it. A part that is sent again takes the place of the one before.
     pub(crate) async fn add_part(&self, under: &Under, number: i32, content: Content) -> S3Result<Notes> {
-        let Stored { path, length, etag, sums } = self.store(content, PART_MODE).await?;
+        let Stored { path, length, etag, sums } = self.store(content, PART_MODE, under.pack_key).await?;
         let notes = Notes { length, etag, sums, ..Notes::default() };
         let to = format!("{}/part-{number:05}", under.parts());
         match self.cluster.publish(&path, to, Replaces::Anything, notes.text()).await {

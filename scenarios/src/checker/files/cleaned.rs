@@ -1,5 +1,5 @@
 //! What is dead in chunks that files share comes back when somebody asks for it, whoever has copies and snapshots; and the master knows who needs what
-//! (invariant 63).
+//! (invariant 63). Compaction also separates files of different storage classes.
 //!
 //! The model looks at each file of the present and of each snapshot by its path.
 
@@ -10,7 +10,7 @@ use cairn_core::client::clean::clean;
 use cairn_core::error::ClientError;
 use cairn_core::id::ChunkId;
 use cairn_core::master::catalog::Catalog;
-use cairn_core::message::{ChunkUsers, MasterReply, MasterRequest, SnapshotStatus, UserKind};
+use cairn_core::message::{ChunkUsers, MasterReply, MasterRequest, SnapshotStatus, StorageClass, UserKind};
 use cairn_core::time::Span;
 
 use crate::checker::stored;
@@ -41,7 +41,7 @@ pub async fn check(cluster: &Cluster, violations: &Violations) {
             return violations.add(
                 NAME,
                 format!(
-                    "{path} has a part of {chunk}, and a minute of cleaning has not given the rest back; the master says of it: {users:?}; {entry:?}"
+                    "{path} has a part of {chunk}, and a minute of cleaning has not given the rest back or separated its storage classes; the master says of it: {users:?}; {entry:?}"
                 ),
             );
         }
@@ -99,7 +99,10 @@ struct Need {
     is_hidden: bool,
     /// Can be emptied.
     is_in_parts: bool,
+    is_encoded: bool,
     files: Vec<Range<u64>>,
+    /// The storage class of each of those files.
+    classes: Vec<StorageClass>,
     snapshots: BTreeMap<usize, Vec<Range<u64>>>,
 }
 
@@ -115,6 +118,16 @@ impl Need {
             end = end.max(range.end);
         }
         bytes
+    }
+
+    /// Whether files of different classes have bytes in it, and neither shared bytes nor snapshots tie them together.
+    fn is_separable(&self) -> bool {
+        let files = || self.files.iter().zip(&self.classes);
+        let overlaps = |one: &Range<u64>, other: &Range<u64>| one.start < other.end && other.start < one.end;
+        let is_tied = |(bytes, class)| files().any(|(others, its)| its != class && overlaps(bytes, others));
+        self.classes.iter().any(|class| *class != self.classes[0])
+            && self.snapshots.is_empty()
+            && !files().any(is_tied)
     }
 
     fn frees(&self, snapshot: usize) -> u64 {
@@ -151,13 +164,16 @@ impl Needed {
                         replicas: entry.goal.into(),
                         is_hidden: false,
                         is_in_parts: entry.in_parts,
+                        is_encoded: entry.is_coded(),
                         files: Vec::new(),
+                        classes: Vec::new(),
                         snapshots: BTreeMap::new(),
                     });
                     let bytes = part.chunk_offset..part.chunk_offset + part.length;
                     match number.checked_sub(1) {
                         None => {
                             need.files.push(bytes);
+                            need.classes.push(catalog.class_of(status.node));
                             *references.entry(chunk).or_default() +=
                                 if entry.in_parts { part.length } else { 1 };
                         }
@@ -177,7 +193,10 @@ impl Needed {
     fn left(&self, held: &BTreeSet<ChunkId>) -> Option<(ChunkId, String)> {
         let is_left = |need: &Need| {
             let dead = need.length.saturating_sub(need.bytes(None));
-            need.is_in_parts && !need.is_hidden && dead * 100 >= need.length * u64::from(DEAD_PERCENT)
+            // Erasure-coded data may stay if too little of it moves to fill a stripe, unless even its replicas would take less space.
+            let may_stay = need.is_encoded && need.bytes(None) * need.replicas > need.length;
+            let is_sparse = !may_stay && dead * 100 >= need.length * u64::from(DEAD_PERCENT);
+            need.is_in_parts && !need.is_hidden && (is_sparse || need.is_separable())
         };
         self.chunks
             .iter()

@@ -216,7 +216,11 @@ impl Program {
         let asked = self.now();
         let data = Bytes::from(vec![self.number as u8; 1 + self.rng.below(300) as usize]);
         let edits = vec![FileEdit::Guard { holder }, FileEdit::Write { offset: 0, data }];
-        match self.client.call(ClientRequest::Edit { file, storage: (replicas, 0), edits }).await {
+        match self
+            .client
+            .call(ClientRequest::Edit { file, storage: (replicas, 0), pack_key: Default::default(), edits })
+            .await
+        {
             Ok(ClientResponse::Edited { .. }) => self.ledger().lives(holder, asked, "wrote into a file"),
             Ok(other) => Err(format!("Edit was answered {other:?}")),
             // It says nothing of the locks that the write came to nothing.

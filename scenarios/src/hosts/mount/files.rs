@@ -69,7 +69,11 @@ impl Mount {
         let (file, storage) = (FileId(number), (self.file(number).replicas, 0));
         edits.splice(..0, self.locks.guard(file).map(|holder| FileEdit::Guard { holder }));
         edits.push(FileEdit::Stamp { modified });
-        match self.client.call(ClientRequest::Edit { file, storage, edits }).await? {
+        match self
+            .client
+            .call(ClientRequest::Edit { file, storage, pack_key: Default::default(), edits })
+            .await?
+        {
             ClientResponse::Edited { length, content, .. } => {
                 self.file(number).stored = ((content, length), Some(modified));
                 Ok(())

@@ -245,7 +245,12 @@ impl Editor {
         };
         let before = contents.clone();
         changes.into_iter().for_each(|change| contents.ask(change));
-        let request = ClientRequest::Edit { file: status.node, storage: (status.replication, 0), edits };
+        let request = ClientRequest::Edit {
+            file: status.node,
+            storage: (status.replication, 0),
+            pack_key: status.pack_key,
+            edits,
+        };
         let outcome = match client.call(request).await {
             Ok(_) if is_refused => return broken(&path, "bytes were written beyond its end"),
             Ok(ClientResponse::Edited { offset, length, .. }) => {

@@ -91,6 +91,8 @@ pub(crate) async fn class(
                     let all = follow(cluster, path, async |_| Ok(true)).await?;
                     text.push_str(&format!(": {} coded", share(all.coded_bytes, all.bytes)));
                     (value["bytes"], value["coded_bytes"]) = (all.bytes.into(), all.coded_bytes.into());
+                    value["not_encoded_bytes"] =
+                        reasons(&all).into_iter().map(|(key, bytes, _)| (key, bytes)).collect();
                 }
                 out.result(&text, &value)
             };
@@ -150,25 +152,57 @@ async fn follow(
             continue;
         }
         (after, all.missing, all.held) = (page.next, all.missing + page.missing, all.held + page.held);
-        all.bytes = all.bytes.saturating_add(page.bytes);
-        all.coded_bytes = all.coded_bytes.saturating_add(page.coded_bytes);
+        for (sum, bytes) in [
+            (&mut all.bytes, page.bytes),
+            (&mut all.coded_bytes, page.coded_bytes),
+            (&mut all.other_class_bytes, page.other_class_bytes),
+            (&mut all.young_bytes, page.young_bytes),
+            (&mut all.shared_bytes, page.shared_bytes),
+            (&mut all.short_bytes, page.short_bytes),
+            (&mut all.unmatched_bytes, page.unmatched_bytes),
+        ] {
+            *sum = sum.saturating_add(bytes);
+        }
         if after.is_none() {
             return Ok(all);
         }
     }
 }
 
-/// How much is coded at and below a path, and why not all.
-async fn coded(cluster: &Cluster, path: &str) -> Result<String> {
-    let ClassProgress { bytes, coded_bytes, .. } = follow(cluster, path, async |_| Ok(true)).await?;
-    let text = format!("{}: {} coded", escaped(path), share(coded_bytes, bytes));
-    Ok(match cluster.status().await?.cold.and_then(|cold| cold.code).filter(|_| coded_bytes < bytes) {
-        Some(code) => format!(
-            "{text}; the rest keeps its replicas until {} chunks of about one length are cold, old enough and no longer written to",
-            code.data
+/// Why data is not erasure-coded: the JSON key, the bytes and the explanation.
+fn reasons(all: &ClassProgress) -> [(&'static str, u64, &'static str); 5] {
+    [
+        ("other_class", all.other_class_bytes, "in files of another class"),
+        ("young", all.young_bytes, "not old enough yet, or still being written"),
+        ("shared", all.shared_bytes, "in chunks whose replicas other files or snapshots still need"),
+        ("short", all.short_bytes, "in chunks shorter than `cold_least_bytes`"),
+        (
+            "unmatched",
+            all.unmatched_bytes,
+            "waiting for enough cold chunks of similar length to fill a stripe",
         ),
-        None => text,
-    })
+    ]
+}
+
+/// How much is erasure-coded at and below a path, and how much is not and why.
+async fn coded(cluster: &Cluster, path: &str) -> Result<String> {
+    let all = follow(cluster, path, async |_| Ok(true)).await?;
+    let text = format!("{}: {} coded", escaped(path), share(all.coded_bytes, all.bytes));
+    let rest = all.bytes.saturating_sub(all.coded_bytes);
+    if rest == 0 {
+        return Ok(text);
+    }
+    let why: Vec<String> = match cluster.status().await?.cold.filter(|cold| cold.code.is_none()) {
+        Some(cold) => vec![cold.why_not],
+        None => reasons(&all)
+            .into_iter()
+            .filter(|(_, bytes, _)| *bytes > 0)
+            .map(|(_, bytes, why)| format!("{} {why}", output::size(bytes)))
+            .collect(),
+    };
+    // A master of an earlier release gives no reasons.
+    let why = if why.is_empty() { String::new() } else { format!(": {}", why.join("; ")) };
+    Ok(format!("{text}; {} cannot be erasure-coded now, and keeps its replicas{why}", output::size(rest)))
 }
 
 /// Waits until the files at and below a path are kept as their class says.

@@ -8,7 +8,7 @@ use crate::id::FileId;
 use crate::master::catalog::Catalog;
 use crate::master::catalog::names::namespace::ROOT;
 use crate::master::command::MAX_EDITS;
-use crate::message::{LivePart, PartPlace, StorageClass};
+use crate::message::{LivePart, PackKey, PartPlace, StorageClass};
 use crate::reached;
 use crate::time::UnixMs;
 
@@ -94,14 +94,23 @@ impl Catalog {
         let rests = now.0.abs_diff(node.modified.0) >= rest_ms;
         let average = bytes / parts.len() as u64;
         let is_costly = || parts.iter().any(|part| !self.is_after_snapshots(part.chunk)) || repeats(parts);
+        // The new chunk would have replicas until it finds others of its length.
+        let is_encoded = || parts.iter().any(|part| self.chunk(part.chunk).is_some_and(|it| it.is_coded()));
         let is_worth_it = average <= small
-            && (parts.len() == MAX_EDITS || rests && (average <= TINY || !is_costly()))
+            && (parts.len() == MAX_EDITS || rests && (average <= TINY || !is_costly()) && !is_encoded())
             && self.namespace.top_of(place.file) == Some(ROOT)
             && self.chunk(first.chunk)?.class != StorageClass::Scratch;
         if !is_worth_it {
             return None;
         }
         reached!("catalog.scattered");
+        // Data that is due for erasure coding stays apart from younger data of its class.
+        let is_due = |part: &Extent| {
+            self.requirement(place.file, part.chunk, now)
+                .is_some_and(|it| it.keeping.class == StorageClass::Cold)
+        };
+        let pack_key =
+            if parts.iter().all(is_due) { PackKey::DUE_FOR_ENCODING } else { self.pack_key(place.file) };
         Some(LivePart {
             place: *place,
             content: file.content.unwrap_or(place.file),
@@ -109,6 +118,8 @@ impl Catalog {
             at: first.offset,
             length: *bytes as u32,
             replication: file.options.replication,
+            pack_key,
+            is_continued: false,
         })
     }
 }

@@ -17,7 +17,7 @@ use crate::master::catalog::files::file::Extent;
 use crate::master::catalog::names::namespace::ROOT;
 use crate::master::catalog::names::node::Node;
 use crate::master::catalog::names::permission;
-use crate::message::{ChunkUser, ChunkUsers, Identity, LivePart, PartPlace, UserKind};
+use crate::message::{ChunkUser, ChunkUsers, Identity, LivePart, PackKey, PartPlace, UserKind};
 use crate::payload::MAX_BATCH;
 
 /// Users of a chunk that are named.
@@ -113,7 +113,8 @@ impl Catalog {
     }
 
     /// What can be moved out of the chunks that were searched for, but not of those where something has to stay.
-    pub(in crate::master) fn movable(&self, finder: Finder) -> Vec<LivePart> {
+    /// A pack or an old place does not count in the `mixed` chunks, which gain from a move even if they stay.
+    pub(in crate::master) fn movable(&self, finder: Finder, mixed: &BTreeSet<ChunkId>) -> Vec<LivePart> {
         let (mut parts, mut stay) = (Vec::with_capacity(finder.found.len()), BTreeSet::new());
         for (.., number, place) in finder.found {
             // It was looked for over some time: what has changed since is another content now, which has other bytes there.
@@ -125,6 +126,7 @@ impl Catalog {
             let moves = part.filter(|part| number == 0 || u64::from(part.length) <= MAX_BATCH);
             match moves {
                 Some(part) => parts.push(part),
+                None if part.is_none() && mixed.contains(&place.extent.chunk) => {}
                 None => drop(stay.insert(place.extent.chunk)),
             }
         }
@@ -153,7 +155,8 @@ impl Catalog {
         let file = node.file()?;
         let (content, replication) = (marked(number, file.content.unwrap_or(id)), file.options.replication);
         let place = PartPlace { file: marked(number, id), offset: offset.unwrap_or(0) };
-        Some(LivePart { place, content, chunk, at, length, replication })
+        let (pack_key, is_continued) = (PackKey::default(), false);
+        Some(LivePart { place, content, chunk, at, length, replication, pack_key, is_continued })
     }
 
     /// Who has parts of the only chunk that was searched for.

@@ -240,7 +240,7 @@ impl Story {
         let uses = self.survey(past);
         let mut finder = Finder::new(&self.catalog, self.catalog.mostly_dead(&uses, 1), 1_000);
         while !finder.step(3) {}
-        for part in self.catalog.movable(finder) {
+        for part in self.catalog.movable(finder, &Default::default()) {
             if u64::from(part.length) > CAPACITY {
                 continue;
             }
@@ -283,7 +283,7 @@ fn what_was_changed_since_somebody_looked_for_it_is_not_moved() {
         finder
     };
     let places = |story: &Story, finder| -> Vec<(FileId, u64)> {
-        let parts = story.catalog.movable(finder);
+        let parts = story.catalog.movable(finder, &Default::default());
         parts.iter().map(|part| (part.place.file, part.place.offset)).collect()
     };
     let (before, finder) = (places(&story, found(&story)), found(&story));

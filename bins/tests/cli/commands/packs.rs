@@ -1,0 +1,109 @@
+//! Small files of different storage classes, and what compaction does to erasure-coded ones.
+
+use super::*;
+
+const LENGTH: usize = 40_000;
+
+fn paths(directory: &str, numbers: impl Iterator<Item = u64>) -> Vec<String> {
+    numbers.map(|n| format!("{directory}/{n}")).collect()
+}
+
+fn content(path: &str) -> Vec<u8> {
+    noise(path.bytes().fold(0, |seed: u64, byte| seed.wrapping_mul(31).wrapping_add(byte.into())), LENGTH)
+}
+
+/// One client stores files with these numbers in the directories in turns, and exits without ending its packs.
+fn store_in_turns(cluster: &Daemons, directories: &[&str], count: u64) {
+    ask(cluster, "root", async |client| {
+        for n in 0..count {
+            for path in directories.iter().map(|directory| format!("{directory}/{n}")) {
+                client.write(&path, content(&path)).await.unwrap();
+            }
+        }
+    });
+}
+
+fn assert_intact(cluster: &Daemons, paths: &[String]) {
+    ask(cluster, "root", async |client| {
+        for path in paths {
+            assert!(client.read(path).await.unwrap() == content(path), "{path} differs");
+        }
+    });
+}
+
+fn encoded_percent(cluster: &Daemons, path: &str) -> u64 {
+    let shown = cluster.json(&["class", "show", path]);
+    shown["coded_bytes"].as_u64().unwrap() * 100 / shown["bytes"].as_u64().unwrap()
+}
+
+/// A cluster with the code 2+2.
+fn with_erasure_coding() -> Daemons {
+    let cluster = Daemons::start_with(5, "dead_after_ms: 60000, cold_least_bytes: 65536");
+    cluster.cairn(&["mkdir", "/cold", "/plain"]).ok();
+    cluster
+}
+
+#[test]
+fn one_client_writes_new_and_changed_files_into_a_pack_for_each_class() {
+    let cluster = Daemons::start(3);
+    let directories = ["/plain", "/cold", "/later", "/hot"];
+    cluster.cairn(&[&["mkdir"], &directories[..]].concat()).ok();
+    cluster.cairn(&["class", "set", "cold", "/cold"]).ok();
+    cluster.cairn(&["class", "set", "cold", "--cold-after", "30d", "/later"]).ok();
+    cluster.cairn(&["class", "set", "hot", "/hot"]).ok();
+    store_in_turns(&cluster, &directories, 12);
+    ask(&cluster, "root", async |client| {
+        for directory in directories {
+            let file = client.edit(format!("{directory}/11")).await.unwrap();
+            file.append(noise(1, 100)).await.unwrap();
+        }
+    });
+    let chunks = directories.map(|directory| cluster.chunks_of(&paths(directory, 0..12)));
+    assert!(chunks.iter().all(|chunks| chunks.len() < 12), "the files are packed: {chunks:?}");
+    for (index, one) in chunks.iter().enumerate() {
+        assert!(chunks[..index].iter().all(|other| one.is_disjoint(other)), "{chunks:?}");
+    }
+}
+
+#[test]
+fn mixed_packs_are_separated_and_compaction_keeps_cold_files_encoded() {
+    let cluster = with_erasure_coding();
+    store_in_turns(&cluster, &["/cold", "/plain"], 60);
+    let (cold, plain) = (paths("/cold", 0..60), paths("/plain", 0..60));
+    assert!(!cluster.chunks_of(&cold).is_disjoint(&cluster.chunks_of(&plain)));
+
+    cluster.cairn(&["class", "set", "cold", "--wait", "--timeout", "120", "/cold"]).ok();
+    assert!(cluster.chunks_of(&cold).is_disjoint(&cluster.chunks_of(&plain)));
+    assert!(encoded_percent(&cluster, "/cold") >= 80, "{}", cluster.json(&["class", "show", "/cold"]));
+    assert_intact(&cluster, &[cold, plain].concat());
+
+    // The files were modified less than `cold_after_ms` ago, so only compaction can tell that their new chunks are due.
+    cluster.cairn(&["rm", "/cold/*[147]", "/plain/*[147]"]).ok();
+    cluster.cairn(&["trash", "empty"]).ok();
+    let left = || (0..60).filter(|n| ![1, 4, 7].contains(&(n % 10)));
+    let (cold, plain) = (paths("/cold", left()), paths("/plain", left()));
+    let before = cluster.chunks_of(&cold[10..]);
+    until("the cold files have moved", || {
+        cluster.cairn(&["clean"]).ok();
+        cluster.chunks_of(&cold[10..]).is_disjoint(&before)
+    });
+    assert!(encoded_percent(&cluster, "/cold") >= 80, "{}", cluster.json(&["class", "show", "/cold"]));
+    assert!(cluster.chunks_of(&cold).is_disjoint(&cluster.chunks_of(&plain)));
+    assert_intact(&cluster, &[cold, plain].concat());
+}
+
+#[test]
+fn wait_covers_the_open_pack_of_an_ended_writer_and_explains_the_rest() {
+    let cluster = with_erasure_coding();
+    // Two chunks of a pack, of which the second is still open. The first files have short chunks of their own.
+    store_in_turns(&cluster, &["/cold"], 53);
+    cluster.cairn(&["rm", "/cold/30"]).ok();
+    let set = cluster.cairn(&["class", "set", "cold", "--wait", "--timeout", "120", "/cold"]);
+    says_all(&set.err, &["cannot be erasure-coded now", "in chunks shorter than `cold_least_bytes`"]);
+    set.ok();
+    let shown = cluster.json(&["class", "show", "/cold"]);
+    let [short, unmatched] =
+        ["short", "unmatched"].map(|why| shown["not_encoded_bytes"][why].as_u64().unwrap());
+    // A file in the trash holds nothing up, and no chunk is left open.
+    assert_eq!(shown["coded_bytes"].as_u64().unwrap() + short + unmatched, 52 * LENGTH as u64, "{shown}");
+}
