@@ -338,8 +338,8 @@ impl Master {
                 if is_known || began >= at =>
             {
                 let wanted = self.select_for_compaction(*dead_percent);
-                let most = if self.catalog.has_classes() { MAX_PLANNED_PARTS } else { MOST_PARTS };
-                return Some(Job::Find(Finder::new(&self.catalog, wanted, most)));
+                let limit = if self.catalog.has_classes() { MAX_PLANNED_PARTS } else { MOST_PARTS };
+                return Some(Job::Find(Finder::new(&self.catalog, wanted, limit)));
             }
             Some(Question { about: About::Parts { .. }, .. }) => {}
             Some(Question { about: About::Users(chunk), .. }) => {

@@ -113,7 +113,7 @@ impl Walk {
         }
     }
 
-    /// Goes on at full speed until a whole round finds nothing.
+    /// Runs at full speed until a whole round finds nothing.
     pub(in crate::master) fn wake(&mut self) {
         (self.is_over, self.found) = (false, true);
     }

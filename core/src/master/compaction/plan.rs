@@ -180,7 +180,7 @@ fn retain_profitable(moves: &mut Vec<Moves<'_>>, code: Code) {
     moves.retain(|(source, _)| !source.stripe.is_some_and(is_loss));
 }
 
-/// How many stripes of `code` so many cold bytes are to fill; `None` if their shards would be too short to be encoded.
+/// The number of stripes of `code` that `bytes` of cold data are to fill; `None` if their shards would be too short to be encoded.
 fn stripe_count(bytes: u64, code: Code, limits: &Limits) -> Option<u64> {
     let width = u64::from(code.data);
     // Each end of a shard may be off by the tolerance.
@@ -236,7 +236,7 @@ impl Plan {
         }));
     }
 
-    /// Spreads `cold` bytes evenly over the `width` data shards of so many `stripes`.
+    /// Spreads `cold` bytes evenly over the `width` data shards of each of the `stripes`.
     fn add_stripes(&mut self, runs: Vec<Run>, cold: u64, (width, stripes): (u64, u64), first_stripe: u64) {
         let cold_parts = runs.iter().filter(|run| run.is_cold()).flat_map(|run| &run.parts);
         let replication = cold_parts.map(|part| part.replication).max().unwrap_or(0);

@@ -64,7 +64,7 @@ impl Targets {
         self.0.iter().filter(|(_, it)| it.is_shard && it.is_in_progress()).map(|(chunk, _)| *chunk)
     }
 
-    /// Whether `width` shards of similar length were left unencoded. Fewer only wait for partners; so many show that encoding does not work.
+    /// Whether `width` shards of similar length were left unencoded. Fewer only wait for partners; a full set shows that encoding does not work.
     pub(super) fn has_failed_stripe(&self, width: usize) -> bool {
         let failed =
             |target: &Target| if let Stage::Failed(length) = target.stage { Some(length) } else { None };

@@ -3,6 +3,7 @@
 mod accepted;
 mod asking;
 mod classes;
+mod compaction;
 mod deletes;
 mod drain;
 mod folders;

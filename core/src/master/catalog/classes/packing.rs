@@ -62,7 +62,7 @@ impl SharedDemand {
         }
     }
 
-    /// Whether files of different classes need the chunk stored differently. A difference in age alone ends by itself.
+    /// Whether files of different classes need the chunk stored differently. A difference in age alone is temporary.
     pub(in crate::master) fn is_mixed(&self) -> bool {
         self.has_other_storage && self.has_other_key
     }

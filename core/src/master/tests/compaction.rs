@@ -1,0 +1,165 @@
+//! Compaction of erasure-coded packs, with the test as the compactor.
+
+use alloc::collections::BTreeMap;
+
+use super::packs::begin_pack;
+use super::*;
+
+const SERVERS: [u64; 5] = [1, 2, 3, 4, 5];
+const FILE_BYTES: u32 = 100_000;
+
+/// A master with five nearly full chunkservers, which carry out its orders.
+struct Fixture {
+    rig: Rig,
+    heartbeats: u64,
+    /// The grant of each pack's chunk, and the bytes in it.
+    written: BTreeMap<ChunkId, (Grant, u64)>,
+    /// While set, no stripe can be made.
+    refuses_encoding: bool,
+}
+
+impl Fixture {
+    /// Four packs of ten cold files in two stripes. Three files of each pack are deleted.
+    fn with_sparse_stripes() -> Fixture {
+        let config = MasterConfig { cold_least_bytes: 4_096, chunk_bytes: 1 << 20, ..hasty() };
+        let mut rig = Rig::started(MemoryDisk::new(), config);
+        rig.knows = DERIVES;
+        SERVERS.iter().for_each(|n| rig.register(*n, *n));
+        let mut fixture = Fixture { rig, heartbeats: 0, written: BTreeMap::new(), refuses_encoding: false };
+        for pack in 0..4 {
+            let make = |n| Edit::Make {
+                path: format!("/{pack}-{n}"),
+                replace: false,
+                mode: 0o644,
+                modified: None,
+                piece: Some(Piece { at: 0, length: FILE_BYTES, crc: 0 }),
+            };
+            let pack = fixture.write_pack((0..10).map(make).collect());
+            fixture.rig.call(MasterRequest::EndPack { pack }).unwrap();
+        }
+        fixture.rig.set_class("/", Some(StorageClass::Cold), 0);
+        (0..30).for_each(|_| fixture.pass_second());
+        assert_eq!(fixture.encoded_files(), 40);
+        let paths = (0..4).flat_map(|pack| [1, 4, 7].map(|n| format!("/{pack}-{n}")));
+        let entries = paths.map(|path| fixture.rig.delete(&path, false)).collect();
+        fixture.rig.call(MasterRequest::PurgeTrash { entries }).unwrap();
+        (0..10).for_each(|_| fixture.pass_second());
+        fixture
+    }
+
+    /// Puts the pieces of the edits into a new pack, one after the other, and has the edits applied.
+    fn write_pack(&mut self, mut edits: Vec<Edit>) -> FileId {
+        let (pack, grant) = begin_pack(&mut self.rig);
+        let mut length = 0;
+        for piece in edits.iter_mut().filter_map(Edit::piece_mut) {
+            piece.at = length;
+            length += u64::from(piece.length);
+        }
+        self.written.insert(grant.chunk, (grant, length));
+        let Ok(MasterReply::Edited { edits }) = self.rig.call(MasterRequest::Edit { pack, edits }) else {
+            panic!("the edits were rejected")
+        };
+        assert!(!edits.iter().any(|edit| matches!(edit, Edited::Refused(_))), "{edits:?}");
+        pack
+    }
+
+    fn pass_second(&mut self) {
+        for server in SERVERS {
+            self.heartbeats += 1;
+            let volume = VolumeStatus { free_bytes: 1 << 30, ..volumes(server)[0] };
+            self.rig
+                .message(conn(server), heartbeat(self.heartbeats, self.heartbeats - 1, Vec::from([volume])));
+        }
+        self.rig.pass(1_000, &[]);
+        for server in SERVERS {
+            self.rig.orders(server).into_iter().for_each(|order| self.obey(server, order));
+        }
+    }
+
+    fn obey(&mut self, server: u64, order: ToServer) {
+        match order {
+            ToServer::Fence { chunk, .. } => {
+                let (grant, length) = &self.written[&chunk];
+                self.rig.vote(grant, server, prefix(*length));
+            }
+            ToServer::Seal { sealed, .. } => self.rig.sealed_on(server, sealed),
+            ToServer::Confirm { group, sealed } | ToServer::Try { group, sealed, .. } => {
+                let error = self.refuses_encoding.then(|| "not synced".into());
+                self.rig.message(conn(server), FromServer::Checked { group, chunk: sealed.chunk, error });
+            }
+            ToServer::Derive { sealed, .. } | ToServer::Copy { sealed, .. } => {
+                self.rig.copied_to(server, sealed)
+            }
+            ToServer::Drop { chunk, version, .. } => {
+                self.rig.message(conn(server), FromServer::DropDone { chunk, version, dropped: true });
+            }
+            _ => {}
+        }
+    }
+
+    fn encoded_files(&mut self) -> u64 {
+        match self.rig.call(MasterRequest::CheckClass { path: "/".into(), after: None }) {
+            Ok(MasterReply::ClassProgress(progress)) => progress.coded_bytes / u64::from(FILE_BYTES),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Requests a page and moves its extents, leaving the packs open. Returns how many bytes moved, and where to continue.
+    fn compact_page(&mut self, after: Option<PartPlace>) -> (u64, Option<PartPlace>) {
+        let request = self.rig.ask(MasterRequest::ListParts { after, limit: 1_000, dead_percent: 20 });
+        let answer = (0..10).find_map(|_| {
+            self.pass_second();
+            self.rig.answer(request)
+        });
+        let Some(Ok(MasterReply::Parts { parts, next })) = answer else { panic!("{answer:?}") };
+        for pack in parts.chunk_by(|one, next| one.pack_key == next.pack_key) {
+            let edit = |part: &LivePart| Edit::Move {
+                file: part.place.file,
+                offset: part.place.offset,
+                chunk: part.chunk,
+                from: part.at,
+                piece: Piece { at: 0, length: part.length, crc: 0 },
+                keep: false,
+            };
+            self.write_pack(pack.iter().map(edit).collect());
+        }
+        (parts.iter().map(|part| u64::from(part.length)).sum(), next)
+    }
+
+    /// Compacts until the list ends, for at most `pages` pages. Returns how many bytes moved, and where to continue.
+    fn compact(&mut self, mut after: Option<PartPlace>, pages: usize) -> (u64, Option<PartPlace>) {
+        let mut moved = 0;
+        for _ in 0..pages {
+            let (bytes, next) = self.compact_page(after);
+            (moved, after) = (moved + bytes, next);
+            if next.is_none() {
+                break;
+            }
+        }
+        (moved, after)
+    }
+}
+
+#[test]
+fn a_nearly_full_cluster_gets_the_next_stripe_only_when_the_last_one_is_encoded() {
+    let mut fixture = Fixture::with_sparse_stripes();
+    fixture.refuses_encoding = true;
+    let (moved, next) = fixture.compact(None, 15);
+    assert_eq!((moved, next.is_some(), fixture.encoded_files()), (1_400_000, true, 14));
+
+    fixture.refuses_encoding = false;
+    assert_eq!(fixture.compact(next, 40), (1_400_000, None));
+    // `cold_after_ms` is a day, and the files are a minute old.
+    assert_eq!(fixture.encoded_files(), 28);
+    let cold = fixture.rig.status().cold.expect("figures of cold data");
+    assert_eq!((cold.groups, cold.coded_bytes, cold.dead_bytes), (2, 2_800_000, 0));
+}
+
+#[test]
+fn encoded_data_is_not_compacted_while_a_chunkserver_is_away() {
+    let mut fixture = Fixture::with_sparse_stripes();
+    fixture.rig.lose(5);
+    let request = fixture.rig.ask(MasterRequest::ListParts { after: None, limit: 1_000, dead_percent: 20 });
+    fixture.rig.pass(1_000, &[]);
+    assert_eq!(fixture.rig.answer(request), Some(Ok(MasterReply::Parts { parts: Vec::new(), next: None })));
+}
