@@ -59,7 +59,8 @@ fn one_client_writes_new_and_changed_files_into_a_pack_for_each_class() {
         }
     });
     let chunks = directories.map(|directory| cluster.chunks_of(&paths(directory, 0..12)));
-    assert!(chunks.iter().all(|chunks| chunks.len() < 12), "the files are packed: {chunks:?}");
+    // The master seals a chunk when it makes it hot, so only the others are sure to be few.
+    assert!(chunks[..3].iter().all(|chunks| chunks.len() < 12), "the files are packed: {chunks:?}");
     for (index, one) in chunks.iter().enumerate() {
         assert!(chunks[..index].iter().all(|other| one.is_disjoint(other)), "{chunks:?}");
     }
