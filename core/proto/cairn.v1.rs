@@ -936,6 +936,18 @@ pub struct ClassProgress {
     pub bytes: u64,
     #[prost(uint64, tag = "7")]
     pub coded_bytes: u64,
+    /// Bytes that are not erasure-coded, by reason: the file has another class; the chunk is too young; other files or snapshots need its
+    /// replicas; it is shorter than `cold_least_bytes`; too few chunks of similar length are left for a stripe.
+    #[prost(uint64, tag = "60")]
+    pub other_class_bytes: u64,
+    #[prost(uint64, tag = "61")]
+    pub young_bytes: u64,
+    #[prost(uint64, tag = "62")]
+    pub shared_bytes: u64,
+    #[prost(uint64, tag = "63")]
+    pub short_bytes: u64,
+    #[prost(uint64, tag = "64")]
+    pub unmatched_bytes: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListPartsRequest {
@@ -2484,6 +2496,9 @@ pub struct FileStatus {
     /// Nobody appends to it: `growing` only says that its checksum is not known, which is how earlier releases learn that.
     #[prost(bool, tag = "24")]
     pub unsummed: bool,
+    /// Clients put only data with equal keys into one pack. It follows from the storage class; 0 without one.
+    #[prost(uint64, tag = "60")]
+    pub pack_key: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Pack {
@@ -2518,6 +2533,12 @@ pub struct LivePart {
     pub length: u32,
     #[prost(uint32, tag = "6")]
     pub replication: u32,
+    /// The compactor puts only extents with equal keys into one pack.
+    #[prost(uint64, tag = "60")]
+    pub pack_key: u64,
+    /// The next extent belongs to the same new stripe.
+    #[prost(bool, tag = "61")]
+    pub is_continued: bool,
 }
 /// One for each edit, in their order.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2720,6 +2741,28 @@ pub struct ExtentPlan {
     /// If `replicas` is empty: how many replicas on live chunkservers are corrupt.
     #[prost(uint32, tag = "40")]
     pub corrupt: u32,
+    /// Of an erasure-coded chunk, if the reader is not given the other shards of its stripe.
+    #[prost(message, optional, tag = "50")]
+    pub decode: ::core::option::Option<DecodePlan>,
+}
+/// How to have a chunkserver decode an extent whose shard is unavailable.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DecodePlan {
+    /// The stripe's layout and encrypted read tokens, in the encoding of the data plane. The reader passes it on unchanged.
+    #[prost(bytes = "vec", tag = "1")]
+    pub ticket: ::prost::alloc::vec::Vec<u8>,
+    #[prost(message, repeated, tag = "2")]
+    pub decoders: ::prost::alloc::vec::Vec<Decoder>,
+}
+/// A chunkserver that accepts the ticket of a DecodePlan.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Decoder {
+    /// Its token covers the ticket and the extent's byte range.
+    #[prost(message, optional, tag = "1")]
+    pub place: ::core::option::Option<ReplicaPlace>,
+    /// The ticket key, encrypted for this chunkserver.
+    #[prost(bytes = "vec", tag = "2")]
+    pub key: ::prost::alloc::vec::Vec<u8>,
 }
 /// How many data and parity chunks a group has.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2977,6 +3020,9 @@ pub struct ClusterStatus {
     /// Until the master can start the next repair.
     #[prost(uint64, optional, tag = "141")]
     pub next_repair_ms: ::core::option::Option<u64>,
+    /// Chunks that hold files of different storage classes and wait for compaction.
+    #[prost(uint64, tag = "160")]
+    pub mixed_chunks: u64,
 }
 /// Who is let in.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -4,6 +4,7 @@ mod accepted;
 mod appenders;
 mod asking;
 mod classes;
+mod compaction;
 mod deletes;
 mod drain;
 mod folders;
