@@ -936,6 +936,18 @@ pub struct ClassProgress {
     pub bytes: u64,
     #[prost(uint64, tag = "7")]
     pub coded_bytes: u64,
+    /// Bytes that are not erasure-coded, by reason: the file has another class; the chunk is too young; other files or snapshots need its
+    /// replicas; it is shorter than `cold_least_bytes`; too few chunks of similar length are left for a stripe.
+    #[prost(uint64, tag = "60")]
+    pub other_class_bytes: u64,
+    #[prost(uint64, tag = "61")]
+    pub young_bytes: u64,
+    #[prost(uint64, tag = "62")]
+    pub shared_bytes: u64,
+    #[prost(uint64, tag = "63")]
+    pub short_bytes: u64,
+    #[prost(uint64, tag = "64")]
+    pub unmatched_bytes: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListPartsRequest {
@@ -2484,6 +2496,9 @@ pub struct FileStatus {
     /// Nobody appends to it: `growing` only says that its checksum is not known, which is how earlier releases learn that.
     #[prost(bool, tag = "24")]
     pub unsummed: bool,
+    /// Clients put only data with equal keys into one pack. It follows from the storage class; 0 without one.
+    #[prost(uint64, tag = "60")]
+    pub pack_key: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Pack {
@@ -2518,6 +2533,12 @@ pub struct LivePart {
     pub length: u32,
     #[prost(uint32, tag = "6")]
     pub replication: u32,
+    /// The compactor puts only extents with equal keys into one pack.
+    #[prost(uint64, tag = "60")]
+    pub pack_key: u64,
+    /// The next extent belongs to the same new stripe.
+    #[prost(bool, tag = "61")]
+    pub is_continued: bool,
 }
 /// One for each edit, in their order.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2717,6 +2738,31 @@ pub struct ExtentPlan {
     /// Of a chunk that is coded.
     #[prost(message, optional, tag = "7")]
     pub group: ::core::option::Option<GroupPlan>,
+    /// If `replicas` is empty: how many replicas on live chunkservers are corrupt.
+    #[prost(uint32, tag = "40")]
+    pub corrupt: u32,
+    /// Of an erasure-coded chunk, if the reader is not given the other shards of its stripe.
+    #[prost(message, optional, tag = "50")]
+    pub decode: ::core::option::Option<DecodePlan>,
+}
+/// How to have a chunkserver decode an extent whose shard is unavailable.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DecodePlan {
+    /// The stripe's layout and encrypted read tokens, in the encoding of the data plane. The reader passes it on unchanged.
+    #[prost(bytes = "vec", tag = "1")]
+    pub ticket: ::prost::alloc::vec::Vec<u8>,
+    #[prost(message, repeated, tag = "2")]
+    pub decoders: ::prost::alloc::vec::Vec<Decoder>,
+}
+/// A chunkserver that accepts the ticket of a DecodePlan.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Decoder {
+    /// Its token covers the ticket and the extent's byte range.
+    #[prost(message, optional, tag = "1")]
+    pub place: ::core::option::Option<ReplicaPlace>,
+    /// The ticket key, encrypted for this chunkserver.
+    #[prost(bytes = "vec", tag = "2")]
+    pub key: ::prost::alloc::vec::Vec<u8>,
 }
 /// How many data and parity chunks a group has.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2760,7 +2806,7 @@ pub struct Term {
     #[prost(bytes = "vec", tag = "4")]
     pub tokens: ::prost::alloc::vec::Vec<u8>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ColdStatus {
     /// Of new groups; without one, why there are none.
     #[prost(message, optional, tag = "1")]
@@ -2793,6 +2839,50 @@ pub struct ColdStatus {
     /// Lost members that were made again since this master leads.
     #[prost(uint64, tag = "12")]
     pub derived: u64,
+    /// The failures that every stripe survives now, and those that it should survive.
+    #[prost(message, optional, tag = "40")]
+    pub tolerance: ::core::option::Option<FaultTolerance>,
+    #[prost(message, optional, tag = "41")]
+    pub guaranteed: ::core::option::Option<FaultTolerance>,
+    #[prost(message, optional, tag = "42")]
+    pub risk: ::core::option::Option<StripeRisk>,
+    /// The codes of existing stripes.
+    #[prost(message, repeated, tag = "43")]
+    pub codes: ::prost::alloc::vec::Vec<Code>,
+    /// Fault tolerances are still being computed after a change in the cluster.
+    #[prost(bool, tag = "44")]
+    pub assessing: bool,
+}
+/// How many chunkservers, or alternatively racks, can fail at once without data loss.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FaultTolerance {
+    #[prost(uint32, tag = "1")]
+    pub servers: u32,
+    #[prost(uint32, tag = "2")]
+    pub racks: u32,
+}
+/// Stripes that are below their guaranteed fault tolerance.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StripeRisk {
+    #[prost(uint64, tag = "1")]
+    pub stripes: u64,
+    #[prost(uint64, tag = "2")]
+    pub bytes: u64,
+    /// Those that survive too few chunkserver failures, and those that a rack failure would destroy.
+    #[prost(uint64, tag = "3")]
+    pub by_servers: u64,
+    #[prost(uint64, tag = "4")]
+    pub by_rack: u64,
+    /// Examples of failures that would destroy data.
+    #[prost(string, repeated, tag = "5")]
+    pub fatal_servers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "6")]
+    pub fatal_rack: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(bool, tag = "7")]
+    pub is_moving: bool,
+    /// Why the master cannot restore the tolerance.
+    #[prost(string, optional, tag = "8")]
+    pub obstacle: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplicaPlace {
@@ -2924,6 +3014,15 @@ pub struct ClusterStatus {
     pub recalls: ::prost::alloc::vec::Vec<Recall>,
     #[prost(message, optional, tag = "50")]
     pub cold: ::core::option::Option<ColdStatus>,
+    /// Missing chunks that have a corrupt replica on a live chunkserver.
+    #[prost(uint64, tag = "140")]
+    pub corrupt: u64,
+    /// Until the master can start the next repair.
+    #[prost(uint64, optional, tag = "141")]
+    pub next_repair_ms: ::core::option::Option<u64>,
+    /// Chunks that hold files of different storage classes and wait for compaction.
+    #[prost(uint64, tag = "160")]
+    pub mixed_chunks: u64,
 }
 /// Who is let in.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3189,6 +3288,12 @@ pub struct Finding {
     /// What is wrong with it as a member of a group.
     #[prost(enumeration = "GroupProblem", optional, tag = "8")]
     pub in_group: ::core::option::Option<i32>,
+    /// A live chunkserver has a corrupt replica of it.
+    #[prost(bool, tag = "40")]
+    pub corrupt: bool,
+    /// Of its stripe.
+    #[prost(message, optional, tag = "41")]
+    pub tolerance: ::core::option::Option<FaultTolerance>,
 }
 /// What a replica's promises hang on.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3261,6 +3366,16 @@ pub struct LogPosition {
     #[prost(uint64, tag = "3")]
     pub index: u64,
 }
+/// Identifies a history of the cluster across --accept-backup.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Lineage {
+    /// When an operator last ran --accept-backup on this log.
+    #[prost(uint64, optional, tag = "1")]
+    pub accepted: ::core::option::Option<u64>,
+    /// When the last change that a client requested was proposed.
+    #[prost(uint64, tag = "2")]
+    pub changed: u64,
+}
 /// What a chunkserver tells the master.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FromServer {
@@ -3294,6 +3409,9 @@ pub mod from_server {
         /// Where its volumes are, for people.
         #[prost(string, repeated, tag = "10")]
         pub paths: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+        /// The history that `obeyed` belongs to.
+        #[prost(message, optional, tag = "70")]
+        pub lineage: ::core::option::Option<super::Lineage>,
     }
     #[derive(Clone, PartialEq, ::prost::Message)]
     pub struct Heartbeat {
@@ -3476,6 +3594,12 @@ pub mod to_server {
         /// Where all masters of the cluster are, if there are several.
         #[prost(string, repeated, tag = "4")]
         pub masters: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+        /// The history that `position` belongs to.
+        #[prost(message, optional, tag = "70")]
+        pub lineage: ::core::option::Option<super::Lineage>,
+        /// The leader reaches too few chunkservers: the receiver is to send each other master a Register with bit 128 of `knows`, which opens no session.
+        #[prost(bool, tag = "71")]
+        pub probe: bool,
     }
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Fence {

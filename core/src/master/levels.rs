@@ -31,6 +31,10 @@ pub const MOUNTS: u32 = 5;
 pub const JOINED: u32 = 6;
 
 /// The holder of a revoked delegation may replay its queued changes.
+/// Hard links are protected as on Linux. A file with several names gets the most demanding of their storage classes, including the default class.
+/// A user who moves another user's file or directory cannot lower its class. File ids of deleted snapshots are not reused.
+/// A log can skip the chunk ids of a history that was accepted by mistake. Masters report their clock with an accepted history, and understand
+/// the probes of chunkservers.
 pub const SAFETY: u32 = 7;
 
 /// The level of this release.
@@ -44,7 +48,7 @@ pub const fn of(op: u8) -> Option<u32> {
         39..=41 => Some(PACKS),
         42..=50 | 53..=55 | 59..=60 => Some(MOUNTS),
         51 | 56..=58 | 64..=70 | 75..=77 => Some(JOINED),
-        100 => Some(SAFETY),
+        79 | 100 => Some(SAFETY),
         _ => None,
     }
 }

@@ -94,7 +94,7 @@ impl Machine for Master {
             let outcome = self.log.advance(now);
             self.take_log_outcome(now, outcome, fx);
         }
-        if self.chunks.locations.has_touched_groups() {
+        if self.has_stripes_to_assess() {
             self.judge_replicas(now);
         }
     }
@@ -186,6 +186,7 @@ impl Master {
             self.settle_acceptance(now);
             self.compare_servers(now, fx);
             self.compare_media();
+            self.compare_layout(now);
             self.measure_backlog(now);
             let sessions = self.servers.iter().filter_map(|(id, server)| Some((id, server.peer.clone()?)));
             for (peer, keys) in self.access.turn_keys(now, sessions) {
@@ -202,6 +203,7 @@ impl Master {
             }
             self.start_checkpoint(now, fx);
             self.step_questions(now, fx);
+            self.step_compaction(now, fx);
             if is_trusted {
                 self.step_growing(now, fx);
             }
@@ -214,7 +216,10 @@ impl Master {
                 self.note_media(now);
                 self.step_walk(now);
                 self.step_snapshots(now, fx);
-                self.make_room(now, fx);
+                // Giving up the trash frees no space while replicas are held.
+                if !self.holds_older_replicas(now) {
+                    self.make_room(now, fx);
+                }
                 self.step_drops(now, fx);
                 self.tell_time(now);
                 self.forget_absent(now, fx);
@@ -364,6 +369,9 @@ impl Master {
     /// Applies a durable command, tells the volatile side, and answers.
     pub(super) fn apply(&mut self, now: Time, proposal: Proposal, fx: &mut Fx) {
         let Proposal { command, asked, one_by_one } = proposal;
+        if let Change::Edit { identity, pack, edits, .. } = &command.change {
+            self.note_edits(now, identity, *pack, edits);
+        }
         let mut applied = self.catalog.apply(&command);
         if let Some(all) = one_by_one {
             applied.reply = self.all_deleted(asked, &all);
@@ -375,6 +383,7 @@ impl Master {
         }
         match command.change {
             Change::Start {} => self.on_started(now, fx),
+            Change::SkipChunkIds { .. } => self.on_ids_skipped(now, fx),
             Change::Accept { .. } if !self.group.adopts => self.leap_behind_outranked(now),
             Change::Accept { .. } => {
                 let text = format!(
@@ -383,9 +392,6 @@ impl Master {
                 );
                 fx.note(Level::Info, text);
                 self.on_shutdown(now, fx);
-            }
-            Change::Chmod { path, .. } | Change::Chown { path, .. } if applied.reply.is_ok() => {
-                self.on_rights_changed(now, &path, fx);
             }
             Change::DropReplicas { drops } => self.chunks.drops.on_ordered(drops),
             Change::SealChunk { chunk, .. } | Change::SealTail { chunk, .. } => {
@@ -429,8 +435,10 @@ impl Master {
             Event::LoansWanted(holders) => drop(self.recall_loans(now, holders, "somebody", fx)),
             Event::ClassSet(id) => {
                 self.chunks.walk.begin_at(id);
+                self.surveyor.on_class_set(self.catalog.next_chunk());
                 self.chunks.mover.begin();
             }
+            Event::PermissionsChanged(id) => self.on_permissions_changed(now, id, fx),
             Event::GroupEnded(group) => self.chunks.locations.touch_group(group),
             Event::GoalsSet(chunks) => {
                 self.chunks.coder.round.on_change();
@@ -443,7 +451,7 @@ impl Master {
                     }
                 }
             }
-            Event::Drain(server, draining) => self.on_drain(server, draining, fx),
+            Event::Drain(server, draining) => self.on_drain(now, server, draining, fx),
             Event::Revoked(name) => self.on_revoked(now, &name, fx),
         }
     }
@@ -487,10 +495,13 @@ impl Master {
         self.clients.packs = self.catalog.packs().map(|pack| (pack, now)).collect();
         self.clients.recalls.clear();
         self.clients.availability = Availability::new(now);
+        // The previous leader may have stopped between a change of permissions and the seal that enforces it.
+        self.recheck_tails();
         fx.note(
             Level::Info,
             format!("serving {} from log record {} on", self.catalog.cluster(), self.catalog.applied()),
         );
+        self.announce_hold(now, fx);
         for registration in core::mem::take(&mut self.early) {
             self.on_register(now, registration, fx);
         }
@@ -547,6 +558,7 @@ impl Master {
             self.fill_addresses(grant);
             self.access.sign_grant(grant);
         }
+        result.iter_mut().for_each(|reply| self.catalog.fill_pack_keys(reply));
         result
     }
 }

@@ -358,6 +358,10 @@ pub struct FileStatus {
     /// How many names lead to it: none if it was deleted while somebody had it open. 0 also from masters of earlier releases.
     #[serde(skip)]
     pub names: u32,
+    /// Selects the pack for data that is written to this file, or to a new file in this directory.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub pack_key: super::PackKey,
 }
 
 impl FileStatus {
@@ -574,6 +578,22 @@ pub struct ExtentPlan {
     pub replicas: Vec<ReplicaPlace>,
     /// Of a chunk that is coded.
     pub group: Option<Box<GroupPlan>>,
+    /// Of an erasure-coded chunk, if the reader is not given the other shards of its stripe.
+    pub decode: Option<Box<super::DecodePlan>>,
+    /// If `replicas` is empty: how many replicas on live chunkservers are corrupt.
+    pub corrupt: u8,
+}
+
+impl ExtentPlan {
+    /// The error of a failed read if the chunk is corrupt, so that the user does not look for absent chunkservers.
+    pub fn corruption(&self) -> Option<crate::error::ClientError> {
+        (self.corrupt > 0).then(|| crate::error::ClientError::Unreadable {
+            chunk: self.chunk.chunk,
+            tried: self.corrupt.into(),
+            last: "the chunk is corrupt (damaged on disk), and too few intact copies or shards are available to rebuild it; see `cairn fsck`"
+                .into(),
+        })
+    }
 }
 
 /// A replica and how to reach it.

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::Role;
 use crate::id::{Address, ChunkId, ClusterId, ServerId, VolumeId};
-use crate::message::{ColdStatus, GroupPlan, GroupProblem, StorageClass};
+use crate::message::{ColdStatus, FaultTolerance, GroupPlan, GroupProblem, StorageClass};
 use crate::time::UnixMs;
 
 /// The cluster's state, in figures.
@@ -77,6 +77,8 @@ pub struct ClusterStatus {
     pub backlog: Vec<Backlog>,
     /// How often this master was asked to clean by members who may not do it themselves.
     pub cleanings_asked: u64,
+    /// Chunks that hold files of different storage classes and wait for compaction to separate them.
+    pub mixed_chunks: u64,
     /// Chunks that are on their way to disks where they are kept better.
     pub moves: u64,
     /// Bytes that are still to move from disks that are much fuller than others.
@@ -101,6 +103,10 @@ pub struct ClusterStatus {
     pub cold: Option<Box<ColdStatus>>,
     /// Who waits for directories that mounts have on loan.
     pub recalls: Vec<super::Recall>,
+    /// Missing chunks that have a corrupt replica on a live chunkserver. A lower bound if there are very many.
+    pub corrupt: u64,
+    /// Milliseconds until the master can start the next repair. `None` if there is nothing that it can repair, and from older masters.
+    pub next_repair_ms: Option<u64>,
 }
 
 impl ClusterStatus {
@@ -387,6 +393,10 @@ pub struct Finding {
     pub lacks_racks: u8,
     /// What is wrong with it as a member of a group: [`Problem::UnderReplicated`], too.
     pub in_group: Option<GroupProblem>,
+    /// Whether a live chunkserver has a corrupt replica of it.
+    pub corrupt: bool,
+    /// The fault tolerance of its stripe, if it is in one.
+    pub tolerance: Option<FaultTolerance>,
 }
 
 /// What can be wrong with a chunk.

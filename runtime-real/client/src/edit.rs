@@ -1,6 +1,7 @@
 //! Files that are changed in place: bytes written anywhere, cut and added.
 
 mod ahead;
+mod failed_reads;
 mod holes;
 mod mounted;
 mod recent;
@@ -18,10 +19,11 @@ use bytes::Bytes;
 use cairn_core::client::{Caller, ClientRequest, FileEdit};
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::FileId;
-use cairn_core::message::{FileKind, FileStatus, MasterRequest};
+use cairn_core::message::{FileKind, FileStatus, MasterRequest, PackKey};
 use cairn_core::mount::WriteBuffer;
 use tokio::sync::Mutex;
 
+use self::failed_reads::MIN_RETRY_TIMEOUT;
 use super::options::Options;
 use super::{Cluster, FileReader, Result};
 
@@ -117,6 +119,7 @@ impl File {
         };
         let state = State {
             stored: (status.id, status.length),
+            pack_key: status.pack_key,
             stamp: None,
             looked: Instant::now(),
             held: WriteBuffer::default(),
@@ -164,6 +167,8 @@ pub struct File {
 struct State {
     /// The file's content and length, as far as is known, without what is held.
     stored: (FileId, u64),
+    /// Follows from the file's storage class when it was last looked at.
+    pack_key: PackKey,
     /// When that was written, if through this `File`.
     stamp: Option<SystemTime>,
     looked: Instant,
@@ -336,12 +341,14 @@ impl File {
         let status = self.cluster.file_status(MasterRequest::StatFile { file: self.node }).await?;
         let mut state = self.state();
         state.hear(before, (status.id, status.length));
+        state.pack_key = status.pack_key;
         Ok(state.stored)
     }
 
     async fn read_stored(&self, offset: u64, length: usize) -> Result<Bytes> {
         let (mut tries, mut turn) = (0, None);
         loop {
+            let began = Instant::now();
             let read = match self.reader(tries > 0).await {
                 Ok(reader) => self.read_on(&reader, offset, length).await,
                 Err(error @ ClientError::Timeout(_)) => return Err(error),
@@ -349,7 +356,15 @@ impl File {
             };
             match read {
                 // Its content was changed meanwhile.
-                Err(_) if tries < TRIES => tries += 1,
+                Err(ClientError::Stale(_) | ClientError::Master(MasterError::NotFound(_)))
+                    if tries < TRIES =>
+                {
+                    tries += 1
+                }
+                // An attempt that has waited for the cluster is not repeated, which would multiply the timeout.
+                Err(_) if tries < TRIES && began.elapsed() < MIN_RETRY_TIMEOUT.min(self.timeout()) => {
+                    tries += 1
+                }
                 read => return read,
             }
             if turn.is_none() {
@@ -357,6 +372,11 @@ impl File {
                 turn = Some(self.turn.lock().await);
             }
         }
+    }
+
+    /// The time after which an operation without progress fails.
+    fn timeout(&self) -> Duration {
+        Duration::from_millis(self.cluster.tuning().operation_deadline_ms)
     }
 
     /// What reads the present content.

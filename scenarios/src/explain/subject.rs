@@ -183,6 +183,7 @@ impl Walk {
             ClientRequest::Write { handle, .. }
             | ClientRequest::Close { handle }
             | ClientRequest::Abort { handle }
+            | ClientRequest::SetPackKey { handle, .. }
             | ClientRequest::Append { handle, .. }
             | ClientRequest::Flush { handle }
             | ClientRequest::Follow { handle, .. }
@@ -275,6 +276,13 @@ impl Walk {
                 ReadMessage::Request { read, chunk, .. } | ReadMessage::Next { read, chunk, .. },
             ) => {
                 let about = self.about_chunk(*chunk);
+                if let (Some(from), Some(to)) = (from, to) {
+                    self.reads.insert((from, to, *read), about);
+                }
+                about
+            }
+            Message::Read(ReadMessage::Decode { read, ticket, .. }) => {
+                let about = self.about_chunk(ticket.wanted_shard().chunk);
                 if let (Some(from), Some(to)) = (from, to) {
                     self.reads.insert((from, to, *read), about);
                 }

@@ -2,8 +2,10 @@
 
 mod counterexamples;
 mod damage;
+mod degraded;
 mod failover;
 mod limits;
+mod links;
 mod logs;
 mod lonely;
 mod marks;
@@ -12,6 +14,7 @@ mod memory;
 mod puppet;
 mod restart;
 mod slow;
+mod split_brain;
 mod stage;
 
 use std::collections::BTreeMap;

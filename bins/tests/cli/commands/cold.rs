@@ -10,11 +10,11 @@ fn on_disks(cluster: &Daemons, servers: impl IntoIterator<Item = usize>) -> usiz
     files.map(|file| file.len() as usize / MIB).sum()
 }
 
-fn chunks(cluster: &Daemons, path: &str) -> Vec<Value> {
+pub(super) fn chunks(cluster: &Daemons, path: &str) -> Vec<Value> {
     cluster.json(&["stat", path])["chunks"].as_array().unwrap().clone()
 }
 
-fn holder(cluster: &Daemons, chunk: &Value) -> usize {
+pub(super) fn holder(cluster: &Daemons, chunk: &Value) -> usize {
     cluster.servers.iter().position(|server| chunk["replicas"][0]["address"] == server.address()).unwrap()
 }
 
@@ -82,7 +82,7 @@ fn members_read_cold_files_without_a_server_and_a_drain_says_what_it_takes() {
     cluster.put("/f", &bytes);
     cluster.cairn(&["class", "set", "cold", "--wait", "--timeout", "90", "/f"]).ok();
 
-    // Long before a server is dead, root adds chunks up, and for others they are computed again.
+    // Long before a server is dead, root's client decodes, and a chunkserver decodes for other users.
     let away = holder(&cluster, &chunks(&cluster, "/f")[1]);
     cluster.servers[away].kill();
     assert!(cluster.cairn(&["--timeout", "30", "cat", "/f"]).bytes() == bytes);
@@ -100,6 +100,33 @@ fn members_read_cold_files_without_a_server_and_a_drain_says_what_it_takes() {
     cluster.servers[..2].iter_mut().for_each(|server| server.kill());
     until("three replicas, and no parity", || on_disks(&cluster, 2..5) == 6);
     cluster.assert_has("/f", &bytes);
+}
+
+#[test]
+fn corrupt_shards_are_not_blamed_on_absent_chunkservers() {
+    let cluster = Daemons::start(5);
+    cluster.put("/f", &noise(4, 2 * MIB));
+    cluster.cairn(&["class", "set", "cold", "--wait", "--timeout", "90", "/f"]).ok();
+    until("one copy of each shard", || on_disks(&cluster, 0..5) == 4);
+    says(&cluster.cairn(&["class", "list"]).ok(), "survives the loss of any 2 chunkservers");
+    assert_eq!(cluster.json(&["status"])["cold"]["tolerance"]["servers"], 2);
+
+    let list = |dir| fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    let volumes = (1..=5).map(|server| cluster.data(&format!("cs{server}")).join("chunks"));
+    for path in volumes.flat_map(list).flat_map(list) {
+        let mut bytes = fs::read(&path).unwrap();
+        if bytes.len() >= MIB {
+            bytes[0] ^= 1;
+            fs::write(&path, bytes).unwrap();
+        }
+    }
+    until("the reader is told", || {
+        cluster.cairn(&["--timeout", "2", "cat", "/f"]).err.contains("chunk is corrupt")
+    });
+    cluster.wait_for("the loss is known", |status| status["health"] == "missing");
+    let status = cluster.cairn(&["status"]).ok();
+    assert!(status.contains("are corrupt") && !status.contains("chunkservers back"), "{status}");
+    says(&cluster.cairn(&["fsck"]).text(), "(corrupt)");
 }
 
 #[test]

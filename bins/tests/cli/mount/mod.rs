@@ -1,10 +1,12 @@
 //! A cluster as a directory of this machine. Where nobody may mount, there is nothing to try.
 
 mod bytes;
+mod classes;
 mod directories;
 mod durability;
 mod loans;
 mod processes;
+mod timeouts;
 mod writes;
 
 use std::os::fd::AsRawFd;

@@ -554,6 +554,8 @@ impl Cluster {
                     chunk: sealed,
                     replicas: (1..=SERVERS).map(place).collect(),
                     group: None,
+                    corrupt: 0,
+                    decode: None,
                 });
             }
             at += sealed.length;

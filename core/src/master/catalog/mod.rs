@@ -1,5 +1,5 @@
 //! The catalog: all that is logged, from names, files and chunks to snapshots, locks and members. Changed only by applying log commands, so that every
-//! master that applies the same log has the same catalog. Design: `docs/design/catalog.md`.
+//! master that applies the same log has the same catalog. Design: `docs/internals/catalog.md`.
 
 mod apply;
 mod changes;
@@ -22,6 +22,7 @@ mod servers;
 mod snapshots;
 mod xattrs;
 
+pub(super) use classes::packing::{Requirement, SharedDemand};
 pub(super) use classes::{Wish, if_held};
 pub use files::chunks::{Chunk, ChunkState, OpenChunk, Owner};
 pub(super) use files::groups::parity_of;
@@ -95,6 +96,8 @@ pub enum Event {
     LoansWanted(BTreeSet<FileId>),
     /// A file or directory has another storage class.
     ClassSet(FileId),
+    /// The mode, owner or group of a file with an open tail has changed, or that of a directory that may be above such a file.
+    PermissionsChanged(FileId),
     /// Chunks are to be kept in another way.
     GoalsSet(Vec<ChunkId>),
     /// A group is no more.
@@ -191,6 +194,8 @@ pub struct Catalog {
     memory_only: bool,
     /// See [`Catalog::is_newly_accepted`]. A checkpoint does not have it.
     newly_accepted: bool,
+    /// See [`Catalog::lineage`]. A checkpoint does not store it: the time of the checkpoint's last record stands in for it.
+    last_client_change: UnixMs,
 }
 
 impl Catalog {
@@ -294,7 +299,7 @@ impl Catalog {
         if !self.revoked.is_empty() {
             self.revoked.hash(&mut hasher);
         }
-        if self.classes.is_used() {
+        if self.classes.is_used() || !self.classes.floors.is_empty() {
             self.classes.hash(&mut hasher);
         }
         if !self.snapshots.is_empty() {

@@ -5,6 +5,8 @@
 
 pub(super) mod drain;
 mod pace;
+mod reach;
+pub(super) mod rivals;
 pub(super) mod sessions;
 pub(super) mod witnesses;
 
@@ -14,11 +16,14 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use self::pace::Tempo;
+use self::reach::Demand;
 use crate::id::{
     Address, BootId, ChunkId, ClusterId, Durability, Peer, ProcessId, ServerId, SessionId, VolumeId,
 };
 use crate::master::machine::Fx;
-use crate::message::{LogPosition, Medium, Member, Pace, ToServer, Traffic, VolumeCondition, VolumeStatus};
+use crate::message::{
+    Lineage, LogPosition, Medium, Member, Pace, ToServer, Traffic, VolumeCondition, VolumeStatus,
+};
 use crate::reached;
 use crate::time::{Span, Time};
 
@@ -35,11 +40,15 @@ pub(super) struct Registration {
     pub(super) volumes: Vec<VolumeStatus>,
     /// How far the log was of the master that it obeyed last.
     pub(super) obeyed: Option<LogPosition>,
+    /// The history that `obeyed` belongs to.
+    pub(super) lineage: Option<Lineage>,
     /// Whether it says when it has written down whom it obeys.
     pub(super) confirms: bool,
     pub(super) checks_windows: bool,
     /// Whether it can add chunks up.
     pub(super) derives: bool,
+    /// Whether it decodes for readers.
+    pub(super) decodes: bool,
     /// Where its volumes are.
     pub(super) paths: Vec<String>,
 }
@@ -60,6 +69,8 @@ pub(super) struct Server {
     pub(super) checks_windows: bool,
     /// Whether it can add chunks up.
     pub(super) derives: bool,
+    /// Whether it decodes for readers.
+    pub(super) decodes: bool,
     /// Where they are.
     pub(super) paths: Vec<String>,
     /// What was taken off their free bytes since they were told.
@@ -169,6 +180,7 @@ pub(super) struct Servers {
     contenders: BTreeMap<ServerId, Registration>,
     epoch: u32,
     sessions: u32,
+    demand: Demand,
 }
 
 impl Servers {
@@ -263,6 +275,7 @@ impl Servers {
             confirms: asked.confirms,
             checks_windows: asked.checks_windows,
             derives: asked.derives,
+            decodes: asked.decodes,
             paths: asked.paths,
             reserved: BTreeMap::new(),
             told_before: ChunkId(0),
@@ -472,9 +485,11 @@ pub(super) mod tests {
             rack: "rack".to_string(),
             volumes: Vec::new(),
             obeyed: None,
+            lineage: None,
             confirms: true,
             checks_windows: true,
             derives: true,
+            decodes: true,
             paths: Vec::new(),
         }
     }

@@ -14,8 +14,8 @@ use crate::master::expected;
 use crate::master::levels;
 use crate::master::machine::{Fx, Phase, audit};
 use crate::message::{
-    CHECKS_WINDOWS, CONFIRMS_RUNS, DERIVES, DropReason, FromServer, ReplicaReport, ReplicaState, ToServer,
-    VolumeStatus,
+    CHECKS_WINDOWS, CONFIRMS_RUNS, DECODES, DERIVES, DropReason, FromServer, PROBES, ReplicaReport, ReplicaState,
+    ToServer, VolumeStatus,
 };
 use crate::reached;
 use crate::time::{Span, Time};
@@ -45,8 +45,12 @@ impl Master {
             obeyed,
             knows,
             paths,
+            lineage,
         } = message
         {
+            if knows & PROBES != 0 {
+                return self.on_probe(now, from, server, cluster, fx);
+            }
             let confirms = knows & CONFIRMS_RUNS != 0;
             let peer = from;
             let asked = Registration {
@@ -59,9 +63,11 @@ impl Master {
                 rack,
                 volumes,
                 obeyed,
+                lineage,
                 confirms,
                 checks_windows: knows & CHECKS_WINDOWS != 0,
                 derives: knows & DERIVES != 0,
+                decodes: knows & DECODES != 0,
                 paths: paths.into_iter().take(MAX_PATHS).collect(),
             };
             return self.on_register(now, asked, fx);
@@ -141,7 +147,9 @@ impl Master {
         {
             // It tries the next master.
             if asked.cluster == Some(self.catalog.cluster()) && self.catalog.has_masters() {
-                return self.group.hear_caller(asked.peer, asked.server, asked.obeyed);
+                let is_returning = self.comes_from_mistaken_history(now, &asked);
+                let obeyed = if is_returning { self.catalog.position() } else { asked.obeyed };
+                return self.group.hear_caller(asked.peer, asked.server, obeyed);
             }
             return self.hang_up(asked.peer, fx);
         }
@@ -157,7 +165,7 @@ impl Master {
             return fx.send(asked.peer, ToServer::Declined { reason });
         }
         if asked.cluster == Some(self.log.cluster())
-            && let Some(reason) = self.hear_witness(now, (asked.server, &asked.address), asked.obeyed, fx)
+            && let Some(reason) = self.check_history(now, &asked, fx)
         {
             return fx.send(asked.peer, ToServer::Declined { reason });
         }
@@ -200,6 +208,7 @@ impl Master {
                 self.chunks.locations.set_volumes(server, &asked.volumes);
                 self.forget_gone_servers(fx);
                 self.compare_media();
+                self.compare_layout(now);
                 fx.note(Level::Info, format!("{server} at {} registered as {session}", asked.address));
                 fx.send(
                     asked.peer.clone(),
@@ -289,13 +298,16 @@ impl Master {
         // Who has what this log does not know must not take it for the right one.
         let is_trusted = self.chunks.locations.has_told_all(server)
             && self.witnesses.outdated().is_none()
+            && !self.awaits_skipped_ids(server)
             && self.group.objector(self.view(now)).is_none();
         let position = if is_trusted { self.catalog.position() } else { None };
         if position.is_some() {
             self.group.on_told(now, server, sequence);
         }
         let (lease_ms, masters) = (self.config.lease_ms, self.master_addresses());
-        fx.send(from, ToServer::HeartbeatAck { sequence, lease_ms, position, masters });
+        let lineage = position.map(|_| self.catalog.lineage());
+        let probe = self.group.wants_probes(self.view(now));
+        fx.send(from, ToServer::HeartbeatAck { sequence, lease_ms, position, masters, lineage, probe });
     }
 
     /// A server that was taken for dead speaks on its old connection.
@@ -333,7 +345,7 @@ impl Master {
             self.take_vote_back(server, chunk);
         }
         if !self.catalog.gave_out(chunk) {
-            if chunk >= self.catalog.next_chunk() {
+            if chunk >= self.catalog.next_chunk() && !self.skip_if_of_mistaken_history(now, server, chunk) {
                 self.hear_of_later(now, server, chunk, fx);
             }
             return;
@@ -353,6 +365,9 @@ impl Master {
             None if replica.state == ReplicaState::Sealed || replica.version > entry.version => {
                 if self.is_accepted(chunk) {
                     return self.take_seal_over(now, chunk, fx);
+                }
+                if self.skip_if_of_mistaken_history(now, server, chunk) {
+                    return;
                 }
                 let what = format!("{chunk} {:?} at {}", replica.state, replica.version);
                 self.hear_of_unknown(server, &what, fx);

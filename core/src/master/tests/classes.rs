@@ -1,6 +1,7 @@
 //! What replicas are on, how many a class wants, and disks of which some are full.
 
 mod groups;
+mod tolerance;
 
 use super::space::file;
 use super::*;
@@ -123,6 +124,22 @@ fn a_class_with_more_replicas_than_servers_is_refused() {
     set(&mut rig, 4).unwrap();
     rig.call(MasterRequest::Drain { server: ServerId(4), draining: true }).unwrap();
     assert!(format!("{:?}", set(&mut rig, 4)).contains("at most 3 are possible"));
+}
+
+#[test]
+fn class_with_one_replica_per_server_is_accepted_while_a_server_is_down() {
+    let mut rig = Rig::with_servers(3);
+    rig.lose(3);
+    rig.pass(rig.master.config.dead_after_ms + 1_000, &[1, 2]);
+    let Ok(MasterReply::Cluster(status)) = rig.call(MasterRequest::ClusterStatus) else {
+        panic!("no status")
+    };
+    assert_eq!(status.servers.iter().filter(|server| server.live).count(), 2);
+    let mut set = |replicas| {
+        rig.call(MasterRequest::SetClass { path: "/".into(), class: Some(StorageClass::Standard), replicas })
+    };
+    set(3).unwrap();
+    assert!(matches!(set(4), Err(MasterError::InvalidArgument(_))));
 }
 
 #[test]

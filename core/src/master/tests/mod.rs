@@ -1,8 +1,10 @@
 //! Stories of one master, with a disk in memory that completes in order and chunkservers played by hand.
 
 mod accepted;
+mod appenders;
 mod asking;
 mod classes;
+mod compaction;
 mod deletes;
 mod drain;
 mod folders;

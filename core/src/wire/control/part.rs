@@ -8,13 +8,14 @@ use crate::id::{Durability, Incarnation};
 use crate::message::{
     AccessStatus, Backlog, Changed, Chore, ChunkUser, ChunkUsers, ClassProgress, ClassStatus, ClusterStatus,
     ColdStatus, Deletion, DiffPlace, Difference, DifferenceKind, DropReason, Edit, Edited, ExtentPlan,
-    FileKind, FilePlan, FileStatus, FileToDelete, Finding, Grant, GroupMember, GroupPlan, GroupProblem,
-    Invitation, Keeping, LentChange, LivePart, Loan, Lock, LockKind, LockPlace, LogPosition, MasterStatus,
-    Medium, Member, MemberStatus, Numbers, Pace, Pack, PartPlace, Period, PeriodKind, Piece, Problem, Recall,
-    Replaces, ReplicaPlace, ReplicaReport, ReplicaState, Schedule, ScheduleStatus, SealedChunk, ServerStatus,
-    SnapshotStatus, Step, StorageClass, StorageOptions, Stranger, Stray, Term, Traffic, TrashEntry, UserKind,
-    VolumeCondition, VolumeStatus, Vote, WriterMark, Xattr,
+    FaultTolerance, FileKind, FilePlan, FileStatus, FileToDelete, Finding, Grant, GroupMember, GroupPlan,
+    GroupProblem, Invitation, Keeping, LentChange, Lineage, LivePart, Loan, Lock, LockKind, LockPlace, LogPosition,
+    MasterStatus, Medium, Member, MemberStatus, Numbers, Pace, Pack, PartPlace, Period, PeriodKind, Piece,
+    Problem, Recall, Replaces, ReplicaPlace, ReplicaReport, ReplicaState, Schedule, ScheduleStatus,
+    SealedChunk, ServerStatus, SnapshotStatus, Step, StorageClass, StorageOptions, Stranger, Stray,
+    StripeRisk, Term, Traffic, TrashEntry, UserKind, VolumeCondition, VolumeStatus, Vote, WriterMark, Xattr,
 };
+use crate::message::{DecodePlan, Decoder};
 use crate::wire::{proto, shape};
 
 plain_enum!(Durability = proto::Durability { Sync, Async });
@@ -39,7 +40,7 @@ plain_enum!(Role = proto::MemberRole { User, Server, Master });
 record!(StorageOptions = proto::StorageOptions { replication, quorum, chunk_bytes, durability });
 record!(FileStatus = proto::FileStatus {
     path, id, directory, length, mode, owner, group, modified, replication, chunk_bytes, extents, crc,
-    growing, unsummed, notes, node, kind, changed, names
+    growing, unsummed, notes, node, kind, changed, names, pack_key
 } max 10_000 as grows_if_unsummed, grows_unless_unsummed);
 
 /// Earlier releases take every checksum for known unless the file grows.
@@ -54,7 +55,9 @@ fn grows_unless_unsummed(status: proto::FileStatus) -> proto::FileStatus {
 record!(TrashEntry = proto::TrashEntry { id, path, deleted, expires, directory, by, bytes } max 10_000);
 record!(FileToDelete = proto::FileToDelete { path, only });
 record!(PartPlace = proto::PartPlace { file, offset });
-record!(LivePart = proto::LivePart { place, content, chunk, at, length, replication });
+record!(
+    LivePart = proto::LivePart { place, content, chunk, at, length, replication, pack_key, is_continued }
+);
 record!(Piece = proto::Piece { at, length, crc });
 record!(Pack = proto::Pack { file, chunk_bytes, alone });
 // As many as there are of the shortest names in `Xattr::MAX_ALL`, and some more.
@@ -65,7 +68,22 @@ record!(SnapshotStatus = proto::SnapshotStatus { path, name, at, by_schedule, fr
 record!(Period = proto::Period { kind, number });
 record!(Difference = proto::Difference { kind, path, from });
 record!(DiffPlace = proto::DiffPlace { diff, line });
-record!(ClassProgress = proto::ClassProgress { pending, in_memory, missing, held, bytes, coded_bytes, next });
+record!(
+    ClassProgress = proto::ClassProgress {
+        pending,
+        in_memory,
+        missing,
+        held,
+        bytes,
+        coded_bytes,
+        next,
+        other_class_bytes,
+        young_bytes,
+        shared_bytes,
+        short_bytes,
+        unmatched_bytes
+    }
+);
 record!(Keeping = proto::Keeping { class, replicas });
 record!(ClassStatus = proto::ClassStatus { from, keeping, cold_after_ms } max 100_000 as without_cold, with_cold);
 
@@ -103,7 +121,25 @@ record!(
         coded_bytes,
         saved_bytes,
         parity_bytes,
-        dead_bytes
+        dead_bytes,
+        tolerance,
+        guaranteed,
+        risk,
+        codes,
+        assessing
+    }
+);
+record!(FaultTolerance = proto::FaultTolerance { servers, racks });
+record!(
+    StripeRisk = proto::StripeRisk {
+        stripes,
+        bytes,
+        by_servers,
+        by_rack,
+        fatal_servers,
+        fatal_rack,
+        is_moving,
+        obstacle
     }
 );
 record!(Lock = proto::Lock { owner, process, kind, place });
@@ -123,9 +159,11 @@ record!(ChunkUsers = proto::Users { length, replicas, needed, users, count, grou
 record!(Stray = proto::Stray { chunk, server, volume, length } max 100_000);
 record!(FilePlan = proto::FilePlan { file, length, extents, tail });
 record!(WriterMark = proto::WriterMark { writer, number, end } max 10_000);
-record!(ExtentPlan = proto::ExtentPlan { index, file_offset, chunk_offset, length, chunk, replicas, group }
+record!(ExtentPlan = proto::ExtentPlan { index, file_offset, chunk_offset, length, chunk, replicas, group, corrupt, decode }
     max 10_000 if shape::extent);
 record!(ReplicaPlace = proto::ReplicaPlace { server, address, rack, token, slow, medium });
+record!(DecodePlan = proto::DecodePlan { ticket, decoders });
+record!(Decoder = proto::Decoder { place, key });
 record!(TokenKey = proto::TokenKey { number, secret, left_ms } max 64);
 record!(
     ClusterStatus = proto::ClusterStatus {
@@ -141,6 +179,7 @@ record!(
         over_replicated,
         backlog,
         cleanings_asked,
+        mixed_chunks,
         repairs,
         uploads,
         log_index,
@@ -171,7 +210,9 @@ record!(
         snapshot_trouble_since,
         few_racks,
         cold,
-        recalls
+        recalls,
+        corrupt,
+        next_repair_ms
     }
 );
 record!(ServerStatus = proto::ServerStatus {
@@ -197,8 +238,9 @@ record!(
         medium
     }
 );
-record!(Finding = proto::Finding { chunk, path, problem, good, goal, class, lacks_racks, in_group } max 10_000);
+record!(Finding = proto::Finding { chunk, path, problem, good, goal, class, lacks_racks, in_group, corrupt, tolerance } max 10_000);
 record!(LogPosition = proto::LogPosition { run, began, index });
+record!(Lineage = proto::Lineage { accepted, changed });
 record!(Incarnation = proto::Incarnation { volume, boot, process });
 record!(ReplicaReport = proto::ReplicaReport { chunk, volume, version, length, crc, state } max 100_000);
 

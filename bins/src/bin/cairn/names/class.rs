@@ -12,7 +12,7 @@ use runtime_real::config::as_time;
 use runtime_real::status::{Health, cold_json, health};
 use serde_json::{Value, json};
 
-use super::join;
+use super::{class_fallback, join};
 use crate::args::{ClassArg, ClassCommand};
 use crate::copy::results::each;
 use crate::operate::cold;
@@ -64,9 +64,15 @@ pub(crate) async fn class(
             if let Some(medium) = medium_of(class) {
                 out.note(&format!("`{}` is {}", class.name(), about(&cluster.status().await?, medium)))?;
             }
+            note_missing_servers(cluster, out, replicas).await?;
             let until = timeout.map(|timeout| Instant::now() + timeout);
             for path in paths.all.iter().filter(|_| wait) {
-                settle(cluster, out, path, until).await?;
+                match settle(cluster, out, path, until).await {
+                    Err(error) if class_fallback::is_unsupported(&error) => {
+                        return class_fallback::wait_for_cluster(cluster, timeout).await;
+                    }
+                    result => result?,
+                }
             }
             Ok(())
         }
@@ -91,6 +97,8 @@ pub(crate) async fn class(
                     let all = follow(cluster, path, async |_| Ok(true)).await?;
                     text.push_str(&format!(": {} coded", share(all.coded_bytes, all.bytes)));
                     (value["bytes"], value["coded_bytes"]) = (all.bytes.into(), all.coded_bytes.into());
+                    value["not_encoded_bytes"] =
+                        reasons(&all).into_iter().map(|(key, bytes, _)| (key, bytes)).collect();
                 }
                 out.result(&text, &value)
             };
@@ -98,6 +106,20 @@ pub(crate) async fn class(
         }
         ClassCommand::List => list(cluster, out).await,
     }
+}
+
+/// Tells the user if too few chunkservers are live for the replicas that were just requested.
+async fn note_missing_servers(cluster: &Cluster, out: Output, replicas: u8) -> Result<()> {
+    if replicas == 0 {
+        return Ok(());
+    }
+    let live = cluster.status().await?.servers.iter().filter(|server| server.live).count();
+    if live >= usize::from(replicas) {
+        return Ok(());
+    }
+    out.note(&format!(
+        "the class asks for {replicas} replicas, but only {live} chunkservers are live; it takes full effect when the others are back"
+    ))
 }
 
 /// `1.2 of 3.4 TiB`.
@@ -150,25 +172,57 @@ async fn follow(
             continue;
         }
         (after, all.missing, all.held) = (page.next, all.missing + page.missing, all.held + page.held);
-        all.bytes = all.bytes.saturating_add(page.bytes);
-        all.coded_bytes = all.coded_bytes.saturating_add(page.coded_bytes);
+        for (sum, bytes) in [
+            (&mut all.bytes, page.bytes),
+            (&mut all.coded_bytes, page.coded_bytes),
+            (&mut all.other_class_bytes, page.other_class_bytes),
+            (&mut all.young_bytes, page.young_bytes),
+            (&mut all.shared_bytes, page.shared_bytes),
+            (&mut all.short_bytes, page.short_bytes),
+            (&mut all.unmatched_bytes, page.unmatched_bytes),
+        ] {
+            *sum = sum.saturating_add(bytes);
+        }
         if after.is_none() {
             return Ok(all);
         }
     }
 }
 
-/// How much is coded at and below a path, and why not all.
-async fn coded(cluster: &Cluster, path: &str) -> Result<String> {
-    let ClassProgress { bytes, coded_bytes, .. } = follow(cluster, path, async |_| Ok(true)).await?;
-    let text = format!("{}: {} coded", escaped(path), share(coded_bytes, bytes));
-    Ok(match cluster.status().await?.cold.and_then(|cold| cold.code).filter(|_| coded_bytes < bytes) {
-        Some(code) => format!(
-            "{text}; the rest keeps its replicas until {} chunks of about one length are cold, old enough and no longer written to",
-            code.data
+/// Why data is not erasure-coded: the JSON key, the bytes and the explanation.
+fn reasons(all: &ClassProgress) -> [(&'static str, u64, &'static str); 5] {
+    [
+        ("other_class", all.other_class_bytes, "in files of another class"),
+        ("young", all.young_bytes, "not old enough yet, or still being written"),
+        ("shared", all.shared_bytes, "in chunks whose replicas other files or snapshots still need"),
+        ("short", all.short_bytes, "in chunks shorter than `cold_least_bytes`"),
+        (
+            "unmatched",
+            all.unmatched_bytes,
+            "waiting for enough cold chunks of similar length to fill a stripe",
         ),
-        None => text,
-    })
+    ]
+}
+
+/// How much is erasure-coded at and below a path, and how much is not and why.
+async fn coded(cluster: &Cluster, path: &str) -> Result<String> {
+    let all = follow(cluster, path, async |_| Ok(true)).await?;
+    let text = format!("{}: {} coded", escaped(path), share(all.coded_bytes, all.bytes));
+    let rest = all.bytes.saturating_sub(all.coded_bytes);
+    if rest == 0 {
+        return Ok(text);
+    }
+    let why: Vec<String> = match cluster.status().await?.cold.filter(|cold| cold.code.is_none()) {
+        Some(cold) => vec![cold.why_not],
+        None => reasons(&all)
+            .into_iter()
+            .filter(|(_, bytes, _)| *bytes > 0)
+            .map(|(_, bytes, why)| format!("{} {why}", output::size(bytes)))
+            .collect(),
+    };
+    // A master of an earlier release gives no reasons.
+    let why = if why.is_empty() { String::new() } else { format!(": {}", why.join("; ")) };
+    Ok(format!("{text}; {} cannot be erasure-coded now, and keeps its replicas{why}", output::size(rest)))
 }
 
 /// Waits until the files at and below a path are kept as their class says.
@@ -214,20 +268,21 @@ async fn settle(cluster: &Cluster, out: Output, path: &str, until: Option<Instan
 /// Where files are in memory alone. What comes from there to another place has to be on disks before anybody is told that it is there.
 pub(crate) struct Scratch<'a> {
     cluster: &'a Cluster,
+    out: Output,
     /// With slashes at their ends.
     paths: Vec<String>,
 }
 
 impl Scratch<'_> {
     /// As it is before anything is moved.
-    pub(crate) async fn find(cluster: &Cluster) -> Result<Scratch<'_>> {
+    pub(crate) async fn find(cluster: &Cluster, out: Output) -> Result<Scratch<'_>> {
         let classes = match cluster.classes().await {
             // A master that knows no classes.
             Err(ClientError::Master(MasterError::Protocol(_))) => Vec::new(),
             classes => classes?,
         };
         let scratch = classes.iter().filter(|said| said.keeping.class == StorageClass::Scratch);
-        Ok(Scratch { cluster, paths: scratch.map(|said| join(&said.from, "")).collect() })
+        Ok(Scratch { cluster, out, paths: scratch.map(|said| join(&said.from, "")).collect() })
     }
 
     /// Waits until no power cut takes what came from one path to another, for as long as that gets on.
@@ -249,6 +304,9 @@ impl Scratch<'_> {
             Ok(page.in_memory == 0)
         };
         let followed = follow(self.cluster, to, is_over).await;
+        if followed.as_ref().is_err_and(class_fallback::is_unsupported) {
+            return class_fallback::warn_unconfirmed(self.out, to);
+        }
         match followed
             .map_err(|error| error.context(format!("{to}: is there, but not safe from a power cut yet")))?
             .missing

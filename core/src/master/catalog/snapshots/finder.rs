@@ -7,7 +7,6 @@ use core::cmp::Reverse;
 use core::hash::{Hash, Hasher};
 
 use super::NAME;
-use super::past::marked;
 use super::places::{ASKING, Place, Places, Ranges};
 use crate::error::MasterError;
 use crate::id::{ChunkId, FileId};
@@ -17,7 +16,7 @@ use crate::master::catalog::files::file::Extent;
 use crate::master::catalog::names::namespace::ROOT;
 use crate::master::catalog::names::node::Node;
 use crate::master::catalog::names::permission;
-use crate::message::{ChunkUser, ChunkUsers, Identity, LivePart, PartPlace, UserKind};
+use crate::message::{ChunkUser, ChunkUsers, Identity, LivePart, PackKey, PartPlace, UserKind};
 use crate::payload::MAX_BATCH;
 
 /// Users of a chunk that are named.
@@ -113,7 +112,8 @@ impl Catalog {
     }
 
     /// What can be moved out of the chunks that were searched for, but not of those where something has to stay.
-    pub(in crate::master) fn movable(&self, finder: Finder) -> Vec<LivePart> {
+    /// A pack or an old place does not count in the `mixed` chunks, which gain from a move even if they stay.
+    pub(in crate::master) fn movable(&self, finder: Finder, mixed: &BTreeSet<ChunkId>) -> Vec<LivePart> {
         let (mut parts, mut stay) = (Vec::with_capacity(finder.found.len()), BTreeSet::new());
         for (.., number, place) in finder.found {
             // It was looked for over some time: what has changed since is another content now, which has other bytes there.
@@ -125,6 +125,7 @@ impl Catalog {
             let moves = part.filter(|part| number == 0 || u64::from(part.length) <= MAX_BATCH);
             match moves {
                 Some(part) => parts.push(part),
+                None if part.is_none() && mixed.contains(&place.extent.chunk) => {}
                 None => drop(stay.insert(place.extent.chunk)),
             }
         }
@@ -134,7 +135,7 @@ impl Catalog {
 
     /// Whether a file still has this part of a chunk there.
     fn has_place(&self, number: u16, place: &Place) -> bool {
-        let Some((names, ..)) = self.names_with(marked(number, place.file)) else { return false };
+        let Some((names, ..)) = self.names_with(self.marked(number, place.file)) else { return false };
         let node = names.node(place.file);
         let Some(file) = node.as_ref().and_then(Node::file) else { return false };
         match place.offset {
@@ -147,13 +148,15 @@ impl Catalog {
 
     fn live_part(&self, number: u16, place: &Place) -> Option<LivePart> {
         let Place { file: id, offset, extent: Extent { chunk, offset: at, length } } = *place;
-        let (names, ..) = self.names_with(marked(number, id))?;
+        let (names, ..) = self.names_with(self.marked(number, id))?;
         // What has no name is a pack, or an old place that is kept for a while.
         let node = names.node(id).filter(|node| !node.name.is_empty())?;
         let file = node.file()?;
-        let (content, replication) = (marked(number, file.content.unwrap_or(id)), file.options.replication);
-        let place = PartPlace { file: marked(number, id), offset: offset.unwrap_or(0) };
-        Some(LivePart { place, content, chunk, at, length, replication })
+        let (content, replication) =
+            (self.marked(number, file.content.unwrap_or(id)), file.options.replication);
+        let place = PartPlace { file: self.marked(number, id), offset: offset.unwrap_or(0) };
+        let (pack_key, is_continued) = (PackKey::default(), false);
+        Some(LivePart { place, content, chunk, at, length, replication, pack_key, is_continued })
     }
 
     /// Who has parts of the only chunk that was searched for.

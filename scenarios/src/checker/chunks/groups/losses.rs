@@ -15,11 +15,12 @@ use crate::cluster::Cluster;
 use crate::nemesis::{Cue, Stagehand};
 use crate::plan::Plan;
 use crate::profile::Profile;
+use crate::user::AsUser;
 use crate::violation::Violations;
 use crate::workload::checker::namespace::short;
 use crate::workload::content::Content;
 use crate::workload::operation::{Operation, Outcome};
-use crate::workload::perform::{master, perform};
+use crate::workload::perform::{Caller, master, perform};
 
 const ROOT: &str = "/cold";
 const FILES: u32 = 7;
@@ -73,12 +74,12 @@ fn content(cluster: &Cluster, number: u32) -> Content {
     Content { number: u32::MAX - 2_047 + 8 * number, length: 2 * chunk - number % 3 * (chunk / 11) }
 }
 
-fn set_class(cluster: &Cluster, class: StorageClass) {
+pub(super) fn set_class(cluster: &Cluster, class: StorageClass) {
     classes::say(cluster, ROOT, Some(Keeping { class, replicas: 3 }), None);
 }
 
 /// Returns the numbers of the files that are there.
-async fn store(cluster: &Cluster) -> Vec<u32> {
+pub(super) async fn store(cluster: &Cluster) -> Vec<u32> {
     let (client, storage) = (&cluster.clients[0], cluster.shape.storages[0]);
     perform(client, &Operation::Mkdir { path: ROOT.to_owned(), parents: true }).await;
     set_class(cluster, StorageClass::Standard);
@@ -158,11 +159,17 @@ async fn lose(cluster: &Cluster, deed: Deed, files: &[u32], rng: &mut Rng) -> Re
     read
 }
 
-async fn read(cluster: &Cluster, files: &[u32]) -> Result<(), String> {
+pub(super) async fn read(cluster: &Cluster, files: &[u32]) -> Result<(), String> {
+    // A chunkserver decodes for an ordinary user, and root's client decodes by itself.
+    read_as(cluster, &AsUser(&cluster.clients[0]), files).await?;
+    read_as(cluster, &cluster.clients[0], files).await
+}
+
+async fn read_as(cluster: &Cluster, reader: &impl Caller, files: &[u32]) -> Result<(), String> {
     for number in files {
         let until = cluster.world.now() + READ_WITHIN;
         loop {
-            match perform(&cluster.clients[0], &Operation::Get { path: path(*number) }).await {
+            match perform(reader, &Operation::Get { path: path(*number) }).await {
                 Outcome::Read { content: Some(read), .. } if read == content(cluster, *number) => break,
                 Outcome::Failed(_) if cluster.world.now() < until => cluster.world.sleep(STEP).await,
                 found => return Err(format!("{} was stored, and is now {}", path(*number), short(&found))),
