@@ -32,7 +32,7 @@ fn commands_on_file_contents_follow_named_links() {
     assert_eq!(dev.cairn(&["cat", "/t/v1/latest"]).ok(), "One\ntwo");
     assert_eq!(dev.json(&["stat", "/t/v1/f"])["mode"], "0600");
     dev.cairn(&["cat", "/t/circle"]).refused(2, "circle");
-    assert_eq!(dev.cairn(&["ls", "/t/circle"]).ok(), "/t/circle\n");
+    assert_eq!(dev.cairn(&["ls", "/t/circle"]).ok(), "circle\n");
 
     dev.cairn(&["cp", "-r", "/t", "/copy"]).ok();
     assert_eq!(dev.json(&["stat", "/copy/current"])["type"], "link");
@@ -100,11 +100,11 @@ fn listings_describe_named_and_matched_links_and_print_paths_as_written() {
         ("du /app/*", all),
         ("class show /app/*", all),
         ("find /app/current", "/app/current"),
-        ("ls -l /app/current", "/app/current"),
+        ("ls -l /app/current", "current"),
         ("ls /app/config /app/previous", "/app/config /app/previous"),
         ("ls /app/current", "sub"),
         ("ls -l /app/current/", "sub"),
-        ("ls /app/current/sub/file", "/app/current/sub/file"),
+        ("ls -d /app/current/sub/file", "/app/current/sub/file"),
         ("find /app/current/", "/app/current/ /app/current/sub /app/current/sub/file"),
         ("find /app/current/s*/* -type f", "/app/current/sub/file"),
         ("get /app/config fetched", "/app/config"),

@@ -134,7 +134,7 @@ impl<'a> Copier<'a> {
         self.tally.count(self.out, ended)
     }
 
-    /// Reports an entry that cannot be copied. The command goes on, but fails at its end, because the copy is incomplete.
+    /// Reports an entry that cannot be copied. The command continues, but fails at its end, because the copy is incomplete.
     pub(super) fn leave_out(&self, what: &Place, why: &str) -> Result<()> {
         self.count(Err(Exit::Failed.because(format!("{}: left out, {why}", what.show()))))
     }

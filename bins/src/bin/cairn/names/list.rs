@@ -47,13 +47,7 @@ async fn directory(
 ) -> Result<Vec<Operand>> {
     let sorted = args.by_time || args.by_size || args.reverse;
     let (mut is_headed, mut all, mut directories) = (!headed, Vec::new(), Vec::new());
-    pages(cluster, &operand.path, |mut entries| {
-        // The master lists a file as one entry with its whole path.
-        if let [only] = &mut entries[..]
-            && only.path == operand.path
-        {
-            only.path.clone_from(&operand.shown);
-        }
+    pages(cluster, &operand.path, |entries| {
         if !std::mem::replace(&mut is_headed, true) {
             out.say(&format!("{}:", operand.shown))?;
         }
