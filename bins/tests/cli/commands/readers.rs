@@ -97,7 +97,7 @@ fn closed_streams_are_not_empty_files() {
     };
     closed("<&-", &["put", "-f", "-", "/file"]).refused_as(2, "cairn: standard input is closed");
     closed(">&-", &["cat", "/file"]).refused_as(1, "cairn: standard output is closed");
-    closed(">&-", &["put", "-r", "--json", "data", "/data"]).ok();
+    closed(">&-", &["put", "-r", "--json", "data", "/data"]).refused(1, "3 of ");
     assert_eq!(dev.cairn(&["cat", "/file"]).ok(), "bytes");
     // The cluster itself was in that directory.
     assert_eq!(dev.cairn(&["ls", "/data/cairn/dev"]).ok(), "master/\n");

@@ -118,7 +118,8 @@ fn what_sync_leaves_out_or_did_not_find_is_not_deleted() {
     // A directory moves to another disk, and a link takes its place.
     fs::rename(top.join("d0"), dev.home().join("elsewhere")).unwrap();
     symlink("../elsewhere", top.join("d0")).unwrap();
-    assert_eq!(summary(dev.cairn(&sync)), "0 files copied (0 B), 8 unchanged");
+    let done = dev.cairn(&sync);
+    assert_eq!((done.code, done.text().trim()), (1, "0 files copied (0 B), 8 unchanged"));
     assert_eq!(dev.cairn(&["find", "/tree/d0", "-type", "f"]).ok().lines().count(), 4);
 
     // The disk is not mounted.
