@@ -181,6 +181,8 @@ fn expect_majority_to_win(seed: u64, mistake: Mistake) {
             }
             world.kill_and_restart(&cluster.leader());
         }
+        // That checker follows one log across all masters, and there were two.
+        stage.admits(&["versions"]);
     });
 }
 
