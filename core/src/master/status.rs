@@ -234,7 +234,7 @@ impl Master {
                 class: Some(class.while_young()),
                 lacks_racks: 0,
                 in_group: None,
-                corrupt: false,
+                corrupt: self.corrupt_replicas(chunk) > 0,
                 tolerance: None,
             })
         }));

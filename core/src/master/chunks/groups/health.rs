@@ -303,7 +303,7 @@ impl Master {
     }
 
     /// The first stripes in the repair order that lack a shard or are below their guarantee.
-    pub(super) fn most_endangered_stripes(&self) -> impl Iterator<Item = (Needy, Code, Vec<Part>)> {
+    pub(super) fn endangered_stripes(&self) -> impl Iterator<Item = (Needy, Code, Vec<Part>)> {
         let Health { order, needy, .. } = &self.chunks.health;
         order.iter().take(ROUND).filter_map(|(_, name)| {
             let needy = needy.get(name).filter(|needy| needy.harm.hurt + needy.harm.at_risk > 0)?;

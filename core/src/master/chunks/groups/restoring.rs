@@ -112,11 +112,11 @@ impl Master {
     }
 
     /// Decides for the repair step and for `status` alike, so that `status` says what will happen.
-    pub(super) fn remedy(&self, now: Time, needy: &Needy, code: Code, parts: &[Part]) -> Remedy {
+    pub(super) fn remedy(&self, now: Time, state: &Needy, code: Code, parts: &[Part]) -> Remedy {
         if !parts.iter().any(|part| part.is_coded) {
             return Remedy::Repair;
         }
-        let (harm, racks) = (needy.harm, self.eligible_by_rack(parts));
+        let (harm, racks) = (state.harm, self.eligible_by_rack(parts));
         let is_broken = harm.lost > code.parity.into();
         let lacks_servers = is_broken || racks.iter().sum::<usize>() < code.width();
         let lacks_racks = racks.len() > 1 && capacity(&racks, code.parity.into()) < code.width();
@@ -132,11 +132,11 @@ impl Master {
             return Remedy::Blocked(NO_ROOM);
         }
         // While shards can still be reconstructed, that is the cheaper way to regain some tolerance.
-        let is_critical = needy.tolerance.servers == 0 && (harm.lost == 0 || is_broken);
+        let is_critical = state.tolerance.servers == 0 && (harm.lost == 0 || is_broken);
         // Operators name racks one server at a time.
         let settled = self.chunks.health.layout.changed_at + ms(self.config.dead_after_ms);
         let settling = Some(settled).filter(|at| !lacks_servers && now < *at);
-        match self.awaits_servers_until(now, needy.since).max(settling) {
+        match self.awaits_servers_until(now, state.since).max(settling) {
             Some(at) if !is_evacuated && !is_critical => Remedy::DissolveAt(at),
             _ => Remedy::Dissolve,
         }
@@ -198,21 +198,21 @@ impl Master {
 
     /// When the next repair of a stripe can start. `None` if no stripe needs one, or if all are blocked.
     pub(in crate::master) fn next_stripe_repair(&self, now: Time) -> Option<Time> {
-        let start = |(needy, code, parts): (Needy, Code, Vec<Part>)| {
-            let can_reconstruct = (1..=code.parity.into()).contains(&needy.harm.lost)
+        let start = |(state, code, parts): (Needy, Code, Vec<Part>)| {
+            let can_reconstruct = (1..=code.parity.into()).contains(&state.harm.lost)
                 && parts.first().is_some_and(|part| self.could_place(part.sealed.length, 1));
             let waits =
-                self.awaits_servers_until(now, needy.since).filter(|_| needy.tolerance.servers >= AT_EASE);
+                self.awaits_servers_until(now, state.since).filter(|_| state.tolerance.servers >= AT_EASE);
             let reconstruction = can_reconstruct.then_some(waits.unwrap_or(now));
-            let other = match self.remedy(now, &needy, code, &parts) {
-                Remedy::Repair => (needy.harm.lost == 0 || needy.harm.shared > 0).then_some(now),
+            let other = match self.remedy(now, &state, code, &parts) {
+                Remedy::Repair => (state.harm.lost == 0 || state.harm.shared > 0).then_some(now),
                 Remedy::Dissolve => Some(now),
                 Remedy::DissolveAt(at) => Some(at),
                 Remedy::Blocked(_) => None,
             };
             reconstruction.into_iter().chain(other).min()
         };
-        self.most_endangered_stripes().filter_map(start).min()
+        self.endangered_stripes().filter_map(start).min()
     }
 }
 

@@ -134,9 +134,9 @@ impl Master {
         let racks = example(|tolerance| tolerance.racks == 0).filter(|_| harm.rack_risk > 0);
         let address = |id: ServerId| Some(self.servers.by_id(id)?.address.clone());
         let (mut is_moving, mut obstacle) = (false, None);
-        for (needy, code, parts) in self.most_endangered_stripes() {
+        for (state, code, parts) in self.endangered_stripes() {
             is_moving |= parts.iter().any(|part| self.chunks.repair.targets(part.id()).next().is_some());
-            if let Remedy::Blocked(why) = self.remedy(now, &needy, code, &parts) {
+            if let Remedy::Blocked(why) = self.remedy(now, &state, code, &parts) {
                 obstacle.get_or_insert(why);
             }
         }

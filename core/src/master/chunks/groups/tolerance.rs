@@ -113,8 +113,8 @@ pub(super) fn on_fullest_server(copies: &[Vec<Place<'_>>]) -> (Vec<usize>, usize
         assigned[*shard]
             .map_or(0, |place| assigned.iter().flatten().filter(|other| other.0 == place.0).count())
     };
-    let most = (0..copies.len()).map(|shard| load(&shard)).max().unwrap_or(0);
-    ((0..copies.len()).filter(|shard| load(shard) == most).collect(), most)
+    let max_load = (0..copies.len()).map(|shard| load(&shard)).max().unwrap_or(0);
+    ((0..copies.len()).filter(|shard| load(shard) == max_load).collect(), max_load)
 }
 
 #[cfg(test)]

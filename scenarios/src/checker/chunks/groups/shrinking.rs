@@ -1,4 +1,4 @@
-//! A cluster with cold data loses servers that nobody replaces, has servers drained, and has its racks renamed. After each change the data returns to
+//! A cluster with cold data loses servers without replacement, has servers drained, and has its racks renamed. After each change the data returns to
 //! its guaranteed fault tolerance (invariant 75), and meanwhile the master never overstates it (invariant 74).
 
 use std::collections::BTreeSet;
@@ -57,7 +57,9 @@ impl Shrinking<'_> {
     async fn change(&mut self) -> Result<(), String> {
         let mut servers: Vec<String> = self.racks.keys().cloned().collect();
         self.rng.shuffle(&mut servers);
-        let spare = servers.len().saturating_sub(MIN_SERVERS);
+        let replicas =
+            self.cluster.catalog(|catalog| catalog.chunks_after(None).map(|(_, chunk)| chunk.goal).max());
+        let spare = servers.len().saturating_sub(MIN_SERVERS.max(replicas.flatten().unwrap_or(0).into()));
         match self.rng.below(4) {
             0 | 1 if spare > 0 => {
                 let count = spare.min(1 + self.rng.below(2) as usize);
@@ -188,7 +190,7 @@ impl Shrinking<'_> {
     /// `with_replicas`: the same for cold chunks outside of stripes, which survive the loss of all replicas but one.
     fn has_guarantee(&self, with_replicas: bool) -> Result<(), String> {
         let read = |catalog: &Catalog| {
-            let coded = stripes(catalog).into_iter().map(|(name, stripe)| (name, stripe.parity, stripe));
+            let encoded = stripes(catalog).into_iter().map(|(name, stripe)| (name, stripe.parity, stripe));
             let replicated = catalog.chunks_after(None).filter(|(id, chunk)| {
                 let has_bytes = chunk.sealed(*id).is_some_and(|sealed| sealed.length > 0);
                 with_replicas && has_bytes && chunk.class == StorageClass::Cold && chunk.group.is_none()
@@ -196,7 +198,7 @@ impl Shrinking<'_> {
             let replicated = replicated.map(|(id, chunk)| {
                 (id, chunk.goal.min(MIN_SERVERS as u8) - 1, Protected { chunks: vec![(id, true)], parity: 0 })
             });
-            Vec::from_iter(coded.chain(replicated))
+            Vec::from_iter(encoded.chain(replicated))
         };
         let all = self.cluster.catalog(read).ok_or("no master leads")?;
         let has_racks = self.racks.values().collect::<BTreeSet<_>>().len() > 1;
