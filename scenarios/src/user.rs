@@ -4,7 +4,7 @@ use cairn_core::client::{Caller, ClientRequest, ClientResult};
 use cairn_core::message::Identity;
 use runtime_sim::ClientHandle;
 
-/// A client whose calls are made as a user who is not root and owns nothing.
+/// A client whose calls are made as an ordinary user that owns no files.
 pub struct AsUser<'a>(pub &'a ClientHandle);
 
 impl Caller for AsUser<'_> {

@@ -435,7 +435,8 @@ impl ReadCall {
     fn take_off(&mut self, cx: &mut Context<'_>, sources: &mut Sources, index: usize, replica: ReplicaPlace) {
         let piece = &mut self.pieces[index];
         let has_alternative = piece.extent.replicas.len() > piece.tried.len() + piece.direct.len() + 1;
-        let late_at = (has_alternative || piece.is_coded()).then(|| cx.now + sources.late_after(cx.config));
+        let late_at =
+            (has_alternative || piece.is_in_stripe()).then(|| cx.now + sources.late_after(cx.config));
         let range = (piece.chunk_offset(), piece.length);
         piece
             .direct

@@ -48,7 +48,7 @@ impl Piece {
     }
 
     /// Whether its chunk is part of a stripe.
-    pub(super) fn is_coded(&self) -> bool {
+    pub(super) fn is_in_stripe(&self) -> bool {
         self.extent.group.is_some() || self.extent.decode.is_some()
     }
 
@@ -60,7 +60,7 @@ impl Piece {
         self.direct.iter().chain(&self.decoding.flights).chain(self.sum.iter().flat_map(Sum::flights))
     }
 
-    /// The read under way of which this holds.
+    /// The number of the first read in flight that matches.
     pub(super) fn find(&self, is: impl Fn(&Flight) -> bool) -> Option<u64> {
         self.flights().find(|flight| is(flight)).map(|flight| flight.read)
     }
@@ -92,7 +92,7 @@ impl Piece {
             sources.landed(other.read, &other.replica);
             if other.is_late() && other.read < winner.read {
                 reached!("client.second_read_won");
-                match self.is_coded() {
+                match self.is_in_stripe() {
                     true => sources.suspect_until_reply(other, until),
                     false => sources.suspect(other.replica.server, until),
                 }

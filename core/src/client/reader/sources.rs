@@ -19,7 +19,7 @@ pub(in crate::client) struct Sources {
     last_read: u64,
     /// The call that waits for each read under way.
     owners: BTreeMap<u64, CallId>,
-    /// Servers with reads under way.
+    /// Servers with reads in flight.
     load: BTreeMap<ServerId, Load>,
     /// Servers that failed lately, and until when others go before them. If there is a read number, a reply to that read clears the server.
     suspects: BTreeMap<ServerId, (Time, Option<u64>)>,

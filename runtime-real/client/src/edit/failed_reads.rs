@@ -30,7 +30,7 @@ struct Failure {
 }
 
 impl FailedReads {
-    /// Waits for `read`, which reads `range` and fails by itself after `timeout`. If an overlapping read has just timed out, waits less long.
+    /// Waits for `read`, which reads `range` and fails after `timeout`. If an overlapping read has just timed out, waits less long.
     pub(super) async fn limit<T>(
         &self,
         range: Range<u64>,

@@ -160,7 +160,7 @@ async fn lose(cluster: &Cluster, deed: Deed, files: &[u32], rng: &mut Rng) -> Re
 }
 
 async fn read(cluster: &Cluster, files: &[u32]) -> Result<(), String> {
-    // A chunkserver decodes for an ordinary user, and root's client decodes by itself.
+    // A chunkserver decodes for an ordinary user, while root decodes in the client.
     read_as(cluster, &AsUser(&cluster.clients[0]), files).await?;
     read_as(cluster, &cluster.clients[0], files).await
 }

@@ -41,8 +41,8 @@ pub(super) async fn measure(out: Output, dir: &Path, size: u64) -> Result<()> {
     store(root.create(PATH).chunk_bytes(chunk).mode(0o644), size).await?;
     root.set_class(PATH, Some(StorageClass::Cold), 0).await?;
     until(&root, "erasure coding", |status| {
-        let is_coded = status.cold.as_ref().is_some_and(|cold| cold.coded_bytes == size);
-        is_coded && status.servers.iter().map(|server| server.replicas).sum::<u64>() == status.chunks
+        let is_encoded = status.cold.as_ref().is_some_and(|cold| cold.coded_bytes == size);
+        is_encoded && status.servers.iter().map(|server| server.replicas).sum::<u64>() == status.chunks
     })
     .await?;
 
