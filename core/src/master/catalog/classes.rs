@@ -3,8 +3,8 @@
 //! files, and chunks that several files share; what they are to be like follows from the catalog itself.
 
 mod floors;
-mod resolve;
 pub(super) mod packing;
+mod resolve;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;

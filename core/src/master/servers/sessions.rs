@@ -14,8 +14,8 @@ use crate::master::expected;
 use crate::master::levels;
 use crate::master::machine::{Fx, Phase, audit};
 use crate::message::{
-    CHECKS_WINDOWS, CONFIRMS_RUNS, DECODES, DERIVES, DropReason, FromServer, PROBES, ReplicaReport, ReplicaState,
-    ToServer, VolumeStatus,
+    CHECKS_WINDOWS, CONFIRMS_RUNS, DECODES, DERIVES, DropReason, FromServer, PROBES, ReplicaReport,
+    ReplicaState, ToServer, VolumeStatus,
 };
 use crate::reached;
 use crate::time::{Span, Time};

@@ -9,11 +9,12 @@ use crate::message::{
     AccessStatus, Backlog, Changed, Chore, ChunkUser, ChunkUsers, ClassProgress, ClassStatus, ClusterStatus,
     ColdStatus, Deletion, DiffPlace, Difference, DifferenceKind, DropReason, Edit, Edited, ExtentPlan,
     FaultTolerance, FileKind, FilePlan, FileStatus, FileToDelete, Finding, Grant, GroupMember, GroupPlan,
-    GroupProblem, Invitation, Keeping, LentChange, Lineage, LivePart, Loan, Lock, LockKind, LockPlace, LogPosition,
-    MasterStatus, Medium, Member, MemberStatus, Numbers, Pace, Pack, PartPlace, Period, PeriodKind, Piece,
-    Problem, Recall, Replaces, ReplicaPlace, ReplicaReport, ReplicaState, Schedule, ScheduleStatus,
-    SealedChunk, ServerStatus, SnapshotStatus, Step, StorageClass, StorageOptions, Stranger, Stray,
-    StripeRisk, Term, Traffic, TrashEntry, UserKind, VolumeCondition, VolumeStatus, Vote, WriterMark, Xattr,
+    GroupProblem, Invitation, Keeping, LentChange, Lineage, LivePart, Loan, Lock, LockKind, LockPlace,
+    LogPosition, MasterStatus, Medium, Member, MemberStatus, Numbers, Pace, Pack, PartPlace, Period,
+    PeriodKind, Piece, Problem, Recall, Replaces, ReplicaPlace, ReplicaReport, ReplicaState, Schedule,
+    ScheduleStatus, SealedChunk, ServerStatus, SnapshotStatus, Step, StorageClass, StorageOptions, Stranger,
+    Stray, StripeRisk, Term, Traffic, TrashEntry, UserKind, VolumeCondition, VolumeStatus, Vote, WriterMark,
+    Xattr,
 };
 use crate::message::{DecodePlan, Decoder};
 use crate::wire::{proto, shape};
