@@ -68,26 +68,3 @@ fn a_new_leader_seals_the_tail_that_the_previous_one_left_open() {
     rig.restart_with(&SERVERS);
     assert_eq!(fenced(&mut rig), [chunk]);
 }
-
-#[test]
-fn a_chmod_under_a_delegation_seals_the_tail() {
-    let mut rig = Rig::with_servers(3);
-    let one_step = |holder, change| MasterRequest::Changes {
-        holder,
-        pack: FileId(0),
-        first: 0,
-        steps: Vec::from([Step { number: FileId(0), at: UnixMs(0), change }]),
-        options: StorageOptions::default(),
-    };
-    let path = format!("{}/d/", crate::mount::numbered(rig.stat("/").node));
-    let borrow = LentChange::Borrow { path, mode: 0o755, host: "host".into() };
-    let Ok(MasterReply::Changed(changed)) = rig.call(one_step(FileId(0), borrow)) else {
-        panic!("no delegation")
-    };
-    let holder = changed.loan.expect("a delegation").holder;
-    let (file, grant) = rig.open_log("/d/log", 2);
-    let chmod = LentChange::Attributes { file, mode: Some(0o600), owner: None, group: None, modified: None };
-    let reply = rig.call(one_step(holder, chmod));
-    assert!(matches!(&reply, Ok(MasterReply::Changed(changed)) if changed.done == 1), "{reply:?}");
-    assert_eq!(fenced(&mut rig), [grant.chunk]);
-}

@@ -84,3 +84,32 @@ fn a_tree_is_deleted_by_who_may_delete_all_that_is_in_it() {
     story.ok(chmod("ann", "/e/a/b/c", 0));
     assert_eq!(story.ok(delete("eve", "/e", true)), MasterReply::Trashed(TrashId(1)), "c is empty");
 }
+
+#[test]
+fn a_chmod_under_a_delegation_reports_a_file_with_an_open_tail() {
+    use crate::message::{LentChange, Step};
+
+    let one_step = |holder, change| Change::Changes {
+        identity: who("ann"),
+        client: ClientId(1),
+        holder,
+        pack: FileId(0),
+        first: 0,
+        steps: vec![Step { number: FileId(0), at: UnixMs(0), change }],
+        options: OPTIONS,
+        undelete_ms: DAY,
+    };
+    let (mut catalog, mut events) = (Story::raised().catalog, Vec::new());
+    // This skips the conflict check, which would recall the delegation before a tail is opened under it.
+    let mut apply = |change: Change| catalog.carry_out(&change, UnixMs(1), &mut events).unwrap();
+    let path = format!("{}/d/", crate::mount::numbered(FileId(1)));
+    let borrow = LentChange::Borrow { path, mode: 0o755, host: "host".into() };
+    let MasterReply::Changed(changed) = apply(one_step(FileId(0), borrow)) else { panic!("no delegation") };
+    let holder = changed.loan.expect("a delegation").holder;
+    let MasterReply::Status(status) = apply(create("ann", "/d/log", 0o666)) else { panic!("no file") };
+    let file = status.node;
+    apply(grant_tail("ann", file));
+    let change = LentChange::Attributes { file, mode: Some(0o600), owner: None, group: None, modified: None };
+    apply(one_step(holder, change));
+    assert_eq!(events.last(), Some(&Event::PermissionsChanged(file)));
+}
