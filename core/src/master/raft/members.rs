@@ -161,7 +161,7 @@ impl Group {
                     && stand.adopted == view.catalog.adopted()
                     && self.is_foreign(view, from) =>
             {
-                // The receiver may not know this leader, and believes it only if both have the same history.
+                // The receiver may not know this leader, and trusts it only if both have the same history.
                 if stand.asks.is_some() {
                     self.write_at(view, &address, from, Letter::Stand(self.own_stand(view)), out);
                 }
