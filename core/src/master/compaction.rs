@@ -131,7 +131,7 @@ impl Master {
     fn compaction_code(&self) -> Option<Code> {
         let is_any_away = self.servers.iter().any(|(_, server)| server.live && !server.is_usable());
         let targets = &self.surveyor.compaction.targets;
-        self.cold_status().code.filter(|code| !is_any_away && !targets.has_failed_stripe(code.data.into()))
+        self.code().ok().filter(|code| !is_any_away && !targets.has_failed_stripe(code.data.into()))
     }
 
     /// Mixed chunks that wait for a compactor.

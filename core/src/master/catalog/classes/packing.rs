@@ -76,7 +76,7 @@ impl Catalog {
 
     /// The key of a file that is to be stored as `keeping` says.
     pub(super) fn class_key(&self, id: FileId, keeping: Keeping) -> PackKey {
-        let age = || Some(self.classes.ages.said.get(&self.said_of(id).0?.0)?.after_ms);
+        let age = || Some(self.classes.ages.said.get(&self.said_of(id, 0).0?.0)?.after_ms);
         let age = if keeping.class == StorageClass::Cold { age() } else { None };
         PackKey::of_class(keeping, age.unwrap_or(0))
     }

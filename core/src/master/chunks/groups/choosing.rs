@@ -129,7 +129,7 @@ pub(super) struct Choice {
 
 impl Master {
     /// The code that new groups get, or why there are none.
-    pub(super) fn code(&self) -> Result<Code, String> {
+    pub(in crate::master) fn code(&self) -> Result<Code, String> {
         let (racks, old) = (self.hosts_by_rack(), self.hosts().filter(|server| !server.derives).count());
         let servers: usize = racks.iter().sum();
         match code_for(&racks) {
