@@ -110,7 +110,9 @@ impl Inventor {
             }
             MasterReply::Users(users) => users.group.iter_mut().for_each(|group| self.fit_group(group)),
             MasterReply::Cluster(status) => {
-                status.cold.iter_mut().flat_map(|cold| &mut cold.code).for_each(|code| *code = self.code());
+                let codes =
+                    status.cold.iter_mut().flat_map(|cold| cold.code.iter_mut().chain(&mut cold.codes));
+                codes.for_each(|code| *code = self.code());
             }
             MasterReply::Classes { classes } => {
                 let cold = classes.iter_mut().filter(|status| status.keeping.class == StorageClass::Cold);
