@@ -24,7 +24,9 @@ const POLL_INTERVAL: Span = Span::from_ms(150);
 
 /// Runs at the end of a `cold` run, and leaves the cluster smaller.
 pub async fn check(cluster: &Cluster, plan: &Plan, violations: &Violations) {
-    if plan.profile != Profile::Cold || violations.any() {
+    // Some runs already end by removing a server (`taken_away`), and this check starts from a complete cluster.
+    let is_complete = cluster.server_names().iter().all(|server| cluster.world.is_up(server));
+    if plan.profile != Profile::Cold || !is_complete || violations.any() {
         return;
     }
     let files = losses::store(cluster).await;
