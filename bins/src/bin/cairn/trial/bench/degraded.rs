@@ -89,7 +89,7 @@ async fn verify(reader: &mut FileReader) -> Result<()> {
 /// Starts a secure cluster that repairs nothing during the measurement.
 async fn start(dir: &Path) -> Result<(Vec<Daemon>, Entry)> {
     let master = json!({ "tuning": {
-        "heartbeat_ms": 100, "dead_after_ms": "1h", "startup_grace_ms": 500, "repair_delay_ms": "1h",
+        "heartbeat_ms": 100, "dead_after_ms": "1h", "startup_grace_ms": 500, "repair_delay_ms": 0,
         "cold_least_bytes": UNIT, "background_bytes_per_second": "1TiB", "min_free_bytes": "64MiB",
     } });
     let server = json!({ "media": "hdd", "tuning": { "reserve_bytes": "64MiB" } });
