@@ -80,11 +80,14 @@ impl Availability {
 impl Master {
     /// A message from a chunkserver or a user has arrived.
     pub(super) fn note_contact(&mut self, now: Time) {
-        let availability = &mut self.clients.availability;
-        if now > availability.last_message + MAX_GAP.min(ms(self.config.heartbeat_ms) + GAP_MARGIN) {
-            availability.reachable_since = now;
+        if self.is_in_gap(now) {
+            self.clients.availability.reachable_since = now;
         }
-        availability.last_message = now;
+        self.clients.availability.last_message = now;
+    }
+
+    fn is_in_gap(&self, now: Time) -> bool {
+        now > self.clients.availability.last_message + MAX_GAP.min(ms(self.config.heartbeat_ms) + GAP_MARGIN)
     }
 
     /// [`MasterRequest::Changes`].
@@ -197,7 +200,8 @@ impl Master {
 
     /// Why a recalled holder's time is up, if it is. Each rule waits until the holder has stopped answering from memory.
     fn reason_to_revoke(&self, now: Time, holder: FileId) -> Option<&'static str> {
-        let wanted = self.clients.recalls.get(&holder).filter(|wanted| !wanted.is_ending)?;
+        let wanted =
+            self.clients.recalls.get(&holder).filter(|wanted| !wanted.is_ending && !self.is_in_gap(now))?;
         let Availability { reachable_since, last_lease, .. } = self.clients.availability;
         let heard = *self.clients.packs.get(&holder)?;
         if now >= heard.max(reachable_since) + LOAN_SILENCE {

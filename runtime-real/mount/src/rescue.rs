@@ -2,12 +2,13 @@
 //!
 //! Only the mount's user can read one. File data is sorted by whether it can be copied back as it is, and everything is synced before a save returns.
 
+use std::collections::BTreeMap;
 use std::fs::{DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, FileExt, PermissionsExt};
 use std::path::{Component, Path, PathBuf};
 
-use cairn_core::mount::{Location, Unsent};
+use cairn_core::mount::{Location, Unsent, UnsentFile};
 
 const README: &str = "\
 A Cairn mount in write-back mode saved changes here that it could not store in the cluster.
@@ -71,9 +72,16 @@ pub(crate) fn add(
         let paths: Vec<String> = operation.locations.iter().map(|at| format!("{:?}", path_of(at))).collect();
         journal += &format!("{}: {}\n", paths.join(" -> "), operation.action);
     }
-    for (number, file) in unsent.files.iter().enumerate() {
-        let (path, folder) =
-            (path_of(&file.location), if file.is_complete() { "complete" } else { "partial" });
+    // An open file may have its beginning in the queue and its end in the write buffer.
+    let mut files: BTreeMap<String, UnsentFile> = BTreeMap::new();
+    for file in &unsent.files {
+        let merged =
+            files.entry(path_of(&file.location)).or_insert(UnsentFile { writes: Vec::new(), ..file.clone() });
+        merged.length = merged.length.max(file.length);
+        merged.writes.extend_from_slice(&file.writes);
+    }
+    for (number, (path, file)) in files.into_iter().enumerate() {
+        let folder = if file.is_complete() { "complete" } else { "partial" };
         let mut open = |folder: &str, append| {
             open_below(&directory.join(folder), &path, append).or_else(|_| {
                 // The cluster path may be too long here, or lead through a file that was saved before.
@@ -111,7 +119,6 @@ fn open_below(top: &Path, path: &str, append: bool) -> io::Result<File> {
 mod tests {
     use bytes::Bytes;
     use cairn_client::FileId;
-    use cairn_core::mount::UnsentFile;
 
     use super::*;
 
@@ -124,7 +131,8 @@ mod tests {
     fn files_are_sorted_by_completeness_and_an_unusable_parent_is_skipped() {
         let parent = tempfile::tempdir().unwrap();
         let files = vec![
-            file("/job/whole", 5, &[(Some(3), "lo"), (Some(0), "hel")]),
+            file("/job/whole", 3, &[(Some(0), "hel")]),
+            file("/job/whole", 5, &[(Some(3), "lo")]),
             file("/job/tail", 4, &[(Some(2), "ab")]),
             file("/../log", 9, &[(None, "1\n"), (None, "2\n")]),
             file("/job/whole/below", 1, &[(Some(0), "x")]),

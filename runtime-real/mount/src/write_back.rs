@@ -99,11 +99,14 @@ impl WriteBack {
         let _ = loans::call(&self.cluster, LoanCall::Stop).await;
         // The periodic poll would remove a copy that has only the data of open files.
         let (mut flush, mut state) = (pin!(flush), self.state.lock().await);
-        let flushed = match tokio::time::timeout(FLUSH_GRACE, &mut flush).await {
-            Ok(flushed) => flushed,
-            Err(_) => tokio::join!(flush, self.poll(&mut state, true)).0,
+        let (flushed, is_copied) = match tokio::time::timeout(FLUSH_GRACE, &mut flush).await {
+            Ok(flushed) => (flushed, false),
+            Err(_) => (tokio::join!(flush, self.poll(&mut state, true)).0, true),
         };
-        self.poll(&mut state, flushed.is_err()).await;
+        // A failed flush gives up the buffered appends of open files, so a later copy would have less than this one.
+        let copy = state.copy.take_if(|_| is_copied && flushed.is_err());
+        self.poll(&mut state, flushed.is_err() && copy.is_none()).await;
+        state.copy = copy.or(state.copy.take());
         match (&state.loss, &state.copy) {
             (Some((text, _)), _) => Err(text.clone()),
             (None, Some(copy)) => {

@@ -305,9 +305,10 @@ impl Catalog {
             return Err(MasterError::InvalidArgument(format!("the number {from} is not this holder's")));
         }
         if !self.is_lent_to(plan.holder, &step.change) {
+            // The catalog stores refusals, so the released text must not change.
             let why = match self.is_revoked(plan.holder) {
                 true => "another client changed the directory after the master revoked its delegation",
-                false => "the change is outside the holder's delegated directories",
+                false => "this is no change of what the holder has on loan",
             };
             return Err(MasterError::InvalidArgument(why.into()));
         }

@@ -41,6 +41,8 @@ struct Target {
     pack: FileId,
     /// It was written in a step, as a shard of a new stripe.
     is_shard: bool,
+    /// The most replicas that it or its sources had when bytes were moved into it.
+    goal: u8,
     written: Time,
     stage: Stage,
 }
@@ -99,7 +101,8 @@ impl Master {
                 self.chunks.walk.on_moved_from(source);
                 // What lies before the first edit that this leader sees may be of any class.
                 let stage = if offset == 0 { Stage::Undecided } else { Stage::Replicated };
-                let new = Target { pack, is_shard: compaction.writer.is_some(), written: now, stage };
+                let new =
+                    Target { pack, is_shard: compaction.writer.is_some(), goal: 0, written: now, stage };
                 compaction.targets.0.entry(chunk).or_insert(new);
             }
             let Some(target) = compaction.targets.0.get_mut(&chunk) else { continue };
@@ -112,6 +115,11 @@ impl Master {
                     }
                 }
             });
+            let goals = moved
+                .into_iter()
+                .flat_map(|(_, source)| [source, chunk])
+                .filter_map(|id| self.catalog.chunk(id));
+            target.goal = goals.map(|chunk| chunk.goal).fold(target.goal, u8::max);
             target.written = now;
             target.stage = match (is_cold, target.stage) {
                 (Some(false), _) => Stage::Replicated,
@@ -176,7 +184,10 @@ impl Master {
                 self.clients.packs.contains_key(&target.pack).then_some(stage)
             }
             Stage::Cooling { .. } if is_cold => target.is_shard.then_some(Stage::Encoding),
-            Stage::Cooling { .. } if chunk.class != StorageClass::Standard => Some(Stage::Replicated),
+            // A file in it has since been given a more demanding class.
+            Stage::Cooling { .. } if chunk.class != StorageClass::Standard || chunk.goal > target.goal => {
+                Some(Stage::Replicated)
+            }
             Stage::Cooling { proposals, next } if is_late || proposals >= MAX_PROPOSALS && now >= next => {
                 failed
             }

@@ -43,10 +43,10 @@ impl Holding {
 }
 
 impl Lent {
-    /// Answers a call, passes it on ahead of the queue, or has it wait for free space.
+    /// Answers a call, passes it on ahead of the queue, rejects it, or has it wait for free space.
     pub(super) fn take_while_blocked(&mut self, now: Time, mut call: Call) {
         let at = self.time_of_change(now);
-        let Some(Holding { memory, queue, identity, .. }) = &mut self.holding else { return };
+        let Some(Holding { memory, queue, identity, shortage, .. }) = &mut self.holding else { return };
         let is_holder = call.identity == *identity;
         let may_overtake = match &call.request {
             ClientRequest::Master(MasterRequest::Unlink { path, keep_ms, .. }) => {
@@ -93,6 +93,14 @@ impl Lent {
                 })
             }
         };
-        if may_overtake { self.pass_on(call) } else { self.waiting.push_back((call, Wait::Change)) }
+        let is_deletion = matches!(call.request, ClientRequest::Master(MasterRequest::Unlink { .. }));
+        match shortage.error.clone() {
+            _ if may_overtake => self.pass_on(call),
+            // While a change waits, the kernel holds its directory's lock, which would keep `ls` and `rm` out.
+            Some(full) if memory::goes_on_with(&call.request) && !is_deletion => {
+                self.out.push_back(Out::Reply(call.id, Err(full.into())));
+            }
+            _ => self.waiting.push_back((call, Wait::Change)),
+        }
     }
 }

@@ -93,6 +93,8 @@ pub(super) struct Queue {
     due: u64,
     is_sending: bool,
     is_late: bool,
+    /// The data of a deleted file was dropped from some steps.
+    has_discarded: bool,
     numbers: Vec<Numbers>,
     next_number: u64,
     pack: PackState,
@@ -159,7 +161,7 @@ impl Queue {
             {
                 *edits = Vec::from([Edit::Stamp { file, modified: entry.step.at }]);
                 self.bytes -= entry.bytes.drain(..).map(|bytes| bytes.len()).sum::<usize>();
-                *missing = 0;
+                (*missing, self.has_discarded) = (0, true);
             }
         }
     }
@@ -274,6 +276,10 @@ impl Queue {
 
     /// One request is under way at a time, and meanwhile the next one gathers.
     fn send(&mut self) -> Option<Wish> {
+        // A file whose data was dropped must not stay in the cluster, empty, while its deletion waits behind other data.
+        if self.has_discarded && self.entries.iter().any(|queued| queued.missing > 0) {
+            return None;
+        }
         let mut weight = 0;
         let goes = |queued: &&Queued| {
             weight += queued.entry.step.weight();

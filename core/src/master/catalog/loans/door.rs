@@ -241,8 +241,7 @@ impl Catalog {
             .filter(|error| matches!(error, MasterError::PermissionDenied { path, .. } if is_outside(path)))
     }
 
-    /// Those of `directories` that a change of a client other than their holder's touches. A new delegation counts as a change of its whole tree,
-    /// because its holder's steps are not checked one by one.
+    /// Those of `directories` that a change of a client other than their holder's touches.
     pub(super) fn touched_by_others(
         &self,
         directories: &BTreeMap<FileId, FileId>,
@@ -251,11 +250,6 @@ impl Catalog {
     ) -> BTreeSet<FileId> {
         self.touched(directories, client, |door| {
             door.change(change);
-            if let Change::Changes { steps, .. } = change
-                && let Some(LentChange::BorrowTree { directory, .. }) = steps.first().map(|step| &step.change)
-            {
-                door.tree(*directory);
-            }
             door.let_own_pass();
         })
     }

@@ -86,6 +86,13 @@ impl Catalog {
         self.ancestry(node).any(|id| self.revoked.directories.get(&id) == Some(&holder))
     }
 
+    /// Whether a tree lies in or contains a directory with a possible replay. It cannot be delegated, because steps are not checked for conflicts.
+    pub(super) fn overlaps_revoked(&self, top: FileId) -> bool {
+        let directories = &self.revoked.directories;
+        self.ancestry(top).any(|id| directories.contains_key(&id))
+            || directories.keys().any(|directory| self.namespace.is_below(*directory, top))
+    }
+
     /// The revoked directories in which a change, if it succeeds, rules out a replay. A holder's own client orders its requests itself.
     pub(in crate::master::catalog) fn replay_conflicts(
         &self,

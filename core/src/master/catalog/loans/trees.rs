@@ -39,6 +39,7 @@ impl Catalog {
             && self.namespace.owns(plan.identity, &node)
             && self.may_hold(plan)
             && self.holder_above(top).is_none()
+            && !self.overlaps_revoked(top)
             && !self.has_snapshots_below(top)
             && self.tree(plan.identity, top).is_some();
         may_be_lent.then_some(()).ok_or_else(not_lent)

@@ -227,7 +227,8 @@ impl Master {
         };
         // Nothing can be done soon for a stripe that has lost data.
         let is_urgent = (harm.hurt > 0 || at_risk) && harm.spared == harm.lost;
-        let is_finished = harm.dissolving == 0 && parts.iter().any(|part| part.is_leaving);
+        let has_lost_data = parts.iter().any(|part| part.is_living && self.is_lost_part(part));
+        let is_finished = harm.dissolving == 0 && !has_lost_data && parts.iter().any(|part| part.is_leaving);
         Needy { harm, tolerance, turn: if is_urgent { tolerance } else { LATER }, is_finished, since: now }
     }
 

@@ -133,6 +133,12 @@ impl Master {
         }
         // While shards can still be reconstructed, that is the cheaper way to regain some tolerance.
         let is_critical = state.tolerance.servers == 0 && (harm.lost == 0 || is_broken);
+        // Writers that run out of space make the master give up the trash and snapshots, and restoration would then take that space too.
+        let space = |of: fn(&Server) -> u64| self.hosts().map(of).fold(0, u64::saturating_add);
+        let is_nearly_full = space(Server::free_bytes) < space(Server::total_bytes) / 10;
+        if !is_critical && !is_evacuated && (self.is_room_wanted() || is_nearly_full && !lacks_servers) {
+            return Remedy::Blocked(NO_ROOM);
+        }
         // Operators name racks one server at a time.
         let settled = self.chunks.health.layout.changed_at + ms(self.config.dead_after_ms);
         let settling = Some(settled).filter(|at| !lacks_servers && now < *at);

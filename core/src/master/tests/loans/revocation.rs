@@ -89,12 +89,13 @@ fn a_replay_stops_at_a_name_that_another_client_has_taken() {
 }
 
 #[test]
-fn a_new_delegation_of_the_same_tree_rules_the_replay_out() {
+fn a_tree_is_not_delegated_again_while_a_replay_is_possible() {
     let (mut host, top) = revoked();
-    let other = host.rig.call(borrow(LentChange::BorrowTree { directory: top, host: "other".into() }));
-    let Ok(MasterReply::Changed(changed)) = other else { panic!("{other:?}") };
-    host.rig.call(MasterRequest::EndPack { pack: changed.loan.unwrap().holder }).unwrap();
-    assert!(is_lost(host.complete(LoanCall::Settle(None))));
+    for directory in [top, host.rig.stat("/above").node] {
+        let other = host.rig.call(borrow(LentChange::BorrowTree { directory, host: "other".into() }));
+        assert_eq!(other, Err(crate::master::catalog::not_lent()));
+    }
+    assert_eq!(host.complete(LoanCall::Settle(None)), Some(Ok(ClientResponse::Done)));
 }
 
 #[test]
