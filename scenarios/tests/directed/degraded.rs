@@ -18,6 +18,8 @@ fn secure(servers: usize, private: bool) -> Shape {
     (shape.master.cold_least_bytes, shape.master.dead_after_ms) = (4_096, 600_000);
     shape.master.repair_delay_ms = 600_000;
     (shape.chunkserver.scrub_bytes_per_second, shape.chunkserver.copy_timeout_ms) = (0, 10_000);
+    // Only synced chunk files can be corrupted.
+    shape.chunkserver.small_write_bytes = 0;
     (shape.client.read_bytes, shape.client.parallel_reads) = (2_048, 32);
     shape.client.read_timeout_ms = READ_TIMEOUT_MS;
     shape
@@ -204,17 +206,23 @@ fn stale_reader_decodes_while_there_is_no_leader() {
 
 #[test]
 fn forged_decode_requests_are_rejected() {
-    tell_on(1, secure(7, false), false, async move |stage| {
+    // The intruder remembers only the latest requests, so the read must consist of few.
+    let mut shape = secure(7, false);
+    shape.client.read_bytes = 32_768;
+    tell_on(1, shape, false, async move |stage| {
         let (file, holders) = store_stripe(&stage, 4).await;
-        // The last requests of the read are the decode requests, which the intruder remembers.
         inject(&stage, Failure::Unreachable, &holders[3]);
         expect_at_once(&stage, &AsUser(&stage.cluster.clients[1]), file, "user").await;
-        let decodes = stage.count(is_decode);
+        let forged = Arc::new(AtomicU32::new(0));
+        let seen = forged.clone();
+        stage.world.observe_arrivals(move |_, _, _, message| {
+            seen.fetch_add(is_decode(message).into(), Ordering::Relaxed);
+        });
         for server in &holders {
             stage.world.intrude(server);
         }
         // The token checker reports any request that is served.
         stage.pass(2_000).await;
-        assert!(decodes() >= 5, "{}", decodes());
+        assert!(forged.load(Ordering::Relaxed) >= 5, "{forged:?}");
     });
 }
