@@ -24,7 +24,10 @@ impl Fixture {
         let config = MasterConfig { cold_least_bytes: 4_096, chunk_bytes: 1 << 20, ..hasty() };
         let mut rig = Rig::started(MemoryDisk::new(), config);
         rig.knows = DERIVES;
-        SERVERS.iter().for_each(|n| rig.register(*n, *n));
+        for server in SERVERS {
+            rig.register(server, server);
+            rig.report(server, 1, &[]);
+        }
         let mut fixture = Fixture { rig, heartbeats: 0, written: BTreeMap::new(), refuses_encoding: false };
         for pack in 0..4 {
             let make = |n| Edit::Make {
