@@ -254,9 +254,10 @@ impl Plan {
                     PackKey::of_shard(first_stripe + shard / width, (shard % width) as u8),
                     replication,
                 ));
-                let end = u128::from(cold) * u128::from(shard + 1) / u128::from(shards);
-                let room = (end as u64).saturating_sub(placed);
-                let fits = run.bytes() <= room + tolerance || !run.can_be_cut() && run.bytes() <= 2 * room;
+                let end = (u128::from(cold) * u128::from(shard + 1) / u128::from(shards)) as u64;
+                let room = end.saturating_sub(placed);
+                let fits =
+                    placed + run.bytes() <= end + tolerance || !run.can_be_cut() && run.bytes() <= 2 * room;
                 if fits || shard + 1 == shards {
                     (placed, step_bytes) = (placed + run.bytes(), step_bytes + run.bytes());
                     self.add(&run, pack);
