@@ -151,6 +151,7 @@ impl Fleet {
 
 #[test]
 fn stripes_are_encoded_narrower_or_replicated_after_servers_are_lost() {
+    #[allow(clippy::type_complexity, reason = "a table of cases")]
     let table: [(&str, &[(&[u64], &str)]); 4] = [
         ("aaaaaaa", &[(&[1], "4+2"), (&[2], "2+2"), (&[3], "2+2"), (&[4], "")]),
         ("aaaaaaaaaa", &[(&[1, 5], "4+2"), (&[2, 9], "4+2"), (&[3, 7], "")]),
