@@ -6,7 +6,7 @@ use std::path::Path;
 
 use anyhow::Result;
 use cairn_core::access;
-use cairn_core::master::command::Command;
+use cairn_core::master::command::{Change, Command};
 use runtime_real::audit::{AUDIT, before};
 use serde_json::{Value, json};
 
@@ -65,7 +65,7 @@ fn read_trail(dir: &Path) -> Result<Vec<Event>> {
 
 /// Who made a change, if somebody did: the cluster makes others by itself.
 fn change(command: &Command) -> Result<Option<Event>> {
-    let change = serde_json::to_value(&command.change)?;
+    let change = serde_json::to_value(redacted(command.change.clone()))?;
     let Some((name, fields)) = change.as_object().and_then(|change| change.iter().next()) else {
         return Ok(None);
     };
@@ -73,12 +73,18 @@ fn change(command: &Command) -> Result<Option<Event>> {
     let mut fields = fields.clone();
     if let Some(fields) = fields.as_object_mut() {
         fields.remove("identity");
-        // Programs keep there what is theirs: S3 gateways their users' secrets.
-        fields.remove("notes");
         fields.retain(|_, value| !value.is_null());
     }
     let (user, through) = (Some(user.to_owned()), access::through(command.origin));
     Ok(Some(Event { at: command.at.0, user, through, what: json!({ name: fields }) }))
+}
+
+/// Removes object metadata, in which S3 gateways store their users' secret keys.
+fn redacted(mut change: Change) -> Change {
+    if let Change::Publish { notes, .. } = &mut change {
+        *notes = "(redacted)".to_owned();
+    }
+    change
 }
 
 fn print_before(
@@ -104,4 +110,25 @@ fn print(out: &mut impl Write, event: &Event, json: bool) -> Result<()> {
     let through = event.through.map_or_else(String::new, |through| format!(" through {through}"));
     let user = event.user.as_deref().map_or_else(String::new, |user| format!("{}{through}: ", escaped(user)));
     Ok(writeln!(out, "{at} {user}{}", escaped(&what))?)
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_core::message::{Identity, Replaces};
+
+    use super::*;
+
+    #[test]
+    fn object_metadata_is_redacted() {
+        let publish = Change::Publish {
+            identity: Identity { user: "ann".into(), groups: Vec::new() },
+            from: "/new".into(),
+            to: "/key".into(),
+            replaces: Replaces::Nothing,
+            notes: "secret".into(),
+            undelete_ms: 0,
+        };
+        let printed = serde_json::to_string(&redacted(publish)).unwrap();
+        assert!(printed.contains("/key") && !printed.contains("secret"), "{printed}");
+    }
 }

@@ -15,6 +15,8 @@ const SOON: Duration = Duration::from_secs(1);
 const REST: Duration = Duration::from_secs(120);
 /// And moves so much each time at the most.
 const MOST_BYTES: u64 = 1 << 30;
+/// The disk space that one moved byte takes: three replicas, and parity while it is encoded again.
+const MOVE_COST: u64 = 4;
 /// With room enough less is not worth the work.
 const LEAST_BYTES: u64 = 256 << 20;
 /// Chunks of which so much is dead are emptied, in this order: the emptiest give back most for each byte that moves.
@@ -112,8 +114,11 @@ async fn clean(cluster: Cluster, address: &str, reserve: u64) {
         if for_space.is_some() {
             (rests, known) = (REST, status.dead_bytes);
         }
+        // Keeping the old chunks costs space, so a step that does must end before the cluster is nearly full.
+        let budget =
+            if keep { (headroom(&status, reserve) / MOVE_COST).clamp(1, MOST_BYTES) } else { MOST_BYTES };
         for dead_percent in percents {
-            match cluster.clean(*dead_percent, MOST_BYTES, keep).await {
+            match cluster.clean(*dead_percent, budget, keep).await {
                 Ok(cleaned) if cleaned.parts > 0 => {
                     tracing::info!(
                         "{} bytes were moved out of chunks that were mostly dead or mixed storage classes",
@@ -151,8 +156,13 @@ fn separation_due(status: &ClusterStatus, reserve: u64) -> Option<(&'static [u8]
 
 /// Whether hardly anything is free beside what writers leave free on each volume.
 fn is_nearly_full(status: &ClusterStatus, reserve: u64) -> bool {
+    headroom(status, reserve) == 0
+}
+
+/// Returns how many bytes can be written before only a tenth of the capacity is left beyond the reserves.
+fn headroom(status: &ClusterStatus, reserve: u64) -> u64 {
     let (total, free) = status.space();
     let live = status.servers.iter().filter(|server| server.live);
     let left_free = |server: &ServerStatus| reserve.saturating_mul(server.volumes.len() as u64);
-    free.saturating_sub(live.map(left_free).fold(0, u64::saturating_add)) < total / 10
+    free.saturating_sub(live.map(left_free).fold(0, u64::saturating_add)).saturating_sub(total / 10)
 }

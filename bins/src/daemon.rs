@@ -105,7 +105,7 @@ pub struct MasterArgs {
     #[arg(long, conflicts_with = "accept_backup")]
     new_cluster: bool,
     /// Serve the cluster's members alone, on any interface; `cairn-master secure` comes first.
-    #[arg(long)]
+    #[arg(long = "secure", visible_alias = "closed")]
     closed: bool,
     /// The directory is a restored backup: have the cluster go on from it, without what was stored since, and end. Start the master
     /// again after that.

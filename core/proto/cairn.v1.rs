@@ -2333,6 +2333,12 @@ pub struct MasterAddresses {
 /// Why the master refused a request.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MasterError {
+    /// Refines the body. Releases before 0.2 do not set it; they end the body's text with a fixed phrase, as later ones still do.
+    #[prost(enumeration = "ErrorReason", tag = "32")]
+    pub reason: i32,
+    /// The leader's address, with ERROR_REASON_NOT_LEADER.
+    #[prost(string, optional, tag = "33")]
+    pub leader: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(
         oneof = "master_error::Body",
         tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 24"
@@ -4213,6 +4219,63 @@ impl MemberRole {
             "MEMBER_ROLE_USER" => Some(Self::User),
             "MEMBER_ROLE_SERVER" => Some(Self::Server),
             "MEMBER_ROLE_MASTER" => Some(Self::Master),
+            _ => None,
+        }
+    }
+}
+/// Why a request failed, in more detail than the kind of error gives. A receiver ignores values that it does not know.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ErrorReason {
+    Unspecified = 0,
+    NameTooLong = 1,
+    DescendantPathTooLong = 2,
+    NotOwner = 3,
+    ReadOnlySnapshot = 4,
+    HasSnapshots = 5,
+    TooManyLinks = 6,
+    TooManyExtents = 7,
+    NotInTrash = 8,
+    ScratchDataLost = 9,
+    NotEnoughServers = 10,
+    NotLeader = 11,
+}
+impl ErrorReason {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "ERROR_REASON_UNSPECIFIED",
+            Self::NameTooLong => "ERROR_REASON_NAME_TOO_LONG",
+            Self::DescendantPathTooLong => "ERROR_REASON_DESCENDANT_PATH_TOO_LONG",
+            Self::NotOwner => "ERROR_REASON_NOT_OWNER",
+            Self::ReadOnlySnapshot => "ERROR_REASON_READ_ONLY_SNAPSHOT",
+            Self::HasSnapshots => "ERROR_REASON_HAS_SNAPSHOTS",
+            Self::TooManyLinks => "ERROR_REASON_TOO_MANY_LINKS",
+            Self::TooManyExtents => "ERROR_REASON_TOO_MANY_EXTENTS",
+            Self::NotInTrash => "ERROR_REASON_NOT_IN_TRASH",
+            Self::ScratchDataLost => "ERROR_REASON_SCRATCH_DATA_LOST",
+            Self::NotEnoughServers => "ERROR_REASON_NOT_ENOUGH_SERVERS",
+            Self::NotLeader => "ERROR_REASON_NOT_LEADER",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "ERROR_REASON_UNSPECIFIED" => Some(Self::Unspecified),
+            "ERROR_REASON_NAME_TOO_LONG" => Some(Self::NameTooLong),
+            "ERROR_REASON_DESCENDANT_PATH_TOO_LONG" => Some(Self::DescendantPathTooLong),
+            "ERROR_REASON_NOT_OWNER" => Some(Self::NotOwner),
+            "ERROR_REASON_READ_ONLY_SNAPSHOT" => Some(Self::ReadOnlySnapshot),
+            "ERROR_REASON_HAS_SNAPSHOTS" => Some(Self::HasSnapshots),
+            "ERROR_REASON_TOO_MANY_LINKS" => Some(Self::TooManyLinks),
+            "ERROR_REASON_TOO_MANY_EXTENTS" => Some(Self::TooManyExtents),
+            "ERROR_REASON_NOT_IN_TRASH" => Some(Self::NotInTrash),
+            "ERROR_REASON_SCRATCH_DATA_LOST" => Some(Self::ScratchDataLost),
+            "ERROR_REASON_NOT_ENOUGH_SERVERS" => Some(Self::NotEnoughServers),
+            "ERROR_REASON_NOT_LEADER" => Some(Self::NotLeader),
             _ => None,
         }
     }

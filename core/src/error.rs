@@ -1,9 +1,13 @@
 //! Errors: one enum for each failure domain. Expected failures are typed and say what to do; they cross the wire as they are.
 
+mod reason;
+
 use alloc::string::String;
 use serde::{Deserialize, Serialize};
 
 use crate::id::{ChunkId, ChunkVersion, ServerId, UploadId};
+pub use reason::Reason;
+pub(crate) use reason::redirect;
 
 /// Why the master refused a request.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
@@ -41,7 +45,7 @@ pub enum MasterError {
         reason: String,
     },
     /// A value is out of range.
-    #[error("invalid argument: {0}")]
+    #[error("invalid argument: {}", reason::displayed(.0))]
     InvalidArgument(String),
     /// Too few live servers for a safe write.
     #[error(
@@ -103,22 +107,12 @@ pub enum MasterError {
     Behind(u64),
 }
 
-/// What is said of a file that was in memory alone. It has no variant of its own, which earlier releases could not read.
-pub(crate) const GONE_WITH_MEMORY: &str = "was in memory alone (class `scratch`), and is gone";
-
 fn taken(term: u64) -> String {
     match term {
         0 => "has ended, or is somebody else's".into(),
         _ => alloc::format!(
             "is taken by exclusive writer number {term}; only another `--exclusive` can take it over"
         ),
-    }
-}
-
-impl MasterError {
-    /// Whether it says that a file's bytes were lost with the memory that they were in.
-    pub fn is_lost_scratch(&self) -> bool {
-        matches!(self, MasterError::InvalidArgument(text) if text.contains(GONE_WITH_MEMORY))
     }
 }
 

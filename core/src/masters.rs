@@ -3,7 +3,6 @@
 
 use alloc::vec::Vec;
 
-use crate::error::MasterError;
 use crate::id::Address;
 
 /// The most masters that are taken in from one who tells of them.
@@ -70,13 +69,6 @@ impl Masters {
         let next = self.iter().skip_while(|other| *other != address).nth(1);
         next.or_else(|| self.iter().next())
     }
-}
-
-/// Who leads, if a master that follows says so as it refuses a request. All releases use the same words.
-pub fn leader_named(refusal: &MasterError) -> Option<Address> {
-    let MasterError::Unavailable(text) = refusal else { return None };
-    let address = text.strip_prefix("the master at ")?.strip_suffix(" leads")?;
-    (!address.is_empty() && !address.contains(' ')).then(|| Address::new(address))
 }
 
 #[cfg(test)]

@@ -626,6 +626,7 @@ impl Machine for Client {
     type Response = ClientResult;
 
     fn handle(&mut self, now: Time, input: Input<ClientRequest>, fx: &mut Fx) {
+        self.sources.expire_suspects(now);
         let Some(mut lent) = self.lent.take() else { return self.serve(now, input, fx) };
         self.serve_through(&mut lent, now, input, fx);
         self.lent = Some(lent);

@@ -14,7 +14,7 @@ use super::retry::pause;
 use crate::config::ms;
 use crate::error::{ClientError, MasterError};
 use crate::id::{Address, ClientId, Peer, RequestId};
-use crate::masters::{Masters, leader_named};
+use crate::masters::Masters;
 use crate::message::{Identity, MasterReply, MasterRequest, Message};
 use crate::reached;
 use crate::requests::Stale;
@@ -261,7 +261,7 @@ impl Requests {
     }
 
     fn on_refused(&mut self, cx: &mut Context<'_>, from: &Peer, request: RequestId, error: MasterError) {
-        let leader = leader_named(&error);
+        let leader = error.leader();
         // One that is about to lead has said so itself.
         let leads = leader.as_ref().is_some_and(|leader| *from == Peer::Dial(leader.clone()));
         let rotate =

@@ -392,7 +392,8 @@ impl Writer {
         stream.seal(cx.now);
         self.strikes += 1;
         self.recoveries += 1;
-        if self.streams[index].committed == self.buffer.end() && self.buffer.held() == 0 {
+        let stream = &self.streams[index];
+        if stream.base.unwrap_or(0) + stream.committed == self.buffer.end() && self.buffer.held() == 0 {
             // Trouble after everything was safe is not a failure to make progress.
             self.progress = cx.now;
         }

@@ -94,6 +94,7 @@ impl IntoFuture for OpenAppend {
                     gathered: BytesMut::new(),
                     waiting: VecDeque::new(),
                     ending: None,
+                    is_closing: false,
                     is_closed: false,
                 }),
                 other => unreachable!("{other:?} in answer to OpenAppend"),
@@ -139,6 +140,7 @@ pub struct FileAppender {
     frame: usize,
     waiting: VecDeque<Appending>,
     ending: Option<Answer>,
+    is_closing: bool,
     is_closed: bool,
 }
 
@@ -222,6 +224,10 @@ impl FileAppender {
         }
         self.send_gathered();
         ready!(self.poll_waiting(cx, 1))?;
+        if !std::mem::replace(&mut self.is_closing, true) {
+            // The response to a flush that the caller cancelled must not be taken for the response to the close.
+            self.ending = None;
+        }
         let closed = ready!(self.poll_end(cx, ClientRequest::Close { handle: self.handle }));
         self.is_closed = true;
         Poll::Ready(closed)

@@ -49,7 +49,7 @@ pub use appender::{Appending, FileAppender, OpenAppend};
 pub use cairn_core::client::clean::Cleaned;
 pub use cairn_core::code::Code;
 pub use cairn_core::config::ClientConfig;
-pub use cairn_core::error::{ClientError, MasterError};
+pub use cairn_core::error::{ClientError, MasterError, Reason};
 pub use cairn_core::id::Durability;
 pub use cairn_core::id::{Address, ChunkId, FileId, ServerId, TrashId, UploadId};
 pub use cairn_core::message::{

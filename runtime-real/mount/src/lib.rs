@@ -13,6 +13,8 @@ mod rescue;
 mod turns;
 mod write_back;
 
+pub use rescue::open_default_log;
+
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

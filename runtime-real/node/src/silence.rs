@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 
 use cairn_core::error::MasterError;
 use cairn_core::id::Address;
-use cairn_core::masters::leader_named;
 use cairn_core::message::MasterReply;
 
 /// Shared by whoever asks masters and whoever tells the user of it.
@@ -40,7 +39,7 @@ impl Silence {
             Err(error @ (MasterError::Unavailable(reason) | MasterError::Busy(reason))) => {
                 if let Some(pending) = pending {
                     // What is waited for is the word of the one that leads, not of whoever knows of it.
-                    (pending.address, pending.reason) = match leader_named(error) {
+                    (pending.address, pending.reason) = match error.leader() {
                         Some(leader) if leader != *address => (leader, "no answer".into()),
                         _ => (address.clone(), reason.clone()),
                     };

@@ -312,6 +312,7 @@ impl FromStr for Profile {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Profile, String> {
+        let text = if text == "slow" { Profile::Tired.name() } else { text };
         Profile::EACH.into_iter().find(|p| p.name() == text).ok_or_else(|| {
             let names: Vec<_> = Profile::EACH.iter().map(|p| p.name()).collect();
             format!("no such profile; there are {}", names.join(", "))

@@ -227,6 +227,11 @@ impl Sources {
         self.suspects.len()
     }
 
+    /// Forgets expired suspicions. A chunkserver that is gone permanently never clears its own by delivering data.
+    pub(in crate::client) fn expire_suspects(&mut self, now: Time) {
+        self.suspects.retain(|_, (until, _)| *until > now);
+    }
+
     pub(super) fn suspect(&mut self, server: ServerId, until: Time) {
         self.suspects.insert(server, (until, None));
     }

@@ -12,7 +12,7 @@ use super::names::path::Path;
 use super::names::permission::{self, EXECUTE, WRITE};
 use super::names::trash::Deleted;
 use crate::config::MAX_PATH_BYTES;
-use crate::error::MasterError;
+use crate::error::{MasterError, Reason};
 use crate::id::{FileId, TrashId};
 use crate::master::command::Change;
 use crate::message::{Identity, MasterReply};
@@ -275,9 +275,8 @@ impl Catalog {
         if self.namespace.reach(node, limit as u32, REACH_STEPS) as usize <= limit {
             return Ok(());
         }
-        Err(MasterError::InvalidArgument(alloc::format!(
-            "below {to:?} there would be paths of more than {MAX_PATH_BYTES} bytes, which nobody could name; choose a shorter one"
-        )))
+        let detail = alloc::format!("paths below {to:?} would be longer than {MAX_PATH_BYTES} bytes");
+        Err(MasterError::invalid(Reason::DescendantPathTooLong, detail))
     }
 
     /// Returns what becomes of what was replaced.
@@ -314,7 +313,7 @@ impl Catalog {
     ) -> Result<Plan<'a>, MasterError> {
         let path = Path::parse(path)?;
         let (id, node) = self.removable(identity, &path)?;
-        self.check_without_snapshots((id, &node), path.text())?;
+        self.check_without_snapshots(identity, (id, &node), path.text())?;
         self.discard_of(identity, (id, &node), &path, recursive, undelete_ms).map(Plan::Delete)
     }
 
@@ -388,9 +387,7 @@ impl Catalog {
                 let path = Path::parse(path)?;
                 let mut candidates = self.trash.deleted_from(path.text());
                 let own = candidates.find(|(_, deleted)| self.may_restore(identity, deleted));
-                own.ok_or_else(|| {
-                    MasterError::NotFound(alloc::format!("{path} in the trash", path = path.text()))
-                })?
+                own.ok_or_else(|| MasterError::not_in_trash(path.text()))?
             }
         };
         if !self.may_restore(identity, deleted) {

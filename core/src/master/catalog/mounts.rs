@@ -15,7 +15,7 @@ use super::names::node::{Directory, Kind, Node};
 use super::names::path::Path;
 use super::names::permission::{self, READ, WRITE};
 use super::names::search_rights::conceal;
-use crate::error::MasterError;
+use crate::error::{MasterError, Reason};
 use crate::id::{FileId, TrashId};
 use crate::master::command::Change;
 use crate::master::levels;
@@ -150,7 +150,7 @@ impl Catalog {
         (keep_ms, undelete_ms): (Option<u64>, u64),
     ) -> Result<Plan<'a>, MasterError> {
         let (node, found) = self.removable(identity, &Path::parse(path)?)?;
-        self.check_without_snapshots((node, &found), path)?;
+        self.check_without_snapshots(identity, (node, &found), path)?;
         match found.directory() {
             Some(_) if !directory => return Err(MasterError::IsADirectory(path.into())),
             None if directory => return Err(MasterError::NotADirectory(path.into())),
@@ -206,7 +206,7 @@ impl Catalog {
             (Some(_), Some(there)) if there.entries > 0 => return Err(MasterError::NotEmpty(path.into())),
             _ => {}
         }
-        self.check_without_snapshots((existing, &there), path)?;
+        self.check_without_snapshots(identity, (existing, &there), path)?;
         self.namespace.require_unsticky(identity, existing, path)?;
         let (undelete_ms, for_good) = (keep_ms.unwrap_or(undelete_ms), keep_ms.is_some());
         let replaced = Discard { node: existing, path: path.into(), by: identity, undelete_ms, for_good };
@@ -228,8 +228,7 @@ impl Catalog {
             return Err(permission::denied(to, "ownership of something else: a directory has one name"));
         }
         if self.namespace.names_of(file).count() >= MAX_NAMES {
-            let text = format!("{file} has {MAX_NAMES} names, and can't have more");
-            return Err(MasterError::InvalidArgument(text));
+            return Err(MasterError::invalid(Reason::TooManyLinks, format!("{file} has {MAX_NAMES}")));
         }
         let place = self.change_by_path(identity, to, |to| self.free_place(identity, to));
         // As on Linux, an existing name is reported first.

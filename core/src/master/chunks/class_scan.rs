@@ -7,7 +7,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::mem::take;
 
-use crate::error::{GONE_WITH_MEMORY, MasterError};
+use crate::error::{MasterError, Reason};
 use crate::id::{ChunkId, FileId};
 use crate::master::Master;
 use crate::master::catalog::{Catalog, Chunk, Holders, SharedDemand, as_root, if_held};
@@ -266,9 +266,7 @@ impl Walk {
 
 /// What is said of a file that was in memory alone.
 pub(in crate::master) fn lost(what: &str) -> MasterError {
-    MasterError::InvalidArgument(format!(
-        "{what} {GONE_WITH_MEMORY}: the machines that had it were restarted"
-    ))
+    MasterError::invalid(Reason::ScratchDataLost, what)
 }
 
 impl Master {

@@ -36,7 +36,7 @@ impl Group {
     /// Who leads, for people, or why nobody does.
     pub(in crate::master) fn leader_name(&self, view: View<'_>) -> String {
         match view.catalog.masters().get(&self.consensus.standing().leader) {
-            Some(seat) => format!("the master at {} leads", seat.address),
+            Some(seat) => crate::error::redirect(&seat.address),
             None => self.why_nobody_leads(view),
         }
     }

@@ -3,6 +3,7 @@
 //! Towards Protobuf the conversion is total. Back it validates: what is missing, unknown, out of range or too long is a
 //! typed [`ConvertError`], never a default. Proto fields have the core fields' names; the macros below rely on it.
 
+mod error;
 mod field;
 mod part;
 mod rpc;

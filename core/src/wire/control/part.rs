@@ -3,7 +3,6 @@
 use super::{ConvertError, Wire, plain_enum, record, required, variants};
 use crate::access::{Proof, Role, TokenKey};
 use crate::code::Code;
-use crate::error::MasterError;
 use crate::id::{Durability, Incarnation};
 use crate::message::{
     AccessStatus, Backlog, Changed, Chore, ChunkUser, ChunkUsers, ClassProgress, ClassStatus, ClusterStatus,
@@ -251,18 +250,6 @@ variants! {
     value ;
     Prefix(proto::vote::Prefix) { length, crc }
     Superseded(proto::vote::Superseded) { version }
-}
-
-variants! {
-    MasterError = proto::MasterError, proto::master_error::Body;
-    unit ;
-    value NotFound, Changed, AlreadyExists, NotADirectory, IsADirectory, NotEmpty, InvalidArgument, ChunkNotOpen, UploadGone,
-        Unavailable, Busy, Protocol, Outdated, NotAdmitted, Behind;
-    PermissionDenied(proto::master_error::PermissionDenied) { path, needs }
-    InvalidPath(proto::master_error::InvalidPath) { path, reason }
-    NotEnoughServers(proto::master_error::NotEnoughServers) { needed, live }
-    Taken(proto::master_error::Taken) { path, term }
-    QuorumLost(proto::master_error::QuorumLost) { chunk, needed, answered }
 }
 
 variants! {

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cairn_client::{
-    ClientError, Cluster, ClusterStatus, FileStatus, MasterError, MasterReply, MasterRequest,
+    ClientError, Cluster, ClusterStatus, FileStatus, MasterError, MasterReply, MasterRequest, Reason,
 };
 use fuser::Errno;
 use fuser::asynchronous::{RequestContext, Result};
@@ -16,10 +16,6 @@ use crate::process;
 
 /// Who asks how the mounted directory is, or how full the cluster, hears within this time: `df` asks all mounts, and must not hang.
 pub(super) const SOON: Duration = Duration::from_secs(3);
-/// What an error says that came since too few chunkservers take bytes. If they are there, their disks are full.
-const NOT_ENOUGH: &str = "not enough chunkservers";
-/// The kernel tells of a call's first signal only, and not which it is. After that it is looked up so often.
-const WATCH: Duration = Duration::from_millis(100);
 
 /// What the cluster says.
 pub(super) type Answer<T> = std::result::Result<T, ClientError>;
@@ -145,8 +141,7 @@ impl Kernel {
 
     /// Whether something failed since the cluster has no space.
     async fn is_full(&self, error: &ClientError) -> bool {
-        // Whatever gave up in the end says what it waited for.
-        if !error.to_string().contains(NOT_ENOUGH) {
+        if error.reason() != Some(Reason::NotEnoughServers) {
             return false;
         }
         let Ok(Ok(status)) = tokio::time::timeout(SOON, self.masters.cluster.status()).await else {

@@ -3,7 +3,7 @@
 use std::ffi::OsStr;
 use std::time::{Duration, SystemTime};
 
-use cairn_client::{ClientError, FileId, MasterError};
+use cairn_client::{ClientError, FileId, MasterError, Reason};
 use cairn_core::message::FileKind;
 use cairn_core::mount::Known;
 use fuser::asynchronous::EntryResponse;
@@ -22,10 +22,18 @@ pub(super) fn errno(error: &ClientError) -> Errno {
         tracing::warn!("{error}");
         return Errno::EIO;
     };
+    match refused.reason() {
+        Some(Reason::NameTooLong | Reason::DescendantPathTooLong) => return Errno::ENAMETOOLONG,
+        Some(Reason::NotOwner) => return Errno::EPERM,
+        Some(Reason::ReadOnlySnapshot) => return Errno::EROFS,
+        Some(Reason::HasSnapshots) => return Errno::EBUSY,
+        Some(Reason::TooManyLinks) => return Errno::EMLINK,
+        Some(Reason::TooManyExtents) => return Errno::EFBIG,
+        _ => {}
+    }
     match refused {
         // There can be no such file either.
         MasterError::NotFound(_) => Errno::ENOENT,
-        MasterError::InvalidPath { reason, .. } if reason.contains("longer") => Errno::ENAMETOOLONG,
         MasterError::InvalidPath { .. } => Errno::EINVAL,
         MasterError::NotADirectory(_) => Errno::ENOTDIR,
         MasterError::IsADirectory(_) => Errno::EISDIR,
@@ -34,19 +42,7 @@ pub(super) fn errno(error: &ClientError) -> Errno {
         // Locks have ended under which it was to be written.
         MasterError::Taken { term: 0, .. } => Errno::ESTALE,
         MasterError::Taken { .. } => Errno::EBUSY,
-        // Only these ask for more than permission bits.
-        MasterError::PermissionDenied { needs, .. }
-            if needs.contains("owner") || needs.starts_with("root") =>
-        {
-            Errno::EPERM
-        }
         MasterError::PermissionDenied { .. } | MasterError::NotAdmitted(_) => Errno::EACCES,
-        // Older masters have to be understood, too, and they have only words for these.
-        MasterError::InvalidArgument(why) if why.contains("which nobody could name") => Errno::ENAMETOOLONG,
-        MasterError::InvalidArgument(why) if why.contains("which nobody changes") => Errno::EROFS,
-        MasterError::InvalidArgument(why) if why.contains("has snapshots") => Errno::EBUSY,
-        MasterError::InvalidArgument(why) if why.contains("names, and can't have more") => Errno::EMLINK,
-        MasterError::InvalidArgument(why) if why.contains("parts; at most") => Errno::EFBIG,
         MasterError::InvalidArgument(_) => {
             tracing::warn!("{error}");
             Errno::EINVAL

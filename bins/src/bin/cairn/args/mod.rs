@@ -46,6 +46,7 @@ pub(crate) struct Cli {
 }
 
 #[derive(Debug, Args)]
+#[command(next_help_heading = "Global options")]
 pub(crate) struct Global {
     /// Masters to talk to [default: $CAIRN_MASTER, the client configuration, 127.0.0.1:7400].
     #[arg(long, global = true, env = "CAIRN_MASTER", value_name = "ADDR[,ADDR…]", value_delimiter = ',')]
@@ -143,6 +144,7 @@ pub(crate) enum Command {
     /// Show capacity.
     Df(DfArgs),
     /// Give back space in chunks that small and changed files share, now.
+    #[command(name = "compact", visible_alias = "clean")]
     Clean(CleanArgs),
     /// Show servers, chunks, repairs and log.
     Status(StatusArgs),

@@ -27,7 +27,7 @@ pub(crate) struct DevArgs {
     #[arg(long)]
     pub(crate) ephemeral: bool,
     /// Serve members alone, as `closed: true` does: you join as root.
-    #[arg(long)]
+    #[arg(long = "secure", visible_alias = "closed")]
     pub(crate) closed: bool,
     /// Serve S3 too, here or at a port of 127.0.0.1 that is free.
     #[arg(long, value_name = "ADDR", num_args = 0..=1, default_missing_value = "127.0.0.1:0")]
@@ -104,7 +104,7 @@ pub(crate) struct BenchArgs {
     #[arg(long, requires = "mount")]
     pub(crate) writeback: bool,
     /// Measure the mount beside this directory of another file system.
-    #[arg(long, value_name = "DIR", requires = "mount")]
+    #[arg(long = "compare", visible_alias = "beside", value_name = "DIR", requires = "mount")]
     pub(crate) beside: Option<PathBuf>,
     /// Where to keep the temporary cluster.
     #[arg(long, value_name = "DIR")]
@@ -125,7 +125,7 @@ pub(crate) struct ChaosArgs {
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=5))]
     pub(crate) masters: u16,
     /// In a closed cluster, which encrypts everything and serves its members alone.
-    #[arg(long)]
+    #[arg(long = "secure", visible_alias = "closed")]
     pub(crate) closed: bool,
     /// Chunkservers.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(3..=16))]

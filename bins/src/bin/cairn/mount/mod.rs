@@ -79,7 +79,7 @@ pub(crate) async fn mount(cluster: &Cluster, masters: &[String], out: Output, ar
         writeln!(std::io::stdout(), "{DONE}")?;
         return Ok(());
     }
-    let log = log_of(&args)?;
+    let log = log_of(&args, &options, &at)?;
     runtime_real::log::init(runtime_real::log::LogFormat::Text, "warn,fuser=error").map_err(usage)?;
     // Before anything is mounted that they would leave behind.
     let mut signals =
@@ -170,7 +170,14 @@ fn clear(at: &Path) -> Result<()> {
 }
 
 /// Where the mount in the background writes what it has to say.
-fn log_of(args: &MountArgs) -> Result<File> {
+fn log_of(args: &MountArgs, options: &MountOptions, at: &Path) -> Result<File> {
+    if args.log.is_none()
+        && options.mode == cairn_mount::CommitMode::WriteBack
+        && std::env::var_os(BEHIND).is_some()
+        && let Ok(log) = cairn_mount::open_default_log(options.rescue_dir.as_deref(), at)
+    {
+        return Ok(log);
+    }
     let log = args.log.as_deref().unwrap_or(Path::new("/dev/null"));
     let opened = OpenOptions::new().create(true).append(true).open(log);
     opened.map_err(|error| usage(format!("{}: {error}", log.display())))

@@ -191,6 +191,7 @@ pub(crate) async fn restore(cluster: &Cluster, out: Output, args: RestoreArgs) -
 
 /// What to do about something that can't be brought back. `path` is empty if its number was given.
 async fn unrestored(cluster: &Cluster, path: &str, is_elsewhere: bool, error: ClientError) -> anyhow::Error {
+    let is_not_in_trash = error.reason() == Some(cairn_core::error::Reason::NotInTrash);
     match error {
         ClientError::Master(MasterError::AlreadyExists(path)) => {
             let text = format!("{path}: already exists (use --to PATH to bring it back to another path)");
@@ -198,21 +199,19 @@ async fn unrestored(cluster: &Cluster, path: &str, is_elsewhere: bool, error: Cl
         }
         // What is not in the trash is called so; a path alone is that of a directory that it needs.
         ClientError::Master(MasterError::NotFound(gone))
-            if !is_elsewhere && gone.starts_with('/') && !gone.ends_with(" in the trash") =>
+            if !is_elsewhere && gone.starts_with('/') && !is_not_in_trash =>
         {
             usage(format!(
                 "{gone}, where it was, is gone: use --to PATH to bring it back to another path, or have that directory again with `cairn mkdir \
                  -p` or `cairn restore {gone}`"
             ))
         }
-        ClientError::Master(MasterError::NotFound(ref gone)) if gone.ends_with(" in the trash") => {
-            match deleted_with(cluster, path).await {
-                Some(directory) => usage(format!(
-                    "{path}: was deleted with all of {directory}; `cairn restore {directory}` brings that back, with `--to PATH` to another path"
-                )),
-                None => error.into(),
-            }
-        }
+        _ if is_not_in_trash => match deleted_with(cluster, path).await {
+            Some(directory) => usage(format!(
+                "{path}: was deleted with all of {directory}; `cairn restore {directory}` brings that back, with `--to PATH` to another path"
+            )),
+            None => error.into(),
+        },
         error => error.into(),
     }
 }

@@ -12,7 +12,7 @@ use super::chunks::Owner;
 use super::file::{Extent, File};
 use super::uploads::check_options;
 use crate::config::MAX_PARTS;
-use crate::error::MasterError;
+use crate::error::{MasterError, Reason};
 use crate::id::{Durability, FileId, UploadId};
 use crate::master::catalog::apply::Plan;
 use crate::master::catalog::changes::Discard;
@@ -454,10 +454,10 @@ impl Catalog {
         if extents <= most {
             return Ok(());
         }
-        Err(MasterError::InvalidArgument(format!(
-            "{} would consist of {extents} parts; at most {most} are possible: `cairn clean` joins them",
-            self.name_for(identity, id)
-        )))
+        // Released mounts look for "parts; at most".
+        let detail =
+            format!("{} would consist of {extents} parts; at most {most}", self.name_for(identity, id));
+        Err(MasterError::invalid(Reason::TooManyExtents, detail))
     }
 
     /// A new file, all of which is in the pack.

@@ -6,7 +6,7 @@ use alloc::string::{String, ToString};
 
 use super::path::Path;
 use super::permission::{EXECUTE, READ};
-use crate::error::MasterError;
+use crate::error::{MasterError, Reason};
 use crate::id::FileId;
 use crate::master::catalog::Catalog;
 use crate::master::catalog::snapshots::past::Past;
@@ -57,7 +57,7 @@ impl Catalog {
         match self.start_of(path) {
             None => work(path),
             Some((id, _)) if id.of_present() != id => {
-                Err(MasterError::InvalidArgument(format!("{id} is of a snapshot, which nobody changes")))
+                Err(MasterError::invalid(Reason::ReadOnlySnapshot, format!("{id} is in a snapshot")))
             }
             Some(_) => self.by_path(identity, path, |path| {
                 self.check_present([path, ""])?;

@@ -30,7 +30,7 @@ use super::names::node::Node;
 use super::names::path::Path;
 use super::names::permission;
 use super::{Catalog, Event};
-use crate::error::MasterError;
+use crate::error::{MasterError, Reason};
 use crate::id::{ChunkId, FileId};
 use crate::master::levels;
 use crate::message::{Identity, Period, PeriodKind, Schedule, ScheduleStatus, SnapshotStatus};
@@ -205,9 +205,8 @@ impl Catalog {
             if parsed.parts().get(place) == Some(&NAME)
                 && directory.is_ok_and(|id| has_some(id) && self.namespace.entry(id, NAME).is_none())
             {
-                let text =
-                    format!("{path} is where snapshots are, which nobody changes; copy what you need of it");
-                return Err(MasterError::InvalidArgument(text));
+                let detail = format!("{path} is in a snapshot directory");
+                return Err(MasterError::invalid(Reason::ReadOnlySnapshot, detail));
             }
         }
         Ok(())
@@ -216,6 +215,7 @@ impl Catalog {
     /// Refuses to delete a directory that has snapshots, or that has one below it that does: that would be the very accident.
     pub(super) fn check_without_snapshots(
         &self,
+        identity: &Identity,
         (id, node): (FileId, &Node),
         path: &str,
     ) -> Result<(), MasterError> {
@@ -224,11 +224,9 @@ impl Catalog {
         }
         let is_below = |snapshot: &&Snapshot| self.is_below(snapshot.directory, id);
         let Some(snapshot) = self.snapshots.all.values().find(is_below) else { return Ok(()) };
-        let of = self.path_of(snapshot.directory).unwrap_or_default();
-        Err(MasterError::InvalidArgument(format!(
-            "{path} can't go while {of} has snapshots, such as {}; `cairn rm --snapshots` deletes them, too",
-            snapshot.name
-        )))
+        let of = self.name_for(identity, snapshot.directory);
+        let detail = format!("cannot delete {path} while {of} has snapshots");
+        Err(MasterError::invalid(Reason::HasSnapshots, detail))
     }
 
     /// Whether a directory that is below this one has any.

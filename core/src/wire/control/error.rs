@@ -1,0 +1,81 @@
+//! Converts the master's errors, with their typed reasons, to and from Protobuf.
+
+use alloc::string::ToString;
+
+use super::{ConvertError, Wire, plain_enum, required, variants};
+use crate::error::{MasterError, Reason};
+use crate::wire::proto;
+
+plain_enum!(
+    Reason = proto::ErrorReason {
+        NameTooLong,
+        DescendantPathTooLong,
+        NotOwner,
+        ReadOnlySnapshot,
+        HasSnapshots,
+        TooManyLinks,
+        TooManyExtents,
+        NotInTrash,
+        ScratchDataLost,
+        NotEnoughServers,
+        NotLeader
+    }
+);
+
+/// The part of the message that every release understands.
+struct Plain {
+    body: Option<proto::master_error::Body>,
+}
+
+variants! {
+    MasterError = Plain, proto::master_error::Body;
+    unit ;
+    value NotFound, Changed, AlreadyExists, NotADirectory, IsADirectory, NotEmpty, InvalidArgument, ChunkNotOpen, UploadGone,
+        Unavailable, Busy, Protocol, Outdated, NotAdmitted, Behind;
+    PermissionDenied(proto::master_error::PermissionDenied) { path, needs }
+    InvalidPath(proto::master_error::InvalidPath) { path, reason }
+    NotEnoughServers(proto::master_error::NotEnoughServers) { needed, live }
+    Taken(proto::master_error::Taken) { path, term }
+    QuorumLost(proto::master_error::QuorumLost) { chunk, needed, answered }
+}
+
+impl Wire<proto::MasterError> for MasterError {
+    fn put(&self) -> proto::MasterError {
+        let Plain { body } = Wire::put(self);
+        let reason = self.reason().map_or(0, |reason| reason.put());
+        proto::MasterError { body, reason, leader: self.leader().map(|leader| leader.to_string()) }
+    }
+
+    fn take(proto: proto::MasterError, field: &'static str) -> Result<Self, ConvertError> {
+        let error: MasterError = Wire::take(Plain { body: proto.body }, field)?;
+        Ok(match Reason::take(proto.reason, field) {
+            Ok(reason) => error.with_reason(reason, proto.leader.as_deref()),
+            // The sender is of an earlier or a later release.
+            Err(_) => error,
+        })
+    }
+}
+
+required!(MasterError = proto::MasterError);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn received(reason: i32) -> MasterError {
+        let body = Some(proto::master_error::Body::InvalidArgument("reworded".into()));
+        Wire::take(proto::MasterError { body, reason, leader: None }, "error").unwrap()
+    }
+
+    #[test]
+    fn reason_is_sent_and_does_not_depend_on_the_wording() {
+        let sent: proto::MasterError = MasterError::invalid(Reason::HasSnapshots, "/a").put();
+        assert_eq!(sent.reason(), proto::ErrorReason::HasSnapshots);
+        assert_eq!(received(sent.reason).reason(), Some(Reason::HasSnapshots));
+    }
+
+    #[test]
+    fn unknown_reason_is_ignored() {
+        assert_eq!(received(999), MasterError::InvalidArgument("reworded".into()));
+    }
+}
