@@ -2,7 +2,6 @@
 //! last, and goes on for good: files move between directories, too. So there is no list of work that a new leader would need.
 
 use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::mem::take;
