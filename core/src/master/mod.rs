@@ -1,61 +1,86 @@
 //! The master: the catalog, and the volatile state of who has what.
 //!
 //! Changes go one way: check → propose → durable → apply → reply. What is volatile is rebuilt from registrations and
-//! reports after a start. Read `machine.rs` first.
+//! reports after a start. Read `machine/mod.rs` first.
 
 mod access;
+mod balance;
 pub mod catalog;
-mod chunks;
-mod classes;
-mod clock;
+mod class_progress;
+mod class_scan;
+mod cluster;
 pub mod command;
 mod compaction;
-mod deletes;
-mod diffs;
-mod fingerprint;
+mod context;
+mod delegations;
+mod deletion;
+mod drain;
+mod gc;
+mod grants;
+mod history;
 pub mod levels;
-mod loans;
+mod locations;
 mod log;
 mod machine;
-mod outlook;
 mod raft;
+mod reads;
+mod repair;
 mod requests;
-mod roles;
+mod seal;
 mod servers;
 mod snapshots;
-mod stale;
+mod space;
 mod status;
-mod survey;
+mod stripes;
+mod tails;
 #[cfg(test)]
 mod tests;
 
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::hash::{Hash, Hasher};
 
 use self::access::Access;
+use self::balance::Balancer;
 use self::catalog::Catalog;
-use self::chunks::Chunks;
-pub use self::chunks::groups::homes::{code_for, fits_racks};
-use self::chunks::locations::{Expected, Goal};
-pub use self::chunks::repair::CopyPlaces;
-use self::clock::Wall;
+use self::class_progress::AwaitedTails;
+use self::class_scan::ClassScan;
+use self::cluster::Cluster;
 use self::command::{Change, Command};
+use self::compaction::Compaction;
+use self::context::clock::Wall;
+use self::context::{Context, Phase};
+use self::delegations::Delegations;
+use self::deletion::ReplicaDeletion;
+use self::gc::GarbageCollector;
+use self::history::Witnesses;
 use self::log::checkpoint::Checkpoints;
 use self::log::oplog::Oplog;
 pub use self::log::recovery::{SegmentError, check_segment, read_record, segment_index};
 pub use self::log::{checkpoint, identity};
-use self::machine::Phase;
-pub use self::raft::letters;
+pub use self::raft::messages as letters;
 use self::raft::{Group, Membership};
+use self::repair::Repair;
 use self::requests::Clients;
-use self::servers::witnesses::Witnesses;
-use self::servers::{Registration, Servers};
+use self::seal::Seals;
+use self::servers::Registration;
 use self::snapshots::SnapshotJobs;
-use self::survey::Surveyor;
+use self::snapshots::diffs::Diffs;
+use self::space::SpaceReclaimer;
+use self::status::Report;
+use self::status::backlog::Meters;
+use self::stripes::Stripes;
+use self::stripes::assessment::Assessment;
+pub use self::stripes::copy_places::CopyPlaces;
+use self::stripes::copy_places::copy_places;
+pub use self::stripes::placement::{code_for, fits_racks};
+use self::tails::OpenTails;
 use crate::config::MasterConfig;
 use crate::consensus::Consensus;
-use crate::id::{Address, ChunkId, ChunkVersion, ClusterId};
+use crate::id::{Address, ChunkId, ChunkVersion, ClusterId, ServerId};
+use crate::machine::Effects;
+use crate::message::FaultTolerance;
 use crate::rng::Rng;
 use crate::stats::Metrics;
 use crate::time::{Time, UnixMs, WallClock};
@@ -114,27 +139,38 @@ pub enum MasterCallReply {
     },
 }
 
+type Fx = Effects<MasterCallReply>;
+
 /// The machine.
+///
+/// It owns the components and routes inputs and events between them. A component gets only the components that it needs, as arguments.
 #[derive(Clone, Debug)]
 pub struct Master {
-    config: MasterConfig,
-    wall: Wall,
-    rng: Rng,
-    phase: Phase,
-    started: Option<Time>,
-    log: Oplog,
+    cx: Context,
     checkpoints: Checkpoints,
     group: Group,
-    catalog: Catalog,
-    access: Access,
-    clients: Clients,
-    servers: Servers,
+    cluster: Cluster,
     /// Registrations that came before the log was read.
     early: Vec<Registration>,
+    clients: Clients,
     witnesses: Witnesses,
-    chunks: Chunks,
-    snapshot_jobs: SnapshotJobs,
-    surveyor: Surveyor,
+    delegations: Delegations,
+    repair: Repair,
+    stripes: Stripes,
+    assessment: Assessment,
+    balancer: Balancer,
+    deletion: ReplicaDeletion,
+    tails: OpenTails,
+    seals: Seals,
+    snapshots: SnapshotJobs,
+    diffs: Diffs,
+    scan: ClassScan,
+    compaction: Compaction,
+    awaited: AwaitedTails,
+    gc: GarbageCollector,
+    space: SpaceReclaimer,
+    meters: Meters,
+
     /// When the next background step is due.
     next_tick: Time,
 }
@@ -145,97 +181,176 @@ impl Master {
         let MasterSetup { config, seed, wall, adopt, group, address, joins, masters, access } = setup;
         let cluster = ClusterId(Rng::stream(seed, "cluster id").u64() >> 6);
         let format = Command { origin: None, at: wall.at(Time::ZERO), change: Change::Format { cluster } };
+        let log = Oplog::new(cluster, format.encode(), config.log_segment_bytes, joins);
         Master {
-            log: Oplog::new(cluster, format.encode(), config.log_segment_bytes, joins),
             checkpoints: Checkpoints::default(),
             group: Group::new(seed, group, Membership::new(seed, address, masters, joins), adopt),
-            catalog: Catalog::default(),
-            access: Access::new(access),
-            clients: Clients::new(config.remembered_clients),
-            servers: Servers::default(),
+            cluster: Cluster::new(Rng::stream(seed, "master")),
             early: Vec::new(),
+            clients: Clients::new(config.remembered_clients),
             witnesses: Witnesses::default(),
-            chunks: Chunks::default(),
-            snapshot_jobs: SnapshotJobs::default(),
-            surveyor: Surveyor::default(),
-            rng: Rng::stream(seed, "master"),
-            config,
-            wall: Wall::new(wall),
-            phase: Phase::Starting,
-            started: None,
+            delegations: Delegations::default(),
+            repair: Repair::default(),
+            stripes: Stripes::default(),
+            assessment: Assessment::default(),
+            balancer: Balancer::default(),
+            deletion: ReplicaDeletion::default(),
+            tails: OpenTails::default(),
+            seals: Seals::default(),
+            snapshots: SnapshotJobs::default(),
+            diffs: Diffs::default(),
+            scan: ClassScan::default(),
+            compaction: Compaction::default(),
+            awaited: AwaitedTails::default(),
+            gc: GarbageCollector::default(),
+            space: SpaceReclaimer::default(),
+            meters: Meters::default(),
             next_tick: Time::ZERO,
+            cx: Context {
+                now: Time::ZERO,
+                started: None,
+                wall: Wall::new(wall),
+                phase: Phase::Starting,
+                config,
+                catalog: Catalog::default(),
+                log,
+                access: Access::new(access),
+            },
         }
     }
 
     /// The catalog as applied so far.
     pub fn catalog(&self) -> &Catalog {
-        &self.catalog
+        &self.cx.catalog
     }
 
     /// Whether the log was read and requests are served.
     pub fn is_ready(&self) -> bool {
-        matches!(self.phase, Phase::Ready { .. })
+        self.cx.is_ready()
     }
 
     /// How many log records were applied.
     pub fn applied_index(&self) -> u64 {
-        self.catalog.applied()
+        self.cx.catalog.applied()
     }
 
     /// Servers that have a replica of a sealed chunk as it was logged.
     pub fn good_replicas(&self, chunk: ChunkId) -> u8 {
-        self.chunks.locations.good(chunk, self.expected(chunk))
+        self.cluster.good_replicas(&self.cx, chunk)
+    }
+
+    /// Where a sealed chunk has good replicas that stay, each with its rack.
+    pub fn good_places(&self, chunk: ChunkId) -> Vec<(ServerId, &str)> {
+        self.cluster.good_places(&self.cx, chunk)
+    }
+
+    /// Where a sealed chunk is or is on its way to, and who else could take a copy of it now, each with its rack.
+    pub fn copy_places(&self, chunk: ChunkId) -> CopyPlaces<'_> {
+        copy_places(&self.cx, &self.cluster, &self.repair, chunk)
+    }
+
+    /// The rack of a server that is registered.
+    pub fn rack_of(&self, server: ServerId) -> Option<&str> {
+        self.cluster.rack_of(server)
+    }
+
+    /// The fault tolerance that this master reports for a stripe. `None` while it is being computed.
+    pub fn stripe_tolerance(&self, stripe: ChunkId) -> Option<FaultTolerance> {
+        self.stripes.stripe_tolerance(&self.cx, &self.cluster, stripe)
+    }
+
+    /// The failures that every stripe survives. `None` without stripes, and while it is being computed.
+    pub fn lowest_tolerance(&self) -> Option<FaultTolerance> {
+        self.stripes.lowest_tolerance(&self.cx, &self.cluster)
     }
 
     /// Chunks whose length is decided and on its way into the log.
     pub fn decided_seals(&self) -> impl Iterator<Item = (ChunkId, ChunkVersion)> {
-        self.chunks
-            .seals
-            .iter()
-            .filter(|(_, task)| task.is_decided())
-            .map(|(chunk, task)| (*chunk, task.version()))
+        self.seals.decided()
     }
 
     /// Entries of its volatile tables: what must be bounded by what there is.
     pub fn table_sizes(&self) -> Vec<(&'static str, usize)> {
+        let [uploads, waiters] = self.clients.table_sizes();
         let mut sizes = Vec::from([
-            ("servers", self.servers.iter().count()),
-            ("locations", self.chunks.locations.len()),
-            ("drops without an answer", self.chunks.locations.leaving()),
-            ("seals", self.chunks.seals.len()),
-            ("uploads", self.clients.uploads.len()),
-            ("waiters", self.clients.waiters.len()),
+            ("servers", self.cluster.servers.iter().count()),
+            ("locations", self.cluster.locations.len()),
+            ("drops without an answer", self.cluster.locations.leaving()),
+            ("seals", self.seals.len()),
+            uploads,
+            waiters,
             ("early registrations", self.early.len()),
             ("witnesses", self.witnesses.len()),
-            ("changes on their way into the log", self.backlog()),
-            ("chunks with replicas to drop", self.chunks.locations.index().untidy_after(ChunkId(0)).count()),
+            ("changes on their way into the log", self.group.backlog()),
+            ("chunks with replicas to drop", self.cluster.locations.index().untidy_after(ChunkId(0)).count()),
         ]);
-        sizes.extend(self.access.table_sizes());
-        sizes.extend(self.chunks.growing.table_sizes());
-        sizes.extend(self.chunks.repair.table_sizes());
-        sizes.extend(self.chunks.drops.table_sizes());
-        sizes.extend(self.chunks.mover.table_sizes());
-        sizes.extend(self.chunks.walk.table_sizes());
-        sizes.extend(self.chunks.coder.table_sizes());
-        sizes.extend(self.chunks.health.table_sizes());
-        sizes.extend(self.surveyor.table_sizes());
-        sizes.extend(self.catalog.outcomes().table_sizes());
-        sizes.extend(self.clients.refused.table_sizes());
+        sizes.extend(self.cx.access.table_sizes());
+        sizes.extend(self.tails.table_sizes());
+        sizes.extend(self.repair.table_sizes());
+        sizes.extend(self.deletion.table_sizes());
+        sizes.extend(self.repair.moves().table_sizes());
+        sizes.extend(self.scan.table_sizes());
+        sizes.extend(self.stripes.table_sizes());
+        sizes.extend(self.gc.table_sizes());
+        sizes.extend(self.cx.catalog.outcomes().table_sizes());
+        sizes.extend(self.clients.rejection_table_sizes());
         sizes
     }
 
-    /// Changes that were proposed and don't count yet.
-    fn backlog(&self) -> usize {
-        self.group.proposals.len() + self.group.put_off.len()
-    }
-
-    fn expected(&self, chunk: ChunkId) -> Expected {
-        expected(&self.catalog, chunk)
+    fn report(&self) -> Report<'_> {
+        Report {
+            cx: &self.cx,
+            group: &self.group,
+            cluster: &self.cluster,
+            witnesses: &self.witnesses,
+            clients: &self.clients,
+            delegations: &self.delegations,
+            repair: &self.repair,
+            stripes: &self.stripes,
+            balancer: &self.balancer,
+            deletion: &self.deletion,
+            seals: &self.seals,
+            snapshots: &self.snapshots,
+            scan: &self.scan,
+            compaction: &self.compaction,
+            gc: &self.gc,
+            meters: &self.meters,
+        }
     }
 }
 
-/// What the catalog says of a sealed chunk.
-fn expected(catalog: &Catalog, chunk: ChunkId) -> Expected {
-    let entry = catalog.chunk(chunk)?;
-    Some((entry.sealed(chunk)?, Goal::of(&entry)))
+/// What of a master decides how it goes on: states with the same hash behave alike, but for random choices of servers.
+impl Hash for Master {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        let Master {
+            cx,
+            checkpoints,
+            group,
+            cluster,
+            early,
+            clients,
+            witnesses,
+            delegations,
+            repair,
+            stripes,
+            assessment,
+            balancer,
+            deletion,
+            tails,
+            seals,
+            snapshots,
+            diffs,
+            scan,
+            compaction,
+            awaited,
+            gc,
+            space,
+            meters,
+            next_tick,
+        } = self;
+        let Context { now: _, started: _, wall, phase, config: _, catalog, log, access } = cx;
+        (wall, phase, catalog, log, access, checkpoints, group, cluster, early, clients).hash(state);
+        (witnesses, delegations, repair, stripes, assessment, balancer, deletion, tails, seals).hash(state);
+        (snapshots, diffs, scan, compaction, awaited, gc, space, meters, next_tick).hash(state);
+    }
 }

@@ -1,5 +1,5 @@
 //! Storage classes. A directory has one, or a single file; files inherit it when it is needed, not when they are made, so that one record is
-//! enough for any tree. What differs from its class is found by a slow walk of the leader ([`crate::master::chunks::class_scan`]), whose records name
+//! enough for any tree. What differs from its class is found by a slow walk of the leader ([`crate::master::class_scan`]), whose records name
 //! files, and chunks that several files share; what they are to be like follows from the catalog itself.
 
 mod floors;

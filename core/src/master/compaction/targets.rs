@@ -6,11 +6,16 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use super::Compaction;
 use crate::id::{ChunkId, FileId};
-use crate::master::Master;
 use crate::master::catalog::Chunk;
+use crate::master::class_scan::ClassScan;
+use crate::master::cluster::Cluster;
 use crate::master::command::{Change, ChunkGoal, MAX_GOALS};
-use crate::master::machine::Fx;
+use crate::master::context::Context;
+use crate::master::context::outbox::Outbox;
+use crate::master::requests::Clients;
+use crate::master::stripes::Stripes;
 use crate::message::{Edit, Identity, Keeping, StorageClass};
 use crate::time::{Span, Time};
 
@@ -76,129 +81,138 @@ impl Targets {
     }
 }
 
-impl Master {
+impl Compaction {
     /// Notes where edits put cold data. This runs before they are applied, while the chunks that they empty still exist.
     pub(in crate::master) fn note_edits(
         &mut self,
-        now: Time,
+        cx: &Context,
+        scan: &mut ClassScan,
         identity: &Identity,
         pack: FileId,
         edits: &[Edit],
     ) {
-        if !self.catalog.has_classes() || !self.is_ready() {
+        if !cx.catalog.has_classes() || !cx.is_ready() {
             return;
         }
-        let (at, is_root) = (self.wall.at(now), self.catalog.require_root(identity).is_ok());
-        let compaction = &mut self.surveyor.compaction;
+        let (at, is_root) = (cx.wall.at(cx.now), cx.catalog.require_root(identity).is_ok());
         for edit in edits {
             let moved = match edit {
                 Edit::Move { file, chunk, .. } if is_root => Some((*file, *chunk)),
-                _ if compaction.targets.0.is_empty() => continue,
+                _ if self.targets.0.is_empty() => continue,
                 _ => None,
             };
-            let Some((chunk, offset)) = self.catalog.place_in_pack(pack, edit) else { continue };
+            let Some((chunk, offset)) = cx.catalog.place_in_pack(pack, edit) else { continue };
             if let Some((_, source)) = moved {
-                self.chunks.walk.on_moved_from(source);
+                scan.on_moved_from(source);
                 // What lies before the first edit that this leader sees may be of any class.
                 let stage = if offset == 0 { Stage::Undecided } else { Stage::Replicated };
-                let new =
-                    Target { pack, is_shard: compaction.writer.is_some(), goal: 0, written: now, stage };
-                compaction.targets.0.entry(chunk).or_insert(new);
+                let new = Target { pack, is_shard: self.writer.is_some(), goal: 0, written: cx.now, stage };
+                self.targets.0.entry(chunk).or_insert(new);
             }
-            let Some(target) = compaction.targets.0.get_mut(&chunk) else { continue };
+            let Some(target) = self.targets.0.get_mut(&chunk) else { continue };
             let is_cold = moved.map_or(Some(false), |(file, source)| {
-                match self.catalog.requirement(file, source, at) {
+                match cx.catalog.requirement(file, source, at) {
                     Some(requirement) => Some(requirement.keeping.class == StorageClass::Cold),
                     // The trash and snapshots allow erasure coding, and keep it.
                     None => {
-                        self.catalog.chunk(source).filter(|it| it.class == StorageClass::Cold).map(|_| true)
+                        cx.catalog.chunk(source).filter(|it| it.class == StorageClass::Cold).map(|_| true)
                     }
                 }
             });
             let goals = moved
                 .into_iter()
                 .flat_map(|(_, source)| [source, chunk])
-                .filter_map(|id| self.catalog.chunk(id));
+                .filter_map(|id| cx.catalog.chunk(id));
             target.goal = goals.map(|chunk| chunk.goal).fold(target.goal, u8::max);
-            target.written = now;
+            target.written = cx.now;
             target.stage = match (is_cold, target.stage) {
                 (Some(false), _) => Stage::Replicated,
-                (Some(true), Stage::Undecided) => Stage::Cooling { proposals: 0, next: now },
+                (Some(true), Stage::Undecided) => Stage::Cooling { proposals: 0, next: cx.now },
                 (_, stage) => stage,
             };
         }
     }
 
     /// Seals the shards of a step whose extents have all moved.
-    pub(super) fn seal_shards(&mut self, now: Time, fx: &mut Fx) {
-        for chunk in self.surveyor.compaction.targets.shards_in_progress().collect::<Vec<ChunkId>>() {
-            self.want_seal(now, chunk, fx);
+    pub(super) fn seal_shards(&self, out: &mut Outbox) {
+        for chunk in self.targets.shards_in_progress().collect::<Vec<ChunkId>>() {
+            out.want_seal(chunk);
         }
     }
 
     /// Makes sealed targets cold, and forgets those that need nothing more.
-    pub(super) fn advance_targets(&mut self, now: Time) {
-        let may_propose = self.is_trusted(now) && !self.log.is_full();
-        let (mut targets, mut goals) = (core::mem::take(&mut self.surveyor.compaction.targets), Vec::new());
+    pub(in crate::master) fn advance_targets(
+        &mut self,
+        cx: &Context,
+        cluster: &Cluster,
+        clients: &Clients,
+        stripes: &Stripes,
+        is_trusted: bool,
+        out: &mut Outbox,
+    ) {
+        let may_propose = is_trusted && !cx.log.is_full();
+        let (mut targets, mut goals) = (core::mem::take(&mut self.targets), Vec::new());
         // The search for stripes also rests while the other shards of a step are still being written.
-        let is_step_complete = self.surveyor.compaction.writer.is_none()
+        let is_step_complete = self.writer.is_none()
             && !targets.0.values().any(|it| it.is_shard && matches!(it.stage, Stage::Cooling { .. }));
-        let is_search_over = is_step_complete && self.chunks.coder.round.is_at_rest();
+        let is_search_over = is_step_complete && stripes.is_at_rest();
         targets.0.retain(|id, target| {
-            let Some(chunk) = self.catalog.chunk(*id).filter(Chunk::is_living) else { return false };
-            let Some(stage) = self.next_stage(now, *id, &chunk, target, is_search_over) else { return false };
+            let Some(chunk) = cx.catalog.chunk(*id).filter(Chunk::is_living) else { return false };
+            let Some(stage) = next_stage(cx, cluster, clients, *id, &chunk, target, is_search_over) else {
+                return false;
+            };
             target.stage = stage;
             if let Stage::Cooling { proposals, next } = &mut target.stage
                 && may_propose
                 && chunk.open().is_none()
-                && now >= *next
+                && cx.now >= *next
                 && goals.len() < MAX_GOALS
             {
-                (*proposals, *next) = (*proposals + 1, now + PROPOSAL_INTERVAL);
+                (*proposals, *next) = (*proposals + 1, cx.now + PROPOSAL_INTERVAL);
                 let keeping = Keeping { class: StorageClass::Cold, replicas: chunk.goal };
                 goals.push(ChunkGoal { chunk: *id, refs: chunk.refs, keeping });
             }
             true
         });
-        self.surveyor.compaction.targets = targets;
+        self.targets = targets;
         if !goals.is_empty() {
-            self.propose(now, Change::SetGoals { files: Vec::new(), chunks: goals });
+            out.propose(Change::SetGoals { files: Vec::new(), chunks: goals });
         }
     }
+}
 
-    /// `None`: the target can be forgotten.
-    fn next_stage(
-        &self,
-        now: Time,
-        id: ChunkId,
-        chunk: &Chunk,
-        target: &Target,
-        is_search_over: bool,
-    ) -> Option<Stage> {
-        let (is_cold, is_late) =
-            (chunk.class == StorageClass::Cold, now >= target.written + ENCODING_TIMEOUT);
-        let failed = chunk.sealed(id).filter(|_| target.is_shard).map(|sealed| Stage::Failed(sealed.length));
-        match target.stage {
-            // Later edits of the pack may name its first bytes again, so the decision has to last as long as the pack.
-            stage @ (Stage::Undecided | Stage::Replicated) => {
-                self.clients.packs.contains_key(&target.pack).then_some(stage)
-            }
-            Stage::Cooling { .. } if is_cold => target.is_shard.then_some(Stage::Encoding),
-            // A file in it has since been given a more demanding class.
-            Stage::Cooling { .. } if chunk.class != StorageClass::Standard || chunk.goal > target.goal => {
-                Some(Stage::Replicated)
-            }
-            Stage::Cooling { proposals, next } if is_late || proposals >= MAX_PROPOSALS && now >= next => {
-                failed
-            }
-            stage @ Stage::Cooling { .. } => Some(stage),
-            Stage::Encoding if chunk.is_coded() => {
-                (self.chunks.locations.index().is_crowded(id) && !is_late).then_some(Stage::Encoding)
-            }
-            Stage::Encoding if !is_cold => None,
-            Stage::Encoding if is_late || is_search_over => failed,
-            Stage::Encoding => Some(Stage::Encoding),
-            Stage::Failed(_) => failed.filter(|_| !chunk.is_coded() && now < target.written + FAILURE_TTL),
+/// `None`: the target can be forgotten.
+fn next_stage(
+    cx: &Context,
+    cluster: &Cluster,
+    clients: &Clients,
+    id: ChunkId,
+    chunk: &Chunk,
+    target: &Target,
+    is_search_over: bool,
+) -> Option<Stage> {
+    let (is_cold, is_late) = (chunk.class == StorageClass::Cold, cx.now >= target.written + ENCODING_TIMEOUT);
+    let failed = chunk.sealed(id).filter(|_| target.is_shard).map(|sealed| Stage::Failed(sealed.length));
+    match target.stage {
+        // Later edits of the pack may name its first bytes again, so the decision has to last as long as the pack.
+        stage @ (Stage::Undecided | Stage::Replicated) => {
+            clients.packs().contains_key(&target.pack).then_some(stage)
         }
+        Stage::Cooling { .. } if is_cold => target.is_shard.then_some(Stage::Encoding),
+        // A file in it has since been given a more demanding class.
+        Stage::Cooling { .. } if chunk.class != StorageClass::Standard || chunk.goal > target.goal => {
+            Some(Stage::Replicated)
+        }
+        Stage::Cooling { proposals, next } if is_late || proposals >= MAX_PROPOSALS && cx.now >= next => {
+            failed
+        }
+        stage @ Stage::Cooling { .. } => Some(stage),
+        Stage::Encoding if chunk.is_coded() => {
+            (cluster.locations.index().is_crowded(id) && !is_late).then_some(Stage::Encoding)
+        }
+        Stage::Encoding if !is_cold => None,
+        Stage::Encoding if is_late || is_search_over => failed,
+        Stage::Encoding => Some(Stage::Encoding),
+        Stage::Failed(_) => failed.filter(|_| !chunk.is_coded() && cx.now < target.written + FAILURE_TTL),
     }
 }

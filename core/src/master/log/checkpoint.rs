@@ -12,15 +12,15 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::identity;
-use super::oplog::{path, segment_header, segment_name};
+use super::oplog::{Oplog, path, segment_header, segment_name};
 use super::recovery::IDENTITY;
+use crate::config::MasterConfig;
 use crate::disk::{DiskError, DiskPath, DiskRequest, DiskResult};
 use crate::id::{ClusterId, OpId};
 use crate::log::number_in;
 use crate::machine::Level;
-use crate::master::Master;
+use crate::master::Fx;
 use crate::master::catalog::Catalog;
-use crate::master::machine::Fx;
 use crate::reached;
 use crate::time::{Span, Time};
 use crate::tree::image::{ImageReader, ImageWriter};
@@ -179,8 +179,8 @@ pub(in crate::master) struct Checkpoints {
     /// In which format it is.
     version: u32,
     /// Those that are there, the newest last, and the newest one that is known to be sound.
-    pub(in crate::master) there: Vec<u64>,
-    pub(in crate::master) newest: Option<u64>,
+    there: Vec<u64>,
+    newest: Option<u64>,
     /// How long the last one was that this process wrote.
     bytes: u64,
     retry_at: Option<Time>,
@@ -219,30 +219,50 @@ impl Checkpoints {
             }
         }
     }
-}
 
-impl Master {
+    /// Recovery has found these checkpoints.
+    pub(in crate::master) fn on_found(&mut self, indexes: impl IntoIterator<Item = u64>) {
+        self.there.extend(indexes);
+    }
+
+    /// Recovery has loaded this checkpoint, so it is intact.
+    pub(in crate::master) fn on_loaded(&mut self, index: u64) {
+        self.newest = Some(index);
+    }
+
     /// Begins a checkpoint if a start would have to read much of the log.
-    pub(in crate::master) fn start_checkpoint(&mut self, now: Time, fx: &mut Fx) {
-        let (made, config) = (&self.checkpoints, &self.config);
+    pub(in crate::master) fn start_if_due(
+        &mut self,
+        now: Time,
+        config: &MasterConfig,
+        catalog: &Catalog,
+        log: &Oplog,
+        fx: &mut Fx,
+    ) {
         // Of a large catalog one is written less often: it would keep the disk busy.
-        let enough = config.checkpoint_bytes.max(made.bytes / 8);
-        let is_due = self.log.grown() >= enough && made.retry_at.is_none_or(|at| now >= at);
-        if !matches!(made.state, State::Idle) || !is_due || config.checkpoint_bytes == 0 || self.log.is_full()
-        {
+        let enough = config.checkpoint_bytes.max(self.bytes / 8);
+        let is_due = log.grown() >= enough && self.retry_at.is_none_or(|at| now >= at);
+        if !matches!(self.state, State::Idle) || !is_due || config.checkpoint_bytes == 0 || log.is_full() {
             return;
         }
         reached!("checkpoint.begun");
-        self.checkpoints.index = self.catalog.applied();
-        self.checkpoints.covers = self.log.grown();
-        self.checkpoints.version = self.catalog.image_version();
-        let writer = Box::new(ImageWriter::new(HEADER_BYTES as u64, self.catalog.image()));
-        self.checkpoints.start(State::Clearing(writer), DiskRequest::Remove(path(NEW)), fx);
+        self.index = catalog.applied();
+        self.covers = log.grown();
+        self.version = catalog.image_version();
+        let writer = Box::new(ImageWriter::new(HEADER_BYTES as u64, catalog.image()));
+        self.start(State::Clearing(writer), DiskRequest::Remove(path(NEW)), fx);
     }
 
-    pub(in crate::master) fn on_checkpoint_disk(&mut self, now: Time, result: DiskResult, fx: &mut Fx) {
-        let made = &mut self.checkpoints;
-        match (core::mem::take(&mut made.state), result) {
+    /// Takes the result of a disk operation. When a checkpoint is complete, returns the index of the previous one: older records are no longer needed.
+    pub(in crate::master) fn on_disk(
+        &mut self,
+        now: Time,
+        result: DiskResult,
+        cluster: ClusterId,
+        log: &mut Oplog,
+        fx: &mut Fx,
+    ) -> Option<u64> {
+        match (core::mem::take(&mut self.state), result) {
             (State::GivingUp, _) | (State::Idle, _) => {}
             (State::Tidying(left), Ok(_) | Err(DiskError::NotFound)) => self.tidy_checkpoints(left, fx),
             (State::Tidying(_), Err(error)) => {
@@ -250,50 +270,46 @@ impl Master {
                 fx.note(Level::Warn, format!("an old part of the operation log can't be removed: {error}"));
             }
             (State::Clearing(writer), Ok(_) | Err(DiskError::NotFound)) => {
-                let head = Bytes::from(header(made.version, self.catalog.cluster(), made.index));
-                made.go_on(writer, Vec::from([head]), fx);
+                let head = Bytes::from(header(self.version, cluster, self.index));
+                self.go_on(writer, Vec::from([head]), fx);
             }
             (_, Err(error)) => {
                 reached!("checkpoint.failed");
                 let text =
                     format!("no checkpoint could be written: {error}; the log grows until the next one");
                 fx.note(Level::Warn, text);
-                made.retry_at = Some(now + RETRY_AFTER);
-                made.start(State::GivingUp, DiskRequest::Remove(path(NEW)), fx);
+                self.retry_at = Some(now + RETRY_AFTER);
+                self.start(State::GivingUp, DiskRequest::Remove(path(NEW)), fx);
             }
-            (State::Writing(writer), Ok(_)) => made.go_on(writer, Vec::new(), fx),
+            (State::Writing(writer), Ok(_)) => self.go_on(writer, Vec::new(), fx),
             (State::Syncing, Ok(_)) => {
-                let to = path(&name(made.index));
-                made.start(State::Renaming, DiskRequest::Rename { from: path(NEW), to }, fx);
+                let to = path(&name(self.index));
+                self.start(State::Renaming, DiskRequest::Rename { from: path(NEW), to }, fx);
             }
             (State::Renaming, Ok(_)) => {
-                made.start(State::SyncingName, DiskRequest::SyncDir(path("")), fx);
+                self.start(State::SyncingName, DiskRequest::SyncDir(path("")), fx);
             }
             (State::SyncingName, Ok(_)) => {
                 reached!("checkpoint.made");
-                made.retry_at = None;
-                self.log.on_checkpoint(made.covers);
-                let kept = made.newest.replace(made.index);
+                self.retry_at = None;
+                log.on_checkpoint(self.covers);
+                let kept = self.newest.replace(self.index);
                 let is_old = |index: &mut u64| Some(*index) != kept;
                 let mut old: VecDeque<_> =
-                    made.there.extract_if(.., is_old).map(|old| path(&name(old))).collect();
-                made.there.push(made.index);
-                old.extend(kept.map_or_else(Vec::new, |kept| self.log.cut_behind(kept)));
-                // Who is being given a checkpoint goes on from there.
-                if let Some(kept) = kept {
-                    self.group
-                        .consensus
-                        .forget(self.group.transfer.needs_after().map_or(kept, |index| index.min(kept)));
-                }
+                    self.there.extract_if(.., is_old).map(|old| path(&name(old))).collect();
+                self.there.push(self.index);
+                old.extend(kept.map_or_else(Vec::new, |kept| log.cut_behind(kept)));
                 self.tidy_checkpoints(old, fx);
+                return kept;
             }
         }
+        None
     }
 
     fn tidy_checkpoints(&mut self, mut left: VecDeque<DiskPath>, fx: &mut Fx) {
         if let Some(path) = left.pop_front() {
             reached!("checkpoint.log_cut");
-            self.checkpoints.start(State::Tidying(left), DiskRequest::Remove(path), fx);
+            self.start(State::Tidying(left), DiskRequest::Remove(path), fx);
         }
     }
 }

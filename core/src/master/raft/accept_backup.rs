@@ -4,8 +4,8 @@ use alloc::format;
 use alloc::string::{String, ToString};
 
 use super::actions::{Action, Actions};
-use super::letters::Letter;
-use super::roll_call::KNOWS;
+use super::messages::Letter;
+use super::startup_quorum::KNOWS;
 use super::{Group, View};
 use crate::id::Address;
 use crate::reached;

@@ -4,7 +4,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use super::roll_call::enough_of;
+use super::startup_quorum::enough_of;
 use super::{Group, View};
 use crate::consensus::Parted;
 use crate::error::MasterError;

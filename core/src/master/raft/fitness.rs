@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use super::actions::Actions;
-use super::letters::Letter;
+use super::messages::Letter;
 use super::peers::Stand;
 use super::{Group, View};
 use crate::id::{ClientId, ServerId};

@@ -8,7 +8,7 @@ use alloc::string::ToString;
 use alloc::vec::Vec;
 
 use super::actions::{Action, Actions};
-use super::letters::{Envelope, Letter};
+use super::messages::{Envelope, Letter};
 use super::vote_file::Vote;
 use super::{Group, Membership, View};
 use crate::consensus::Ballot;

@@ -8,14 +8,15 @@
 mod accept_backup;
 pub(super) mod actions;
 mod age;
-mod contest;
 mod diagnosis;
 mod fitness;
-pub mod letters;
 mod members;
+pub mod messages;
 mod peers;
+pub(super) mod proposal;
 mod read_barrier;
-mod roll_call;
+mod split_brain;
+mod startup_quorum;
 mod transfer;
 mod vote_file;
 
@@ -28,19 +29,19 @@ use bytes::Bytes;
 
 use self::actions::{Action, Actions};
 use self::age::Age;
-use self::contest::Contest;
 use self::fitness::Callers;
-use self::letters::Letter as Word;
 use self::members::{Heard, Invite};
+use self::messages::Letter as Word;
+use self::proposal::Proposal;
 use self::read_barrier::ReadBarrier;
-use self::roll_call::RollCall;
+use self::split_brain::Contest;
+use self::startup_quorum::RollCall;
 use self::transfer::CheckpointTransfer;
 use self::vote_file::Vote;
 use self::vote_file::Votes;
 use super::catalog::{Catalog, Seat};
 use super::command::{Change, Command, Role, seating};
 use super::log::oplog::Oplog;
-use super::machine::Proposal;
 use super::read_record;
 use crate::access::SigningKey;
 use crate::config::MasterConfig;
@@ -228,6 +229,11 @@ pub(super) struct View<'a> {
 }
 
 impl Group {
+    /// Changes that were proposed and don't count yet.
+    pub(super) fn backlog(&self) -> usize {
+        self.proposals.len() + self.put_off.len()
+    }
+
     /// Puts a command into the log.
     fn propose(&mut self, view: View<'_>, change: Change) {
         self.propose_for(view.at, change, None, None);

@@ -11,7 +11,7 @@ use alloc::format;
 use bytes::Bytes;
 
 use super::actions::Actions;
-use super::letters::Letter;
+use super::messages::Letter;
 use super::peers::Stand;
 use super::vote_file::Vote;
 use super::{Group, View};

@@ -1,13 +1,14 @@
 //! The change that a request becomes.
 
-use super::options_at;
 use crate::access::Sum;
 use crate::config::MasterConfig;
 use crate::master::catalog::{Catalog, resolve_options};
-use crate::master::classes::SCRATCH_REPLICAS;
 use crate::master::command::Change;
 use crate::master::levels;
 use crate::message::{Identity, Keeping, MasterRequest, StorageClass, StorageOptions};
+
+/// Replicas of what is in memory alone: it need not last.
+pub(in crate::master) const SCRATCH_REPLICAS: u8 = 2;
 
 /// How a pack is stored.
 fn pack_options(catalog: &Catalog, config: &MasterConfig, asked: StorageOptions) -> StorageOptions {
@@ -170,4 +171,9 @@ pub(in crate::master) fn to_change(
         | MasterRequest::AddMaster { .. }
         | MasterRequest::RemoveMaster { .. }) => return Err(other),
     })
+}
+
+/// How a new file is stored.
+fn options_at(catalog: &Catalog, config: &MasterConfig, path: &str, asked: StorageOptions) -> StorageOptions {
+    catalog.options_at(path, resolve_options(asked, config))
 }

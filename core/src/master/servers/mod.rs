@@ -3,24 +3,20 @@
 //! Invariant: at most one process of a server id has a session. A second process is kept waiting while the first still
 //! speaks: if it speaks again, the newcomer is a duplicate (a copied directory) and is refused; if not, it was restarted.
 
-pub(super) mod drain;
-mod pace;
 mod reach;
-pub(super) mod rivals;
-pub(super) mod sessions;
-pub(super) mod witnesses;
+mod speed;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use self::pace::Tempo;
 use self::reach::Demand;
+use self::speed::Tempo;
 use crate::id::{
     Address, BootId, ChunkId, ClusterId, Durability, Peer, ProcessId, ServerId, SessionId, VolumeId,
 };
-use crate::master::machine::Fx;
+use crate::master::context::outbox::Outbox;
 use crate::message::{
     Lineage, LogPosition, Medium, Member, Pace, ToServer, Traffic, VolumeCondition, VolumeStatus,
 };
@@ -215,9 +211,9 @@ impl Servers {
     }
 
     /// Sends to a server, if it can be reached.
-    pub(super) fn send(&self, server: ServerId, message: ToServer, fx: &mut Fx) {
+    pub(super) fn send(&self, server: ServerId, message: ToServer, out: &mut Outbox) {
         if let Some(peer) = self.peer(server) {
-            fx.send(peer, message);
+            out.send(peer, message);
         }
     }
 

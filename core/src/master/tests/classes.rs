@@ -130,7 +130,7 @@ fn a_class_with_more_replicas_than_servers_is_refused() {
 fn class_with_one_replica_per_server_is_accepted_while_a_server_is_down() {
     let mut rig = Rig::with_servers(3);
     rig.lose(3);
-    rig.pass(rig.master.config.dead_after_ms + 1_000, &[1, 2]);
+    rig.pass(rig.master.cx.config.dead_after_ms + 1_000, &[1, 2]);
     let Ok(MasterReply::Cluster(status)) = rig.call(MasterRequest::ClusterStatus) else {
         panic!("no status")
     };

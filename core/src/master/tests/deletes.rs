@@ -25,7 +25,7 @@ fn deletes_once(is_raised: bool) {
     let mut rig = Rig::new();
     let [a, b, c] = ["/a", "/b", "/c"].map(|path| rig.create(path, StorageOptions::default()));
     if !is_raised {
-        rig.master.catalog.lower_rules();
+        rig.master.cx.catalog.lower_rules();
     }
     let before = rig.master.applied_index();
     let request =
@@ -86,7 +86,7 @@ fn beside_an_earlier_release_nothing_comes_between_the_look_and_the_deletion() {
     for path in ["/a", "/b", "/d/f"] {
         rig.create(path, StorageOptions::default());
     }
-    rig.master.catalog.lower_rules();
+    rig.master.cx.catalog.lower_rules();
     rig.disk_held = true;
     let moves = [("/a", "/c"), ("/d", "/e")];
     for (from, to) in moves {

@@ -1,140 +1,159 @@
-//! Which folder of the master uses which. Whoever reads one has to know those that it uses: a new pair is a decision, not an accident.
+//! Enforces the structure of the master: its modules form layers, and only the routing code can reach all components.
 
-use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::format;
+use alloc::collections::BTreeSet;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use std::fs;
 use std::path::Path;
 
-/// Each folder with those that it uses. Where two use each other stands why.
-const USES: &[(&str, &[&str])] = &[
-    ("catalog", &[]),
-    // A record that somebody else still needs is not forgotten with a checkpoint: who is being given one goes on from there.
-    ("log", &["catalog", "raft"]),
-    ("raft", &["catalog", "log"]),
-    ("access", &["catalog"]),
-    // What a server says of its replicas is judged at once, and seals, copies and drops are orders to servers.
-    ("servers", &["access", "catalog", "chunks", "log", "raft"]),
-    ("chunks", &["access", "catalog", "log", "servers"]),
+/// The modules of the master, lowest layer first. A module may import only from lower layers, so there is no cycle.
+const LAYERS: &[&[&str]] = &[
+    &["levels"],
+    &["command"],
+    &["catalog"],
+    &["access", "locations", "log"],
+    &["context", "raft"],
+    &["servers"],
+    &["cluster"],
+    &["class_scan", "history", "repair", "requests", "tails"],
+    &["delegations", "seal", "stripes"],
+    &["balance", "compaction", "deletion", "drain", "reads", "snapshots"],
+    &["class_progress", "gc", "grants"],
+    &["space", "status"],
+    &["machine"],
 ];
 
-/// Parts of [`super::super::Master`], each with the folder that its type comes from.
-const PARTS: &[(&str, &str)] = &[
-    ("access", "access"),
-    ("catalog", "catalog"),
-    ("checkpoints", "log"),
-    ("chunks", "chunks"),
-    ("group", "raft"),
-    ("log", "log"),
-    ("servers", "servers"),
-    ("witnesses", "servers"),
-];
+/// The root module, which declares `Master`.
+const ROOT: &str = "mod";
+/// The names of the root module that every layer may import.
+const SHARED: &[&str] = &["Fx", "read_record"];
+const MAX_MASTER_FILES: usize = 8;
 
-/// A file without comments, tests and spaces, and how deep it lies below its folder.
+/// A source file without its comments and tests.
 struct Source {
-    folder: &'static str,
-    name: String,
-    depth: usize,
-    text: String,
-}
-
-fn read(folder: &'static str, path: &Path, depth: usize, found: &mut Vec<Source>) {
-    for entry in fs::read_dir(path).unwrap() {
-        let path = entry.unwrap().path();
-        let name = path.file_stem().unwrap().to_string_lossy().to_string();
-        if name.ends_with("tests") {
-            continue;
-        }
-        if path.is_dir() {
-            read(folder, &path, depth + 1, found);
-            continue;
-        }
-        let text = fs::read_to_string(&path).unwrap();
-        let code = text.split("#[cfg(test)]\nmod ").next().unwrap();
-        let lines = code.lines().filter(|line| !line.trim_start().starts_with("//"));
-        // Where methods of the master end can't be told without spaces.
-        let text = lines.map(|line| if line == "}" { "\n" } else { line.trim() }).collect();
-        found.push(Source { folder, depth: depth + usize::from(name != "mod"), name, text });
-    }
+    /// Relative to the master's folder.
+    path: String,
+    code: String,
 }
 
 impl Source {
-    /// What is written in this folder of methods of the master.
-    fn methods(&self) -> impl Iterator<Item = &str> {
-        self.text.split("impl Master {").skip(1).map(|rest| rest.split('\n').next().unwrap())
+    /// The top-level module that the file belongs to.
+    fn module(&self) -> &str {
+        word(&self.path)
     }
 
-    /// Folders that are imported, or named by a path.
-    fn imports(&self) -> Vec<&str> {
-        let above = "super::".repeat(self.depth + 1);
-        let mut names = Vec::new();
-        for (at, root) in self.text.match_indices("crate::master::").chain(self.text.match_indices(&*above)) {
-            if !self.text[..at].ends_with("super::") {
-                names.push(&self.text[at + root.len()..]);
+    /// The first segments of all paths that start at the master's root module.
+    fn imports(&self) -> BTreeSet<&str> {
+        let depth = self.path.matches('/').count() + usize::from(!self.path.ends_with("/mod.rs"));
+        let relative_root = "super::".repeat(depth);
+        let mut names = BTreeSet::new();
+        for (at, root) in
+            self.code.match_indices("crate::master::").chain(self.code.match_indices(&*relative_root))
+        {
+            let rest = &self.code[at + root.len()..];
+            match rest.strip_prefix('{') {
+                Some(list) => names.extend(first_segments(list)),
+                None => names.extend([word(rest)]),
             }
         }
-        let several = |names: &str| names.starts_with('{');
-        let braces = names.iter().filter(|names| several(names)).flat_map(|names| {
-            names[1..].split('}').next().unwrap_or_default().split(',').map(str::trim).collect::<Vec<_>>()
-        });
-        braces.chain(names.iter().filter(|names| !several(names)).copied()).map(word).collect()
+        names.remove("super");
+        names
     }
+
+    /// Whether the file has an inherent or trait `impl` block for `Master`.
+    fn implements_master(&self) -> bool {
+        let mut headers = self.code.lines().map(str::trim_start).filter(|line| word(line) == "impl");
+        headers.any(|header| header.split(is_separator).any(|name| name == "Master"))
+    }
+}
+
+fn is_separator(c: char) -> bool {
+    !c.is_alphanumeric() && c != '_'
 }
 
 fn word(text: &str) -> &str {
-    text.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap_or_default()
+    text.split(is_separator).next().unwrap_or_default()
+}
+
+/// The first segment of each path in a `use` list. `list` starts behind the opening brace.
+fn first_segments(list: &str) -> Vec<&str> {
+    let (mut depth, mut starts) = (0, Vec::from([0]));
+    for (at, c) in list.char_indices() {
+        match c {
+            '{' => depth += 1,
+            '}' if depth == 0 => break,
+            '}' => depth -= 1,
+            ',' if depth == 0 => starts.push(at + 1),
+            _ => {}
+        }
+    }
+    starts.into_iter().map(|at| word(list[at..].trim_start())).filter(|name| !name.is_empty()).collect()
+}
+
+fn sources() -> Vec<Source> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/master");
+    let (mut pending, mut found) = (Vec::from([root.clone()]), Vec::new());
+    while let Some(path) = pending.pop() {
+        if path.file_stem().unwrap().to_string_lossy().ends_with("tests") {
+            continue;
+        }
+        if path.is_dir() {
+            pending.extend(fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path()));
+        } else if path.extension().is_some_and(|extension| extension == "rs") {
+            let text = fs::read_to_string(&path).unwrap();
+            let lines = text.lines().take_while(|line| !line.ends_with("mod tests {"));
+            let lines: Vec<&str> = lines.filter(|line| !line.trim_start().starts_with("//")).collect();
+            let path = path.strip_prefix(&root).unwrap().to_string_lossy().to_string();
+            found.push(Source { path, code: lines.join("\n") });
+        }
+    }
+    found
+}
+
+fn layer(module: &str) -> Option<usize> {
+    LAYERS.iter().position(|modules| modules.contains(&module))
 }
 
 #[test]
-fn folders_use_only_those_that_they_may() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/master");
-    let mut sources = Vec::new();
-    for (folder, _) in USES {
-        read(folder, &root.join(folder), 0, &mut sources);
-    }
-    let mut owners = BTreeMap::new();
-    for source in &sources {
-        for methods in source.methods() {
-            owners.extend(methods.split("fn ").skip(1).map(|method| (word(method), source.folder)));
-        }
-    }
-    let mut found = BTreeSet::new();
-    for source in &sources {
-        let mut uses: BTreeMap<&str, String> = BTreeMap::new();
-        for import in source.imports() {
-            uses.entry(import).or_insert_with(|| format!("it names master::{import}"));
-        }
-        for used in source.methods().flat_map(|methods| methods.split("self.").skip(1)) {
-            let name = word(used);
-            let part = PARTS.iter().find(|(part, _)| *part == name).map(|(_, folder)| *folder);
-            let owner = if used[name.len()..].starts_with('(') { owners.get(name).copied() } else { part };
-            if let Some(folder) = owner {
-                uses.entry(folder).or_insert_with(|| format!("it uses self.{name}"));
-            }
-        }
-        let (_, allowed) = USES.iter().find(|(folder, _)| *folder == source.folder).unwrap();
-        for (folder, how) in uses {
-            if folder == source.folder || !USES.iter().any(|(known, _)| *known == folder) {
-                continue;
-            }
+fn every_module_has_a_layer() {
+    let sources = sources();
+    let found: BTreeSet<&str> = sources.iter().map(Source::module).filter(|module| *module != ROOT).collect();
+    assert_eq!(found, LAYERS.concat().into_iter().collect(), "update LAYERS in {}", file!());
+}
+
+#[test]
+fn components_import_only_from_lower_layers() {
+    for source in sources().iter().filter(|source| ![ROOT, "machine"].contains(&source.module())) {
+        let own = source.module();
+        for import in source.imports().into_iter().filter(|name| *name != own && !SHARED.contains(name)) {
             assert!(
-                allowed.contains(&folder),
-                "{}/{}.rs uses {folder}/, which {0}/ did without so far ({how}). Have machine.rs hand over what is needed, or return what \
-                 {folder}/ is to do. If neither will do, add the pair to USES in {}, with the reason if the two use each other",
-                source.folder,
-                source.name,
-                file!(),
-            );
-            found.insert((source.folder, folder));
-        }
-    }
-    for (folder, allowed) in USES {
-        for used in *allowed {
-            assert!(
-                found.contains(&(*folder, *used)),
-                "{folder}/ does without {used}/: take that out of USES"
+                layer(import).is_some() && layer(import) < layer(own),
+                "{} imports master::{import}, which is not in a lower layer. Emit a ComponentEvent, or let machine/ pass the value in",
+                source.path,
             );
         }
     }
+}
+
+#[test]
+fn only_a_few_routing_files_implement_master() {
+    let sources = sources();
+    let files: Vec<&str> =
+        sources.iter().filter(|source| source.implements_master()).map(|source| &*source.path).collect();
+    assert!((1..=MAX_MASTER_FILES).contains(&files.len()), "Master is implemented in {files:?}");
+    assert!(
+        files.iter().all(|path| [ROOT, "machine"].contains(&word(path))),
+        "Master is implemented in {files:?}"
+    );
+}
+
+#[test]
+fn imports_and_impl_blocks_are_recognized_in_every_form() {
+    let code = "use crate::master::{a::{x, y}, b};\nuse super::super::c::Z;\nuse super::sibling;\nimpl<T> Trait for Master<T> {}";
+    let source = Source { path: "seal/votes.rs".into(), code: code.into() };
+    assert_eq!(source.imports(), BTreeSet::from(["a", "b", "c"]));
+    assert!(source.implements_master());
+    let source = Source { path: "seal/mod.rs".into(), code: "use super::d;\nimpl MasterSetup {}".into() };
+    assert_eq!(source.imports(), BTreeSet::from(["d"]));
+    assert!(!source.implements_master());
 }

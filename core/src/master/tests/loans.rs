@@ -417,7 +417,7 @@ fn who_has_no_right_calls_nothing_back() {
     let (mut host, _) = Host::new("ann");
     let refused = host.master(MasterRequest::Chmod { path: "/above".into(), mode: 0 });
     assert!(matches!(refused, Err(MasterError::PermissionDenied { .. })), "{refused:?}");
-    assert!(host.rig.master.recalls(host.rig.now).is_empty());
+    assert!(host.rig.master.delegations.recalls(&host.rig.master.cx).is_empty());
 }
 
 #[test]
@@ -427,7 +427,7 @@ fn a_holder_that_lives_is_not_ended_for_bytes_that_no_chunkserver_is_there_for()
     for _ in 0..200 {
         host.rig.pass(1_000, &[]);
         host.master(MasterRequest::Renew { holder }).unwrap();
-        assert!(host.rig.master.servers.usable().count() > 0 || host.waits(stat("/above/top")));
+        assert!(host.rig.master.cluster.servers.usable().count() > 0 || host.waits(stat("/above/top")));
     }
     assert!(host.waits(stat("/above/top")) && host.holder().is_some());
 }

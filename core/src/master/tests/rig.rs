@@ -187,7 +187,7 @@ impl Rig {
     pub(super) fn settle(&mut self) {
         self.complete();
         // Most tests need no chunkserver, without which a new cluster serves nobody.
-        let is_new = self.master.is_ready() && self.master.awaits_first_server();
+        let is_new = self.master.is_ready() && self.master.witnesses.awaits_first_server(&self.master.cx);
         if is_new && !self.awaits_first {
             self.master.witnesses.on_admitted();
         }

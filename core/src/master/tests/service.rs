@@ -1,7 +1,9 @@
 //! Registration, grants, repair, collection: the master's dealings with chunkservers.
 
 use super::*;
+use crate::master::Master;
 use crate::master::command::ReplicaDrop;
+use crate::master::deletion::{self, would_bare_a_rack};
 
 /// A sealed file of one chunk on servers 1 to 3, of which each reported its replica.
 pub(super) fn file_on_three(servers: u64) -> (Rig, SealedChunk) {
@@ -211,7 +213,7 @@ fn file_in_three_racks() -> (Rig, SealedChunk) {
 fn an_excess_replica_that_came_to_be_alone_in_its_rack_stays() {
     let (rig, sealed) = file_in_three_racks();
     assert_eq!(rig.master.good_replicas(sealed.chunk), 4);
-    let bares = |n| rig.master.would_bare_a_rack(sealed.chunk, ServerId(n));
+    let bares = |n| would_bare_a_rack(&rig.master.cx, &rig.master.cluster, sealed.chunk, ServerId(n));
     assert_eq!([1, 2, 3, 4].map(bares), [false, false, true, true]);
 }
 
@@ -223,7 +225,14 @@ fn a_stale_replica_that_became_good_is_not_dropped_if_it_is_alone_in_its_rack() 
         rig.message(conn(n), FromServer::ReplicaChanged(report));
         let ReplicaReport { chunk, version, volume, .. } = report;
         let reason = DropReason::Stale;
-        rig.master.may_drop(&ReplicaDrop { server: ServerId(n), chunk, version, volume, reason })
+        let Master { cx, cluster, repair, stripes, .. } = &rig.master;
+        deletion::may_drop(
+            cx,
+            cluster,
+            repair,
+            stripes,
+            &ReplicaDrop { server: ServerId(n), chunk, version, volume, reason },
+        )
     };
     let good = [1, 2, 3, 4].map(|n| may_drop(n, ReplicaState::Sealed));
     assert_eq!(good, [true, true, false, false]);

@@ -97,7 +97,7 @@ fn who_fills_one_chunk_after_the_other_leaves_the_reserve() {
         assert!(rig.master.catalog().sealed(grant.chunk).is_some());
         written += options.chunk_bytes;
     }
-    assert_eq!(written, (1 << 30) - rig.master.config.min_free_bytes);
+    assert_eq!(written, (1 << 30) - rig.master.cx.config.min_free_bytes);
 }
 
 #[test]

@@ -24,7 +24,8 @@ fn cold(is_guarded: bool, knows: u32) -> (Rig, [SealedChunk; 2]) {
 
 /// For some seconds servers do as they are told, but for what `fails`. Returns the orders.
 fn serve(rig: &mut Rig, seconds: u64, fails: impl Fn(&ToServer) -> bool) -> Vec<ToServer> {
-    let (mut all, servers) = (Vec::new(), Vec::from_iter(1..=rig.master.servers.iter().count() as u64));
+    let (mut all, servers) =
+        (Vec::new(), Vec::from_iter(1..=rig.master.cluster.servers.iter().count() as u64));
     for _ in 0..seconds {
         rig.pass(1_000, &servers);
         let orders = servers.iter().flat_map(|n| rig.orders(*n).into_iter().map(move |order| (*n, order)));
@@ -167,5 +168,5 @@ fn a_group_is_not_given_up_since_its_chunks_have_to_leave_busy_servers() {
     (4..=10).for_each(|n| rig.register(n, n));
     rig.set_class("/", Some(StorageClass::Cold), 0);
     serve(&mut rig, 30, |_| false);
-    assert_eq!((status(&mut rig).1.groups, rig.master.chunks.coder.errors), (2, 0));
+    assert_eq!((status(&mut rig).1.groups, rig.master.stripes.errors()), (2, 0));
 }

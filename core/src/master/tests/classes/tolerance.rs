@@ -197,7 +197,7 @@ fn stripes_survive_a_rack_after_racks_are_named() {
 fn a_drained_server_is_needed_until_stripes_survive_a_rack_without_it() {
     for rate in [0, 1 << 20] {
         let mut fleet = Fleet::new("abcabca", 12, config());
-        fleet.rig.master.config.background_bytes_per_second = rate;
+        fleet.rig.master.cx.config.background_bytes_per_second = rate;
         fleet.rig.call(MasterRequest::Drain { server: ServerId(3), draining: true }).unwrap();
         let is_released = (0..60).any(|_| {
             fleet.run(1);

@@ -38,14 +38,14 @@ fn blocked() -> (Host, FileId, FileId) {
     let file = told(host.at_once(make(top, "queued", 0o644))).node;
     assert!(matches!(host.at_once(edit(file, [write(0, 5)])), Some(Ok(_))));
     host.is_full = true;
-    host.pass_with_free(host.rig.master.config.startup_grace_ms / 1_000 + 7, 0);
+    host.pass_with_free(host.rig.master.cx.config.startup_grace_ms / 1_000 + 7, 0);
     (host, above, top)
 }
 
 #[test]
 fn no_delegation_is_granted_unless_a_whole_queue_would_fit() {
     let (mut host, above) = Host::without_loans("ann");
-    let config = &host.rig.master.config;
+    let config = &host.rig.master.cx.config;
     host.pass_with_free(1, config.min_free_bytes + 4 * config.chunk_bytes + (1 << 20));
     host.call(make(above, "top/", 0o755));
     host.renew();

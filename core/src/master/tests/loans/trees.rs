@@ -94,7 +94,7 @@ fn a_tree_is_not_lent_while_something_in_it_needs_the_master() {
         host.warm_up(old);
         host.is_quick(make(old, "z", 0o644));
         assert_eq!(host.is_quick(make(old, "next", 0o644)), case == 0, "case {case}");
-        assert!(host.rig.master.recalls(host.rig.now).is_empty());
+        assert!(host.rig.master.delegations.recalls(&host.rig.master.cx).is_empty());
     }
     let (mut host, _) = Host::without_loans("root");
     host.warm_up(FileId(1));

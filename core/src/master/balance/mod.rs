@@ -1,0 +1,387 @@
+//! Moving what is well kept to where it is kept better: to a rack that has nothing of it, to the medium of its class, and from full disks to emptier ones of the same medium.
+//!
+//! First the new place, then the old one goes: a move is a copy beyond the goal, and the collection of surplus replicas ends it. Nothing of
+//! this begins while a chunk below its goal could be copied.
+
+mod racks;
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use core::cmp::Reverse;
+
+use self::racks::FewRacks;
+use crate::id::{ChunkId, ServerId, VolumeId};
+use crate::master::cluster::candidates::tier;
+use crate::master::cluster::racks::Spread;
+use crate::master::cluster::{Cluster, placement};
+use crate::master::context::Context;
+use crate::master::context::outbox::Outbox;
+use crate::master::locations::{Goal, Quality, Replica};
+use crate::master::repair::Repair;
+use crate::master::stripes::copy_places::could_repair;
+use crate::master::stripes::{Stripes, shards};
+use crate::message::{Medium, SealedChunk, StorageClass, VolumeCondition, VolumeStatus};
+use crate::reached;
+
+/// Disks of one medium may differ in use by so much, in thousandths.
+const UNEVEN: u64 = 100;
+/// After so many looks in vain the rest is taken to stay where it is: each of its chunks is on all emptier servers, too.
+const IDLE: u32 = 50;
+/// So many of the fullest disks are compared with as many of the emptiest ones.
+const TRIES: usize = 8;
+
+/// Where the search for the next moves continues.
+#[derive(Clone, Debug, Default, Hash)]
+pub(in crate::master) struct Balancer {
+    racks: FewRacks,
+    /// Where the next look at chunks on the wrong medium begins.
+    cursor: ChunkId,
+    /// The same for chunks of full disks.
+    cursors: BTreeMap<VolumeId, ChunkId>,
+    /// In the last whole round of those looks nothing was found that could be kept on a better medium.
+    is_settled: bool,
+    found: bool,
+    /// In so many looks in a row nothing was found that could leave a full disk.
+    idle: u32,
+}
+
+/// A disk, and how full it is.
+struct Disk {
+    server: ServerId,
+    volume: VolumeId,
+    used: u64,
+    /// How much of that moves, or has left and may not have been told of. Nothing new comes in its place before the disk says that it is gone.
+    leaving: u64,
+    total: u64,
+    writable: bool,
+}
+
+impl Disk {
+    /// The same without what leaves it.
+    fn rest(&self) -> u64 {
+        self.used.saturating_sub(self.leaving).saturating_mul(1_000) / self.total.max(1)
+    }
+
+    /// In thousandths; with so many bytes more.
+    fn use_with(&self, bytes: u64) -> u64 {
+        (self.used.saturating_add(bytes)).saturating_mul(1_000) / self.total.max(1)
+    }
+}
+
+impl Balancer {
+    pub(in crate::master) fn chunks_in_few_racks(&self) -> u64 {
+        self.racks.len()
+    }
+
+    /// A class was set.
+    pub(in crate::master) fn begin(&mut self) {
+        (self.is_settled, self.found) = (false, true);
+    }
+
+    /// Begins moves, as many as may be.
+    pub(super) fn step_moves(
+        &mut self,
+        cx: &Context,
+        cluster: &mut Cluster,
+        repair: &mut Repair,
+        stripes: &Stripes,
+        out: &mut Outbox,
+    ) {
+        repair.expire_moves(cx, cluster);
+        let few_racks = self.find_few_racks(cx, cluster);
+        if cx.config.background_bytes_per_second == 0
+            || could_repair(cx, cluster, repair)
+            || !cluster.locations.is_judged()
+            || !repair.has_room_for_moves(cx)
+        {
+            return;
+        }
+        for chunk in few_racks {
+            if repair.has_room_for_moves(cx) {
+                move_to_rack(cx, cluster, repair, stripes, chunk, out);
+            }
+        }
+        self.move_to_medium(cx, cluster, repair, stripes, out);
+        let is_resting = repair.moves().is_throttling();
+        let goes = self.balance(cx, cluster, repair, stripes, out);
+        self.idle = if is_resting || goes { 0 } else { self.idle.saturating_add(1) };
+    }
+
+    /// Whether replicas may still go to the media of their classes.
+    pub(super) fn moves_to_media(&self, cx: &Context) -> bool {
+        cx.catalog.has_classes() && !self.is_settled && cx.config.background_bytes_per_second > 0
+    }
+
+    /// Looks at some chunks whose class wants a certain medium.
+    fn move_to_medium(
+        &mut self,
+        cx: &Context,
+        cluster: &mut Cluster,
+        repair: &mut Repair,
+        stripes: &Stripes,
+        out: &mut Outbox,
+    ) {
+        if !cx.catalog.has_classes() {
+            return;
+        }
+        let (cursor, budget) = (self.cursor, cx.config.step_budget as usize);
+        let page: Vec<(ChunkId, StorageClass)> =
+            cx.catalog.chunks_after(Some(cursor)).take(budget).map(|(id, chunk)| (id, chunk.class)).collect();
+        let is_end = page.len() < budget;
+        self.cursor = page.last().filter(|_| !is_end).map_or(ChunkId(0), |(last, _)| *last);
+        for (chunk, _) in page.into_iter().filter(|(_, class)| class.while_young() != StorageClass::Standard)
+        {
+            self.move_to_its_medium(cx, cluster, repair, stripes, chunk, out);
+        }
+        if is_end {
+            self.is_settled = !core::mem::take(&mut self.found) && repair.moves().count() == 0;
+        }
+    }
+
+    fn move_to_its_medium(
+        &mut self,
+        cx: &Context,
+        cluster: &mut Cluster,
+        repair: &mut Repair,
+        stripes: &Stripes,
+        chunk: ChunkId,
+        out: &mut Outbox,
+    ) {
+        let Some((sealed, goal, holders)) = movable(cx, cluster, repair, stripes, chunk) else { return };
+        let rank = |medium| tier(medium, goal.class, false).unwrap_or(u8::MAX);
+        let mut misplaced = holders.clone();
+        misplaced.retain(|r| rank(cluster.locations.medium(r)) > 0);
+        // One may have nowhere to go, and the next one an SSD beside it.
+        let found = misplaced
+            .iter()
+            .find_map(|from| Some((from, better_place(cx, cluster, sealed, goal, &holders, from)?)));
+        if let Some((from, to)) = found {
+            reached!("mover.medium");
+            self.found = true;
+            repair.begin_move(cx, cluster, sealed, from, to, out);
+        }
+    }
+
+    /// Takes chunks from the fullest disks of each medium to the emptiest ones, where they differ by too much. Whether any goes.
+    fn balance(
+        &mut self,
+        cx: &Context,
+        cluster: &mut Cluster,
+        repair: &mut Repair,
+        stripes: &Stripes,
+        out: &mut Outbox,
+    ) -> bool {
+        let mut goes = false;
+        for is_ssd in [false, true] {
+            let mut disks = self::disks(cluster, repair, is_ssd);
+            disks.sort_by_key(|disk| disk.use_with(0));
+            // What is on the fullest one may be on all others already, or not at rest.
+            let mut fullest: Vec<usize> =
+                (0..disks.len()).filter(|disk| !repair.is_resting(cx, disks[*disk].server)).collect();
+            fullest.sort_by_key(|disk| Reverse(disks[*disk].rest()));
+            for full in fullest.into_iter().take(TRIES) {
+                while repair.has_room_for_moves(cx)
+                    && let Some((to, bytes)) =
+                        self.take_from(cx, cluster, repair, stripes, &disks[full], &disks, out)
+                {
+                    disks[full].leaving += bytes;
+                    disks[to].used += bytes;
+                    goes = true;
+                }
+            }
+        }
+        goes
+    }
+
+    /// Has a chunk of a full disk moved to one of the emptiest. Returns the place of that one, and how many bytes it gets.
+    fn take_from(
+        &mut self,
+        cx: &Context,
+        cluster: &mut Cluster,
+        repair: &mut Repair,
+        stripes: &Stripes,
+        full: &Disk,
+        disks: &[Disk],
+        out: &mut Outbox,
+    ) -> Option<(usize, u64)> {
+        let goes_there = |disk: &&Disk| {
+            disk.writable && disk.use_with(0) + UNEVEN < full.rest() && !repair.is_resting(cx, disk.server)
+        };
+        let empty: Vec<&Disk> = disks.iter().filter(goes_there).take(TRIES).collect();
+        if empty.is_empty() || repair.is_resting(cx, full.server) {
+            return None;
+        }
+        let (sealed, from, to) = self.find_to_move(cx, cluster, repair, stripes, full, &empty)?;
+        reached!("mover.balance");
+        let place = disks.iter().position(|disk| (disk.server, disk.volume) == to)?;
+        repair.begin_move(cx, cluster, sealed, &from, to, out).then_some((place, sealed.length))
+    }
+
+    /// A chunk of a full disk that one of the others may take, and does not become fuller by.
+    fn find_to_move(
+        &mut self,
+        cx: &Context,
+        cluster: &Cluster,
+        repair: &Repair,
+        stripes: &Stripes,
+        full: &Disk,
+        empty: &[&Disk],
+    ) -> Option<(SealedChunk, Replica, (ServerId, VolumeId))> {
+        let budget = cx.config.step_budget as usize;
+        let cursor = self.cursors.get(&full.volume).copied().unwrap_or_default();
+        let page: Vec<ChunkId> = cluster.locations.held_after(full.server, cursor).take(budget).collect();
+        let floor = cx.config.min_free_bytes;
+        let (mut found, mut last) = (None, ChunkId(0));
+        for chunk in page.iter().copied() {
+            last = chunk;
+            let Some((sealed, goal, holders)) = movable(cx, cluster, repair, stripes, chunk) else {
+                continue;
+            };
+            let here = |r: &&Replica| (r.server, r.report.volume) == (full.server, full.volume);
+            let Some(from) = holders.iter().find(here).copied() else { continue };
+            let is_barred = shards::barred_for(cx, cluster, repair, chunk, goal);
+            let takes = |disk: &&&Disk| {
+                let is_elsewhere =
+                    disk.server == full.server || holders.iter().all(|r| r.server != disk.server);
+                is_elsewhere
+                    && (disk.server == full.server || !is_barred(disk.server))
+                    && disk.use_with(sealed.length) < full.rest()
+                    && disk.total.saturating_sub(disk.used) >= floor.saturating_add(sealed.length)
+                    && racks_allow(cluster, &holders, full.server, disk.server)
+            };
+            found = empty.iter().find(takes).map(|disk| (sealed, from, (disk.server, disk.volume)));
+            if found.is_some() {
+                break;
+            }
+        }
+        let is_end = found.is_none() && page.len() < budget;
+        self.cursors.insert(full.volume, if is_end { ChunkId(0) } else { last });
+        found
+    }
+
+    /// Moves under way, and how many bytes are still to go from disks that are fuller than others.
+    pub(super) fn to_move(&self, cluster: &Cluster, repair: &Repair) -> (u64, u64) {
+        if self.idle > IDLE {
+            return (repair.moves().count() as u64, 0);
+        }
+        let mut left = 0_u64;
+        for is_ssd in [false, true] {
+            let disks = self::disks(cluster, repair, is_ssd);
+            let (used, total) = disks.iter().fold((0_u128, 0_u128), |(used, total), d| {
+                (used + u128::from(d.used), total + u128::from(d.total))
+            });
+            let uses = disks.iter().map(|disk| disk.use_with(0));
+            let (Some(least), Some(most)) = (uses.clone().min(), uses.max()) else { continue };
+            if most - least <= UNEVEN {
+                continue;
+            }
+            let fair = |disk: &Disk| (u128::from(disk.total).saturating_mul(used) / total.max(1)) as u64;
+            let surplus = |disk: &Disk| {
+                disk.used.saturating_sub(fair(disk)).saturating_sub(disk.total / 1_000 * (UNEVEN / 2))
+            };
+            left = disks.iter().map(surplus).fold(left, u64::saturating_add);
+        }
+        (repair.moves().count() as u64, left)
+    }
+}
+
+/// Has a replica go from the rack that has most to one that has none.
+fn move_to_rack(
+    cx: &Context,
+    cluster: &mut Cluster,
+    repair: &mut Repair,
+    stripes: &Stripes,
+    chunk: ChunkId,
+    out: &mut Outbox,
+) {
+    let Some((sealed, goal, holders)) = movable(cx, cluster, repair, stripes, chunk) else { return };
+    let racks = cluster.racks_of(holders.iter().map(|r| r.server));
+    let spread: Spread<'_> = racks.iter().map(|rack| rack.as_str()).collect();
+    let mut candidates = cluster.candidates(cx, sealed.length, goal.class, &[], |_| true);
+    candidates.retain(|to| spread.crowd(&to.rack) == 0 && !repair.is_resting(cx, to.server));
+    let crowd = |r: &&Replica| {
+        (cluster.rack_of(r.server).map(|rack| spread.crowd(rack)), !repair.is_resting(cx, r.server))
+    };
+    let Some(from) = holders.iter().max_by_key(crowd) else { return };
+    if let Some(to) = placement::choose(&candidates, 1, &racks, &mut cluster.rng).first()
+        && repair.begin_move(cx, cluster, sealed, from, (to.server, to.volume), out)
+    {
+        reached!("mover.rack");
+    }
+}
+
+/// Where a replica can go that is not on the medium of its class.
+fn better_place(
+    cx: &Context,
+    cluster: &mut Cluster,
+    sealed: SealedChunk,
+    goal: Goal,
+    holders: &[Replica],
+    from: &Replica,
+) -> Option<(ServerId, VolumeId)> {
+    let others = |id: ServerId| holders.iter().any(|r| r.server == id && r.server != from.server);
+    let mut candidates = cluster.candidates(cx, sealed.length, goal.class, &[], |id| !others(id));
+    candidates.retain(|candidate| candidate.tier == 0);
+    let racks = cluster.racks_of(holders.iter().map(|r| r.server).filter(|id| *id != from.server));
+    let chosen = placement::choose(&candidates, 1, &racks, &mut cluster.rng);
+    let to = chosen.first().filter(|to| racks_allow(cluster, holders, from.server, to.server))?;
+    Some((to.server, to.volume))
+}
+
+/// A sealed chunk that is exactly at its goal, and its replicas.
+fn movable(
+    cx: &Context,
+    cluster: &Cluster,
+    repair: &Repair,
+    stripes: &Stripes,
+    chunk: ChunkId,
+) -> Option<(SealedChunk, Goal, Vec<Replica>)> {
+    let expected = cx.expected(chunk);
+    let (sealed, goal) = expected?;
+    let is_busy = repair.moves().source(chunk).is_some()
+        || repair.targets(chunk).next().is_some()
+        || stripes.is_encoding(chunk);
+    let replicas = cluster.locations.replicas(chunk, expected);
+    let good =
+        replicas.iter().filter(|(quality, r)| *quality == Quality::Good && cluster.stays_with(r, goal));
+    let holders: Vec<Replica> = good.map(|(_, r)| *r).collect();
+    (!is_busy && holders.len() == usize::from(goal.replicas) && holders.len() == replicas.len())
+        .then_some((sealed, goal, holders))
+}
+
+/// Whether a replica can go when its chunk has another one elsewhere, without leaving a rack bare.
+fn racks_allow(cluster: &Cluster, holders: &[Replica], from: ServerId, to: ServerId) -> bool {
+    from == to || cluster.may_leave(from, holders.iter().map(|r| r.server).chain([to]))
+}
+
+/// Disks that count, but for memory.
+fn disks(cluster: &Cluster, repair: &Repair, is_ssd: bool) -> Vec<Disk> {
+    use VolumeCondition::{Full, Good, NoInodes};
+    let of = |volume: &VolumeStatus| {
+        let is_wanted = match volume.medium {
+            Some(Medium::Ram) => false,
+            medium => (medium == Some(Medium::Ssd)) == is_ssd,
+        };
+        let serves = matches!(volume.condition, None | Some(Good | Full | NoInodes));
+        is_wanted && serves && volume.total_bytes > 0
+    };
+    let leaving = repair.moves().leaving_bytes();
+    let leaving = &|volume: VolumeId| leaving.get(&volume).copied().unwrap_or(0);
+    let servers = cluster.servers.usable().filter(|(id, _)| cluster.stays(*id));
+    servers
+        .flat_map(|(server, known)| {
+            known.volumes.iter().filter(|volume| of(volume)).map(move |volume| Disk {
+                server,
+                volume: volume.volume,
+                // What waits in the quarantine goes by itself.
+                used: volume
+                    .total_bytes
+                    .saturating_sub(volume.free_bytes)
+                    .saturating_sub(volume.quarantine_bytes),
+                leaving: leaving(volume.volume),
+                total: volume.total_bytes,
+                writable: volume.writable,
+            })
+        })
+        .collect()
+}

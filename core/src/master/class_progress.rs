@@ -1,0 +1,180 @@
+//! What the leader tells of storage classes: whether one can be, and how far files are from theirs.
+
+use alloc::collections::BTreeSet;
+
+use crate::error::MasterError;
+use crate::id::{ChunkId, FileId};
+use crate::master::balance::Balancer;
+use crate::master::catalog::Wish;
+use crate::master::class_scan::{ClassScan, Conflict};
+use crate::master::cluster::Cluster;
+use crate::master::cluster::candidates::tier;
+use crate::master::compaction::Compaction;
+use crate::master::context::Context;
+use crate::master::context::outbox::Outbox;
+use crate::master::seal::Seals;
+use crate::master::stripes::{Stripes, shards};
+use crate::message::{ClassProgress, Identity, MasterReply, Medium, StorageClass};
+
+/// Names and chunks that are looked at for one page.
+const LOOKS: usize = 2_000;
+
+/// Open chunks with cold data that a client waits for. A writer that has ended leaves its last chunk open until a timeout, and only sealed chunks are encoded.
+#[derive(Clone, Debug, Default, Hash)]
+pub(super) struct AwaitedTails {
+    /// Only chunks older than the latest change of a class are sealed, so that polling does not cut an active writer's chunks short again and again.
+    before: Option<ChunkId>,
+    to_seal: BTreeSet<ChunkId>,
+}
+
+/// The components that one progress query consults. It also speeds up the class scan and requests seals for the files that it finds pending.
+pub(in crate::master) struct ProgressCheck<'a> {
+    pub(in crate::master) cx: &'a Context,
+    pub(in crate::master) cluster: &'a Cluster,
+    pub(in crate::master) stripes: &'a Stripes,
+    pub(in crate::master) balancer: &'a Balancer,
+    pub(in crate::master) seals: &'a Seals,
+    pub(in crate::master) compaction: &'a Compaction,
+    pub(in crate::master) scan: &'a mut ClassScan,
+    pub(in crate::master) awaited: &'a mut AwaitedTails,
+}
+
+impl ProgressCheck<'_> {
+    /// [`crate::message::MasterRequest::CheckClass`].
+    pub(super) fn class_progress(
+        &mut self,
+        identity: &Identity,
+        path: &str,
+        after: Option<FileId>,
+    ) -> Result<MasterReply, MasterError> {
+        let top = self.cx.catalog.found_at(identity, path)?;
+        if self.cluster.awaits_reports(self.cx) {
+            return Err(self.cx.awaiting_reports());
+        }
+        // If the last one has gone meanwhile, nobody knows what came after it.
+        let mut next = match after.filter(|after| self.cx.catalog.is_below(*after, top)) {
+            Some(after) => self.cx.catalog.next_below(top, after),
+            None => Some(top),
+        };
+        let (mut progress, mut looks) = (ClassProgress::default(), 0);
+        while let Some(name) = next {
+            looks += 1 + self.count_file(self.cx.catalog.file_behind(name), &mut progress);
+            next = self.cx.catalog.next_below(top, name);
+            if looks >= LOOKS {
+                progress.next = next.map(|_| name);
+                break;
+            }
+        }
+        Ok(MasterReply::ClassProgress(progress))
+    }
+
+    /// Returns how many chunks it has.
+    fn count_file(&mut self, file: FileId, progress: &mut ClassProgress) -> usize {
+        if self
+            .cx
+            .catalog
+            .tail(file)
+            .is_some_and(|(chunk, ..)| self.cluster.must_leave_memory(self.cx, file, chunk))
+        {
+            progress.pending += 1;
+            progress.in_memory += 1;
+        }
+        let wishes = self.cx.catalog.wishes_of(file, self.cx.wall.at(self.cx.now));
+        let (bytes, coded) = self.cx.catalog.coded_share(file);
+        (progress.bytes, progress.coded_bytes) =
+            (progress.bytes.saturating_add(bytes), progress.coded_bytes.saturating_add(coded));
+        self.count_unencoded(file, bytes.saturating_sub(coded), progress);
+        let (mut is_due, mut awaits_scan) = (false, false);
+        for Wish { id, chunk, asked, goal } in wishes.iter().filter(|wish| wish.chunk.open().is_none()) {
+            let (locations, expected) = (&self.cluster.locations, self.cx.expected(*id));
+            if !locations.is_readable(*id, expected) {
+                *if shards::is_spared(self.cx, self.cluster, *id) {
+                    &mut progress.pending
+                } else {
+                    &mut progress.missing
+                } += 1;
+                continue;
+            }
+            let is_held = asked != goal && self.scan.is_held(*id);
+            // Of one that is used in parts nobody knows yet what other files need.
+            let changes = *goal != chunk.keeping() || asked != goal && !is_held && !chunk.in_parts;
+            let (good, replicas) = (locations.good(*id, expected), locations.replicas(*id, expected));
+            let mut media = replicas.iter().map(|(_, replica)| locations.medium(replica));
+            let is_fleeting = chunk.class == StorageClass::Scratch
+                || good <= goal.replicas / 2
+                    && !locations.memory_must_do()
+                    && media.clone().any(|m| m == Some(Medium::Ram));
+            let in_memory = is_fleeting && goal.class != StorageClass::Scratch;
+            let moves =
+                self.balancer.moves_to_media(self.cx) && media.any(|m| tier(m, goal.class, false) != Some(0));
+            let cools = asked.class == StorageClass::Cold
+                && !chunk.is_coded()
+                && match chunk.class {
+                    // One that leaves a group gets its chance when that has ended.
+                    StorageClass::Cold => !self.stripes.is_at_rest() || chunk.group.is_some(),
+                    _ if !chunk.in_parts || is_held => false,
+                    _ => match self.scan.conflict(*id) {
+                        Some(Conflict::Mixed) => self.compaction.will_separate(*id),
+                        Some(Conflict::Replicated) => false,
+                        None => {
+                            awaits_scan = true;
+                            true
+                        }
+                    },
+                };
+            let lacks = good < if chunk.is_coded() { 1 } else { goal.replicas };
+            is_due |= changes;
+            progress.pending +=
+                u64::from(changes || moves || cools || lacks || locations.index().is_crowded(*id));
+            progress.in_memory += u64::from(in_memory);
+            progress.held += u64::from(is_held);
+        }
+        if is_due {
+            self.scan.hurry(file);
+        } else if awaits_scan {
+            self.scan.wake();
+        }
+        wishes.len()
+    }
+
+    /// Counts the `unencoded` bytes of a file by reason, and as pending those chunks that will be encoded once they are sealed or compacted.
+    fn count_unencoded(&mut self, file: FileId, unencoded: u64, progress: &mut ClassProgress) {
+        let Some(young) = self.cx.catalog.first_young_chunk(file, self.cx.wall.at(self.cx.now)) else {
+            progress.other_class_bytes = progress.other_class_bytes.saturating_add(unencoded);
+            return;
+        };
+        let before = young.min(*self.awaited.before.get_or_insert(self.cx.catalog.next_chunk()));
+        let tail = self.cx.catalog.tail(file).map(|(chunk, ..)| (chunk, 0));
+        for (id, bytes) in self.cx.catalog.bytes_by_chunk(file).into_iter().chain(tail) {
+            let Some(chunk) = self.cx.catalog.chunk(id).filter(|chunk| !chunk.is_coded()) else { continue };
+            let length = chunk.sealed(id).map(|sealed| sealed.length);
+            if length.is_none() && id < before && self.seals.is_stuck(self.cx, self.cluster, id).is_none() {
+                self.awaited.to_seal.insert(id);
+                progress.pending += 1;
+            } else if self.compaction.is_encoding(id) && chunk.class != StorageClass::Cold {
+                progress.pending += 1;
+            }
+            let reason = match (length, chunk.class) {
+                (Some(length), StorageClass::Cold) if length < self.cx.config.cold_least_bytes => {
+                    &mut progress.short_bytes
+                }
+                (Some(_), StorageClass::Cold) => &mut progress.unmatched_bytes,
+                (Some(_), _) if id < young => &mut progress.shared_bytes,
+                _ => &mut progress.young_bytes,
+            };
+            *reason = reason.saturating_add(bytes);
+        }
+    }
+}
+
+impl AwaitedTails {
+    pub(super) fn on_class_set(&mut self, next_chunk: ChunkId) {
+        self.before = Some(next_chunk);
+    }
+
+    pub(super) fn seal_awaited_tails(&mut self, out: &mut Outbox) {
+        for chunk in core::mem::take(&mut self.to_seal) {
+            out.want_seal(chunk);
+        }
+    }
+}

@@ -1,0 +1,309 @@
+//! A slow walk through all files finds those that are not kept as their storage class says. It begins with the tree of which something was said
+//! last, and goes on for good: files move between directories, too. So there is no list of work that a new leader would need.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::mem::take;
+
+use crate::id::{ChunkId, FileId};
+use crate::master::catalog::{Catalog, Holders, SharedDemand, as_root, if_held};
+use crate::master::cluster::Cluster;
+use crate::master::command::{Change, ChunkGoal, MAX_DELETED, MAX_GOALS};
+use crate::master::context::Context;
+use crate::master::context::outbox::Outbox;
+use crate::message::{FileToDelete, Keeping, StorageClass};
+use crate::reached;
+use crate::time::{Span, Time, UnixMs};
+
+/// Trees that are gone through before all the others.
+const MAX_DUE: usize = 1_000;
+/// The pause between steps, as long as there is anything to find. Later it goes on with the other background steps.
+const BREATH: Span = Span::from_ms(20);
+/// Chunks that are looked for in snapshots at once.
+const MAX_DOUBTFUL: usize = 100_000;
+/// A file that was lost with the memory that it was in keeps its name for so long, so that its owner can find out.
+const LOST_FOR: Span = Span::from_ms(24 * 60 * 60 * 1000);
+
+/// Chunks that are kept better than their files need, and are older than a snapshot.
+#[derive(Clone, Debug, Default, Hash)]
+struct Older {
+    /// Nobody has looked yet whether a snapshot has these.
+    doubtful: BTreeMap<ChunkId, ChunkGoal>,
+    /// One has these,
+    held: BTreeSet<ChunkId>,
+    /// as long as no more snapshots than so many were given up.
+    dropped: u64,
+}
+
+impl Older {
+    /// Whether something may come of it.
+    fn note(&mut self, goal: ChunkGoal) -> bool {
+        let is_open = !self.held.contains(&goal.chunk);
+        if is_open && self.doubtful.len() < MAX_DOUBTFUL {
+            self.doubtful.insert(goal.chunk, goal);
+        }
+        is_open
+    }
+}
+
+/// Why a shared chunk is stored better than some of its files need.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(in crate::master) enum Conflict {
+    /// Its files have different classes. Compaction separates them.
+    Mixed,
+    /// Some of its files are due for erasure coding, and younger or deleted ones need replicas.
+    Replicated,
+}
+
+/// Where it is, and what it has seen.
+#[derive(Clone, Debug, Default, Hash)]
+pub(in crate::master) struct ClassScan {
+    /// Directories to go through first, each from a name on.
+    due: Vec<(FileId, String)>,
+    /// Where the walk through all files goes on.
+    next: FileId,
+    /// What files demand of chunks that they share, in this round.
+    demands: BTreeMap<ChunkId, SharedDemand>,
+    /// As of the last whole round.
+    conflicts: BTreeMap<ChunkId, Conflict>,
+    /// Shared chunks that were kept better than anybody demanded in the last round, and how many bytes of them files had.
+    spare: BTreeMap<ChunkId, (Keeping, u64)>,
+    older: Older,
+    /// Files that were lost with their memory, and since when that is known.
+    lost: BTreeMap<FileId, Time>,
+    next_step: Time,
+    /// What was found is on its way into the log.
+    ordering: bool,
+    /// Nothing was found in the last whole round.
+    is_over: bool,
+    /// Something was, in this one.
+    found: bool,
+    /// Classes changed since this round began: who demanded less of a chunk may demand more by now.
+    is_spoilt: bool,
+}
+
+impl ClassScan {
+    pub(in crate::master) fn table_sizes(&self) -> [(&'static str, usize); 4] {
+        [
+            ("demands on shared chunks", self.demands.len()),
+            ("directories to walk through", self.due.len()),
+            ("chunks that snapshots hold", self.older.held.len()),
+            ("chunks to look for in snapshots", self.older.doubtful.len()),
+        ]
+    }
+
+    /// Something was said of a file or directory.
+    pub(in crate::master) fn begin_at(&mut self, id: FileId) {
+        self.hurry(id);
+        self.is_spoilt = true;
+        self.older.doubtful.clear();
+        self.conflicts.clear();
+    }
+
+    /// Compaction moved an extent out of a chunk, so what is known of the chunk's files is out of date.
+    pub(in crate::master) fn on_moved_from(&mut self, chunk: ChunkId) {
+        self.demands.entry(chunk).and_modify(|demand| demand.is_stale = true);
+        if self.conflicts.remove(&chunk).is_some() {
+            self.wake();
+        }
+    }
+
+    /// Runs at full speed until a whole round finds nothing.
+    pub(in crate::master) fn wake(&mut self) {
+        (self.is_over, self.found) = (false, true);
+    }
+
+    pub(in crate::master) fn conflict(&self, chunk: ChunkId) -> Option<Conflict> {
+        self.conflicts.get(&chunk).copied()
+    }
+
+    /// Chunks that hold files of different classes.
+    pub(in crate::master) fn mixed(&self) -> impl Iterator<Item = ChunkId> {
+        self.conflicts.iter().filter(|(_, it)| **it == Conflict::Mixed).map(|(chunk, _)| *chunk)
+    }
+
+    /// Somebody waits for a file or directory.
+    pub(in crate::master) fn hurry(&mut self, id: FileId) {
+        // The rest is found in the next round.
+        if self.due.len() < MAX_DUE && !self.due.iter().any(|(due, from)| *due == id && from.is_empty()) {
+            self.due.push((id, String::new()));
+        }
+        self.wake();
+    }
+
+    /// Chunks that would be kept less well, if no snapshot has them.
+    pub(in crate::master) fn doubtful(&self) -> &BTreeMap<ChunkId, ChunkGoal> {
+        &self.older.doubtful
+    }
+
+    /// Those were looked for.
+    pub(in crate::master) fn on_searched(&mut self, Holders { free, held, dropped, .. }: Holders) {
+        self.older.doubtful.retain(|chunk, _| !free.contains_key(chunk) && !held.contains(chunk));
+        if dropped == self.older.dropped {
+            self.older.held.extend(held);
+        }
+    }
+
+    /// Whether a snapshot is known to keep a chunk better than its files need.
+    pub(in crate::master) fn is_held(&self, chunk: ChunkId) -> bool {
+        self.older.held.contains(&chunk)
+    }
+
+    /// A step is made now.
+    pub(in crate::master) fn rest(&mut self, now: Time) {
+        self.next_step = now + BREATH;
+    }
+
+    pub(in crate::master) fn on_ordered(&mut self) {
+        self.ordering = false;
+    }
+
+    /// Files that are due, as long as it takes no more than `budget` looks.
+    fn step(
+        &mut self,
+        catalog: &Catalog,
+        budget: usize,
+        (now, at, is_lost): (Time, UnixMs, Option<impl Fn(ChunkId) -> bool>),
+    ) -> (Vec<FileId>, Vec<ChunkGoal>) {
+        let (dropped, _) = catalog.kept_state();
+        if core::mem::replace(&mut self.older.dropped, dropped) != dropped {
+            self.older.held.clear();
+        }
+        let (mut files, mut looks) = (Vec::new(), 0);
+        while looks < budget && files.len() < MAX_GOALS {
+            let id = match self.next_due(catalog) {
+                Some(Some(id)) => id,
+                // A directory, or a name that is gone.
+                Some(None) => {
+                    looks += 1;
+                    continue;
+                }
+                None => {
+                    let Some(id) = catalog.node_after(self.next) else {
+                        return (files, self.end_round(catalog));
+                    };
+                    self.next = FileId(id.0 + 1);
+                    id
+                }
+            };
+            let (is_right, parts) =
+                catalog.is_kept_right(id, at, &mut self.demands, |goal| self.found |= self.older.note(goal));
+            looks += parts;
+            // What is lost stays known as what it was: nobody can bring it back.
+            if is_lost.as_ref().is_some_and(|is_lost| catalog.has_chunk(id, is_lost)) {
+                self.lost.entry(id).or_insert(now);
+            } else if !is_right {
+                files.push(id);
+            }
+        }
+        (files, Vec::new())
+    }
+
+    /// The next file of the directories that come first.
+    fn next_due(&mut self, catalog: &Catalog) -> Option<Option<FileId>> {
+        let (directory, from) = self.due.pop()?;
+        if !catalog.is_directory(directory) {
+            return Some(Some(directory));
+        }
+        let next = catalog.entries_from(directory, &from).next();
+        if let Some((mut name, id)) = next {
+            name.push('\0');
+            self.due.push((directory, name));
+            self.due.push((catalog.file_behind(id), String::new()));
+        }
+        Some(None)
+    }
+
+    /// All files were looked at: nobody needs what nobody demanded twice.
+    fn end_round(&mut self, catalog: &Catalog) -> Vec<ChunkGoal> {
+        (self.next, self.is_over) = (FileId(0), !take(&mut self.found));
+        let (before, is_spoilt) = (take(&mut self.spare), take(&mut self.is_spoilt));
+        self.lost.retain(|file, _| !catalog.is_discarded(*file));
+        let mut goals = Vec::new();
+        if is_spoilt {
+            self.demands.clear();
+            return goals;
+        }
+        self.conflicts.clear();
+        for (id, users) in take(&mut self.demands) {
+            let Some(chunk) = catalog.chunk(id).filter(|chunk| chunk.in_parts && chunk.open().is_none())
+            else {
+                continue;
+            };
+            let Some(demand) = users.keeping() else { continue };
+            if users.is_stale {
+                self.is_over = false;
+            } else if users.is_mixed() {
+                self.conflicts.insert(id, Conflict::Mixed);
+            } else if users.wants_cold && demand.class != StorageClass::Cold {
+                self.conflicts.insert(id, Conflict::Replicated);
+            }
+            let Keeping { class, replicas } = chunk.keeping();
+            let less = Keeping { class: class.min(demand.class), replicas: replicas.min(demand.replicas) };
+            if less == chunk.keeping() {
+                continue;
+            }
+            let goal = ChunkGoal { chunk: id, refs: chunk.refs, keeping: less };
+            if before.get(&id) != Some(&(less, chunk.refs)) || goals.len() >= MAX_GOALS {
+                self.spare.insert(id, (less, chunk.refs));
+            } else if catalog.may_be_held(id) {
+                match if_held(less, chunk.keeping()) {
+                    keeping if keeping != chunk.keeping() => goals.push(ChunkGoal { keeping, ..goal }),
+                    _ => self.is_over &= !self.older.note(goal),
+                }
+            } else {
+                goals.push(goal);
+            }
+        }
+        goals
+    }
+
+    /// Whether the last full round found nothing to change.
+    pub(in crate::master) fn is_over(&self) -> bool {
+        self.is_over
+    }
+
+    /// When the walk goes on that has something to find.
+    pub(super) fn next_walk_step(&self, cx: &Context) -> Option<Time> {
+        let ClassScan { is_over, ordering, next_step, .. } = *self;
+        (cx.catalog.has_classes() && !is_over && !ordering && !cx.log.is_full()).then_some(next_step)
+    }
+
+    /// One step of the walk, if any class was ever set.
+    pub(super) fn step_walk(&mut self, cx: &Context, cluster: &Cluster, out: &mut Outbox) {
+        if !cx.catalog.has_classes() || self.ordering || cx.log.is_full() {
+            return;
+        }
+        let budget = cx.config.step_budget as usize;
+        let (.., lost) = cluster.replica_counts(cx);
+        let is_lost = (lost > 0).then_some(|chunk| cluster.is_lost_scratch(cx, chunk));
+        let (files, chunks) = self.step(&cx.catalog, budget, (cx.now, cx.wall.at(cx.now), is_lost));
+        self.delete_lost(cx, cluster, out);
+        if files.is_empty() && chunks.is_empty() {
+            return;
+        }
+        reached!("walk.goals");
+        (self.ordering, self.found) = (true, true);
+        out.propose(Change::SetGoals { files, chunks });
+    }
+
+    /// Has `scratch` files deleted that were lost a day ago. They are looked for only while the walk is at rest: there may be many.
+    fn delete_lost(&mut self, cx: &Context, cluster: &Cluster, out: &mut Outbox) {
+        if !self.is_over || self.lost.is_empty() {
+            return;
+        }
+        let old: Vec<_> =
+            self.lost.extract_if(.., |_, since| cx.now >= *since + LOST_FOR).take(MAX_DELETED).collect();
+        let is_lost = |file: &FileId| cx.catalog.has_chunk(*file, |chunk| cluster.is_lost_scratch(cx, chunk));
+        let old = old.into_iter().map(|(file, _)| file).filter(is_lost);
+        let files: Vec<FileToDelete> = old.filter_map(|file| cx.catalog.scratch_to_delete(file)).collect();
+        if !files.is_empty() {
+            out.propose(Change::DeleteFiles {
+                identity: as_root(),
+                files,
+                undelete_ms: cx.config.undelete_ms,
+            });
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! Which chunkservers and volumes can take a new replica. `placement.rs` chooses among them.
+
+use alloc::vec::Vec;
+
+use super::Cluster;
+use super::placement::{self, Candidate};
+use crate::id::ServerId;
+use crate::master::context::Context;
+use crate::master::servers::Server;
+use crate::message::{Medium, Member, StorageClass, VolumeCondition, VolumeStatus};
+
+impl Cluster {
+    pub(in crate::master) fn member(&self, candidate: &Candidate) -> Option<Member> {
+        let server = self.servers.by_id(candidate.server)?;
+        Some(Member {
+            server: candidate.server,
+            session: server.session,
+            volume: candidate.volume,
+            boot: server.boot,
+            process: server.process,
+        })
+    }
+
+    /// Servers that stay and could take `bytes` more of a class, each with one of the volumes that suit it best, drawn by free space.
+    pub(in crate::master) fn candidates(
+        &mut self,
+        cx: &Context,
+        bytes: u64,
+        class: StorageClass,
+        avoid: &[ServerId],
+        wanted: impl Fn(ServerId) -> bool,
+    ) -> Vec<Candidate> {
+        self.candidates_with(cx.config.min_free_bytes.saturating_add(bytes), class, avoid, wanted)
+    }
+
+    /// The same, on volumes with `floor` bytes free.
+    pub(in crate::master) fn candidates_with(
+        &mut self,
+        floor: u64,
+        class: StorageClass,
+        avoid: &[ServerId],
+        wanted: impl Fn(ServerId) -> bool,
+    ) -> Vec<Candidate> {
+        let memory_must_do = self.locations.memory_must_do();
+        let (rng, standing) = (&mut self.rng, self.locations.index());
+        let candidate = |(id, server): (ServerId, &Server)| {
+            let tier = |volume: &VolumeStatus| tier(volume.medium, class, memory_must_do);
+            let best = fitting(server, floor).filter_map(tier).min()?;
+            let fit: Vec<_> = fitting(server, floor).filter(|volume| tier(volume) == Some(best)).collect();
+            let volume = fit.get(placement::weighted(&fit, |v| (v.free_bytes >> 20) + 1, rng))?;
+            Some(Candidate {
+                server: id,
+                address: server.address.clone(),
+                volume: volume.volume,
+                rack: server.rack.clone(),
+                free: volume.free_bytes,
+                load: server.load,
+                avoid: avoid.contains(&id),
+                slow: server.is_slow(),
+                tier: best,
+            })
+        };
+        let could = |(id, _): &(ServerId, &Server)| !standing.is_draining(*id) && wanted(*id);
+        self.servers.usable().filter(could).filter_map(candidate).collect()
+    }
+
+    /// Whether a server that can be reached would take a chunk if it had more space.
+    pub(super) fn is_any_full(&self, cx: &Context, bytes: u64) -> bool {
+        use VolumeCondition::{Full, Good, NoInodes};
+        let memory_must_do = self.locations.memory_must_do();
+        let serves = |volume: &VolumeStatus| {
+            matches!(volume.condition, Some(Good | Full | NoInodes))
+                && tier(volume.medium, StorageClass::Standard, memory_must_do).is_some()
+        };
+        self.servers.usable().any(|(_, server)| {
+            self.fitting_volumes(cx, server, StorageClass::Standard, bytes).next().is_none()
+                && server.volumes.iter().any(serves)
+        })
+    }
+
+    /// Volumes of a server that could take `bytes` more of a class.
+    pub(in crate::master) fn fitting_volumes<'a>(
+        &self,
+        cx: &Context,
+        server: &'a Server,
+        class: StorageClass,
+        bytes: u64,
+    ) -> impl Iterator<Item = &'a VolumeStatus> {
+        let memory_must_do = self.locations.memory_must_do();
+        fitting(server, cx.config.min_free_bytes.saturating_add(bytes))
+            .filter(move |volume| tier(volume.medium, class, memory_must_do).is_some())
+    }
+
+    /// Whether so many servers would take a chunk of `bytes` now.
+    pub(in crate::master) fn could_place(&self, cx: &Context, bytes: u64, replicas: u8) -> bool {
+        let takes = |(id, server): &(ServerId, &Server)| {
+            self.stays(*id)
+                && self.fitting_volumes(cx, server, StorageClass::Standard, bytes).next().is_some()
+        };
+        self.servers.usable().filter(takes).count() >= usize::from(replicas)
+    }
+}
+
+/// How well a medium suits a class, the best with 0; `None`: not at all.
+pub(in crate::master) fn tier(
+    medium: Option<Medium>,
+    class: StorageClass,
+    memory_must_do: bool,
+) -> Option<u8> {
+    match (class, medium) {
+        (StorageClass::Scratch, Some(Medium::Ram)) => Some(0),
+        (StorageClass::Scratch, _) => Some(1),
+        (_, Some(Medium::Ram)) => memory_must_do.then_some(2),
+        (StorageClass::Hot, Some(Medium::Ssd)) | (StorageClass::Standard | StorageClass::Cold, _) => Some(0),
+        (StorageClass::Hot, _) => Some(1),
+    }
+}
+
+fn fitting(server: &Server, floor: u64) -> impl Iterator<Item = &VolumeStatus> {
+    server.volumes.iter().filter(move |v| v.writable && v.free_bytes >= floor)
+}

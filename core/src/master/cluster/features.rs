@@ -1,0 +1,64 @@
+//! Properties that hold only if all chunkservers have them: byte-range tokens, and memory-only storage. The leader logs both.
+
+use super::Cluster;
+use crate::master::catalog::Place;
+use crate::master::command::Change;
+use crate::master::context::Context;
+use crate::master::context::outbox::Outbox;
+use crate::master::levels;
+use crate::master::raft::Group;
+use crate::master::servers::Registration;
+
+impl Cluster {
+    /// In a cluster with members, files share chunks as soon as all chunkservers can keep their readers apart.
+    pub(in crate::master) fn open_windows(&self, cx: &Context, raft: &Group, out: &mut Outbox) {
+        let is_due = cx.access.has_members()
+            && !cx.catalog.has_windows()
+            && cx.catalog.rules().level >= levels::JOINED;
+        if is_due
+            && self.absent(cx).next().is_none()
+            && self.servers.iter().next().is_some()
+            && self.servers.iter().all(|(_, server)| server.checks_windows)
+            && !raft.proposes(|change| *change == Change::Windows {})
+        {
+            out.propose(Change::Windows {});
+        }
+    }
+
+    /// If the cluster has nothing but memory, that has to do for durable files. Who is away may have disks, unless the log
+    /// says that nobody has.
+    pub(in crate::master) fn compare_media(&mut self, cx: &Context) {
+        let has_disk = self.servers.iter().any(|(_, server)| server.has_disk());
+        let is_replaced =
+            |place: &Place| self.servers.iter().any(|(_, known)| known.address == place.address);
+        let must_do = !has_disk
+            && self.servers.iter().next().is_some()
+            && (cx.catalog.is_memory_only() || self.absent(cx).all(|(_, place)| is_replaced(place)));
+        self.locations.set_memory_must_do(must_do);
+    }
+
+    /// Has that logged when it changes: the next leader may not meet all chunkservers.
+    pub(in crate::master) fn note_media(&self, cx: &Context, raft: &Group, out: &mut Outbox) {
+        let is_so = self.locations.memory_must_do();
+        let has_disk = self.servers.iter().any(|(_, server)| server.has_disk());
+        if is_so != cx.catalog.is_memory_only()
+            && (is_so || has_disk)
+            && cx.catalog.rules().level >= levels::JOINED
+            && !cx.log.is_full()
+            && !raft.proposes(|change| matches!(change, Change::SetMemoryOnly { .. }))
+        {
+            out.propose(Change::SetMemoryOnly { is_so });
+        }
+    }
+}
+
+/// Why a chunkserver that can't keep readers apart is of no use here, if it is such a one.
+pub(in crate::master) fn lacks_windows(
+    cx: &Context,
+    raft: &Group,
+    asked: &Registration,
+) -> Option<alloc::string::String> {
+    let has_windows = cx.catalog.has_windows() || raft.proposes(|change| *change == Change::Windows {});
+    let reason = "files of different members share chunks here, and a chunkserver of this release would let each read all: upgrade it";
+    (has_windows && !asked.checks_windows).then(|| reason.into())
+}

@@ -1,0 +1,145 @@
+//! The chunkservers together with their replicas, and the queries that need both. Components that place or move data work on this.
+
+pub(super) mod candidates;
+pub(super) mod features;
+pub(super) mod placement;
+pub(super) mod racks;
+pub(super) mod replicas;
+pub(super) mod room;
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use core::hash::{Hash, Hasher};
+
+use self::room::Room;
+use crate::error::MasterError;
+use crate::id::{Address, ChunkId, ChunkVersion, ServerId};
+use crate::master::catalog::Place;
+use crate::master::command::Change;
+use crate::master::context::outbox::Outbox;
+use crate::master::context::{ARRIVED_WITHIN, Context, Phase};
+use crate::master::locations::{Goal, Locations, Replica};
+use crate::master::servers::Servers;
+use crate::message::{Grant, Member, ToServer};
+use crate::reached;
+use crate::rng::Rng;
+
+/// The leader's view of the chunkservers. It is rebuilt from their reports after each election.
+#[derive(Clone, Debug)]
+pub(in crate::master) struct Cluster {
+    pub(in crate::master) servers: Servers,
+    /// Who has what.
+    pub(in crate::master) locations: Locations,
+    /// The source of the master's random choices, most of which are choices of chunkservers.
+    pub(in crate::master) rng: Rng,
+    room: Room,
+}
+
+impl Hash for Cluster {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        let Cluster { servers, locations, rng: _, room } = self;
+        (servers, locations, room).hash(state);
+    }
+}
+
+impl Cluster {
+    pub(in crate::master) fn new(rng: Rng) -> Cluster {
+        Cluster { servers: Servers::default(), locations: Locations::default(), rng, room: Room::default() }
+    }
+
+    /// Forgets all reports when this master stops leading.
+    pub(in crate::master) fn reset(&mut self) {
+        self.servers = Servers::default();
+        self.locations = Locations::default();
+        self.room.reset();
+    }
+
+    /// Somebody calls a replica bad.
+    pub(super) fn verify_replica(
+        &self,
+        chunk: ChunkId,
+        version: ChunkVersion,
+        server: ServerId,
+        out: &mut Outbox,
+    ) {
+        if let Some(peer) = self.servers.peer(server) {
+            reached!("requests.verify_bad_replica");
+            out.send(peer, ToServer::Verify { chunk, version });
+        }
+    }
+
+    /// Chunkservers of the cluster that have not been heard of since the master's start.
+    pub(super) fn absent<'a>(&'a self, cx: &'a Context) -> impl Iterator<Item = (ServerId, &'a Place)> {
+        cx.catalog.places().filter(|(server, _)| self.servers.by_id(*server).is_none())
+    }
+
+    /// Whether all chunkservers that the log knows have told everything that they have: there is nothing more to wait for.
+    pub(super) fn has_heard_all(&self, cx: &Context) -> bool {
+        cx.is_ready() && cx.catalog.places().all(|(server, _)| self.locations.has_told_all(server))
+    }
+
+    /// Whether chunkservers are on their way to this master, or about to tell it what they have: what is missing may be there in a moment.
+    pub(super) fn awaits_reports(&self, cx: &Context) -> bool {
+        let Phase::Ready { since } = cx.phase else { return false };
+        let may_come = cx.now < since + ARRIVED_WITHIN;
+        cx.catalog.places().any(|(server, _)| match self.servers.by_id(server) {
+            Some(known) => known.live && !self.locations.has_told_all(server),
+            None => may_come,
+        })
+    }
+
+    /// Whether a server is there to stay: what it has counts.
+    pub(super) fn stays(&self, server: ServerId) -> bool {
+        !self.locations.index().is_draining(server)
+    }
+
+    /// Whether a replica is there to stay: its server does, its disk takes writes, and no power cut may take what is to be durable.
+    pub(super) fn stays_with(&self, replica: &Replica, goal: Goal) -> bool {
+        let locations = &self.locations;
+        self.stays(replica.server) && !locations.ails(replica) && locations.lasts(replica, goal)
+    }
+
+    /// Only a server that the master has met can be emptied: a mistyped one would never be.
+    pub(super) fn check_leaver(&self, cx: &Context, change: &Change) -> Result<(), MasterError> {
+        match change {
+            Change::Drain { server, draining: true, .. }
+                if self.servers.by_id(*server).is_none() && cx.catalog.place(*server).is_none() =>
+            {
+                Err(MasterError::InvalidArgument(format!(
+                    "{server} is none of the chunkservers that `cairn status` shows"
+                )))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Puts in where each member can be dialled now; one that is not known since the master's start has no address.
+    pub(super) fn fill_addresses(&self, grant: &mut Grant) {
+        let known: BTreeMap<ServerId, Address> =
+            self.servers.iter().map(|(id, server)| (id, server.address.clone())).collect();
+        let address =
+            |member: &Member| known.get(&member.server).cloned().unwrap_or_else(|| Address::new("unknown"));
+        grant.addresses = grant.members.iter().map(address).collect();
+    }
+
+    /// The rack of a server that is registered.
+    pub(super) fn rack_of(&self, server: ServerId) -> Option<&str> {
+        self.servers.by_id(server).map(|server| server.rack.as_str())
+    }
+
+    /// Has quarantines emptied. Whether there was anything in them.
+    pub(super) fn empty_quarantines(&self, out: &mut Outbox) -> bool {
+        let holds = |id: ServerId| {
+            let volumes = self.servers.by_id(id).into_iter().flat_map(|server| &server.volumes);
+            volumes.map(|volume| volume.quarantine_bytes).any(|bytes| bytes > 0)
+        };
+        let mut any = false;
+        for server in self.servers.usable().map(|(id, _)| id).filter(|id| holds(*id)) {
+            if let Some(peer) = self.servers.peer(server) {
+                out.send(peer, ToServer::EmptyQuarantine);
+                any = true;
+            }
+        }
+        any
+    }
+}

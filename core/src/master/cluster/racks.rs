@@ -1,0 +1,123 @@
+//! The rule of racks: a chunk is in as many as there are, up to one for each replica. Placement, repairs, moves, drops, `fsck` and `status` ask it here.
+//!
+//! Racks are added, and servers move into others. So a slow look at all chunks finds those that break the rule, and the mover mends them.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use super::Cluster;
+use crate::id::{ChunkId, ServerId};
+use crate::master::context::Context;
+
+/// How many replicas of a chunk each rack has.
+#[derive(Clone, Debug, Default)]
+pub(in crate::master) struct Spread<'a>(BTreeMap<&'a str, usize>);
+
+impl<'a> FromIterator<&'a str> for Spread<'a> {
+    fn from_iter<I: IntoIterator<Item = &'a str>>(racks: I) -> Spread<'a> {
+        let mut spread = Spread::default();
+        racks.into_iter().for_each(|rack| spread.add(rack));
+        spread
+    }
+}
+
+impl<'a> Spread<'a> {
+    /// One more replica is there.
+    pub(in crate::master) fn add(&mut self, rack: &'a str) {
+        *self.0.entry(rack).or_default() += 1;
+    }
+
+    /// How many a rack has: a new replica goes where this is least, and one too many leaves where it is most.
+    pub(in crate::master) fn crowd(&self, rack: &str) -> usize {
+        self.0.get(rack).copied().unwrap_or(0)
+    }
+
+    /// Whether a replica in this rack may go: not if it is alone there while another rack has several.
+    pub(in crate::master) fn may_lose(&self, rack: &str) -> bool {
+        self.crowd(rack) > 1 || self.0.values().all(|crowd| *crowd <= 1)
+    }
+
+    /// In how many more racks `replicas` could be, if there is room in these.
+    pub(in crate::master) fn lacks<'b>(
+        &self,
+        replicas: usize,
+        with_room: impl Iterator<Item = &'b str>,
+    ) -> usize {
+        let most = replicas.saturating_sub(self.0.len());
+        if most == 0 {
+            return 0;
+        }
+        with_room.filter(|rack| self.crowd(rack) == 0).collect::<BTreeSet<_>>().len().min(most)
+    }
+}
+
+impl Cluster {
+    /// The racks of these servers, one for each.
+    pub(in crate::master) fn racks_of(&self, servers: impl Iterator<Item = ServerId>) -> Vec<String> {
+        servers.filter_map(|id| self.rack_of(id)).map(String::from).collect()
+    }
+
+    /// Whether one of a chunk's servers may lose it, if `others` have it.
+    pub(in crate::master) fn may_leave(
+        &self,
+        server: ServerId,
+        others: impl Iterator<Item = ServerId>,
+    ) -> bool {
+        let all = others.filter(|id| *id != server).chain([server]);
+        let spread: Spread<'_> = all.filter_map(|id| self.rack_of(id)).collect();
+        spread.may_lose(self.rack_of(server).unwrap_or_default())
+    }
+
+    /// In how many more racks a sealed chunk could be that has all its replicas.
+    pub(in crate::master) fn lacks_racks(&self, cx: &Context, chunk: ChunkId) -> u8 {
+        let Some((sealed, goal)) = cx.expected(chunk) else { return 0 };
+        let good = self.good_places(cx, chunk);
+        if good.len() < usize::from(goal.replicas) {
+            return 0;
+        }
+        let with_room = self.servers.usable().filter(|(id, server)| {
+            self.stays(*id) && self.fitting_volumes(cx, server, goal.class, sealed.length).next().is_some()
+        });
+        let spread: Spread<'_> = good.iter().map(|(_, rack)| *rack).collect();
+        spread.lacks(goal.replicas.into(), with_room.map(|(_, server)| server.rack.as_str())) as u8
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn spread(racks: &str) -> Spread<'_> {
+        racks.split_whitespace().collect()
+    }
+
+    #[test]
+    fn a_chunk_is_in_as_many_racks_as_there_are() {
+        for (has, with_room, lacks) in [
+            ("a a a", "a", 0),
+            ("a a a", "a b b", 1),
+            ("a a a", "b c d", 2),
+            ("a a b", "a b", 0),
+            ("a a b", "c", 1),
+            ("a b c", "d", 0),
+            ("a", "b c", 0),
+        ] {
+            let replicas = has.split_whitespace().count();
+            assert_eq!(
+                spread(has).lacks(replicas, with_room.split_whitespace()),
+                lacks,
+                "{has}, room in {with_room}"
+            );
+        }
+    }
+
+    #[test]
+    fn no_rack_is_left_bare_while_another_one_has_several() {
+        for (has, rack, may) in
+            [("a a b c", "a", true), ("a a b c", "b", false), ("a b c d", "d", true), ("a a b b", "b", true)]
+        {
+            assert_eq!(spread(has).may_lose(rack), may, "{rack} of {has}");
+        }
+    }
+}

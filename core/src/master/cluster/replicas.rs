@@ -1,0 +1,113 @@
+//! Where the replicas of one chunk are, and in what state.
+
+use alloc::format;
+use alloc::vec::Vec;
+
+use super::Cluster;
+use crate::error::{GONE_WITH_MEMORY, MasterError};
+use crate::id::{ChunkId, FileId, ServerId};
+use crate::master::catalog::Chunk;
+use crate::master::context::Context;
+use crate::master::locations::{Quality, Replica};
+use crate::message::{Medium, Member, ReplicaPlace, ReplicaState, StorageClass};
+
+impl Cluster {
+    /// Who can serve a chunk: good replicas in a random order, so that readers spread, then those not yet sealed.
+    pub(in crate::master) fn places(&mut self, cx: &Context, chunk: ChunkId) -> Vec<ReplicaPlace> {
+        let mut replicas = self.locations.replicas(chunk, cx.expected(chunk));
+        self.rng.shuffle(&mut replicas);
+        let is_in_memory = |replica: &Replica| self.locations.medium(replica) == Some(Medium::Ram);
+        replicas.sort_by_key(|(quality, replica)| (*quality, !is_in_memory(replica)));
+        let mut places: Vec<ReplicaPlace> = Vec::new();
+        for (quality, replica) in replicas {
+            let Some(server) = self.servers.by_id(replica.server) else { continue };
+            let known = places.iter().any(|place| place.server == replica.server);
+            if quality == Quality::Bad || known || !server.live {
+                continue;
+            }
+            places.push(ReplicaPlace {
+                server: replica.server,
+                address: server.address.clone(),
+                rack: server.rack.clone(),
+                token: None,
+                slow: server.is_slow(),
+                medium: server.medium_of(replica.report.volume),
+            });
+        }
+        places
+    }
+
+    /// How many replicas of a sealed chunk live chunkservers have reported as corrupt. A replica that only missed the seal is not.
+    pub(in crate::master) fn corrupt_replicas(&self, cx: &Context, chunk: ChunkId) -> u8 {
+        let expected = cx.expected(chunk);
+        let Some((sealed, _)) = expected else { return 0 };
+        let replicas = self.locations.replicas(chunk, expected);
+        let reports = replicas.iter().map(|(_, replica)| replica.report);
+        reports
+            .filter(|report| report.state == ReplicaState::Damaged && report.version >= sealed.version)
+            .count() as u8
+    }
+
+    /// The numbers of sealed chunks that are under-replicated, missing, over-replicated, and lost from memory. Parity is not considered.
+    pub(in crate::master) fn replica_counts(&self, cx: &Context) -> (u64, u64, u64, u64) {
+        let counts = cx.catalog.counts();
+        self.locations.class_counts(counts.chunks - counts.open_chunks, counts.scratch_chunks)
+    }
+
+    /// Servers that have a replica of a sealed chunk as it was logged.
+    pub(in crate::master) fn good_replicas(&self, cx: &Context, chunk: ChunkId) -> u8 {
+        self.locations.good(chunk, cx.expected(chunk))
+    }
+
+    /// Whether a chunk was in memory alone, and is gone with it: who is away may still have it.
+    pub(in crate::master) fn is_lost_scratch(&self, cx: &Context, chunk: ChunkId) -> bool {
+        let is_scratch = |entry: &Chunk| entry.class == StorageClass::Scratch && entry.open().is_none();
+        cx.catalog.chunk(chunk).as_ref().is_some_and(is_scratch)
+            && self.has_heard_all(cx)
+            && self.servers.iter().all(|(_, server)| server.live && server.peer.is_some())
+            && !self.locations.is_readable(chunk, cx.expected(chunk))
+            && self.locations.good(chunk, cx.expected(chunk)) == 0
+    }
+
+    /// Who has an open chunk, its primary first.
+    pub(in crate::master) fn members_of(&self, cx: &Context, chunk: ChunkId) -> Vec<ReplicaPlace> {
+        let open = cx.catalog.open_chunk(chunk);
+        let place = |member: &Member| {
+            let server = member.server;
+            let known = self.servers.by_id(server).filter(|known| known.live)?;
+            let (address, rack) = (known.address.clone(), known.rack.clone());
+            let medium = known.medium_of(member.volume);
+            Some(ReplicaPlace { server, address, rack, token: None, slow: known.is_slow(), medium })
+        };
+        open.into_iter().flat_map(|open| &open.members).filter_map(place).collect()
+    }
+
+    /// Whether a tail is in memory alone though its file is to last: its class was changed, or the cluster has got disks.
+    pub(in crate::master) fn must_leave_memory(&self, cx: &Context, file: FileId, chunk: ChunkId) -> bool {
+        let Some(open) = cx.catalog.open_chunk(chunk) else { return false };
+        let is_in_memory = |member: &Member| {
+            let server = self.servers.by_id(member.server);
+            server.and_then(|server| server.medium_of(member.volume)) == Some(Medium::Ram)
+        };
+        let is_scratch = || cx.catalog.chunk(chunk).is_some_and(|entry| entry.class == StorageClass::Scratch);
+        let lasts = self.locations.memory_must_do() || !open.members.iter().any(is_in_memory);
+        (!lasts || is_scratch()) && cx.catalog.class_of(file) != StorageClass::Scratch
+    }
+
+    /// Where a sealed chunk has good replicas that stay, each with its rack.
+    pub(in crate::master) fn good_places(&self, cx: &Context, chunk: ChunkId) -> Vec<(ServerId, &str)> {
+        let expected = cx.expected(chunk);
+        let Some((_, goal)) = expected else { return Vec::new() };
+        let replicas = self.locations.replicas(chunk, expected);
+        let good =
+            replicas.iter().filter(|(quality, r)| *quality == Quality::Good && self.stays_with(r, goal));
+        good.filter_map(|(_, r)| Some((r.server, self.rack_of(r.server)?))).collect()
+    }
+}
+
+/// What is said of a file that was in memory alone.
+pub(in crate::master) fn lost(what: &str) -> MasterError {
+    MasterError::InvalidArgument(format!(
+        "{what} {GONE_WITH_MEMORY}: the machines that had it were restarted"
+    ))
+}

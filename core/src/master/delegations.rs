@@ -1,0 +1,313 @@
+//! The leader's side of directory delegations: it grants them, recalls them when another client waits, and revokes those that are not returned.
+//!
+//! A waiting client gets `Busy` and retries, so the leader keeps no state for it. The timeouts count only time in which a healthy holder could have
+//! responded: not stalls of this master or its log, and not outages of the chunkservers.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::hash::{Hash, Hasher};
+
+use crate::config::ms;
+use crate::error::MasterError;
+use crate::id::{ChunkId, ClientId, FileId, Peer, RequestId, UploadId};
+use crate::machine::Level;
+use crate::master::catalog::{as_root, not_lent, on_loan, resolve_options};
+use crate::master::cluster::Cluster;
+use crate::master::command::Change;
+use crate::master::context::Context;
+use crate::master::context::outbox::{ComponentEvent, Outbox};
+use crate::master::levels;
+use crate::master::raft::Group;
+use crate::master::requests::Clients;
+use crate::message::{
+    FileKind, Identity, LOAN_SILENCE, LentChange, MAX_QUEUED_BYTES, MasterReply, MasterRequest, Recall, Step,
+    StorageOptions,
+};
+use crate::reached;
+use crate::time::{Span, Time};
+
+/// A holder that lives has so long to give back, while there are chunkservers for its bytes.
+const PATIENCE: Span = Span::from_ms(25_000);
+/// Loans that nobody wants end when their holder has been silent for so long.
+const ABANDONED: Span = Span::from_ms(24 * 3_600_000);
+/// Who waits asks again within this time.
+const ASKS_AGAIN: Span = Span::from_ms(5_000);
+/// In a full cluster a holder cannot flush until a client deletes something, which its delegations may block.
+const FULL_CLUSTER_TIMEOUT: Span = Span::from_ms(3_000);
+/// A gap between messages that exceeds the heartbeat interval by this much, or the maximum, means that this master was stalled or cut off.
+const GAP_MARGIN: Span = Span::from_ms(2_000);
+const MAX_GAP: Span = Span::from_ms(5_000);
+/// Delegations need free space for this many chunks, in addition to what the holders may queue.
+const ROOM_FOR: u64 = 4;
+/// So many recalls are told of.
+const TOLD: usize = 100;
+
+/// Holders whose loans somebody has wanted. None of them is renewed any more.
+type Recalls = BTreeMap<FileId, Wanted>;
+
+#[derive(Clone, Debug, Hash)]
+struct Wanted {
+    since: Time,
+    last: Time,
+    /// Since when its holder could have stored what it has.
+    could_since: Time,
+    by: String,
+    is_ending: bool,
+}
+
+/// What the leader knows about its own availability to holders.
+#[derive(Clone, Debug, Default)]
+struct Availability {
+    last_message: Time,
+    /// Messages have arrived without a gap since then.
+    reachable_since: Time,
+    /// When a holder was last allowed to answer from memory.
+    last_lease: Time,
+    /// The applied index at the last background step, if records were waiting for the log then.
+    waiting_at: Option<u64>,
+}
+
+impl Availability {
+    /// A new leader cannot know which leases its predecessor granted.
+    fn new(now: Time) -> Availability {
+        Availability { last_message: now, reachable_since: now, last_lease: now, waiting_at: None }
+    }
+}
+
+/// The recalls in progress. The delegations themselves are in the catalog.
+#[derive(Clone, Debug, Default)]
+pub(in crate::master) struct Delegations {
+    recalls: Recalls,
+    availability: Availability,
+}
+
+impl Hash for Delegations {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        let Delegations { recalls, availability: _ } = self;
+        recalls.hash(state);
+    }
+}
+
+impl Delegations {
+    /// The state of a master that begins to lead.
+    pub(in crate::master) fn new(now: Time) -> Delegations {
+        Delegations { recalls: Recalls::new(), availability: Availability::new(now) }
+    }
+
+    /// A holder has returned or lost its delegations.
+    pub(in crate::master) fn end_recall(&mut self, holder: FileId) {
+        self.recalls.remove(&holder);
+    }
+
+    /// A message from a chunkserver or a user has arrived.
+    pub(super) fn note_contact(&mut self, cx: &Context) {
+        if self.is_in_gap(cx) {
+            self.availability.reachable_since = cx.now;
+        }
+        self.availability.last_message = cx.now;
+    }
+
+    fn is_in_gap(&self, cx: &Context) -> bool {
+        cx.now > self.availability.last_message + MAX_GAP.min(ms(cx.config.heartbeat_ms) + GAP_MARGIN)
+    }
+
+    /// [`MasterRequest::Changes`].
+    pub(super) fn on_steps(
+        &mut self,
+        cx: &Context,
+        cluster: &Cluster,
+        (from, asked): (Peer, (ClientId, RequestId)),
+        identity: &Identity,
+        (holder, pack, first): (FileId, FileId, u64),
+        (steps, options): (Vec<Step>, StorageOptions),
+        out: &mut Outbox,
+    ) {
+        let resolved = resolve_options(options, &cx.config);
+        if let [Step { change: LentChange::Borrow { path, mode, .. }, .. }] = &steps[..]
+            && !(may_lend(cx, cluster, resolved.quorum)
+                && cx.catalog.has_class_of_holder(holder, &steps[0].change))
+        {
+            let (path, mode, kind, target) = (path.clone(), *mode, FileKind::Regular, String::new());
+            let body = MasterRequest::MakeNode { path, mode, kind, target, options };
+            return out
+                .push(ComponentEvent::Resume((from, asked, identity.clone(), body), ChunkId(u64::MAX)));
+        }
+        if matches!(steps[..], [Step { change: LentChange::BorrowTree { .. }, .. }])
+            && !(may_lend(cx, cluster, resolved.quorum)
+                && cx.catalog.has_class_of_holder(holder, &steps[0].change))
+        {
+            return out.reply(from, asked.1, Err(not_lent()));
+        }
+        if cx.catalog.rules().level < levels::JOINED {
+            return out.reply(from, asked.1, Err(MasterError::UploadGone(UploadId(holder.0))));
+        }
+        if matches!(
+            steps[..],
+            [Step { change: LentChange::Borrow { .. } | LentChange::BorrowTree { .. }, .. }]
+        ) {
+            self.availability.last_lease = cx.now;
+        }
+        let (identity, client, undelete_ms) = (identity.clone(), asked.0, cx.config.undelete_ms);
+        let change =
+            Change::Changes { identity, client, holder, pack, first, steps, options: resolved, undelete_ms };
+        out.submit(from, asked, change);
+    }
+
+    /// [`MasterRequest::Renew`]. [`MasterError::NotEnoughServers`] tells the holder that the cluster is full.
+    pub(super) fn renew(
+        &mut self,
+        cx: &Context,
+        cluster: &Cluster,
+        clients: &mut Clients,
+        who: (&Identity, ClientId),
+        holder: FileId,
+    ) -> Result<MasterReply, MasterError> {
+        cx.catalog.check_holder(who, holder)?;
+        clients.touch_pack(holder, cx.now);
+        if is_out_of_space(cx, cluster) {
+            return Err(MasterError::NotEnoughServers { needed: default_quorum(cx), live: 0 });
+        }
+        let is_scarce = cx.grace_is_over() && !has_room(cx, cluster, default_quorum(cx));
+        let back = self.recalls.contains_key(&holder) || cx.catalog.is_revoked(holder) || is_scarce;
+        if !back {
+            self.availability.last_lease = cx.now;
+        }
+        Ok(MasterReply::Renewed { back, clock: cx.wall.at(cx.now) })
+    }
+
+    /// Wants the loans of these holders back. Returns what to tell who waits, if there are any.
+    pub(super) fn recall_loans(
+        &mut self,
+        cx: &Context,
+        cluster: &Cluster,
+        clients: &Clients,
+        holders: BTreeSet<FileId>,
+        by: &str,
+        out: &mut Outbox,
+    ) -> Result<(), MasterError> {
+        for holder in &holders {
+            let new = Wanted {
+                since: cx.now,
+                last: cx.now,
+                could_since: cx.now,
+                by: String::new(),
+                is_ending: false,
+            };
+            let wanted = self.recalls.entry(*holder).or_insert(new);
+            (wanted.last, wanted.by) = (cx.now, by.into());
+            if let Some(reason) = self.reason_to_revoke(cx, cluster, clients, *holder) {
+                self.revoke(cx, *holder, reason, out);
+            }
+        }
+        if holders.is_empty() { Ok(()) } else { Err(on_loan()) }
+    }
+
+    /// Why a recalled holder's time is up, if it is. Each rule waits until the holder has stopped answering from memory.
+    fn reason_to_revoke(
+        &self,
+        cx: &Context,
+        cluster: &Cluster,
+        clients: &Clients,
+        holder: FileId,
+    ) -> Option<&'static str> {
+        let wanted = self.recalls.get(&holder).filter(|wanted| !wanted.is_ending && !self.is_in_gap(cx))?;
+        let Availability { reachable_since, last_lease, .. } = self.availability;
+        let heard = *clients.packs().get(&holder)?;
+        if cx.now >= heard.max(reachable_since) + LOAN_SILENCE {
+            return Some("it does not respond");
+        }
+        if cx.now >= wanted.could_since.max(reachable_since) + PATIENCE {
+            return Some("it has not flushed its changes in time");
+        }
+        let is_blocking =
+            cx.now >= wanted.since + FULL_CLUSTER_TIMEOUT && cx.now >= last_lease + LOAN_SILENCE;
+        (is_blocking && allows_replay(cx) && is_out_of_space(cx, cluster)).then_some("the cluster is full")
+    }
+
+    fn revoke(&mut self, cx: &Context, holder: FileId, reason: &str, out: &mut Outbox) {
+        reached!("loans.holder_ended");
+        let Some(wanted) = self.recalls.get_mut(&holder) else { return };
+        wanted.is_ending = true;
+        let (host, user) = cx.catalog.holder_names(holder).unwrap_or_default();
+        let by = &wanted.by;
+        let text = alloc::format!(
+            "revoking the delegations of the mount of {user} on {host}: {reason}, and {by} is waiting. Its queued changes are not in the cluster"
+        );
+        out.note(Level::Warn, text);
+        let change = match allows_replay(cx) {
+            true => Change::RevokeDelegations { holder },
+            false => Change::EndPack { identity: as_root(), pack: holder },
+        };
+        out.propose(change);
+    }
+
+    /// Restarts the recall timeouts while holders cannot flush, whether or not a client is waiting at the moment.
+    pub(super) fn suspend_recalls(&mut self, cx: &Context, raft: &Group, cluster: &Cluster) {
+        let waiting_at = (raft.backlog() > 0).then(|| cx.catalog.applied());
+        let before = core::mem::replace(&mut self.availability.waiting_at, waiting_at);
+        let is_log_stalled = cx.log.is_full() || waiting_at.is_some() && waiting_at == before;
+        if !self.recalls.is_empty() && (is_log_stalled || !has_write_quorum(cx, cluster)) {
+            self.recalls.values_mut().for_each(|wanted| wanted.could_since = cx.now);
+        }
+    }
+
+    /// Who holds whom up.
+    pub(super) fn recalls(&self, cx: &Context) -> Vec<Recall> {
+        let waits = self.recalls.iter().filter(|(_, wanted)| cx.now < wanted.last + ASKS_AGAIN);
+        let told = waits.filter_map(|(holder, wanted)| {
+            let (host, user) = cx.catalog.holder_names(*holder)?;
+            let waited_ms = cx.now.since(wanted.since).as_ms();
+            Some(Recall { host: host.into(), user: user.into(), waiter: wanted.by.clone(), waited_ms })
+        });
+        told.take(TOLD).collect()
+    }
+}
+
+fn may_lend(cx: &Context, cluster: &Cluster, quorum: u8) -> bool {
+    let shares_packs = !cx.catalog.has_members() || cx.catalog.has_windows();
+    cx.catalog.rules().level >= levels::JOINED && shares_packs && has_room(cx, cluster, quorum)
+}
+
+/// Whether the queues of all holders would fit. A mount acknowledges queued writes, so it must stop queueing before the cluster is full.
+fn has_room(cx: &Context, cluster: &Cluster, servers: u8) -> bool {
+    let replicas = cx.catalog.active_holders() * usize::from(cx.config.replication);
+    let queues = replicas.div_ceil(cluster.servers.usable().count().max(1)).max(1);
+    let bytes =
+        cx.config.chunk_bytes.saturating_mul(ROOM_FOR).saturating_add((queues * MAX_QUEUED_BYTES) as u64);
+    cluster.could_place(cx, bytes, servers.max(1))
+}
+
+fn default_quorum(cx: &Context) -> u8 {
+    cx.config.replication / 2 + 1
+}
+
+fn has_write_quorum(cx: &Context, cluster: &Cluster) -> bool {
+    cluster.servers.usable().count() >= usize::from(default_quorum(cx))
+}
+
+fn is_out_of_space(cx: &Context, cluster: &Cluster) -> bool {
+    cx.grace_is_over()
+        && has_write_quorum(cx, cluster)
+        && !cluster.could_place(cx, cx.config.chunk_bytes, default_quorum(cx))
+}
+
+fn allows_replay(cx: &Context) -> bool {
+    cx.catalog.rules().level >= levels::SAFETY
+}
+
+/// Ends holders whose mounts are gone, revoked or not.
+pub(super) fn end_abandoned_loans(cx: &Context, clients: &mut Clients, out: &mut Outbox) {
+    let silent =
+        clients.packs().iter().filter(|(_, heard)| cx.now >= **heard + ABANDONED).map(|(pack, _)| *pack);
+    let holders: Vec<FileId> = silent.filter(|pack| cx.catalog.is_holder(*pack)).collect();
+    for holder in holders {
+        clients.touch_pack(holder, cx.now);
+        let (host, user) = cx.catalog.holder_names(holder).unwrap_or_default();
+        let text = alloc::format!(
+            "ending the delegations of the mount of {user} on {host}: it has not responded for a day"
+        );
+        out.note(Level::Info, text);
+        out.propose(Change::EndPack { identity: as_root(), pack: holder });
+    }
+}

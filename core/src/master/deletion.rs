@@ -1,0 +1,331 @@
+//! Removing what is not needed: orphans, stale and excess replicas, expired trash. Every order is logged with its reason
+//! before it is sent (chunk protocol, rule 14), is checked once more when the log has it, and ends in the server's quarantine.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+
+use crate::config::ms;
+use crate::id::{ChunkId, ServerId, TrashId, VolumeId};
+use crate::master::cluster::Cluster;
+use crate::master::cluster::racks::Spread;
+use crate::master::command::{Change, ReplicaDrop};
+use crate::master::context::Context;
+use crate::master::context::outbox::Outbox;
+use crate::master::history::hold::is_held;
+use crate::master::locations::{Quality, Replica, is_base};
+use crate::master::repair::Repair;
+use crate::master::servers::Server;
+use crate::master::stripes::{Stripes, shards};
+use crate::message::{DropReason, ReplicaReport, ReplicaState, ToServer};
+use crate::reached;
+use crate::time::Time;
+
+/// Replicas named in one logged order.
+const BATCH: usize = 256;
+/// Entries of the trash that are freed with one sync of the log.
+const RECLAIMED: usize = 64;
+
+/// What is to go.
+#[derive(Clone, Debug, Default, Hash)]
+pub(in crate::master) struct ReplicaDeletion {
+    queue: BTreeMap<(ChunkId, ServerId, VolumeId), ReplicaDrop>,
+    /// Since when a chunk has had more good replicas than its goal.
+    crowded: BTreeMap<ChunkId, Time>,
+    /// Where the next look at them begins.
+    crowded_cursor: ChunkId,
+    /// Where the next look at untidy chunks begins.
+    cursor: ChunkId,
+    /// An order is on its way into the log.
+    ordering: bool,
+    /// It is there, and nothing was sent yet.
+    ordered: Option<Vec<ReplicaDrop>>,
+    /// Steps of freeing trash that are on their way into the log.
+    reclaiming: usize,
+    dropped: u64,
+}
+
+impl ReplicaDeletion {
+    pub(in crate::master) fn table_sizes(&self) -> [(&'static str, usize); 2] {
+        [("queued drops", self.queue.len()), ("crowded chunks", self.crowded.len())]
+    }
+
+    /// Whether something is on its way out that will make room.
+    pub(in crate::master) fn is_freeing(&self) -> bool {
+        self.reclaiming > 0 || self.ordering || !self.queue.is_empty()
+    }
+
+    /// Replicas that wait for their turn.
+    pub(super) fn queued(&self) -> u64 {
+        self.queue.len() as u64
+    }
+
+    /// These drops are in the log.
+    pub(in crate::master) fn on_ordered(&mut self, drops: Vec<ReplicaDrop>) {
+        self.ordered.get_or_insert_default().extend(drops);
+    }
+
+    /// Notes a reported replica for dropping.
+    pub(in crate::master) fn queue(&mut self, server: ServerId, replica: &ReplicaReport, reason: DropReason) {
+        let drop = ReplicaDrop {
+            chunk: replica.chunk,
+            version: replica.version,
+            server,
+            volume: replica.volume,
+            reason,
+        };
+        self.queue.insert((replica.chunk, server, replica.volume), drop);
+    }
+
+    /// The number of replicas whose deletion was ordered.
+    pub(in crate::master) fn dropped(&self) -> u64 {
+        self.dropped
+    }
+
+    /// One bounded step. With a full log, what has to be logged waits, and orders to seal go on.
+    pub(super) fn step_drops(
+        &mut self,
+        cx: &Context,
+        cluster: &mut Cluster,
+        repair: &Repair,
+        stripes: &Stripes,
+        out: &mut Outbox,
+    ) {
+        self.queue_stale(cx, cluster, repair, out);
+        if cx.log.is_full() {
+            return;
+        }
+        self.reclaim_trash(cx, out);
+        self.queue_excess(cx, cluster, repair, stripes);
+        self.order_drops(cx, cluster, repair, stripes, out);
+    }
+
+    /// Has the next drops logged. When they are, others follow at once: there may be a million.
+    pub(super) fn order_drops(
+        &mut self,
+        cx: &Context,
+        cluster: &Cluster,
+        repair: &Repair,
+        stripes: &Stripes,
+        out: &mut Outbox,
+    ) {
+        if self.ordering || self.queue.is_empty() || cx.log.is_full() {
+            return;
+        }
+        let mut drops = Vec::new();
+        while drops.len() < BATCH {
+            let Some((_, drop)) = self.queue.pop_first() else { break };
+            if may_drop(cx, cluster, repair, stripes, &drop) && !is_held(cx, drop.chunk) {
+                drops.push(drop);
+            }
+        }
+        if !drops.is_empty() {
+            self.ordering = true;
+            out.propose(Change::DropReplicas { drops });
+        }
+    }
+
+    /// A step of freeing trash is in the log. The next ones follow at once: users delete faster than background steps come.
+    pub(super) fn on_trash_reclaimed(&mut self, cx: &Context, out: &mut Outbox) {
+        self.reclaiming -= 1;
+        if cx.is_ready() {
+            self.reclaim_trash(cx, out);
+        }
+    }
+
+    fn reclaim_trash(&mut self, cx: &Context, out: &mut Outbox) {
+        if self.reclaiming > 0 || !cx.wall.is_settled() {
+            return;
+        }
+        let wall = cx.wall.at(cx.now);
+        for entry in cx.catalog.expired_trash(wall, cx.config.undelete_ms, RECLAIMED) {
+            self.reclaim(cx, entry, out);
+        }
+    }
+
+    /// Has a step of freeing an entry of the trash logged.
+    pub(super) fn reclaim(&mut self, cx: &Context, entry: TrashId, out: &mut Outbox) {
+        self.reclaiming += 1;
+        out.propose(Change::ReclaimTrash { entry, budget: cx.config.step_budget });
+    }
+
+    /// Chunks that kept more good replicas than wanted for a while lose one: of the most crowded rack, then of the fullest
+    /// server. A server that comes and goes does not cause this.
+    fn queue_excess(&mut self, cx: &Context, cluster: &Cluster, repair: &Repair, stripes: &Stripes) {
+        let patience = ms(cx.config.dead_after_ms);
+        let budget = cx.config.step_budget as usize;
+        let locations = &cluster.locations;
+        self.crowded.retain(|chunk, _| locations.index().is_crowded(*chunk));
+        let crowded: Vec<ChunkId> =
+            locations.index().crowded_after(self.crowded_cursor).take(budget).collect();
+        self.crowded_cursor = if crowded.len() < budget { ChunkId(0) } else { crowded[crowded.len() - 1] };
+        for chunk in crowded {
+            let first = *self.crowded.entry(chunk).or_insert(cx.now);
+            let replaced = repair.moves().source(chunk);
+            let expected = cx.expected(chunk);
+            let Some((_, goal)) = expected else { continue };
+            if cx.now < first + patience && replaced.is_none() && goal.only_group().is_none()
+                || repair.targets(chunk).next().is_some()
+                || stripes.is_encoding(chunk)
+            {
+                continue;
+            }
+            let home = goal.group.and_then(|group| shards::home_of(cx, cluster, repair, group, chunk));
+            let replicas = cluster.locations.replicas(chunk, expected);
+            let good: Vec<_> = replicas
+                .iter()
+                .filter(|(quality, r)| *quality == Quality::Good && cluster.stays_with(r, goal))
+                .filter_map(|(_, r)| Some((r, cluster.servers.by_id(r.server)?)))
+                .collect();
+            let good: Vec<_> = good.into_iter().filter(|(r, _)| Some(r.server) != home).collect();
+            if goal.only_group().is_some() {
+                // All go at once, if the group is whole.
+                for (replica, _) in good.iter().filter(|_| home.is_some()) {
+                    self.queue(replica.server, &replica.report, DropReason::Excess);
+                }
+                continue;
+            }
+            let racks = good.iter().map(|(_, server)| server.rack.as_str());
+            let spread: Spread<'_> = racks.chain(home.and_then(|home| cluster.rack_of(home))).collect();
+            let crowd = |rack: &str| spread.crowd(rack);
+            let was_replaced = |(r, _): &&(&Replica, &Server)| Some((r.server, r.report.volume)) == replaced;
+            let victim = good.iter().find(was_replaced).or_else(|| {
+                good.iter()
+                    .max_by_key(|(_, server)| (crowd(&server.rack), core::cmp::Reverse(server.free_bytes())))
+            });
+            if let Some((replica, _)) = victim {
+                reached!("collect.excess");
+                self.queue(replica.server, &replica.report, DropReason::Excess);
+                self.crowded.insert(chunk, cx.now);
+            }
+        }
+    }
+
+    /// Replicas that are not as logged go once their chunk is at its goal without them; unsealed ones are asked again to
+    /// become what was logged.
+    fn queue_stale(&mut self, cx: &Context, cluster: &mut Cluster, repair: &Repair, out: &mut Outbox) {
+        let budget = cx.config.step_budget as usize;
+        let untidy: Vec<ChunkId> = cluster.locations.index().untidy_after(self.cursor).take(budget).collect();
+        self.cursor = if untidy.len() < budget { ChunkId(0) } else { untidy[untidy.len() - 1] };
+        for chunk in untidy {
+            let expected = cx.expected(chunk);
+            let Some((sealed, goal)) = expected else { continue };
+            let is_whole = cluster.locations.good(chunk, expected) >= goal.replicas;
+            for (quality, replica) in cluster.locations.replicas(chunk, expected) {
+                let report = replica.report;
+                let unsealed = matches!(report.state, ReplicaState::Open | ReplicaState::Fenced);
+                if quality == Quality::Good {
+                    // Nobody needs it in memory any more.
+                    if is_whole && !cluster.locations.lasts(&replica, goal) {
+                        self.queue(replica.server, &report, DropReason::Excess);
+                    }
+                    continue;
+                }
+                if unsealed && is_base(report.version, sealed) {
+                    cluster.servers.send(
+                        replica.server,
+                        ToServer::Seal { base: report.version, sealed },
+                        out,
+                    );
+                } else if repair.targets(chunk).all(|target| target != replica.server)
+                    && report.version <= sealed.version
+                {
+                    self.queue(replica.server, &report, DropReason::Stale);
+                }
+            }
+        }
+    }
+
+    /// The orders are in the log, and all that was decided with them is applied: those that still hold are sent. What they name counts no more from
+    /// here on.
+    ///
+    /// Returns whether there were any.
+    pub(super) fn send_committed(
+        &mut self,
+        cx: &Context,
+        cluster: &mut Cluster,
+        repair: &Repair,
+        stripes: &Stripes,
+        out: &mut Outbox,
+    ) -> bool {
+        let Some(drops) = self.ordered.take() else { return false };
+        self.ordering = false;
+        for drop in drops {
+            if !may_drop(cx, cluster, repair, stripes, &drop) {
+                reached!("collect.order_withdrawn");
+                continue;
+            }
+            let Some(peer) = cluster.servers.peer(drop.server) else { continue };
+            self.dropped += 1;
+            let expected = cx.expected(drop.chunk);
+            cluster.locations.remove(drop.server, drop.chunk, drop.volume, expected);
+            cluster.locations.leave(drop.server, drop.chunk);
+            out.send(
+                peer,
+                ToServer::Drop {
+                    chunk: drop.chunk,
+                    version: drop.version,
+                    volume: drop.volume,
+                    reason: drop.reason,
+                },
+            );
+        }
+        true
+    }
+
+    /// Queues all replicas of a chunk that has left the catalog.
+    pub(super) fn on_chunk_removed(&mut self, cluster: &mut Cluster, chunk: ChunkId, reason: DropReason) {
+        self.crowded.remove(&chunk);
+        for (_, replica) in cluster.locations.replicas(chunk, None) {
+            self.queue(replica.server, &replica.report, reason);
+        }
+        cluster.locations.refresh(chunk, None);
+    }
+}
+
+/// Whether an order may be given, as things stand now.
+pub(super) fn may_drop(
+    cx: &Context,
+    cluster: &Cluster,
+    repair: &Repair,
+    stripes: &Stripes,
+    drop: &ReplicaDrop,
+) -> bool {
+    let chunk = drop.chunk;
+    match drop.reason {
+        DropReason::Unknown => false,
+        DropReason::Reclaimed | DropReason::SpaceNeeded => {
+            cx.catalog.gave_out(chunk)
+                && cx.catalog.chunk(chunk).is_none()
+                && !cx.catalog.is_begun_parity(chunk)
+        }
+        DropReason::Stale | DropReason::Excess => {
+            let expected = cx.expected(chunk);
+            let Some((_, goal)) = expected else { return false };
+            if let Some(group) = goal.group {
+                let is_spare = stripes.group_spares(cx, cluster, repair, group, chunk, drop.server);
+                if !is_spare || goal.replicas == 1 {
+                    return is_spare;
+                }
+            }
+            let replicas = cluster.locations.replicas(chunk, expected);
+            let good: Vec<_> = replicas.iter().filter(|(quality, _)| *quality == Quality::Good).collect();
+            let others: BTreeSet<ServerId> = good
+                .iter()
+                .filter(|(_, r)| r.server != drop.server && r.is_confirmed())
+                .filter(|(_, r)| cluster.servers.vouches(r.server) && cluster.stays_with(r, goal))
+                .map(|(_, r)| r.server)
+                .collect();
+            let enough = others.len() >= usize::from(goal.replicas);
+            // What was stale may have become good since.
+            let lasts = |replica| cluster.locations.lasts(replica, goal);
+            let is_good = good.iter().any(|(_, r)| r.server == drop.server && lasts(r));
+            enough && !(is_good && would_bare_a_rack(cx, cluster, chunk, drop.server))
+        }
+    }
+}
+
+/// Whether a replica is alone in its rack while another rack has several. It was not when it was chosen, or not known to
+/// be: the order may have been long on its way into the log.
+pub(super) fn would_bare_a_rack(cx: &Context, cluster: &Cluster, chunk: ChunkId, server: ServerId) -> bool {
+    !cluster.may_leave(server, cluster.good_places(cx, chunk).into_iter().map(|(id, _)| id))
+}

@@ -1,0 +1,469 @@
+//! What of chunks is still needed: the leader goes through all files when that may have changed, frees what no snapshot needs any more, and answers who asks.
+
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::vec::Vec;
+
+use crate::config::ms;
+use crate::error::MasterError;
+use crate::id::{ChunkId, ClientId, FileId, Peer, RequestId};
+use crate::master::catalog::{Finder, Holders, Space, Survey, Uses};
+use crate::master::class_scan::ClassScan;
+use crate::master::cluster::Cluster;
+use crate::master::command::{Change, ChunkGoal, MAX_FREED, MAX_GOALS};
+use crate::master::compaction::plan::{Plan, Step};
+use crate::master::compaction::{Compaction, Pace};
+use crate::master::context::outbox::Outbox;
+use crate::master::context::{Context, MAX_PAGE};
+use crate::master::stripes::shards;
+use crate::message::{ChunkUsers, Identity, LivePart, MasterReply, PartPlace};
+use crate::reached;
+use crate::time::{Span, Time};
+
+/// A survey goes through so many entries for each that a background step looks at: they take much less time.
+const ENTRIES: usize = 16;
+const LEAST_ENTRIES: usize = 200;
+/// The pause between its steps.
+const BREATH: Span = Span::from_ms(10);
+/// After one there is none for so many times as long as it took, if there may be chunks to free.
+const REST: u64 = 4;
+/// The same if only the figures may be others.
+const LONG_REST: u64 = 20;
+const LEAST_REST: Span = Span::from_ms(500);
+/// Parts of files that are listed for one cleaning.
+const MOST_PARTS: usize = 200_000;
+/// The same if storage classes are in use: planning looks up the class of each extent's file in one step.
+const MAX_PLANNED_PARTS: usize = 50_000;
+/// A compactor that waits for its next step gets an empty page after this time, and asks again.
+const POLL_TIMEOUT: Span = Span::from_ms(1_000);
+/// A list of which nobody has asked for more for so long is forgotten.
+const FORGOTTEN: Span = Span::from_ms(60_000);
+/// Questions that wait.
+const MOST_QUESTIONS: usize = 100;
+/// Behind the last part, if there are more than were listed.
+const MORE: u64 = u64::MAX;
+
+/// When a survey is due.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+struct State {
+    kept: (u64, u64),
+    parts: u64,
+}
+
+/// Whoever waits for an answer that takes a look at all files.
+#[derive(Clone, Debug, Hash)]
+struct Question {
+    from: Peer,
+    asked: (ClientId, RequestId),
+    at: Time,
+    about: About,
+}
+
+/// What is asked.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) enum About {
+    /// What lives in chunks of which so much is dead.
+    Parts { dead_percent: u8, limit: usize },
+    /// Who has parts of a chunk.
+    Users(ChunkId),
+    /// What goes with these snapshots.
+    Snapshots(Vec<u16>),
+}
+
+#[derive(Clone, Debug, Hash)]
+enum Job {
+    Survey(Survey),
+    Weigh(Survey),
+    Find(Finder),
+    Hold(Holders),
+}
+
+/// Parts to move, in order, as of the record after which they were searched for.
+#[derive(Clone, Debug, Default, Hash)]
+struct List {
+    since: u64,
+    parts: Vec<LivePart>,
+    is_cut: bool,
+    /// Bytes of those that nobody was told of yet.
+    left: u64,
+    /// The number of leading parts that a compactor may have now.
+    released: usize,
+    /// The steps behind those; `None` if there is nothing to wait for, not even the encoding of the last step.
+    steps: Option<VecDeque<Step>>,
+}
+
+/// A request for the next page of the list.
+#[derive(Clone, Debug, Hash)]
+struct PageRequest {
+    from: Peer,
+    asked: (ClientId, RequestId),
+    at: Time,
+    after: PartPlace,
+    limit: usize,
+}
+
+/// All that is known.
+#[derive(Clone, Debug, Default, Hash)]
+pub(super) struct GarbageCollector {
+    job: Option<Job>,
+    questions: VecDeque<Question>,
+    next_step: Time,
+    /// The last survey: as of what, since when, until when.
+    surveyed: Option<State>,
+    began: Time,
+    ended: Time,
+    uses: Uses,
+    /// What each snapshot would give back alone.
+    frees: BTreeMap<u16, u64>,
+    list: List,
+    /// When a part was asked for last.
+    listed: Time,
+    /// Bytes of all parts that were.
+    handed_out: u64,
+    /// See [`crate::message::ClusterStatus::cleanings_asked`].
+    asked: u64,
+    /// The compactor that waits for its next step.
+    waiting: Option<PageRequest>,
+}
+
+impl GarbageCollector {
+    /// The bytes that deleting each snapshot would free, as of the last mark phase.
+    pub(super) fn frees(&self) -> &BTreeMap<u16, u64> {
+        &self.frees
+    }
+
+    /// A user asks the compactors to run. They see the counter in the cluster status.
+    pub(super) fn request_compaction(&mut self) {
+        self.asked += 1;
+    }
+
+    pub(super) fn compaction_requests(&self) -> u64 {
+        self.asked
+    }
+
+    /// Whether a compactor has asked for a new list, which will replace the current one.
+    pub(super) fn has_list_request(&self) -> bool {
+        self.questions.iter().any(|question| matches!(question.about, About::Parts { .. }))
+    }
+
+    pub(super) fn table_sizes(&self) -> [(&'static str, usize); 1] {
+        let job = match &self.job {
+            Some(Job::Survey(survey) | Job::Weigh(survey)) => survey.len(),
+            Some(Job::Find(finder)) => finder.len(),
+            Some(Job::Hold(holders)) => holders.free.len() + holders.held.len(),
+            None => 0,
+        };
+        [("parts of chunks that are looked for", job + self.list.parts.len() + self.questions.len())]
+    }
+
+    /// Bytes that the cleaner has yet to ask for, and that it has.
+    pub(super) fn cleaning(&self) -> (u64, u64) {
+        (self.list.left, self.handed_out)
+    }
+
+    /// Whether what only snapshots kept may be about to go.
+    pub(super) fn is_under_way(&self) -> bool {
+        matches!(self.job, Some(Job::Survey(_)))
+    }
+
+    /// When the look at all files goes on.
+    pub(super) fn next_survey_step(&self) -> Option<Time> {
+        let GarbageCollector { job, questions, next_step, .. } = self;
+        (job.is_some() || !questions.is_empty()).then_some(*next_step)
+    }
+
+    /// What there is on disks, each byte once.
+    pub(super) fn space(&self, cx: &Context) -> Space {
+        let (space, uses) = (cx.catalog.space(), &self.uses);
+        let with = |bytes: u64, more: i64| bytes.saturating_add_signed(more);
+        Space {
+            shared: with(space.shared, uses.shared),
+            snapshots: with(space.snapshots, uses.kept),
+            dead: with(space.dead, uses.dead),
+            ..space
+        }
+    }
+
+    /// Answers once all files were gone through.
+    pub(super) fn on_question(
+        &mut self,
+        cx: &Context,
+        from: Peer,
+        asked: (ClientId, RequestId),
+        about: About,
+        out: &mut Outbox,
+    ) {
+        let questions = &mut self.questions;
+        // Who got no answer in time asks anew: the search that is under way is for them.
+        let same = |question: &&mut Question| question.asked.0 == asked.0 && question.about == about;
+        if let Some(question) = questions.iter_mut().find(same) {
+            (question.from, question.asked) = (from, asked);
+        } else if questions.len() < MOST_QUESTIONS {
+            questions.push_back(Question { from, asked, at: cx.now, about });
+        } else {
+            let why = "too many ask at once what is on the disks";
+            out.reply(from, asked.1, Err(MasterError::Busy(why.into())));
+        }
+    }
+
+    /// [`crate::message::MasterRequest::ListParts`].
+    pub(super) fn on_list_parts(
+        &mut self,
+        cx: &Context,
+        cluster: &mut Cluster,
+        compaction: &mut Compaction,
+        (from, asked): (Peer, (ClientId, RequestId)),
+        identity: &Identity,
+        (after, limit, dead_percent): (Option<PartPlace>, u32, u8),
+        out: &mut Outbox,
+    ) {
+        if let Err(error) = cx.catalog.require_root(identity) {
+            return out.reply(from, asked.1, Err(error));
+        }
+        cluster.note_cleaner(cx, asked.0);
+        self.listed = cx.now;
+        let limit = limit.clamp(1, MAX_PAGE) as usize;
+        match after.filter(|after| after.offset != MORE) {
+            Some(after) => {
+                self.serve_page(
+                    cx,
+                    cluster,
+                    compaction,
+                    PageRequest { from, asked, at: cx.now, after, limit },
+                    out,
+                );
+            }
+            None => self.on_question(cx, from, asked, About::Parts { dead_percent, limit }, out),
+        }
+    }
+
+    /// Answers with the next page. At the end of a step that waits until the new stripes allow another one.
+    fn serve_page(
+        &mut self,
+        cx: &Context,
+        cluster: &Cluster,
+        compaction: &mut Compaction,
+        request: PageRequest,
+        out: &mut Outbox,
+    ) {
+        let (list, after) = (&self.list, request.after);
+        let is_at_step = after.file.0 == list.since && after.offset >= list.released as u64;
+        if let Some(next) = list.steps.as_ref().filter(|_| is_at_step).map(|steps| steps.front().copied()) {
+            let pace =
+                compaction.pace_compaction(cx, cluster, request.asked.0, next, self.has_list_request(), out);
+            let list = &mut self.list;
+            match pace {
+                Pace::Continue => {
+                    let step = list.steps.as_mut().and_then(VecDeque::pop_front);
+                    list.released = step.map_or(list.released, |step| step.end);
+                }
+                Pace::Wait if cx.now < request.at + POLL_TIMEOUT => {
+                    // A request that is displaced is repeated by its client.
+                    self.waiting = Some(request);
+                    return;
+                }
+                Pace::Wait => {}
+                Pace::Replan | Pace::Stop => {
+                    let has_more = pace == Pace::Replan || list.is_cut && next.is_none();
+                    *list = List::default();
+                    let next = has_more.then_some(PartPlace { offset: MORE, ..after });
+                    let end = MasterReply::Parts { parts: Vec::new(), next };
+                    return out.reply(request.from, request.asked.1, Ok(end));
+                }
+            }
+        }
+        let page = self.next_parts(cx, compaction, after, request.limit);
+        out.reply(request.from, request.asked.1, Ok(page));
+    }
+
+    pub(super) fn answer_waiting_compactor(
+        &mut self,
+        cx: &Context,
+        cluster: &Cluster,
+        compaction: &mut Compaction,
+        out: &mut Outbox,
+    ) {
+        if let Some(request) = self.waiting.take() {
+            self.serve_page(cx, cluster, compaction, request, out);
+        }
+    }
+
+    /// A page of [`About::Parts`].
+    fn next_parts(
+        &mut self,
+        cx: &Context,
+        compaction: &mut Compaction,
+        after: PartPlace,
+        limit: usize,
+    ) -> MasterReply {
+        let list = &mut self.list;
+        if after.file.0 != list.since {
+            return MasterReply::Parts { parts: Vec::new(), next: None };
+        }
+        let from = after.offset as usize;
+        let parts: Vec<LivePart> =
+            list.parts[..list.released].iter().skip(from).take(limit).copied().collect();
+        compaction.on_listed(cx.now, &parts);
+        let bytes = bytes_of(&parts).min(list.left);
+        list.left -= bytes;
+        self.handed_out += bytes;
+        let (file, end) = (FileId(list.since), from.saturating_add(parts.len()));
+        let next = match end < list.parts.len() || list.steps.is_some() {
+            true => Some(PartPlace { file, offset: end as u64 }),
+            false => (list.is_cut && !parts.is_empty()).then_some(PartPlace { file, offset: MORE }),
+        };
+        MasterReply::Parts { parts, next }
+    }
+
+    /// Goes on. A step takes some milliseconds, and there is a pause after each.
+    pub(super) fn survey(
+        &mut self,
+        cx: &Context,
+        cluster: &mut Cluster,
+        scan: &mut ClassScan,
+        compaction: &mut Compaction,
+        out: &mut Outbox,
+    ) {
+        if cx.now < self.next_step {
+            return;
+        }
+        self.next_step = cx.now + BREATH;
+        if cx.now > self.listed + FORGOTTEN {
+            self.list = List::default();
+        }
+        let Some(mut job) = self.job.take().or_else(|| self.next_job(cx, cluster, scan, compaction)) else {
+            return;
+        };
+        let budget = (cx.config.step_budget as usize).saturating_mul(ENTRIES).max(LEAST_ENTRIES);
+        let is_over = match &mut job {
+            Job::Survey(survey) | Job::Weigh(survey) => survey.step(&cx.catalog, budget),
+            Job::Find(finder) => finder.step(budget),
+            Job::Hold(holders) => holders.step(budget),
+        };
+        match job {
+            job if !is_over => self.job = Some(job),
+            Job::Survey(survey) => self.end_survey(cx, &survey, out),
+            Job::Weigh(survey) => {
+                let bytes = survey.rest(&cx.catalog);
+                if let Some(Question { from, asked, .. }) = self.questions.pop_front() {
+                    out.reply(from, asked.1, Ok(MasterReply::Weight { bytes }));
+                }
+            }
+            Job::Find(finder) => {
+                if let Some(Question { from, asked, about, .. }) = self.questions.pop_front() {
+                    let answer = self.found(cx, cluster, compaction, finder, &about);
+                    out.reply(from, asked.1, Ok(answer));
+                }
+            }
+            Job::Hold(holders) => end_holders(scan, holders, out),
+        }
+    }
+
+    fn next_job(
+        &mut self,
+        cx: &Context,
+        cluster: &Cluster,
+        scan: &ClassScan,
+        compaction: &mut Compaction,
+    ) -> Option<Job> {
+        let state = State { kept: cx.catalog.kept_state(), parts: cx.catalog.parts_state() };
+        let GarbageCollector { surveyed, began, ended, questions, .. } = &*self;
+        let is_known = *surveyed == Some(state);
+        match questions.front() {
+            Some(Question { about: About::Parts { .. }, asked, .. })
+                if compaction.is_busy_for(cx.now, asked.0) =>
+            {
+                return None;
+            }
+            // What was there when somebody asked is known.
+            Some(Question { about: About::Parts { dead_percent, .. }, at, .. })
+                if is_known || began >= at =>
+            {
+                let wanted = compaction.select_for_compaction(cx, cluster, scan, &self.uses, *dead_percent);
+                let limit = if cx.catalog.has_classes() { MAX_PLANNED_PARTS } else { MOST_PARTS };
+                return Some(Job::Find(Finder::new(&cx.catalog, wanted, limit)));
+            }
+            Some(Question { about: About::Parts { .. }, .. }) => {}
+            Some(Question { about: About::Users(chunk), .. }) => {
+                let wanted = BTreeMap::from([(*chunk, 0)]);
+                return Some(Job::Find(Finder::new(&cx.catalog, wanted, MOST_PARTS)));
+            }
+            Some(Question { about: About::Snapshots(numbers), .. }) => {
+                return Some(Job::Weigh(Survey::of_snapshots(&cx.catalog, numbers)));
+            }
+            None if is_known
+                || !is_survey_due(
+                    cx,
+                    surveyed.is_none_or(|surveyed| state.kept != surveyed.kept),
+                    (*began, *ended),
+                ) =>
+            {
+                let spare = scan.doubtful();
+                return (!spare.is_empty()).then(|| Job::Hold(Holders::new(&cx.catalog, spare.clone())));
+            }
+            None => {}
+        }
+        (self.surveyed, self.began) = (Some(state), cx.now);
+        Some(Job::Survey(Survey::new(&cx.catalog)))
+    }
+
+    fn end_survey(&mut self, cx: &Context, survey: &Survey, out: &mut Outbox) {
+        let catalog = &cx.catalog;
+        self.ended = cx.now;
+        (self.frees, self.uses) = (survey.alone(catalog), survey.uses(catalog));
+        let (since, free) = (survey.since, survey.unneeded(catalog));
+        for chunks in free.chunks(MAX_FREED) {
+            reached!("snapshots.freed");
+            out.propose(Change::FreeKept { chunks: chunks.to_vec(), since });
+        }
+    }
+
+    /// What comes of a search for parts.
+    fn found(
+        &mut self,
+        cx: &Context,
+        cluster: &mut Cluster,
+        compaction: &mut Compaction,
+        finder: Finder,
+        about: &About,
+    ) -> MasterReply {
+        let (since, is_cut) = (finder.since, finder.is_cut);
+        match about {
+            About::Parts { limit, .. } => {
+                let Plan { parts, unpaced: released, steps } =
+                    compaction.plan_compaction(cx, cluster, finder);
+                let steps = Some(VecDeque::from(steps)).filter(|steps| !steps.is_empty());
+                self.list = List { since, left: bytes_of(&parts), parts, is_cut, released, steps };
+                self.next_parts(cx, compaction, PartPlace { file: FileId(since), offset: 0 }, *limit)
+            }
+            About::Users(chunk) => {
+                let group = shards::group_plan(cx, cluster, *chunk, false);
+                MasterReply::Users(ChunkUsers { group, ..cx.catalog.users_of(*chunk, finder) })
+            }
+            About::Snapshots(_) => MasterReply::Done,
+        }
+    }
+}
+
+fn bytes_of(parts: &[LivePart]) -> u64 {
+    parts.iter().map(|part| u64::from(part.length)).sum()
+}
+
+fn is_survey_due(cx: &Context, may_free: bool, (began, ended): (Time, Time)) -> bool {
+    let took = ended.since(began).as_ms();
+    match may_free {
+        true => cx.now >= ended + ms(took * REST),
+        false => cx.now >= ended + ms(took * LONG_REST).max(LEAST_REST),
+    }
+}
+
+/// What no snapshot has is kept no better than its files need.
+fn end_holders(scan: &mut ClassScan, holders: Holders, out: &mut Outbox) {
+    // Classes may have changed while it was searched.
+    let doubtful = scan.doubtful();
+    let is_wanted = |goal: &ChunkGoal| doubtful.get(&goal.chunk) == Some(goal);
+    let free: Vec<ChunkGoal> = holders.free.values().copied().filter(is_wanted).collect();
+    for chunks in free.chunks(MAX_GOALS) {
+        out.propose(Change::LowerGoals { chunks: chunks.to_vec(), since: holders.since });
+    }
+    scan.on_searched(holders);
+}

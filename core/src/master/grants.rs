@@ -1,0 +1,190 @@
+//! Opening an upload's next chunk, or the tail of a file: which servers get it, and the logged grant (chunk protocol, rule 1).
+
+use alloc::vec::Vec;
+
+use crate::config::ms;
+use crate::error::MasterError;
+use crate::id::{ChunkId, ClientId, ExclusiveWriter, FileId, Peer, RequestId, ServerId, UploadId};
+use crate::master::catalog::Upload;
+use crate::master::cluster::{Cluster, placement};
+use crate::master::command::Change;
+use crate::master::context::outbox::{ComponentEvent, Outbox};
+use crate::master::context::{ARRIVED_WITHIN, Context};
+use crate::master::locations::few::sort_few;
+use crate::master::seal::Seals;
+use crate::master::snapshots::SnapshotJobs;
+use crate::message::{Grant, Identity, MasterReply, MasterRequest, Member, StorageClass, StorageOptions};
+use crate::reached;
+
+enum Planned {
+    Answer(MasterReply),
+    Log(Change),
+}
+
+#[expect(clippy::too_many_arguments, reason = "the request's fields")]
+pub(super) fn on_open_chunk(
+    cx: &Context,
+    cluster: &mut Cluster,
+    from: Peer,
+    asked: (ClientId, RequestId),
+    identity: &Identity,
+    upload: UploadId,
+    ordinal: u32,
+    avoid: &[ServerId],
+    out: &mut Outbox,
+) {
+    let change = match plan_grant(cx, cluster, identity, upload, ordinal, avoid) {
+        Ok(Planned::Answer(reply)) => return out.reply(from, asked.1, Ok(reply)),
+        Ok(Planned::Log(change)) => change,
+        Err(error) => return out.reply(from, asked.1, Err(error)),
+    };
+    if let Err(error) = cx.catalog.check(&change) {
+        return out.reply(from, asked.1, Err(error));
+    }
+    // Asking again for the same ordinal answers with the same chunk (rule 17): no need to remember the outcome.
+    out.push(ComponentEvent::ProposeGrant(from, asked, change));
+}
+
+fn plan_grant(
+    cx: &Context,
+    cluster: &mut Cluster,
+    identity: &Identity,
+    upload: UploadId,
+    ordinal: u32,
+    avoid: &[ServerId],
+) -> Result<Planned, MasterError> {
+    let entry = cx.catalog.writable_upload(identity, upload)?;
+    if let Some(chunk) = entry.chunks.get(ordinal as usize).copied() {
+        if let Some(sealed) = cx.catalog.sealed(chunk) {
+            return Ok(Planned::Answer(MasterReply::Sealed(sealed)));
+        }
+        if cx.catalog.grant(chunk).is_some() {
+            reached!("grants.repeated");
+            return Ok(Planned::Answer(MasterReply::Grant(known_grant(cx, cluster, chunk)?)));
+        }
+    }
+    if ordinal as usize > entry.chunks.len() {
+        return Err(MasterError::InvalidArgument(alloc::format!(
+            "chunk {ordinal} of {upload} can't be opened before chunk {}",
+            entry.chunks.len()
+        )));
+    }
+    let Upload { options, path, .. } = entry;
+    let (class, options) = cx.catalog.granted_at(path, *options);
+    let members = choose_members(cx, cluster, options, class, avoid, cx.config.min_free_bytes)?;
+    Ok(Planned::Log(Change::GrantChunk {
+        upload,
+        ordinal,
+        members,
+        replication: options.replication,
+        quorum: options.quorum,
+        durability: options.durability,
+        capacity: options.chunk_bytes,
+    }))
+}
+
+/// Opens a file's tail, or tells who has it.
+#[expect(clippy::too_many_arguments, reason = "the request's fields")]
+pub(super) fn on_open_tail(
+    cx: &Context,
+    cluster: &mut Cluster,
+    seals: &Seals,
+    snapshots: &SnapshotJobs,
+    from: Peer,
+    asked: (ClientId, RequestId),
+    identity: &Identity,
+    file: FileId,
+    term: ExclusiveWriter,
+    avoid: Vec<ServerId>,
+    out: &mut Outbox,
+) {
+    let options = match cx.catalog.appendable(identity, file, term) {
+        Ok(options) => options,
+        Err(error) => return out.reply(from, asked.1, Err(error)),
+    };
+    if let Some((chunk, _, offset)) = cx.catalog.tail(file) {
+        let open = cx.catalog.open_chunk(chunk);
+        let is_anothers = term != ExclusiveWriter::NONE && open.is_some_and(|open| open.term != term);
+        if seals.is_sealing(chunk) || is_anothers {
+            // It takes nothing more; the next one can be opened when its length is known.
+            reached!("grants.tail_after_seal");
+            let body = MasterRequest::OpenTail { file, term, avoid };
+            return out.after_seal((from, asked, identity.clone(), body), chunk);
+        }
+        let reply = known_grant(cx, cluster, chunk).map(|grant| MasterReply::Tail { grant, offset });
+        return out.reply(from, asked.1, reply);
+    }
+    if snapshots.is_closing(cx, file) {
+        let why = "a snapshot is being made of what is above this file";
+        return out.reply(from, asked.1, Err(MasterError::Busy(why.into())));
+    }
+    let (class, options) = cx.catalog.granted_to(file, options);
+    let floor = cluster.floor_for(cx, asked.0);
+    let change = choose_members(cx, cluster, options, class, &avoid, floor).and_then(|members| {
+        let change = Change::GrantTail { identity: identity.clone(), file, term, members };
+        cx.catalog.check(&change).map(|()| change)
+    });
+    match change {
+        Ok(change) => {
+            out.push(ComponentEvent::ProposeGrant(from, asked, change));
+        }
+        Err(error) => out.reply(from, asked.1, Err(error)),
+    }
+}
+
+/// The grant of an open chunk, if its members can be reached.
+fn known_grant(cx: &Context, cluster: &Cluster, chunk: ChunkId) -> Result<Grant, MasterError> {
+    let grant = cx.catalog.grant(chunk).ok_or(MasterError::ChunkNotOpen(chunk))?;
+    let unknown = |m: &Member| cluster.servers.by_id(m.server).is_none();
+    if cx.is_new(ARRIVED_WITHIN) && grant.members.iter().any(unknown) {
+        // Without its address the writer could only give the chunk up.
+        reached!("grants.members_unknown_yet");
+        return Err(cx.awaiting_reports());
+    }
+    Ok(grant)
+}
+
+/// Servers for a new chunk, the primary first. Beside it `floor` bytes stay free.
+fn choose_members(
+    cx: &Context,
+    cluster: &mut Cluster,
+    options: StorageOptions,
+    class: StorageClass,
+    avoid: &[ServerId],
+    floor: u64,
+) -> Result<Vec<Member>, MasterError> {
+    cluster.servers.note_demand(cx.now, options.quorum);
+    let floor = floor.saturating_add(options.chunk_bytes);
+    let mut candidates = cluster.candidates_with(floor, class, avoid, |_| true);
+    // What was reserved for other chunks spreads them, but nobody is refused for it: most take less.
+    if candidates.len() < usize::from(options.replication) && cluster.servers.release_reserved(floor) {
+        candidates = cluster.candidates_with(floor, class, avoid, |_| true);
+    }
+    // Nothing new should have fewer replicas since some chunkservers still try the master before this one. Too few for any are waited
+    // for until the others are dead.
+    let patience = match candidates.len() < usize::from(options.quorum) {
+        true => ms(cx.config.dead_after_ms),
+        false => ARRIVED_WITHIN,
+    };
+    let may_come = cx.catalog.voters() > 1 && cluster.absent(cx).next().is_some();
+    if candidates.len() < usize::from(options.replication) && may_come && cx.is_new(patience) {
+        return Err(cx.awaiting_reports());
+    }
+    let mut chosen = placement::choose(&candidates, usize::from(options.replication), &[], &mut cluster.rng);
+    if chosen.len() < usize::from(options.quorum) {
+        reached!("grants.not_enough_servers");
+        cluster.want_room(cx, options.chunk_bytes, options.replication, true);
+        return Err(MasterError::NotEnoughServers { needed: options.quorum, live: chosen.len() as u8 });
+    }
+    // The first ones are the quorum, if all goes well. Behind who can't be reached nobody is.
+    sort_few(&mut chosen, |candidate| (candidate.avoid, candidate.slow));
+    if chosen.len() < usize::from(options.replication) {
+        reached!("grants.fewer_than_wanted");
+        cluster.want_room(cx, options.chunk_bytes, options.replication, false);
+    }
+    let members: Vec<Member> = chosen.iter().filter_map(|c| cluster.member(c)).collect();
+    for candidate in &chosen {
+        cluster.servers.reserve(candidate.server, candidate.volume, options.chunk_bytes);
+    }
+    Ok(members)
+}

@@ -1,0 +1,37 @@
+//! After `--accept-backup` the master keeps the replicas of older chunks for a while, in case the other masters are still running.
+
+use alloc::format;
+
+use crate::id::ChunkId;
+use crate::machine::Level;
+use crate::master::context::Context;
+use crate::master::context::outbox::Outbox;
+use crate::time::UnixMs;
+
+/// Until when the replicas of chunks from before `--accept-backup` are kept, if that time has not passed.
+fn hold_ends(cx: &Context) -> Option<UnixMs> {
+    let hold = cx.config.accept_backup_hold_ms;
+    let until = UnixMs(cx.catalog.left_group_at()?.0.saturating_add(hold));
+    (hold > 0 && cx.wall.at(cx.now) < until).then_some(until)
+}
+
+/// Whether the replicas of chunks from before `--accept-backup` are still kept.
+pub(in crate::master) fn holds_older_replicas(cx: &Context) -> bool {
+    hold_ends(cx).is_some()
+}
+
+/// Whether no replica of a chunk may be deleted, because the masters that were given up may still need it.
+pub(in crate::master) fn is_held(cx: &Context, chunk: ChunkId) -> bool {
+    holds_older_replicas(cx) && cx.catalog.is_of_backup(chunk)
+}
+
+/// Tells the operator why deleting older files frees no space.
+pub(in crate::master) fn announce_hold(cx: &Context, out: &mut Outbox) {
+    if let Some(until) = hold_ends(cx) {
+        let text = format!(
+            "chunks from before --accept-backup are not deleted until {until}, in case the other masters are still running. If they are \
+                 lost, set accept_backup_hold_ms to 0 to free the space earlier"
+        );
+        out.note(Level::Info, text);
+    }
+}

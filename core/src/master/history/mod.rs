@@ -1,0 +1,227 @@
+//! Whether this log is the one that the cluster obeyed last. A master that was started on an older copy of its directory (a
+//! snapshot that was rolled back, a wrong path) knows nothing of what was stored since, and must not judge it.
+//!
+//! Each chunkserver remembers how far the log was that it obeyed. One that obeyed a log with which this one has nothing in common
+//! from some point on speaks against it, one that obeyed this log speaks for it; with more voices against it than for it, this
+//! master gives no orders and serves nobody. A single chunkserver that comes from a copied cluster stops no master.
+
+pub(super) mod hold;
+mod readiness;
+mod rivals;
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::{String, ToString};
+
+use self::rivals::Returned;
+use crate::config::ms;
+use crate::id::{Address, ChunkId, ClusterId, ServerId};
+use crate::machine::Level;
+use crate::master::catalog::Rules;
+use crate::master::cluster::Cluster;
+use crate::master::command::Change;
+use crate::master::context::outbox::Outbox;
+use crate::master::context::{Context, Phase};
+use crate::master::raft::Group;
+use crate::message::LogPosition;
+use crate::reached;
+
+/// Clocks that differ by more are wrong.
+const AHEAD_MS: u64 = 10 * 60 * 1000;
+
+/// What chunkservers say of this log.
+#[derive(Clone, Debug, Default, Hash)]
+pub(in crate::master) struct Witnesses {
+    /// Whether each of them speaks for it. Who never obeyed anybody says nothing.
+    voices: BTreeMap<ServerId, bool>,
+    /// Why this master serves nobody, if it does not.
+    outdated: Option<String>,
+    /// When this master started, the cluster had chunkservers, and none of them has registered yet.
+    awaited: bool,
+    /// Whether a chunkserver obeyed this log since the process began.
+    was_obeyed: bool,
+    /// Another cluster, whose chunkservers have asked for this master.
+    foreign: Option<ClusterId>,
+    /// The newest chunk that another log gave out in whose place this one was accepted.
+    outranked: ChunkId,
+    returned: Returned,
+}
+
+impl Witnesses {
+    /// Why this master serves nobody, if it does not.
+    pub(in crate::master) fn outdated(&self) -> Option<&str> {
+        self.outdated.as_deref()
+    }
+
+    /// Whether a chunkserver speaks against this log.
+    pub(in crate::master) fn is_against(&self, server: ServerId) -> bool {
+        self.voices.get(&server) == Some(&false)
+    }
+
+    /// Whether a chunkserver obeyed this log since the process began.
+    pub(in crate::master) fn was_obeyed(&self) -> bool {
+        self.was_obeyed
+    }
+
+    /// Another cluster, whose chunkservers have asked for this master.
+    pub(in crate::master) fn foreign(&self) -> Option<ClusterId> {
+        self.foreign
+    }
+
+    /// A chunkserver of another cluster asked for this master.
+    pub(in crate::master) fn on_foreign(&mut self, cluster: ClusterId) {
+        self.foreign = Some(cluster);
+    }
+
+    pub(in crate::master) fn len(&self) -> usize {
+        self.voices.len()
+    }
+
+    /// A master begins to lead. `has_witnesses`: its log knows of chunkservers. `is_agreed`: other masters have the same log.
+    pub(in crate::master) fn begin(&mut self, has_witnesses: bool, is_agreed: bool) {
+        self.awaited = has_witnesses && !is_agreed && !self.was_obeyed;
+    }
+
+    /// Another master leads.
+    pub(in crate::master) fn end(&mut self) {
+        *self = Witnesses { was_obeyed: self.was_obeyed, ..Witnesses::default() };
+    }
+
+    /// Who is gone has no say any more; who is not obeyed by this master never was here.
+    pub(in crate::master) fn forget_gone(&mut self, is_here: impl Fn(ServerId) -> bool) {
+        self.voices.retain(|server, speaks_for| !*speaks_for || is_here(*server));
+    }
+
+    /// A chunkserver was admitted, whatever it remembers.
+    pub(in crate::master) fn on_admitted(&mut self) {
+        (self.awaited, self.was_obeyed) = (false, true);
+    }
+
+    fn are_against(&self) -> bool {
+        let against = self.voices.values().filter(|speaks_for| !**speaks_for).count();
+        against * 2 > self.voices.len()
+    }
+
+    /// Takes a chunkserver's word when it registers. Returns why its registration is declined, if it is.
+    fn hear_witness(
+        &mut self,
+        cx: &Context,
+        (server, address): (ServerId, &Address),
+        obeyed: Option<LogPosition>,
+        out: &mut Outbox,
+    ) -> Option<String> {
+        let obeyed = obeyed?;
+        let knows = cx.catalog.has_come_by(obeyed) || was_ahead(cx, obeyed);
+        let what = match knows {
+            true => String::new(),
+            false => format!("{server} at {address} has obeyed it up to record {}", obeyed.index),
+        };
+        self.weigh(server, knows, &what, out);
+        if knows {
+            return None;
+        }
+        reached!("witnesses.another_log");
+        if self.outdated().is_none() {
+            let text = format!(
+                "{server} at {address} obeyed a master with another log of this cluster, up to record {}: was its directory or the \
+                 master's copied? What it has is compared with this log; what this log does not know is left alone",
+                obeyed.index
+            );
+            out.note(Level::Alarm, text);
+        }
+        self.outdated.clone()
+    }
+
+    /// A chunkserver has a chunk that only another log can have given out. One in whose place this one was accepted: it goes on behind that.
+    pub(super) fn hear_of_later(
+        &mut self,
+        cx: &Context,
+        raft: &Group,
+        cluster: &mut Cluster,
+        server: ServerId,
+        chunk: ChunkId,
+        out: &mut Outbox,
+    ) {
+        if !cx.catalog.is_newly_accepted() {
+            return self.hear_of_unknown(server, &chunk.to_string(), out);
+        }
+        self.outranked = self.outranked.max(chunk);
+        self.leap_behind_outranked(cx, raft, cluster, out);
+    }
+
+    /// No id may be given out that another log has.
+    pub(super) fn leap_behind_outranked(
+        &self,
+        cx: &Context,
+        raft: &Group,
+        cluster: &mut Cluster,
+        out: &mut Outbox,
+    ) {
+        let next = cx.catalog.next_chunk();
+        if self.outranked >= next && !raft.proposes(|change| matches!(change, Change::Accept { .. })) {
+            reached!("witnesses.outranked");
+            let drawn = cx.catalog.leap_behind(self.outranked, cluster.rng.u64());
+            out.propose(Change::Accept { drawn });
+        }
+    }
+
+    /// Once most chunkservers have told what they have, no other log is one that was there before this one was accepted: it speaks against it.
+    pub(super) fn settle_acceptance(&self, cx: &Context, raft: &Group, cluster: &Cluster, out: &mut Outbox) {
+        let Phase::Ready { since } = cx.phase else { return };
+        if !cx.catalog.is_newly_accepted() || self.may_lead_alone(cx, raft).is_err() {
+            return;
+        }
+        let known = cx.catalog.places().count();
+        let told = cx.catalog.places().filter(|(server, _)| cluster.locations.has_told_all(*server)).count();
+        let is_late = cx.now >= since + ms(cx.config.dead_after_ms);
+        let is_settled = told * 2 > known || is_late;
+        if is_settled
+            && !raft.proposes(|change| matches!(change, Change::Accept { .. } | Change::Raise { .. }))
+        {
+            let Rules { level, clients } = cx.catalog.rules();
+            out.propose(Change::Raise { level, clients });
+        }
+    }
+
+    /// A chunkserver has what only a longer log can have given out.
+    pub(super) fn hear_of_unknown(&mut self, server: ServerId, what: &str, out: &mut Outbox) {
+        if self.voices.get(&server) != Some(&false) {
+            out.note(
+                Level::Alarm,
+                format!("{server} has {what}, which this log does not know: it is left alone"),
+            );
+            self.weigh(server, false, &format!("{server} has {what}"), out);
+        }
+    }
+
+    /// A chunkserver has told all that it has. Who has nothing unknown speaks for this log, unless it obeyed another one.
+    pub(super) fn hear_of_all(&mut self, server: ServerId, out: &mut Outbox) {
+        if !self.voices.contains_key(&server) {
+            self.weigh(server, true, "", out);
+        }
+    }
+
+    fn weigh(&mut self, server: ServerId, speaks_for: bool, what: &str, out: &mut Outbox) {
+        self.voices.insert(server, speaks_for);
+        let are_against = self.are_against();
+        if are_against && self.outdated.is_none() {
+            let reason = format!(
+                "this master's directory is an older copy (a backup, a snapshot, a wrong path): the cluster's log was longer, {what}. \
+                 Nothing was changed. Stop this master and start it with the right directory; to go on with this one all the \
+                 same, and without what was stored since, start it once with --accept-backup"
+            );
+            out.note(Level::Alarm, reason.clone());
+            self.outdated = Some(reason);
+        } else if !are_against && self.outdated.take().is_some() {
+            out.note(Level::Info, "most chunkservers obeyed this log: it is served after all");
+        }
+    }
+}
+
+/// Whether a position is of a longer log in whose place an operator has this one go on, though it seems to have begun since: its master's
+/// clock was ahead. Once users are served, only if that is plain, and the clock of this one is not behind its own log.
+fn was_ahead(cx: &Context, obeyed: LogPosition) -> bool {
+    let wall = cx.wall.at(cx.now);
+    let is_accepted = cx.catalog.adopted().is_some_and(|at| at <= wall);
+    cx.catalog.is_newly_accepted() || is_accepted && obeyed.began.0 > wall.0.saturating_add(AHEAD_MS)
+}

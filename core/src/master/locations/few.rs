@@ -1,0 +1,25 @@
+//! Sorting the few replicas or members of a chunk. The library's sort is compiled anew for each key, and is long.
+
+/// As `sort_by_key`: equal ones keep their order. The time is quadratic.
+pub(in crate::master) fn sort_few<T, K: Ord>(items: &mut [T], key: impl Fn(&T) -> K) {
+    for next in 1..items.len() {
+        let own = key(&items[next]);
+        let place = items[..next].partition_point(|item| key(item) <= own);
+        (place..next).rev().for_each(|at| items.swap(at, at + 1));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn the_order_is_that_of_the_library(mut items in proptest::collection::vec((0_u8..4, any::<u8>()), 0..12)) {
+            let mut sorted = items.clone();
+            sorted.sort_by_key(|item| item.0);
+            super::sort_few(&mut items, |item| item.0);
+            prop_assert_eq!(items, sorted);
+        }
+    }
+}

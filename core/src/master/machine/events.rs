@@ -1,0 +1,159 @@
+//! Runs a step of a component and carries out the events that it emits, in order. Proposals and replies leave the master here.
+
+use alloc::string::{String, ToString};
+
+use crate::error::MasterError;
+use crate::id::{ClientId, Peer, RequestId};
+use crate::machine::{Effect, Level};
+use crate::master::command::Change;
+use crate::master::context::outbox::{ComponentEvent, Outbox};
+use crate::master::requests::changes::to_change;
+use crate::master::{Fx, Master};
+use crate::message::{MasterReply, Message};
+use crate::time::Time;
+
+impl Master {
+    /// Puts a command into the log.
+    pub(in crate::master) fn propose(&mut self, now: Time, change: Change) {
+        self.propose_for(now, change, None, None);
+    }
+
+    /// Puts a command into the log for a request. `origin` makes its outcome remembered for retries.
+    pub(super) fn propose_for(
+        &mut self,
+        now: Time,
+        change: Change,
+        asked: Option<(ClientId, RequestId)>,
+        origin: Option<(ClientId, RequestId)>,
+    ) {
+        self.group.propose_for(self.cx.wall.at(now), change, asked, origin);
+    }
+
+    /// Another master is about to lead: whoever asked for a change asks again.
+    pub(super) fn answer_not_taken(&mut self, fx: &mut Fx) {
+        for asked in core::mem::take(&mut self.group.not_taken) {
+            let error = MasterError::Unavailable("the masters are choosing who leads".to_string());
+            self.answer(asked, Err(error), fx);
+        }
+    }
+
+    /// Closes a connection. Nobody hears of its end afterwards.
+    pub(super) fn hang_up(&mut self, peer: Peer, fx: &mut Fx) {
+        self.cx.access.lost(&peer);
+        fx.push(Effect::Close { peer });
+    }
+
+    /// Answers everyone who waits for the outcome of a request: it is in the log, or nothing came of it.
+    pub(super) fn answer(
+        &mut self,
+        asked: (ClientId, RequestId),
+        result: Result<MasterReply, MasterError>,
+        fx: &mut Fx,
+    ) {
+        let peers = self.clients.take_waiters(asked);
+        for (n, peer) in peers.iter().enumerate() {
+            audit(self.cx.access.on_answer(peer, asked.1, n == 0, &result), fx);
+        }
+        for peer in peers {
+            let result = self.with_addresses(result.clone());
+            fx.send(peer, Message::MasterReply { request: asked.1, result });
+        }
+    }
+
+    /// Answers a request with what this master knows.
+    pub(super) fn reply(
+        &mut self,
+        to: Peer,
+        request: RequestId,
+        result: Result<MasterReply, MasterError>,
+        fx: &mut Fx,
+    ) {
+        audit(self.cx.access.on_answer(&to, request, true, &result), fx);
+        self.send_reply(to, request, result, fx);
+    }
+
+    pub(super) fn send_reply(
+        &mut self,
+        to: Peer,
+        request: RequestId,
+        result: Result<MasterReply, MasterError>,
+        fx: &mut Fx,
+    ) {
+        let result = self.with_addresses(result);
+        if let Some((to, message)) = self.group.hold(to, Message::MasterReply { request, result }) {
+            fx.send(to, message);
+        }
+    }
+
+    /// Only the volatile side knows where replicas are.
+    fn with_addresses(
+        &self,
+        mut result: Result<MasterReply, MasterError>,
+    ) -> Result<MasterReply, MasterError> {
+        if let Ok(MasterReply::Grant(grant) | MasterReply::Tail { grant, .. }) = &mut result {
+            self.cluster.fill_addresses(grant);
+            self.cx.access.sign_grant(grant);
+        }
+        result.iter_mut().for_each(|reply| self.cx.catalog.fill_pack_keys(reply));
+        result
+    }
+
+    /// Runs one step of a component, then carries out its events.
+    pub(super) fn run<R>(&mut self, fx: &mut Fx, step: impl FnOnce(&mut Master, &mut Outbox) -> R) -> R {
+        let mut out = Outbox::default();
+        let result = step(self, &mut out);
+        for event in out.into_events() {
+            self.dispatch(self.cx.now, event, fx);
+        }
+        result
+    }
+
+    fn dispatch(&mut self, now: Time, event: ComponentEvent, fx: &mut Fx) {
+        match event {
+            ComponentEvent::Send(to, message) => fx.send(to, message),
+            ComponentEvent::Log(level, text) => fx.note(level, text),
+            ComponentEvent::Propose(change) => self.propose(now, change),
+            ComponentEvent::ProposeGrant(from, asked, change) => {
+                self.clients.add_waiter(asked, from);
+                self.propose_for(now, change, Some(asked), None);
+            }
+            ComponentEvent::Submit(from, asked, change) => self.on_change(now, from, asked, change, fx),
+            ComponentEvent::Reply(to, request, result) => self.reply(to, request, result, fx),
+            ComponentEvent::Reject(to, asked, error) => self.refuse(to, asked, error, fx),
+            ComponentEvent::Resume((from, asked, identity, body), before) => {
+                self.carry_out(now, from, asked, &identity, body, before, fx);
+            }
+            ComponentEvent::CompleteUpload((from, asked, identity, body)) => {
+                if let Ok(change) = to_change(&self.cx.catalog, &self.cx.config, &identity, body) {
+                    self.on_change(now, from, asked, change, fx);
+                }
+            }
+            ComponentEvent::AnswerRead(read, length_error) => {
+                self.answer_parked_read(now, read, length_error, fx)
+            }
+            ComponentEvent::Seal(chunk) => self.want_seal(chunk, fx),
+            ComponentEvent::ResumeAfterSeal(request, chunk) => self
+                .run(fx, |m, out| m.seals.after_seal(&m.cx, &mut m.cluster, &m.tails, request, chunk, out)),
+            ComponentEvent::Recall(holders, by) => drop(self.run(fx, |m, out| {
+                m.delegations.recall_loans(&m.cx, &m.cluster, &m.clients, holders, by, out)
+            })),
+        }
+    }
+
+    /// Refuses a change for good, also if it comes again late.
+    pub(super) fn refuse(
+        &mut self,
+        from: Peer,
+        asked: (ClientId, RequestId),
+        error: MasterError,
+        fx: &mut Fx,
+    ) {
+        self.clients.remember(asked, Err(error.clone()));
+        self.reply(from, asked.1, Err(error), fx);
+    }
+}
+
+/// Writes into the audit trail what there is to write.
+pub(super) fn audit(lines: impl IntoIterator<Item = String>, fx: &mut Fx) {
+    lines.into_iter().for_each(|line| fx.note(Level::Audit, line));
+}

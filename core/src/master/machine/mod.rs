@@ -1,0 +1,347 @@
+//! The root: inputs to handlers, log steps to effects, and when to be woken.
+
+mod apply;
+mod events;
+mod reads;
+mod requests;
+mod roles;
+mod sessions;
+
+use alloc::format;
+use alloc::string::{String, ToString};
+
+use self::events::audit;
+use crate::config::ms;
+use crate::disk::DiskResult;
+use crate::error::MasterError;
+use crate::id::{ChunkId, Peer};
+use crate::machine::{Effect, Input, Level, Machine, WakeReason};
+use crate::master::command::Change;
+use crate::master::context::Phase;
+use crate::master::delegations::end_abandoned_loans;
+use crate::master::history::hold::holds_older_replicas;
+use crate::master::raft::Group;
+use crate::master::stripes::shards;
+use crate::master::{Fx, Master, MasterCall, MasterCallReply, levels};
+use crate::message::Message;
+use crate::reached;
+use crate::time::{Time, WallClock};
+
+impl Machine for Master {
+    type Request = MasterCall;
+    type Response = MasterCallReply;
+
+    fn handle(&mut self, now: Time, input: Input<MasterCall>, fx: &mut Fx) {
+        if self.cx.phase == Phase::Halted {
+            return;
+        }
+        self.cx.now = now;
+        self.cx.started.get_or_insert(now);
+        self.group.wake_up(now);
+        match input {
+            Input::Wake => self.on_wake(now, fx),
+            Input::Message { from, message } => self.on_message(now, from, message, fx),
+            Input::DiskDone { op, result } if self.checkpoints.owns(op) => {
+                self.on_checkpoint_disk(now, result, fx);
+            }
+            Input::DiskDone { op, result } if self.group.votes.owns(op) => {
+                self.drive(now, fx, |group, view, out| group.on_vote_disk(view, result, out));
+            }
+            Input::DiskDone { op, result } if self.group.transfer.owns(op) => {
+                self.drive(now, fx, |group, view, out| group.on_supply_disk(view, op, result, out));
+            }
+            Input::DiskDone { op, result } => {
+                let outcome = self.cx.log.on_disk(now, op, result);
+                self.take_log_outcome(now, outcome, fx);
+            }
+            Input::Call { call, request: MasterCall::Metrics } => {
+                let ready = self.witnesses.health(&self.cx, &self.group).map_err(|error| error.to_string());
+                fx.reply(call, MasterCallReply::Metrics { metrics: self.report().metrics(), ready });
+            }
+            Input::Call { request: MasterCall::Shutdown, .. } => self.on_shutdown(now, fx),
+            Input::Call { request: MasterCall::Clock(clock), .. } => self.on_clock(now, clock),
+            Input::Call { request: MasterCall::InviteRoot { hash, until }, .. } => {
+                self.cx.access.invite_root(hash, until);
+            }
+            Input::Proven { peer, by } => self.cx.access.proven(peer, by),
+            Input::PeerLost { peer } => self.on_peer_lost(now, &peer, fx),
+        }
+        self.judge_replicas();
+        if self.cx.phase != Phase::Halted && !self.group.transfer.takes_over() {
+            self.advance_group(now, fx);
+            self.cx
+                .log
+                .on_decided(self.cx.catalog.applied(), self.cx.catalog.rules().level >= levels::GROUPS);
+            let outcome = self.cx.log.advance(now);
+            self.take_log_outcome(now, outcome, fx);
+        }
+        if self.stripes.has_stripes_to_assess(&self.cluster) {
+            self.judge_replicas();
+        }
+    }
+
+    fn next_wake(&self) -> Option<(Time, WakeReason)> {
+        if self.cx.phase == Phase::Halted {
+            return None;
+        }
+        if self.cx.started.is_none() {
+            return Some((Time::ZERO, "start"));
+        }
+        let ready = self.is_ready();
+        let dead_after = ms(self.cx.config.dead_after_ms);
+        [
+            // A log whose place another one is about to take goes no further.
+            self.cx.log.next_wake().filter(|_| !self.group.transfer.takes_over()).map(|at| (at, "the log")),
+            self.group.next_raft_tick().map(|at| (at, "masters")),
+            self.seals.next_wake().map(|at| (at, "seal")),
+            self.cluster.servers.next_death(dead_after).map(|at| (at, "server silent")),
+            ready.then_some((self.next_tick, "background")),
+            self.scan.next_walk_step(&self.cx).filter(|_| ready).map(|at| (at, "classes")),
+            self.stripes.next_coding_step(&self.cx).filter(|_| ready).map(|at| (at, "cold data")),
+            self.assessment.next_stripes().map(|at| (at, "groups")),
+            self.gc.next_survey_step().filter(|_| ready).map(|at| (at, "what is needed")),
+            (!self.cluster.locations.is_judged())
+                .then_some((self.assessment.next_chunks(), "replicas of a server")),
+        ]
+        .into_iter()
+        .flatten()
+        .min_by_key(|(at, _)| *at)
+    }
+}
+
+impl Master {
+    fn on_message(&mut self, now: Time, from: Peer, message: Message, fx: &mut Fx) {
+        match message {
+            Message::MasterRequest { client, request, identity, stale_ms, body } => {
+                self.on_request(now, from, (client, request), identity, stale_ms, body, fx);
+            }
+            Message::FromServer(message) => {
+                self.delegations.note_contact(&self.cx);
+                self.on_server_message(now, from, message, fx);
+            }
+            Message::Masters(letter) if self.cx.access.is_master(&from) => {
+                let is_asked = !self.clients.is_idle();
+                self.drive(now, fx, |group, view, out| group.hear_master(view, &letter, is_asked, out));
+            }
+            Message::Masters(_) => {
+                let why = "it is no master of this closed cluster, or has other settings of `closed` and `data_plane`";
+                audit(self.cx.access.on_refusal(&from, " a letter to this master", why), fx);
+                self.hang_up(from, fx);
+            }
+            _ => {
+                match self.cx.access.is_closed() {
+                    true => {
+                        audit(self.cx.access.on_refusal(&from, "", "what it sent is not for a master"), fx)
+                    }
+                    false => fx
+                        .note(Level::Warn, format!("{from} sent a message that is not for a master; closed")),
+                }
+                self.hang_up(from, fx);
+            }
+        }
+    }
+
+    fn on_wake(&mut self, now: Time, fx: &mut Fx) {
+        audit(self.cx.access.sum_up(now), fx);
+        self.count_raft_ticks(now, fx);
+        self.bury_silent_servers(now, fx);
+        self.run(fx, |m, out| m.seals.advance_due_seals(&m.cx, &mut m.cluster, &m.tails, out));
+        if self.is_ready() && self.scan.next_walk_step(&self.cx).is_some_and(|at| now >= at) {
+            self.scan.rest(now);
+            if self.cx.grace_is_over() && self.is_trusted() {
+                self.run(fx, |m, out| m.scan.step_walk(&m.cx, &m.cluster, out));
+            }
+        }
+        if self.is_ready() && self.gc.next_survey_step().is_some_and(|at| now >= at) {
+            self.run(fx, |m, out| m.gc.survey(&m.cx, &mut m.cluster, &mut m.scan, &mut m.compaction, out));
+        }
+        if self.is_ready() && self.stripes.next_coding_step(&self.cx).is_some() {
+            self.step_coding(fx);
+        }
+        if self.is_ready() && now >= self.next_tick {
+            self.next_tick = now + self.cx.tick();
+            self.admit_contenders(now, fx);
+            self.run(fx, |m, out| m.witnesses.settle_acceptance(&m.cx, &m.group, &m.cluster, out));
+            if self.run(fx, |m, out| m.cluster.servers.compare_servers(&m.cx, out)) {
+                // Whoever appends through it goes on without it.
+                self.tails.leave_slow(self.cx.catalog.next_chunk());
+            }
+            self.cluster.compare_media(&self.cx);
+            self.stripes.compare_layout(&self.cx, &self.cluster);
+            self.meters.measure(now, self.report().chores());
+            let sessions =
+                self.cluster.servers.iter().filter_map(|(id, server)| Some((id, server.peer.clone()?)));
+            for (peer, keys) in self.cx.access.turn_keys(now, sessions) {
+                fx.send(peer, keys);
+            }
+            self.group.leaders_key = self.cx.access.key();
+            self.delegations.suspend_recalls(&self.cx, &self.group, &self.cluster);
+            // Only what has to be logged waits for a full disk: copies do not.
+            let is_trusted = self.is_trusted();
+            if !self.cx.log.is_full() && is_trusted {
+                self.run(fx, |m, out| m.clients.expire_uploads(&m.cx, out));
+                self.run(fx, |m, out| end_abandoned_loans(&m.cx, &mut m.clients, out));
+                self.run(fx, |m, out| m.cluster.open_windows(&m.cx, &m.group, out));
+            }
+            self.start_checkpoint(now, fx);
+            self.step_questions(fx);
+            self.step_compaction(fx);
+            if is_trusted {
+                self.run(fx, |m, out| m.tails.step_growing(&m.cx, &m.cluster, out));
+            }
+            if self.cx.grace_is_over() && is_trusted {
+                self.step_repairs(fx);
+                self.run(fx, |m, out| {
+                    m.balancer.step_moves(&m.cx, &mut m.cluster, &mut m.repair, &m.stripes, out)
+                });
+                self.run(fx, |m, out| m.stripes.tend_makings(&m.cx, out));
+                self.stripes.touch_some_groups(&self.cx, &mut self.cluster);
+                self.step_coding(fx);
+                self.run(fx, |m, out| m.cluster.note_media(&m.cx, &m.group, out));
+                self.run(fx, |m, out| m.scan.step_walk(&m.cx, &m.cluster, out));
+                self.step_snapshots(now, fx);
+                // Giving up the trash frees no space while replicas are held.
+                if !holds_older_replicas(&self.cx) {
+                    self.run(fx, |m, out| {
+                        m.space.make_room(&m.cx, &mut m.cluster, &m.stripes, &mut m.deletion, &m.gc, out)
+                    });
+                }
+                self.run(fx, |m, out| {
+                    m.deletion.step_drops(&m.cx, &mut m.cluster, &m.repair, &m.stripes, out)
+                });
+                if self.cx.wall.must_log_time(now, &self.cx.catalog) && self.group.backlog() == 0 {
+                    self.propose(now, Change::Tell {});
+                }
+                self.forget_absent(fx);
+            }
+        }
+    }
+
+    fn on_shutdown(&mut self, now: Time, fx: &mut Fx) {
+        if self.cx.log.is_recovering() || self.group.membership.awaits().is_some() {
+            return self.halt("stopped while starting".to_string(), false, fx);
+        }
+        if !self.with_group(now, Group::hand_over) {
+            self.close_log();
+        }
+    }
+
+    /// What was taken becomes durable, then this master ends.
+    fn close_log(&mut self) {
+        self.cx.phase = Phase::Closing;
+        self.cx.log.close();
+    }
+
+    fn halt(&mut self, reason: String, failed: bool, fx: &mut Fx) {
+        self.cx.phase = Phase::Halted;
+        fx.push(Effect::Halt { reason, failed });
+    }
+
+    fn is_trusted(&self) -> bool {
+        self.witnesses.is_trusted(&self.cx, &self.group)
+    }
+
+    fn want_seal(&mut self, chunk: ChunkId, fx: &mut Fx) {
+        self.run(fx, |m, out| m.seals.want_seal(&m.cx, &mut m.cluster, &m.tails, chunk, out));
+    }
+
+    fn judge_replicas(&mut self) {
+        self.assessment.judge_replicas(&self.cx, &mut self.cluster, &self.repair, &mut self.stripes);
+    }
+
+    fn step_coding(&mut self, fx: &mut Fx) {
+        let is_trusted = self.is_trusted();
+        self.run(fx, |m, out| m.stripes.step_coding(&m.cx, &mut m.cluster, &mut m.repair, is_trusted, out));
+    }
+
+    fn start_checkpoint(&mut self, now: Time, fx: &mut Fx) {
+        self.checkpoints.start_if_due(now, &self.cx.config, &self.cx.catalog, &self.cx.log, fx);
+    }
+
+    fn on_checkpoint_disk(&mut self, now: Time, result: DiskResult, fx: &mut Fx) {
+        let kept = self.checkpoints.on_disk(now, result, self.cx.catalog.cluster(), &mut self.cx.log, fx);
+        // Who is being given a checkpoint goes on from there.
+        if let Some(kept) = kept {
+            self.group
+                .consensus
+                .forget(self.group.transfer.needs_after().map_or(kept, |index| index.min(kept)));
+        }
+    }
+
+    fn on_clock(&mut self, now: Time, clock: WallClock) {
+        let catalog = (!self.cx.log.is_recovering()).then_some(&self.cx.catalog);
+        if let Some(step) = self.cx.wall.set(now, clock, catalog) {
+            self.propose(now, step);
+        }
+    }
+
+    /// One background step.
+    fn step_compaction(&mut self, fx: &mut Fx) {
+        if !self.cx.catalog.has_classes() {
+            return;
+        }
+        let is_trusted = self.is_trusted();
+        if is_trusted {
+            self.run(fx, |m, out| m.awaited.seal_awaited_tails(out));
+        }
+        self.run(fx, |m, out| {
+            m.compaction.advance_targets(&m.cx, &m.cluster, &m.clients, &m.stripes, is_trusted, out)
+        });
+        self.run(fx, |m, out| m.compaction.maintain(&m.cx, &mut m.cluster, out));
+        self.run(fx, |m, out| m.gc.answer_waiting_compactor(&m.cx, &m.cluster, &mut m.compaction, out));
+    }
+
+    /// One bounded step.
+    fn step_snapshots(&mut self, now: Time, fx: &mut Fx) {
+        self.snapshots.expire_holds(now);
+        self.diffs.forget(now);
+        if !self.cx.log.is_full() {
+            self.run(fx, |m, out| m.snapshots.step_schedules(&m.cx, &m.cluster, &m.seals, out));
+            self.run(fx, |m, out| m.gc.survey(&m.cx, &mut m.cluster, &mut m.scan, &mut m.compaction, out));
+        }
+    }
+
+    /// Has tails sealed whose lengths somebody waits for in vain. Also where a master has just begun to lead, and absence means nothing
+    /// yet: nobody loses anything by a seal.
+    fn step_questions(&mut self, fx: &mut Fx) {
+        for chunk in self.tails.unanswered(&self.cx, &self.cluster) {
+            reached!("growing.primary_silent");
+            self.want_seal(chunk, fx);
+            if let Some((needed, answered)) = self.seals.is_stuck(&self.cx, &self.cluster, chunk) {
+                reached!("growing.length_unknown");
+                self.run(fx, |m, out| {
+                    m.tails.tell_lost(&MasterError::QuorumLost { chunk, needed, answered }, chunk, out)
+                });
+            }
+        }
+    }
+
+    /// Starts as many copies as may be under way.
+    fn step_repairs(&mut self, fx: &mut Fx) {
+        self.run(fx, |m, out| m.repair.expire_copies(&m.cx, out));
+        let limit = self.cx.config.repair_streams as usize;
+        let budget = self.cx.config.step_budget as usize;
+        self.run(fx, |m, out| m.stripes.derive_asked(&m.cx, &mut m.cluster, &mut m.repair, out));
+        let mut groups = self.stripes.repair_round();
+        for chunk in self.repair.round(&self.cluster.locations, budget.max(limit)) {
+            // Whatever survives fewer losses goes first, be it by replicas or by parity.
+            while let Some((_, group)) =
+                groups.pop_if(|(survives, _)| *survives < self.cluster.good_replicas(&self.cx, chunk))
+            {
+                self.run(fx, |m, out| m.stripes.mend_group(&m.cx, &mut m.cluster, &mut m.repair, group, out));
+            }
+            if self.repair.under_way() >= limit {
+                break;
+            }
+            let stripe = self.cx.expected(chunk).and_then(|(_, goal)| goal.only_group());
+            if stripe.is_some_and(|group| shards::is_needed_group(&self.cx, group)) {
+                // Where it may go depends on the other members.
+                continue;
+            }
+            self.run(fx, |m, out| m.repair.repair_chunk(&m.cx, &mut m.cluster, chunk, out));
+        }
+        groups.into_iter().rev().for_each(|(_, group)| {
+            self.run(fx, |m, out| m.stripes.mend_group(&m.cx, &mut m.cluster, &mut m.repair, group, out))
+        });
+    }
+}

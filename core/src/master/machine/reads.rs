@@ -1,0 +1,242 @@
+//! Requests that change nothing, and their answers.
+
+use alloc::collections::BTreeSet;
+use alloc::format;
+use alloc::vec::Vec;
+
+use crate::code::Code;
+use crate::error::MasterError;
+use crate::id::{ClientId, FileId, Peer, RequestId};
+use crate::master::access::list_members;
+use crate::master::catalog::ROOT_USER;
+use crate::master::class_progress::ProgressCheck;
+use crate::master::context::outbox::Parked;
+use crate::master::context::{MAX_EXTENTS, MAX_PAGE};
+use crate::master::reads::stale::{self, MOST_PLACES};
+use crate::master::reads::{self};
+use crate::master::tails::{tails_in, without_end};
+use crate::master::{Fx, Master};
+use crate::message::{
+    ANY_AGE, ClassStatus, Identity, Keeping, Lock, LockKind, MasterReply, MasterRequest, StorageClass,
+};
+use crate::time::Time;
+
+impl Master {
+    fn on_read(
+        &mut self,
+        now: Time,
+        identity: &Identity,
+        body: MasterRequest,
+    ) -> Result<MasterReply, MasterError> {
+        match body {
+            MasterRequest::List { path, after, limit } => {
+                let limit = limit.clamp(1, MAX_PAGE);
+                let (entries, more) = self.cx.catalog.list(identity, &path, after.as_deref(), limit)?;
+                Ok(MasterReply::Entries { entries, more })
+            }
+            MasterRequest::Stat { path } => Ok(MasterReply::Status(self.cx.catalog.stat(identity, &path)?)),
+            MasterRequest::ListTrash { after, limit } => {
+                let (entries, more) = self.cx.catalog.list_trash(
+                    identity,
+                    after,
+                    limit.clamp(1, MAX_PAGE),
+                    self.cx.config.undelete_ms,
+                );
+                Ok(MasterReply::Trash { entries, more })
+            }
+            MasterRequest::AskCleaning => {
+                self.gc.request_compaction();
+                Ok(MasterReply::Done)
+            }
+            MasterRequest::ListScattered { from, rest_ms } => {
+                self.cx.catalog.require_root(identity)?;
+                let (parts, next) = self.cx.catalog.scattered(
+                    from,
+                    (self.cx.wall.at(now), rest_ms),
+                    self.cx.config.chunk_bytes,
+                );
+                Ok(MasterReply::Parts { parts, next })
+            }
+            MasterRequest::KeepUpload { upload } => {
+                self.cx.catalog.writable_upload(identity, upload).map(|_| MasterReply::Done)
+            }
+            MasterRequest::Locate { path, offset, length } => {
+                let plan = self.cx.catalog.plan(identity, &path, offset, length, MAX_EXTENTS)?;
+                reads::located(
+                    &self.cx,
+                    &mut self.cluster,
+                    &mut self.stripes,
+                    &self.tails,
+                    identity,
+                    plan,
+                    offset,
+                )
+            }
+            MasterRequest::LocateFile { file, offset, length } => {
+                let plan = self.cx.catalog.plan_of(identity, file, offset, length, MAX_EXTENTS)?;
+                reads::located(
+                    &self.cx,
+                    &mut self.cluster,
+                    &mut self.stripes,
+                    &self.tails,
+                    identity,
+                    plan,
+                    offset,
+                )
+            }
+            MasterRequest::CheckCreate { path, replace, mode } => {
+                self.cx.catalog.check_create(identity, &path, replace, mode)?;
+                // What shares chunks with others is on disks, and has as many replicas as others.
+                let apart = self.cx.catalog.keeping_at(&path).filter(|keeping| {
+                    keeping.class == StorageClass::Scratch || keeping.replicas > self.cx.config.replication
+                });
+                let Some(keeping) = apart else { return Ok(MasterReply::Done) };
+                let keeping = Keeping { class: keeping.class.while_young(), ..keeping };
+                Ok(MasterReply::Classes {
+                    classes: Vec::from([ClassStatus { from: path, keeping, cold_after_ms: None }]),
+                })
+            }
+            MasterRequest::ListClasses { path } => {
+                let classes = match path {
+                    Some(path) => Vec::from([self.cx.catalog.class_status(identity, &path)?]),
+                    None => self.cx.catalog.all_classes(identity),
+                };
+                Ok(MasterReply::Classes { classes })
+            }
+            MasterRequest::ListSnapshots { path } => {
+                let frees = self.gc.frees();
+                let (snapshots, schedules) =
+                    self.cx.catalog.list_snapshots(identity, path.as_deref(), frees)?;
+                Ok(MasterReply::Snapshots { snapshots, schedules })
+            }
+            MasterRequest::DiffSnapshots { path, from, to, after } => {
+                self.diffs.diff_page(&self.cx, identity, path, (&from, to.as_deref()), after)
+            }
+            MasterRequest::CheckClass { path, after } => {
+                let mut check = ProgressCheck {
+                    cx: &self.cx,
+                    cluster: &self.cluster,
+                    stripes: &self.stripes,
+                    balancer: &self.balancer,
+                    seals: &self.seals,
+                    compaction: &self.compaction,
+                    scan: &mut self.scan,
+                    awaited: &mut self.awaited,
+                };
+                check.class_progress(identity, &path, after)
+            }
+            MasterRequest::Xattrs { file } => {
+                Ok(MasterReply::Xattrs { attributes: self.cx.catalog.xattrs(identity, file)? })
+            }
+            MasterRequest::TestLock { holder, file, lock } => {
+                let conflict = self.cx.catalog.lock_conflict(identity, holder, file, &lock)?;
+                Ok(MasterReply::Lock(conflict.unwrap_or(Lock { kind: LockKind::Free, ..lock })))
+            }
+            MasterRequest::StatFile { file } => {
+                Ok(MasterReply::Status(self.cx.catalog.stat_file(identity, file)?))
+            }
+            MasterRequest::ClusterStatus => {
+                let mut status = self.report().cluster_status();
+                if let Some(access) = status.access.as_mut().filter(|_| identity.user != ROOT_USER) {
+                    access.strangers.clear();
+                }
+                Ok(MasterReply::Cluster(status))
+            }
+            MasterRequest::ListMembers { after, limit } => {
+                let (at, limit) = (self.cx.wall.at(now), limit.clamp(1, MAX_PAGE) as usize);
+                Ok(list_members(&self.cx.catalog, at, identity, after.as_deref(), limit))
+            }
+            MasterRequest::Masters => Ok(MasterReply::Masters { masters: self.cx.master_addresses() }),
+            MasterRequest::Fsck { after, limit } => Ok(self.report().fsck(after, limit)),
+            MasterRequest::ListStrays { after, limit } => Ok(self.report().strays(after, limit)),
+            other => Err(MasterError::Protocol(format!("{other:?} is not a read"))),
+        }
+    }
+
+    /// That word.
+    pub(super) fn read_stale(
+        &mut self,
+        now: Time,
+        stale_ms: u64,
+        identity: &Identity,
+        body: MasterRequest,
+    ) -> Result<MasterReply, MasterError> {
+        let age_ms = self.group.age(now).map(|age| age.as_ms());
+        // Since its start it has heard of no leader: the last change that it knows of was the cluster's last at that time.
+        let by_the_wall = self.cx.wall.at(now).0.saturating_sub(self.cx.catalog.latest().0);
+        let behind = MasterError::Behind(age_ms.unwrap_or(by_the_wall));
+        if age_ms.unwrap_or(ANY_AGE) > stale_ms {
+            return Err(behind);
+        }
+        // For an erasure-coded extent, every chunkserver is named once for each shard.
+        let shards = if self.cx.catalog.has_cold() { Code::MOST.width() } else { 1 };
+        let extents = (MOST_PLACES / shards / self.cx.catalog.places().count().max(1)).clamp(1, MAX_EXTENTS);
+        let reply = match &body {
+            MasterRequest::Locate { path, offset, length } => stale::anywhere(
+                &self.cx,
+                &self.group,
+                self.cx.catalog.plan(identity, path, *offset, *length, extents)?,
+            )?,
+            MasterRequest::LocateFile { file, offset, length } => stale::anywhere(
+                &self.cx,
+                &self.group,
+                self.cx.catalog.plan_of(identity, *file, *offset, *length, extents)?,
+            )?,
+            _ => self.on_read(now, identity, body.clone())?,
+        };
+        if tails_in(&self.cx, &body, &reply).is_empty() {
+            return stale::with_lengths(&self.cx, &self.tails, reply);
+        }
+        let view = self.witnesses.view(&self.cx);
+        match reply {
+            _ if self.group.is_served(view) => Err(MasterError::Unavailable(self.group.leader_name(view))),
+            _ if stale_ms != ANY_AGE => Err(behind),
+            MasterReply::Located(_) => without_end(&self.cx, reply).ok_or_else(|| {
+                let why = "the end of a file to which somebody appends is known only to a master that leads, and none does";
+                MasterError::Outdated(why.into())
+            }),
+            _ => stale::with_lengths(&self.cx, &self.tails, reply),
+        }
+    }
+
+    /// Answers a read, after asking for the lengths that it tells.
+    pub(super) fn answer_read(
+        &mut self,
+        now: Time,
+        from: Peer,
+        asked: (ClientId, RequestId),
+        identity: &Identity,
+        body: MasterRequest,
+        fx: &mut Fx,
+    ) {
+        let grows = self.cx.catalog.tails_after(FileId(0)).next().is_some();
+        let kept = if grows { Some(body.clone()) } else { None };
+        let mut result = self.on_read(now, identity, body);
+        let Some(body) = kept else { return self.reply(from, asked.1, result, fx) };
+        let tails =
+            result.as_ref().map_or_else(|_| BTreeSet::new(), |reply| tails_in(&self.cx, &body, reply));
+        if tails.is_empty() {
+            self.tails.fill_lengths(&self.cx, &mut result);
+            return self.reply(from, asked.1, result, fx);
+        }
+        self.run(fx, |m, out| {
+            m.tails.await_lengths(&m.cx, &m.cluster, (from, asked, identity.clone(), body), tails, out)
+        });
+    }
+
+    /// Answers a read that has waited for lengths. With `length_error`, only the sealed part of a file can be located.
+    pub(super) fn answer_parked_read(
+        &mut self,
+        now: Time,
+        (from, asked, identity, body): Parked,
+        length_error: Option<MasterError>,
+        fx: &mut Fx,
+    ) {
+        let mut result = self.on_read(now, &identity, body);
+        match length_error {
+            Some(error) => result = result.and_then(|reply| without_end(&self.cx, reply).ok_or(error)),
+            None => self.tails.fill_lengths(&self.cx, &mut result),
+        }
+        self.reply(from, asked.1, result, fx);
+    }
+}

@@ -1,0 +1,382 @@
+//! Clients' requests: reads are answered from the applied state, changes go recall → check → propose.
+
+use alloc::format;
+use alloc::string::ToString;
+
+use super::events::audit;
+use crate::error::MasterError;
+use crate::id::{ChunkId, ClientId, Peer, RequestId, TrashId};
+use crate::master::catalog::Catalog;
+use crate::master::command::Change;
+use crate::master::gc::About;
+use crate::master::reads::stale;
+use crate::master::requests::changes::to_change;
+use crate::master::requests::{deletes, sources};
+use crate::master::{Fx, Master, grants, levels};
+use crate::message::{Identity, MasterReply, MasterRequest};
+use crate::reached;
+use crate::time::Time;
+
+impl Master {
+    pub(super) fn on_request(
+        &mut self,
+        now: Time,
+        from: Peer,
+        asked: (ClientId, RequestId),
+        identity: Identity,
+        stale_ms: u64,
+        body: MasterRequest,
+        fx: &mut Fx,
+    ) {
+        self.clients.count_request();
+        let is_stale = stale::answers_stale(&self.cx, &self.group, &self.witnesses, stale_ms, &body);
+        if !is_stale {
+            // Daemons ask these of the leader all the time, from its own machine too: that does not show that users reach it.
+            let is_upkeep = matches!(
+                body,
+                MasterRequest::ClusterStatus
+                    | MasterRequest::Masters
+                    | MasterRequest::ListScattered { .. }
+                    | MasterRequest::ListParts { .. }
+            );
+            if !(is_upkeep && self.is_ready()) {
+                self.group.callers.on_client(now, asked.0);
+                self.delegations.note_contact(&self.cx);
+            }
+            if let Err(error) = self.witnesses.readiness(&self.cx, &self.group)
+                && !(self.is_ready() && self.witnesses.is_served_early(&self.cx, &body))
+            {
+                let error = self.witnesses.who_leads(&self.cx, &self.group).unwrap_or(error);
+                return self.reply(from, asked.1, Err(error), fx);
+            }
+        }
+        let at = self.cx.wall.at(now);
+        let (client, identity) =
+            match self.cx.access.admit(&self.cx.catalog, at, &from, asked, identity, &body) {
+                Ok(admitted) => admitted,
+                Err(error) => {
+                    audit(self.cx.access.on_refusal(&from, &format!(" {body}"), &error.to_string()), fx);
+                    return self.send_reply(from, asked.1, Err(error), fx);
+                }
+            };
+        if is_stale {
+            let answer = self.read_stale(now, stale_ms, &identity, body);
+            return self.reply(from, asked.1, answer, fx);
+        }
+        let asked = (client, asked.1);
+        self.clients.touch_upload(&self.cx, &identity, &body);
+        if body.rules().changes
+            && !self.run(fx, |m, out| {
+                m.clients.admit_change(&m.cx, &m.group, &from, asked, &identity, &body, out)
+            })
+        {
+            return;
+        }
+        self.carry_out(now, from, asked, &identity, body, ChunkId(u64::MAX), fx);
+    }
+
+    /// Does what a request asks for. Files' tails from `before` on were opened after it came.
+    pub(super) fn carry_out(
+        &mut self,
+        now: Time,
+        from: Peer,
+        asked: (ClientId, RequestId),
+        identity: &Identity,
+        body: MasterRequest,
+        before: ChunkId,
+        fx: &mut Fx,
+    ) {
+        let holders = self.cx.catalog.lent_against_read(asked.0, &body);
+        if let Err(error) = self.run(fx, |m, out| {
+            m.delegations.recall_loans(&m.cx, &m.cluster, &m.clients, holders, &identity.user, out)
+        }) {
+            return self.reply(from, asked.1, Err(error), fx);
+        }
+        if let Some(chunk) = sources::growing_source(&self.cx, identity, &body, before) {
+            // What is appended and not sealed yet could not be shared.
+            reached!("requests.copy_after_seal");
+            return self.run(fx, |m, out| {
+                m.seals.after_seal(
+                    &m.cx,
+                    &mut m.cluster,
+                    &m.tails,
+                    (from, asked, identity.clone(), body),
+                    chunk,
+                    out,
+                )
+            });
+        }
+        if let Some((chunk, version, grant)) = sources::last_open(&self.cx, identity, &body) {
+            let length = sources::rest_of_upload(&self.cx, &body, chunk);
+            self.seals.begin(now, chunk, version, grant, length);
+            return self.run(fx, |m, out| {
+                m.seals.wait_with(
+                    &m.cx,
+                    &mut m.cluster,
+                    &m.tails,
+                    (from, asked, identity.clone(), body),
+                    chunk,
+                    out,
+                )
+            });
+        }
+        if let Err(error) = sources::check_in_memory(&self.cx, &self.cluster, &body) {
+            return self.reply(from, asked.1, Err(error), fx);
+        }
+        if let Err(error) = self.report().check_replicas(&body) {
+            return self.refuse(from, asked, error, fx);
+        }
+        let snapshot = matches!(
+            body,
+            MasterRequest::CreateSnapshot { .. }
+                | MasterRequest::BorrowSnapshot { .. }
+                | MasterRequest::RestoreSnapshot { .. }
+        );
+        let (snapshot, is_trial) = (snapshot.then(|| body.clone()), !body.rules().changes);
+        match body {
+            MasterRequest::ListParts { after, limit, dead_percent } => {
+                self.run(fx, |m, out| {
+                    m.gc.on_list_parts(
+                        &m.cx,
+                        &mut m.cluster,
+                        &mut m.compaction,
+                        (from, asked),
+                        identity,
+                        (after, limit, dead_percent),
+                        out,
+                    )
+                });
+            }
+            MasterRequest::FindUsers { chunk } => {
+                self.run(fx, |m, out| m.gc.on_question(&m.cx, from, asked, About::Users(chunk), out))
+            }
+            MasterRequest::WeighSnapshots { path, names } => {
+                match self.cx.catalog.snapshot_numbers(identity, &path, &names) {
+                    Ok(numbers) => self.run(fx, |m, out| {
+                        m.gc.on_question(&m.cx, from, asked, About::Snapshots(numbers), out)
+                    }),
+                    Err(error) => self.reply(from, asked.1, Err(error), fx),
+                }
+            }
+            MasterRequest::OpenTail { file, term, avoid } => {
+                let file = self.cx.catalog.file_of(file);
+                self.run(fx, |m, out| {
+                    grants::on_open_tail(
+                        &m.cx,
+                        &mut m.cluster,
+                        &m.seals,
+                        &m.snapshots,
+                        from,
+                        asked,
+                        identity,
+                        file,
+                        term,
+                        avoid,
+                        out,
+                    )
+                });
+            }
+            MasterRequest::SealTail { file, chunk, version, writer } => {
+                let file = self.cx.catalog.file_of(file);
+                self.run(fx, |m, out| {
+                    m.seals.on_seal_tail(
+                        &m.cx,
+                        &mut m.cluster,
+                        &m.tails,
+                        from,
+                        asked,
+                        identity,
+                        file,
+                        (chunk, version),
+                        writer,
+                        out,
+                    )
+                });
+            }
+            MasterRequest::OpenChunk { upload, ordinal, avoid } => {
+                self.run(fx, |m, out| {
+                    grants::on_open_chunk(
+                        &m.cx,
+                        &mut m.cluster,
+                        from,
+                        asked,
+                        identity,
+                        upload,
+                        ordinal,
+                        &avoid,
+                        out,
+                    )
+                });
+            }
+            MasterRequest::SealChunk { upload, chunk, version, length } => {
+                self.run(fx, |m, out| {
+                    m.seals.on_seal_chunk(
+                        &m.cx,
+                        &mut m.cluster,
+                        &m.tails,
+                        from,
+                        asked,
+                        identity,
+                        upload,
+                        (chunk, version),
+                        length,
+                        out,
+                    )
+                });
+            }
+            MasterRequest::ReportBadReplica { chunk, version, server } => {
+                if self.cx.access.may_reread(now, chunk, server) {
+                    self.run(fx, |m, out| m.cluster.verify_replica(chunk, version, server, out));
+                }
+                self.reply(from, asked.1, Ok(MasterReply::Done), fx);
+            }
+            MasterRequest::Join { .. } | MasterRequest::Invite { .. } | MasterRequest::Revoke { .. }
+                if !self.cx.access.has_members() =>
+            {
+                let text = "this cluster has no members, and serves everybody: `cairn-master secure` makes it an authority first";
+                self.reply(from, asked.1, Err(MasterError::NotAdmitted(text.into())), fx);
+            }
+            MasterRequest::Join { secret, key, server, public_key } => {
+                let at = self.cx.wall.at(now);
+                let joined = self.cx.access.join(&self.cx.catalog, at, &secret, (key, &public_key), server);
+                let answer = joined.map_continue(|change| self.propose_for(now, change, Some(asked), None));
+                self.reply_or_wait(from, asked, answer.break_value(), fx);
+            }
+            MasterRequest::AddMaster { address, votes } => {
+                let added = (address, votes);
+                let answer =
+                    self.with_group(now, |group, view| group.add_master(view, asked, identity, added));
+                self.reply_or_wait(from, asked, answer, fx);
+            }
+            MasterRequest::RemoveMaster { address } => {
+                let answer =
+                    self.with_group(now, |group, view| group.remove_master(view, asked, identity, &address));
+                self.reply_or_wait(from, asked, answer, fx);
+            }
+            MasterRequest::Changes { holder, pack, first, steps, options } => {
+                self.run(fx, |m, out| {
+                    m.delegations.on_steps(
+                        &m.cx,
+                        &m.cluster,
+                        (from, asked),
+                        identity,
+                        (holder, pack, first),
+                        (steps, options),
+                        out,
+                    )
+                });
+            }
+            MasterRequest::Renew { holder } => {
+                let renewed = self.delegations.renew(
+                    &self.cx,
+                    &self.cluster,
+                    &mut self.clients,
+                    (identity, asked.0),
+                    holder,
+                );
+                self.reply(from, asked.1, renewed, fx);
+            }
+            MasterRequest::DeleteFiles { files } => {
+                self.run(fx, |m, out| {
+                    deletes::on_delete_files(
+                        &m.cx,
+                        &mut m.group,
+                        &mut m.clients,
+                        from,
+                        asked,
+                        identity,
+                        files,
+                        out,
+                    )
+                });
+            }
+            body => match to_change(&self.cx.catalog, &self.cx.config, identity, body) {
+                Ok(change) if levels::of(change.op()) > Some(self.cx.catalog.rules().level) => {
+                    let why = "files can be changed once all masters are of this release";
+                    self.reply(from, asked.1, Err(MasterError::Busy(why.into())), fx);
+                }
+                Ok(change @ Change::DeleteWithSnapshots { .. }) if is_trial => {
+                    let checked =
+                        self.cx.catalog.check(&change).map(|()| MasterReply::Trashed(TrashId::default()));
+                    self.reply(from, asked.1, checked, fx);
+                }
+                Ok(change) => match snapshot {
+                    Some(body) => self.run(fx, |m, out| {
+                        m.snapshots.on_snapshot(
+                            &m.cx,
+                            &m.group,
+                            &m.cluster,
+                            &m.seals,
+                            (from, asked, identity.clone(), body),
+                            change,
+                            out,
+                        )
+                    }),
+                    None => self.on_change(now, from, asked, change, fx),
+                },
+                Err(read) => self.answer_read(now, from, asked, identity, read, fx),
+            },
+        }
+    }
+
+    /// Answers a request, or has whoever asks wait for what was begun.
+    fn reply_or_wait(
+        &mut self,
+        from: Peer,
+        asked: (ClientId, RequestId),
+        answer: Option<Result<MasterReply, MasterError>>,
+        fx: &mut Fx,
+    ) {
+        match answer {
+            Some(answer) => self.reply(from, asked.1, answer, fx),
+            None => {
+                self.clients.add_waiter(asked, from);
+            }
+        }
+    }
+
+    pub(super) fn on_change(
+        &mut self,
+        now: Time,
+        from: Peer,
+        asked: (ClientId, RequestId),
+        change: Change,
+        fx: &mut Fx,
+    ) {
+        let holders = self.cx.catalog.lent_against(Some(asked.0), &change);
+        if !holders.is_empty() {
+            // With changes under way it may be about to get the right.
+            if let Some(error) = self.cx.catalog.denied_anyway(&change).filter(|_| self.group.backlog() == 0)
+            {
+                return self.refuse(from, asked, error, fx);
+            }
+            if let Err(error) = self.run(fx, |m, out| {
+                m.delegations.recall_loans(
+                    &m.cx,
+                    &m.cluster,
+                    &m.clients,
+                    holders,
+                    Catalog::user_of(&change),
+                    out,
+                )
+            }) {
+                return self.reply(from, asked.1, Err(error), fx);
+            }
+        }
+        // With changes under way the refusal could rest on a state that is about to change: the log decides then.
+        let settled = self.group.backlog() == 0;
+        let checked = if settled { self.cx.catalog.check(&change) } else { Catalog::check_bounds(&change) };
+        let checked = checked
+            .and_then(|()| self.cluster.check_leaver(&self.cx, &change))
+            .and_then(|()| self.cx.catalog.check_of_mount(&change))
+            .and_then(|()| self.cx.catalog.check_reach(&change));
+        if let Err(error) = checked {
+            return self.refuse(from, asked, error, fx);
+        }
+        if self.clients.add_waiter(asked, from) > 1 {
+            // It had waited for a seal, and was sent again over another connection.
+            return;
+        }
+        self.propose_for(now, change, Some(asked), Some(asked));
+    }
+}

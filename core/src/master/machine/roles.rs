@@ -1,0 +1,239 @@
+//! What a master is among others, from the reading of its log on: it waits, follows, or leads, and may serve or not. `raft/` says what is to be
+//! done for that, and here all parts of the master do it.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use crate::consensus::{Entry, Standing};
+use crate::id::Peer;
+use crate::master::balance::Balancer;
+use crate::master::catalog::Catalog;
+use crate::master::class_scan::ClassScan;
+use crate::master::command::{Change, Command};
+use crate::master::context::{Context, Phase};
+use crate::master::delegations::Delegations;
+use crate::master::deletion::ReplicaDeletion;
+use crate::master::log::checkpoint::Checkpoints;
+use crate::master::raft::actions::{Action, Actions};
+use crate::master::raft::{Group, View};
+use crate::master::repair::Repair;
+use crate::master::seal::Seals;
+use crate::master::space::SpaceReclaimer;
+use crate::master::status::backlog::Meters;
+use crate::master::stripes::Stripes;
+use crate::master::stripes::assessment::Assessment;
+use crate::master::tails::OpenTails;
+use crate::master::{Fx, Master, read_record};
+use crate::reached;
+use crate::time::{Time, UnixMs};
+
+impl Master {
+    /// Who decides on records, as far as this master knows.
+    pub fn standing(&self) -> Standing {
+        self.group.consensus.standing()
+    }
+
+    /// Has the group change something that concerns nobody else yet.
+    pub(super) fn with_group<R>(&mut self, now: Time, step: impl FnOnce(&mut Group, View<'_>) -> R) -> R {
+        let (at, may_serve) = (self.cx.wall.at(now), self.witnesses.may_serve(&self.cx));
+        let Context { config, catalog, log, .. } = &self.cx;
+        step(&mut self.group, View { now, at, may_serve, config, catalog, log })
+    }
+
+    /// Has the group take a step, and does what it wants done.
+    pub(super) fn drive<R>(
+        &mut self,
+        now: Time,
+        fx: &mut Fx,
+        step: impl FnOnce(&mut Group, View<'_>, &mut Actions) -> R,
+    ) -> R {
+        let mut actions = Actions::default();
+        let result = self.with_group(now, |group, view| step(group, view, &mut actions));
+        for action in actions.0 {
+            self.act(now, action, fx);
+        }
+        result
+    }
+
+    fn act(&mut self, now: Time, action: Action, fx: &mut Fx) {
+        match action {
+            Action::Send(to, message) => fx.send(to, message),
+            Action::Disk(op, request) => fx.disk(op, request),
+            Action::Note(level, text) => fx.note(level, text),
+            Action::HangUp(peer) => self.hang_up(peer, fx),
+            Action::Answer(asked, result) => self.answer(asked, result, fx),
+            Action::Log(entry) => self.cx.log.append(entry),
+            Action::Halt(reason, failed) => self.halt(reason, failed, fx),
+            Action::BeginAlone => self.begin_alone(now, fx),
+            Action::AwaitCopy(reason) => {
+                let me = self.cluster.rng.u64().max(1);
+                self.drive(now, fx, |group, _, out| group.await_copy(me, &reason, out));
+            }
+            Action::StepDown(askers) => self.forget_all_but_log(askers, fx),
+            Action::ReadAgain(replaces) => {
+                self.checkpoints = Checkpoints::default();
+                self.cx.catalog = Catalog::default();
+                self.cx.log.open_again(replaces);
+            }
+        }
+    }
+
+    /// Takes a record that was read back where others have a say.
+    pub(super) fn restore(&mut self, index: u64, op: u8, payload: Vec<u8>) -> Result<(), String> {
+        match self.group.restore(&self.cx.catalog, index, op, payload)? {
+            true => self.apply_restored(),
+            false => Ok(()),
+        }
+    }
+
+    fn apply_restored(&mut self) -> Result<(), String> {
+        for entry in self.group.take_restored() {
+            self.cx.catalog.apply(&read_record(entry.index, entry.op, &entry.payload)?);
+        }
+        Ok(())
+    }
+
+    fn begin_alone(&mut self, now: Time, fx: &mut Fx) {
+        if let Err(reason) = self.apply_restored() {
+            return self.halt(reason, true, fx);
+        }
+        self.group.begin_alone(self.cx.log.last());
+        self.begin_to_lead(now);
+    }
+
+    /// Counts the moments of the masters, and goes on with whatever is under way among them.
+    pub(super) fn count_raft_ticks(&mut self, now: Time, fx: &mut Fx) {
+        if self.group.next_raft_tick().is_none_or(|at| now < at) {
+            return;
+        }
+        self.drive(now, fx, Group::tick);
+        self.cluster.servers.count_reach(&self.cx, &mut self.group);
+        if self.group.takes_part() && !self.is_ready() {
+            self.start_checkpoint(now, fx);
+        }
+        self.drive(now, fx, Group::tend_roll);
+        self.drive(now, fx, Group::adopt_if_alone);
+        self.drive(now, fx, Group::tend_contest);
+        let is_ready = self.is_ready();
+        self.drive(now, fx, |group, view, out| group.tend_members(view, is_ready, out));
+        let is_quiet = self.checkpoints.is_idle();
+        self.drive(now, fx, |group, view, out| group.tend_supply(view, is_quiet, out));
+        if self.group.is_over(now) {
+            self.close_log();
+        }
+    }
+
+    /// Does what the group wants, applies what counts now, and starts to write what is left.
+    pub(super) fn advance_group(&mut self, now: Time, fx: &mut Fx) {
+        // A question to the others is to leave at once.
+        while self.cx.phase != Phase::Halted && self.advance_once(now, fx) {}
+    }
+
+    /// Returns whether there is more to do.
+    fn advance_once(&mut self, now: Time, fx: &mut Fx) -> bool {
+        loop {
+            let mut any = false;
+            while let Some(work) = self.group.consensus.work() {
+                self.drive(now, fx, |group, view, out| group.take_work(view, work, out));
+                any = true;
+            }
+            any |= self.finish_work(now, fx);
+            if !any || self.cx.phase == Phase::Halted {
+                break;
+            }
+        }
+        if !self.drive(now, fx, Group::compare_leader) {
+            return false;
+        }
+        self.answer_not_taken(fx);
+        self.drive(now, fx, Group::release_held)
+    }
+
+    /// Tells the group what is durable, and applies what counts thereby. Returns whether there was anything.
+    fn finish_work(&mut self, now: Time, fx: &mut Fx) -> bool {
+        let any = self.drive(now, fx, Group::finish_work);
+        let was_member = self.group.is_seated(&self.cx.catalog);
+        let decided = self.group.take_decided();
+        let count = decided.len();
+        for record in decided {
+            match record {
+                Ok(proposal) => self.apply(now, proposal, fx),
+                Err(entry) => {
+                    if let Err(reason) = self.follow(now, &entry) {
+                        self.halt(reason, true, fx);
+                        return true;
+                    }
+                }
+            }
+            if self.cx.catalog.has_masters() && !self.group.takes_part() && !self.group.adopts {
+                // With this record the master is one of a group, which decides anew on what came after it: nobody was told of that.
+                reached!("group.founded");
+                self.drive(now, fx, Group::take_part);
+                return true;
+            }
+        }
+        self.send_drops(fx);
+        if was_member && !self.group.is_seated(&self.cx.catalog) && self.group.takes_part() {
+            self.drive(now, fx, |group, _, out| group.on_removed(now, out));
+        }
+        any || count > 0
+    }
+
+    /// Applies what another master has decided, or this one as a leader before.
+    fn follow(&mut self, now: Time, entry: &Entry) -> Result<(), String> {
+        if entry.op != 0 {
+            self.cx.catalog.apply(&read_record(entry.index, entry.op, &entry.payload)?);
+            return Ok(());
+        }
+        let change = Change::Lead { term: entry.term };
+        self.cx.catalog.apply(&Command { origin: None, at: UnixMs(0), change });
+        let standing = self.group.consensus.standing();
+        if standing.leads && standing.term == entry.term {
+            // Everything that earlier leaders decided on was applied.
+            reached!("group.leads");
+            self.begin_to_lead(now);
+        }
+        Ok(())
+    }
+
+    /// What only a leader knows is forgotten. Whoever waits for this one, `askers` among them, asks another.
+    fn forget_all_but_log(&mut self, askers: Vec<Peer>, fx: &mut Fx) {
+        let sessions = self.cluster.servers.iter().filter_map(|(_, server)| server.peer.clone());
+        let waiting = self.clients.waiting_peers();
+        let sealing = self.seals.waiting_peers();
+        let asking = self.tails.askers().chain(askers);
+        let peers: Vec<Peer> = sessions.chain(waiting).chain(sealing).chain(asking).collect();
+        peers.into_iter().for_each(|peer| self.hang_up(peer, fx));
+        self.cx.phase = Phase::Starting;
+        self.cluster.reset();
+        self.assessment = Assessment::default();
+        self.seals = Seals::default();
+        self.tails = OpenTails::default();
+        self.repair = Repair::default();
+        self.stripes = Stripes::default();
+        self.balancer = Balancer::default();
+        self.deletion = ReplicaDeletion::default();
+        self.scan = ClassScan::default();
+        self.space = SpaceReclaimer::default();
+        self.meters = Meters::default();
+        self.clients.reset(self.cx.config.remembered_clients);
+        self.delegations = Delegations::default();
+        self.witnesses.end();
+    }
+
+    /// From here on this master decides what the log has.
+    fn begin_to_lead(&mut self, now: Time) {
+        self.group.leads_in = Some(self.group.consensus.standing().term);
+        self.with_group(now, Group::begin_run);
+        if let Some(step) = self.cx.wall.compare_clock(now, &self.cx.catalog) {
+            self.propose(now, step);
+        }
+        if self.group.adopts {
+            // What the longer log gave out is told by rules that a backup may not have yet.
+            self.with_group(now, Group::propose_rules);
+            let drawn = self.cluster.rng.u64();
+            return self.propose(now, Change::Accept { drawn });
+        }
+        self.propose(now, Change::Start {});
+    }
+}

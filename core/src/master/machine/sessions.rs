@@ -1,0 +1,509 @@
+//! Talking with chunkservers: registration, heartbeats, reports.
+
+use alloc::format;
+use alloc::string::String;
+
+use super::events::audit;
+use crate::config::ms;
+use crate::id::{ChunkVersion, ClusterId, Peer, ServerId};
+use crate::machine::Level;
+use crate::master::access::Refusal;
+use crate::master::catalog::{Chunk, Owner, Place};
+use crate::master::cluster::features;
+use crate::master::command::Change;
+use crate::master::context::Phase;
+use crate::master::locations::is_base;
+use crate::master::seal::backup::is_accepted;
+use crate::master::servers::{Admission, Registration};
+use crate::master::{Fx, Master, drain};
+use crate::message::{
+    CHECKS_WINDOWS, CONFIRMS_RUNS, DECODES, DERIVES, DropReason, FromServer, PROBES, ReplicaReport,
+    ReplicaState, ToServer, VolumeStatus,
+};
+use crate::reached;
+use crate::time::Time;
+
+/// More volumes than a chunkserver can have need no paths.
+const MAX_PATHS: usize = 1_000;
+
+impl Master {
+    pub(super) fn on_server_message(&mut self, now: Time, from: Peer, message: FromServer, fx: &mut Fx) {
+        if let FromServer::Register {
+            server,
+            cluster,
+            boot,
+            process,
+            address,
+            rack,
+            volumes,
+            obeyed,
+            knows,
+            paths,
+            lineage,
+        } = message
+        {
+            if knows & PROBES != 0 {
+                return self.on_probe(now, from, server, cluster, fx);
+            }
+            let confirms = knows & CONFIRMS_RUNS != 0;
+            let peer = from;
+            let asked = Registration {
+                peer,
+                server,
+                cluster,
+                boot,
+                process,
+                address,
+                rack,
+                volumes,
+                obeyed,
+                lineage,
+                confirms,
+                checks_windows: knows & CHECKS_WINDOWS != 0,
+                derives: knows & DERIVES != 0,
+                decodes: knows & DECODES != 0,
+                paths: paths.into_iter().take(MAX_PATHS).collect(),
+            };
+            return self.on_register(now, asked, fx);
+        }
+        let Some(server) = self.cluster.servers.by_peer(&from) else { return };
+        if self.cluster.servers.hear(now, server) {
+            self.on_revived(server, fx);
+        }
+        match message {
+            FromServer::Register { .. } => {}
+            FromServer::Heartbeat { sequence, acked, volumes, load, traffic, written, pace } => {
+                self.cluster.servers.count(server, traffic, pace);
+                self.on_heartbeat(now, server, from, (sequence, acked), volumes, load, fx);
+                if !self.witnesses.is_against(server) {
+                    let confirms = self.cluster.servers.by_id(server).is_some_and(|known| known.confirms);
+                    self.group.hear_obeys(now, &self.cx.catalog, (server, confirms), acked, written);
+                }
+            }
+            FromServer::BlockReport { report, replicas, last } => {
+                let expected = |chunk| self.cx.expected(chunk);
+                let concerns = self.cluster.locations.report_part(server, report, &replicas, last, expected);
+                for replica in &concerns {
+                    self.judge_replica(server, replica, fx);
+                }
+                if last {
+                    self.run(fx, |m, out| m.witnesses.hear_of_all(server, out));
+                }
+            }
+            FromServer::ReplicaChanged(replica) => self.on_replica_changed(server, &replica, fx),
+            FromServer::Vote { chunk, version, incarnation, vote, marks } => {
+                self.run(fx, |m, out| {
+                    m.seals.on_vote(
+                        &m.cx,
+                        &mut m.cluster,
+                        &m.tails,
+                        (server, incarnation),
+                        (chunk, version),
+                        (vote, marks),
+                        out,
+                    )
+                });
+            }
+            FromServer::Measured { chunk, version, question, committed, idle_ms } => {
+                self.run(fx, |m, out| {
+                    m.tails.on_measured(&m.cx, server, (chunk, version), question, committed, idle_ms, out)
+                });
+            }
+            FromServer::Retire { chunk, version } => {
+                let is_tail =
+                    |entry: &Chunk| entry.version == version && matches!(entry.owner, Owner::File(_));
+                if self.cx.catalog.chunk(chunk).is_some_and(|entry| is_tail(&entry)) {
+                    reached!("seal.tail_retired");
+                    self.want_seal(chunk, fx);
+                }
+            }
+            FromServer::CopyDone { target, error } => {
+                self.run(fx, |m, out| {
+                    m.stripes.on_member_made(
+                        &m.cx,
+                        &mut m.cluster,
+                        &mut m.repair,
+                        server,
+                        target,
+                        error.as_deref(),
+                        out,
+                    )
+                });
+                let is_reconstruction = self.repair.is_reconstruction(target.chunk, server);
+                if is_reconstruction {
+                    self.stripes.count_reconstruction(error.is_none());
+                }
+                // It counts by what the server says it is, and where: one that was there already may be on another volume.
+                if self.run(fx, |m, out| m.repair.on_copy_done(&m.cx, server, target.chunk, error, out))
+                    && self.cx.grace_is_over()
+                {
+                    self.step_repairs(fx);
+                }
+            }
+            FromServer::Checked { group, chunk, error } => self.run(fx, |m, out| {
+                m.stripes.on_checked(
+                    &m.cx,
+                    &mut m.cluster,
+                    &mut m.repair,
+                    group,
+                    (server, chunk),
+                    error.as_deref(),
+                    out,
+                )
+            }),
+            FromServer::TurnedAway { peer, chunk, reason, others } => {
+                let text =
+                    format!("{server} turned {peer:?} away from {chunk}: {reason:?}; {others} others since");
+                audit(self.cx.access.on_refusal_by(server, &text), fx);
+            }
+            FromServer::DropDone { chunk, version, dropped } => {
+                self.cluster.locations.drop_answered(server, chunk);
+                if dropped {
+                    self.cluster.locations.dropped(server, chunk, version, self.cx.expected(chunk));
+                } else {
+                    reached!("collect.drop_refused");
+                    fx.note(
+                        Level::Warn,
+                        format!("{server} refused to drop {chunk} {version}: it has advanced"),
+                    );
+                }
+            }
+        }
+    }
+
+    pub(super) fn on_register(&mut self, now: Time, asked: Registration, fx: &mut Fx) {
+        self.group.callers.on_server(now, asked.server);
+        if self.cx.phase == Phase::Starting
+            && self.group.leads_in.is_none()
+            && (self.cx.catalog.has_masters() || self.group.membership.awaits().is_some())
+        {
+            // It tries the next master.
+            if asked.cluster == Some(self.cx.catalog.cluster()) && self.cx.catalog.has_masters() {
+                let is_returning = self.witnesses.comes_from_mistaken_history(&self.cx, &self.group, &asked);
+                let obeyed = if is_returning { self.cx.catalog.position() } else { asked.obeyed };
+                return self.group.hear_caller(asked.peer, asked.server, obeyed);
+            }
+            return self.hang_up(asked.peer, fx);
+        }
+        if let Some(reason) = self.turns_away(now, &asked, fx) {
+            return fx.send(asked.peer, ToServer::Declined { reason });
+        }
+        if self.cx.phase == Phase::Starting {
+            self.early.retain(|other| other.peer != asked.peer);
+            self.early.push(asked);
+            return;
+        }
+        if let Some(reason) = features::lacks_windows(&self.cx, &self.group, &asked) {
+            return fx.send(asked.peer, ToServer::Declined { reason });
+        }
+        if asked.cluster == Some(self.cx.log.cluster())
+            && let Some(reason) =
+                self.run(fx, |m, out| m.witnesses.check_history(&m.cx, &m.group, &asked, out))
+        {
+            return fx.send(asked.peer, ToServer::Declined { reason });
+        }
+        if let Some(cluster) = asked.cluster.filter(|cluster| {
+            *cluster != self.cx.log.cluster() && self.witnesses.awaits_first_server(&self.cx)
+        }) {
+            // Its disk may not be mounted: who belongs to another cluster must outlast that.
+            self.witnesses.on_foreign(cluster);
+            let reason = format!(
+                "it has no chunkserver yet, and this one belongs to {cluster}: is its disk not mounted?"
+            );
+            return fx.send(asked.peer, ToServer::Declined { reason });
+        }
+        let admission = self.cluster.servers.register(now, self.cx.log.cluster(), asked.clone());
+        self.take_admission(now, &asked, admission, fx);
+    }
+
+    fn take_admission(&mut self, now: Time, asked: &Registration, admission: Admission, fx: &mut Fx) {
+        let server = asked.server;
+        match admission {
+            Admission::Parked => {
+                fx.note(
+                    Level::Info,
+                    format!("{server} registers again while its old process may still live"),
+                );
+            }
+            Admission::Refused(reason) => {
+                reached!("servers.refused");
+                fx.note(Level::Warn, format!("{server} at {} refused: {reason}", asked.address));
+                fx.send(asked.peer.clone(), ToServer::Refused { reason });
+            }
+            Admission::Admitted { session, replaced } => {
+                self.witnesses.on_admitted();
+                if let Some(peer) = replaced {
+                    self.hang_up(peer, fx);
+                }
+                let has = |volume| asked.volumes.iter().any(|v| v.volume == volume);
+                self.cluster.locations.new_session(server, has);
+                self.cluster.locations.set_draining(server, self.cx.catalog.is_draining(server));
+                self.cluster.locations.set_volumes(server, &asked.volumes);
+                self.forget_gone_servers(fx);
+                self.cluster.compare_media(&self.cx);
+                self.stripes.compare_layout(&self.cx, &self.cluster);
+                fx.note(Level::Info, format!("{server} at {} registered as {session}", asked.address));
+                fx.send(
+                    asked.peer.clone(),
+                    ToServer::Registered {
+                        cluster: self.cx.log.cluster(),
+                        session,
+                        heartbeat_ms: self.cx.config.heartbeat_ms,
+                        block_report_ms: self.cx.config.block_report_ms,
+                    },
+                );
+                if let Some(keys) = self.cx.access.give_keys(now, server, &asked.peer) {
+                    fx.send(asked.peer.clone(), keys);
+                }
+                self.repair.copies_lost_with(&self.cx, server);
+                self.run(fx, |m, out| m.stripes.makings_lost_with(&m.cx, server, out));
+                self.run(fx, |m, out| m.seals.fence_again(&m.cx, &mut m.cluster, &m.tails, server, out));
+                self.run(fx, |m, out| m.tails.ask_lengths_of(&m.cx, &m.cluster, server, out));
+                let place = Place { address: asked.address.clone(), rack: asked.rack.clone() };
+                if self.cx.catalog.place(server) != Some(&place) {
+                    let Place { address, rack } = place;
+                    self.propose(now, Change::SetServer { server, address, rack });
+                }
+            }
+        }
+    }
+
+    /// Admits servers that were restarted: their old process was not heard of again.
+    pub(super) fn admit_contenders(&mut self, now: Time, fx: &mut Fx) {
+        if !self.cluster.servers.has_contenders() {
+            return;
+        }
+        for asked in self.cluster.servers.ripe_contenders(now, ms(self.cx.config.heartbeat_ms * 2)) {
+            if let Some(reason) = self
+                .turns_away(now, &asked, fx)
+                .or_else(|| features::lacks_windows(&self.cx, &self.group, &asked))
+            {
+                fx.send(asked.peer, ToServer::Declined { reason });
+                continue;
+            }
+            let admission = self.cluster.servers.readmit(now, asked.clone());
+            self.take_admission(now, &asked, admission, fx);
+        }
+    }
+
+    fn on_heartbeat(
+        &mut self,
+        now: Time,
+        server: ServerId,
+        from: Peer,
+        (sequence, acked): (u64, u64),
+        volumes: alloc::vec::Vec<VolumeStatus>,
+        load: u32,
+        fx: &mut Fx,
+    ) {
+        self.cluster.locations.set_volumes(server, &volumes);
+        let next_chunk = self.cx.catalog.next_chunk();
+        let duplicate =
+            self.cluster.servers.heartbeat(now, server, volumes, load, (sequence, acked), next_chunk);
+        if let Some(peer) = duplicate {
+            reached!("servers.duplicate");
+            let reason = format!(
+                "{server} is already running elsewhere: each chunkserver needs data directories of its own; stop the \
+                 other process or remove the copied directory"
+            );
+            fx.note(Level::Alarm, reason.clone());
+            fx.send(peer, ToServer::Refused { reason });
+        }
+        // Who has what this log does not know must not take it for the right one.
+        let is_trusted = self.cluster.locations.has_told_all(server)
+            && self.witnesses.outdated().is_none()
+            && !self.witnesses.awaits_skipped_ids(server)
+            && self.group.objector(self.witnesses.view(&self.cx)).is_none();
+        let position = if is_trusted { self.cx.catalog.position() } else { None };
+        if position.is_some() {
+            self.group.on_told(now, server, sequence);
+        }
+        let (lease_ms, masters) = (self.cx.config.lease_ms, self.cx.master_addresses());
+        let lineage = position.map(|_| self.cx.catalog.lineage());
+        let probe = self.group.wants_probes(self.witnesses.view(&self.cx));
+        fx.send(from, ToServer::HeartbeatAck { sequence, lease_ms, position, masters, lineage, probe });
+    }
+
+    /// A server that was taken for dead speaks on its old connection.
+    fn on_revived(&mut self, server: ServerId, fx: &mut Fx) {
+        reached!("servers.revived");
+        fx.note(Level::Info, format!("{server} is heard of again"));
+        if let Some(peer) = self.cluster.servers.peer(server) {
+            fx.send(peer, ToServer::RequestReport);
+        }
+        self.run(fx, |m, out| m.seals.fence_again(&m.cx, &mut m.cluster, &m.tails, server, out));
+    }
+
+    fn on_replica_changed(&mut self, server: ServerId, replica: &ReplicaReport, fx: &mut Fx) {
+        let expected = self.cx.expected(replica.chunk);
+        if replica.state == ReplicaState::Gone {
+            // A server has at most one replica of a chunk, and may not know on which volume it was.
+            self.cluster.locations.dropped(server, replica.chunk, ChunkVersion(u32::MAX), expected);
+            return;
+        }
+        if replica.state == ReplicaState::Damaged {
+            // Of a chunk that was sealed without it, a replica may just have fallen behind: nothing is wrong with its disk.
+            let left_behind = expected.is_some_and(|(sealed, _)| replica.version < sealed.version);
+            let (level, what) = match left_behind {
+                true => (Level::Info, "of no use any more, as its own log says"),
+                false => (Level::Warn, "damaged"),
+            };
+            fx.note(level, format!("{server} reports its replica of {} {what}", replica.chunk));
+        }
+        self.cluster.locations.set(server, *replica, expected);
+        self.judge_replica(server, replica, fx);
+    }
+
+    /// Orders what a reported replica needs: to be sealed, or to go because its chunk is gone.
+    fn judge_replica(&mut self, server: ServerId, replica: &ReplicaReport, fx: &mut Fx) {
+        let chunk = replica.chunk;
+        if replica.state == ReplicaState::Damaged {
+            self.seals.take_vote_back(server, chunk);
+        }
+        if !self.cx.catalog.gave_out(chunk) {
+            if chunk >= self.cx.catalog.next_chunk()
+                && !self.run(fx, |m, out| {
+                    m.witnesses.skip_if_of_mistaken_history(
+                        &m.cx,
+                        &m.group,
+                        &mut m.cluster,
+                        server,
+                        chunk,
+                        out,
+                    )
+                })
+            {
+                self.run(fx, |m, out| {
+                    m.witnesses.hear_of_later(&m.cx, &m.group, &mut m.cluster, server, chunk, out)
+                });
+            }
+            return;
+        }
+        if self.cx.catalog.is_begun_parity(chunk) {
+            return;
+        }
+        let Some(entry) = self.cx.catalog.chunk(chunk) else {
+            return self.deletion.queue(server, replica, DropReason::Reclaimed);
+        };
+        let unsealed = matches!(replica.state, ReplicaState::Open | ReplicaState::Fenced);
+        match entry.sealed(chunk) {
+            Some(sealed) if unsealed && is_base(replica.version, sealed) => {
+                if let Some(peer) = self.cluster.servers.peer(server) {
+                    fx.send(peer, ToServer::Seal { base: replica.version, sealed });
+                }
+            }
+            Some(_) => {}
+            None if replica.state == ReplicaState::Sealed || replica.version > entry.version => {
+                if is_accepted(&self.cx, chunk) {
+                    // Another log may still turn out to be the right one.
+                    if self.witnesses.outdated().is_none() {
+                        self.run(fx, |m, out| {
+                            m.seals.take_seal_over(&m.cx, &mut m.cluster, &m.tails, chunk, out)
+                        });
+                    }
+                    return;
+                }
+                if self.run(fx, |m, out| {
+                    m.witnesses.skip_if_of_mistaken_history(
+                        &m.cx,
+                        &m.group,
+                        &mut m.cluster,
+                        server,
+                        chunk,
+                        out,
+                    )
+                }) {
+                    return;
+                }
+                let what = format!("{chunk} {:?} at {}", replica.state, replica.version);
+                self.run(fx, |m, out| m.witnesses.hear_of_unknown(server, &what, out));
+            }
+            None => {}
+        }
+    }
+
+    pub(super) fn on_peer_lost(&mut self, now: Time, peer: &Peer, fx: &mut Fx) {
+        self.cx.access.lost(peer);
+        self.group.lose_caller(peer);
+        self.early.retain(|asked| asked.peer != *peer);
+        self.seals.on_peer_lost(peer);
+        self.tails.on_peer_lost(peer);
+        let Some(server) = self.cluster.servers.lose(peer) else { return };
+        fx.note(Level::Info, format!("connection to {server} lost"));
+        self.repair.copies_lost_with(&self.cx, server);
+        self.run(fx, |m, out| m.stripes.makings_lost_with(&m.cx, server, out));
+        if self.is_ready() {
+            self.admit_contenders(now, fx);
+            self.run(fx, |m, out| m.seals.advance_seals_of(&m.cx, &mut m.cluster, &m.tails, server, out));
+        }
+    }
+
+    pub(super) fn bury_silent_servers(&mut self, now: Time, fx: &mut Fx) {
+        let mut dead = self.cluster.servers.bury(now, ms(self.cx.config.dead_after_ms));
+        // What others had that are dead, too, must not count when one that was to go is judged.
+        dead.sort_by_key(|server| !self.cluster.stays(*server));
+        for &server in &dead {
+            reached!("servers.dead");
+            let is_emptied = drain::is_emptied(&self.cx, &self.cluster, &self.stripes, server);
+            if is_emptied {
+                self.run(fx, |m, out| drain::let_leave(&mut m.cluster, server, out));
+            } else {
+                let replicas = self.cluster.locations.held_by(server);
+                let text = format!("{server} is dead: silent for too long; it had {replicas} replicas");
+                fx.note(Level::Warn, text);
+            }
+            self.cluster.locations.server_died(server);
+            if is_emptied {
+                self.cluster.locations.set_draining(server, false);
+            }
+            // Where servers have few replicas, the next one that died is judged at once.
+            self.assessment.hurry(now);
+            self.judge_replicas();
+            self.repair.copies_lost_with(&self.cx, server);
+            self.run(fx, |m, out| m.stripes.makings_lost_with(&m.cx, server, out));
+            self.run(fx, |m, out| m.seals.advance_seals_of(&m.cx, &mut m.cluster, &m.tails, server, out));
+        }
+        if !dead.is_empty() {
+            self.forget_gone_servers(fx);
+        }
+    }
+
+    pub(super) fn forget_absent(&mut self, fx: &mut Fx) {
+        if let Some(server) = drain::drained_absentee(&self.cx, &self.group, &self.cluster, &self.stripes) {
+            self.run(fx, |m, out| drain::let_leave(&mut m.cluster, server, out));
+            self.cluster.locations.set_draining(server, false);
+            self.forget_gone_servers(fx);
+        }
+    }
+
+    /// Whose directory was replaced under its address has another server's identity now, and nobody misses one that was emptied.
+    fn forget_gone_servers(&mut self, fx: &mut Fx) {
+        for peer in self.cluster.servers.forget_gone() {
+            self.hang_up(peer, fx);
+        }
+        let servers = &self.cluster.servers;
+        self.cx.access.forget_keys(|server| servers.by_id(server).is_some());
+        self.witnesses.forget_gone(|server| servers.by_id(server).is_some());
+        self.cluster.locations.forget_leavers(|server| servers.by_id(server).is_none());
+    }
+
+    /// Why a chunkserver is not let in, if it is not.
+    fn turns_away(&mut self, now: Time, asked: &Registration, fx: &mut Fx) -> Option<String> {
+        let catalog = (self.cx.phase != Phase::Starting).then_some(&self.cx.catalog);
+        let who = (&asked.peer, asked.server, &asked.address);
+        let Refusal { reason, line } =
+            self.cx.access.turns_away(catalog, (now, self.cx.wall.at(now)), who)?;
+        audit(line, fx);
+        Some(reason)
+    }
+
+    /// A chunkserver that has a session with the leader shows that it also reaches this master.
+    fn on_probe(&mut self, now: Time, from: Peer, server: ServerId, cluster: Option<ClusterId>, fx: &mut Fx) {
+        // The leader is probed by servers that know it under another address, and counts them as connected already.
+        if self.group.leads_in.is_none() && cluster == Some(self.cx.catalog.cluster()) {
+            self.group.callers.on_server(now, server);
+        }
+        self.on_peer_lost(now, &from, fx);
+        self.hang_up(from, fx);
+    }
+}

@@ -1,0 +1,333 @@
+//! Two histories: an operator had one master go on without the others (`--accept-backup`), which were not lost but out of reach.
+//!
+//! If the old group served clients after that, the acceptance was a mistake: the group continues, and every master of the accepted history stops.
+//! The evidence is in the group's log, so it survives restarts. Otherwise the old masters were rightly given up, and they stop. A single master
+//! may lag behind its group, so it stops only when no majority can be left that knows better. Nothing is removed either way.
+
+use alloc::collections::BTreeSet;
+use alloc::format;
+use alloc::string::String;
+
+use super::actions::Actions;
+use super::messages::Letter;
+use super::peers::Stand;
+use super::{Group, View};
+use crate::id::Address;
+use crate::machine::Level;
+use crate::master::levels;
+use crate::masters::MASTERS_MAX;
+use crate::message::LogPosition;
+use crate::reached;
+use crate::time::{Span, Time, UnixMs};
+
+/// Users who were not served for less than this had no time to take the masters for lost.
+const PAUSE: Span = Span::from_ms(60_000);
+/// How long a master waits before it stops, so that it can hear from the rest of its group, or warn them.
+const STOP_DELAY: Span = Span::from_ms(2_000);
+
+/// An accepted history that serves clients in place of this master's group.
+#[derive(Clone, Debug, Hash)]
+struct Successor {
+    accepted: UnixMs,
+    /// Where its masters were heard.
+    addresses: BTreeSet<Address>,
+    first_heard: Time,
+}
+
+/// What is known of another history of this cluster.
+#[derive(Clone, Debug, Default, Hash)]
+pub(super) struct Contest {
+    /// Since when the group of this master has been served without a long pause, and until when.
+    served: Option<(Time, Time)>,
+    /// Others serve the cluster though this master goes on without them: where one is, and how far they are.
+    rival: Option<(Address, LogPosition)>,
+    /// The acceptance that was last reported as a mistake.
+    overruled: Option<UnixMs>,
+    successor: Option<Successor>,
+    /// The time of another history's acceptance by that history's clock, and by this master's.
+    acceptance: Option<(UnixMs, UnixMs)>,
+    /// This history was accepted by mistake: when this master stops.
+    stops_at: Option<Time>,
+}
+
+impl Contest {
+    /// A master of the history that was accepted at `accepted` reports its wall clock, while this master's shows `own`.
+    pub(super) fn place_acceptance(&mut self, accepted: Option<UnixMs>, theirs: UnixMs, own: UnixMs) {
+        let Some(accepted) = accepted else { return };
+        let here = UnixMs(own.0.saturating_add(accepted.0).saturating_sub(theirs.0));
+        // A delayed message makes the acceptance look later than it was.
+        let known = self.acceptance.filter(|(known, _)| *known == accepted);
+        self.acceptance = Some((accepted, known.map_or(here, |(_, earlier)| here.min(earlier))));
+    }
+
+    /// The time of an acceptance by this master's clock, as far as that is known.
+    fn on_own_clock(&self, accepted: UnixMs) -> UnixMs {
+        self.acceptance.filter(|(known, _)| *known == accepted).map_or(accepted, |(_, here)| here)
+    }
+
+    /// Users are served now, as far as this master knows.
+    pub(super) fn on_served(&mut self, now: Time) {
+        self.served = Some(match self.served {
+            Some((since, last)) if now < last + PAUSE => (since, now),
+            _ => (now, now),
+        });
+    }
+
+    /// For how long users have been served.
+    pub(super) fn served_ms(&self, now: Time) -> u64 {
+        self.served.filter(|(_, last)| now < *last + PAUSE).map_or(0, |(since, _)| now.since(since).as_ms())
+    }
+
+    /// Another master of the group remembers more than this one, which may have been started since.
+    pub(super) fn hear_served(&mut self, now: Time, ms: u64) {
+        if let Some((since, last)) = &mut self.served
+            && now < *last + PAUSE
+        {
+            *since = (*since).min(now - Span::from_ms(ms));
+        }
+    }
+}
+
+impl Group {
+    /// Whether users are served, by this master or by the leader that it follows.
+    pub(in crate::master) fn is_served(&self, view: View<'_>) -> bool {
+        let leader = self.consensus.standing().leader;
+        let leads = |(master, _, stand): (u64, &Address, &Stand)| master == leader && stand.serves;
+        self.serves(view) || self.follows(view.now) && self.roll.stands.heard(view.now).any(leads)
+    }
+
+    /// Whether this master's group served clients after another master was told, at `accepted`, to go on without it.
+    pub(in crate::master) fn has_outlived(&self, view: View<'_>, accepted: UnixMs) -> bool {
+        let accepted = self.contest.on_own_clock(accepted);
+        let began = view.at.0.saturating_sub(self.contest.served_ms(view.now));
+        let was_served_since = self.is_served_lately(view) && began <= accepted.0;
+        was_served_since || view.catalog.lineage().changed.max(self.roll.last_request) > accepted
+    }
+
+    /// Whether a master that this log does not list has shown that it belongs to the same history.
+    pub(super) fn has_same_history(&self, view: View<'_>, master: u64) -> bool {
+        let mut heard = self.roll.stands.heard(view.now);
+        heard.any(|(other, _, stand)| other == master && stand.adopted == view.catalog.adopted())
+    }
+
+    /// Answers a master of this level with this one's state. One that may belong to the group that this master left also gets the clock.
+    pub(super) fn answer_with_stand(
+        &self,
+        view: View<'_>,
+        (to, address, level): (u64, &Address, u32),
+        stand: Stand,
+        out: &mut Actions,
+    ) {
+        let is_outsider = stand.adopted.is_some() && !view.catalog.masters().contains_key(&to);
+        let letter = match is_outsider && level >= levels::SAFETY {
+            true => Letter::AcceptedStand { stand, clock: view.at },
+            false => Letter::Stand(stand),
+        };
+        self.write_at(view, address, to, letter, out);
+    }
+
+    /// Whether users were served until a moment ago.
+    pub(super) fn is_served_lately(&self, view: View<'_>) -> bool {
+        self.contest.served_ms(view.now) > 0
+    }
+
+    /// Another master reports its state. Returns whether it belongs to another history, and so has no say in this group.
+    pub(super) fn compare_histories(
+        &mut self,
+        view: View<'_>,
+        (from, address, level): (u64, &Address, u32),
+        stand: &Stand,
+        out: &mut Actions,
+    ) -> bool {
+        let own = view.catalog.adopted();
+        // A master that is about to accept its log listens to every master that serves.
+        if self.adopts || stand.adopted == own {
+            return false;
+        }
+        let Some(accepted) = stand.adopted.filter(|_| stand.adopted > own) else {
+            if let Some(position) = stand.decided.filter(|_| stand.serves) {
+                self.contest.rival = Some((address.clone(), position));
+            }
+            return true;
+        };
+        if stand.decided.is_none_or(|position| self.log_has_come_by(view, position)) {
+            return true;
+        }
+        if self.has_outlived(view, accepted) {
+            // A leftover disk of a group that has since been lost must not stop the history that replaced it.
+            if self.is_served_lately(view) || self.voters_here(view) * 2 > view.catalog.voters() {
+                self.overrule(view, (from, address, level), stand, out);
+            }
+        } else if stand.serves {
+            self.contest.successor.take_if(|known| known.accepted < accepted);
+            let new = || Successor { accepted, addresses: BTreeSet::new(), first_heard: view.now };
+            let addresses = &mut self.contest.successor.get_or_insert_with(new).addresses;
+            if addresses.len() < MASTERS_MAX {
+                addresses.insert(address.clone());
+            }
+        }
+        true
+    }
+
+    /// A master of the history that replaces this one, and when it was accepted, unless this master has since learned that its group went on.
+    /// While there is one, this master follows and votes, but does not lead.
+    pub(super) fn superseded_by(&self, view: View<'_>) -> Option<(&Address, UnixMs)> {
+        let Successor { accepted, addresses, .. } = self.contest.successor.as_ref()?;
+        let stands = Some(*accepted) > view.catalog.adopted()
+            && !self.has_outlived(view, *accepted)
+            && !self.is_served_lately(view);
+        addresses.first().filter(|_| stands).map(|address| (address, *accepted))
+    }
+
+    /// The same as a message for operators.
+    pub(super) fn why_superseded(&self, view: View<'_>) -> Option<String> {
+        let (address, accepted) = self.superseded_by(view)?;
+        Some(format!(
+            "the master at {address} was started with --accept-backup at {accepted} and serves clients. This master waits to hear whether the rest \
+             of its group kept serving. Reconnect them; only if they are lost, start this master on an empty directory"
+        ))
+    }
+
+    /// Stops this master if its history has lost.
+    pub(in crate::master) fn tend_contest(&mut self, view: View<'_>, out: &mut Actions) {
+        if let (Some(at), Some((address, theirs))) = (self.contest.stops_at, &self.contest.rival) {
+            // The other group may not know the masters that were added here.
+            for master in view.catalog.masters().keys().filter(|master| **master != self.membership.me) {
+                self.write_to(view, *master, Letter::Overruled(*theirs), out);
+            }
+            if view.now >= at {
+                out.halt(self.two_histories(view, address, *theirs), false);
+            }
+        } else if let Some((address, accepted)) = self.superseded_by(view)
+            && self.is_group_given_up(view)
+        {
+            reached!("group.given_up");
+            let reason = super::diagnosis::given_up(address, Some(accepted));
+            out.note(Level::Alarm, reason.clone());
+            out.halt(reason, false);
+        }
+    }
+
+    /// Whether no master that is heard can lead, and the remaining voters are too few to have committed anything.
+    fn is_group_given_up(&self, view: View<'_>) -> bool {
+        let Some(successor) = &self.contest.successor else { return false };
+        let members = view.catalog.masters();
+        let heard = || self.roll.stands.heard(view.now).filter(|(master, ..)| members.contains_key(master));
+        let unknown = members.iter().filter(|(master, seat)| {
+            view.catalog.has_vote(**master)
+                && **master != self.membership.me
+                && !successor.addresses.contains(&seat.address)
+                && heard().all(|(other, ..)| other != **master)
+        });
+        view.now >= successor.first_heard + STOP_DELAY
+            && heard().all(|(_, _, stand)| stand.lacks && !stand.serves)
+            && unknown.count() * 2 <= view.catalog.voters()
+    }
+
+    /// Tells a master that went on without this group that the group was there all the time.
+    fn overrule(
+        &mut self,
+        view: View<'_>,
+        (from, address, level): (u64, &Address, u32),
+        stand: &Stand,
+        out: &mut Actions,
+    ) {
+        if level >= levels::JOINED
+            && let Some(position) = view.catalog.position()
+        {
+            self.write_at(view, address, from, Letter::Overruled(position), out);
+        }
+        if self.contest.overruled != stand.adopted {
+            reached!("group.overrules");
+            self.contest.overruled = stand.adopted;
+            let when = stand.adopted.map_or_else(String::new, |at| format!(" at {at}"));
+            out.note(
+                Level::Alarm,
+                format!(
+                    "the master at {address} was told{when} to go on without the others (--accept-backup), which served all the time: it is to \
+                     end. What was stored through it since is in its directory alone; start it on an empty one to have it back"
+                ),
+            );
+        }
+    }
+
+    /// The others were there all the time, and are at this position: an operator had this master go on by mistake.
+    pub(super) fn on_overruled(
+        &mut self,
+        view: View<'_>,
+        address: &Address,
+        theirs: LogPosition,
+        out: &mut Actions,
+    ) {
+        if view.catalog.adopted().is_none() || self.adopts || self.contest.stops_at.is_some() {
+            return;
+        }
+        reached!("group.overruled");
+        let reason = self.two_histories(view, address, theirs);
+        out.note(Level::Alarm, reason.clone());
+        if !view.catalog.has_masters() {
+            return out.halt(reason, false);
+        }
+        self.contest.rival = Some((address.clone(), theirs));
+        self.contest.stops_at = Some(view.now + STOP_DELAY);
+    }
+
+    /// Why this master does not serve though an operator had it go on alone, if others serve.
+    pub(super) fn rivalry(&self, view: View<'_>) -> Option<String> {
+        let (address, theirs) = self.contest.rival.as_ref()?;
+        Some(self.two_histories(view, address, *theirs))
+    }
+
+    /// What each history has that the other lacks, and what to do.
+    fn two_histories(&self, view: View<'_>, address: &Address, theirs: LogPosition) -> String {
+        let (parted, when) = view.catalog.parted_at().unwrap_or_default();
+        let own = view.catalog.applied().saturating_sub(parted);
+        let others = theirs.index.saturating_sub(parted);
+        format!(
+            "the masters that this one was to go on without (--accept-backup, {when}) serve the cluster, as the one at {address} shows: this one has \
+             {own} changes since then that they lack, and they have {others} that it lacks. Nothing was removed. To keep theirs, start this one \
+             on an empty directory; to keep this one's, stop them, and start it once with --accept-backup"
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(seconds: u64) -> Time {
+        Time::ZERO + Span::from_ms(seconds * 1_000)
+    }
+
+    #[test]
+    fn an_election_does_not_interrupt_service_and_an_hour_does() {
+        let mut contest = Contest::default();
+        assert_eq!(contest.served_ms(at(5)), 0);
+        [10, 20, 75].into_iter().for_each(|seconds| contest.on_served(at(seconds)));
+        assert_eq!((contest.served_ms(at(100)), contest.served_ms(at(136))), (90_000, 0));
+        contest.on_served(at(3_700));
+        assert_eq!(contest.served_ms(at(3_701)), 1_000);
+    }
+
+    #[test]
+    fn an_acceptance_is_placed_on_the_own_clock_despite_skew_and_delayed_messages() {
+        let (mut contest, accepted) = (Contest::default(), UnixMs(400_000));
+        assert_eq!(contest.on_own_clock(accepted), accepted);
+        // The other clock is 300 s ahead. The second message is delayed by 9 s.
+        contest.place_acceptance(Some(accepted), UnixMs(420_000), UnixMs(120_000));
+        contest.place_acceptance(Some(accepted), UnixMs(421_000), UnixMs(130_000));
+        assert_eq!(contest.on_own_clock(accepted), UnixMs(100_000));
+        assert_eq!(contest.on_own_clock(UnixMs(7)), UnixMs(7), "another acceptance");
+    }
+
+    #[test]
+    fn who_was_started_since_learns_from_the_others_how_long_it_has_been() {
+        let mut contest = Contest::default();
+        contest.hear_served(at(100), 50_000);
+        assert_eq!(contest.served_ms(at(100)), 0, "nobody is served any more");
+        contest.on_served(at(100));
+        contest.hear_served(at(101), 50_000);
+        contest.hear_served(at(102), 1_000);
+        assert_eq!(contest.served_ms(at(102)), 51_000);
+    }
+}

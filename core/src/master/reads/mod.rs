@@ -1,0 +1,63 @@
+//! Read plans: which chunkservers a client asks for each extent of a file.
+
+mod degraded;
+pub(super) mod stale;
+
+use crate::error::MasterError;
+use crate::master::cluster::Cluster;
+use crate::master::cluster::replicas::lost;
+use crate::master::context::Context;
+use crate::master::stripes::{Stripes, shards};
+use crate::master::tails::OpenTails;
+use crate::message::{ExtentPlan, FilePlan, Identity, MasterReply};
+use crate::reached;
+
+/// A plan with who can serve each extent, of a file that is wanted from `offset` on.
+pub(super) fn located(
+    cx: &Context,
+    cluster: &mut Cluster,
+    stripes: &mut Stripes,
+    tails: &OpenTails,
+    identity: &Identity,
+    mut plan: FilePlan,
+    offset: u64,
+) -> Result<MasterReply, MasterError> {
+    for extent in &mut plan.extents {
+        // Who still takes more of it may not have told of it.
+        extent.replicas = match cx.catalog.open_chunk(extent.chunk.chunk) {
+            Some(_) => cluster.members_of(cx, extent.chunk.chunk),
+            None => cluster.places(cx, extent.chunk.chunk),
+        };
+        if extent.replicas.is_empty() {
+            extent.corrupt = cluster.corrupt_replicas(cx, extent.chunk.chunk);
+        }
+        if cx.catalog.has_cold() {
+            // The other members are other people's files.
+            let reads_all = !cx.access.has_members() || cx.catalog.require_root(identity).is_ok();
+            extent.group = shards::group_plan(cx, cluster, extent.chunk.chunk, reads_all);
+            if !reads_all {
+                extent.decode = degraded::decode_plan(cx, cluster, extent.chunk.chunk);
+            }
+        }
+    }
+    let is_away =
+        |first: &&ExtentPlan| first.replicas.iter().all(|at| cluster.servers.peer(at.server).is_none());
+    if let Some(first) = plan.extents.first().filter(|first| first.group.is_some()).filter(is_away) {
+        // Clients of earlier releases may be unable to do a degraded read.
+        stripes.ask_for(first.chunk.chunk);
+    }
+    let first = plan.extents.first().filter(|first| first.replicas.is_empty());
+    if let Some(first) = first
+        && cluster.is_lost_scratch(cx, first.chunk.chunk)
+    {
+        return Err(lost("the file"));
+    }
+    let is_decodable = |first: &ExtentPlan| first.group.as_ref().is_some_and(|it| it.there >= it.code.data);
+    if first.is_some_and(|first| !is_decodable(first)) && cluster.awaits_reports(cx) {
+        reached!("requests.awaits_reports");
+        return Err(cx.awaiting_reports());
+    }
+    tails.fill_plan(cx, cluster, &mut plan, offset);
+    cx.access.sign_plan(&mut plan, cx.catalog.has_windows());
+    Ok(MasterReply::Located(plan))
+}

@@ -1,0 +1,346 @@
+//! Bringing sealed chunks back to their replication factor by copies, the most endangered first, throttled. Replicas on
+//! servers that are to go are copied from, and don't count.
+//!
+//! A copy counts only when its target reported that it was synced and read back (chunk protocol, rule 16); a copy that fails or
+//! stays without an answer is tried again with other partners.
+
+mod moves;
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use smallvec::SmallVec;
+
+use self::moves::Moves;
+use crate::config::ms;
+use crate::id::{Address, ChunkId, ServerId};
+use crate::machine::Level;
+use crate::master::cluster::Cluster;
+use crate::master::cluster::placement::{self, Candidate};
+use crate::master::context::Context;
+use crate::master::context::outbox::Outbox;
+use crate::master::locations::few::sort_few;
+use crate::master::locations::{Goal, Locations, Quality, Replica};
+use crate::master::servers::Server;
+use crate::message::{SealedChunk, ToServer};
+use crate::reached;
+use crate::time::{Span, Time};
+
+/// The pause before a chunk is tried again after a failed copy.
+const RETRY: Span = Span::from_ms(1_000);
+/// How long a server that failed to make a copy is avoided for that chunk.
+const AVOID: Span = Span::from_ms(30_000);
+
+#[derive(Clone, Debug, Hash)]
+struct Copy {
+    /// The replica that is read first; of a member of a group that is derived, k others.
+    sources: Servers,
+    deadline: Time,
+    /// Nothing is lacking: another replica is to go.
+    moves: bool,
+}
+
+/// A few servers.
+type Servers = SmallVec<[ServerId; 8]>;
+
+/// Copies under way, and chunks that must wait.
+#[derive(Clone, Debug, Default, Hash)]
+pub(in crate::master) struct Repair {
+    copies: BTreeMap<(ChunkId, ServerId), Copy>,
+    delayed: BTreeMap<ChunkId, Time>,
+    failed: BTreeMap<(ChunkId, ServerId), Time>,
+    /// Where the next look at the less endangered chunks begins.
+    cursor: (u8, ChunkId),
+    moves: Moves,
+    done: u64,
+    errors: u64,
+}
+
+impl Repair {
+    /// Chunks to look at in this round: the most endangered ones, and as many others in turn, so that those that can't
+    /// be repaired now don't keep the rest waiting.
+    pub(in crate::master) fn round(&mut self, locations: &Locations, budget: usize) -> Vec<ChunkId> {
+        let mut due: Vec<ChunkId> = locations.index().endangered().take(budget).collect();
+        let turn: Vec<(u8, ChunkId)> = locations.index().endangered_after(self.cursor).take(budget).collect();
+        self.cursor = if turn.len() < budget { <_>::default() } else { turn[turn.len() - 1] };
+        due.extend(turn.into_iter().map(|(_, chunk)| chunk));
+        due.retain(|chunk| !self.delayed.contains_key(chunk));
+        due
+    }
+
+    /// The chunk is not looked at before `until`.
+    pub(in crate::master) fn delay(&mut self, chunk: ChunkId, until: Time) {
+        self.delayed.insert(chunk, until);
+    }
+
+    pub(in crate::master) fn table_sizes(&self) -> [(&'static str, usize); 3] {
+        [
+            ("copies", self.copies.len()),
+            ("delayed repairs", self.delayed.len()),
+            ("failed copies", self.failed.len()),
+        ]
+    }
+
+    /// Copies under way of what is below its goal.
+    pub(in crate::master) fn under_way(&self) -> usize {
+        self.copies.values().filter(|copy| !copy.moves).count()
+    }
+
+    /// Targets of copies of a chunk.
+    pub(in crate::master) fn targets(&self, chunk: ChunkId) -> impl Iterator<Item = ServerId> {
+        self.copies.range((chunk, ServerId(0))..=(chunk, ServerId(u64::MAX))).map(|((_, target), _)| *target)
+    }
+
+    /// A chunk is gone.
+    pub(in crate::master) fn forget(&mut self, chunk: ChunkId) {
+        self.delayed.remove(&chunk);
+        let targets: Vec<ServerId> = self.targets(chunk).collect();
+        for target in targets {
+            self.copies.remove(&(chunk, target));
+        }
+    }
+
+    /// Servers that failed to make a copy of a chunk a short while ago.
+    pub(super) fn failed_for(&self, chunk: ChunkId) -> impl Iterator<Item = ServerId> {
+        self.failed.range((chunk, ServerId(0))..=(chunk, ServerId(u64::MAX))).map(|((_, server), _)| *server)
+    }
+
+    pub(super) fn is_delayed(&self, chunk: ChunkId) -> bool {
+        self.delayed.contains_key(&chunk)
+    }
+
+    /// A server derives a member of a group.
+    pub(super) fn begin_sum(&mut self, of: (ChunkId, ServerId), sources: Vec<ServerId>, deadline: Time) {
+        self.copies.insert(of, Copy { sources: sources.into(), deadline, moves: false });
+    }
+
+    pub(super) fn streams(&self, server: ServerId) -> usize {
+        self.copies
+            .iter()
+            .filter(|((_, target), copy)| *target == server || copy.sources.contains(&server))
+            .count()
+    }
+
+    fn fail(&mut self, now: Time, chunk: ChunkId, target: ServerId) {
+        if self.copies.remove(&(chunk, target)).is_some() {
+            self.errors += 1;
+            self.failed.insert((chunk, target), now + AVOID);
+            self.delayed.insert(chunk, now + RETRY);
+        }
+    }
+
+    fn prune(&mut self, now: Time) -> Vec<(ChunkId, ServerId)> {
+        self.delayed.retain(|_, until| now < *until);
+        self.failed.retain(|_, until| now < *until);
+        self.copies.iter().filter(|(_, copy)| now >= copy.deadline).map(|(key, _)| *key).collect()
+    }
+
+    /// The number of copies that have succeeded.
+    pub(in crate::master) fn done(&self) -> u64 {
+        self.done
+    }
+
+    /// The number of copies that have failed.
+    pub(in crate::master) fn errors(&self) -> u64 {
+        self.errors
+    }
+
+    pub(in crate::master) fn moves(&self) -> &Moves {
+        &self.moves
+    }
+
+    pub(in crate::master) fn moved_bytes(&self) -> u64 {
+        self.moves.moved
+    }
+
+    /// Whether `target` is reconstructing the chunk from other shards.
+    pub(in crate::master) fn is_reconstruction(&self, chunk: ChunkId, target: ServerId) -> bool {
+        self.copies.get(&(chunk, target)).is_some_and(|copy| copy.sources.len() > 1)
+    }
+
+    /// Fails the copies that have timed out.
+    pub(super) fn expire_copies(&mut self, cx: &Context, out: &mut Outbox) {
+        for (chunk, target) in self.prune(cx.now) {
+            reached!("repair.timeout");
+            out.note(Level::Warn, format!("copy of {chunk} to {target} got no answer; trying again"));
+            self.fail(cx.now, chunk, target);
+        }
+    }
+
+    pub(super) fn repair_chunk(
+        &mut self,
+        cx: &Context,
+        cluster: &mut Cluster,
+        chunk: ChunkId,
+        out: &mut Outbox,
+    ) {
+        let expected = cx.expected(chunk);
+        let Some((sealed, goal)) = expected else { return };
+
+        let replicas = cluster.locations.replicas(chunk, expected);
+        let mut holders = Servers::default();
+        for (_, replica) in replicas.iter().filter(|(quality, _)| *quality != Quality::Bad) {
+            if !holders.contains(&replica.server) && cluster.stays_with(replica, goal) {
+                holders.push(replica.server);
+            }
+        }
+        // Who takes its replica to another volume has one already.
+        let counts = |id: &ServerId| cluster.stays(*id) && !holders.contains(id);
+        let targets: Servers = self.targets(chunk).filter(counts).collect();
+        let wanted = usize::from(goal.replicas).saturating_sub(holders.len() + targets.len());
+        if wanted == 0 {
+            return;
+        }
+        // Whose disk takes no writes has the chunk, and would say so. What is in memory can go to one of its server's disks once it is sealed there.
+        let locations = &cluster.locations;
+        let has = |id: &ServerId| {
+            let here = |(quality, r): &(Quality, Replica)| *quality != Quality::Bad && r.server == *id;
+            let stays =
+                |found: &(Quality, Replica)| found.0 == Quality::Readable || locations.lasts(&found.1, goal);
+            replicas.iter().any(|found| here(found) && stays(found))
+        };
+        let has_any =
+            |id: ServerId| replicas.iter().any(|(quality, r)| *quality != Quality::Bad && r.server == id);
+        let is_target = |id: &ServerId| self.targets(chunk).any(|target| target == *id);
+        let could =
+            |id: &ServerId| cluster.stays(*id) && !has(id) && !is_target(id) && !self.is_busy(cx, *id);
+        let takers: Servers = cluster.servers.usable().map(|(id, _)| id).filter(could).collect();
+        // While servers are away there may be many such chunks, and nobody to take a copy of any.
+        if takers.is_empty() {
+            return;
+        }
+        let mut sources: Vec<(Quality, usize, ServerId, Address)> = replicas
+            .iter()
+            .filter(|(quality, _)| *quality != Quality::Bad)
+            .filter_map(|(quality, r)| {
+                let server = cluster.servers.by_id(r.server).filter(|s| s.is_usable())?;
+                Some((*quality, self.streams(r.server), r.server, server.address.clone()))
+            })
+            .filter(|(_, _, id, _)| !self.is_busy(cx, *id))
+            .collect();
+        cluster.rng.shuffle(&mut sources);
+        sort_few(&mut sources, |(quality, streams, ..)| (*quality, *streams));
+        let Some(first) = sources.first().map(|s| s.2) else { return };
+        let avoid: Vec<ServerId> = self.failed_for(chunk).collect();
+        let candidates = cluster.candidates(cx, sealed.length, goal.class, &avoid, |id| takers.contains(&id));
+        let racks = cluster.racks_of(holders.iter().chain(&targets).copied());
+        let chosen = placement::choose(&candidates, wanted, &racks, &mut cluster.rng);
+        let count =
+            chosen.len() - usize::from(self.awaits_other_rack(cx, cluster, (sealed, goal), &racks, &chosen));
+        let tokens = cx.access.read_tokens((chunk, sealed.version), sources.iter().map(|source| source.2));
+        let addresses: Vec<Address> = sources.into_iter().map(|s| s.3).collect();
+        for target in chosen.into_iter().take(count) {
+            let Some(peer) = cluster.servers.peer(target.server) else { continue };
+            if self.under_way() >= cx.config.repair_streams as usize {
+                return;
+            }
+            reached!("repair.copy");
+            self.moves.forget(chunk);
+            let deadline = cx.now + ms(cx.config.repair_timeout_ms);
+            let copy = Copy { sources: [first].into_iter().collect(), deadline, moves: false };
+            self.copies.insert((chunk, target.server), copy);
+            cluster.servers.reserve(target.server, target.volume, sealed.length);
+            let (sources, tokens) = (addresses.clone(), tokens.clone());
+            let moves = has_any(target.server);
+            out.send(peer, ToServer::Copy { sealed, sources, tokens, volume: target.volume, moves });
+        }
+    }
+
+    /// Whether a server has as many copies under way as it may.
+    pub(super) fn is_busy(&self, cx: &Context, id: ServerId) -> bool {
+        self.streams(id) >= cx.config.repair_streams_per_server as usize
+    }
+
+    /// Returns whether a copy in flight has succeeded.
+    pub(super) fn on_copy_done(
+        &mut self,
+        cx: &Context,
+        server: ServerId,
+        chunk: ChunkId,
+        error: Option<String>,
+        out: &mut Outbox,
+    ) -> bool {
+        if let Some(error) = error {
+            reached!("repair.copy_failed");
+            out.note(Level::Warn, format!("copy of {chunk} to {server} failed: {error}"));
+            self.fail(cx.now, chunk, server);
+            return false;
+        }
+        if self.copies.remove(&(chunk, server)).is_none() {
+            return false;
+        }
+        self.done += 1;
+        true
+    }
+
+    /// A server's connection, session or life ended: copies to it will not be answered.
+    pub(super) fn copies_lost_with(&mut self, cx: &Context, server: ServerId) {
+        let lost: Vec<(ChunkId, ServerId)> =
+            self.copies.keys().filter(|(_, target)| *target == server).copied().collect();
+        for (chunk, target) in lost {
+            reached!("repair.target_lost");
+            self.fail(cx.now, chunk, target);
+        }
+    }
+
+    /// Whether the last replica of a chunk that leaves a stripe should wait for a busy server in another rack. The stripe ends with that
+    /// replica, and the chunk would then depend on a single rack.
+    fn awaits_other_rack(
+        &self,
+        cx: &Context,
+        cluster: &Cluster,
+        (sealed, goal): (SealedChunk, Goal),
+        racks: &[alloc::string::String],
+        chosen: &[Candidate],
+    ) -> bool {
+        let Some(rack) = chosen.first().map(|target| &target.rack) else { return false };
+        let could_take = |(id, server): (ServerId, &Server)| {
+            server.rack != *rack
+                && cluster.stays(id)
+                && self.failed_for(sealed.chunk).all(|failed| failed != id)
+                && cluster.fitting_volumes(cx, server, goal.class, sealed.length).next().is_some()
+        };
+        goal.group.is_some()
+            && goal.replicas > 1
+            && racks.len() + chosen.len() >= goal.replicas.into()
+            && racks.iter().chain(chosen.iter().map(|target| &target.rack)).all(|other| other == rack)
+            && cluster.servers.usable().any(could_take)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use alloc::collections::BTreeSet;
+
+    use crate::id::{ChunkVersion, VolumeId};
+    use crate::master::locations::Goal;
+    use crate::message::{ReplicaReport, ReplicaState, StorageClass};
+
+    #[test]
+    fn every_endangered_chunk_has_its_turn() {
+        let mut locations = Locations::default();
+        for chunk in (1..=10).map(ChunkId) {
+            let sealed = SealedChunk { chunk, version: ChunkVersion(2), length: 10, crc: 7 };
+            let replica = ReplicaReport {
+                chunk,
+                volume: VolumeId(1),
+                version: sealed.version,
+                length: sealed.length,
+                crc: sealed.crc,
+                state: ReplicaState::Sealed,
+            };
+            let goal = Goal { replicas: 3, class: StorageClass::Standard, group: None };
+            locations.set(ServerId(1), replica, Some((sealed, goal)));
+        }
+        let mut repair = Repair::default();
+        let mut looked_at = BTreeSet::new();
+        for _ in 0..5 {
+            let round = repair.round(&locations, 2);
+            assert!(round.len() <= 4 && round.starts_with(&[ChunkId(1), ChunkId(2)]), "{round:?}");
+            looked_at.extend(round);
+        }
+        assert_eq!(looked_at.len(), 10);
+    }
+}

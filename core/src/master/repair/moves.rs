@@ -1,0 +1,180 @@
+//! Replica moves in flight, and the background bandwidth that each chunkserver has used. Balancing and erasure coding share both.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use super::{Copy, Repair};
+use crate::config::ms;
+use crate::id::{Address, ChunkId, ServerId, VolumeId};
+use crate::master::cluster::Cluster;
+use crate::master::context::Context;
+use crate::master::context::outbox::Outbox;
+use crate::master::locations::few::sort_few;
+use crate::master::locations::{Quality, Replica};
+use crate::message::{SealedChunk, ToServer};
+use crate::time::{Span, Time};
+
+/// The most moves under way. What counts is their bytes: small chunks go many at a time.
+const MOST: usize = 256;
+/// Heartbeats after which disks say that a chunk has left them.
+const TOLD: u64 = 2;
+
+/// A replica that goes once another one is there.
+#[derive(Clone, Debug, Hash)]
+struct Move {
+    from: ServerId,
+    volume: VolumeId,
+    bytes: u64,
+    until: Time,
+}
+
+/// The moves in flight, and their cost.
+#[derive(Clone, Debug, Default, Hash)]
+pub(in crate::master) struct Moves {
+    moves: BTreeMap<ChunkId, Move>,
+    /// Until when servers have enough to do with the bytes of their last moves.
+    busy: BTreeMap<ServerId, Time>,
+    /// What has left a disk that may not have said so yet.
+    left: Vec<(Time, VolumeId, u64)>,
+    /// Bytes that were ordered to move.
+    pub(super) moved: u64,
+}
+
+impl Moves {
+    pub(in crate::master) fn table_sizes(&self) -> [(&'static str, usize); 1] {
+        [("moves", self.moves.len())]
+    }
+
+    pub(in crate::master) fn count(&self) -> usize {
+        self.moves.len()
+    }
+
+    /// Whether any chunkserver is still using its background bandwidth.
+    pub(in crate::master) fn is_throttling(&self) -> bool {
+        !self.busy.is_empty()
+    }
+
+    /// The chunk lacks a replica: nothing of it goes because of a move.
+    pub(super) fn forget(&mut self, chunk: ChunkId) {
+        self.moves.remove(&chunk);
+    }
+
+    /// Which replica of a chunk goes since another one took its place.
+    pub(in crate::master) fn source(&self, chunk: ChunkId) -> Option<(ServerId, VolumeId)> {
+        self.moves.get(&chunk).map(|planned| (planned.from, planned.volume))
+    }
+
+    /// Per volume, the bytes that are moving away, or have moved and may still be reported as used.
+    pub(in crate::master) fn leaving_bytes(&self) -> BTreeMap<VolumeId, u64> {
+        let mut leaving: BTreeMap<VolumeId, u64> = BTreeMap::new();
+        let under_way = self.moves.values().map(|planned| (planned.volume, planned.bytes));
+        for (volume, bytes) in under_way.chain(self.left.iter().map(|(_, volume, bytes)| (*volume, *bytes))) {
+            *leaving.entry(volume).or_default() += bytes;
+        }
+        leaving
+    }
+}
+
+impl Repair {
+    /// Forgets moves that have ended or timed out.
+    pub(in crate::master) fn expire_moves(&mut self, cx: &Context, cluster: &Cluster) {
+        let locations = &cluster.locations;
+        let is_there = |chunk: ChunkId, planned: &Move| {
+            let holds =
+                |(_, r): &(Quality, Replica)| (r.server, r.report.volume) == (planned.from, planned.volume);
+            locations.replicas(chunk, None).iter().any(holds)
+        };
+        let told = cx.now + ms(cx.config.heartbeat_ms * TOLD);
+        let mover = &mut self.moves;
+        mover.left.retain(|(until, ..)| cx.now < *until);
+        mover.moves.retain(|chunk, planned| {
+            let stays = is_there(*chunk, planned);
+            if !stays {
+                mover.left.push((told, planned.volume, planned.bytes));
+            }
+            cx.now < planned.until && stays
+        });
+        mover.busy.retain(|_, until| cx.now < *until);
+    }
+
+    /// Whether more moves may begin: a few of any size, or as many as have the bytes of a second.
+    pub(in crate::master) fn has_room_for_moves(&self, cx: &Context) -> bool {
+        let moves = &self.moves.moves;
+        let bytes = moves.values().map(|planned| planned.bytes).fold(0, u64::saturating_add);
+        let few = (cx.config.repair_streams as usize / 4).max(1);
+        moves.len() < few || moves.len() < MOST && bytes < cx.config.background_bytes_per_second
+    }
+
+    pub(in crate::master) fn begin_move(
+        &mut self,
+        cx: &Context,
+        cluster: &mut Cluster,
+        sealed: SealedChunk,
+        from: &Replica,
+        (to, volume): (ServerId, VolumeId),
+        out: &mut Outbox,
+    ) -> bool {
+        if self.is_resting(cx, from.server)
+            || self.is_resting(cx, to)
+            || !self.order_move(cx, cluster, sealed, (to, volume), false, out)
+        {
+            return false;
+        }
+        // Both ends pay for the bytes.
+        [from.server, to].into_iter().for_each(|end| self.pay(cx, end, sealed.length));
+        let mover = &mut self.moves;
+        mover.moved = mover.moved.saturating_add(sealed.length);
+        let patience = cx.config.repair_timeout_ms.saturating_add(cx.config.dead_after_ms);
+        let (volume, bytes, until) = (from.report.volume, sealed.length, cx.now + Span::from_ms(patience));
+        mover.moves.insert(sealed.chunk, Move { from: from.server, volume, bytes, until });
+        true
+    }
+
+    /// A server reads or writes so much in the background, which takes its time.
+    pub(in crate::master) fn pay(&mut self, cx: &Context, server: ServerId, bytes: u64) {
+        let rate = cx.config.background_bytes_per_second;
+        let cost = Span(bytes.saturating_mul(1_000_000).checked_div(rate).unwrap_or(0).saturating_mul(1_000));
+        let until = self.moves.busy.entry(server).or_insert(cx.now);
+        *until = cx.now.max(*until) + cost;
+    }
+
+    /// Whether a server has enough to do with its last moves until the next ones are looked for.
+    pub(in crate::master) fn is_resting(&self, cx: &Context, server: ServerId) -> bool {
+        self.moves.busy.get(&server).is_some_and(|until| *until > cx.now + cx.tick())
+    }
+
+    /// Has a server make a replica of a chunk that lacks none, or take its own to another volume. Whether it was asked to.
+    pub(in crate::master) fn order_move(
+        &mut self,
+        cx: &Context,
+        cluster: &mut Cluster,
+        sealed: SealedChunk,
+        (target, volume): (ServerId, VolumeId),
+        is_for_new_group: bool,
+        out: &mut Outbox,
+    ) -> bool {
+        let chunk = sealed.chunk;
+        let replicas = cluster.locations.replicas(chunk, cx.expected(chunk));
+        let good = replicas.iter().filter(|(quality, _)| *quality == Quality::Good).map(|(_, r)| r.server);
+        let mut holders: Vec<ServerId> = good.filter(|id| cluster.servers.peer(*id).is_some()).collect();
+        // The others have the time: this one has to write.
+        sort_few(&mut holders, |id| (*id == target, self.streams(*id)));
+        let (Some(&source), Some(peer)) = (holders.first(), cluster.servers.peer(target)) else {
+            return false;
+        };
+        // A new group needs all of its copies at once, and they may have one source. It has paid for them.
+        if (self.is_busy(cx, target) || self.is_busy(cx, source)) && !is_for_new_group {
+            return false;
+        }
+        let tokens = cx.access.read_tokens((chunk, sealed.version), holders.iter().copied());
+        let address = |id: &ServerId| Some(cluster.servers.by_id(*id)?.address.clone());
+        let sources: Vec<Address> = holders.iter().filter_map(address).collect();
+        let deadline = cx.now + ms(cx.config.repair_timeout_ms);
+        self.copies
+            .insert((chunk, target), Copy { sources: [source].into_iter().collect(), deadline, moves: true });
+        cluster.servers.reserve(target, volume, sealed.length);
+        let moves = holders.contains(&target);
+        out.send(peer, ToServer::Copy { sealed, sources, tokens, volume, moves });
+        true
+    }
+}

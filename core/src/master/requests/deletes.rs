@@ -1,0 +1,130 @@
+//! Many files deleted by one request: see [`Change::DeleteFiles`]. While a master of an earlier release is among the others, which could not read
+//! that record, each file gets one of its own.
+
+use alloc::boxed::Box;
+use alloc::collections::BTreeSet;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use super::Clients;
+use crate::error::MasterError;
+use crate::id::{ClientId, Peer, RequestId};
+use crate::master::catalog::Catalog;
+use crate::master::catalog::dedup::Outcome;
+use crate::master::command::Change;
+use crate::master::context::Context;
+use crate::master::context::outbox::Outbox;
+use crate::master::levels;
+use crate::master::raft::Group;
+use crate::master::raft::proposal::OneByOne;
+use crate::message::{Deletion, FileToDelete, Identity, MasterReply};
+
+/// See [`crate::message::MasterRequest::DeleteFiles`].
+pub(in crate::master) fn on_delete_files(
+    cx: &Context,
+    raft: &mut Group,
+    clients: &mut Clients,
+    from: Peer,
+    asked: (ClientId, RequestId),
+    identity: &Identity,
+    files: Vec<FileToDelete>,
+    out: &mut Outbox,
+) {
+    let undelete_ms = cx.config.undelete_ms;
+    let change = Change::DeleteFiles { identity: identity.clone(), files, undelete_ms };
+    let is_settled = raft.backlog() == 0;
+    let (true, Change::DeleteFiles { files, .. }) = (Catalog::check_bounds(&change).is_ok(), &change) else {
+        return out.submit(from, asked, change);
+    };
+    let is_raised = cx.catalog.rules().level >= levels::GROUPS;
+    if !is_raised && !is_settled && is_about_to_change(cx, raft, files) {
+        let why = "files that are to be deleted are being changed";
+        return out.reply(from, asked.1, Err(MasterError::Busy(why.into())));
+    }
+    if (is_settled || !is_raised)
+        && cx.catalog.lent_against(Some(asked.0), &change).is_empty()
+        && let Some(stay) = all_stay(cx, identity, files)
+    {
+        // As with any change that is refused, the log need not hear of it.
+        clients.remember(asked, Ok(stay.clone()));
+        return out.reply(from, asked.1, Ok(stay));
+    }
+    if is_raised {
+        return out.submit(from, asked, change);
+    }
+    clients.add_waiter(asked, from);
+    delete_one_by_one(cx, raft, asked, Box::new((identity.clone(), files.clone())));
+}
+
+/// The answer if none of these files would go.
+fn all_stay(cx: &Context, identity: &Identity, files: &[FileToDelete]) -> Option<MasterReply> {
+    let stay: Option<Vec<Deletion>> = cx.catalog.judge_deletes(identity, files).into_iter().collect();
+    stay.map(|files| MasterReply::Deleted { files })
+}
+
+/// Whether a change on its way into the log may put something else in the place of one of these files, or change who may delete it.
+fn is_about_to_change(cx: &Context, raft: &Group, files: &[FileToDelete]) -> bool {
+    let paths: BTreeSet<&str> = files.iter().map(|file| &*file.path).collect();
+    let concerns = |path: &str| {
+        let below = alloc::format!("{}/", path.trim_end_matches('/'));
+        let next = paths.range(&*below..).next();
+        paths.contains(path) || next.is_some_and(|next| next.starts_with(&*below))
+    };
+    raft.proposals.iter().any(|(.., proposal)| match &proposal.command.change {
+        Change::Mkdir { path, .. }
+        | Change::Chmod { path, .. }
+        | Change::Chown { path, .. }
+        | Change::Delete { path, .. }
+        | Change::CreateFile { path, .. } => concerns(path),
+        Change::Rename { from, to, .. } | Change::Publish { from, to, .. } => concerns(from) || concerns(to),
+        Change::Concat { to, .. } => concerns(to),
+        Change::CompleteUpload { upload, .. } => {
+            cx.catalog.upload(*upload).is_some_and(|upload| concerns(&upload.path))
+        }
+        // Where something is restored to is known when it is there.
+        Change::Restore { .. } => true,
+        _ => false,
+    })
+}
+
+/// A record for each, of a kind that every release can read. They are proposed together, so none comes between them, and what they rest on
+/// can't change before.
+fn delete_one_by_one(cx: &Context, raft: &mut Group, asked: (ClientId, RequestId), all: OneByOne) {
+    let judged = cx.catalog.judge_deletes(&all.0, &all.1);
+    let go = all.1.iter().zip(judged).filter(|(_, stays)| stays.is_none());
+    let paths: Vec<String> = go.map(|(file, _)| file.path.clone()).collect();
+    let last = paths.len().saturating_sub(1);
+    for (n, path) in paths.into_iter().enumerate() {
+        let (identity, undelete_ms) = (all.0.clone(), cx.config.undelete_ms);
+        let change = Change::Delete { identity, path, recursive: false, undelete_ms };
+        // What a retry finds is the outcome of the first, from which those of the others can be told.
+        raft.propose_for(cx.wall.at(cx.now), change, (n == last).then_some(asked), (n == 0).then_some(asked));
+    }
+    if let Some((.., proposal)) = raft.proposals.back_mut().filter(|(.., last)| last.asked == Some(asked)) {
+        proposal.one_by_one = Some(all);
+    }
+}
+
+/// The answer to a request whose last record was applied.
+pub(in crate::master) fn all_deleted(
+    cx: &Context,
+    asked: Option<(ClientId, RequestId)>,
+    all: &OneByOne,
+) -> Outcome {
+    let first = asked.and_then(|(client, request)| cx.catalog.outcome_of(client, request));
+    let lost = || MasterError::Unavailable("the request is too old to tell what became of it".into());
+    of_all_deleted(cx, &all.0, &all.1, first.unwrap_or_else(|| Err(lost())))
+}
+
+/// The answer to a request whose first record had this outcome, or that has this one itself.
+pub(super) fn of_all_deleted(
+    cx: &Context,
+    identity: &Identity,
+    files: &[FileToDelete],
+    outcome: Outcome,
+) -> Outcome {
+    match outcome {
+        Ok(MasterReply::Trashed(first)) => Ok(cx.catalog.deleted_one_by_one(identity, files, first)),
+        outcome => outcome,
+    }
+}

@@ -1,0 +1,243 @@
+//! Per-client state of the leader: requests that wait for the log, rejected requests, and the liveness of uploads and packs.
+//!
+//! A retried request is never executed twice: it gets the recorded outcome, or waits for the first attempt.
+
+pub(super) mod changes;
+pub(super) mod deletes;
+pub(super) mod sources;
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::vec::Vec;
+use core::hash::{Hash, Hasher};
+
+use crate::config::ms;
+use crate::error::MasterError;
+use crate::id::{ClientId, FileId, Peer, RequestId, UploadId};
+use crate::master::catalog::dedup::{Dedup, Outcome};
+use crate::master::catalog::{Catalog, as_root};
+use crate::master::command::Change;
+use crate::master::context::outbox::Outbox;
+use crate::master::context::{Context, NO_SPACE};
+use crate::master::raft::Group;
+use crate::message::{Identity, MasterRequest, PACK_SILENCE};
+use crate::reached;
+use crate::requests::Rules;
+use crate::time::Time;
+
+/// Changes that may wait for the log at once.
+const MAX_BACKLOG: usize = 10_000;
+
+/// Who waits for what, and who was heard of.
+#[derive(Clone, Debug)]
+pub(super) struct Clients {
+    /// When each upload was last named by its client.
+    uploads: BTreeMap<UploadId, Time>,
+    /// The same of packs.
+    packs: BTreeMap<FileId, Time>,
+    /// Who waits for the outcome of a proposed change.
+    waiters: BTreeMap<(ClientId, RequestId), Vec<Peer>>,
+    /// Refusals that did not go through the log.
+    refused: Dedup,
+    /// How many requests there were.
+    requests: u64,
+}
+
+impl Hash for Clients {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        let Clients { uploads, packs, waiters, refused, requests: _ } = self;
+        (uploads, packs, waiters, refused).hash(state);
+    }
+}
+
+impl Clients {
+    pub(super) fn new(remembered: u32) -> Clients {
+        Clients {
+            uploads: BTreeMap::new(),
+            packs: BTreeMap::new(),
+            waiters: BTreeMap::new(),
+            refused: Dedup::new(remembered),
+            requests: 0,
+        }
+    }
+
+    /// Starts the expiry timers of all uploads and packs when this master begins to lead.
+    pub(in crate::master) fn begin(&mut self, now: Time, catalog: &Catalog) {
+        self.uploads = catalog.uploads().map(|(upload, _)| (upload, now)).collect();
+        self.packs = catalog.packs().map(|pack| (pack, now)).collect();
+    }
+
+    /// Forgets everything except the request counter when this master stops leading.
+    pub(in crate::master) fn reset(&mut self, remembered: u32) {
+        *self = Clients { requests: self.requests, ..Clients::new(remembered) };
+    }
+
+    pub(in crate::master) fn table_sizes(&self) -> [(&'static str, usize); 2] {
+        [("uploads", self.uploads.len()), ("waiters", self.waiters.len())]
+    }
+
+    pub(in crate::master) fn rejection_table_sizes(&self) -> [(&'static str, usize); 2] {
+        self.refused.table_sizes()
+    }
+
+    pub(in crate::master) fn count_request(&mut self) {
+        self.requests += 1;
+    }
+
+    pub(in crate::master) fn requests(&self) -> u64 {
+        self.requests
+    }
+
+    /// Records an outcome that does not go through the log, so that a retry gets the same one.
+    pub(in crate::master) fn remember(&mut self, asked: (ClientId, RequestId), outcome: Outcome) {
+        self.refused.remember(asked.0, asked.1, outcome, self.requests);
+    }
+
+    /// Returns how many connections now wait for the request.
+    pub(in crate::master) fn add_waiter(&mut self, asked: (ClientId, RequestId), from: Peer) -> usize {
+        let waiting = self.waiters.entry(asked).or_default();
+        waiting.push(from);
+        waiting.len()
+    }
+
+    pub(in crate::master) fn first_waiter(&self, asked: (ClientId, RequestId)) -> Option<&Peer> {
+        self.waiters.get(&asked)?.first()
+    }
+
+    pub(in crate::master) fn take_waiters(&mut self, asked: (ClientId, RequestId)) -> Vec<Peer> {
+        self.waiters.remove(&asked).unwrap_or_default()
+    }
+
+    pub(in crate::master) fn waiting_peers(&self) -> impl Iterator<Item = Peer> {
+        self.waiters.values().flatten().cloned()
+    }
+
+    /// Whether no request waits for the log.
+    pub(in crate::master) fn is_idle(&self) -> bool {
+        self.waiters.is_empty()
+    }
+
+    pub(in crate::master) fn on_upload_begun(&mut self, upload: UploadId, now: Time) {
+        self.uploads.insert(upload, now);
+    }
+
+    pub(in crate::master) fn on_upload_gone(&mut self, upload: UploadId) {
+        self.uploads.remove(&upload);
+    }
+
+    /// Restarts the expiry timer of a pack.
+    pub(in crate::master) fn touch_pack(&mut self, pack: FileId, now: Time) {
+        self.packs.insert(pack, now);
+    }
+
+    pub(in crate::master) fn on_pack_gone(&mut self, pack: FileId) {
+        self.packs.remove(&pack);
+    }
+
+    /// When each upload was last used.
+    pub(in crate::master) fn uploads(&self) -> &BTreeMap<UploadId, Time> {
+        &self.uploads
+    }
+
+    /// When each pack was last used.
+    pub(in crate::master) fn packs(&self) -> &BTreeMap<FileId, Time> {
+        &self.packs
+    }
+
+    /// Whether a change may go on: not one that was done already, is under way, or finds the queue full.
+    pub(super) fn admit_change(
+        &mut self,
+        cx: &Context,
+        raft: &Group,
+        from: &Peer,
+        asked: (ClientId, RequestId),
+        identity: &Identity,
+        body: &MasterRequest,
+        out: &mut Outbox,
+    ) -> bool {
+        // The chunk table has the answer to these (chunk protocol, rules 8 and 17): no retry is too old.
+        if !body.rules().repeatable
+            && let Some(outcome) = self.outcome_of(cx, asked)
+        {
+            reached!("requests.recalled");
+            let outcome = match body {
+                MasterRequest::DeleteFiles { files } => deletes::of_all_deleted(cx, identity, files, outcome),
+                _ => outcome,
+            };
+            out.reply(from.clone(), asked.1, outcome);
+            return false;
+        }
+        if let Some(peers) = self.waiters.get_mut(&asked) {
+            reached!("requests.retried_under_way");
+            if !peers.contains(from) {
+                peers.push(from.clone());
+            }
+            return false;
+        }
+        let why = if cx.log.is_full() {
+            NO_SPACE.into()
+        } else if raft.backlog() >= MAX_BACKLOG {
+            format!("{MAX_BACKLOG} changes wait for the log")
+        } else {
+            return true;
+        };
+        out.reply(from.clone(), asked.1, Err(MasterError::Busy(why)));
+        false
+    }
+
+    /// What became of a request that was carried out or refused before.
+    fn outcome_of(&self, cx: &Context, asked: (ClientId, RequestId)) -> Option<Outcome> {
+        let logged = cx.catalog.outcome_of(asked.0, asked.1);
+        let refused = self.refused.outcome_of(asked.0, asked.1);
+        if refused.is_some() {
+            reached!("requests.refusal_recalled");
+        }
+        match (&logged, &refused) {
+            // Each table may have forgotten what the other one knows.
+            (Some(Err(MasterError::Unavailable(_))), Some(_)) | (None, _) => refused,
+            _ => logged,
+        }
+    }
+
+    /// An upload or pack that is named lives on.
+    pub(super) fn touch_upload(&mut self, cx: &Context, identity: &Identity, body: &MasterRequest) {
+        let Rules { pack, upload, .. } = body.rules();
+        if let Some(seen) = pack.and_then(|pack| self.packs.get_mut(&pack)) {
+            *seen = cx.now;
+        }
+        let Some(upload) = upload else { return };
+        let is_anothers = cx.access.has_members() && cx.catalog.writable_upload(identity, upload).is_err();
+        if let Some(seen) = self.uploads.get_mut(&upload).filter(|_| !is_anothers) {
+            *seen = cx.now;
+        }
+    }
+
+    /// Gives up uploads whose clients fell silent.
+    pub(super) fn expire_uploads(&mut self, cx: &Context, out: &mut Outbox) {
+        let expiry = ms(cx.config.upload_expiry_ms);
+        let silent: Vec<UploadId> = self
+            .uploads
+            .iter()
+            .filter(|(_, seen)| cx.now >= **seen + expiry)
+            .map(|(upload, _)| *upload)
+            .take(cx.config.step_budget as usize)
+            .collect();
+        for upload in silent {
+            reached!("requests.upload_expired");
+            self.uploads.insert(upload, cx.now);
+            out.propose(Change::ExpireUpload { upload });
+        }
+        // Clients end packs that they don't use long before.
+        let silence = expiry.min(PACK_SILENCE);
+        let packs = self
+            .packs
+            .iter()
+            .filter(|(pack, seen)| cx.now >= **seen + silence && !cx.catalog.is_holder(**pack));
+        for pack in packs.map(|(pack, _)| *pack).collect::<Vec<_>>() {
+            reached!("requests.pack_expired");
+            self.packs.insert(pack, cx.now);
+            let identity = as_root();
+            out.propose(Change::EndPack { identity, pack });
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! Checks on the data that a request builds on: chunks that must be sealed first, and chunks that were lost from memory.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use crate::error::MasterError;
+use crate::id::{ChunkId, ChunkVersion};
+use crate::master::catalog::OpenChunk;
+use crate::master::cluster::Cluster;
+use crate::master::cluster::replicas::lost;
+use crate::master::context::Context;
+use crate::message::{Edit, Identity, MasterRequest};
+use crate::requests::Source;
+
+/// The chunk that has to be sealed before an upload can become a file.
+pub(in crate::master) fn last_open(
+    cx: &Context,
+    identity: &Identity,
+    body: &MasterRequest,
+) -> Option<(ChunkId, ChunkVersion, OpenChunk)> {
+    let MasterRequest::CompleteUpload { upload, .. } = body else { return None };
+    let chunks = &cx.catalog.writable_upload(identity, *upload).ok()?.chunks;
+    chunks.iter().find_map(|chunk| {
+        let entry = cx.catalog.chunk(*chunk)?;
+        Some((*chunk, entry.version, entry.open()?.clone()))
+    })
+}
+
+/// How long the last chunk of an upload is, if the others are sealed and the writer is right.
+pub(in crate::master) fn rest_of_upload(cx: &Context, body: &MasterRequest, last: ChunkId) -> Option<u64> {
+    let MasterRequest::CompleteUpload { upload, length } = body else { return None };
+    let others = cx.catalog.upload(*upload)?.chunks.iter().filter(|chunk| **chunk != last);
+    let lengths: Option<Vec<u64>> = others.map(|chunk| Some(cx.catalog.sealed(*chunk)?.length)).collect();
+    length.checked_sub(lengths?.iter().sum())
+}
+
+/// The open tail of a file that is to be copied.
+pub(in crate::master) fn growing_source(
+    cx: &Context,
+    identity: &Identity,
+    body: &MasterRequest,
+    before: ChunkId,
+) -> Option<ChunkId> {
+    let tail = |file| cx.catalog.tail(file).map(|(chunk, ..)| chunk).filter(|chunk| *chunk < before);
+    match body.rules().source {
+        // The end of a file to which somebody appends is not known.
+        Source::Edits(edits) => {
+            let files = edits.iter().filter_map(Edit::file);
+            let mut may_write =
+                files.filter(|file| !cx.access.is_closed() || cx.catalog.may_seal(identity, *file).is_ok());
+            may_write.find_map(tail)
+        }
+        Source::Files(sources) => {
+            // Who may not read a file is about to be refused, and has no seal of it.
+            let may_read =
+                |path: &&String| !cx.access.is_closed() || cx.catalog.plan(identity, path, 0, 0, 1).is_ok();
+            sources.iter().filter(may_read).find_map(|source| tail(cx.catalog.file_at(source)?))
+        }
+        Source::Upload(_) | Source::Nothing => None,
+    }
+}
+
+/// Refuses what needs bytes that were in memory alone, and are gone with it.
+pub(in crate::master) fn check_in_memory(
+    cx: &Context,
+    cluster: &Cluster,
+    body: &MasterRequest,
+) -> Result<(), MasterError> {
+    if !cx.catalog.has_classes() {
+        return Ok(());
+    }
+    let files = match body.rules().source {
+        Source::Upload(upload) => {
+            let mut chunks = cx.catalog.upload(upload).into_iter().flat_map(|upload| &upload.chunks);
+            let is_lost = chunks.any(|chunk| cluster.is_lost_scratch(cx, *chunk));
+            return if is_lost { Err(lost("what was written first")) } else { Ok(()) };
+        }
+        Source::Files(files) => files,
+        Source::Edits(_) | Source::Nothing => return Ok(()),
+    };
+    for path in files {
+        let file = cx.catalog.file_at(path);
+        if file.is_some_and(|file| cx.catalog.has_chunk(file, |chunk| cluster.is_lost_scratch(cx, chunk))) {
+            return Err(lost(path));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,251 @@
+//! Requests the votes of a chunk's replicas, records them, and derives the decision that they allow.
+
+use alloc::vec::Vec;
+
+use super::backup::was_moved_on;
+use super::ballot::{Ballot, Decision, Patience, decide};
+use super::{ABSENT, REPEAT, SealTask, Seals};
+use crate::id::{ChunkId, ChunkVersion, Incarnation, ServerId};
+use crate::master::cluster::{Cluster, placement};
+use crate::master::context::Context;
+use crate::master::context::outbox::Outbox;
+use crate::master::tails::OpenTails;
+use crate::message::{Member, StorageClass, ToServer, Vote, WriterMark};
+use crate::reached;
+use crate::time::Time;
+
+impl Seals {
+    pub(in crate::master) fn on_vote(
+        &mut self,
+        cx: &Context,
+        cluster: &mut Cluster,
+        tails: &OpenTails,
+        (server, incarnation): (ServerId, Incarnation),
+        (chunk, version): (ChunkId, ChunkVersion),
+        (vote, marks): (Vote, Vec<WriterMark>),
+        out: &mut Outbox,
+    ) {
+        let Some(task) = self.tasks.get_mut(&chunk).filter(|task| task.version == version) else {
+            return;
+        };
+        let Some(i) = task.grant.members.iter().position(|m| m.server == server) else { return };
+        let granted = task.grant.members[i].incarnation();
+        let stands = granted.stands(task.grant.durability, incarnation);
+        if stands && vote == Vote::OtherIncarnation && task.votes[i] == Some(ABSENT) {
+            // It voted for a chunk that it had not, registered anew, and has forgotten the vote with its journal.
+            reached!("seal.vote_forgotten");
+            task.votes[i] = None;
+            task.forget_asked(server);
+            return self.advance_seal(cx, cluster, tails, chunk, out);
+        }
+        if stands && vote == Vote::OtherIncarnation && i >= task.members {
+            // A master before this one had called it, and named another of its volumes.
+            let volumes = cluster.servers.by_id(server).map_or(&[][..], |server| &server.volumes);
+            let had = volumes.iter().position(|v| v.volume == task.grant.members[i].volume);
+            if let Some(next) = volumes.iter().cycle().nth(had.map_or(0, |had| had + 1)) {
+                reached!("seal.stand_in_elsewhere");
+                task.grant.members[i].volume = next.volume;
+            }
+            return;
+        }
+        let ballot = match vote {
+            Vote::Prefix { length, .. } if length > task.grant.capacity => {
+                reached!("seal.vote_too_long");
+                Ballot::Void
+            }
+            Vote::Prefix { length, crc } if stands => Ballot::Prefix { length, crc },
+            Vote::Absent if stands => ABSENT,
+            Vote::Prefix { .. } | Vote::Absent | Vote::OtherIncarnation => {
+                reached!("seal.other_incarnation");
+                Ballot::Void
+            }
+            Vote::Damaged => {
+                reached!("seal.damaged_vote");
+                Ballot::Void
+            }
+            Vote::Superseded { .. } => {
+                reached!("seal.superseded_vote");
+                Ballot::Void
+            }
+        };
+        // A later answer never takes back a longer prefix that is already promised.
+        let shrinks = match (task.votes[i], ballot) {
+            (Some(Ballot::Prefix { length: had, .. }), Ballot::Prefix { length, .. }) => length < had,
+            _ => false,
+        };
+        if let Ballot::Prefix { length, .. } = ballot {
+            // A member that was completed has them from here.
+            task.marks.entry(length).or_insert(marks);
+        }
+        if shrinks {
+            reached!("seal.vote_shrinks");
+        } else {
+            task.votes[i] = Some(ballot);
+        }
+        self.advance_seal(cx, cluster, tails, chunk, out);
+    }
+
+    /// What a server voted for is damaged now: nobody could take the rest from it.
+    pub(in crate::master) fn take_vote_back(&mut self, server: ServerId, chunk: ChunkId) {
+        let Some(task) = self.tasks.get_mut(&chunk).filter(|task| task.proposed.is_none()) else {
+            return;
+        };
+        for (vote, member) in task.votes.iter_mut().zip(&task.grant.members) {
+            if member.server == server && matches!(vote, Some(Ballot::Prefix { .. })) {
+                reached!("seal.voter_damaged");
+                *vote = Some(Ballot::Void);
+                task.wake = Time::ZERO;
+            }
+        }
+    }
+
+    /// Asks a server that was not granted the chunk to hold what only one member has that is left: a seal that one disk can undo
+    /// would lose what others still have.
+    pub(super) fn call_stand_in(
+        &mut self,
+        cx: &Context,
+        cluster: &mut Cluster,
+        chunk: ChunkId,
+        length: u64,
+        out: &mut Outbox,
+    ) {
+        let Some(task) = self.tasks.get(&chunk) else { return };
+        let known: Vec<ServerId> = task.grant.members.iter().map(|member| member.server).collect();
+        let class = cx.catalog.chunk(chunk).map_or(StorageClass::Standard, |entry| entry.class);
+        let candidates = cluster.candidates(cx, length, class, &known, |id| !known.contains(&id));
+        let racks = cluster.racks_of(known.iter().copied());
+        let chosen = placement::choose(&candidates, 1, &racks, &mut cluster.rng);
+        let Some(member) = chosen.first().and_then(|candidate| cluster.member(candidate)) else { return };
+        reached!("seal.stand_in");
+        let Some(task) = self.tasks.get_mut(&chunk) else { return };
+        task.grant.members.push(member);
+        task.votes.push(None);
+        // What was asked is numbered by how many there are.
+        task.asked.clear();
+        let ballots = alloc::vec![Ballot::Void; task.votes.len() - 1];
+        self.ask_for_votes(cx, cluster, chunk, &[&ballots[..], &[Ballot::Waiting]].concat(), out);
+    }
+
+    pub(super) fn ask_for_votes(
+        &mut self,
+        cx: &Context,
+        cluster: &Cluster,
+        chunk: ChunkId,
+        ballots: &[Ballot],
+        out: &mut Outbox,
+    ) {
+        let Some(task) = self.tasks.get_mut(&chunk) else { return };
+        for (i, member) in task.grant.members.iter().enumerate() {
+            let due = task.asked.get(&i).is_none_or(|at| cx.now >= *at + REPEAT);
+            if ballots[i] != Ballot::Waiting || !due {
+                continue;
+            }
+            let Some(peer) = cluster.servers.peer(member.server) else { continue };
+            task.asked.insert(i, cx.now);
+            let fence = ToServer::Fence {
+                chunk,
+                version: task.version,
+                incarnation: member.incarnation(),
+                durability: task.grant.durability,
+                awaits: task.awaits.unwrap_or(0),
+            };
+            out.send(peer, fence);
+        }
+    }
+
+    pub(super) fn ask_to_complete(
+        &mut self,
+        cx: &Context,
+        cluster: &Cluster,
+        chunk: ChunkId,
+        (length, crc): (u64, u32),
+        holders: &[usize],
+        short: &[usize],
+        out: &mut Outbox,
+    ) {
+        let Some(task) = self.tasks.get(&chunk) else { return };
+        let holder = |&i: &usize| {
+            let id = task.grant.members[i].server;
+            let server = cluster.servers.by_id(id).filter(|server| server.is_usable())?;
+            Some((id, server.address.clone()))
+        };
+        let (servers, sources): (Vec<_>, Vec<_>) = holders.iter().filter_map(holder).unzip();
+        let tokens = cx.access.read_tokens((chunk, task.version), servers.into_iter());
+        let Some(task) = self.tasks.get_mut(&chunk) else { return };
+        let members = &task.grant.members;
+        for &i in short {
+            // Voters are numbered apart from those asked to vote, so that the order follows the vote at once.
+            let key = members.len() + i;
+            let due = task.asked.get(&key).is_none_or(|at| cx.now >= *at + REPEAT);
+            let Some(peer) = cluster.servers.peer(members[i].server).filter(|_| due && !sources.is_empty())
+            else {
+                continue;
+            };
+            task.asked.insert(key, cx.now);
+            let complete = ToServer::Complete {
+                chunk,
+                version: task.version,
+                incarnation: members[i].incarnation(),
+                length,
+                crc,
+                sources: sources.clone(),
+                tokens: tokens.clone(),
+                marks: task.marks.get(&length).cloned().unwrap_or_default(),
+            };
+            out.send(peer, complete);
+        }
+    }
+}
+
+/// What is known of each member now.
+pub(super) fn ballots(cx: &Context, cluster: &Cluster, chunk: ChunkId, task: &SealTask) -> Vec<Ballot> {
+    let was_moved = was_moved_on(cx, chunk);
+    let ballot = |(member, vote): (&Member, &Option<Ballot>)| {
+        if let Some(ballot) = vote {
+            return if was_moved && *ballot == ABSENT { Ballot::Void } else { *ballot };
+        }
+        match cluster.servers.by_id(member.server) {
+            Some(server) if !server.is_usable() => Ballot::Away,
+            Some(server) if server.stands(member, task.grant.durability) => Ballot::Waiting,
+            Some(_) => Ballot::Void,
+            None => Ballot::Away,
+        }
+    };
+    task.grant.members.iter().zip(&task.votes).map(ballot).collect()
+}
+
+/// What the votes allow. Dead voters can't take the rest of the longest prefix: then another server has to. Nor can anybody take it from
+/// dead ones: then it is decided without them, as if they had not voted. What was committed is in others, too, or those are too few.
+pub(super) fn decision(
+    cluster: &Cluster,
+    task: &SealTask,
+    ballots: &[Ballot],
+    patience: Patience,
+) -> Decision {
+    let is_dead = |i: &usize| cluster.servers.is_dead(task.grant.members[*i].server);
+    let mut ballots = ballots.to_vec();
+    loop {
+        let decision = decide(&ballots, task.members, task.grant.quorum, patience);
+        let (Decision::Complete { length, .. } | Decision::StandIn { length }) = decision else {
+            return decision;
+        };
+        let holds = |i: &usize| matches!(ballots[*i], Ballot::Prefix { length: its, .. } if its == length);
+        let holders: Vec<usize> = (0..ballots.len()).filter(holds).collect();
+        if holders.iter().all(is_dead) {
+            reached!("seal.holders_lost");
+            holders.into_iter().for_each(|holder| ballots[holder] = Ballot::Away);
+            continue;
+        }
+        return match decision {
+            Decision::Complete { short, .. }
+                if patience == Patience::Over
+                    && !ballots.contains(&Ballot::Waiting)
+                    && short.iter().all(is_dead) =>
+            {
+                reached!("seal.short_voters_lost");
+                Decision::StandIn { length }
+            }
+            decision => decision,
+        };
+    }
+}

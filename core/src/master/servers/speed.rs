@@ -1,0 +1,206 @@
+//! Which chunkservers are much slower than the others: a disk that is dying, a machine that swaps. New chunks and readers go to others first, and
+//! nobody waits for their votes.
+//!
+//! What counts is the comparison: where all are slow, as on a busy machine, none is.
+
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::hash::{Hash, Hasher};
+
+use super::{Server, Servers};
+use crate::config::ms;
+use crate::id::ServerId;
+use crate::machine::Level;
+use crate::master::context::Context;
+use crate::master::context::outbox::Outbox;
+use crate::message::{BEAT, LEAST_SYNC, Pace};
+use crate::reached;
+use crate::time::{Span, Time};
+
+/// Who takes so many times as long as is usual is slow,
+const TIMES: u64 = 10;
+/// if he takes so many thousandths of a heartbeat's time to answer (20 ms), or [`LEAST_SYNC`] for a sync (40 ms).
+const LEAST_ANSWER: u64 = 7;
+/// So many heartbeats in a row are missed by who hardly gets on.
+const MISSED: u64 = 3;
+/// For so many heartbeats he then counts as slow, and each time for twice as long if he was slow shortly before,
+const HEARTBEATS: u64 = 10;
+/// up to so many.
+const MOST_HEARTBEATS: u64 = 1_000;
+
+/// What is known of a chunkserver's speed.
+#[derive(Clone, Debug, Default)]
+pub(in crate::master) struct Tempo {
+    pub(in crate::master) told: Option<Pace>,
+    /// Until when it counts as slow, and for how long that was said.
+    until: Time,
+    lasts: Span,
+    is_slow: bool,
+}
+
+impl Tempo {
+    pub(super) fn is_slow(&self) -> bool {
+        self.is_slow
+    }
+}
+
+impl Hash for Tempo {
+    /// Whoever explores all orders of events knows no speeds.
+    fn hash<H: Hasher>(&self, _: &mut H) {}
+}
+
+impl Servers {
+    /// Whether a chunkserver is much slower than others.
+    pub(in crate::master) fn is_slow(&self, server: ServerId) -> bool {
+        self.by_id(server).is_some_and(Server::is_slow)
+    }
+
+    /// Compares all that can be reached. Returns those that became slow or quick, with what to say of it.
+    fn compare(&mut self, now: Time, heartbeat: Span) -> Vec<(ServerId, bool, String)> {
+        let beat = heartbeat.min(BEAT);
+        let pace = |server: &Server| {
+            let told = server.tempo.told.filter(|_| server.is_usable())?;
+            // Who hardly gets on may not even get to say so.
+            let silent = Some(now.since(server.last_heard)).filter(|silence| silence.0 > beat.0 * MISSED);
+            let answer_us = told.answer_us.max(silent.map_or(0, |silence| silence.0 / 1_000));
+            Some(Pace { answer_us, ..told })
+        };
+        let usual = |of: fn(&Pace) -> u64| {
+            let told = self.iter().filter_map(|(_, server)| pace(server));
+            let mut all: Vec<u64> = told.map(|pace| of(&pace)).filter(|us| *us > 0).collect();
+            all.sort_unstable();
+            // Of two, the quicker one.
+            all.get(all.len().saturating_sub(1) / 2).copied().unwrap_or(0)
+        };
+        let (answer, sync) = (usual(|pace| pace.answer_us), usual(|pace| pace.sync_us));
+        let least = |thousandths: u64| heartbeat.0 / 1_000_000 * thousandths;
+        let mut changed = Vec::new();
+        for (id, server) in &mut self.map {
+            let pace = pace(server).unwrap_or_default();
+            let answers = pace.answer_us >= (answer * TIMES).max(least(LEAST_ANSWER)).max(1);
+            let syncs = pace.sync_us >= (sync * TIMES).max(least(LEAST_SYNC)).max(1);
+            let tempo = &mut server.tempo;
+            let was_slow = tempo.is_slow;
+            if answers || syncs {
+                if !was_slow {
+                    let again = now < tempo.until + tempo.lasts + tempo.lasts;
+                    let twice = if again { tempo.lasts.0.saturating_mul(2) } else { 0 };
+                    tempo.lasts = Span(twice.clamp(heartbeat.0 * HEARTBEATS, heartbeat.0 * MOST_HEARTBEATS));
+                }
+                (tempo.is_slow, tempo.until) = (true, now + tempo.lasts);
+            } else if now >= tempo.until {
+                tempo.is_slow = false;
+            }
+            if tempo.is_slow != was_slow {
+                let what = match answers {
+                    true => format!("{} to answer, others {}", shown(pace.answer_us), shown(answer)),
+                    false => format!("{} for a sync, others {}", shown(pace.sync_us), shown(sync)),
+                };
+                changed.push((*id, tempo.is_slow, what));
+            }
+        }
+        changed
+    }
+
+    /// Finds out who is slow.
+    ///
+    /// Returns whether a chunkserver has become slow.
+    pub(in crate::master) fn compare_servers(&mut self, cx: &Context, out: &mut Outbox) -> bool {
+        let mut any_slow = false;
+        for (server, is_slow, what) in self.compare(cx.now, ms(cx.config.heartbeat_ms)) {
+            let Some(known) = self.by_id(server) else { continue };
+            let name = format!("{server} at {}", known.address);
+            if is_slow {
+                reached!("servers.slow");
+                out.note(Level::Warn, format!("{name} is slow: it takes {what}. Others go first"));
+                any_slow = true;
+            } else {
+                out.note(Level::Info, format!("{name} is as quick as others again"));
+            }
+        }
+        any_slow
+    }
+}
+
+/// A time as people say it.
+fn shown(us: u64) -> String {
+    if us < 10_000 { format!("{}.{} ms", us / 1_000, us % 1_000 / 100) } else { format!("{} ms", us / 1_000) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::master::servers::tests::register;
+
+    const BEAT: Span = Span::from_ms(3_000);
+
+    fn tell(servers: &mut Servers, now: Time, paces: &[(u64, u64)]) {
+        for (n, (answer_ms, sync_ms)) in (1..).zip(paces) {
+            let pace = Pace { answer_us: answer_ms * 1_000, sync_us: sync_ms * 1_000 };
+            let server = servers.map.get_mut(&ServerId(n)).unwrap();
+            (server.tempo.told, server.last_heard) = (Some(pace), now);
+        }
+    }
+
+    #[test]
+    fn one_that_is_much_slower_than_others_stands_out() {
+        type Case = (&'static [(u64, u64)], &'static [u64]);
+        let cases: [Case; 8] = [
+            (&[(1, 2), (1, 2), (1, 2)], &[]),
+            (&[(1, 2), (100, 2), (1, 2)], &[2]),
+            (&[(1, 2), (1, 2), (1, 200)], &[3]),
+            // A slow disk with nothing to do shows by its answers alone, or not at all.
+            (&[(1, 0), (100, 0), (1, 0)], &[2]),
+            (&[(100, 200), (120, 300), (100, 200)], &[]),
+            (&[(1, 2), (100, 200)], &[2]),
+            (&[(100, 200)], &[]),
+            // Ten times as slow as next to nothing is still quick.
+            (&[(0, 0), (0, 0), (15, 30)], &[]),
+        ];
+        for (paces, slow) in cases {
+            let mut servers = Servers::default();
+            for n in 1..=paces.len() as u64 {
+                register(&mut servers, 0, n, &format!("a:{n}"));
+            }
+            tell(&mut servers, Time(1), paces);
+            servers.compare(Time(1), BEAT);
+            let found: Vec<u64> =
+                (1..=paces.len() as u64).filter(|n| servers.is_slow(ServerId(*n))).collect();
+            assert_eq!(found, slow, "{paces:?}");
+        }
+    }
+
+    #[test]
+    fn who_is_silent_for_several_heartbeats_is_slow() {
+        let mut servers = Servers::default();
+        (1..=3).for_each(|n| register(&mut servers, 0, n, &format!("a:{n}")));
+        tell(&mut servers, Time(1), &[(1, 2), (1, 2), (1, 2)]);
+        let later = Time(1) + Span::from_ms(3_500);
+        for n in [1, 3] {
+            servers.map.get_mut(&ServerId(n)).unwrap().last_heard = later;
+        }
+        servers.compare(later, BEAT);
+        let found: Vec<u64> = (1..=3).filter(|n| servers.is_slow(ServerId(*n))).collect();
+        assert_eq!(found, [2]);
+    }
+
+    #[test]
+    fn who_is_slow_again_and_again_counts_as_slow_for_longer() {
+        let mut servers = Servers::default();
+        (1..=3).for_each(|n| register(&mut servers, 0, n, &format!("a:{n}")));
+        let (mut now, mut lasted) = (Time::ZERO, Vec::new());
+        for _ in 0..3 {
+            tell(&mut servers, now, &[(1, 2), (100, 2), (1, 2)]);
+            assert_eq!(servers.compare(now, BEAT).len(), 1);
+            let began = now;
+            while servers.is_slow(ServerId(2)) {
+                now = now + BEAT;
+                tell(&mut servers, now, &[(1, 2), (1, 2), (1, 2)]);
+                servers.compare(now, BEAT);
+            }
+            lasted.push(now.since(began).as_ms() / 1_000);
+        }
+        assert_eq!(lasted, [30, 60, 120]);
+    }
+}

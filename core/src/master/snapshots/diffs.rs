@@ -1,0 +1,131 @@
+//! Comparisons of snapshots that clients read page by page. Each request has one go on for a step, so nothing is done for who has left.
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use crate::error::MasterError;
+use crate::master::catalog::Diff;
+use crate::master::context::{Context, MAX_PAGE};
+use crate::message::{DiffPlace, Difference, Identity, MasterReply};
+use crate::time::{Span, Time};
+
+/// A step goes through so many entries for each that a background step looks at.
+const ENTRIES: usize = 16;
+const LEAST_ENTRIES: usize = 1_000;
+/// Comparisons that are remembered, and the differences of all of them.
+const MOST: usize = 32;
+const MOST_LINES: usize = 4_000_000;
+/// Bytes of paths in one page.
+const PAGE_BYTES: usize = 512 * 1024;
+/// One of which nobody has asked for more is forgotten after so long: a person may be reading the first lines.
+const FORGOTTEN: Span = Span::from_ms(600_000);
+/// And after so long if its place is needed, or all of it was told.
+const IDLE: Span = Span::from_ms(20_000);
+
+#[derive(Clone, Debug, Hash)]
+struct Reading {
+    /// What may be told depends on who asks.
+    identity: Identity,
+    asked: Time,
+    /// Until it is over.
+    diff: Option<Diff>,
+    lines: Vec<Difference>,
+    /// The last page was sent, and may have been lost.
+    is_told: bool,
+}
+
+/// All that are remembered.
+#[derive(Clone, Debug, Default, Hash)]
+pub(in crate::master) struct Diffs {
+    all: BTreeMap<u64, Reading>,
+    last: u32,
+}
+
+impl Diffs {
+    pub(in crate::master) fn forget(&mut self, now: Time) {
+        self.all.retain(|_, reading| now < reading.asked + if reading.is_told { IDLE } else { FORGOTTEN });
+    }
+
+    fn lines(&self) -> usize {
+        self.all.values().map(|reading| reading.diff.as_ref().map_or(reading.lines.len(), Diff::len)).sum()
+    }
+
+    /// Forgets those that nobody seems to need, if there is too much. Whether there is room then.
+    fn make_room(&mut self, now: Time, most: usize) -> bool {
+        let fits = |diffs: &Diffs| diffs.all.len() <= most && diffs.lines() <= MOST_LINES;
+        if !fits(self) {
+            self.all.retain(|_, reading| !reading.is_told && now < reading.asked + IDLE);
+        }
+        fits(self)
+    }
+
+    /// [`crate::message::MasterRequest::DiffSnapshots`].
+    pub(in crate::master) fn diff_page(
+        &mut self,
+        cx: &Context,
+        identity: &Identity,
+        path: String,
+        (from, to): (&str, Option<&str>),
+        after: Option<DiffPlace>,
+    ) -> Result<MasterReply, MasterError> {
+        let DiffPlace { diff: number, line } = match after {
+            Some(place) => place,
+            None => {
+                let diff = Some(cx.catalog.diff(identity, &path, from, to)?);
+                if !self.make_room(cx.now, MOST - 1) {
+                    return Err(MasterError::Busy("too many compare snapshots at once".into()));
+                }
+                // No other leader gives out the same number.
+                self.last = self.last.wrapping_add(1);
+                let number = u64::from(cx.catalog.epoch()) << 32 | u64::from(self.last);
+                let reading = Reading {
+                    identity: identity.clone(),
+                    asked: cx.now,
+                    diff,
+                    lines: Vec::new(),
+                    is_told: false,
+                };
+                self.all.insert(number, reading);
+                DiffPlace { diff: number, line: 0 }
+            }
+        };
+        let is_own = self.all.get(&number).is_some_and(|reading| reading.identity == *identity);
+        let Some(mut reading) = is_own.then(|| self.all.remove(&number)).flatten() else {
+            return Err(MasterError::Changed(format!(
+                "the comparison of {path}, which the master has forgotten"
+            )));
+        };
+        let budget = (cx.config.step_budget as usize).saturating_mul(ENTRIES).max(LEAST_ENTRIES);
+        if let Some(mut diff) = reading.diff.take() {
+            match diff.step(budget)? {
+                true => reading.lines = diff.finish(),
+                false => reading.diff = Some(diff),
+            }
+        }
+        let (first, mut bytes) = (usize::try_from(line).unwrap_or(usize::MAX), 0);
+        let fits = |told: &&Difference| {
+            bytes += told.path.len() + told.from.as_ref().map_or(0, String::len);
+            bytes <= PAGE_BYTES
+        };
+        let rest = reading.lines.get(first..).unwrap_or_default();
+        let differences: Vec<Difference> =
+            rest.iter().take(MAX_PAGE as usize).take_while(fits).cloned().collect();
+        (reading.asked, reading.is_told) =
+            (cx.now, reading.diff.is_none() && differences.len() == rest.len());
+        let next =
+            (!reading.is_told).then(|| DiffPlace { diff: number, line: line + differences.len() as u64 });
+        // Who has missed the only page asks from the beginning again.
+        if after.is_some() || next.is_some() {
+            self.all.insert(number, reading);
+        }
+        if next.is_some() && !self.make_room(cx.now, MOST) {
+            self.all.remove(&number);
+            return Err(MasterError::InvalidArgument(format!(
+                "the master holds no more than {MOST_LINES} differences; compare snapshots of {path} that are closer to each other"
+            )));
+        }
+        Ok(MasterReply::Differences { differences, next })
+    }
+}

@@ -1,0 +1,87 @@
+//! Room for new chunks in a full cluster: when a write would be refused for lack of space, what was deleted gives way. First
+//! goes what waits in quarantines, then what nobody can restore, then the trash, the oldest first, no more of it than is needed, and
+//! in the end the oldest snapshot that a schedule made.
+
+use alloc::format;
+
+use crate::config::ms;
+use crate::machine::Level;
+use crate::master::catalog::as_root;
+use crate::master::cluster::Cluster;
+use crate::master::cluster::room::Wanted;
+use crate::master::command::{Change, MAX_PURGED};
+use crate::master::context::Context;
+use crate::master::context::outbox::Outbox;
+use crate::master::deletion::ReplicaDeletion;
+use crate::master::gc::GarbageCollector;
+use crate::master::stripes::Stripes;
+use crate::time::{Span, Time, UnixMs};
+
+/// In a full cluster a deleted file that somebody may have open elsewhere is kept for so long.
+const ELSEWHERE: Span = Span::from_ms(15_000);
+
+/// Frees space for writers, one measure at a time.
+#[derive(Clone, Debug, Default, Hash)]
+pub(in crate::master) struct SpaceReclaimer {
+    /// What was done last shows in heartbeats from this time on.
+    next: Time,
+}
+
+impl SpaceReclaimer {
+    /// One step, if room is wanted.
+    pub(super) fn make_room(
+        &mut self,
+        cx: &Context,
+        cluster: &mut Cluster,
+        stripes: &Stripes,
+        deletion: &mut ReplicaDeletion,
+        gc: &GarbageCollector,
+        out: &mut Outbox,
+    ) {
+        let Some(Wanted { bytes, replicas, refused, .. }) = cluster.unmet_demand(cx) else { return };
+        if cx.now < self.next || deletion.is_freeing() || cx.log.is_full() {
+            return;
+        }
+        self.next = cx.now + ms(cx.config.heartbeat_ms * 2);
+        if cluster.empty_quarantines(out)
+            || !refused
+            || stripes.may_free_dead_members(cx, bytes.saturating_mul(replicas.into()))
+        {
+            return;
+        }
+        let until = UnixMs(cx.wall.at(cx.now).0.saturating_sub(ELSEWHERE.as_ms()));
+        let open = cx.catalog.open_elsewhere(until, MAX_PURGED);
+        if cx.wall.is_settled() && !open.is_empty() {
+            return open.into_iter().for_each(|entry| deletion.reclaim(cx, entry, out));
+        }
+        let entries = cx.catalog.oldest_trash(bytes.saturating_mul(replicas.into()), MAX_PURGED);
+        if entries.is_empty() {
+            give_up_snapshot(cx, gc, out);
+            return;
+        }
+        let text = format!(
+            "the chunkservers are full: {} of the oldest entries of the trash are given up, so that writing goes on",
+            entries.len()
+        );
+        out.note(Level::Warn, text);
+        let identity = as_root();
+        out.propose(Change::PurgeTrash { identity, entries });
+    }
+}
+
+/// In a full cluster, gives up the oldest snapshot that a schedule made. Whether there was one.
+fn give_up_snapshot(cx: &Context, gc: &GarbageCollector, out: &mut Outbox) -> bool {
+    if !cx.config.snapshots_yield || gc.is_under_way() {
+        // What the last one has freed shows after that.
+        return false;
+    }
+    let Some(change) = cx.catalog.oldest_scheduled() else { return false };
+    if let Change::DropSnapshot { path, name, .. } = &change {
+        let text = format!(
+            "the chunkservers are full: snapshot {name} of {path} is given up, the oldest that was made by itself, so that writing goes on"
+        );
+        out.note(Level::Warn, text);
+    }
+    out.propose(change);
+    true
+}

@@ -1,0 +1,88 @@
+//! How much is left of each kind of work in the background, and how fast it has gone lately.
+
+use alloc::vec::Vec;
+
+use super::Report;
+use crate::message::{Backlog, Chore};
+use crate::time::{Span, Time};
+
+/// A rate is of at least so long, once there has been work for that time, and of at most twice as long.
+const WINDOW: Span = Span::from_ms(30_000);
+const MINUTE_MS: u64 = 60_000;
+
+/// How much of one kind was done by two moments, since there has been something to do.
+#[derive(Clone, Copy, Debug, Default, Hash)]
+struct Meter(Option<[(Time, u64); 2]>);
+
+impl Meter {
+    fn read(&mut self, now: Time, left: u64, done: u64) {
+        self.0 = match self.0 {
+            Some([_, newer]) if left > 0 && now >= newer.0 + WINDOW => Some([newer, (now, done)]),
+            Some(both) if left > 0 => Some(both),
+            _ => Some([(now, done); 2]),
+        };
+    }
+
+    fn per_minute(self, now: Time, done: u64) -> u64 {
+        let Some([(since, before), _]) = self.0 else { return 0 };
+        done.saturating_sub(before)
+            .saturating_mul(MINUTE_MS)
+            .checked_div(now.since(since).as_ms())
+            .unwrap_or(0)
+    }
+}
+
+/// One meter for each kind of background work.
+#[derive(Clone, Debug, Default, Hash)]
+pub(in crate::master) struct Meters([Meter; 4]);
+
+impl Meters {
+    /// Notes how far everything is.
+    pub(in crate::master) fn measure(&mut self, now: Time, chores: [(Chore, u64, u64); 4]) {
+        for (meter, (_, left, done)) in self.0.iter_mut().zip(chores) {
+            meter.read(now, left, done);
+        }
+    }
+}
+
+impl Report<'_> {
+    /// Each kind with what is left of it, and what was done so far.
+    pub(in crate::master) fn chores(&self) -> [(Chore, u64, u64); 4] {
+        let (to_clean, cleaned) = self.gc.cleaning();
+        [
+            (Chore::Repairs, self.cluster.locations.index().to_copy(), self.repair.done()),
+            (Chore::Drops, self.deletion.queued(), self.deletion.dropped()),
+            (Chore::Cleaning, to_clean, cleaned),
+            (Chore::Balance, self.balancer.to_move(self.cluster, self.repair).1, self.repair.moved_bytes()),
+        ]
+    }
+
+    /// What operators are told.
+    pub(super) fn left_to_do(&self) -> Vec<Backlog> {
+        let all = self.meters.0.iter().zip(self.chores()).filter(|(_, (_, left, _))| *left > 0);
+        all.map(|(meter, (chore, left, done))| Backlog {
+            chore,
+            left,
+            per_minute: meter.per_minute(self.cx.now, done),
+        })
+        .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rate_is_of_the_last_minute_in_which_there_was_work() {
+        let at = |seconds: u64| Time::ZERO + Span::from_ms(seconds * 1_000);
+        let mut meter = Meter::default();
+        (0..=100).for_each(|second| meter.read(at(second), 0, 7));
+        (101..=110).for_each(|second| meter.read(at(second), 5, 7 + (second - 100) * 2));
+        assert_eq!(meter.per_minute(at(110), 27), 120, "the time without work does not count");
+        (111..=200).for_each(|second| meter.read(at(second), 5, 27));
+        assert_eq!(meter.per_minute(at(200), 27), 0, "it is stuck");
+        let backlog = |per_minute| Backlog { chore: Chore::Drops, left: 5, per_minute }.seconds();
+        assert_eq!((backlog(120), backlog(0)), (Some(3), None));
+    }
+}

@@ -1,0 +1,142 @@
+//! Lists the chunks that are missing, under-replicated or over-replicated, and replicas that the log does not know.
+
+use alloc::vec::Vec;
+
+use super::Report;
+use crate::config::ms;
+use crate::id::{ChunkId, FileId};
+use crate::master::catalog::{Chunk, OpenChunk, Owner};
+use crate::master::locations::Replica;
+use crate::master::stripes::shards;
+use crate::message::{Finding, GroupProblem, Keeping, MasterReply, Member, Problem, ReplicaReport, Stray};
+
+/// Chunks looked at in one page of findings, each of which may need the path of its file: others wait meanwhile.
+pub(super) const MAX_FSCK: u32 = 500;
+/// Once all chunks were looked at, files are. A page of them is asked for with their number and this: no chunk has such a one.
+const OF_FILES: u64 = 1 << 63;
+
+impl Report<'_> {
+    pub(in crate::master) fn fsck(&self, after: Option<ChunkId>, limit: u32) -> MasterReply {
+        let limit = limit.clamp(1, MAX_FSCK) as usize;
+        let mut findings = Vec::new();
+        let first = after.and_then(|after| after.0.checked_sub(OF_FILES));
+        if first.is_none() {
+            let chunks: Vec<ChunkId> =
+                self.cx.catalog.chunks_after(after).take(limit).map(|(id, _)| id).collect();
+            findings.extend(chunks.iter().filter_map(|chunk| self.finding(*chunk)));
+            if chunks.len() == limit {
+                return MasterReply::Findings { findings, next: chunks.last().copied() };
+            }
+        }
+        let left = limit.saturating_sub(findings.len()).max(1);
+        let (files, next) = self
+            .cx
+            .catalog
+            .cut_files(FileId(first.unwrap_or(0)), left, |chunk, entry| self.is_there(chunk, entry));
+        findings.extend(files.into_iter().filter_map(|(file, chunk)| {
+            let (path, Keeping { replicas: goal, class }) =
+                (self.cx.catalog.path_of(file), self.cx.catalog.chunk(chunk)?.keeping());
+            Some(Finding {
+                chunk,
+                path,
+                problem: Problem::Missing,
+                good: 0,
+                goal,
+                class: Some(class.while_young()),
+                lacks_racks: 0,
+                in_group: None,
+                corrupt: self.cluster.corrupt_replicas(self.cx, chunk) > 0,
+                tolerance: None,
+            })
+        }));
+        MasterReply::Findings { findings, next: next.map(|file| ChunkId(OF_FILES + file.0)) }
+    }
+
+    /// Replicas of chunks whose ids this log did not give out.
+    pub(in crate::master) fn strays(&self, after: Option<ChunkId>, limit: u32) -> MasterReply {
+        let limit = limit.clamp(1, MAX_FSCK) as usize;
+        let chunks: Vec<ChunkId> = self.cluster.locations.chunks_after(after).take(limit).collect();
+        let next = if chunks.len() == limit { chunks.last().copied() } else { None };
+        let stray = |(_, replica): &(_, Replica)| {
+            let ReplicaReport { chunk, volume, length, .. } = replica.report;
+            Stray { chunk, server: replica.server, volume, length }
+        };
+        let unknown = chunks.into_iter().filter(|chunk| !self.cx.catalog.gave_out(*chunk));
+        let strays = unknown.flat_map(|chunk| {
+            self.cluster.locations.replicas(chunk, None).iter().map(stray).collect::<Vec<Stray>>()
+        });
+        MasterReply::Strays { strays: strays.collect(), next }
+    }
+
+    /// Whether so many members of an open chunk have lost what they promised that nobody can tell what was committed: under `async` after a
+    /// power cut of all of them, or when their disks are gone.
+    pub(super) fn is_lost(&self, open: &OpenChunk) -> bool {
+        let has_lost = |member: &&Member| {
+            let server = self.cluster.servers.by_id(member.server).filter(|server| server.is_usable());
+            server.is_some_and(|server| !server.stands(member, open.durability))
+        };
+        open.members.iter().filter(has_lost).count() >= usize::from(open.quorum)
+    }
+
+    /// Whether anybody who is there has a chunk.
+    fn is_there(&self, chunk: ChunkId, entry: &Chunk) -> bool {
+        match entry.open() {
+            Some(open) => {
+                !self.is_lost(open) && !self.seals.awaits_replica_of_backup(self.cx, self.cluster, chunk)
+            }
+            None => {
+                let expected = self.cx.expected(chunk);
+                self.cluster.locations.good(chunk, expected) > 0
+                    || self.cluster.locations.is_readable(chunk, expected)
+                    || entry.group.is_some() && shards::is_spared(self.cx, self.cluster, chunk)
+            }
+        }
+    }
+
+    fn finding(&self, chunk: ChunkId) -> Option<Finding> {
+        let entry = self.cx.catalog.chunk(chunk)?;
+        let expected = self.cx.expected(chunk);
+        let (mut good, goal) = (self.cluster.locations.good(chunk, expected), entry.replicas());
+        let mut lacks_racks = 0;
+        let (in_group, crowds_rack) = match entry.group {
+            Some((group, _)) if self.cluster.locations.is_readable(chunk, expected) => {
+                self.stripes.member_problem(self.cx, self.cluster, self.repair, group, chunk)
+            }
+            Some(_) => (shards::is_spared(self.cx, self.cluster, chunk).then_some(GroupProblem::Lost), false),
+            None => (None, false),
+        };
+        let problem = match entry.open() {
+            Some(open) => match entry.owner {
+                Owner::Upload(upload) => {
+                    let silent = ms(self.cx.config.upload_expiry_ms / 2);
+                    let seen = self.clients.uploads().get(&upload);
+                    seen.is_none_or(|seen| self.cx.now >= *seen + silent).then_some(Problem::Unsettled)?
+                }
+                Owner::File(_) if !self.is_there(chunk, &entry) => {
+                    good = 0;
+                    Problem::Missing
+                }
+                // Whoever is lost is replaced with the next seal.
+                Owner::File(_) => {
+                    let live =
+                        |m: &&Member| self.cluster.servers.by_id(m.server).is_some_and(|server| server.live);
+                    good = open.members.iter().filter(live).count() as u8;
+                    (good < goal).then_some(Problem::UnderReplicated)?
+                }
+            },
+            None if !self.is_there(chunk, &entry) => Problem::Missing,
+            None if good < goal || in_group.is_some() => Problem::UnderReplicated,
+            None if self.cluster.locations.index().is_crowded(chunk) => Problem::OverReplicated,
+            None => {
+                lacks_racks = self.cluster.lacks_racks(self.cx, chunk).max(crowds_rack.into());
+                (lacks_racks > 0).then_some(Problem::UnderReplicated)?
+            }
+        };
+        // Earlier releases know no class `cold`.
+        let (path, class) = (self.cx.catalog.chunk_path(chunk), Some(entry.class.while_young()));
+        let corrupt = self.cluster.corrupt_replicas(self.cx, chunk) > 0;
+        let tolerance =
+            entry.group.and_then(|(stripe, _)| self.stripes.stripe_tolerance(self.cx, self.cluster, stripe));
+        Some(Finding { chunk, path, problem, good, goal, class, lacks_racks, in_group, corrupt, tolerance })
+    }
+}

@@ -1,0 +1,185 @@
+//! The master's metrics.
+
+use super::Report;
+use super::risk::put_risk_metrics;
+use crate::message::Medium;
+use crate::stats::{MetricKind, Metrics, put};
+
+/// How many of the figures a master knows that follows another one: they come first.
+const KNOWN_TO_ALL: usize = 17;
+
+impl Report<'_> {
+    pub(in crate::master) fn metrics(&self) -> Metrics {
+        use MetricKind::{Counter, Gauge};
+        let status = self.cluster_status();
+        let log = self.cx.log.stats();
+        let live = status.servers.iter().filter(|s| s.live).count() as u64;
+        let servers = || status.servers.iter().filter(|s| s.live);
+        let slow = servers().filter(|s| s.slow).count() as u64;
+        let total = servers().fold(0_u64, |sum, s| sum.saturating_add(s.total_bytes));
+        let free = servers().fold(0_u64, |sum, s| sum.saturating_add(s.free_bytes));
+        let [ram, ssd, hdd] = [Medium::Ram, Medium::Ssd, Medium::Hdd].map(|medium| {
+            let volumes =
+                servers().flat_map(|s| &s.volumes).filter(|v| v.medium.unwrap_or(Medium::Hdd) == medium);
+            volumes.fold((0_u64, 0_u64), |(total, free), v| {
+                (total.saturating_add(v.total_bytes), free.saturating_add(v.free_bytes))
+            })
+        });
+        let cold = status.cold.clone().unwrap_or_default();
+        let figures = [
+            (Gauge, "cairn_master_uptime_ms", "Milliseconds since the start.", status.uptime_ms),
+            (Counter, "cairn_master_requests_total", "Requests from clients.", self.clients.requests()),
+            (Counter, "cairn_master_log_groups_total", "Group commits written to the log.", log.groups),
+            (Counter, "cairn_master_log_records_total", "Records written to the log.", log.records),
+            (Counter, "cairn_master_log_syncs_total", "Syncs of the log.", log.syncs),
+            (Counter, "cairn_master_log_written_bytes", "Bytes written to the log.", log.bytes_written),
+            (Counter, "cairn_master_log_read_bytes", "Bytes of the log read at the start.", log.bytes_read),
+            (Gauge, "cairn_master_log_bytes", "Bytes of the log on disk.", log.bytes),
+            (Gauge, "cairn_master_log_backlog", "Changes waiting for the log.", self.group.backlog() as u64),
+            (
+                Gauge,
+                "cairn_master_log_full",
+                "Whether the log found no space: nothing changes until there is some.",
+                u64::from(status.log_full),
+            ),
+            (Gauge, "cairn_master_log_index", "Log records applied.", status.log_index),
+            (Gauge, "cairn_master_files", "Files.", status.files),
+            (Gauge, "cairn_master_directories", "Directories.", status.directories),
+            (Gauge, "cairn_master_trash_entries", "Entries of the trash.", status.trash),
+            (Gauge, "cairn_master_chunks", "Chunks.", status.chunks),
+            (Gauge, "cairn_master_open_chunks", "Chunks open for writing.", status.open_chunks),
+            (Gauge, "cairn_master_uploads", "Uploads under way.", status.uploads),
+            (Gauge, "cairn_master_servers", "Chunkservers known.", status.servers.len() as u64),
+            (Gauge, "cairn_master_live_servers", "Chunkservers alive.", live),
+            (Gauge, "cairn_master_slow_servers", "Chunkservers much slower than the others.", slow),
+            (Gauge, "cairn_master_total_bytes", "Capacity of live chunkservers.", total),
+            (Gauge, "cairn_master_free_bytes", "Free space on live chunkservers.", free),
+            (Gauge, "cairn_master_ram_total_bytes", "Capacity in memory.", ram.0),
+            (Gauge, "cairn_master_ram_free_bytes", "Free space in memory.", ram.1),
+            (Gauge, "cairn_master_ssd_total_bytes", "Capacity on SSDs.", ssd.0),
+            (Gauge, "cairn_master_ssd_free_bytes", "Free space on SSDs.", ssd.1),
+            (Gauge, "cairn_master_hdd_total_bytes", "Capacity on other disks.", hdd.0),
+            (Gauge, "cairn_master_hdd_free_bytes", "Free space on other disks.", hdd.1),
+            (
+                Gauge,
+                "cairn_master_few_racks_chunks",
+                "Chunks in fewer racks than they could be.",
+                status.few_racks,
+            ),
+            (
+                Gauge,
+                "cairn_master_snapshot_late",
+                "Whether a snapshot that is due can't be made.",
+                u64::from(status.snapshot_trouble.is_some()),
+            ),
+            (
+                Gauge,
+                "cairn_master_under_replicated_chunks",
+                "Chunks below their goal.",
+                status.under_replicated,
+            ),
+            (Gauge, "cairn_master_missing_chunks", "Chunks without a readable replica.", status.missing),
+            (
+                Gauge,
+                "cairn_master_over_replicated_chunks",
+                "Chunks above their goal.",
+                status.over_replicated,
+            ),
+            (Gauge, "cairn_master_seals", "Chunks being sealed.", self.seals.len() as u64),
+            (Gauge, "cairn_master_copies", "Copies under way.", status.repairs),
+            (Counter, "cairn_master_copies_done_total", "Copies completed.", self.repair.done()),
+            (Counter, "cairn_master_copy_errors_total", "Copies that failed.", self.repair.errors()),
+            (
+                Counter,
+                "cairn_master_moved_bytes_total",
+                "Bytes that were ordered to move to other disks.",
+                self.repair.moved_bytes(),
+            ),
+            (
+                Gauge,
+                "cairn_master_bytes_to_move",
+                "Bytes to move from disks that are much fuller than others.",
+                status.bytes_to_move,
+            ),
+            (Gauge, "cairn_master_groups", "Groups of cold chunks and their parity.", cold.groups),
+            (
+                Gauge,
+                "cairn_master_hurt_groups",
+                "Groups that lack a member, or have two on one chunkserver.",
+                cold.hurt,
+            ),
+            (
+                Gauge,
+                "cairn_master_coded_bytes",
+                "Bytes of chunks that have one replica, and parity.",
+                cold.coded_bytes,
+            ),
+            (
+                Gauge,
+                "cairn_master_saved_bytes",
+                "Bytes that their other replicas would take.",
+                cold.saved_bytes,
+            ),
+            (Gauge, "cairn_master_parity_bytes", "Bytes of parity.", cold.parity_bytes),
+            (
+                Gauge,
+                "cairn_master_dead_member_bytes",
+                "Bytes of deleted chunks that their groups still need.",
+                cold.dead_bytes,
+            ),
+            (
+                Counter,
+                "cairn_master_derived_total",
+                "Lost members of groups that were made again.",
+                cold.derived,
+            ),
+            (
+                Counter,
+                "cairn_master_derive_errors_total",
+                "Sums and trials of chunks that failed.",
+                self.stripes.errors(),
+            ),
+            (Gauge, "cairn_master_snapshots", "Snapshots of directories.", status.snapshots),
+            (
+                Gauge,
+                "cairn_master_snapshot_bytes",
+                "Bytes on disks that only snapshots may need.",
+                status.snapshot_bytes,
+            ),
+            (
+                Gauge,
+                "cairn_master_lost_scratch_chunks",
+                "Chunks that were in memory alone, and are gone with it.",
+                status.lost_scratch,
+            ),
+            (Counter, "cairn_master_drops_total", "Replicas ordered to be dropped.", self.deletion.dropped()),
+        ];
+        let masters = &status.masters;
+        let silent = masters.iter().filter(|master| !master.live).count() as u64;
+        let leads = self.group.leads_in.is_some();
+        let of_group = [
+            (Gauge, "cairn_master_leads", "Whether this master leads: one of them does.", u64::from(leads)),
+            (
+                Gauge,
+                "cairn_master_term",
+                "How often a leader was elected.",
+                self.group.consensus.standing().term,
+            ),
+            (Gauge, "cairn_master_masters", "Masters of the cluster.", masters.len() as u64),
+            (Gauge, "cairn_master_silent_masters", "Masters that this one does not hear of.", silent),
+        ];
+        let mut metrics = Metrics::new();
+        // Only who leads knows of chunkservers, of replicas, and of all masters.
+        let (figures, of_group) = match self.group.follows(self.cx.now) {
+            true => (&figures[..KNOWN_TO_ALL], &of_group[..3]),
+            false => (&figures[..], &of_group[..]),
+        };
+        for (kind, name, help, value) in figures.iter().chain(of_group) {
+            put(&mut metrics, *kind, name, help, *value);
+        }
+        if !self.group.follows(self.cx.now) {
+            put_risk_metrics(&mut metrics, &status);
+        }
+        metrics
+    }
+}

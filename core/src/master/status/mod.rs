@@ -1,0 +1,221 @@
+//! What operators see: the cluster's state, chunks that are not as they should be, figures.
+
+pub(super) mod backlog;
+mod fsck;
+mod metrics;
+mod risk;
+
+use alloc::format;
+use alloc::vec::Vec;
+
+use self::backlog::Meters;
+use self::fsck::MAX_FSCK;
+use crate::error::MasterError;
+use crate::id::{ChunkId, FileId, ServerId};
+use crate::master::balance::Balancer;
+use crate::master::catalog::resolve_options;
+use crate::master::class_scan::ClassScan;
+use crate::master::cluster::Cluster;
+use crate::master::compaction::Compaction;
+use crate::master::context::Context;
+use crate::master::delegations::Delegations;
+use crate::master::deletion::ReplicaDeletion;
+use crate::master::drain;
+use crate::master::gc::GarbageCollector;
+use crate::master::history::Witnesses;
+use crate::master::raft::Group;
+use crate::master::repair::Repair;
+use crate::master::requests::Clients;
+use crate::master::requests::changes::SCRATCH_REPLICAS;
+use crate::master::seal::Seals;
+use crate::master::servers::Server;
+use crate::master::snapshots::SnapshotJobs;
+use crate::master::stripes::Stripes;
+use crate::message::{
+    ClusterStatus, MasterRequest, ServerStatus, StorageClass, StorageOptions, VolumeCondition, VolumeStatus,
+};
+
+/// A read-only view of the components, from which status, `fsck` and metrics are computed.
+pub(in crate::master) struct Report<'a> {
+    pub(in crate::master) cx: &'a Context,
+    pub(in crate::master) group: &'a Group,
+    pub(in crate::master) cluster: &'a Cluster,
+    pub(in crate::master) witnesses: &'a Witnesses,
+    pub(in crate::master) clients: &'a Clients,
+    pub(in crate::master) delegations: &'a Delegations,
+    pub(in crate::master) repair: &'a Repair,
+    pub(in crate::master) stripes: &'a Stripes,
+    pub(in crate::master) balancer: &'a Balancer,
+    pub(in crate::master) deletion: &'a ReplicaDeletion,
+    pub(in crate::master) seals: &'a Seals,
+    pub(in crate::master) snapshots: &'a SnapshotJobs,
+    pub(in crate::master) scan: &'a ClassScan,
+    pub(in crate::master) compaction: &'a Compaction,
+    pub(in crate::master) gc: &'a GarbageCollector,
+    pub(in crate::master) meters: &'a Meters,
+}
+
+impl Report<'_> {
+    fn wanted(&self) -> Option<u8> {
+        if self.repair.under_way() > 0 || !self.cx.grace_is_over() {
+            return None;
+        }
+        let endangered = self.cluster.locations.index().endangered().take(MAX_FSCK as usize);
+        let below = endangered.filter_map(|chunk| {
+            let expected = self.cx.expected(chunk);
+            let (_, goal) = expected?;
+            (self.cluster.locations.good(chunk, expected) < goal.replicas).then_some(goal.replicas)
+        });
+        below.max().max(self.stripes.wanted_by_groups(self.cx))
+    }
+
+    pub(super) fn cluster_status(&self) -> ClusterStatus {
+        let (counts, space) = (self.cx.catalog.counts(), self.gc.space(self.cx));
+        let (under_replicated, missing, over_replicated, lost_scratch) =
+            self.stripes.class_counts(self.cx, self.cluster);
+        let (moves, bytes_to_move) = self.balancer.to_move(self.cluster, self.repair);
+        let is_lost = |tail: ChunkId| {
+            let open = self.cx.catalog.open_chunk(tail);
+            open.is_some_and(|open| self.is_lost(open))
+                || self.seals.awaits_replica_of_backup(self.cx, self.cluster, tail)
+        };
+        let tails = self.cx.catalog.tails_after(FileId(0));
+        let missing = missing + tails.filter(|(_, tail)| is_lost(*tail)).count() as u64;
+        let stuck = self
+            .seals
+            .chunks()
+            .filter(|tail| self.seals.is_stuck(self.cx, self.cluster, *tail).is_some() && !is_lost(*tail));
+        let under_replicated = under_replicated + stuck.count() as u64;
+        let (snapshot_trouble, snapshot_trouble_since) = self.snapshots.trouble().unzip();
+        ClusterStatus {
+            cluster: self.cx.log.cluster(),
+            servers: self.server_statuses(),
+            files: counts.files,
+            directories: counts.directories,
+            trash: counts.trash,
+            chunks: counts.chunks,
+            open_chunks: counts.open_chunks,
+            under_replicated,
+            missing,
+            over_replicated,
+            repairs: self.repair.under_way() as u64,
+            uploads: counts.uploads,
+            log_index: self.cx.catalog.applied(),
+            log_bytes: self.cx.log.stats().bytes,
+            log_full: self.cx.log.is_full(),
+            starting: !self.cx.grace_is_over() && !self.cluster.has_heard_all(self.cx)
+                || !self.stripes.knows_groups(self.cluster),
+            uptime_ms: self.cx.uptime().as_ms(),
+            dead_after_ms: self.cx.config.dead_after_ms,
+            file_bytes: space.files,
+            trash_bytes: space.trash,
+            upload_bytes: space.uploads,
+            shared_bytes: space.shared,
+            dead_bytes: space.dead,
+            trash_until: self.cx.catalog.last_trash_expiry(self.cx.config.undelete_ms),
+            outdated: self.witnesses.why_outdated(self.cx, self.group).map(Into::into),
+            wanted: self.wanted(),
+            masters: self.group.masters_status(self.witnesses.view(self.cx)),
+            access: self.cx.access.status(),
+            quorum: resolve_options(StorageOptions::default(), &self.cx.config).quorum,
+            backlog: self.left_to_do(),
+            cleanings_asked: self.gc.compaction_requests(),
+            mixed_chunks: self.compaction.mixed_chunks(self.cx, self.scan),
+            moves,
+            bytes_to_move,
+            move_rate: self.cx.config.background_bytes_per_second,
+            lost_scratch,
+            classes_pending: self.cx.catalog.has_classes()
+                && (!self.scan.is_over()
+                    || self.balancer.moves_to_media(self.cx)
+                    || self.stripes.next_coding_step(self.cx).is_some()),
+            snapshots: self.cx.catalog.snapshot_count(),
+            snapshot_bytes: space.snapshots,
+            snapshot_trouble,
+            snapshot_trouble_since,
+            few_racks: self.balancer.chunks_in_few_racks() + self.stripes.harm().few_racks,
+            cold: Some(self.stripes.cold_status(self.cx, self.cluster, self.repair)),
+            corrupt: if missing > 0 { self.corrupt_chunks().min(missing) } else { 0 },
+            next_repair_ms: self.next_repair().map(|at| at.since(self.cx.now).as_ms()),
+            recalls: self.delegations.recalls(self.cx),
+        }
+    }
+
+    /// Those heard of since the start, and those that belong to the cluster and have not come back yet.
+    fn server_statuses(&self) -> Vec<ServerStatus> {
+        let met = self.cluster.servers.iter().map(|(id, server)| self.server_status(id, server));
+        let silence = self.cx.uptime().as_ms();
+        let absent = self.cluster.absent(self.cx).map(|(id, place)| ServerStatus {
+            server: id,
+            address: place.address.clone(),
+            rack: place.rack.clone(),
+            live: silence < self.cx.config.dead_after_ms,
+            last_heartbeat_ms: silence,
+            replicas: 0,
+            total_bytes: 0,
+            free_bytes: 0,
+            volumes: Vec::new(),
+            connected: false,
+            draining: self.cx.catalog.is_draining(id),
+            needed_for: None,
+            traffic: None,
+            paths: Vec::new(),
+            pace: None,
+            slow: false,
+        });
+        met.chain(absent).collect()
+    }
+
+    fn server_status(&self, id: ServerId, server: &Server) -> ServerStatus {
+        ServerStatus {
+            server: id,
+            address: server.address.clone(),
+            rack: server.rack.clone(),
+            live: server.live,
+            last_heartbeat_ms: self.cx.now.since(server.last_heard).as_ms(),
+            replicas: self.cluster.locations.held_by(id),
+            total_bytes: server.total_bytes(),
+            free_bytes: server.free_bytes(),
+            volumes: server.volumes.iter().map(|volume| self.as_granted(server, volume)).collect(),
+            connected: server.peer.is_some(),
+            draining: !self.cluster.stays(id),
+            needed_for: drain::needed_for(self.cx, self.cluster, self.stripes, id),
+            traffic: server.traffic,
+            paths: server.paths.clone(),
+            pace: server.tempo.told,
+            slow: server.is_slow(),
+        }
+    }
+
+    /// A disk as users find it: full if it gets no new chunk, though others may still write to it.
+    fn as_granted(&self, server: &Server, volume: &VolumeStatus) -> VolumeStatus {
+        let floor = self.cx.config.min_free_bytes.saturating_add(self.cx.config.chunk_bytes);
+        let is_full = volume.writable
+            && volume.condition == Some(VolumeCondition::Good)
+            && server.free_of(volume).saturating_add(volume.quarantine_bytes) < floor;
+        match is_full {
+            true => VolumeStatus { writable: false, condition: Some(VolumeCondition::Full), ..*volume },
+            false => *volume,
+        }
+    }
+
+    /// Refuses a class with more replicas than there are chunkservers. The cluster's own default is its operator's affair.
+    pub(super) fn check_replicas(&self, body: &MasterRequest) -> Result<(), MasterError> {
+        let replicas = match body {
+            MasterRequest::SetClass { class: Some(StorageClass::Scratch), replicas: 0, .. } => {
+                SCRATCH_REPLICAS
+            }
+            MasterRequest::SetClass { class: Some(_), replicas, .. }
+            | MasterRequest::SetColdAfter { replicas, .. } => *replicas,
+            _ => return Ok(()),
+        };
+        // A chunkserver that is down counts, because it is expected back and repair then adds the missing replicas.
+        let possible = self.server_statuses().iter().filter(|server| !server.draining).count();
+        if usize::from(replicas) <= possible {
+            return Ok(());
+        }
+        Err(MasterError::InvalidArgument(format!(
+            "{replicas} replicas need as many chunkservers; at most {possible} are possible now: choose fewer, or start more chunkservers"
+        )))
+    }
+}

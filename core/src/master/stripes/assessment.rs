@@ -1,0 +1,59 @@
+//! Paces the reassessment of chunks and stripes after a chunkserver changes, so that requests are served in between.
+
+use core::hash::Hash;
+
+use super::{Stripes, health};
+use crate::master::cluster::Cluster;
+use crate::master::context::Context;
+use crate::master::repair::Repair;
+use crate::time::{Span, Time};
+
+/// Between two looks at chunks of a server to which something happened: others are answered meanwhile.
+const JUDGING_PAUSE: Span = Span::from_ms(2);
+
+/// When the next steps of the reassessment are due.
+#[derive(Clone, Debug, Default, Hash)]
+pub(in crate::master) struct Assessment {
+    /// When more of what happened to whole servers is looked at.
+    next_judging: Time,
+    /// The same for groups, if any are left.
+    next_groups: Option<Time>,
+}
+
+impl Assessment {
+    pub(in crate::master) fn next_chunks(&self) -> Time {
+        self.next_judging
+    }
+
+    pub(in crate::master) fn next_stripes(&self) -> Option<Time> {
+        self.next_groups
+    }
+
+    /// Ends the pause before the next step for chunks.
+    pub(in crate::master) fn hurry(&mut self, now: Time) {
+        self.next_judging = now;
+    }
+
+    /// Looks again at some of the chunks to whose servers something happened. Others are answered between these steps.
+    pub(in crate::master) fn judge_replicas(
+        &mut self,
+        cx: &Context,
+        cluster: &mut Cluster,
+        repair: &Repair,
+        stripes: &mut Stripes,
+    ) {
+        if self.next_groups.is_some_and(|at| cx.now < at) {
+            self.next_judging = self.next_judging.max(self.next_groups.unwrap_or(cx.now));
+            return;
+        }
+        if !cluster.locations.is_judged() && cx.now >= self.next_judging {
+            // A lost member counts as missing until its group was looked at, so that has to keep up.
+            let has_groups = !cx.catalog.group_codes().is_empty();
+            let budget = if has_groups { health::groups_a_step(cx) } else { cx.config.step_budget as usize };
+            cluster.locations.judge_some(budget, |chunk| cx.expected(chunk));
+            self.next_judging = cx.now + JUDGING_PAUSE;
+        }
+        stripes.judge_groups(cx, cluster, repair);
+        self.next_groups = stripes.has_groups_to_judge(cx, cluster).then(|| cx.now + JUDGING_PAUSE);
+    }
+}

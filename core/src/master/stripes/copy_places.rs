@@ -1,0 +1,63 @@
+//! Where a chunk could get another replica, given the copies in flight and the other shards of its stripe.
+
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+
+use super::shards;
+use crate::id::{ChunkId, ServerId};
+use crate::master::cluster::Cluster;
+use crate::master::context::Context;
+use crate::master::locations::{Quality, Replica};
+use crate::master::repair::Repair;
+use crate::master::servers::Server;
+use crate::message::SealedChunk;
+
+/// Servers and their racks, for checkers.
+#[derive(Debug)]
+pub struct CopyPlaces<'a> {
+    /// Those with a replica that counts, or with one on its way.
+    pub taken: Vec<(ServerId, &'a str)>,
+    /// Others that could take one.
+    pub free: Vec<(ServerId, &'a str)>,
+    /// Which one goes when the one on its way is there, if nothing is lacking.
+    pub leaves: Option<ServerId>,
+}
+
+/// Whether a chunk below its goal is being copied, or could be.
+pub(in crate::master) fn could_repair(cx: &Context, cluster: &Cluster, repair: &Repair) -> bool {
+    let budget = cx.config.step_budget as usize;
+    let endangered: Vec<ChunkId> = cluster.locations.index().endangered().take(budget).collect();
+    repair.under_way() > 0
+        || endangered.len() == budget
+        || endangered.into_iter().any(|chunk| !copy_places(cx, cluster, repair, chunk).free.is_empty())
+}
+
+/// Where a sealed chunk is or is on its way to, and who else could take a copy of it now, each with its rack.
+pub(in crate::master) fn copy_places<'a>(
+    cx: &Context,
+    cluster: &'a Cluster,
+    repair: &Repair,
+    chunk: ChunkId,
+) -> CopyPlaces<'a> {
+    let expected = cx.expected(chunk);
+    let Some((SealedChunk { length: bytes, .. }, goal)) = expected else {
+        return CopyPlaces { taken: Vec::new(), free: Vec::new(), leaves: None };
+    };
+    let replicas = cluster.locations.replicas(chunk, expected);
+    let holds =
+        |(quality, r): &&(Quality, Replica)| *quality != Quality::Bad && cluster.locations.lasts(r, goal);
+    let holders = replicas.iter().filter(holds).map(|(_, r)| r.server);
+    let taken: BTreeSet<ServerId> =
+        holders.chain(repair.targets(chunk)).filter(|id| cluster.stays(*id)).collect();
+    let failed: BTreeSet<ServerId> = repair.failed_for(chunk).collect();
+    let rack = |id: &ServerId| Some((*id, cluster.rack_of(*id)?));
+    let is_barred = shards::barred_for(cx, cluster, repair, chunk, goal);
+    let could = |(id, server): &(ServerId, &Server)| {
+        let here = taken.contains(id) || failed.contains(id) || repair.is_busy(cx, *id) || is_barred(*id);
+        !here && cluster.stays(*id) && cluster.fitting_volumes(cx, server, goal.class, bytes).next().is_some()
+    };
+    let free =
+        cluster.servers.usable().filter(could).map(|(id, server)| (id, server.rack.as_str())).collect();
+    let leaves = repair.moves().source(chunk).map(|(server, _)| server);
+    CopyPlaces { taken: taken.iter().filter_map(rack).collect(), free, leaves }
+}

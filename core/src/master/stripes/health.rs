@@ -1,0 +1,376 @@
+//! Which groups need something: an index, brought up to date whenever anything is heard of a member. A lost member that can be derived is not missing.
+
+use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+use core::ops::Bound;
+
+use super::placement::{Place, fits_racks, homes, is_whole};
+use super::risk::{self, Layout, Tolerances};
+use super::select::code;
+use super::tolerance::guarantee;
+use super::{Counting, Part, Stripes, shards};
+use crate::code::Code;
+use crate::id::ChunkId;
+use crate::master::cluster::Cluster;
+use crate::master::context::Context;
+use crate::master::repair::Repair;
+use crate::message::{ColdStatus, FaultTolerance, GroupProblem};
+use crate::time::Time;
+
+/// The turn of groups for which nothing can be derived, and that share no server.
+const LATER: FaultTolerance = FaultTolerance { servers: u8::MAX, racks: u8::MAX };
+/// Groups that are seen to in one step: so many of the most endangered, and as many others in turn.
+const ROUND: usize = 32;
+/// Somebody waits for so many chunks at the most.
+const MOST_ASKED: usize = 256;
+
+/// What is wrong with groups, in members; of one, or of all.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(in crate::master) struct Harm {
+    /// Nobody has them.
+    pub(super) lost: u64,
+    /// Those of them by which no file has lost anything.
+    pub(in crate::master) spared: u64,
+    /// They are on the server of another one.
+    pub(in crate::master) shared: u64,
+    /// The same if what is to go were gone.
+    pub(in crate::master) homeless: u64,
+    /// Groups that have too many in one rack, and could be spread.
+    pub(in crate::master) few_racks: u64,
+    /// Groups that have lost some, or share a server.
+    pub(super) hurt: u64,
+    /// Groups that only wait for replicas to end.
+    ending: u64,
+    /// Those of them that were dissolved, and of which something is still to be copied.
+    pub(super) dissolving: u64,
+    /// Stripes below their guaranteed fault tolerance, and the bytes of their data.
+    pub(super) at_risk: u64,
+    pub(super) at_risk_bytes: u64,
+    /// Those that survive too few server failures, and those that do not survive a rack failure.
+    pub(super) server_risk: u64,
+    pub(super) rack_risk: u64,
+    /// Stripes whose code is too wide for the racks.
+    too_wide: u64,
+    /// Stripes that would fall below their guarantee without draining servers and read-only disks.
+    pub(in crate::master) needs_leaver: u64,
+}
+
+impl Harm {
+    fn with(self, other: Harm, how: fn(u64, u64) -> u64) -> Harm {
+        Harm {
+            lost: how(self.lost, other.lost),
+            spared: how(self.spared, other.spared),
+            shared: how(self.shared, other.shared),
+            homeless: how(self.homeless, other.homeless),
+            few_racks: how(self.few_racks, other.few_racks),
+            hurt: how(self.hurt, other.hurt),
+            ending: how(self.ending, other.ending),
+            dissolving: how(self.dissolving, other.dissolving),
+            at_risk: how(self.at_risk, other.at_risk),
+            at_risk_bytes: how(self.at_risk_bytes, other.at_risk_bytes),
+            server_risk: how(self.server_risk, other.server_risk),
+            rack_risk: how(self.rack_risk, other.rack_risk),
+            too_wide: how(self.too_wide, other.too_wide),
+            needs_leaver: how(self.needs_leaver, other.needs_leaver),
+        }
+    }
+}
+
+/// A group that needs something.
+#[derive(Clone, Copy, Debug, Hash)]
+pub(super) struct Needy {
+    pub(super) harm: Harm,
+    pub(super) tolerance: FaultTolerance,
+    /// Its place in the repair order: its tolerance, or [`LATER`].
+    turn: FaultTolerance,
+    /// It was dissolved, and nothing is left to copy.
+    is_finished: bool,
+    /// Since when.
+    pub(super) since: Time,
+}
+
+/// The index.
+#[derive(Clone, Debug, Default, Hash)]
+pub(super) struct Health {
+    pub(super) needy: BTreeMap<ChunkId, Needy>,
+    order: BTreeSet<(FaultTolerance, ChunkId)>,
+    /// Dissolved stripes for which nothing is left to copy.
+    pub(super) finished: BTreeSet<ChunkId>,
+    pub(super) tolerances: Tolerances,
+    pub(super) layout: Layout,
+    /// The stripes after this one have not been assessed since the layout changed.
+    pub(super) rescan: Option<ChunkId>,
+    pub(super) harm: Harm,
+    /// Where the next look at the less endangered ones begins, and the slow one at all groups.
+    cursor: (FaultTolerance, ChunkId),
+    slow_cursor: ChunkId,
+    /// Members that somebody wants to read, and can't.
+    pub(super) asked: BTreeSet<ChunkId>,
+    /// All groups were looked at once since this master leads.
+    pub(super) was_judged: bool,
+}
+
+impl Health {
+    pub(in crate::master) fn table_sizes(&self) -> [(&'static str, usize); 2] {
+        [("groups that need something", self.needy.len()), ("members that are asked for", self.asked.len())]
+    }
+
+    /// Somebody wants to read a member whose server is away.
+    pub(in crate::master) fn ask_for(&mut self, chunk: ChunkId) {
+        if self.asked.len() < MOST_ASKED {
+            self.asked.insert(chunk);
+        }
+    }
+
+    fn set(&mut self, name: ChunkId, found: Option<Needy>) {
+        self.tolerances.set(name, found.map(|found| found.tolerance));
+        let before = self.needy.remove(&name);
+        if let Some(before) = before {
+            self.order.remove(&(before.turn, name));
+            self.finished.remove(&name);
+            self.harm = self.harm.with(before.harm, u64::saturating_sub);
+        }
+        let Some(found) = found.filter(|found| found.harm != Harm::default()) else { return };
+        let degraded = before.filter(|before| before.harm.hurt + before.harm.at_risk > 0);
+        self.needy.insert(name, Needy { since: degraded.unwrap_or(found).since, ..found });
+        self.order.insert((found.turn, name));
+        if found.is_finished {
+            self.finished.insert(name);
+        }
+        self.harm = self.harm.with(found.harm, u64::saturating_add);
+    }
+
+    /// The stripes for one repair step, each with the number of server failures that it survives, the most endangered last.
+    pub(in crate::master) fn round(&mut self) -> Vec<(u8, ChunkId)> {
+        let later: Vec<_> =
+            self.order.range((Bound::Excluded(self.cursor), Bound::Unbounded)).take(ROUND).collect();
+        self.cursor = if later.len() < ROUND { <_>::default() } else { *later[ROUND - 1] };
+        let mut all: BTreeSet<_> = self.order.iter().take(ROUND).chain(later).copied().collect();
+        // Their data takes the most space that it ever does, so they do not wait for the cursor.
+        all.extend(
+            self.finished.iter().take(ROUND).filter_map(|name| Some((self.needy.get(name)?.turn, *name))),
+        );
+        all.into_iter().rev().map(|(turn, name)| (turn.servers, name)).collect()
+    }
+}
+
+impl Stripes {
+    /// Whether there are groups to look at. While chunkservers are still arriving, each would be looked at for each of them.
+    pub(super) fn has_groups_to_judge(&self, cx: &Context, cluster: &Cluster) -> bool {
+        self.has_stripes_to_assess(cluster)
+            && (self.health.was_judged || cx.grace_is_over() || cluster.has_heard_all(cx))
+    }
+
+    pub(in crate::master) fn has_stripes_to_assess(&self, cluster: &Cluster) -> bool {
+        cluster.locations.has_touched_groups() || self.health.rescan.is_some()
+    }
+
+    /// Whether it is known which lost chunks are missing.
+    pub(in crate::master) fn knows_groups(&self, cluster: &Cluster) -> bool {
+        self.health.was_judged || !self.has_stripes_to_assess(cluster)
+    }
+
+    /// Looks at some groups of whose members something was heard.
+    pub(super) fn judge_groups(&mut self, cx: &Context, cluster: &mut Cluster, repair: &Repair) {
+        if !self.has_groups_to_judge(cx, cluster) {
+            return;
+        }
+        let mut names = cluster.locations.take_touched_groups(groups_a_step(cx));
+        if let Some(after) = self.health.rescan {
+            let page: Vec<ChunkId> = cx.catalog.groups_after(after).take(groups_a_step(cx)).collect();
+            self.health.rescan = page.get(groups_a_step(cx) - 1).copied();
+            names.extend(page);
+        }
+        let racks = shards::hosts_by_rack(cluster);
+        for name in names {
+            let found = shards::parts(cx, name)
+                .map(|(code, parts)| assess(cx, cluster, repair, code, &parts, &racks));
+            self.health.set(name, found);
+        }
+        self.health.was_judged |= !self.has_stripes_to_assess(cluster);
+    }
+
+    /// Has some groups looked at of which nothing was heard: all their members may be away, or the racks be others.
+    pub(in crate::master) fn touch_some_groups(&mut self, cx: &Context, cluster: &mut Cluster) {
+        let count = groups_a_step(cx);
+        let page: Vec<ChunkId> = cx.catalog.groups_after(self.health.slow_cursor).take(count).collect();
+        self.health.slow_cursor = page.get(count - 1).copied().unwrap_or_default();
+        page.into_iter().for_each(|name| cluster.locations.touch_group(name));
+    }
+
+    /// What is wrong with a member that is there, and whether it is one too many in its rack.
+    pub(in crate::master) fn member_problem(
+        &self,
+        cx: &Context,
+        cluster: &Cluster,
+        repair: &Repair,
+        name: ChunkId,
+        chunk: ChunkId,
+    ) -> (Option<GroupProblem>, bool) {
+        let Some((needy, (code, parts))) = self.health.needy.get(&name).zip(shards::parts(cx, name)) else {
+            return (None, false);
+        };
+        let is_left_out = |counting, per_rack| {
+            let homes = homes(&shards::places_of(cluster, repair, &parts, counting), per_rack);
+            parts.iter().zip(homes).any(|(part, home)| part.id() == chunk && home.is_none())
+        };
+        let shares = needy.harm.shared > 0 && is_left_out(Counting::There, usize::MAX);
+        let crowds =
+            needy.harm.few_racks > 0 && is_left_out(Counting::Staying, shards::per_rack(cluster, code));
+        // With lost shards, those are the finding; the others are where they belong.
+        let is_exposed = needy.harm.rack_risk > 0
+            && needy.harm.lost == 0
+            && is_in_fatal_rack(cluster, repair, code, &parts, chunk);
+        (shares.then_some(GroupProblem::SharedServer), crowds || is_exposed)
+    }
+
+    /// The first stripes in the repair order that lack a shard or are below their guarantee.
+    pub(super) fn endangered_stripes(&self, cx: &Context) -> impl Iterator<Item = (Needy, Code, Vec<Part>)> {
+        let Health { order, needy, .. } = &self.health;
+        order.iter().take(ROUND).filter_map(|(_, name)| {
+            let needy = needy.get(name).filter(|needy| needy.harm.hurt + needy.harm.at_risk > 0)?;
+            shards::parts(cx, *name).map(|(code, parts)| (*needy, code, parts))
+        })
+    }
+
+    /// How many servers it takes for the most endangered groups that share one.
+    pub(in crate::master) fn wanted_by_groups(&self, cx: &Context) -> Option<u8> {
+        let Health { order, needy, .. } = &self.health;
+        let shares =
+            order.iter().take(ROUND).filter(|(_, name)| needy.get(name).is_some_and(|it| it.harm.shared > 0));
+        shares.filter_map(|(_, name)| Some(cx.catalog.group(*name)?.code().width() as u8)).max()
+    }
+
+    pub(in crate::master) fn cold_status(
+        &self,
+        cx: &Context,
+        cluster: &Cluster,
+        repair: &Repair,
+    ) -> Box<ColdStatus> {
+        let (codes, bytes, racks) =
+            (cx.catalog.group_codes(), cx.catalog.group_bytes(), shards::hosts_by_rack(cluster));
+        let code = code(cx, cluster);
+        Box::new(ColdStatus {
+            code: code.as_ref().ok().copied(),
+            why_not: code.err().unwrap_or_default(),
+            groups: codes.values().sum(),
+            hurt: self.health.harm.hurt,
+            too_wide: codes
+                .iter()
+                .filter(|(code, _)| !fits_racks(**code, &racks))
+                .map(|(_, count)| count)
+                .sum(),
+            making: self.coder.under_way() as u64,
+            derived: self.coder.derived,
+            widest: codes.keys().map(|code| code.width() as u8).max().unwrap_or(0),
+            coded_bytes: bytes.coded,
+            saved_bytes: bytes.saved,
+            parity_bytes: bytes.parity,
+            dead_bytes: bytes.dead,
+            tolerance: self.lowest_tolerance(cx, cluster),
+            guaranteed: risk::lowest_guarantee(cx, cluster),
+            risk: self.stripe_risk(cx, cluster, repair),
+            codes: codes.keys().copied().collect(),
+            assessing: self.is_assessing_stripes(cx, cluster),
+        })
+    }
+
+    /// Sealed chunks below their goal, the missing ones included; missing; above their goal; lost with the memory that they were in.
+    pub(in crate::master) fn class_counts(&self, cx: &Context, cluster: &Cluster) -> (u64, u64, u64, u64) {
+        let (under, missing, over, lost) = cluster.replica_counts(cx);
+        let harm = self.health.harm;
+        (under + harm.shared, missing.saturating_sub(harm.spared), over, lost)
+    }
+}
+
+/// How many groups are looked at in one step.
+pub(super) fn groups_a_step(cx: &Context) -> usize {
+    cx.config.step_budget as usize / Code::MOST.width() + 1
+}
+
+/// Computes a stripe's fault tolerance and what it needs. `racks` has the number of hosts in each rack.
+fn assess(
+    cx: &Context,
+    cluster: &Cluster,
+    repair: &Repair,
+    code: Code,
+    parts: &[Part],
+    racks: &[usize],
+) -> Needy {
+    let tolerance_with =
+        |counting| shards::fatal_failures(cluster, repair, code, parts, counting).tolerance(code);
+    let (tolerance, guaranteed) = (tolerance_with(Counting::There), guarantee(code, racks.len()));
+    let (server_risk, rack_risk) =
+        (tolerance.servers < guaranteed.servers, tolerance.racks < guaranteed.racks);
+    let at_risk = server_risk || rack_risk;
+    let remaining = tolerance_with(Counting::Staying);
+    let data = parts.iter().filter(|part| part.is_living);
+    let harm = Harm {
+        at_risk: at_risk.into(),
+        at_risk_bytes: if at_risk { data.map(|part| part.sealed.length).sum() } else { 0 },
+        server_risk: server_risk.into(),
+        rack_risk: rack_risk.into(),
+        too_wide: (!fits_racks(code, racks)).into(),
+        needs_leaver: (remaining.servers < tolerance.servers
+            || remaining.racks < tolerance.racks.min(guaranteed.racks))
+        .into(),
+        ..harm_of(cx, cluster, repair, code, parts, racks.iter().sum())
+    };
+    // Nothing can be done soon for a stripe that has lost data.
+    let is_urgent = (harm.hurt > 0 || at_risk) && harm.spared == harm.lost;
+    let has_lost_data = parts.iter().any(|part| part.is_living && shards::is_lost_part(cluster, part));
+    let is_finished = harm.dissolving == 0 && !has_lost_data && parts.iter().any(|part| part.is_leaving);
+    Needy { harm, tolerance, turn: if is_urgent { tolerance } else { LATER }, is_finished, since: cx.now }
+}
+
+fn harm_of(
+    cx: &Context,
+    cluster: &Cluster,
+    repair: &Repair,
+    code: Code,
+    parts: &[Part],
+    hosts: usize,
+) -> Harm {
+    let is_needed = parts.iter().any(|part| part.is_coded);
+    let (staying, is_spread) =
+        shards::best_homes(cluster, code, &shards::places_of(cluster, repair, parts, Counting::Staying));
+    let is_copied = |part: &Part| {
+        let reachable = hosts.min(part.goal.replicas.into());
+        part.is_leaving
+            && !shards::is_lost_part(cluster, part)
+            && cluster.good_places(cx, part.id()).len() < reachable
+    };
+    let (ending, dissolving) = ((!is_needed).into(), parts.iter().any(is_copied).into());
+    if is_spread {
+        return Harm { ending, dissolving, ..Harm::default() };
+    }
+    let count = |is: &dyn Fn(&Part) -> bool| parts.iter().filter(|part| is(part)).count() as u64;
+    let lost = count(&|part| shards::is_lost_part(cluster, part));
+    let is_broken = lost > code.parity.into();
+    let unhoused = |homes: &[Option<_>]| homes.iter().filter(|home| home.is_none()).count() as u64 - lost;
+    let shared = unhoused(&homes(&shards::places_of(cluster, repair, parts, Counting::There), usize::MAX));
+    Harm {
+        lost,
+        spared: count(&|part| shards::is_lost_part(cluster, part) && !(is_broken && part.is_living)),
+        shared: if is_needed { shared } else { 0 },
+        homeless: if is_needed { unhoused(&staying) } else { 0 },
+        few_racks: (is_needed && is_whole(&staying)).into(),
+        hurt: (lost > 0 || is_needed && shared > 0).into(),
+        ending,
+        dissolving,
+        ..Harm::default()
+    }
+}
+
+/// Whether a shard is only in one rack, together with more shards than the stripe can lose.
+fn is_in_fatal_rack(cluster: &Cluster, repair: &Repair, code: Code, parts: &[Part], chunk: ChunkId) -> bool {
+    let places = shards::places_of(cluster, repair, parts, Counting::There);
+    let Some((_, own)) = parts.iter().zip(&places).find(|(part, _)| part.id() == chunk) else {
+        return false;
+    };
+    own.first().is_some_and(|(_, rack)| {
+        let is_confined = |copies: &Vec<Place<'_>>| copies.iter().all(|(_, other)| other == rack);
+        is_confined(own) && places.iter().filter(|copies| is_confined(copies)).count() > code.parity.into()
+    })
+}

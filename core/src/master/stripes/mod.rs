@@ -1,0 +1,127 @@
+//! Cold data in groups (`docs/internals/erasure-coding.md`). `select.rs` finds chunks for new groups, `encode.rs` has their parity made, `health.rs` knows which
+//! groups need something, and `repair.rs` sees to it. Here is what all of them ask: where members are, and whether a group is whole.
+
+pub(super) mod assessment;
+pub(super) mod copy_places;
+mod encode;
+mod health;
+mod merge;
+pub(super) mod placement;
+mod repair;
+mod restore;
+mod risk;
+pub(super) mod select;
+pub(super) mod shards;
+mod tolerance;
+
+use alloc::vec::Vec;
+
+use self::encode::Coder;
+use self::health::{Harm, Health};
+use crate::id::ChunkId;
+use crate::master::catalog::{Chunk, GroupRole};
+use crate::master::locations::Goal;
+use crate::message::SealedChunk;
+
+/// A member of a group, or one that is to be.
+#[derive(Clone, Copy, Debug, Hash)]
+struct Part {
+    sealed: SealedChunk,
+    goal: Goal,
+    /// Files or snapshots may refer to it.
+    is_living: bool,
+    /// Besides, it has parity in place of replicas.
+    is_coded: bool,
+    /// Or its group is dissolved.
+    is_leaving: bool,
+}
+
+impl Part {
+    fn of(id: ChunkId, chunk: &Chunk) -> Option<Part> {
+        Some(Part {
+            sealed: chunk.sealed(id)?,
+            goal: Goal::of(chunk),
+            is_living: chunk.is_living(),
+            is_coded: chunk.is_coded(),
+            is_leaving: matches!(chunk.group, Some((_, GroupRole::Leaving))),
+        })
+    }
+
+    fn id(&self) -> ChunkId {
+        self.sealed.chunk
+    }
+}
+
+/// Which replicas count.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Counting {
+    /// Good ones on disks.
+    There,
+    /// Of these, those that are to stay.
+    Staying,
+    /// Of these, those that their servers vouch for in their present sessions: others may be dropped because of them.
+    Sure,
+}
+
+/// Erasure coding: the stripes that are being encoded, and the health of all others.
+#[derive(Clone, Debug, Default, Hash)]
+pub(in crate::master) struct Stripes {
+    coder: Coder,
+    health: Health,
+}
+
+impl Stripes {
+    pub(in crate::master) fn table_sizes(&self) -> impl Iterator<Item = (&'static str, usize)> {
+        self.coder.table_sizes().into_iter().chain(self.health.table_sizes())
+    }
+
+    /// The damage to all stripes together.
+    pub(in crate::master) fn harm(&self) -> Harm {
+        self.health.harm
+    }
+
+    /// The number of encodings, verifications and reconstructions that have failed.
+    pub(in crate::master) fn errors(&self) -> u64 {
+        self.coder.errors
+    }
+
+    /// Whether a chunk is being encoded into a new stripe. Its replicas must not move meanwhile.
+    pub(in crate::master) fn is_encoding(&self, chunk: ChunkId) -> bool {
+        self.coder.has(chunk)
+    }
+
+    /// Whether the search for new stripes has nothing left to find.
+    pub(in crate::master) fn is_at_rest(&self) -> bool {
+        self.coder.round.is_at_rest()
+    }
+
+    /// The stripes for one repair step: see [`Health::round`].
+    pub(in crate::master) fn repair_round(&mut self) -> Vec<(u8, ChunkId)> {
+        self.health.round()
+    }
+
+    /// A reader waits for a shard whose chunkserver is unreachable.
+    pub(in crate::master) fn ask_for(&mut self, chunk: ChunkId) {
+        self.health.ask_for(chunk);
+    }
+
+    pub(in crate::master) fn on_goals_changed(&mut self) {
+        self.coder.round.on_change();
+    }
+
+    pub(in crate::master) fn on_sealed(&mut self, stripe: ChunkId) {
+        self.coder.on_sealed(stripe);
+    }
+
+    pub(in crate::master) fn on_ended(&mut self, stripe: ChunkId) {
+        self.coder.on_ended(stripe);
+    }
+
+    pub(in crate::master) fn count_reconstruction(&mut self, has_succeeded: bool) {
+        if has_succeeded {
+            self.coder.derived += 1;
+        } else {
+            self.coder.errors += 1;
+        }
+    }
+}

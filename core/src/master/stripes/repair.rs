@@ -1,0 +1,253 @@
+//! Making groups whole again: a lost member is derived, one that is on the wrong server is copied to a better one, and the collection of surplus replicas
+//! does the rest. A group that can't be whole again is dissolved: its chunks get their replicas, and only then its parity goes.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use super::health::Needy;
+use super::placement::homes;
+use super::restore::{self, AT_EASE, Remedy};
+use super::tolerance::on_fullest_server;
+use super::{Counting, Part, Stripes, shards};
+use crate::code::Code;
+use crate::id::{ChunkId, ServerId, VolumeId};
+use crate::machine::Level;
+use crate::master::catalog::parity_of;
+use crate::master::cluster::{Cluster, placement};
+use crate::master::command::Change;
+use crate::master::context::Context;
+use crate::master::context::outbox::Outbox;
+use crate::master::repair::Repair;
+use crate::master::servers::Server;
+use crate::message::{SealedChunk, StorageClass, ToServer};
+use crate::reached;
+
+/// What will do as a member's server.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Need {
+    /// Any: nobody has it.
+    Any,
+    /// One without another member.
+    Own,
+    /// That, in a rack that has room for one more.
+    Rack,
+    /// One that holds fewer shards than this.
+    Fewer(usize),
+}
+
+impl Stripes {
+    /// Has those members derived for which readers wait, though their servers are not dead yet.
+    pub(in crate::master) fn derive_asked(
+        &mut self,
+        cx: &Context,
+        cluster: &mut Cluster,
+        repair: &mut Repair,
+        out: &mut Outbox,
+    ) {
+        for chunk in core::mem::take(&mut self.health.asked) {
+            let group =
+                cx.catalog.chunk(chunk).and_then(|entry| shards::parts(cx, entry.group?.0).zip(entry.group));
+            let Some(((code, parts), (name, _))) = group else { continue };
+            if let Some(member) =
+                parts.iter().position(|part| part.id() == chunk && shards::sources(cluster, part).is_empty())
+            {
+                reached!("groups.asked_for");
+                derive_member(cx, cluster, repair, (name, code, &parts), member, out);
+            }
+        }
+    }
+
+    /// Begins what a group needs, as far as servers have the time.
+    pub(in crate::master) fn mend_group(
+        &mut self,
+        cx: &Context,
+        cluster: &mut Cluster,
+        repair: &mut Repair,
+        name: ChunkId,
+        out: &mut Outbox,
+    ) {
+        let needy = self.health.needy.get(&name).copied();
+        let Some((needy, (code, parts))) = needy.zip(shards::parts(cx, name)) else { return };
+        let (Needy { harm, since, .. }, turn) = (needy, needy.tolerance.servers);
+        if parts.iter().all(|part| !part.is_living || shards::stands_alone(cluster, repair, part)) {
+            self.coder.to_encode.extend(parts.iter().filter(|part| part.is_leaving).map(Part::id));
+            return self.end_group(cx, name, out);
+        }
+        let waits = restore::awaits_servers_until(cx, cluster, since).is_some();
+        if harm.lost > harm.spared {
+            reached!("groups.broken");
+            // What is left has one replica, and nothing else. But a long outage must not fill the cluster.
+            let space = |of: fn(&Server) -> u64| shards::hosts(cluster).map(of).fold(0, u64::saturating_add);
+            if !waits && space(Server::free_bytes) > space(Server::total_bytes) / 4 {
+                self.dissolve(cx, name, &parts, out);
+            }
+            return;
+        }
+        let can_reconstruct = harm.lost <= code.parity.into();
+        let lost: Vec<usize> = (0..parts.len())
+            .filter(|member| can_reconstruct && shards::is_lost_part(cluster, &parts[*member]))
+            .collect();
+        for member in lost.into_iter().filter(|_| turn < AT_EASE || !waits) {
+            derive_member(cx, cluster, repair, (name, code, &parts), member, out);
+        }
+        let remedy = self.remedy(cx, cluster, repair, &needy, code, &parts);
+        if remedy == Remedy::Dissolve {
+            let is_urgent = turn < AT_EASE || harm.homeless + harm.needs_leaver > 0;
+            // Until its turn comes, only moves that separate shards on one server are worth their cost.
+            if self.dissolve_paced(cx, cluster, repair, (name, &parts), is_urgent, out) || harm.shared == 0 {
+                return;
+            }
+        }
+        let may_change_racks = !matches!(remedy, Remedy::DissolveAt(_))
+            && (cx.config.background_bytes_per_second > 0 || harm.needs_leaver > 0);
+        let (need, per_rack) = match (harm.homeless, harm.few_racks) {
+            (1.., _) => (Need::Own, usize::MAX),
+            (0, 1..) if may_change_racks => (Need::Rack, shards::per_rack(cluster, code)),
+            _ => return,
+        };
+        let homes = homes(&shards::places_of(cluster, repair, &parts, Counting::Staying), per_rack);
+        let unhoused: Vec<Part> =
+            parts.iter().zip(homes).filter(|(_, home)| home.is_none()).map(|(part, _)| *part).collect();
+        for part in unhoused {
+            if !shards::is_lost_part(cluster, &part)
+                && let Some(to) = taker(cx, cluster, repair, code, &parts, &part, need)
+                && (need == Need::Own || !repair.is_resting(cx, to.0))
+                && repair.order_move(cx, cluster, part.sealed, to, false, out)
+            {
+                reached!("groups.member_moves");
+                repair.pay(cx, to.0, part.sealed.length);
+            }
+        }
+        if harm.shared > 0 && harm.lost == 0 && remedy != Remedy::Dissolve {
+            even_out(cx, cluster, repair, code, &parts, out);
+        }
+    }
+
+    /// Has the chunks of a group get their replicas back. Few groups at a time: they are repaired as if they had lost two.
+    pub(super) fn dissolve(&mut self, cx: &Context, name: ChunkId, parts: &[Part], out: &mut Outbox) {
+        let ending = self.health.harm.dissolving as usize + self.coder.ending.len();
+        if parts.iter().any(|part| part.is_coded)
+            && ending < cx.config.repair_streams as usize
+            && !cx.log.is_full()
+            && self.coder.ending.insert(name)
+        {
+            reached!("groups.dissolved");
+            out.note(
+                Level::Info,
+                alloc::format!("the chunks that were coded with {name} get their replicas back"),
+            );
+            out.propose(Change::DissolveGroup { group: name });
+        }
+    }
+
+    /// Has a group ended on which nothing depends.
+    pub(super) fn end_group(&mut self, cx: &Context, name: ChunkId, out: &mut Outbox) {
+        if !cx.log.is_full() && self.coder.ending.insert(name) {
+            out.propose(Change::EndGroup { group: name });
+        }
+    }
+}
+
+/// Copies one shard from the fullest server to one that holds at least two fewer. The old copy stays until the stripe is whole.
+fn even_out(
+    cx: &Context,
+    cluster: &mut Cluster,
+    repair: &mut Repair,
+    code: Code,
+    parts: &[Part],
+    out: &mut Outbox,
+) {
+    if parts.iter().any(|part| repair.targets(part.id()).next().is_some()) {
+        return;
+    }
+    let (shards, load) = on_fullest_server(&shards::places_of(cluster, repair, parts, Counting::Staying));
+    for part in shards.into_iter().map(|shard| &parts[shard]).filter(|_| load > 2) {
+        if let Some(to) = taker(cx, cluster, repair, code, parts, part, Need::Fewer(load - 1))
+            && repair.order_move(cx, cluster, part.sealed, to, false, out)
+        {
+            return repair.pay(cx, to.0, part.sealed.length);
+        }
+    }
+}
+
+/// Where a member is to go, unless it is on its way or has to wait.
+fn taker(
+    cx: &Context,
+    cluster: &mut Cluster,
+    repair: &Repair,
+    code: Code,
+    parts: &[Part],
+    part: &Part,
+    need: Need,
+) -> Option<(ServerId, VolumeId)> {
+    let chunk = part.id();
+    if repair.targets(chunk).next().is_some() || repair.is_delayed(chunk) {
+        return None;
+    }
+    let avoid: Vec<ServerId> = repair.failed_for(chunk).collect();
+    let has: Vec<ServerId> = shards::readable(cluster, part).map(|(_, replica)| replica.server).collect();
+    let mut candidates =
+        cluster.candidates(cx, part.sealed.length, StorageClass::Standard, &avoid, |id| !has.contains(&id));
+    let (taken, per_rack) =
+        (shards::others(cluster, repair, code, parts, chunk), shards::per_rack(cluster, code));
+    let members_on = |id: ServerId| taken.iter().filter(|(server, _)| *server == id).count();
+    candidates.retain(|to| match need {
+        Need::Any => cluster.servers.by_id(to.server).is_some_and(|server| server.derives),
+        Need::Own => members_on(to.server) == 0,
+        Need::Fewer(shards) => members_on(to.server) < shards,
+        Need::Rack => {
+            members_on(to.server) == 0 && taken.iter().filter(|(_, rack)| *rack == to.rack).count() < per_rack
+        }
+    });
+    // Where it has just failed it may fail for ever.
+    let rank = |to: &placement::Candidate| (to.avoid, members_on(to.server));
+    let best = candidates.iter().map(rank).min()?;
+    candidates.retain(|to| rank(to) == best);
+    let racks: Vec<String> = taken.iter().map(|(_, rack)| String::from(*rack)).collect();
+    let to = placement::choose(&candidates, 1, &racks, &mut cluster.rng).pop()?;
+    if best.1 > 0 {
+        reached!("groups.server_shared");
+    }
+    (!repair.is_busy(cx, to.server)).then_some((to.server, to.volume))
+}
+
+fn derive_member(
+    cx: &Context,
+    cluster: &mut Cluster,
+    repair: &mut Repair,
+    (name, code, parts): (ChunkId, Code, &[Part]),
+    member: usize,
+    out: &mut Outbox,
+) {
+    if repair.under_way() >= cx.config.repair_streams as usize {
+        return;
+    }
+    let Some((to, volume)) = taker(cx, cluster, repair, code, parts, &parts[member], Need::Any) else {
+        return;
+    };
+    let least_busy = |other: usize| {
+        let free = shards::sources(cluster, &parts[other]).into_iter().filter(|id| !repair.is_busy(cx, *id));
+        Some((other, free.min_by_key(|id| repair.streams(*id))?))
+    };
+    let mut sources: Vec<(usize, ServerId)> =
+        (0..parts.len()).filter(|other| *other != member).filter_map(least_busy).collect();
+    // One may not answer, or be damaged without anybody knowing: the next try has others.
+    cluster.rng.shuffle(&mut sources);
+    sources.truncate(code.data.into());
+    let (from, servers): (Vec<usize>, Vec<ServerId>) = sources.into_iter().unzip();
+    let Some((terms, peer)) =
+        shards::terms(cx, cluster, repair, (code, parts), member, &from, to).zip(cluster.servers.peer(to))
+    else {
+        return;
+    };
+    let data: Vec<SealedChunk> = parts[..code.data.into()].iter().map(|part| part.sealed).collect();
+    let trailer = (member as u8).checked_sub(code.data).map(|place| parity_of(name, code, place, &data).1);
+    let sealed = parts[member].sealed;
+    reached!("groups.derive");
+    repair.begin_sum((sealed.chunk, to), servers, cx.now + shards::time_for_sum(cx, code));
+    cluster.servers.reserve(to, volume, sealed.length);
+    out.send(
+        peer,
+        ToServer::Derive { sealed, is_new: false, terms, trailer: trailer.unwrap_or_default(), volume },
+    );
+}

@@ -1,0 +1,536 @@
+//! Which chunks become a group. The leader goes through the chunk table in rounds, so neighbours come together, which are deleted together. What it
+//! meets waits in a pool until there are k of similar length: cold chunks, and the living members of groups that are to be replaced.
+
+use alloc::collections::VecDeque;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::cmp::Reverse;
+
+use super::copy_places::could_repair;
+use super::merge::{is_narrow, receivers};
+use super::placement::{LEAST_SERVERS, Place, code_for, homes, is_whole};
+use super::{Counting, Part, Stripes, shards};
+use crate::code::Code;
+use crate::config::{MAX_CHUNK_BYTES, ms};
+use crate::id::{ChunkId, ServerId, VolumeId};
+use crate::master::catalog::Chunk;
+use crate::master::cluster::{Cluster, placement};
+use crate::master::context::Context;
+use crate::master::context::outbox::Outbox;
+use crate::master::levels;
+use crate::master::locations::few::sort_few;
+use crate::master::repair::Repair;
+use crate::message::StorageClass;
+use crate::reached;
+use crate::time::{Span, Time};
+
+/// Parity is a little longer than the longest member, and a chunk too.
+const LONGEST: u64 = MAX_CHUNK_BYTES / 2;
+/// The code of a cluster that has none: nothing fits it.
+const NONE: Code = Code { data: 0, parity: 0 };
+/// Enough for all lengths that don't fit each other.
+const POOL: usize = 256;
+/// So many of them are tried as partners of one.
+const TRIES: usize = 24;
+/// Looking for partners takes as long as looking at so many rows.
+const LOOKS_FOR_PARTNERS: usize = 16;
+/// The pause between steps, as long as there may be something to find.
+const BREATH: Span = Span::from_ms(20);
+
+/// Chunks that go into a group together or not at all.
+#[derive(Clone, Debug)]
+struct Unit {
+    /// The chunk, or the group that they are in now.
+    name: ChunkId,
+    parts: Vec<Part>,
+    /// That group keeps too much that nobody needs: a narrow one is better.
+    is_due: bool,
+    /// So are replicas: they take no more space, or what was deleted has been there for too long.
+    may_dissolve: bool,
+}
+
+/// What was met, as far as it tells who fits whom.
+#[derive(Clone, Copy, Debug, Hash)]
+struct Met {
+    name: ChunkId,
+    is_stripe: bool,
+    count: usize,
+    shortest: u64,
+    longest: u64,
+}
+
+impl Met {
+    fn of(unit: &Unit) -> Met {
+        let lengths = || unit.parts.iter().map(|part| part.sealed.length);
+        let (shortest, longest) = (lengths().min().unwrap_or(0), lengths().max().unwrap_or(0));
+        let is_stripe = unit.parts.iter().any(|part| part.is_coded);
+        Met { name: unit.name, is_stripe, count: unit.parts.len(), shortest, longest }
+    }
+
+    /// Both together, if a group can have them: the shortest has three quarters of the longest one's length.
+    fn with(self, other: Met, code: Code) -> Option<Met> {
+        let (shortest, longest) = (self.shortest.min(other.shortest), self.longest.max(other.longest));
+        let both = Met { count: self.count + other.count, shortest, longest, ..self };
+        (both.count <= code.data.into() && shortest * 4 >= longest * 3).then_some(both)
+    }
+}
+
+/// Where a round is.
+#[derive(Clone, Debug, Default, Hash)]
+pub(super) struct Round {
+    /// The last row that was looked at.
+    cursor: ChunkId,
+    pool: VecDeque<Met>,
+    /// The table is at its end, and the pool is being emptied.
+    is_ending: bool,
+    /// The last round began no group, and nothing has changed since it began.
+    is_at_rest: bool,
+    /// In this one something did.
+    found: bool,
+    /// This round began while room was wanted, and no chunk has died or changed its goal since.
+    is_last_hope: bool,
+    /// The last one ended so: no room comes of groups.
+    was_in_vain: bool,
+    /// No chunks were on their way between stripes when this round began, so none are about to fill the gaps that it finds.
+    may_merge: bool,
+    next_step: Time,
+}
+
+impl Round {
+    /// There may be something to do.
+    pub(super) fn stir(&mut self) {
+        (self.is_at_rest, self.found) = (false, true);
+    }
+
+    /// Chunks have died, or have other goals.
+    pub(super) fn on_change(&mut self) {
+        self.stir();
+        (self.is_last_hope, self.was_in_vain) = (false, false);
+    }
+
+    fn add_to_pool(&mut self, unit: &Unit) {
+        if self.pool.len() <= POOL && self.pool.iter().all(|met| met.name != unit.name) {
+            self.pool.push_back(Met::of(unit));
+        }
+    }
+
+    /// Whether all is coded that can be.
+    pub(super) fn is_at_rest(&self) -> bool {
+        self.is_at_rest
+    }
+}
+
+/// A group that could be made.
+pub(super) struct Choice {
+    pub(super) code: Code,
+    pub(super) data: Vec<Part>,
+    /// Where each member is to be, and on which volume if it is not there yet.
+    pub(super) homes: Vec<(ServerId, Option<VolumeId>)>,
+}
+
+impl Stripes {
+    /// When the round goes on that may have something to find.
+    pub(in crate::master) fn next_coding_step(&self, cx: &Context) -> Option<Time> {
+        let round = &self.coder.round;
+        (cx.catalog.has_cold() && !round.is_at_rest).then_some(round.next_step)
+    }
+
+    /// Whether so many bytes may soon be free without anything being given up for them.
+    pub(in crate::master) fn may_free_dead_members(&self, cx: &Context, bytes: u64) -> bool {
+        let coder = &self.coder;
+        coder.replaces_any() || cx.catalog.group_bytes().dead >= bytes && !coder.round.was_in_vain
+    }
+
+    /// Begins as many groups as may be under way.
+    pub(in crate::master) fn step_coding(
+        &mut self,
+        cx: &Context,
+        cluster: &mut Cluster,
+        repair: &mut Repair,
+        is_trusted: bool,
+        out: &mut Outbox,
+    ) {
+        if !cx.catalog.has_cold() || cx.now < self.coder.round.next_step {
+            return;
+        }
+        self.coder.round.next_step = cx.now + cx.tick();
+        if !cx.grace_is_over() || !is_trusted || cx.log.is_full() {
+            return;
+        }
+        if cx.config.background_bytes_per_second == 0 {
+            self.coder.round = Round { is_at_rest: true, was_in_vain: true, ..Round::default() };
+            self.coder.to_encode.clear();
+            return;
+        }
+        // Without one, groups can still be dissolved.
+        let code = self::code(cx, cluster).unwrap_or(NONE);
+        if cluster.is_room_wanted() && cx.catalog.group_bytes().dead > 0 {
+            self.coder.round.is_at_rest = false;
+        }
+        // Without a server that is just away, groups would be narrower for good.
+        if shards::hosts(cluster).any(|server| !server.is_usable()) || !cluster.locations.is_judged() {
+            return;
+        }
+        self.encode_again(cx, cluster, repair, code, out);
+        if could_repair(cx, cluster, repair) {
+            return;
+        }
+        let mut looks = 0;
+        while looks < cx.config.step_budget as usize {
+            let Some(took) = self.look_on(cx, cluster, repair, code, out) else { return };
+            looks += took;
+        }
+        self.coder.round.next_step = cx.now + BREATH;
+    }
+
+    /// Offers the chunks of dissolved stripes to new ones. This does not wait for repairs: further stripes are dissolved only as these chunks
+    /// give their space back.
+    fn encode_again(
+        &mut self,
+        cx: &Context,
+        cluster: &mut Cluster,
+        repair: &mut Repair,
+        code: Code,
+        out: &mut Outbox,
+    ) {
+        let waiting: Vec<ChunkId> =
+            self.coder.to_encode.iter().copied().take(cx.config.step_budget as usize).collect();
+        for chunk in waiting {
+            let stripe = shards::part(cx, chunk).and_then(|part| part.goal.group);
+            if stripe.is_some_and(|stripe| self.coder.ending.contains(&stripe)) {
+                continue;
+            }
+            if let Some(unit) = self.unit_now(cx, cluster, repair, code, chunk) {
+                match self.choose(cx, cluster, repair, code, &unit, true) {
+                    Some(choice) if !self.has_time_for(cx, repair, &choice) => return,
+                    Some(choice) => self.begin_chosen(cx, cluster, repair, choice, out),
+                    None => self.coder.round.add_to_pool(&unit),
+                }
+            }
+            self.coder.to_encode.remove(&chunk);
+        }
+    }
+
+    /// Whether chunks of dissolved stripes are on their way to new ones.
+    fn has_chunks_in_transit(&self) -> bool {
+        let (coder, health) = (&self.coder, &self.health);
+        health.harm.dissolving > 0
+            || !health.finished.is_empty()
+            || !coder.to_encode.is_empty()
+            || !coder.ending.is_empty()
+    }
+
+    /// Dissolves a narrow stripe if its chunks fill other narrow stripes of the pool. Returns whether it did.
+    fn merge(
+        &mut self,
+        cx: &Context,
+        cluster: &Cluster,
+        repair: &mut Repair,
+        code: Code,
+        unit: &Unit,
+        out: &mut Outbox,
+    ) -> bool {
+        let (donor, round) = (Met::of(unit), &self.coder.round);
+        if !donor.is_stripe || donor.count >= code.data.into() || !round.may_merge || cluster.is_room_wanted()
+        {
+            return false;
+        }
+        let others = || round.pool.iter().filter(|met| met.name != donor.name);
+        // Joining units that make a full stripe as they are takes less work.
+        let is_partner =
+            |met: &Met| donor.with(*met, code).is_some_and(|both| both.count == code.data.into());
+        let singles = others().filter(|met| met.count == 1 && donor.with(**met, code).is_some()).count();
+        if others().any(is_partner) || donor.count + singles >= code.data.into() {
+            return false;
+        }
+        let fits = |met: &&Met| met.is_stripe && Met { count: 1, ..donor }.with(**met, code).is_some();
+        let (names, counts): (Vec<ChunkId>, Vec<usize>) =
+            others().filter(fits).map(|met| (met.name, met.count)).unzip();
+        let Some(chosen) = receivers(code, donor.count, &counts) else { return false };
+        let Some((_, parts)) = shards::parts(cx, unit.name) else { return false };
+        if !self.dissolve_paced(cx, cluster, repair, (unit.name, &parts), false, out) {
+            return false;
+        }
+        self.coder.round.stir();
+        // No other stripe may count on the same gaps.
+        self.coder.round.pool.retain(|met| chosen.iter().all(|index| names[*index] != met.name));
+        true
+    }
+
+    /// Looks at the next row, or gives the oldest of the pool its last chance. How long that took; `None`: this is enough for now.
+    fn look_on(
+        &mut self,
+        cx: &Context,
+        cluster: &mut Cluster,
+        repair: &mut Repair,
+        code: Code,
+        out: &mut Outbox,
+    ) -> Option<usize> {
+        let round = &mut self.coder.round;
+        if round.is_ending || round.pool.len() > POOL {
+            let Some(oldest) = round.pool.pop_front() else {
+                let (found, was_in_vain) = (round.found, round.is_last_hope);
+                let (is_at_rest, is_last_hope) =
+                    (!found && self.coder.making.is_empty(), cluster.is_room_wanted());
+                let may_merge = self.coder.making.is_empty() && !self.has_chunks_in_transit();
+                self.coder.round = Round {
+                    // A round that could not merge may have passed over something.
+                    is_at_rest: is_at_rest && (self.coder.round.may_merge || !may_merge),
+                    may_merge,
+                    is_last_hope,
+                    was_in_vain,
+                    next_step: cx.now + cx.tick(),
+                    ..Round::default()
+                };
+                return None;
+            };
+            let Some(unit) = self.unit_now(cx, cluster, repair, code, oldest.name) else { return Some(1) };
+            // A stripe that chunks in transit may soon fill is not rewritten as a narrow one meanwhile.
+            let may_be_filled = unit.is_due && self.has_chunks_in_transit() && !cluster.is_room_wanted();
+            if self.merge(cx, cluster, repair, code, &unit, out) || may_be_filled {
+                return Some(LOOKS_FOR_PARTNERS);
+            }
+            match self.choose(cx, cluster, repair, code, &unit, true) {
+                Some(choice) if !self.has_time_for(cx, repair, &choice) => {
+                    self.coder.round.pool.push_front(oldest);
+                    return None;
+                }
+                Some(choice) => self.begin_chosen(cx, cluster, repair, choice, out),
+                None if unit.may_dissolve && !cluster.is_room_wanted() => {
+                    self.dissolve(cx, unit.name, &unit.parts, out)
+                }
+                None => {}
+            }
+            return Some(LOOKS_FOR_PARTNERS);
+        }
+        let Some((id, chunk)) = cx.catalog.chunks_after(Some(round.cursor)).next() else {
+            round.is_ending = true;
+            return Some(1);
+        };
+        let Some(unit) = self.unit(cx, cluster, repair, code, id, &chunk) else {
+            self.coder.round.cursor = id;
+            return Some(if chunk.group.is_some_and(|(name, _)| name == id) {
+                Code::MOST.width()
+            } else {
+                1
+            });
+        };
+        match self.choose(cx, cluster, repair, code, &unit, false) {
+            Some(choice) if !self.has_time_for(cx, repair, &choice) => return None,
+            Some(choice) => self.begin_chosen(cx, cluster, repair, choice, out),
+            None => self.coder.round.add_to_pool(&unit),
+        }
+        self.coder.round.cursor = id;
+        Some(LOOKS_FOR_PARTNERS)
+    }
+
+    fn has_time_for(&self, cx: &Context, repair: &Repair, choice: &Choice) -> bool {
+        self.coder.under_way() < cx.config.repair_streams as usize
+            && !choice.homes.iter().any(|(server, _)| repair.is_resting(cx, *server))
+    }
+
+    fn begin_chosen(
+        &mut self,
+        cx: &Context,
+        cluster: &mut Cluster,
+        repair: &mut Repair,
+        choice: Choice,
+        out: &mut Outbox,
+    ) {
+        let is_taken =
+            |name: ChunkId| choice.data.iter().any(|part| part.goal.group.unwrap_or(part.id()) == name);
+        self.coder.round.pool.retain(|met| !is_taken(met.name));
+        self.coder.round.stir();
+        self.begin_group(cx, cluster, repair, choice, out);
+    }
+
+    fn unit_now(
+        &self,
+        cx: &Context,
+        cluster: &Cluster,
+        repair: &Repair,
+        code: Code,
+        name: ChunkId,
+    ) -> Option<Unit> {
+        self.unit(cx, cluster, repair, code, name, &cx.catalog.chunk(name)?)
+    }
+
+    /// What a row brings for a new group: a cold chunk itself, the first parity chunk what is coded in its group.
+    fn unit(
+        &self,
+        cx: &Context,
+        cluster: &Cluster,
+        repair: &Repair,
+        code: Code,
+        id: ChunkId,
+        chunk: &Chunk,
+    ) -> Option<Unit> {
+        let unit = match chunk.group {
+            None if chunk.class == StorageClass::Cold && chunk.goal > 1 && code != NONE => {
+                let fits = |part: &Part| (cx.config.cold_least_bytes..=LONGEST).contains(&part.sealed.length);
+                let part = Part::of(id, chunk)
+                    .filter(|part| fits(part) && shards::stands_alone(cluster, repair, part))?;
+                Unit { name: id, parts: Vec::from([part]), is_due: false, may_dissolve: false }
+            }
+            Some((name, _)) if name == id => self.replaceable(cx, cluster, repair, code, name)?,
+            _ => return None,
+        };
+        let is_free = |part: &Part| !self.coder.has(part.id()) && repair.targets(part.id()).next().is_none();
+        unit.parts.iter().all(is_free).then_some(unit)
+    }
+
+    /// What is coded in a group that had better be replaced: a third of it is not needed any more, or some of it for long or in a full cluster. Or it is
+    /// narrower than the cluster allows.
+    fn replaceable(
+        &self,
+        cx: &Context,
+        cluster: &Cluster,
+        repair: &Repair,
+        code: Code,
+        name: ChunkId,
+    ) -> Option<Unit> {
+        let (dead_since, (old, parts)) = (cx.catalog.group(name)?.dead_since, shards::parts(cx, name)?);
+        let (coded, others): (Vec<Part>, Vec<Part>) =
+            parts[..old.data.into()].iter().copied().partition(|part| part.is_coded);
+        // A clock that was ahead must not keep it for ever.
+        let dead_for = dead_since.map(|since| cx.wall.at(cx.now).0.abs_diff(since.0));
+        // Who deletes a directory is not done yet.
+        let has_settled = dead_for.is_none_or(|time| ms(time) >= ms(cx.config.heartbeat_ms));
+        let is_overdue = dead_for.is_some_and(|time| time >= cx.config.cold_dead_ms);
+        let is_due = is_overdue
+            || others.len() * 3 >= old.data.into() && has_settled
+            || dead_for.is_some() && cluster.is_room_wanted();
+        let replicas: usize = coded
+            .iter()
+            .filter_map(|part| cx.catalog.chunk(part.id()))
+            .map(|chunk| usize::from(chunk.goal))
+            .sum();
+        let may_dissolve = is_overdue || is_due && replicas <= old.width();
+        let can = !coded.is_empty()
+            && !self.coder.ending.contains(&name)
+            && coded.iter().all(|part| !shards::sources(cluster, part).is_empty())
+            && others.iter().all(|part| !part.is_living || shards::stands_alone(cluster, repair, part));
+        (can && (is_due || is_narrow(old, code) && others.is_empty())).then_some(Unit {
+            name,
+            parts: coded,
+            is_due,
+            may_dissolve,
+        })
+    }
+
+    /// A group with a unit, and partners from the pool. At its last chance chunks may be copied to other servers for it, and one that is due gets a
+    /// narrower code.
+    fn choose(
+        &self,
+        cx: &Context,
+        cluster: &mut Cluster,
+        repair: &Repair,
+        code: Code,
+        unit: &Unit,
+        is_last: bool,
+    ) -> Option<Choice> {
+        let least = if is_last && unit.is_due { 2 } else { code.data.into() };
+        let mut all = Met::of(unit);
+        let mut fitting: Vec<Met> = self
+            .coder
+            .round
+            .pool
+            .iter()
+            .copied()
+            .filter(|met| met.name != unit.name && all.with(*met, code).is_some())
+            .collect();
+        if all.count > code.data.into()
+            || all.count + fitting.iter().map(|met| met.count).sum::<usize>() < least
+        {
+            return None;
+        }
+        if !is_last {
+            fitting.reverse();
+        }
+        // Single chunks fill any gap, so whole stripes go first.
+        fitting.sort_by_key(|met| Reverse(met.count));
+        // What frees space may use what others must leave.
+        let floor = if cluster.is_room_wanted() { 0 } else { cx.config.min_free_bytes };
+        let longest = fitting.iter().map(|met| met.longest).fold(all.longest, u64::max);
+        let candidates =
+            cluster.candidates_with(floor.saturating_add(longest * 2), StorageClass::Standard, &[], |_| true);
+        let takers = placement::choose(&candidates, 2 * code.width(), &[], &mut cluster.rng);
+        let places: Vec<Place<'_>> = takers.iter().map(|taker| (taker.server, taker.rack.as_str())).collect();
+        let mut data = unit.parts.clone();
+        let mut tries = 0..TRIES;
+        for met in fitting {
+            let Some(both) = all.with(met, code) else { continue };
+            if tries.next().is_none() {
+                break;
+            }
+            let Some(other) = self.unit_now(cx, cluster, repair, code, met.name) else { continue };
+            let more = [&data[..], &other.parts[..]].concat();
+            if other.parts.len() == met.count
+                && place_group(cluster, repair, code, &more, &places, is_last).is_some()
+            {
+                (all, data) = (both, more);
+            }
+        }
+        let code = Code { data: data.len() as u8, parity: code.parity.min(data.len() as u8) };
+        sort_few(&mut data, Part::id);
+        let homes =
+            place_group(cluster, repair, code, &data, &places, is_last).filter(|_| data.len() >= least)?;
+        if data.iter().any(|part| part.goal.group.is_some()) {
+            reached!("groups.replaced");
+        }
+        let home = |(member, server): (usize, ServerId)| {
+            let is_there =
+                data.get(member).is_some_and(|part| shards::sources(cluster, part).contains(&server));
+            (
+                server,
+                takers.iter().find(|taker| taker.server == server && !is_there).map(|taker| taker.volume),
+            )
+        };
+        let homes = homes.into_iter().enumerate().map(home).collect();
+        Some(Choice { code, data, homes })
+    }
+}
+
+/// The code that new groups get, or why there are none.
+pub(in crate::master) fn code(cx: &Context, cluster: &Cluster) -> Result<Code, String> {
+    let (racks, old) =
+        (shards::hosts_by_rack(cluster), shards::hosts(cluster).filter(|server| !server.derives).count());
+    let servers: usize = racks.iter().sum();
+    match code_for(&racks) {
+        _ if cx.catalog.rules().level < levels::JOINED => Err("not all masters are of this release".into()),
+        None if servers < LEAST_SERVERS => {
+            Err(format!("a code takes {LEAST_SERVERS} chunkservers with disks, and there are {servers}"))
+        }
+        None => {
+            Err("no code would survive the loss of the largest rack: the others have too few chunkservers"
+                .into())
+        }
+        Some(_) if old > 0 => Err(format!("{old} chunkservers are of a release that knows no codes")),
+        Some(_) if cx.config.background_bytes_per_second == 0 => {
+            Err("`background_bytes_per_second` is 0".into())
+        }
+        Some(code) => Ok(code),
+    }
+}
+
+/// A server for each of some data chunks, then for each parity chunk. Data stays where it is, unless it `may_move` and has to.
+fn place_group(
+    cluster: &Cluster,
+    repair: &Repair,
+    code: Code,
+    data: &[Part],
+    takers: &[Place<'_>],
+    may_move: bool,
+) -> Option<Vec<ServerId>> {
+    let per_rack = shards::per_rack(cluster, code);
+    let mut places = shards::places_of(cluster, repair, data, Counting::Sure);
+    if may_move {
+        for (member, home) in homes(&places, per_rack).into_iter().enumerate() {
+            places[member].extend(takers.iter().filter(|_| home.is_none()));
+        }
+    }
+    places.extend((0..code.parity).map(|_| takers.to_vec()));
+    let homes = homes(&places, per_rack);
+    is_whole(&homes).then(|| homes.into_iter().flatten().map(|(server, _)| server).collect())
+}

@@ -1,0 +1,257 @@
+//! Queries on the shards of a stripe: where they are, and whether the stripe is whole.
+
+use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+
+use super::placement::{Place, homes, is_whole};
+use super::tolerance::{FatalFailures, Shard, rack_limit, spread_evenly};
+use super::{Counting, Part, Stripes};
+use crate::code::Code;
+use crate::config::ms;
+use crate::id::{ChunkId, ServerId};
+use crate::master::cluster::Cluster;
+use crate::master::context::Context;
+use crate::master::locations::few::sort_few;
+use crate::master::locations::{Goal, Quality, Replica};
+use crate::master::repair::Repair;
+use crate::master::servers::Server;
+use crate::message::{GroupMember, GroupPlan, Term};
+use crate::time::Span;
+
+impl Stripes {
+    /// Whether a group can do without one server's replica of a member: it is whole without it, and in racks as well as with it.
+    pub(in crate::master) fn group_spares(
+        &self,
+        cx: &Context,
+        cluster: &Cluster,
+        repair: &Repair,
+        name: ChunkId,
+        chunk: ChunkId,
+        server: ServerId,
+    ) -> bool {
+        let Some((code, parts)) = self::parts(cx, name) else { return false };
+        let Some(member) = parts.iter().position(|part| part.id() == chunk) else { return false };
+        if parts[member].goal.replicas > 1 && !parts.iter().any(|part| part.is_coded) {
+            return true;
+        }
+        if self.coder.may_end(name) {
+            // Then the chunk's replicas are all that it has.
+            return false;
+        }
+        let mut places = places_of(cluster, repair, &parts, Counting::Sure);
+        let (_, was_spread) = best_homes(cluster, code, &places);
+        places[member].retain(|(id, _)| *id != server);
+        let (homes, is_spread) = best_homes(cluster, code, &places);
+        is_whole(&homes) && (is_spread || !was_spread)
+    }
+}
+
+pub(super) fn part(cx: &Context, id: ChunkId) -> Option<Part> {
+    Part::of(id, &cx.catalog.chunk(id)?)
+}
+
+/// The members of a sealed group, in the order of its code.
+pub(super) fn parts(cx: &Context, name: ChunkId) -> Option<(Code, Vec<Part>)> {
+    let group = cx.catalog.group(name)?;
+    Some((group.code(), group.members(name).map(|id| part(cx, id)).collect::<Option<_>>()?))
+}
+
+/// Replicas that can be read, the good ones first.
+pub(super) fn readable(cluster: &Cluster, part: &Part) -> impl Iterator<Item = (Quality, Replica)> + use<> {
+    let replicas = cluster.locations.replicas(part.id(), Some((part.sealed, part.goal)));
+    replicas.into_iter().filter(|(quality, _)| *quality != Quality::Bad)
+}
+
+/// Servers that have a member, and can be reached.
+pub(super) fn sources(cluster: &Cluster, part: &Part) -> Vec<ServerId> {
+    readable(cluster, part).map(|(_, r)| r.server).filter(|id| cluster.servers.peer(*id).is_some()).collect()
+}
+
+/// Where each member is. The emptiest servers come first, and the one that a member is being moved from last.
+pub(super) fn places_of<'a>(
+    cluster: &'a Cluster,
+    repair: &Repair,
+    parts: &[Part],
+    counting: Counting,
+) -> Vec<Vec<Place<'a>>> {
+    let of = |part: &Part| {
+        let counts = |r: &Replica| match counting {
+            Counting::There => cluster.locations.lasts(r, part.goal),
+            Counting::Staying => cluster.stays_with(r, part.goal),
+            Counting::Sure => {
+                cluster.stays_with(r, part.goal) && r.is_confirmed() && cluster.servers.vouches(r.server)
+            }
+        };
+        let good = readable(cluster, part).filter(|(quality, r)| *quality == Quality::Good && counts(r));
+        let mut servers: Vec<(ServerId, &Server)> =
+            good.filter_map(|(_, r)| Some((r.server, cluster.servers.by_id(r.server)?))).collect();
+        let leaves = repair.moves().source(part.id()).map(|(server, _)| server);
+        sort_few(&mut servers, |(id, server)| (Some(*id) == leaves, core::cmp::Reverse(server.free_bytes())));
+        servers.into_iter().map(|(id, server)| (id, server.rack.as_str())).collect()
+    };
+    parts.iter().map(of).collect()
+}
+
+/// Servers that new members could be on.
+pub(super) fn hosts(cluster: &Cluster) -> impl Iterator<Item = &Server> {
+    hosts_with_ids(cluster).map(|(_, server)| server)
+}
+
+pub(super) fn hosts_with_ids(cluster: &Cluster) -> impl Iterator<Item = (ServerId, &Server)> {
+    cluster.servers.iter().filter(|(id, server)| server.live && cluster.stays(*id) && server.has_disk())
+}
+
+/// How many of them each rack has.
+pub(super) fn hosts_by_rack(cluster: &Cluster) -> Vec<usize> {
+    let mut racks: BTreeMap<&str, usize> = BTreeMap::new();
+    hosts(cluster).for_each(|server| *racks.entry(&server.rack).or_default() += 1);
+    racks.into_values().collect()
+}
+
+/// How many members of a group one rack may have.
+pub(super) fn per_rack(cluster: &Cluster, code: Code) -> usize {
+    let mut racks = hosts(cluster).map(|server| &server.rack);
+    let first = racks.next();
+    if racks.any(|rack| Some(rack) != first) { rack_limit(code, &hosts_by_rack(cluster)) } else { usize::MAX }
+}
+
+/// A server of its own for as many members as can have one, and whether each has one and no rack has too many.
+pub(super) fn best_homes<'a>(
+    cluster: &Cluster,
+    code: Code,
+    places: &[Vec<Place<'a>>],
+) -> (Vec<Option<Place<'a>>>, bool) {
+    match homes(places, per_rack(cluster, code)) {
+        spread if is_whole(&spread) => (spread, true),
+        _ => (homes(places, usize::MAX), false),
+    }
+}
+
+/// Whether a member has all of its replicas, so that it needs no group.
+pub(super) fn stands_alone(cluster: &Cluster, repair: &Repair, part: &Part) -> bool {
+    let sure = places_of(cluster, repair, &[*part], Counting::Sure).concat();
+    !part.is_coded && sure.into_iter().collect::<BTreeSet<_>>().len() >= part.goal.replicas.into()
+}
+
+/// Whether any chunk has one replica because of a group.
+pub(in crate::master) fn is_needed_group(cx: &Context, name: ChunkId) -> bool {
+    self::parts(cx, name).is_some_and(|(_, parts)| parts.iter().any(|part| part.is_coded))
+}
+
+/// The server on which a member counts for its group, if that is whole.
+pub(in crate::master) fn home_of(
+    cx: &Context,
+    cluster: &Cluster,
+    repair: &Repair,
+    name: ChunkId,
+    chunk: ChunkId,
+) -> Option<ServerId> {
+    let (code, parts) = self::parts(cx, name)?;
+    let (homes, _) = best_homes(cluster, code, &places_of(cluster, repair, &parts, Counting::Sure));
+    let member = parts.iter().position(|part| part.id() == chunk)?;
+    homes[member].filter(|_| is_whole(&homes)).map(|(server, _)| server)
+}
+
+/// Where the other members count, or are on their way to.
+pub(super) fn others<'a>(
+    cluster: &'a Cluster,
+    repair: &Repair,
+    code: Code,
+    parts: &[Part],
+    chunk: ChunkId,
+) -> Vec<Place<'a>> {
+    let others: Vec<Part> = parts.iter().copied().filter(|part| part.id() != chunk).collect();
+    let places = places_of(cluster, repair, &others, Counting::Staying);
+    let homes = spread_evenly(&places, best_homes(cluster, code, &places).0);
+    let coming = others.iter().flat_map(|part| repair.targets(part.id()));
+    homes.into_iter().flatten().chain(coming.filter_map(|id| Some((id, cluster.rack_of(id)?)))).collect()
+}
+
+/// Servers that are no place for a chunk that is a member of a group: another member is there, or as many as may be are in their rack.
+pub(in crate::master) fn barred_for(
+    cx: &Context,
+    cluster: &Cluster,
+    repair: &Repair,
+    chunk: ChunkId,
+    goal: Goal,
+) -> impl Fn(ServerId) -> bool {
+    let group = goal.only_group().and_then(|name| self::parts(cx, name));
+    let (taken, per_rack) = group.map_or((Vec::new(), usize::MAX), |(code, parts)| {
+        (others(cluster, repair, code, &parts, chunk), self::per_rack(cluster, code))
+    });
+    move |id| {
+        let crowd = taken.iter().filter(|(_, rack)| Some(*rack) == cluster.rack_of(id)).count();
+        crowd >= per_rack || taken.iter().any(|(server, _)| *server == id)
+    }
+}
+
+/// What a server adds up to get a member out of these k others.
+pub(super) fn terms(
+    cx: &Context,
+    cluster: &Cluster,
+    repair: &Repair,
+    (code, parts): (Code, &[Part]),
+    wanted: usize,
+    from: &[usize],
+    adder: ServerId,
+) -> Option<Vec<Term>> {
+    let term = |(factor, member): (u8, &usize)| {
+        let (chunk, mut servers) = (parts[*member].sealed, self::sources(cluster, &parts[*member]));
+        sort_few(&mut servers, |id| (*id == adder, repair.streams(*id)));
+        let address = |id: &ServerId| Some(cluster.servers.by_id(*id)?.address.clone());
+        let sources: Vec<_> = servers.iter().map(address).collect::<Option<_>>()?;
+        let tokens = cx.access.read_tokens((chunk.chunk, chunk.version), servers.into_iter());
+        (!sources.is_empty()).then_some(Term { factor, chunk, sources, tokens })
+    };
+    code.factors(wanted, from)?.into_iter().zip(from).map(term).collect()
+}
+
+/// What a reader is told of a chunk's group. `with_members`: who may read all files gets the places of the others.
+pub(in crate::master) fn group_plan(
+    cx: &Context,
+    cluster: &mut Cluster,
+    chunk: ChunkId,
+    with_members: bool,
+) -> Option<Box<GroupPlan>> {
+    let (code, parts) = self::parts(cx, cx.catalog.chunk(chunk)?.group?.0)?;
+    let place = parts.iter().position(|part| part.id() == chunk)? as u8;
+    let there = parts.iter().filter(|part| !sources(cluster, part).is_empty()).count() as u8;
+    let member = |part: &Part| {
+        let mut replicas = cluster.places(cx, part.id());
+        replicas.retain(|replica| cluster.servers.peer(replica.server).is_some());
+        GroupMember { chunk: part.sealed, replicas }
+    };
+    let members = parts.iter().filter(|_| with_members).map(member).collect();
+    Some(Box::new(GroupPlan { code, place, there, members }))
+}
+
+/// A sum has k times as much to read as a copy.
+pub(super) fn time_for_sum(cx: &Context, code: Code) -> Span {
+    ms(cx.config.repair_timeout_ms * u64::from(code.data))
+}
+
+pub(super) fn is_lost_part(cluster: &Cluster, part: &Part) -> bool {
+    readable(cluster, part).next().is_none()
+}
+
+/// Whether a chunk that nobody has can be derived, or is needed by no file.
+pub(in crate::master) fn is_spared(cx: &Context, cluster: &Cluster, chunk: ChunkId) -> bool {
+    let Some(entry) = cx.catalog.chunk(chunk) else { return false };
+    let Some((code, parts)) = entry.group.and_then(|(name, _)| self::parts(cx, name)) else { return false };
+    !entry.is_living()
+        || parts.iter().filter(|part| is_lost_part(cluster, part)).count() <= code.parity.into()
+}
+
+pub(super) fn fatal_failures<'a>(
+    cluster: &'a Cluster,
+    repair: &Repair,
+    code: Code,
+    parts: &[Part],
+    counting: Counting,
+) -> FatalFailures<'a> {
+    let shard = |(part, copies): (&Part, _)| Shard { copies, holds_data: part.is_living };
+    let shards: Vec<Shard<'_>> =
+        parts.iter().zip(places_of(cluster, repair, parts, counting)).map(shard).collect();
+    FatalFailures::of(code, &shards)
+}
