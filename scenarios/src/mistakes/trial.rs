@@ -109,7 +109,9 @@ impl Trial {
     fn profile_of(self, mistake: &Mistake) -> Profile {
         self.profile.unwrap_or(match &mistake.file {
             file if is_of_masters(file) => Profile::Masters,
-            file if ["/groups", "/sum.rs"].iter().any(|name| file.contains(name)) => Profile::Cold,
+            file if ["/groups", "/stripes", "/sum.rs"].iter().any(|name| file.contains(name)) => {
+                Profile::Cold
+            }
             _ => Profile::All,
         })
     }
