@@ -1,14 +1,16 @@
 //! Dispatch: each input goes to the mechanism that it is for.
 
-use super::orders::job::Event;
+use alloc::vec::Vec;
+
+use super::journal::write_back::WriteBack;
+use super::orders::job::JobEvent;
 use super::out::Then;
-use super::stream::append::Incoming;
-use super::volume::{Closing, Volume, names};
-use super::{Chunkserver, ChunkserverCall, ChunkserverCallReply};
-use crate::disk::{DiskRequest, DiskResult};
-use crate::id::{CallId, OpId, Peer, WriterId};
+use super::stream::gate::BatchPart;
+use super::{Chunkserver, ChunkserverCall, ChunkserverCallReply, pipeline};
+use crate::disk::DiskResult;
+use crate::id::{CallId, ChunkId, OpId, Peer, WriterId};
 use crate::machine::{Effect, Effects, Input, Level, Machine, WakeReason};
-use crate::message::{AppendMessage, Message, ReadMessage};
+use crate::message::{AppendMessage, Grant, Message, ReadMessage};
 use crate::time::{Span, Time};
 
 /// How often things without a time of their own are looked at: expired reads of copies, the quarantine, idle journals.
@@ -24,35 +26,37 @@ impl Machine for Chunkserver {
         input: Input<ChunkserverCall>,
         effects: &mut Effects<ChunkserverCallReply>,
     ) {
-        self.now = self.now.max(now);
+        self.cx.now = self.cx.now.max(now);
         if !self.started {
             self.started = true;
-            self.next_housekeeping = self.now + HOUSEKEEPING;
-            self.start_recovery();
+            self.next_housekeeping = self.cx.now + HOUSEKEEPING;
+            self.recoveries.start_recovery(&mut self.cx);
         }
         match input {
             Input::Wake => self.on_wake(),
             Input::Message { from, message } => {
                 self.on_message(from, message);
+                self.route_events();
                 self.close_door();
             }
             Input::DiskDone { op, result } => self.on_disk_done(op, result),
             Input::Call { call, request } => self.on_call(call, request),
-            Input::Proven { peer, .. } => self.master.guard.proven(peer),
+            Input::Proven { peer, .. } => self.guard.proven(peer),
             Input::PeerLost { peer } => self.on_peer_lost(&peer),
         }
-        self.out.flush(effects);
+        self.route_events();
+        self.cx.out.flush(effects);
     }
 
     fn next_wake(&self) -> Option<(Time, WakeReason)> {
         if !self.started {
             return Some((Time::ZERO, "recovery"));
         }
-        let settle = self.volumes.iter().filter_map(|volume| volume.write_back.wake()).min();
-        let scrub = self.upkeep.scrubs.wake();
+        let settle = self.store.write_back.iter().filter_map(WriteBack::wake).min();
+        let scrub = self.scrubs.wake();
         [
             (Some(self.next_housekeeping), "housekeeping"),
-            (self.session_wake(), "master session"),
+            (self.session.session_wake(&self.cx), "master session"),
             (scrub, "scrub"),
             (self.flush_wake(), "lazy sync"),
             (settle, "sync of a volume"),
@@ -66,143 +70,191 @@ impl Machine for Chunkserver {
 
 impl Chunkserver {
     fn on_wake(&mut self) {
-        self.session_due();
-        self.scrub_due();
-        self.flush_due();
-        self.write_back_due();
-        self.decodes_due();
-        if self.next_housekeeping <= self.now {
-            self.next_housekeeping = self.now + HOUSEKEEPING;
-            self.expire_pulls();
-            self.expire_decodes();
-            self.purge();
-            self.start_duplicates();
-            self.mark_journals();
-            self.tend_gates();
-            self.tend_followers();
-            self.tend_guard();
+        self.session.session_due(&mut self.cx, &self.store, &mut self.guard);
+        self.route_events();
+        self.scrubs.scrub_due(&mut self.cx, &mut self.store);
+        if self.flush_wake().is_some_and(|due| due <= self.cx.now) {
+            self.jobs.flush_due(&mut self.cx, &mut self.store, &mut self.quarantine);
+        }
+        self.store.write_back_due(&mut self.cx);
+        self.decodes.decodes_due(&mut self.cx, &mut self.store, &mut self.reads);
+        if self.next_housekeeping <= self.cx.now {
+            self.next_housekeeping = self.cx.now + HOUSEKEEPING;
+            self.jobs.expire_pulls(&mut self.cx, &mut self.store, &mut self.quarantine);
+            self.decodes.expire_decodes(&mut self.cx, &mut self.store, &mut self.reads);
+            self.quarantine.purge(&mut self.cx, &mut self.store);
+            self.quarantine.start_duplicates(&mut self.cx, &mut self.store);
+            self.store.journals.mark_journals(&mut self.cx, &self.store.volumes);
+            pipeline::tend_gates(&mut self.cx, &mut self.store);
+            self.jobs.tend_followers(&mut self.cx, &mut self.store, &mut self.quarantine);
+            self.guard.tend_guard(&mut self.cx);
         }
     }
 
     fn on_message(&mut self, from: Peer, message: Message) {
+        let Chunkserver { cx, store, reads, quarantine, .. } = self;
         match message {
             Message::Append(message) => self.on_append(from, message),
             Message::Read(ReadMessage::Request { read, chunk, version, offset, length, token }) => {
-                match self.admit_reader(&from, token, (chunk, version), (offset, length)) {
-                    Ok(()) => self.on_read(from, read, chunk, version, offset, length),
-                    Err(error) => self.out.send(from, ReadMessage::Reply { read, result: Err(error) }),
+                match self.guard.admit_reader(cx, &from, token, (chunk, version), (offset, length)) {
+                    Ok(()) => reads.on_read(cx, store, (from, read), (chunk, version), (offset, length)),
+                    Err(error) => cx.out.send(from, ReadMessage::Reply { read, result: Err(error) }),
                 }
             }
             Message::Read(ReadMessage::Next { read, chunk, version, offset, length, token }) => {
                 // What is served is what is judged.
                 let length = length.max(1);
-                match self.admit_reader(&from, token, (chunk, version), (offset, length)) {
-                    Ok(()) => self.on_next(from, read, (chunk, version), offset, length),
-                    Err(error) => self.out.send(from, ReadMessage::Reply { read, result: Err(error) }),
+                match self.guard.admit_reader(cx, &from, token, (chunk, version), (offset, length)) {
+                    Ok(()) => {
+                        pipeline::on_next(cx, store, reads, (from, read), (chunk, version), (offset, length))
+                    }
+                    Err(error) => cx.out.send(from, ReadMessage::Reply { read, result: Err(error) }),
                 }
             }
-            Message::Read(ReadMessage::Decode { read, offset, length, token, key, mut ticket }) => {
-                match self.admit_ticket(&from, (token, &key), &mut ticket, (offset, length)) {
-                    Ok(()) => self.on_decode(from, read, *ticket, (offset, length)),
-                    Err(error) => self.out.send(from, ReadMessage::Reply { read, result: Err(error) }),
-                }
-            }
+            Message::Read(ReadMessage::Decode { read, offset, length, token, key, mut ticket }) => match self
+                .guard
+                .admit_ticket(cx, &from, (token, &key), &mut ticket, (offset, length))
+            {
+                Ok(()) => self.decodes.on_decode(cx, store, reads, (from, read), *ticket, (offset, length)),
+                Err(error) => cx.out.send(from, ReadMessage::Reply { read, result: Err(error) }),
+            },
             Message::Read(ReadMessage::Reply { read, result }) if self.decodes.owns(read) => {
-                self.on_shard(Some(&from), read, result);
+                self.decodes.on_shard(cx, store, reads, Some(&from), read, result);
             }
-            Message::Read(ReadMessage::Reply { read, result }) => self.on_pull_reply(&from, read, result),
-            Message::ToServer(message) => self.on_to_server(&from, message),
+            Message::Read(ReadMessage::Reply { read, result }) => {
+                self.jobs.on_pull_reply(cx, store, quarantine, &from, read, result)
+            }
+            Message::ToServer(message) => {
+                self.session.on_to_server(cx, store, &mut self.guard, &from, message)
+            }
             Message::MasterRequest { .. }
             | Message::MasterReply { .. }
             | Message::FromServer(_)
             | Message::Masters(_) => {
-                self.out.note(Level::Warn, alloc::format!("{from} sent what a chunkserver does not take"));
+                cx.out.note(Level::Warn, alloc::format!("{from} sent what a chunkserver does not take"));
                 self.hang_up_on(&from);
             }
         }
     }
 
     fn on_append(&mut self, from: Peer, message: AppendMessage) {
+        let Chunkserver { cx, store, reads, .. } = self;
         match message {
-            AppendMessage::Open { grant, position, writer } => self.on_open(from, grant, position, writer),
-            AppendMessage::OpenTail { grant, position } => {
-                self.on_open(from, grant, position, WriterId::MANY);
+            AppendMessage::Open { grant, position, writer } => {
+                self.open_if_admitted(from, grant, position, writer)
             }
-            AppendMessage::Join { grant, writer } => self.on_join(from, grant, writer),
+            AppendMessage::OpenTail { grant, position } => {
+                self.open_if_admitted(from, grant, position, WriterId::MANY);
+            }
+            AppendMessage::Join { grant, writer } => match self.guard.admit_writer(cx, &from, &grant, 0) {
+                Ok(()) => self.pipelines.on_join(cx, store, from, grant, writer),
+                Err(error) => cx.send_failed(from, grant.chunk, grant.version, error),
+            },
             AppendMessage::Data { chunk, version, writer, record, committed, payload } => {
-                let incoming = Incoming { writer, record, marks: None, payload };
-                self.on_data(&from, (chunk, version), committed, incoming);
+                let incoming = pipeline::Incoming { writer, record, marks: None, payload };
+                pipeline::on_data(cx, store, &from, (chunk, version), committed, incoming);
             }
             AppendMessage::Merged { chunk, version, record, committed, marks, payload } => {
-                let incoming = Incoming { writer: WriterId::MANY, record, marks: Some(marks), payload };
-                self.on_data(&from, (chunk, version), committed, incoming);
+                let incoming =
+                    pipeline::Incoming { writer: WriterId::MANY, record, marks: Some(marks), payload };
+                pipeline::on_data(cx, store, &from, (chunk, version), committed, incoming);
             }
             AppendMessage::Batch { chunk, version, writer, number, length, expected, payload } => {
-                self.on_batch(from, (chunk, version), writer, number, length, expected, &payload);
+                let part = BatchPart { writer, number, length, expected, payload };
+                pipeline::on_batch(cx, store, reads, from, (chunk, version), &part);
             }
             AppendMessage::Ready { chunk, version, ends } => {
-                self.on_ready_below(&from, chunk, version, &ends)
+                pipeline::on_ready_below(cx, store, reads, &from, chunk, version, &ends)
             }
             AppendMessage::Failed { chunk, version, server, error } => {
-                self.on_failed_below(&from, chunk, version, server, error);
+                pipeline::on_failed_below(cx, store, reads, &from, (chunk, version), (server, error));
             }
             AppendMessage::Committed { chunk, version, end, .. } => {
-                self.on_committed_above(&from, chunk, version, end);
+                pipeline::on_committed_above(cx, store, &from, chunk, version, end);
             }
             // Only writers hear these.
             AppendMessage::Placed { .. } | AppendMessage::Declined { .. } => {}
         }
     }
 
+    fn open_if_admitted(&mut self, from: Peer, grant: Grant, position: u8, writer: WriterId) {
+        match self.guard.admit_writer(&mut self.cx, &from, &grant, position) {
+            Ok(()) => self.pipelines.on_open(&mut self.cx, &mut self.store, from, grant, position, writer),
+            Err(error) => self.cx.send_failed(from, grant.chunk, grant.version, error),
+        }
+    }
+
     fn on_disk_done(&mut self, op: OpId, result: DiskResult) {
-        let Some(then) = self.out.ended(op) else { return };
-        if let Some((volume, took)) = self.out.took(op, self.now) {
-            self.upkeep.pacing.synced(volume, took);
+        let Chunkserver { cx, store, reads, quarantine, .. } = self;
+        let Some(then) = cx.out.ended(op) else { return };
+        if let Some((volume, took)) = cx.out.took(op, cx.now) {
+            self.session.record_sync(volume, took);
         }
         match then {
-            Then::Recovery { volume, tag } => self.on_recovery(volume, tag, result),
-            Then::Adopt { volume } => self.adopt_step(volume, Some(result)),
-            Then::Position => self.position_step(Some(result)),
-            Then::Masters => self.masters_step(Some(result)),
-            Then::JournalWritten { volume } => self.on_journal_written(volume, result),
-            Then::JournalSynced { volume } => self.on_journal_synced(volume, result),
-            Then::JournalSwitch { volume } => self.on_journal_switch(volume, result),
+            Then::Recovery { volume, tag } => self.advance_recovery(volume, tag, result),
+            Then::Adopt { volume } => store.volumes.adopt_step(cx, volume, Some(result)),
+            Then::Position => self.session.on_position_step(cx, result),
+            Then::Masters => self.session.on_addresses_step(cx, result),
+            Then::JournalWritten { volume } => {
+                store.journals.on_journal_written(cx, &store.volumes, volume, result)
+            }
+            Then::JournalSynced { volume } => {
+                store.journals.on_journal_synced(cx, &store.volumes, volume, result)
+            }
+            Then::JournalSwitch { volume } => {
+                store.journals.on_journal_switch(cx, &store.volumes, volume, result)
+            }
             Then::Nothing => {}
-            Then::Created { chunk, generation, step } => self.on_created(chunk, generation, step, result),
+            Then::Created { chunk, generation, step } => {
+                pipeline::on_created(cx, store, chunk, generation, step, result)
+            }
             Then::Appended { chunk, generation, record } => {
-                self.on_appended(chunk, generation, record, result)
+                pipeline::on_appended(cx, store, chunk, generation, record, result)
             }
             Then::AppendSynced { chunk, generation, end } => {
-                self.on_append_synced(chunk, generation, end, result);
+                pipeline::on_append_synced(cx, store, chunk, generation, end, result);
             }
-            Then::Job { chunk, job } => self.on_job_event(chunk, job, Event::Disk { result }),
-            Then::DuplicateMoved => self.on_duplicate_moved(&result),
-            Then::Purged { path, bytes } => self.on_purged(path, bytes, &result),
-            Then::ReadTable { key } => self.on_read_table(key, result),
-            Then::ReadPart { key, part } => self.on_read_part(key, part, result),
-            Then::ScrubTable { chunk } => self.on_scrub_table(chunk, result),
-            Then::ScrubData { chunk } => self.on_scrub_data(chunk, result),
-            Then::ReportStamp { scan, volume, dir } => self.on_report_stamp(scan, volume, dir, result),
-            Then::Report { scan, volume, dir } => self.on_report_list(scan, volume, dir, result),
-            Then::Space { volume } => self.on_space(volume, result),
-            Then::ShutdownSynced { volume } => self.on_shutdown_synced(volume, result),
-            Then::VolumeSynced { volume } => self.on_volume_synced(volume, result),
+            Then::Job { chunk, job } => {
+                self.jobs.on_job_event(cx, store, quarantine, chunk, job, JobEvent::Disk { result })
+            }
+            Then::DuplicateMoved => quarantine.on_duplicate_moved(cx, store, &result),
+            Then::Purged { path, bytes } => quarantine.on_purged(cx, store, path, bytes, &result),
+            Then::ReadTable { key } => reads.on_read_table(cx, store, key, result),
+            Then::ReadPart { key, part } => reads.on_read_part(cx, store, key, part, result),
+            Then::ScrubTable { chunk } => self.scrubs.on_scrub_table(cx, store, chunk, result),
+            Then::ScrubData { chunk } => self.scrubs.on_scrub_data(cx, store, chunk, result),
+            Then::ReportStamp { scan, volume, dir } => {
+                self.reports.on_report_stamp(cx, store, scan, volume, dir, result)
+            }
+            Then::Report { scan, volume, dir } => {
+                self.reports.on_report_list(cx, store, scan, volume, dir, result)
+            }
+            Then::Space { volume } => store.volumes.on_space(cx, volume, result),
+            Then::ShutdownSynced { volume } => {
+                store.journals.on_shutdown_synced(cx, volume, result);
+                self.end_if_closed();
+            }
+            Then::VolumeSynced { volume } => store.on_volume_synced(cx, volume, result),
         }
     }
 
     /// Closes a connection. Nobody hears of its end afterwards.
-    pub(super) fn hang_up_on(&mut self, peer: &Peer) {
-        self.out.push(Effect::Close { peer: peer.clone() });
+    fn hang_up_on(&mut self, peer: &Peer) {
+        self.cx.out.push(Effect::Close { peer: peer.clone() });
         self.on_peer_lost(peer);
     }
 
     fn on_peer_lost(&mut self, peer: &Peer) {
-        self.master.guard.lost(peer);
-        self.on_master_lost(peer);
-        self.on_stream_peer_lost(peer);
-        self.on_reader_lost(peer);
-        self.on_pull_peer_lost(peer);
-        self.on_decode_peer_lost(peer);
+        self.guard.lost(peer);
+        self.session.on_master_lost(&mut self.cx, &mut self.guard, peer);
+        pipeline::leave_gates(&mut self.store, peer);
+        for chunk in self.store.replicas.open().iter().copied().collect::<Vec<ChunkId>>() {
+            pipeline::on_stream_peer_lost(&mut self.cx, &mut self.store, &mut self.reads, chunk, peer);
+            self.route_events();
+        }
+        self.reads.on_reader_lost(peer);
+        self.jobs.on_pull_peer_lost(&mut self.cx, &mut self.store, &mut self.quarantine, peer);
+        self.decodes.on_decode_peer_lost(&mut self.cx, &mut self.store, &mut self.reads, peer);
     }
 
     fn on_call(&mut self, call: CallId, request: ChunkserverCall) {
@@ -210,7 +262,7 @@ impl Chunkserver {
             ChunkserverCall::Metrics => {
                 let response =
                     ChunkserverCallReply::Metrics { metrics: self.metrics(), ready: self.readiness() };
-                self.out.push(Effect::Reply { call, response });
+                self.cx.out.push(Effect::Reply { call, response });
             }
             ChunkserverCall::Shutdown => self.on_shutdown(),
         }
@@ -218,41 +270,39 @@ impl Chunkserver {
 
     /// Accepts no more chunks and makes the journals durable; open replicas are fenced by the next start.
     fn on_shutdown(&mut self) {
-        if self.stopping {
+        if self.cx.stopping {
             return;
         }
-        self.stopping = true;
-        for index in 0..self.setup.volumes {
-            self.volume_mut(index).closing = Closing::Wanted;
-            self.close_journal(index);
+        self.cx.stopping = true;
+        for index in 0..self.cx.setup.volumes {
+            self.store.journals[index].request_close();
+            self.store.journals.close_journal(&mut self.cx, &self.store.volumes, index);
         }
-        self.end_if_closed();
-    }
-
-    /// The last sync of a journal begins when no other one runs: the system tells a failure to one of them only, and it must not be
-    /// this one, on which nothing hangs.
-    pub(super) fn close_journal(&mut self, index: u16) {
-        let volume = self.volume_mut(index);
-        if volume.is_ready() && volume.closing == Closing::Wanted && !volume.journal.is_syncing() {
-            volume.closing = Closing::Syncing;
-            let path = names::journal(index, volume.journal.number);
-            self.out.disk(DiskRequest::Sync(path), Then::ShutdownSynced { volume: index });
-        }
-    }
-
-    fn on_shutdown_synced(&mut self, index: u16, result: DiskResult) {
-        if let Err(error) = result {
-            self.out.note(Level::Warn, alloc::format!("a journal was not synced at shutdown: {error}"));
-        }
-        self.volume_mut(index).closing = Closing::Done;
         self.end_if_closed();
     }
 
     /// Ends once every journal has been synced, or is out of use.
     pub(super) fn end_if_closed(&mut self) {
-        let is_closed = |v: &Volume| v.closing == Closing::Done || !v.is_ready();
-        if self.stopping && self.volumes.iter().all(is_closed) {
-            self.out.halt("shut down as asked", false);
+        let is_closed =
+            |index| self.store.journals[index].is_closed() || !self.store.volumes[index].is_ready();
+        if self.cx.stopping && (0..self.cx.setup.volumes).all(is_closed) {
+            self.cx.out.halt("shut down as asked", false);
         }
+    }
+
+    /// Closes the connections of those who were answered and have to go.
+    fn close_door(&mut self) {
+        for peer in self.guard.take_leaving() {
+            self.hang_up_on(&peer);
+        }
+    }
+
+    /// When the next chunk may be made durable. Not while a volume is still being looked at, where a better replica may be: the
+    /// one under way would be put aside, and the error laid to the other's charge.
+    fn flush_wake(&self) -> Option<Time> {
+        if !self.has_recovered() {
+            return None;
+        }
+        self.store.earliest_flush()
     }
 }

@@ -3,7 +3,6 @@
 //! Records are idempotent and only ever raise what a replica is bound to, so replaying a snapshot together with records
 //! that it already contains is harmless. Records of many chunks share one group: one write, one sync.
 
-mod promises;
 pub(super) mod write_back;
 mod writer;
 
@@ -12,15 +11,32 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::stream::marks::Marks;
-use super::volume::names;
+use super::event::Waiter;
+use super::stream::dedup::Marks;
 use super::volume::script::Script;
+use super::volume::{PerVolume, names};
 use crate::codec::{self, DecodeError};
 use crate::disk::{DiskPath, DiskRequest};
 use crate::id::{BootId, ChunkId, ChunkVersion, SessionId, VolumeId, WriterId};
 use crate::limits::JOURNAL_GROUP;
 use crate::log::{FileHeader, GroupWriter, HEADER_BYTES, LogKind, MAX_RECORD};
 use crate::message::{Grant, SealedChunk, WriterMark};
+
+/// The journals of all volumes.
+pub(super) type Journals = PerVolume<Journal>;
+
+/// Where a volume's journal is on its way to the process's end.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+enum Closing {
+    #[default]
+    No,
+    Wanted,
+    Syncing,
+    Done,
+}
+
+/// A rewritten journal's number, and where it goes on.
+type Successor = (u64, End);
 
 /// One fact.
 #[derive(Clone, Debug, PartialEq, Hash, Serialize, Deserialize)]
@@ -78,19 +94,6 @@ impl Record {
     }
 }
 
-/// Who waits for records to be down.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Waiter {
-    /// Nobody.
-    Nobody,
-    /// A replica may call everything below `end` READY.
-    Ready { chunk: ChunkId, generation: u64, end: u64 },
-    /// The chunk's job goes on.
-    Job { chunk: ChunkId, job: u64 },
-    /// The files of the first of the duplicates may be moved away.
-    Duplicate,
-}
-
 #[derive(Clone, Debug, Hash)]
 struct Pending {
     record: Record,
@@ -122,9 +125,9 @@ pub(super) struct End {
 /// The end of the journal file and what is on its way there. At most one group is under way; the next one collects.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Journal {
-    pub(super) number: u64,
+    number: u64,
     /// Where the next group goes.
-    pub(super) end: u64,
+    end: u64,
     durable_end: u64,
     next_index: u64,
     pending: VecDeque<Pending>,
@@ -134,18 +137,62 @@ pub(super) struct Journal {
     /// The file's last group says that everything before it is durable.
     marked: bool,
     /// A new file is being written: groups wait.
-    pub(super) rewriting: bool,
+    rewriting: bool,
     /// A group has landed, and not everyone who waited for it has been told: what is in memory says less than it.
-    pub(super) waking: bool,
+    waking: bool,
     /// Rewrite beyond this size.
-    pub(super) rewrite_at: u64,
-    pub(super) syncs: u64,
+    rewrite_at: u64,
+    syncs: u64,
+    /// Steps of rewriting the journal, and what the journal is afterwards; `None` if the old one goes on.
+    switch: Option<(Script, Option<Successor>)>,
+    closing: Closing,
 }
 
 impl Journal {
-    pub(super) fn new(number: u64, end: End, rewrite_at: u64) -> Journal {
+    /// The journal of a volume that is not recovered yet.
+    pub(super) fn starting() -> Journal {
+        Journal { marked: true, ..Journal::default() }
+    }
+
+    /// Continues the file that recovery left. A shutdown that was requested meanwhile stays requested.
+    pub(super) fn resume(&mut self, number: u64, end: End, rewrite_at: u64) {
         let End { offset: end, next_index, marked } = end;
-        Journal { number, end, durable_end: end, next_index, marked, rewrite_at, ..Journal::default() }
+        let closing = self.closing;
+        *self = Journal {
+            number,
+            end,
+            durable_end: end,
+            next_index,
+            marked,
+            rewrite_at,
+            closing,
+            ..Journal::default()
+        };
+    }
+
+    /// The length of the file in bytes.
+    pub(super) fn length(&self) -> u64 {
+        self.end
+    }
+
+    /// The number of syncs since the start.
+    pub(super) fn syncs(&self) -> u64 {
+        self.syncs
+    }
+
+    /// While the waiters of a batch are being notified, no new batch or rewrite starts.
+    pub(super) fn set_waking(&mut self, waking: bool) {
+        self.waking = waking;
+    }
+
+    /// Requests the last sync before a shutdown.
+    pub(super) fn request_close(&mut self) {
+        self.closing = Closing::Wanted;
+    }
+
+    /// Whether the last sync before a shutdown has finished.
+    pub(super) fn is_closed(&self) -> bool {
+        self.closing == Closing::Done
     }
 
     /// Queues a record; `sync`: the waiter is told only when it is on stable storage.
@@ -159,7 +206,7 @@ impl Journal {
     }
 
     /// Whether a group is being written or synced.
-    pub(super) fn is_syncing(&self) -> bool {
+    fn is_syncing(&self) -> bool {
         self.flying.is_some() && !self.blocked
     }
 
@@ -182,7 +229,7 @@ impl Journal {
     }
 
     /// Bytes of the next group and where they go.
-    pub(super) fn next_group(&mut self) -> Option<(u64, Bytes)> {
+    fn next_group(&mut self) -> Option<(u64, Bytes)> {
         if !self.is_idle() || self.pending.is_empty() {
             return None;
         }
@@ -201,7 +248,7 @@ impl Journal {
     }
 
     /// An empty group after an idle time: from then on, damage in the group before it can be told from a tear.
-    pub(super) fn mark(&mut self) -> Option<(u64, Bytes)> {
+    fn mark(&mut self) -> Option<(u64, Bytes)> {
         if self.marked || !self.is_idle() || self.durable_end != self.end {
             return None;
         }
@@ -222,18 +269,18 @@ impl Journal {
     }
 
     /// There was no space for the group. Writing it again at the same place is safe: nothing of it counts yet.
-    pub(super) fn on_no_space(&mut self) {
+    fn on_no_space(&mut self) {
         self.blocked = true;
     }
 
     /// The group that found no space, to be tried again.
-    pub(super) fn unblock(&mut self) -> Option<(u64, Bytes)> {
+    fn unblock(&mut self) -> Option<(u64, Bytes)> {
         let blocked = core::mem::take(&mut self.blocked);
         self.flying.as_ref().filter(|_| blocked).map(|flying| (flying.start, flying.bytes.clone()))
     }
 
     /// The group is written: who may go on, and whether a sync must follow.
-    pub(super) fn on_written(&mut self) -> (Vec<Waiter>, bool) {
+    fn on_written(&mut self) -> (Vec<Waiter>, bool) {
         let Some(flying) = self.flying.as_mut() else { return (Vec::new(), false) };
         let mut told = Vec::new();
         flying.waiters.retain(|(waiter, sync)| {
@@ -250,7 +297,7 @@ impl Journal {
     }
 
     /// The group is durable: who may go on.
-    pub(super) fn on_synced(&mut self) -> Vec<Waiter> {
+    fn on_synced(&mut self) -> Vec<Waiter> {
         self.syncs += 1;
         let Some(flying) = self.land() else { return Vec::new() };
         self.durable_end = self.end;
@@ -265,7 +312,7 @@ impl Journal {
     }
 
     /// The rewritten file took over.
-    pub(super) fn switch(&mut self, number: u64, end: End, journal_bytes: u64) {
+    fn switch(&mut self, number: u64, end: End, journal_bytes: u64) {
         self.number = number;
         self.end = end.offset;
         self.durable_end = end.offset;
@@ -276,12 +323,12 @@ impl Journal {
     }
 
     /// The rewrite failed before the new file took over: this one goes on, and is rewritten when it has grown further.
-    pub(super) fn keep(&mut self, journal_bytes: u64) {
+    fn keep(&mut self, journal_bytes: u64) {
         self.rewriting = false;
         self.rewrite_at = self.end.saturating_add(journal_bytes.max(1));
     }
 
-    pub(super) fn next_index(&self) -> u64 {
+    fn next_index(&self) -> u64 {
         self.next_index
     }
 }
@@ -335,7 +382,7 @@ pub(super) fn install(volume: u16, number: u64, pieces: Vec<Bytes>) -> Script {
 }
 
 /// The record of who wrote last into a replica, if it is one of a file's tail.
-fn marks_record(chunk: ChunkId, marks: &Marks) -> Option<Record> {
+pub(super) fn marks_record(chunk: ChunkId, marks: &Marks) -> Option<Record> {
     let marks = marks.all();
     (!marks.is_empty()).then_some(Record::Marks { chunk, marks })
 }

@@ -7,183 +7,139 @@
 //! moment the journal with the highest number is whole.
 
 use alloc::format;
-use alloc::vec::Vec;
 
-use crate::chunkserver::Chunkserver;
-use crate::chunkserver::journal::{self, Record, Waiter};
-use crate::chunkserver::orders::job::Event;
+use super::{Closing, Journals, Record, install, whole_file};
+use crate::chunkserver::context::Context;
+use crate::chunkserver::event::Event;
 use crate::chunkserver::out::Then;
-use crate::chunkserver::replica::Replica;
-use crate::chunkserver::volume::names;
 use crate::chunkserver::volume::script::Script;
+use crate::chunkserver::volume::{Volumes, names};
 use crate::disk::{DiskError, DiskRequest, DiskResult};
-use crate::id::ChunkId;
 use crate::machine::Level;
 use crate::reached;
 
-impl Chunkserver {
-    /// Puts records into a volume's journal; the waiter waits for the last of them.
-    pub(in crate::chunkserver) fn log(
-        &mut self,
-        volume: u16,
-        records: Vec<Record>,
-        waiter: Waiter,
-        sync: bool,
-    ) {
-        let count = records.len();
-        for (i, record) in records.into_iter().enumerate() {
-            let last = i + 1 == count;
-            let waiter = if last { waiter } else { Waiter::Nobody };
-            self.volume_mut(volume).journal.push(record, waiter, sync);
-        }
-        self.pump_journal(volume);
-    }
-
-    /// Starts the next group if none is under way.
-    fn pump_journal(&mut self, index: u16) {
-        if !self.volume(index).is_ready() {
-            return;
-        }
-        if self.stopping {
-            return self.close_journal(index);
-        }
-        if self.volume(index).journal.wants_rewrite() {
-            self.start_rewrite(index);
-        }
-        if let Some((offset, bytes)) = self.volume_mut(index).journal.next_group() {
-            self.write_journal(index, offset, bytes);
+impl Journals {
+    /// Starts to write the queued records, unless the journal is busy.
+    pub(in crate::chunkserver) fn write_next_batch(&mut self, cx: &mut Context, index: u16) {
+        if let Some((offset, bytes)) = self[index].next_group() {
+            self.write_journal(cx, index, offset, bytes);
         }
     }
 
     /// Called when a volume has been quiet.
-    pub(in crate::chunkserver) fn mark_journals(&mut self) {
-        for index in 0..self.setup.volumes {
-            if let Some((offset, bytes)) = self.volume_mut(index).journal.unblock() {
-                self.write_journal(index, offset, bytes);
+    pub(in crate::chunkserver) fn mark_journals(&mut self, cx: &mut Context, volumes: &Volumes) {
+        for index in 0..cx.setup.volumes {
+            if let Some((offset, bytes)) = self[index].unblock() {
+                self.write_journal(cx, index, offset, bytes);
             }
-            if self.volume(index).is_ready()
-                && !self.volume(index).journal.has_pending()
-                && let Some((offset, bytes)) = self.volume_mut(index).journal.mark()
+            if volumes[index].is_ready()
+                && !self[index].has_pending()
+                && let Some((offset, bytes)) = self[index].mark()
             {
-                self.write_journal(index, offset, bytes);
+                self.write_journal(cx, index, offset, bytes);
             }
         }
     }
 
-    fn write_journal(&mut self, index: u16, offset: u64, bytes: bytes::Bytes) {
-        let path = names::journal(index, self.volume(index).journal.number);
+    fn write_journal(&mut self, cx: &mut Context, index: u16, offset: u64, bytes: bytes::Bytes) {
+        let path = names::journal(index, self[index].number);
         let data = alloc::vec![bytes];
         let request = DiskRequest::Write { path, offset, data, create: false };
-        self.out.disk(request, Then::JournalWritten { volume: index });
+        cx.out.disk(request, Then::JournalWritten { volume: index });
     }
 
-    pub(in crate::chunkserver) fn on_journal_written(&mut self, index: u16, result: DiskResult) {
-        if !self.volume(index).is_ready() {
+    pub(in crate::chunkserver) fn on_journal_written(
+        &mut self,
+        cx: &mut Context,
+        volumes: &Volumes,
+        index: u16,
+        result: DiskResult,
+    ) {
+        if !volumes[index].is_ready() {
             return;
         }
         match result {
             Ok(_) => {}
             Err(DiskError::NoSpace) => {
                 reached!("chunkserver.journal_without_space");
-                self.out.note(Level::Warn, format!("volume {index}: no space for its journal; trying again"));
-                return self.volume_mut(index).journal.on_no_space();
+                cx.out.note(Level::Warn, format!("volume {index}: no space for its journal; trying again"));
+                return self[index].on_no_space();
             }
-            Err(error) => return self.fail_volume(index, "its journal can't be written", &error),
+            Err(error) => return cx.fail_volume(index, "its journal can't be written", &error),
         }
-        let (waiters, sync) = self.volume_mut(index).journal.on_written();
+        let (waiters, sync) = self[index].on_written();
         if sync {
-            let path = names::journal(index, self.volume(index).journal.number);
-            self.out.sync_journal(path, index, self.now);
+            let path = names::journal(index, self[index].number);
+            cx.out.sync_journal(path, index, cx.now);
         }
-        self.wake_waiters(index, waiters);
-        self.pump_journal(index);
+        cx.emit(Event::JournalAdvanced { volume: index, waiters });
     }
 
-    pub(in crate::chunkserver) fn on_journal_synced(&mut self, index: u16, result: DiskResult) {
-        if !self.volume(index).is_ready() {
+    pub(in crate::chunkserver) fn on_journal_synced(
+        &mut self,
+        cx: &mut Context,
+        volumes: &Volumes,
+        index: u16,
+        result: DiskResult,
+    ) {
+        if !volumes[index].is_ready() {
             return;
         }
         if let Err(error) = result {
-            return self.fail_volume(index, "its journal can't be synced", &error);
+            return cx.fail_volume(index, "its journal can't be synced", &error);
         }
-        let waiters = self.volume_mut(index).journal.on_synced();
-        self.wake_waiters(index, waiters);
-        self.pump_journal(index);
+        let waiters = self[index].on_synced();
+        cx.emit(Event::JournalAdvanced { volume: index, waiters });
     }
 
-    /// Tells everyone that waited before anything is logged for one of them: a rewrite would take a snapshot of what the others
-    /// are about to change.
-    fn wake_waiters(&mut self, index: u16, waiters: Vec<Waiter>) {
-        self.volume_mut(index).journal.waking = true;
-        for waiter in waiters {
-            match waiter {
-                Waiter::Nobody => {}
-                Waiter::Ready { chunk, generation, end } => self.on_ready(chunk, generation, end),
-                Waiter::Job { chunk, job } => self.on_job_event(chunk, job, Event::Journalled),
-                Waiter::Duplicate => self.on_duplicate_forgotten(),
-            }
-        }
-        self.volume_mut(index).journal.waking = false;
+    /// Starts to replace a volume's journal with a new file that holds `records`.
+    pub(in crate::chunkserver) fn rewrite(
+        &mut self,
+        cx: &mut Context,
+        volumes: &Volumes,
+        index: u16,
+        records: &[Record],
+    ) {
+        let (owner, boot) = (volumes[index].identity().volume, cx.setup.boot);
+        let journal = &mut self[index];
+        let number = journal.number + 1;
+        let (pieces, end) = whole_file(owner, boot, journal.next_index(), records);
+        journal.rewriting = true;
+        journal.switch = Some((install(index, number, pieces), Some((number, end))));
+        self.step_rewrite(cx, index);
     }
 
-    /// All that the volume's journal must say now.
-    fn journal_snapshot(&self, index: u16) -> Vec<Record> {
-        let mut records = Vec::new();
-        let kept = |(chunk, replica): &(&ChunkId, &Replica)| {
-            let is_forgotten = self.orders.jobs.get(**chunk).is_some_and(|task| task.is_forgotten(replica));
-            replica.volume == index && !is_forgotten
-        };
-        for (chunk, replica) in self.replicas.iter().filter(kept) {
-            records.extend(replica.snapshot(*chunk));
-        }
-        for (chunk, tombstone) in self.openings.tombstones.iter().filter(|(_, t)| t.volume == index) {
-            let (version, session) = (tombstone.version, tombstone.session);
-            records.push(Record::Tombstone { chunk: *chunk, version, session });
-        }
-        records
-    }
-
-    fn start_rewrite(&mut self, index: u16) {
-        reached!("chunkserver.journal_rewritten");
-        let session = self.master.session.id();
-        // A tombstone binds until its session ends: an Open of an earlier session is refused for that alone.
-        self.openings.tombstones.retain(|_, t| t.volume != index || session.is_none_or(|id| id == t.session));
-        let records = self.journal_snapshot(index);
-        let boot = self.setup.boot;
-        let volume = self.volume_mut(index);
-        let number = volume.journal.number + 1;
-        let (owner, first_index) = (volume.identity.volume, volume.journal.next_index());
-        let (pieces, end) = journal::whole_file(owner, boot, first_index, &records);
-        volume.journal.rewriting = true;
-        volume.switch = Some((journal::install(index, number, pieces), Some((number, end))));
-        self.step_rewrite(index);
-    }
-
-    fn step_rewrite(&mut self, index: u16) {
-        let Some((script, _)) = self.volume_mut(index).switch.as_mut() else { return };
+    fn step_rewrite(&mut self, cx: &mut Context, index: u16) {
+        let Some((script, _)) = self[index].switch.as_mut() else { return };
         if let Some(request) = script.next() {
-            return self.out.disk(request, Then::JournalSwitch { volume: index });
+            return cx.out.disk(request, Then::JournalSwitch { volume: index });
         }
-        let journal_bytes = self.setup.config.journal_bytes;
-        let volume = self.volume_mut(index);
-        let Some((_, switched)) = volume.switch.take() else { return };
+        let journal_bytes = cx.setup.config.journal_bytes;
+        let journal = &mut self[index];
+        let Some((_, switched)) = journal.switch.take() else { return };
         let Some((number, end)) = switched else {
-            volume.journal.keep(journal_bytes);
-            return self.pump_journal(index);
+            journal.keep(journal_bytes);
+            return cx.emit(Event::JournalIdle { volume: index });
         };
-        let old = names::journal(index, volume.journal.number);
-        volume.journal.switch(number, end, journal_bytes);
-        self.out.disk(DiskRequest::Remove(old), Then::Nothing);
-        self.pump_journal(index);
+        let old = names::journal(index, journal.number);
+        journal.switch(number, end, journal_bytes);
+        cx.out.disk(DiskRequest::Remove(old), Then::Nothing);
+        cx.emit(Event::JournalIdle { volume: index });
     }
 
-    pub(in crate::chunkserver) fn on_journal_switch(&mut self, index: u16, result: DiskResult) {
-        if !self.volume(index).is_ready() {
+    pub(in crate::chunkserver) fn on_journal_switch(
+        &mut self,
+        cx: &mut Context,
+        volumes: &Volumes,
+        index: u16,
+        result: DiskResult,
+    ) {
+        if !volumes[index].is_ready() {
             return;
         }
-        let Some((script, switched)) = self.volume_mut(index).switch.as_mut() else { return };
+        let Some((script, switched)) = self[index].switch.as_mut() else { return };
         match script.check(&result) {
-            Ok(()) => self.step_rewrite(index),
+            Ok(()) => self.step_rewrite(cx, index),
             Err(error) if switched.is_none() || script.will_rename() => {
                 // The new file has no name yet: it is removed, and the old one goes on.
                 reached!("chunkserver.journal_kept");
@@ -192,13 +148,36 @@ impl Chunkserver {
                     cleaning.attempt(DiskRequest::Remove(names::journal_new(index)));
                 }
                 *script = cleaning;
-                self.out.note(
+                cx.out.note(
                     Level::Warn,
                     format!("volume {index}: its journal can't be rewritten yet: {error}"),
                 );
-                self.step_rewrite(index);
+                self.step_rewrite(cx, index);
             }
-            Err(error) => self.fail_volume(index, "its journal can't be rewritten", &error),
+            Err(error) => cx.fail_volume(index, "its journal can't be rewritten", &error),
         }
+    }
+
+    /// The last sync of a journal begins when no other one runs: the system tells a failure to one of them only, and it must not be
+    /// this one, on which nothing hangs.
+    pub(in crate::chunkserver) fn close_journal(&mut self, cx: &mut Context, volumes: &Volumes, index: u16) {
+        let journal = &mut self[index];
+        if volumes[index].is_ready() && journal.closing == Closing::Wanted && !journal.is_syncing() {
+            journal.closing = Closing::Syncing;
+            let path = names::journal(index, journal.number);
+            cx.out.disk(DiskRequest::Sync(path), Then::ShutdownSynced { volume: index });
+        }
+    }
+
+    pub(in crate::chunkserver) fn on_shutdown_synced(
+        &mut self,
+        cx: &mut Context,
+        index: u16,
+        result: DiskResult,
+    ) {
+        if let Err(error) = result {
+            cx.out.note(Level::Warn, alloc::format!("a journal was not synced at shutdown: {error}"));
+        }
+        self[index].closing = Closing::Done;
     }
 }

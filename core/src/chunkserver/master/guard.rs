@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 use core::ops::Range;
 
 use crate::access::{Right, Secret, Ticket, Token, TokenKey};
-use crate::chunkserver::Chunkserver;
+use crate::chunkserver::context::Context;
 use crate::config::ms;
 use crate::error::ChunkError;
 use crate::id::{ChunkId, ChunkVersion, Peer};
@@ -22,7 +22,6 @@ use crate::time::{Span, Time};
 const TOLD_MAX: u32 = 5;
 /// A round.
 const ROUND: Span = Span::from_ms(60_000);
-
 /// Why a token is refused that is good on another connection.
 const IN_THE_CLEAR: &str = "a token that must not travel in the clear";
 
@@ -63,6 +62,11 @@ impl Guard {
         self.known.remove(peer);
     }
 
+    /// Removes and returns the peers whose connections are to be closed.
+    pub(in crate::chunkserver) fn take_leaving(&mut self) -> Vec<Peer> {
+        core::mem::take(&mut self.leaving)
+    }
+
     /// A session ended; the next master may be of an earlier release.
     pub(super) fn session_lost(&mut self) {
         self.hears = false;
@@ -71,51 +75,41 @@ impl Guard {
     pub(in crate::chunkserver) fn table_sizes(&self) -> [(&'static str, usize); 2] {
         [("keys", self.keys.len()), ("proven connections", self.proven.len())]
     }
-}
 
-/// The byte range that a token claims, if that contains the requested bytes.
-fn window_around(token: Option<Token>, (offset, length): (u64, u32)) -> Option<Range<u32>> {
-    let bytes = offset..offset.saturating_add(length.into());
-    token?.window().filter(|window| {
-        let is_within = u64::from(window.start) <= bytes.start && bytes.end <= u64::from(window.end);
-        is_within && !window.is_empty()
-    })
-}
-
-impl Chunkserver {
     /// [`crate::message::ToServer::Keys`]. As with leases, their time counts from when something was sent that the master has answered
     /// since: no key is good for longer than the master thinks.
-    pub(super) fn on_keys(&mut self, keys: Vec<TokenKey>, closed: bool) {
-        let since = self.session_answered();
+    pub(super) fn on_keys(&mut self, keys: Vec<TokenKey>, closed: bool, since: Time) {
         for TokenKey { number, secret, left_ms } in keys {
             let until = since + ms(left_ms);
-            let until = self.master.guard.keys.get(&number).map_or(until, |(_, known)| until.max(*known));
-            self.master.guard.keys.insert(number, (secret, until));
+            let until = self.keys.get(&number).map_or(until, |(_, known)| until.max(*known));
+            self.keys.insert(number, (secret, until));
         }
-        (self.master.guard.is_closed, self.master.guard.hears) = (Some(closed), true);
+        (self.is_closed, self.hears) = (Some(closed), true);
     }
 
     /// Whether so many bytes of a chunk may be read on this connection, from `offset` on.
     pub(in crate::chunkserver) fn admit_reader(
         &mut self,
+        cx: &mut Context,
         from: &Peer,
         token: Option<Token>,
         (chunk, version): (ChunkId, ChunkVersion),
         (offset, length): (u64, u32),
     ) -> Result<(), ChunkError> {
-        if !self.asks_for_tokens() {
+        if !self.asks_for_tokens(cx) {
             return Ok(());
         }
         // Outside of its window a token is judged as one for the whole chunk, which it is not.
         let window = window_around(token, (offset, length));
         let right = window
             .map_or_else(|| Right::read(chunk, version), |window| Right::read_within(chunk, version, window));
-        self.check_token(from, token, chunk, &right)
+        self.check_token(cx, from, token, chunk, &right)
     }
 
     /// Checks that the master issued exactly this ticket for these bytes, and decrypts the ticket's read tokens with `key`.
     pub(in crate::chunkserver) fn admit_ticket(
         &mut self,
+        cx: &mut Context,
         from: &Peer,
         (token, key): (Option<Token>, &Secret),
         ticket: &mut Ticket,
@@ -124,11 +118,11 @@ impl Chunkserver {
         let digest = ticket.digest();
         // The master signs no empty range, so a request outside the token's range fails the check.
         let right = digest.right(key, window_around(token, range).unwrap_or(0..0));
-        if self.asks_for_tokens() {
-            self.check_token(from, token, ticket.wanted_shard().chunk, &right)?;
+        if self.asks_for_tokens(cx) {
+            self.check_token(cx, from, token, ticket.wanted_shard().chunk, &right)?;
         }
         // While authentication is being enabled, the sources may require tokens although this chunkserver does not.
-        let mut secrets = self.master.guard.keys.values().map(|(secret, _)| secret);
+        let mut secrets = self.keys.values().map(|(secret, _)| secret);
         if let Some(secret) = token.and_then(|token| secrets.rfind(|secret| token.allows(secret, &right))) {
             ticket.decrypt(&digest.wrap_key(key, secret));
         }
@@ -138,46 +132,48 @@ impl Chunkserver {
     /// Whether a chunk may be opened on this connection as this grant says.
     pub(in crate::chunkserver) fn admit_writer(
         &mut self,
+        cx: &mut Context,
         from: &Peer,
         grant: &Grant,
         position: u8,
     ) -> Result<(), ChunkError> {
-        if !self.asks_for_tokens() {
+        if !self.asks_for_tokens(cx) {
             return Ok(());
         }
         let token = grant.tokens.at(usize::from(position));
-        self.check_token(from, token, grant.chunk, &Right::write(grant))
+        self.check_token(cx, from, token, grant.chunk, &Right::write(grant))
     }
 
-    fn asks_for_tokens(&self) -> bool {
+    fn asks_for_tokens(&self, cx: &Context) -> bool {
         // A member that has just started does not know yet whether its cluster is closed.
-        let is_closed = self.master.guard.is_closed.unwrap_or(self.setup.certified.is_some());
-        self.setup.closed || is_closed
+        let is_closed = self.is_closed.unwrap_or(cx.setup.certified.is_some());
+        cx.setup.closed || is_closed
     }
 
     fn check_token(
         &mut self,
+        cx: &mut Context,
         from: &Peer,
         token: Option<Token>,
         chunk: ChunkId,
         right: &Right,
     ) -> Result<(), ChunkError> {
-        if self.master.guard.keys.values().all(|(_, until)| *until <= self.now) {
+        if self.keys.values().all(|(_, until)| *until <= cx.now) {
             reached!("guard.no_keys");
             self.show_out(from);
             return Err(ChunkError::NotReady("the master has not sent the keys of chunk tokens yet".into()));
         }
-        let Err(reason) = self.judge_token(from, token, right) else {
-            if !self.master.guard.proven.contains(from) {
-                self.master.guard.known.insert(from.clone());
+        let Err(reason) = self.judge_token(cx, from, token, right) else {
+            if !self.proven.contains(from) {
+                self.known.insert(from.clone());
             }
             return Ok(());
         };
         reached!("guard.turned_away");
-        self.tell_of(Refusal { peer: from.to_string(), chunk, reason });
+        self.tell_of(cx, Refusal { peer: from.to_string(), chunk, reason });
         if reason == IN_THE_CLEAR {
             // Dialled before there was a token that says so: the next connection will be encrypted.
-            self.master.guard.known.remove(from);
+            self.known.remove(from);
         }
         self.show_out(from);
         // Clients of every release try other replicas then, and ask the master again.
@@ -188,25 +184,24 @@ impl Chunkserver {
 
     /// Has a connection closed on which nobody has shown anything good: strangers must not keep places from members.
     fn show_out(&mut self, from: &Peer) {
-        if !self.master.guard.proven.contains(from) && !self.master.guard.known.contains(from) {
-            self.master.guard.leaving.push(from.clone());
+        if !self.proven.contains(from) && !self.known.contains(from) {
+            self.leaving.push(from.clone());
         }
     }
 
-    /// Closes the connections of those who were answered and have to go.
-    pub(in crate::chunkserver) fn close_door(&mut self) {
-        for peer in core::mem::take(&mut self.master.guard.leaving) {
-            self.hang_up_on(&peer);
-        }
-    }
-
-    fn judge_token(&self, from: &Peer, token: Option<Token>, right: &Right) -> Result<(), &'static str> {
+    fn judge_token(
+        &self,
+        cx: &Context,
+        from: &Peer,
+        token: Option<Token>,
+        right: &Right,
+    ) -> Result<(), &'static str> {
         let token = token.ok_or("no token, as who did not join this cluster does")?;
-        if token.server() != self.server {
+        if token.server() != cx.server {
             return Err("a token for another chunkserver");
         }
-        let keys = self.master.guard.keys.range(token.key().map_or(0..=u64::MAX, |key| key..=key)).rev();
-        let keys = keys.filter(|(_, (_, until))| self.now < *until);
+        let keys = self.keys.range(token.key().map_or(0..=u64::MAX, |key| key..=key)).rev();
+        let keys = keys.filter(|(_, (_, until))| cx.now < *until);
         if !keys.clone().any(|(_, (secret, _))| token.allows(secret, right)) {
             return Err(match keys.count() {
                 0 => "a token that has run out",
@@ -214,36 +209,45 @@ impl Chunkserver {
                 _ => "a token for something else, or one that has run out",
             });
         }
-        if token.is_private() && !self.master.guard.proven.contains(from) {
+        if token.is_private() && !self.proven.contains(from) {
             return Err(IN_THE_CLEAR);
         }
         Ok(())
     }
 
     /// Tells the master at once, or, when it has heard of many, how many more there were.
-    fn tell_of(&mut self, refusal: Refusal) {
-        let others = self.master.guard.untold.take().map_or(0, |(_, others)| others);
-        let (began, told) = self.master.guard.round;
-        let is_new = self.now >= began + ROUND;
-        if (told >= TOLD_MAX && !is_new) || !self.master.guard.hears || self.master.session.id().is_none() {
-            self.master.guard.untold = Some((refusal, others + 1));
+    fn tell_of(&mut self, cx: &mut Context, refusal: Refusal) {
+        let others = self.untold.take().map_or(0, |(_, others)| others);
+        let (began, told) = self.round;
+        let is_new = cx.now >= began + ROUND;
+        if (told >= TOLD_MAX && !is_new) || !self.hears || cx.session_id().is_none() {
+            self.untold = Some((refusal, others + 1));
             return;
         }
-        self.master.guard.round = if is_new { (self.now, 1) } else { (began, told + 1) };
+        self.round = if is_new { (cx.now, 1) } else { (began, told + 1) };
         let Refusal { peer, chunk, reason } = refusal;
-        self.tell_master(FromServer::TurnedAway { peer, chunk, reason: reason.into(), others });
+        cx.tell_master(FromServer::TurnedAway { peer, chunk, reason: reason.into(), others });
     }
 
     /// Forgets keys that have run out, and tells the master of refusals that had to wait.
-    pub(in crate::chunkserver) fn tend_guard(&mut self) {
-        let now = self.now;
-        self.master.guard.keys.retain(|_, (_, until)| now < *until);
-        if self.master.guard.untold.is_some()
-            && now >= self.master.guard.round.0 + ROUND
-            && let Some((refusal, others)) = self.master.guard.untold.take()
+    pub(in crate::chunkserver) fn tend_guard(&mut self, cx: &mut Context) {
+        let now = cx.now;
+        self.keys.retain(|_, (_, until)| now < *until);
+        if self.untold.is_some()
+            && now >= self.round.0 + ROUND
+            && let Some((refusal, others)) = self.untold.take()
         {
-            self.master.guard.untold = (others > 1).then(|| (refusal.clone(), others - 1));
-            self.tell_of(refusal);
+            self.untold = (others > 1).then(|| (refusal.clone(), others - 1));
+            self.tell_of(cx, refusal);
         }
     }
+}
+
+/// The byte range that a token claims, if that contains the requested bytes.
+fn window_around(token: Option<Token>, (offset, length): (u64, u32)) -> Option<Range<u32>> {
+    let bytes = offset..offset.saturating_add(length.into());
+    token?.window().filter(|window| {
+        let is_within = u64::from(window.start) <= bytes.start && bytes.end <= u64::from(window.end);
+        is_within && !window.is_empty()
+    })
 }

@@ -6,12 +6,13 @@
 
 use alloc::vec::Vec;
 
-use crate::chunkserver::Chunkserver;
+use crate::chunkserver::context::Context;
 use crate::chunkserver::out::Then;
+use crate::chunkserver::volume::Volumes;
 use crate::chunkserver::volume::script::Script;
 use crate::disk::{DiskPath, DiskRequest, DiskResult};
 use crate::id::Address;
-use crate::masters::MASTERS_MAX;
+use crate::masters::{MASTERS_MAX, Masters};
 use crate::reached;
 use crate::time::{Span, Time};
 
@@ -28,7 +29,7 @@ const EVERY: Span = Span::from_ms(10_000);
 
 /// What the volumes have of it.
 #[derive(Clone, Debug, Default, Hash)]
-pub(in crate::chunkserver) struct Known {
+pub(super) struct Known {
     number: u64,
     written: Vec<Address>,
     next_write: Time,
@@ -67,56 +68,60 @@ pub(crate) fn decode(bytes: &[u8]) -> Option<(u64, Vec<Address>)> {
     is_sound.then_some((number, masters))
 }
 
-impl Chunkserver {
+impl Known {
     /// Takes what a volume says after a start.
-    pub(in crate::chunkserver) fn found_masters(&mut self, bytes: &[u8]) {
-        let Some((number, masters)) = decode(bytes).filter(|(number, _)| *number > self.master.known.number)
-        else {
+    pub(super) fn found_masters(&mut self, list: &mut Masters, bytes: &[u8]) {
+        let Some((number, masters)) = decode(bytes).filter(|(number, _)| *number > self.number) else {
             return;
         };
-        self.master.known.number = number;
-        self.master.known.written = masters.clone();
-        self.master.session.masters.learn(masters);
+        self.number = number;
+        self.written = masters.clone();
+        list.learn(masters);
     }
 
     /// The master that is obeyed told where all of them are.
-    pub(super) fn on_masters_told(&mut self, masters: Vec<Address>) {
-        if self.master.session.masters.learn(masters) {
+    pub(super) fn on_masters_told(
+        &mut self,
+        cx: &mut Context,
+        volumes: &Volumes,
+        list: &mut Masters,
+        masters: Vec<Address>,
+    ) {
+        if list.learn(masters) {
             reached!("session.told_of_masters");
         }
-        let is_news = self.master.session.masters.told() != self.master.known.written;
-        if !is_news || self.master.known.writing.is_some() || self.now < self.master.known.next_write {
+        let is_news = list.told() != self.written;
+        if !is_news || self.writing.is_some() || cx.now < self.next_write {
             return;
         }
-        self.master.known.next_write = self.now + EVERY;
-        self.master.known.number += 1;
-        self.master.known.written = self.master.session.masters.told().to_vec();
-        self.master.known.left =
-            (0..self.setup.volumes).filter(|index| self.volume(*index).is_ready()).collect();
-        self.write_masters();
+        self.next_write = cx.now + EVERY;
+        self.number += 1;
+        self.written = list.told().to_vec();
+        self.left = (0..cx.setup.volumes).filter(|index| volumes[*index].is_ready()).collect();
+        self.write_masters(cx);
     }
 
     /// Begins with the next volume. One that fails leaves it to the others.
-    fn write_masters(&mut self) {
-        let Some(volume) = self.master.known.left.pop() else { return };
-        let bytes = encode(self.master.known.number, &self.master.known.written);
+    fn write_masters(&mut self, cx: &mut Context) {
+        let Some(volume) = self.left.pop() else { return };
+        let bytes = encode(self.number, &self.written);
         let mut script = Script::default();
         // A longer one may have been left behind.
         script.attempt(DiskRequest::Remove(DiskPath::new(volume, FILE_NEW)));
         script.replace(volume, (FILE_NEW, FILE), bytes);
-        self.master.known.writing = Some(script);
-        self.masters_step(None);
+        self.writing = Some(script);
+        self.masters_step(cx, None);
     }
 
     /// Steps of writing them down.
-    pub(in crate::chunkserver) fn masters_step(&mut self, result: Option<DiskResult>) {
-        let Some(script) = &mut self.master.known.writing else { return };
+    pub(super) fn masters_step(&mut self, cx: &mut Context, result: Option<DiskResult>) {
+        let Some(script) = &mut self.writing else { return };
         let failed = result.is_some_and(|result| script.check(&result).is_err());
         if let Some(request) = script.next().filter(|_| !failed) {
-            return self.out.disk(request, Then::Masters);
+            return cx.out.disk(request, Then::Masters);
         }
-        self.master.known.writing = None;
-        self.write_masters();
+        self.writing = None;
+        self.write_masters(cx);
     }
 }
 

@@ -7,8 +7,10 @@
 
 use alloc::vec::Vec;
 
-use crate::chunkserver::Chunkserver;
+use crate::chunkserver::context::Context;
+use crate::chunkserver::event::Event;
 use crate::chunkserver::out::Then;
+use crate::chunkserver::volume::Volumes;
 use crate::chunkserver::volume::script::Script;
 use crate::disk::DiskResult;
 use crate::message::{Lineage, LogPosition};
@@ -64,6 +66,80 @@ impl Obeyed {
             (self.position, self.lineage) = (Some(position), lineage);
         }
     }
+
+    /// What is durable of it: nothing, once its volume is lost.
+    fn written_position(&self, volumes: &Volumes) -> Option<LogPosition> {
+        let written = self.written.filter(|written| volumes[written.volume].serves())?;
+        Some(written.position)
+    }
+
+    /// The run that a disk durably names as the one obeyed last.
+    pub(super) fn written_run(&self, volumes: &Volumes) -> Option<u64> {
+        self.written_position(volumes).map(|position| position.run)
+    }
+
+    /// The master that gives orders told how far its log is.
+    pub(super) fn on_position(
+        &mut self,
+        cx: &mut Context,
+        volumes: &Volumes,
+        position: LogPosition,
+        lineage: Option<Lineage>,
+    ) {
+        self.position = Some(position);
+        self.lineage = lineage;
+        self.write_position(cx, volumes);
+    }
+
+    pub(super) fn write_position(&mut self, cx: &mut Context, volumes: &Volumes) {
+        let written = self.written_position(volumes);
+        let Some(position) = self.position.filter(|position| written != Some(*position)) else {
+            return;
+        };
+        let is_new_run = written.is_none_or(|written| written.run != position.run);
+        let is_due = is_new_run || cx.now >= self.next_write;
+        if self.writing.is_some() || !is_due {
+            return;
+        }
+        let ready = |index: &u16| volumes[*index].is_ready();
+        let mut volumes: Vec<u16> = (0..cx.setup.volumes).filter(ready).collect();
+        if volumes.iter().any(|index| !cx.is_memory(*index)) {
+            volumes.retain(|index| !cx.is_memory(*index));
+        }
+        let Some(&volume) = volumes.get(self.failures % volumes.len().max(1)) else { return };
+        let mut script = Script::default();
+        // Always version 2: a shorter file would not overwrite all of one that a crash left behind.
+        let lineage = self.lineage.unwrap_or(Lineage { accepted: None, changed: UnixMs(0) });
+        script.replace(volume, (FILE_NEW, FILE), encode(position, Some(lineage)));
+        if is_new_run {
+            // Until the last step is done, the disk may name either.
+            self.written = None;
+        }
+        self.next_write = cx.now + EVERY;
+        self.writing = Some((script, Written { position, volume }));
+        self.position_step(cx, None);
+    }
+
+    /// Steps of writing the position. If one fails, what the master says next is written to the next volume.
+    pub(super) fn position_step(&mut self, cx: &mut Context, result: Option<DiskResult>) {
+        let Some((script, written)) = &mut self.writing else { return };
+        let written = *written;
+        if result.is_some_and(|result| script.check(&result).is_err()) {
+            self.writing = None;
+            self.failures += 1;
+            return;
+        }
+        if let Some(request) = script.next() {
+            return cx.out.disk(request, Then::Position);
+        }
+        self.writing = None;
+        let is_new_run = self.written.replace(written).is_none();
+        if is_new_run {
+            confirm_run(cx);
+        }
+        // Meanwhile another master may have begun to lead.
+        cx.emit(Event::PositionWritten);
+    }
 }
 
 pub(in crate::chunkserver) fn encode(position: LogPosition, lineage: Option<Lineage>) -> Vec<u8> {
@@ -97,73 +173,10 @@ pub(crate) fn decode(bytes: &[u8]) -> Option<(LogPosition, Option<Lineage>)> {
     Some((LogPosition { run: number(12), began: UnixMs(number(20)), index: number(28) }, lineage))
 }
 
-impl Chunkserver {
-    /// What is durable of it: nothing, once its volume is lost.
-    fn written_position(&self) -> Option<LogPosition> {
-        let written = self.master.obeyed.written.filter(|written| self.volume(written.volume).serves())?;
-        Some(written.position)
-    }
-
-    /// The run that a disk durably names as the one obeyed last.
-    pub(super) fn written_run(&self) -> Option<u64> {
-        self.written_position().map(|position| position.run)
-    }
-
-    /// The master that gives orders told how far its log is.
-    pub(super) fn on_position(&mut self, position: LogPosition, lineage: Option<Lineage>) {
-        self.master.obeyed.position = Some(position);
-        self.master.obeyed.lineage = lineage;
-        self.write_position();
-    }
-
-    fn write_position(&mut self) {
-        let written = self.written_position();
-        let Some(position) = self.master.obeyed.position.filter(|position| written != Some(*position)) else {
-            return;
-        };
-        let is_new_run = written.is_none_or(|written| written.run != position.run);
-        let is_due = is_new_run || self.now >= self.master.obeyed.next_write;
-        if self.master.obeyed.writing.is_some() || !is_due {
-            return;
-        }
-        let ready = |index: &u16| self.volume(*index).is_ready();
-        let mut volumes: Vec<u16> = (0..self.setup.volumes).filter(ready).collect();
-        if volumes.iter().any(|index| !self.is_memory(*index)) {
-            volumes.retain(|index| !self.is_memory(*index));
-        }
-        let Some(&volume) = volumes.get(self.master.obeyed.failures % volumes.len().max(1)) else { return };
-        let mut script = Script::default();
-        // Always version 2: a shorter file would not overwrite all of one that a crash left behind.
-        let lineage = self.master.obeyed.lineage.unwrap_or(Lineage { accepted: None, changed: UnixMs(0) });
-        script.replace(volume, (FILE_NEW, FILE), encode(position, Some(lineage)));
-        if is_new_run {
-            // Until the last step is done, the disk may name either.
-            self.master.obeyed.written = None;
-        }
-        self.master.obeyed.next_write = self.now + EVERY;
-        self.master.obeyed.writing = Some((script, Written { position, volume }));
-        self.position_step(None);
-    }
-
-    /// Steps of writing the position. If one fails, what the master says next is written to the next volume.
-    pub(in crate::chunkserver) fn position_step(&mut self, result: Option<DiskResult>) {
-        let Some((script, written)) = &mut self.master.obeyed.writing else { return };
-        let written = *written;
-        if result.is_some_and(|result| script.check(&result).is_err()) {
-            self.master.obeyed.writing = None;
-            self.master.obeyed.failures += 1;
-            return;
-        }
-        if let Some(request) = script.next() {
-            return self.out.disk(request, Then::Position);
-        }
-        self.master.obeyed.writing = None;
-        let is_new_run = self.master.obeyed.written.replace(written).is_none();
-        if is_new_run {
-            self.confirm_run();
-        }
-        // Meanwhile another master may have begun to lead.
-        self.write_position();
+/// The run that this server obeys is written down: whoever leads in it may wait for that.
+fn confirm_run(cx: &mut Context) {
+    if cx.session_id().is_some() {
+        cx.emit(Event::HeartbeatDue);
     }
 }
 

@@ -3,23 +3,27 @@
 //! A master whose machine is gone says nothing, and another one leads within a second. So one that is silent is not left, but the others
 //! are asked beside it, and the first that takes this server in is the master from then on.
 
+use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use crate::chunkserver::Chunkserver;
-use crate::chunkserver::journal::{Record, Waiter};
-use crate::chunkserver::out::Then;
-use crate::chunkserver::volume::VolumeState;
-use crate::chunkserver::volume::identity::Identity;
+use super::guard::Guard;
+use super::known::Known;
+use super::obeyed::Obeyed;
+use super::pace::Pacing;
+use crate::chunkserver::context::Context;
+use crate::chunkserver::event::{Event, Waiter};
+use crate::chunkserver::journal::Record;
+use crate::chunkserver::store::Store;
 use crate::config::ms;
-use crate::disk::{DiskError, DiskResult};
+use crate::disk::DiskResult;
 use crate::id::{Address, ChunkId, ClusterId, Peer, SessionId};
 use crate::machine::{Effect, Level};
 use crate::masters::Masters;
 use crate::message::{
-    BEAT, CHECKS_WINDOWS, CONFIRMS_RUNS, DECODES, DERIVES, FromServer, LEAST_SYNC, PROBES, ToServer,
+    BEAT, CHECKS_WINDOWS, CONFIRMS_RUNS, DECODES, DERIVES, FromServer, LEAST_SYNC, PROBES, Pace, ToServer,
 };
 use crate::reached;
 use crate::time::{Span, Time};
@@ -72,7 +76,7 @@ impl Scout {
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::chunkserver) struct Session {
     phase: Phase,
-    pub(in crate::chunkserver) masters: Masters,
+    masters: Masters,
     /// Which of them; `None` before the first is asked.
     master: Option<Address>,
     scout: Option<Scout>,
@@ -87,11 +91,14 @@ pub(in crate::chunkserver) struct Session {
     last_heard: Time,
     /// When the latest message was sent that the master has answered.
     answered: Time,
-    lease: Option<Time>,
+
     /// Why the master declined the latest registration, if it did.
     declined: Option<String>,
     /// How many times masters have refused this server since it was registered last.
     refusals: u32,
+    known: Known,
+    obeyed: Obeyed,
+    pacing: Pacing,
 }
 
 /// Whoever is refused so often by masters of which none takes it ends.
@@ -117,15 +124,23 @@ impl Session {
         Some(self.scout.as_ref().map_or(quiet, |scout| scout.until.max(quiet)))
     }
 
-    pub(in crate::chunkserver) fn id(&self) -> Option<SessionId> {
-        match self.phase {
-            Phase::Open(id) => Some(id),
-            _ => None,
-        }
+    /// Why the master declined the latest registration.
+    pub(in crate::chunkserver) fn declined(&self) -> Option<&str> {
+        self.declined.as_deref()
+    }
+
+    /// The recent latencies of heartbeats and journal syncs.
+    pub(in crate::chunkserver) fn pace(&self) -> Pace {
+        self.pacing.pace()
+    }
+
+    /// Records the duration of a journal sync for the next heartbeat.
+    pub(in crate::chunkserver) fn record_sync(&mut self, volume: u16, took: Span) {
+        self.pacing.synced(volume, took);
     }
 
     /// When something is due.
-    pub(in crate::chunkserver) fn wake(&self, timeout: Span, quiet: Span) -> Option<Time> {
+    fn wake(&self, timeout: Span, quiet: Span) -> Option<Time> {
         let due = match self.phase {
             Phase::Closed => None,
             Phase::Idle(at) => Some(at),
@@ -133,6 +148,377 @@ impl Session {
             Phase::Open(_) => Some(self.next_heartbeat.min(self.next_report)),
         };
         due.into_iter().chain(self.next_scout(quiet)).min()
+    }
+
+    /// When the latest message was sent that the master has answered.
+    fn session_answered(&self) -> Time {
+        self.answered
+    }
+
+    fn master_peer(&self) -> Option<Peer> {
+        let first = || self.masters.iter().next();
+        self.master.as_ref().or_else(first).cloned().map(Peer::Dial)
+    }
+
+    /// Changes the phase, and with it the session in which other components send to the master.
+    fn set_phase(&mut self, cx: &mut Context, phase: Phase) {
+        let session = match phase {
+            Phase::Open(id) => self.master_peer().map(|master| (id, master)),
+            _ => None,
+        };
+        cx.set_session(session);
+        self.phase = phase;
+    }
+
+    /// Restores what a file on a volume records about the masters.
+    pub(in crate::chunkserver) fn restore(&mut self, bytes: &[u8]) {
+        // Each knows its own by how they begin.
+        self.obeyed.found(bytes);
+        self.known.found_masters(&mut self.masters, bytes);
+    }
+
+    /// Continues to store the masters' addresses.
+    pub(in crate::chunkserver) fn on_addresses_step(&mut self, cx: &mut Context, result: DiskResult) {
+        self.known.masters_step(cx, Some(result));
+    }
+
+    /// Continues to store the leader's log position.
+    pub(in crate::chunkserver) fn on_position_step(&mut self, cx: &mut Context, result: DiskResult) {
+        self.obeyed.position_step(cx, Some(result));
+    }
+
+    /// Starts to store the leader's log position, if it has changed and a write is due.
+    pub(in crate::chunkserver) fn store_position(&mut self, cx: &mut Context, store: &Store) {
+        self.obeyed.write_position(cx, &store.volumes);
+    }
+
+    /// Recovery is done: start to talk.
+    pub(in crate::chunkserver) fn open_session(
+        &mut self,
+        cx: &mut Context,
+        store: &Store,
+        guard: &mut Guard,
+    ) {
+        self.set_phase(cx, Phase::Idle(cx.now));
+        self.session_due(cx, store, guard);
+    }
+
+    pub(in crate::chunkserver) fn session_wake(&self, cx: &Context) -> Option<Time> {
+        self.wake(register_timeout(cx), patience(cx, QUIET))
+    }
+
+    pub(in crate::chunkserver) fn session_due(&mut self, cx: &mut Context, store: &Store, guard: &mut Guard) {
+        let now = cx.now;
+        match self.phase {
+            Phase::Idle(at) if at <= now => self.register(cx, store),
+            Phase::Asked(at) if at + register_timeout(cx) <= now => self.hang_up(cx, guard),
+            Phase::Open(_) => {
+                let patience = Span(self.heartbeat.0.saturating_mul(SILENT_HEARTBEATS));
+                if now.since(self.last_heard) > patience {
+                    reached!("session.master_silent");
+                    return self.hang_up(cx, guard);
+                }
+                if self.next_heartbeat <= now {
+                    cx.emit(Event::HeartbeatDue);
+                }
+                if self.next_report <= now {
+                    self.next_report = now + self.block_report;
+                    cx.emit(Event::ReportDue);
+                }
+                cx.emit(Event::FailoverCheckDue);
+            }
+            Phase::Asked(_) => self.ask_another(cx, store, guard),
+            _ => {}
+        }
+    }
+
+    fn register(&mut self, cx: &mut Context, store: &Store) {
+        let Some(Peer::Dial(master)) = self.master_peer() else { return };
+        self.set_phase(cx, Phase::Asked(cx.now));
+        // It stays this one, whatever is learned of others.
+        self.master = Some(master.clone());
+        self.register_with(cx, store, Peer::Dial(master), 0);
+    }
+
+    fn register_with(&mut self, cx: &mut Context, store: &Store, master: Peer, flags: u32) {
+        let register = FromServer::Register {
+            server: cx.server,
+            cluster: Some(cx.cluster).filter(|c| c.0 != 0),
+            boot: cx.setup.boot,
+            process: cx.setup.process,
+            address: cx.setup.address.clone(),
+            rack: cx.setup.rack.clone(),
+            volumes: store.volume_statuses(cx),
+            obeyed: self.obeyed.position(),
+            knows: CONFIRMS_RUNS | CHECKS_WINDOWS | DERIVES | DECODES | flags,
+            paths: cx.setup.paths.clone(),
+            lineage: self.obeyed.lineage(),
+        };
+        cx.out.send(master, register);
+    }
+
+    /// Shows the other masters that this server reaches them, so that the leader can tell which of them would reach more chunkservers.
+    fn probe_other_masters(&mut self, cx: &mut Context, store: &Store, guard: &mut Guard) {
+        if cx.now < self.next_probe {
+            return;
+        }
+        self.next_probe = cx.now + PROBE_INTERVAL;
+        let leader = self.master_peer();
+        let others: Vec<Peer> = self.masters.told().iter().cloned().map(Peer::Dial).collect();
+        for peer in others.into_iter().filter(|peer| Some(peer) != leader.as_ref()) {
+            // A master closes the connection of a probe. If the last one is still open, further probes would only queue up on it.
+            close_master(cx, guard, peer.clone());
+            self.register_with(cx, store, peer, PROBES);
+        }
+    }
+
+    /// Asks the next one of the other masters, if this one has been silent for long enough.
+    pub(in crate::chunkserver) fn ask_another(&mut self, cx: &mut Context, store: &Store, guard: &mut Guard) {
+        let now = cx.now;
+        if self.next_scout(patience(cx, QUIET)).is_none_or(|at| now < at) {
+            return;
+        }
+        let Some(Peer::Dial(silent)) = self.master_peer() else { return };
+        let last = self.scout.as_ref().map_or(&silent, |scout| &scout.master);
+        let masters = &self.masters;
+        let next =
+            masters.after(last).filter(|next| **next != silent).or_else(|| masters.after(&silent)).cloned();
+        self.dismiss_scout(cx, guard);
+        let until = now + patience(cx, SCOUTED_WITHIN);
+        if let Some(master) = next {
+            reached!("session.asks_another_master");
+            self.register_with(cx, store, Peer::Dial(master.clone()), 0);
+            self.scout = Some(Scout { master, asked: Some(now), until });
+        }
+    }
+
+    fn dismiss_scout(&mut self, cx: &mut Context, guard: &mut Guard) {
+        if let Some(Scout { master, asked: Some(_), .. }) = self.scout.take() {
+            close_master(cx, guard, Peer::Dial(master));
+        }
+    }
+
+    /// Another master does not lead, or does not want this server.
+    fn on_scout_refused(&mut self, cx: &Context) {
+        let next_turn = cx.now + patience(cx, TURN);
+        if let Some(scout) = &mut self.scout {
+            (scout.asked, scout.until) = (None, next_turn);
+        }
+    }
+
+    /// Another master is the one to talk with from now on.
+    fn turn_to_scout(&mut self, cx: &mut Context, guard: &mut Guard) {
+        let Some(Scout { master, asked: Some(asked), .. }) = self.scout.take() else { return };
+        self.master = Some(master);
+        self.set_phase(cx, Phase::Asked(asked));
+        self.sent.clear();
+        guard.session_lost();
+    }
+
+    /// Gives the connection up and tries the next master after a pause.
+    fn hang_up(&mut self, cx: &mut Context, guard: &mut Guard) {
+        if let Some(peer) = self.master_peer() {
+            close_master(cx, guard, peer);
+        }
+        self.session_lost(cx, guard);
+    }
+
+    fn session_lost(&mut self, cx: &mut Context, guard: &mut Guard) {
+        if matches!(self.phase, Phase::Closed) {
+            return;
+        }
+        if self.scout.as_ref().is_some_and(|scout| scout.asked.is_some()) {
+            return self.turn_to_scout(cx, guard);
+        }
+        self.scout = None;
+        // One of the others may lead: the pause is for a whole round. At first it is short, for a new leader is there soon.
+        let others = self.masters.len().saturating_sub(1) as u64;
+        let hurries = others > 0 && cx.now < self.answered + patience(cx, HURRY);
+        let round = ms(cx.setup.config.reconnect_ms).0 / if hurries { 2 } else { 1 };
+        let pause = Span(round / (others + 1));
+        let jitter = Span(cx.rng.below(pause.0 / 2 + 1));
+        // The lease stays: it was given by time, and a master that went away keeps its word.
+        self.set_phase(cx, Phase::Idle(cx.now + pause + jitter));
+        if let Some(Peer::Dial(left)) = self.master_peer() {
+            self.master = self.masters.after(&left).cloned();
+        }
+        self.sent.clear();
+        guard.session_lost();
+    }
+
+    pub(in crate::chunkserver) fn on_master_lost(
+        &mut self,
+        cx: &mut Context,
+        guard: &mut Guard,
+        peer: &Peer,
+    ) {
+        if self.scout.as_ref().is_some_and(|scout| scout.is_at(peer)) {
+            return self.on_scout_refused(cx);
+        }
+        let talking = matches!(self.phase, Phase::Asked(_) | Phase::Open(_));
+        if talking && self.master_peer().as_ref() == Some(peer) {
+            self.session_lost(cx, guard);
+        }
+    }
+
+    /// Dispatches what the master says. Others have no say.
+    pub(in crate::chunkserver) fn on_to_server(
+        &mut self,
+        cx: &mut Context,
+        store: &Store,
+        guard: &mut Guard,
+        from: &Peer,
+        message: ToServer,
+    ) {
+        if self.scout.as_ref().is_some_and(|scout| scout.is_at(from)) {
+            let ours = |cluster: ClusterId| cx.cluster.0 == 0 || cx.cluster == cluster;
+            if !matches!(message, ToServer::Registered { cluster, .. } if ours(cluster)) {
+                // Whatever is wrong between the two: the present master may yet answer.
+                close_master(cx, guard, from.clone());
+                return self.on_scout_refused(cx);
+            }
+            reached!("session.another_master_answered");
+            if let Some(silent) = self.master_peer() {
+                close_master(cx, guard, silent);
+            }
+            self.turn_to_scout(cx, guard);
+        }
+        if self.master_peer().as_ref() != Some(from) {
+            cx.out.note(Level::Warn, format!("{from} is not the master; its order is ignored"));
+            return;
+        }
+        self.last_heard = cx.now;
+        self.dismiss_scout(cx, guard);
+        match message {
+            ToServer::Registered { cluster, session, heartbeat_ms, block_report_ms } => {
+                self.on_registered(cx, guard, cluster, session, heartbeat_ms, block_report_ms);
+            }
+            ToServer::Refused { reason } => self.on_refused(cx, guard, from, reason),
+            ToServer::Declined { reason } => self.on_declined(cx, guard, from, reason),
+            _ if cx.session_id().is_none() => {}
+            ToServer::HeartbeatAck { sequence, lease_ms, position, masters, lineage, probe } => {
+                self.on_heartbeat_ack(cx, sequence, lease_ms);
+                self.known.on_masters_told(cx, &store.volumes, &mut self.masters, masters);
+                if let Some(position) = position {
+                    self.obeyed.on_position(cx, &store.volumes, position, lineage);
+                }
+                if probe {
+                    self.probe_other_masters(cx, store, guard);
+                }
+            }
+            ToServer::Keys { keys, closed } => guard.on_keys(keys, closed, self.session_answered()),
+            order => cx.emit(Event::Order(Box::new(order))),
+        }
+    }
+
+    /// A master wants this server to end. One of several may stand on the directory of another cluster: then the others are asked first.
+    fn on_refused(&mut self, cx: &mut Context, guard: &mut Guard, from: &Peer, reason: String) {
+        self.refusals += 1;
+        let has_others = self.masters.len() > 1 && self.refusals < MOST_REFUSALS;
+        if has_others && matches!(self.phase, Phase::Asked(_)) {
+            return self.on_declined(cx, guard, from, reason);
+        }
+        cx.out.halt(format!("the master at {from} refused this chunkserver: {reason}"), true);
+    }
+
+    /// Nothing is done for this master, and all is kept: it, or another one, may take this server later.
+    fn on_declined(&mut self, cx: &mut Context, guard: &mut Guard, from: &Peer, reason: String) {
+        if !matches!(self.phase, Phase::Asked(_)) {
+            return;
+        }
+        reached!("session.declined");
+        if self.declined.as_ref() != Some(&reason) {
+            cx.out.note(Level::Alarm, format!("the master at {from} is not obeyed: {reason}"));
+        }
+        self.declined = Some(reason);
+        self.hang_up(cx, guard);
+    }
+
+    fn on_registered(
+        &mut self,
+        cx: &mut Context,
+        guard: &mut Guard,
+        cluster: ClusterId,
+        session: SessionId,
+        heartbeat_ms: u64,
+        report_ms: u64,
+    ) {
+        let asked = match self.phase {
+            Phase::Asked(asked) => {
+                self.sequence = 0;
+                asked
+            }
+            // It was asked twice, and the answers took so long that the first one came after the second question: the later session counts. Its
+            // heartbeats are counted on, since answers to the earlier ones are still to come.
+            Phase::Open(earlier) if session > earlier && cluster == cx.cluster => {
+                reached!("session.registered_twice");
+                self.answered
+            }
+            _ => return,
+        };
+        if cx.cluster.0 != 0 && cx.cluster != cluster {
+            let (ours, theirs) = (cx.cluster, cluster);
+            let text = format!(
+                "this chunkserver's volumes belong to {ours}, the master to {theirs}; give it the right master, or empty data directories"
+            );
+            let Some(master) = self.master_peer() else { return };
+            return self.on_refused(cx, guard, &master, text);
+        }
+        cx.cluster = cluster;
+        let now = cx.now;
+        self.set_phase(cx, Phase::Open(session));
+
+        self.heartbeat = ms(heartbeat_ms.max(1));
+        self.block_report = ms(report_ms.max(1));
+        self.next_report = now + self.block_report;
+        self.last_heard = now;
+        self.answered = asked;
+        self.sent.clear();
+        self.declined = None;
+        self.refusals = 0;
+
+        cx.out.note(Level::Info, format!("registered with {cluster} as {}, {session}", cx.server));
+        cx.emit(Event::Registered { session });
+    }
+
+    /// Sends a heartbeat. `load` is the number of open replicas and reads in flight.
+    pub(in crate::chunkserver) fn send_heartbeat(&mut self, cx: &mut Context, store: &mut Store, load: u32) {
+        let now = cx.now;
+        store.volumes.poll_space(cx);
+        store.volumes.adopt_volumes(cx);
+
+        let acked = self.sent.front().map_or(self.sequence, |(unanswered, _)| unanswered - 1);
+        let late = if self.sequence == 0 { Span::ZERO } else { now.since(self.next_heartbeat) };
+        self.sequence += 1;
+        self.next_heartbeat = now + until_next(self.heartbeat, self.sequence);
+        self.sent.push_back((self.sequence, now));
+        if self.sent.len() > 64 {
+            self.sent.pop_front();
+        }
+        let sequence = self.sequence;
+
+        let volumes = store.volume_statuses(cx);
+        let traffic = Some(cx.counters.traffic);
+        let written = self.obeyed.written_run(&store.volumes);
+        let owed = self.sent.front().map_or(Span::ZERO, |(_, sent)| now.since(*sent));
+        let pace = Some(self.pacing.beat(late, owed));
+        cx.tell_master(FromServer::Heartbeat { sequence, acked, volumes, load, traffic, written, pace });
+        let least = Span(self.heartbeat.0 / 1_000 * LEAST_SYNC);
+        if let Some(volume) = self.pacing.untried(least).filter(|volume| store.volumes[*volume].is_ready()) {
+            // No chunk has this number.
+            store.log(cx, volume, alloc::vec![Record::Forget { chunk: ChunkId(0) }], Waiter::Nobody, true);
+        }
+    }
+
+    fn on_heartbeat_ack(&mut self, cx: &mut Context, sequence: u64, lease_ms: u64) {
+        while let Some((number, sent)) = self.sent.pop_front_if(|(number, _)| *number <= sequence) {
+            if number == sequence {
+                self.pacing.answered(cx.now.since(sent));
+                self.answered = sent;
+                let until = sent + Span(ms(lease_ms).0 / 10 * LEASE_TENTHS);
+                cx.extend_lease(until);
+            }
+        }
     }
 }
 
@@ -143,433 +529,16 @@ fn until_next(heartbeat: Span, number: u64) -> Span {
     Span(longest - longest / 100 * (number * 7 % 25))
 }
 
-impl Chunkserver {
-    /// Until when this server may commit as a primary.
-    pub fn lease_until(&self) -> Option<Time> {
-        self.master.session.lease
-    }
+/// Hundredths of `reconnect_ms`.
+fn patience(cx: &Context, hundredths: u64) -> Span {
+    Span(ms(cx.setup.config.reconnect_ms).0 / 100 * hundredths)
+}
 
-    /// Whether it may commit now.
-    pub(in crate::chunkserver) fn is_leased(&self) -> bool {
-        self.master.session.lease.is_some_and(|until| self.now < until)
-    }
+fn register_timeout(cx: &Context) -> Span {
+    ms(cx.setup.config.reconnect_ms.saturating_mul(5))
+}
 
-    /// When the latest message was sent that the master has answered.
-    pub(super) fn session_answered(&self) -> Time {
-        self.master.session.answered
-    }
-
-    fn master_peer(&self) -> Option<Peer> {
-        let first = || self.master.session.masters.iter().next();
-        self.master.session.master.as_ref().or_else(first).cloned().map(Peer::Dial)
-    }
-
-    /// Recovery is done: start to talk.
-    pub(in crate::chunkserver) fn open_session(&mut self) {
-        self.master.session.phase = Phase::Idle(self.now);
-        self.session_due();
-    }
-
-    /// Sends within a session; without one the message is void, since the next registration reports everything.
-    pub(in crate::chunkserver) fn tell_master(&mut self, message: FromServer) {
-        if self.master.session.id().is_some()
-            && let Some(master) = self.master_peer()
-        {
-            self.out.send(master, message);
-        }
-    }
-
-    /// Hundredths of `reconnect_ms`.
-    fn patience(&self, hundredths: u64) -> Span {
-        Span(ms(self.setup.config.reconnect_ms).0 / 100 * hundredths)
-    }
-
-    fn register_timeout(&self) -> Span {
-        ms(self.setup.config.reconnect_ms.saturating_mul(5))
-    }
-
-    pub(in crate::chunkserver) fn session_wake(&self) -> Option<Time> {
-        self.master.session.wake(self.register_timeout(), self.patience(QUIET))
-    }
-
-    pub(in crate::chunkserver) fn session_due(&mut self) {
-        let now = self.now;
-        match self.master.session.phase {
-            Phase::Idle(at) if at <= now => self.register(),
-            Phase::Asked(at) if at + self.register_timeout() <= now => self.hang_up(),
-            Phase::Open(_) => {
-                let patience = Span(self.master.session.heartbeat.0.saturating_mul(SILENT_HEARTBEATS));
-                if now.since(self.master.session.last_heard) > patience {
-                    reached!("session.master_silent");
-                    return self.hang_up();
-                }
-                if self.master.session.next_heartbeat <= now {
-                    self.send_heartbeat();
-                }
-                if self.master.session.next_report <= now {
-                    self.master.session.next_report = now + self.master.session.block_report;
-                    self.start_report();
-                }
-                self.ask_another();
-            }
-            Phase::Asked(_) => self.ask_another(),
-            _ => {}
-        }
-    }
-
-    fn register(&mut self) {
-        let Some(Peer::Dial(master)) = self.master_peer() else { return };
-        self.master.session.phase = Phase::Asked(self.now);
-        // It stays this one, whatever is learned of others.
-        self.master.session.master = Some(master.clone());
-        self.register_with(Peer::Dial(master), 0);
-    }
-
-    fn register_with(&mut self, master: Peer, flags: u32) {
-        let register = FromServer::Register {
-            server: self.server,
-            cluster: Some(self.cluster).filter(|c| c.0 != 0),
-            boot: self.setup.boot,
-            process: self.setup.process,
-            address: self.setup.address.clone(),
-            rack: self.setup.rack.clone(),
-            volumes: self.volume_statuses(),
-            obeyed: self.master.obeyed.position(),
-            knows: CONFIRMS_RUNS | CHECKS_WINDOWS | DERIVES | DECODES | flags,
-            paths: self.setup.paths.clone(),
-            lineage: self.master.obeyed.lineage(),
-        };
-        self.out.send(master, register);
-    }
-
-    /// Shows the other masters that this server reaches them, so that the leader can tell which of them would reach more chunkservers.
-    fn probe_other_masters(&mut self) {
-        if self.now < self.master.session.next_probe {
-            return;
-        }
-        self.master.session.next_probe = self.now + PROBE_INTERVAL;
-        let leader = self.master_peer();
-        let others: Vec<Peer> = self.master.session.masters.told().iter().cloned().map(Peer::Dial).collect();
-        for peer in others.into_iter().filter(|peer| Some(peer) != leader.as_ref()) {
-            // A master closes the connection of a probe. If the last one is still open, further probes would only queue up on it.
-            self.close_master(peer.clone());
-            self.register_with(peer, PROBES);
-        }
-    }
-
-    /// Asks the next one of the other masters, if this one has been silent for long enough.
-    fn ask_another(&mut self) {
-        let now = self.now;
-        if self.master.session.next_scout(self.patience(QUIET)).is_none_or(|at| now < at) {
-            return;
-        }
-        let Some(Peer::Dial(silent)) = self.master_peer() else { return };
-        let last = self.master.session.scout.as_ref().map_or(&silent, |scout| &scout.master);
-        let masters = &self.master.session.masters;
-        let next =
-            masters.after(last).filter(|next| **next != silent).or_else(|| masters.after(&silent)).cloned();
-        self.dismiss_scout();
-        let until = now + self.patience(SCOUTED_WITHIN);
-        if let Some(master) = next {
-            reached!("session.asks_another_master");
-            self.register_with(Peer::Dial(master.clone()), 0);
-            self.master.session.scout = Some(Scout { master, asked: Some(now), until });
-        }
-    }
-
-    fn dismiss_scout(&mut self) {
-        if let Some(Scout { master, asked: Some(_), .. }) = self.master.session.scout.take() {
-            self.close_master(Peer::Dial(master));
-        }
-    }
-
-    /// Another master does not lead, or does not want this server.
-    fn on_scout_refused(&mut self) {
-        let next_turn = self.now + self.patience(TURN);
-        if let Some(scout) = &mut self.master.session.scout {
-            (scout.asked, scout.until) = (None, next_turn);
-        }
-    }
-
-    /// Another master is the one to talk with from now on.
-    fn turn_to_scout(&mut self) {
-        let Some(Scout { master, asked: Some(asked), .. }) = self.master.session.scout.take() else { return };
-        self.master.session.master = Some(master);
-        self.master.session.phase = Phase::Asked(asked);
-        self.master.session.sent.clear();
-        self.master.guard.session_lost();
-    }
-
-    fn close_master(&mut self, peer: Peer) {
-        self.master.guard.lost(&peer);
-        self.out.push(Effect::Close { peer });
-    }
-
-    /// Gives the connection up and tries the next master after a pause.
-    fn hang_up(&mut self) {
-        if let Some(peer) = self.master_peer() {
-            self.close_master(peer);
-        }
-        self.session_lost();
-    }
-
-    fn session_lost(&mut self) {
-        if matches!(self.master.session.phase, Phase::Closed) {
-            return;
-        }
-        if self.master.session.scout.as_ref().is_some_and(|scout| scout.asked.is_some()) {
-            return self.turn_to_scout();
-        }
-        self.master.session.scout = None;
-        // One of the others may lead: the pause is for a whole round. At first it is short, for a new leader is there soon.
-        let others = self.master.session.masters.len().saturating_sub(1) as u64;
-        let hurries = others > 0 && self.now < self.master.session.answered + self.patience(HURRY);
-        let round = ms(self.setup.config.reconnect_ms).0 / if hurries { 2 } else { 1 };
-        let pause = Span(round / (others + 1));
-        let jitter = Span(self.rng.below(pause.0 / 2 + 1));
-        // The lease stays: it was given by time, and a master that went away keeps its word.
-        self.master.session.phase = Phase::Idle(self.now + pause + jitter);
-        if let Some(Peer::Dial(left)) = self.master_peer() {
-            self.master.session.master = self.master.session.masters.after(&left).cloned();
-        }
-        self.master.session.sent.clear();
-        self.master.guard.session_lost();
-    }
-
-    pub(in crate::chunkserver) fn on_master_lost(&mut self, peer: &Peer) {
-        if self.master.session.scout.as_ref().is_some_and(|scout| scout.is_at(peer)) {
-            return self.on_scout_refused();
-        }
-        let talking = matches!(self.master.session.phase, Phase::Asked(_) | Phase::Open(_));
-        if talking && self.master_peer().as_ref() == Some(peer) {
-            self.session_lost();
-        }
-    }
-
-    /// Dispatches what the master says. Others have no say.
-    pub(in crate::chunkserver) fn on_to_server(&mut self, from: &Peer, message: ToServer) {
-        if self.master.session.scout.as_ref().is_some_and(|scout| scout.is_at(from)) {
-            let ours = |cluster: ClusterId| self.cluster.0 == 0 || self.cluster == cluster;
-            if !matches!(message, ToServer::Registered { cluster, .. } if ours(cluster)) {
-                // Whatever is wrong between the two: the present master may yet answer.
-                self.close_master(from.clone());
-                return self.on_scout_refused();
-            }
-            reached!("session.another_master_answered");
-            if let Some(silent) = self.master_peer() {
-                self.close_master(silent);
-            }
-            self.turn_to_scout();
-        }
-        if self.master_peer().as_ref() != Some(from) {
-            self.out.note(Level::Warn, format!("{from} is not the master; its order is ignored"));
-            return;
-        }
-        self.master.session.last_heard = self.now;
-        self.dismiss_scout();
-        match message {
-            ToServer::Registered { cluster, session, heartbeat_ms, block_report_ms } => {
-                self.on_registered(cluster, session, heartbeat_ms, block_report_ms);
-            }
-            ToServer::Refused { reason } => self.on_refused(from, reason),
-            ToServer::Declined { reason } => self.on_declined(from, reason),
-            _ if self.master.session.id().is_none() => {}
-            ToServer::HeartbeatAck { sequence, lease_ms, position, masters, lineage, probe } => {
-                self.on_heartbeat_ack(sequence, lease_ms);
-                self.on_masters_told(masters);
-                if let Some(position) = position {
-                    self.on_position(position, lineage);
-                }
-                if probe {
-                    self.probe_other_masters();
-                }
-            }
-            ToServer::RequestReport => self.start_report(),
-            ToServer::EmptyQuarantine => self.empty_quarantine(),
-            ToServer::Verify { chunk, version } => self.on_verify(chunk, version),
-            ToServer::Confirm { group, sealed } => self.on_confirm(group, sealed),
-            ToServer::Keys { keys, closed } => self.on_keys(keys, closed),
-            ToServer::Measure { chunk, version, question } => self.on_measure(chunk, version, question),
-            order => self.on_order(order),
-        }
-    }
-
-    /// A master wants this server to end. One of several may stand on the directory of another cluster: then the others are asked first.
-    fn on_refused(&mut self, from: &Peer, reason: String) {
-        self.master.session.refusals += 1;
-        let has_others =
-            self.master.session.masters.len() > 1 && self.master.session.refusals < MOST_REFUSALS;
-        if has_others && matches!(self.master.session.phase, Phase::Asked(_)) {
-            return self.on_declined(from, reason);
-        }
-        self.out.halt(format!("the master at {from} refused this chunkserver: {reason}"), true);
-    }
-
-    /// Nothing is done for this master, and all is kept: it, or another one, may take this server later.
-    fn on_declined(&mut self, from: &Peer, reason: String) {
-        if !matches!(self.master.session.phase, Phase::Asked(_)) {
-            return;
-        }
-        reached!("session.declined");
-        if self.master.session.declined.as_ref() != Some(&reason) {
-            self.out.note(Level::Alarm, format!("the master at {from} is not obeyed: {reason}"));
-        }
-        self.master.session.declined = Some(reason);
-        self.hang_up();
-    }
-
-    fn on_registered(&mut self, cluster: ClusterId, session: SessionId, heartbeat_ms: u64, report_ms: u64) {
-        let asked = match self.master.session.phase {
-            Phase::Asked(asked) => {
-                self.master.session.sequence = 0;
-                asked
-            }
-            // It was asked twice, and the answers took so long that the first one came after the second question: the later session counts. Its
-            // heartbeats are counted on, since answers to the earlier ones are still to come.
-            Phase::Open(earlier) if session > earlier && cluster == self.cluster => {
-                reached!("session.registered_twice");
-                self.master.session.answered
-            }
-            _ => return,
-        };
-        if self.cluster.0 != 0 && self.cluster != cluster {
-            let (ours, theirs) = (self.cluster, cluster);
-            let text = format!(
-                "this chunkserver's volumes belong to {ours}, the master to {theirs}; give it the right master, or empty data directories"
-            );
-            let Some(master) = self.master_peer() else { return };
-            return self.on_refused(&master, text);
-        }
-        self.cluster = cluster;
-        let now = self.now;
-        self.master.session.phase = Phase::Open(session);
-        self.openings.tails.retain(|_, opened| *opened == session);
-        self.master.session.heartbeat = ms(heartbeat_ms.max(1));
-        self.master.session.block_report = ms(report_ms.max(1));
-        self.master.session.next_report = now + self.master.session.block_report;
-        self.master.session.last_heard = now;
-        self.master.session.answered = asked;
-        self.master.session.sent.clear();
-        self.master.session.declined = None;
-        self.master.session.refusals = 0;
-        self.upkeep.reports.start_anew();
-        self.out.note(Level::Info, format!("registered with {cluster} as {}, {session}", self.server));
-        self.send_heartbeat();
-        self.start_report();
-    }
-
-    /// Volumes that were formatted before this server knew its cluster become part of it.
-    fn adopt_volumes(&mut self) {
-        let cluster = self.cluster;
-        for index in 0..self.setup.volumes {
-            let volume = self.volume_mut(index);
-            if volume.is_ready() && volume.identity.cluster.0 == 0 && volume.adopting.is_none() {
-                volume.adopting = Some(Identity { cluster, ..volume.identity }.write(index));
-                self.adopt_step(index, None);
-            }
-        }
-    }
-
-    /// Steps of writing the cluster's id into a volume's identity; chunks are taken only afterwards.
-    pub(in crate::chunkserver) fn adopt_step(&mut self, index: u16, result: Option<DiskResult>) {
-        let cluster = self.cluster;
-        let volume = self.volume_mut(index);
-        let Some(script) = volume.adopting.as_mut() else { return };
-        let checked = result.map_or(Ok(()), |result| script.check(&result));
-        match (checked, script.next()) {
-            (Err(DiskError::NoSpace), _) => {
-                reached!("session.identity_waits");
-                volume.adopting = None;
-                let text = format!("volume {index} is full: it takes no chunks until there is space");
-                self.out.note(Level::Warn, text);
-            }
-            (Err(error), _) => self.fail_volume(index, "its identity can't be written", &error),
-            (Ok(()), Some(request)) => self.out.disk(request, Then::Adopt { volume: index }),
-            (Ok(()), None) => {
-                volume.adopting = None;
-                volume.identity.cluster = cluster;
-                if self.master.session.id().is_some() {
-                    self.send_heartbeat();
-                }
-            }
-        }
-    }
-
-    fn send_heartbeat(&mut self) {
-        let now = self.now;
-        self.poll_space();
-        self.adopt_volumes();
-        let session = &mut self.master.session;
-        let acked = session.sent.front().map_or(session.sequence, |(unanswered, _)| unanswered - 1);
-        let late = if session.sequence == 0 { Span::ZERO } else { now.since(session.next_heartbeat) };
-        session.sequence += 1;
-        session.next_heartbeat = now + until_next(session.heartbeat, session.sequence);
-        session.sent.push_back((session.sequence, now));
-        if session.sent.len() > 64 {
-            session.sent.pop_front();
-        }
-        let sequence = session.sequence;
-        let load = (self.openings.open.len() + self.reads.len()) as u32;
-        let volumes = self.volume_statuses();
-        let traffic = Some(self.upkeep.traffic);
-        let written = self.written_run();
-        let owed = self.master.session.sent.front().map_or(Span::ZERO, |(_, sent)| now.since(*sent));
-        let pace = Some(self.upkeep.pacing.beat(late, owed));
-        self.tell_master(FromServer::Heartbeat { sequence, acked, volumes, load, traffic, written, pace });
-        let least = Span(self.master.session.heartbeat.0 / 1_000 * LEAST_SYNC);
-        if let Some(volume) =
-            self.upkeep.pacing.untried(least).filter(|volume| self.volume(*volume).is_ready())
-        {
-            // No chunk has this number.
-            self.log(volume, alloc::vec![Record::Forget { chunk: ChunkId(0) }], Waiter::Nobody, true);
-        }
-    }
-
-    /// The master has been told all that is here. Its answer to this heartbeat says which run to write down.
-    pub(in crate::chunkserver) fn on_reported(&mut self) {
-        if self.upkeep.reports.has_first() {
-            self.send_heartbeat();
-        }
-    }
-
-    /// The run that this server obeys is written down: whoever leads in it may wait for that.
-    pub(super) fn confirm_run(&mut self) {
-        if self.master.session.id().is_some() {
-            self.send_heartbeat();
-        }
-    }
-
-    fn on_heartbeat_ack(&mut self, sequence: u64, lease_ms: u64) {
-        while let Some((number, sent)) =
-            self.master.session.sent.pop_front_if(|(number, _)| *number <= sequence)
-        {
-            if number == sequence {
-                self.upkeep.pacing.answered(self.now.since(sent));
-                self.master.session.answered = sent;
-                let until = sent + Span(ms(lease_ms).0 / 10 * LEASE_TENTHS);
-                self.master.session.lease = self.master.session.lease.max(Some(until));
-            }
-        }
-    }
-
-    /// Why this server does not serve, if it does not.
-    pub(in crate::chunkserver) fn readiness(&self) -> Result<(), alloc::string::String> {
-        if self.is_ready() {
-            return Ok(());
-        }
-        if self.volumes.iter().any(|v| v.state == VolumeState::Starting) {
-            return Err("recovering its volumes".into());
-        }
-        let fault = self.volumes.iter().find_map(|volume| match &volume.state {
-            VolumeState::Failed(why) | VolumeState::ReadOnly(why) => Some(why.clone()),
-            VolumeState::Starting | VolumeState::Ready => None,
-        });
-        if let Some(why) = fault {
-            return Err(why);
-        }
-        match &self.master.session.declined {
-            Some(reason) => Err(format!("the master is not obeyed: {reason}")),
-            None => Err("not registered with a master".into()),
-        }
-    }
+fn close_master(cx: &mut Context, guard: &mut Guard, peer: Peer) {
+    guard.lost(&peer);
+    cx.out.push(Effect::Close { peer });
 }

@@ -7,10 +7,9 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use super::fence::Granted;
-use super::job::{Event, Job, Waits, Work};
-use super::pull::{Pull, Sink};
+use super::job::{Job, JobContext, JobEvent, Waits, Work};
+use super::pull::{Pull, Sink, drive_pull};
 use crate::access::Tokens;
-use crate::chunkserver::Chunkserver;
 use crate::chunkserver::journal::Record;
 use crate::chunkserver::replica::sidecar::whole_crc;
 use crate::chunkserver::replica::{Replica, Unsealed};
@@ -22,8 +21,8 @@ use crate::reached;
 
 /// A shorter member on its way to the length of a longer one.
 #[derive(Clone, Debug, Hash)]
-pub(in crate::chunkserver) struct Completing {
-    pub(in crate::chunkserver) job: Job,
+pub(super) struct Completing {
+    pub(super) job: Job,
     granted: Granted,
     /// The length to reach.
     length: u64,
@@ -48,46 +47,50 @@ enum Phase {
 }
 
 impl Work for Completing {
-    fn on_event(&mut self, server: &mut Chunkserver, event: Event) -> Option<Waits> {
+    fn on_event(&mut self, env: &mut JobContext, event: JobEvent) -> Option<Waits> {
         match (&mut self.phase, event) {
-            (Phase::Preparing, Event::Disk { result }) => server.complete_step(self, Some(result)),
+            (Phase::Preparing, JobEvent::Disk { result }) => self.complete_step(env, Some(result)),
             (Phase::Pulling(pull), event) => {
-                if let Event::Disk { result } = event {
+                if let JobEvent::Disk { result } = event {
                     pull.writing -= 1;
                     if let Err(error) = result {
                         reached!("complete.write_failed");
                         pull.give_up();
                         if error == DiskError::NotFound {
                             // A new file would have a hole where the promised prefix was.
-                            server.mark_damaged(self.job.chunk, "its file is gone");
+                            env.store.mark_damaged(env.cx, self.job.chunk, "its file is gone");
                         } else {
                             // Only bytes beyond the promised prefix were touched: the shorter vote still holds.
-                            server.note_job_error(&self.job, "can't be completed", &error);
+                            self.job.note_job_error(env, "can't be completed", &error);
                         }
                     }
                 }
-                server.drive_pull(self.job.chunk, pull);
+                drive_pull(env, self.job.chunk, pull);
                 if pull.is_over() {
                     reached!("complete.given_up");
-                    return server.vote_as_it_is(self.granted, self.job.volume);
+                    return self.granted.vote_as_it_is(env, self.job.volume);
                 }
                 if !pull.is_done() {
                     return Some(Waits);
                 }
-                let known = server.replicas.get(&self.job.chunk)?.unsealed.as_ref()?.crcs.clone();
+                let known = env.store.replicas.get(&self.job.chunk)?.unsealed.as_ref()?.crcs.clone();
                 let table = pull.join(known);
-                server.complete_pulled(self, table)
+                self.complete_pulled(env, table)
             }
-            (Phase::Syncing(table), Event::Disk { result: Ok(_) }) => {
+            (Phase::Syncing(table), JobEvent::Disk { result: Ok(_) }) => {
                 let table = core::mem::take(table);
-                server.log_completed(self, table)
+                self.log_completed(env, table)
             }
-            (Phase::Syncing(_), Event::Disk { result: Err(error) }) => {
+            (Phase::Syncing(_), JobEvent::Disk { result: Err(error) }) => {
                 reached!("complete.sync_failed");
-                server.mark_damaged(self.job.chunk, &alloc::format!("its bytes can't be synced: {error}"));
-                server.vote_as_it_is(self.granted, self.job.volume)
+                env.store.mark_damaged(
+                    env.cx,
+                    self.job.chunk,
+                    &alloc::format!("its bytes can't be synced: {error}"),
+                );
+                self.granted.vote_as_it_is(env, self.job.volume)
             }
-            (Phase::Logging, _) => server.vote_as_it_is(self.granted, self.job.volume),
+            (Phase::Logging, _) => self.granted.vote_as_it_is(env, self.job.volume),
             _ => Some(Waits),
         }
     }
@@ -97,9 +100,9 @@ impl Work for Completing {
     }
 }
 
-impl Chunkserver {
+impl Completing {
     pub(super) fn start_complete(
-        &mut self,
+        env: &mut JobContext,
         mut job: Job,
         granted: Granted,
         length: u64,
@@ -107,30 +110,30 @@ impl Chunkserver {
         (sources, marks): ((Vec<Address>, Tokens), Vec<WriterMark>),
     ) -> Option<Completing> {
         let Granted { chunk, version, incarnation } = granted;
-        let Some(volume) = self.volume_index(incarnation.volume) else {
+        let Some(volume) = env.store.volumes.volume_index(incarnation.volume) else {
             reached!("complete.other_incarnation");
-            return self.vote(granted, Vote::OtherIncarnation);
+            return granted.vote(env, Vote::OtherIncarnation);
         };
         job.volume = volume;
-        if !self.replicas.contains_key(&chunk) {
+        if !env.store.replicas.contains_key(&chunk) {
             let fenced =
-                self.openings.tombstones.get(&chunk).is_some_and(|t| t.version == version && t.is_durable);
+                env.store.tombstones.get(&chunk).is_some_and(|t| t.version == version && t.is_durable);
             if !fenced || length > crate::config::MAX_CHUNK_BYTES {
-                return self.vote(granted, Vote::OtherIncarnation);
+                return granted.vote(env, Vote::OtherIncarnation);
             }
             reached!("complete.absent_member");
-            self.adopt_absent(chunk, version, volume, length);
+            adopt_absent(env, chunk, version, volume, length);
         }
-        if let Some(vote) = self.foregone_vote(granted, volume) {
-            return self.vote(granted, vote);
+        if let Some(vote) = granted.foregone_vote(env, volume) {
+            return granted.vote(env, vote);
         }
-        let replica = self.replicas.get(&chunk)?;
+        let replica = env.store.replicas.get(&chunk)?;
         let unsealed = replica.unsealed.as_ref()?;
-        if !unsealed.grant.members.iter().all(|m| m.server != self.server)
-            && !incarnation.stands(unsealed.grant.durability, self.incarnation(volume))
+        if !unsealed.grant.members.iter().all(|m| m.server != env.cx.server)
+            && !incarnation.stands(unsealed.grant.durability, env.store.volumes.incarnation(env.cx, volume))
         {
             reached!("complete.other_incarnation");
-            return self.vote(granted, Vote::OtherIncarnation);
+            return granted.vote(env, Vote::OtherIncarnation);
         }
         // Only a fenced replica is completed: one that still accepts appends would mix two sources.
         if replica.state != ReplicaState::Fenced
@@ -142,90 +145,62 @@ impl Chunkserver {
         }
         if replica.length >= length {
             reached!("complete.long_enough");
-            return self.vote_as_it_is(granted, volume);
+            return granted.vote_as_it_is(env, volume);
         }
         if replica.length == 0 {
-            self.empty_file(&mut job, true);
+            job.empty_file(env, true);
         }
         // The journal is told a length that counts on the file alone.
-        self.write_back_alone(&mut job);
+        job.write_back_alone(env);
         let mut completion =
             Completing { job, granted, length, crc, sources, marks, phase: Phase::Preparing };
-        self.complete_step(&mut completion, None)?;
+        completion.complete_step(env, None)?;
         Some(completion)
     }
 
-    /// A member that voted "absent" becomes an empty, fenced replica, so that it can hold what the others have.
-    fn adopt_absent(&mut self, chunk: ChunkId, version: ChunkVersion, volume: u16, capacity: u64) {
-        let now = self.incarnation(volume);
-        let member = Member {
-            server: self.server,
-            session: self.master.session.id().unwrap_or_default(),
-            volume: now.volume,
-            boot: now.boot,
-            process: now.process,
-        };
-        let grant = Grant {
-            cluster: self.cluster,
-            chunk,
-            version,
-            members: vec![member],
-            addresses: vec![self.setup.address.clone()],
-            replication: 1,
-            quorum: 1,
-            durability: Durability::Sync,
-            capacity,
-            tokens: Tokens::default(),
-        };
-        let unsealed =
-            Unsealed { fence: Some(version), ..Unsealed::new(grant, 0, WriterId::default(), None) };
-        let replica = Replica::open(volume, self.next_generation(), unsealed);
-        self.replicas.insert(chunk, Replica { state: ReplicaState::Fenced, ..replica });
-        self.touch(chunk);
-    }
-
-    fn complete_step(&mut self, completion: &mut Completing, result: Option<DiskResult>) -> Option<Waits> {
-        match self.run_script(&mut completion.job, result) {
+    fn complete_step(&mut self, env: &mut JobContext, result: Option<DiskResult>) -> Option<Waits> {
+        match self.job.run_script(env, result) {
             Ok(false) => Some(Waits),
             Ok(true) => {
-                let Granted { chunk, version, .. } = completion.granted;
-                let volume = completion.job.volume;
-                self.volume_mut(volume).dirs.insert(chunk.0 as u8);
-                self.written_back_alone(chunk);
-                let range = (self.replicas.get(&chunk)?.length, completion.length);
-                let path = names::data(volume, self.cluster, chunk);
-                let sources = core::mem::take(&mut completion.sources);
-                let pull = Pull::new(&self.setup.config, Sink::File(path), (chunk, version), range, sources);
-                completion.phase = Phase::Pulling(pull);
-                completion.on_event(self, Event::Pull)
+                let Granted { chunk, version, .. } = self.granted;
+                let volume = self.job.volume;
+                env.store.volumes[volume].add_dir_of(chunk);
+                env.store.replicas.written_back_alone(chunk);
+                let range = (env.store.replicas.get(&chunk)?.length, self.length);
+                let path = names::data(volume, env.cx.cluster, chunk);
+                let sources = core::mem::take(&mut self.sources);
+                let pull =
+                    Pull::new(&env.cx.setup.config, Sink::File(path), (chunk, version), range, sources);
+                self.phase = Phase::Pulling(pull);
+                self.on_event(env, JobEvent::Pull)
             }
             Err(error) => {
                 reached!("complete.no_file");
-                self.note_job_error(&completion.job, "can't be completed", &error);
-                self.vote_as_it_is(completion.granted, completion.job.volume)
+                self.job.note_job_error(env, "can't be completed", &error);
+                self.granted.vote_as_it_is(env, self.job.volume)
             }
         }
     }
 
     /// Everything has arrived: compares it with what was voted for.
-    fn complete_pulled(&mut self, completion: &mut Completing, table: Vec<u32>) -> Option<Waits> {
-        let (chunk, volume) = (completion.job.chunk, completion.job.volume);
-        if whole_crc(&table, completion.length) != Some(completion.crc) {
+    fn complete_pulled(&mut self, env: &mut JobContext, table: Vec<u32>) -> Option<Waits> {
+        let (chunk, volume) = (self.job.chunk, self.job.volume);
+        if whole_crc(&table, self.length) != Some(self.crc) {
             reached!("complete.other_bytes");
-            return self.vote_as_it_is(completion.granted, volume);
+            return self.granted.vote_as_it_is(env, volume);
         }
-        completion.phase = Phase::Syncing(table);
-        self.job_disk(&completion.job, DiskRequest::Sync(names::data(volume, self.cluster, chunk)))
+        self.phase = Phase::Syncing(table);
+        self.job.job_disk(env, DiskRequest::Sync(names::data(volume, env.cx.cluster, chunk)))
     }
 
-    fn log_completed(&mut self, completion: &mut Completing, table: Vec<u32>) -> Option<Waits> {
-        let Granted { chunk, version, .. } = completion.granted;
-        let marks = core::mem::take(&mut completion.marks);
+    fn log_completed(&mut self, env: &mut JobContext, table: Vec<u32>) -> Option<Waits> {
+        let Granted { chunk, version, .. } = self.granted;
+        let marks = core::mem::take(&mut self.marks);
         // Reads that began before would be measured by the new length.
-        self.renew(chunk);
-        let replica = self.replicas.get_mut(&chunk)?;
+        env.store.renew(chunk);
+        let replica = env.store.replicas.get_mut(&chunk)?;
         let volume = replica.volume;
-        replica.length = completion.length;
+        replica.length = self.length;
         if let Some(unsealed) = replica.unsealed.as_mut() {
             unsealed.crcs = table;
             unsealed.marks.take(&marks);
@@ -234,8 +209,36 @@ impl Chunkserver {
         records.push(Record::Marks { chunk, marks });
         records.extend(replica.ready_records(0));
         records.push(Record::Fenced { chunk, fence: version });
-        completion.phase = Phase::Logging;
-        self.log(volume, records, completion.job.waiter(), true);
+        self.phase = Phase::Logging;
+        env.store.log(env.cx, volume, records, self.job.waiter(), true);
         Some(Waits)
     }
+}
+
+/// A member that voted "absent" becomes an empty, fenced replica, so that it can hold what the others have.
+fn adopt_absent(env: &mut JobContext, chunk: ChunkId, version: ChunkVersion, volume: u16, capacity: u64) {
+    let now = env.store.volumes.incarnation(env.cx, volume);
+    let member = Member {
+        server: env.cx.server,
+        session: env.cx.session_id().unwrap_or_default(),
+        volume: now.volume,
+        boot: now.boot,
+        process: now.process,
+    };
+    let grant = Grant {
+        cluster: env.cx.cluster,
+        chunk,
+        version,
+        members: vec![member],
+        addresses: vec![env.cx.setup.address.clone()],
+        replication: 1,
+        quorum: 1,
+        durability: Durability::Sync,
+        capacity,
+        tokens: Tokens::default(),
+    };
+    let unsealed = Unsealed { fence: Some(version), ..Unsealed::new(grant, 0, WriterId::default(), None) };
+    let replica = Replica::open(volume, env.store.replicas.next_generation(), unsealed);
+    env.store.replicas.insert(chunk, Replica { state: ReplicaState::Fenced, ..replica });
+    env.store.changes.touch(chunk);
 }

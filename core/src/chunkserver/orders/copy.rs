@@ -10,11 +10,12 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use super::derive::Sum;
-use super::job::{Event, Job, Waits, Work};
-use super::pull::{Pull, Sink, read_step};
+use super::job::{Job, JobContext, JobEvent, Waits, Work};
+use super::pull::{Pull, Sink, drive_pull};
+use super::reconstruct::Sum;
 use crate::access::Tokens;
-use crate::chunkserver::Chunkserver;
+use crate::chunkserver::quarantine::quarantine_steps;
+use crate::chunkserver::replica::blocks::read_step;
 use crate::chunkserver::replica::sidecar::{Sidecar, whole_crc};
 use crate::chunkserver::replica::{Replica, Stored};
 use crate::chunkserver::volume::script::Script;
@@ -28,8 +29,8 @@ use crate::reached;
 
 /// A replica that is made from another server's.
 #[derive(Clone, Debug, Hash)]
-pub(in crate::chunkserver) struct Copying {
-    pub(in crate::chunkserver) job: Job,
+pub(super) struct Copying {
+    pub(super) job: Job,
     sealed: SealedChunk,
     origin: Origin,
     /// Block checksums of what has arrived.
@@ -79,37 +80,37 @@ enum Phase {
 }
 
 impl Work for Copying {
-    fn on_event(&mut self, server: &mut Chunkserver, event: Event) -> Option<Waits> {
+    fn on_event(&mut self, env: &mut JobContext, event: JobEvent) -> Option<Waits> {
         match (&mut self.phase, event) {
             (Phase::Pulling(pull), event) => {
-                if let Event::Disk { result } = event {
+                if let JobEvent::Disk { result } = event {
                     pull.writing -= 1;
                     if let Err(error) = result {
                         reached!("copy.write_failed");
                         pull.give_up();
-                        server.note_job_error(&self.job, "can't be copied", &error);
+                        self.job.note_job_error(env, "can't be copied", &error);
                     }
                 }
-                server.drive_pull(self.job.chunk, pull);
+                drive_pull(env, self.job.chunk, pull);
                 if pull.is_done() {
                     self.table = pull.join(Vec::new());
-                    server.copy_pulled(self)
+                    self.copy_pulled(env)
                 } else if pull.is_over() {
-                    server.copy_failed(self, "no source could be read".into())
+                    self.copy_failed(env, "no source could be read".into())
                 } else {
                     Some(Waits)
                 }
             }
-            (Phase::Summing, event) => server.sum_copy(self, event),
-            (Phase::ReadingBack { offset }, Event::Disk { result }) => {
+            (Phase::Summing, event) => self.sum_copy(env, event),
+            (Phase::ReadingBack { offset }, JobEvent::Disk { result }) => {
                 let offset = *offset;
-                server.read_back(self, offset, result)
+                self.read_back(env, offset, result)
             }
-            (Phase::Quieting, _) => server.adopt_copy(self),
-            (Phase::Releasing, Event::Journalled) => server.clear_names(self),
-            (Phase::Forgetting, Event::Journalled) => server.name_copy(self),
-            (Phase::Cleaning, _) => server.copy_script(self, None),
-            (_, Event::Disk { result }) => server.copy_script(self, Some(result)),
+            (Phase::Quieting, _) => self.adopt_copy(env),
+            (Phase::Releasing, JobEvent::Journalled) => self.clear_names(env),
+            (Phase::Forgetting, JobEvent::Journalled) => self.name_copy(env),
+            (Phase::Cleaning, _) => self.copy_script(env, None),
+            (_, JobEvent::Disk { result }) => self.copy_script(env, Some(result)),
             _ => Some(Waits),
         }
     }
@@ -134,9 +135,9 @@ impl Work for Copying {
         true
     }
 
-    fn is_forgotten(&self, replica: &Replica) -> bool {
+    fn is_forgotten(&self, is_unsealed: bool) -> bool {
         match self.phase {
-            Phase::Releasing | Phase::Clearing | Phase::Forgetting => replica.unsealed.is_some(),
+            Phase::Releasing | Phase::Clearing | Phase::Forgetting => is_unsealed,
             // A good one that is moved is what it was until then.
             Phase::Finishing => !self.keeps_old,
             _ => false,
@@ -148,233 +149,226 @@ impl Work for Copying {
     }
 }
 
-impl Chunkserver {
+impl Copying {
     pub(super) fn start_copy(
-        &mut self,
+        env: &mut JobContext,
         mut job: Job,
         sealed: SealedChunk,
         origin: Origin,
         (volume, moves): (VolumeId, bool),
     ) -> Option<Copying> {
-        let here =
-            self.replicas.get(&sealed.chunk).map(|replica| self.volume(replica.volume).identity.volume);
-        if self.has_good(&sealed) && (!moves || here == Some(volume)) {
+        let here = env
+            .store
+            .replicas
+            .get(&sealed.chunk)
+            .map(|replica| env.store.volumes[replica.volume].identity().volume);
+        if env.store.replicas.has_good(&sealed) && (!moves || here == Some(volume)) {
             // On which volume, the master may not know.
             reached!("copy.here_already");
-            self.tell_changed(sealed.chunk);
-            self.copy_done(&sealed, None);
+            env.store.tell_changed(env.cx, sealed.chunk);
+            copy_done(env, &sealed, None);
             return None;
         }
         let is_synced = |r: &Replica| r.stored == Stored::Durable;
-        if self.has_good(&sealed) && !self.replicas.get(&sealed.chunk).is_some_and(is_synced) {
-            self.copy_done(&sealed, Some("the replica here is still being synced".into()));
+        if env.store.replicas.has_good(&sealed)
+            && !env.store.replicas.get(&sealed.chunk).is_some_and(is_synced)
+        {
+            copy_done(env, &sealed, Some("the replica here is still being synced".into()));
             return None;
         }
-        if self.is_losing(sealed.chunk) {
+        if env.quarantine.is_losing(sealed.chunk) {
             // It may be where the copy is to go, and must not be moved away with it.
             reached!("copy.refused");
-            self.copy_done(&sealed, Some("another replica that was here is still being put aside".into()));
+            copy_done(env, &sealed, Some("another replica that was here is still being put aside".into()));
             return None;
         }
         if sealed.length > crate::config::MAX_CHUNK_BYTES {
-            self.copy_done(&sealed, Some("the chunk is longer than any may be".into()));
+            copy_done(env, &sealed, Some("the chunk is longer than any may be".into()));
             return None;
         }
-        let newer = self.replicas.get(&sealed.chunk).is_some_and(|r| {
-            r.version > sealed.version || (self.is_open(sealed.chunk) && r.version.next() > sealed.version)
+        let newer = env.store.replicas.get(&sealed.chunk).is_some_and(|r| {
+            r.version > sealed.version
+                || (env.store.replicas.is_open(sealed.chunk) && r.version.next() > sealed.version)
         });
         if newer {
             reached!("copy.refused");
-            self.copy_done(&sealed, Some("the replica here has advanced".into()));
+            copy_done(env, &sealed, Some("the replica here has advanced".into()));
             return None;
         }
-        let chosen = self.volume_for_copy(volume, sealed.length);
-        let Some(index) = chosen.filter(|index| !moves || self.volume_index(volume) == Some(*index)) else {
+        let chosen = volume_for_copy(env, volume, sealed.length);
+        let Some(index) =
+            chosen.filter(|index| !moves || env.store.volumes.volume_index(volume) == Some(*index))
+        else {
             reached!("copy.no_room");
-            self.copy_done(&sealed, Some("no volume has room".into()));
+            copy_done(env, &sealed, Some("no volume has room".into()));
             return None;
         };
         job.volume = index;
         let chunk = sealed.chunk;
-        let path = names::staged_data(index, self.cluster, chunk);
+        let path = names::staged_data(index, env.cx.cluster, chunk);
         job.script.attempt(DiskRequest::Remove(path.clone()));
         job.script.step(DiskRequest::Write { path, offset: 0, data: Vec::new(), create: true });
         let (table, phase, keeps_old) = (Vec::new(), Phase::Preparing, false);
         let mut copy = Copying { job, sealed, origin, table, phase, moves, keeps_old };
-        self.copy_script(&mut copy, None)?;
+        copy.copy_script(env, None)?;
         Some(copy)
     }
 
-    pub(super) fn has_good(&self, sealed: &SealedChunk) -> bool {
-        self.replicas.get(&sealed.chunk).is_some_and(|r| {
-            r.state == ReplicaState::Sealed
-                && r.version == sealed.version
-                && r.length == sealed.length
-                && r.crc == sealed.crc
-        })
-    }
-
-    fn volume_for_copy(&self, wanted: VolumeId, length: u64) -> Option<u16> {
-        let fits = |index: &u16| self.volume(*index).accepts() && self.room(*index) > length;
-        let wanted = self.volume_index(wanted).filter(fits);
-        // What was to be on a disk is of no use in memory.
-        let rank = |index: &u16| (!self.is_memory(*index), self.room(*index));
-        wanted.or_else(|| (0..self.setup.volumes).filter(fits).max_by_key(rank))
-    }
-
-    fn copy_script(&mut self, copy: &mut Copying, result: Option<DiskResult>) -> Option<Waits> {
-        match self.run_script(&mut copy.job, result) {
+    fn copy_script(&mut self, env: &mut JobContext, result: Option<DiskResult>) -> Option<Waits> {
+        match self.job.run_script(env, result) {
             Ok(false) => Some(Waits),
-            Ok(true) => match copy.phase {
-                Phase::Preparing => self.pull_copy(copy),
-                Phase::Syncing => self.next_read_back(copy, 0),
-                Phase::Describing => self.copy_is_whole(copy),
+            Ok(true) => match self.phase {
+                Phase::Preparing => self.pull_copy(env),
+                Phase::Syncing => self.next_read_back(env, 0),
+                Phase::Describing => self.copy_is_whole(env),
                 // Earlier, a crash would bring back a damaged replica as a sound one; later, the note of damage would condemn
                 // the new one. A note may be there even if no replica is: a sealed one's drop does not wait for the journal.
                 Phase::Clearing => {
-                    copy.phase = Phase::Forgetting;
-                    self.forget_first(copy.job.volume, &copy.job)
+                    self.phase = Phase::Forgetting;
+                    self.job.forget_first(env, self.job.volume)
                 }
                 Phase::Cleaning => None,
-                _ => self.finish_copy(copy),
+                _ => self.finish_copy(env),
             },
-            Err(error) => self.copy_failed(copy, error.to_string()),
+            Err(error) => self.copy_failed(env, error.to_string()),
         }
     }
 
-    fn pull_copy(&mut self, copy: &mut Copying) -> Option<Waits> {
-        let sealed = copy.sealed;
-        let path = names::staged_data(copy.job.volume, self.cluster, sealed.chunk);
+    fn pull_copy(&mut self, env: &mut JobContext) -> Option<Waits> {
+        let sealed = self.sealed;
+        let path = names::staged_data(self.job.volume, env.cx.cluster, sealed.chunk);
         let (what, range) = ((sealed.chunk, sealed.version), (0, sealed.length));
-        copy.phase = match &mut copy.origin {
+        self.phase = match &mut self.origin {
             Origin::Replicas(sources, tokens) => {
                 let sources = (core::mem::take(sources), core::mem::take(tokens));
-                Phase::Pulling(Pull::new(&self.setup.config, Sink::File(path), what, range, sources))
+                Phase::Pulling(Pull::new(&env.cx.setup.config, Sink::File(path), what, range, sources))
             }
             Origin::Sum { .. } => Phase::Summing,
         };
-        copy.on_event(self, Event::Pull)
+        self.on_event(env, JobEvent::Pull)
     }
 
-    fn sum_copy(&mut self, copy: &mut Copying, event: Event) -> Option<Waits> {
-        let Origin::Sum { sum, is_new } = &mut copy.origin else { return Some(Waits) };
-        let path = names::staged_data(copy.job.volume, self.cluster, copy.job.chunk);
-        match sum.on_event(self, (&copy.job, Some(&path)), event) {
+    fn sum_copy(&mut self, env: &mut JobContext, event: JobEvent) -> Option<Waits> {
+        let Origin::Sum { sum, is_new } = &mut self.origin else { return Some(Waits) };
+        let path = names::staged_data(self.job.volume, env.cx.cluster, self.job.chunk);
+        match sum.on_event(env, (&self.job, Some(&path)), event) {
             None => Some(Waits),
-            Some(Err(error)) => self.copy_failed(copy, error),
+            Some(Err(error)) => self.copy_failed(env, error),
             Some(Ok(table)) => {
                 if *is_new {
-                    copy.sealed.crc = whole_crc(&table, copy.sealed.length).unwrap_or(0);
+                    self.sealed.crc = whole_crc(&table, self.sealed.length).unwrap_or(0);
                 }
-                copy.table = table;
-                self.copy_pulled(copy)
+                self.table = table;
+                self.copy_pulled(env)
             }
         }
     }
 
     /// Everything has arrived and is written.
-    fn copy_pulled(&mut self, copy: &mut Copying) -> Option<Waits> {
-        let sealed = copy.sealed;
-        if whole_crc(&copy.table, sealed.length) != Some(sealed.crc) {
+    fn copy_pulled(&mut self, env: &mut JobContext) -> Option<Waits> {
+        let sealed = self.sealed;
+        if whole_crc(&self.table, sealed.length) != Some(sealed.crc) {
             reached!("copy.other_bytes");
-            return self.copy_failed(copy, "the sources' bytes are not those that were sealed".into());
+            return self.copy_failed(env, "the sources' bytes are not those that were sealed".into());
         }
-        let path = names::staged_data(copy.job.volume, self.cluster, sealed.chunk);
-        copy.phase = Phase::Syncing;
-        copy.job.script.step(DiskRequest::Sync(path));
-        self.copy_script(copy, None)
+        let path = names::staged_data(self.job.volume, env.cx.cluster, sealed.chunk);
+        self.phase = Phase::Syncing;
+        self.job.script.step(DiskRequest::Sync(path));
+        self.copy_script(env, None)
     }
 
-    fn next_read_back(&mut self, copy: &mut Copying, offset: u64) -> Option<Waits> {
-        let sealed = copy.sealed;
+    fn next_read_back(&mut self, env: &mut JobContext, offset: u64) -> Option<Waits> {
+        let sealed = self.sealed;
         if offset >= sealed.length {
-            return self.copy_verified(copy);
+            return self.copy_verified(env);
         }
-        copy.phase = Phase::ReadingBack { offset };
-        let path = names::staged_data(copy.job.volume, self.cluster, sealed.chunk);
-        let length = read_step(self.setup.config.copy_read_bytes).min(sealed.length - offset) as u32;
-        self.job_disk(&copy.job, DiskRequest::Read { path, offset, length })
+        self.phase = Phase::ReadingBack { offset };
+        let path = names::staged_data(self.job.volume, env.cx.cluster, sealed.chunk);
+        let length = read_step(env.cx.setup.config.copy_read_bytes).min(sealed.length - offset) as u32;
+        self.job.job_disk(env, DiskRequest::Read { path, offset, length })
     }
 
-    fn read_back(&mut self, copy: &mut Copying, offset: u64, result: DiskResult) -> Option<Waits> {
-        let expected = read_step(self.setup.config.copy_read_bytes).min(copy.sealed.length - offset);
+    fn read_back(&mut self, env: &mut JobContext, offset: u64, result: DiskResult) -> Option<Waits> {
+        let expected = read_step(env.cx.setup.config.copy_read_bytes).min(self.sealed.length - offset);
         let payload = match data_of(result) {
             Ok(payload) => payload,
             Err(error) => {
                 reached!("copy.unreadable");
-                return self.copy_failed(copy, error.to_string());
+                return self.copy_failed(env, error.to_string());
             }
         };
         let first = (offset / BLOCK_BYTES) as usize;
-        let same = copy.table.get(first..first + payload.crcs.len()) == Some(&payload.crcs[..]);
+        let same = self.table.get(first..first + payload.crcs.len()) == Some(&payload.crcs[..]);
         if payload.len() != expected || !same {
             reached!("copy.read_back_differs");
-            return self.copy_failed(copy, "what was written reads back differently".into());
+            return self.copy_failed(env, "what was written reads back differently".into());
         }
-        self.next_read_back(copy, offset + expected)
+        self.next_read_back(env, offset + expected)
     }
 
-    fn copy_verified(&mut self, copy: &mut Copying) -> Option<Waits> {
-        let (cluster, sealed, script) = (self.cluster, copy.sealed, &mut copy.job.script);
+    fn copy_verified(&mut self, env: &mut JobContext) -> Option<Waits> {
+        let (cluster, sealed, script) = (env.cx.cluster, self.sealed, &mut self.job.script);
         let sidecar =
-            Sidecar { cluster, sealed, blocks: copy.table.clone(), unsynced: None, journaled: false };
-        sidecar.stage(script, copy.job.volume, true);
-        copy.phase = Phase::Describing;
-        self.copy_script(copy, None)
+            Sidecar { cluster, sealed, blocks: self.table.clone(), unsynced: None, journaled: false };
+        sidecar.stage(script, self.job.volume, true);
+        self.phase = Phase::Describing;
+        self.copy_script(env, None)
     }
 
     /// The copy is complete in staging: an old replica's operations have to end before its names are taken.
-    fn copy_is_whole(&mut self, copy: &mut Copying) -> Option<Waits> {
-        let chunk = copy.job.chunk;
-        self.spend(copy.job.volume, copy.sealed.length);
-        let is_elsewhere = |r: &Replica| r.volume != copy.job.volume && r.stored == Stored::Durable;
-        if copy.moves && self.has_good(&copy.sealed) && self.replicas.get(&chunk).is_some_and(is_elsewhere) {
+    fn copy_is_whole(&mut self, env: &mut JobContext) -> Option<Waits> {
+        let chunk = self.job.chunk;
+        env.store.volumes.spend(self.job.volume, self.sealed.length);
+        let is_elsewhere = |r: &Replica| r.volume != self.job.volume && r.stored == Stored::Durable;
+        if self.moves
+            && env.store.replicas.has_good(&self.sealed)
+            && env.store.replicas.get(&chunk).is_some_and(is_elsewhere)
+        {
             // Names on another volume are in nobody's way: until the new ones are durable, the old replica stays what it is.
             reached!("copy.moves");
-            copy.keeps_old = true;
-            return self.name_copy(copy);
+            self.keeps_old = true;
+            return self.name_copy(env);
         }
-        let old = self.replicas.get(&chunk).map(|r| r.version);
-        copy.phase = Phase::Quieting;
+        let old = env.store.replicas.get(&chunk).map(|r| r.version);
+        self.phase = Phase::Quieting;
         match old {
-            Some(version) if !self.stop_for_good(chunk, version) => Some(Waits),
-            _ => self.adopt_copy(copy),
+            Some(version) if !env.store.stop_for_good(env.cx, chunk, version) => Some(Waits),
+            _ => self.adopt_copy(env),
         }
     }
 
-    fn adopt_copy(&mut self, copy: &mut Copying) -> Option<Waits> {
-        let old = self.replicas.get_mut(&copy.job.chunk).map(|replica| {
+    fn adopt_copy(&mut self, env: &mut JobContext) -> Option<Waits> {
+        let old = env.store.replicas.get_mut(&self.job.chunk).map(|replica| {
             // Reads of the old files that are still under way must not be taken for the new ones.
             replica.state = ReplicaState::Damaged;
             (replica.volume, replica.unsealed.is_some())
         });
         if let Some((old, true)) = old
-            && self.volume(old).is_ready()
+            && env.store.volumes[old].is_ready()
         {
             // A promise that came back without its file would be taken for damage. A file without its promise is put aside.
-            copy.phase = Phase::Releasing;
-            return self.forget_first(old, &copy.job);
+            self.phase = Phase::Releasing;
+            return self.job.forget_first(env, old);
         }
-        self.clear_names(copy)
+        self.clear_names(env)
     }
 
-    fn clear_names(&mut self, copy: &mut Copying) -> Option<Waits> {
-        let chunk = copy.job.chunk;
-        if let Some(old) = self.replicas.get(&chunk).map(|replica| replica.volume) {
-            self.renew(chunk);
-            if self.volume(old).is_ready() {
+    fn clear_names(&mut self, env: &mut JobContext) -> Option<Waits> {
+        let chunk = self.job.chunk;
+        if let Some(old) = env.store.replicas.get(&chunk).map(|replica| replica.volume) {
+            env.store.renew(chunk);
+            if env.store.volumes[old].is_ready() {
                 reached!("copy.replaces_replica");
-                let quarantine = self.quarantine_steps(chunk, old, false);
-                copy.job.script.append(quarantine);
+                self.job.script.append(quarantine_steps(env.cx, env.store, chunk, old, false));
             }
         }
-        copy.phase = Phase::Clearing;
-        self.copy_script(copy, None)
+        self.phase = Phase::Clearing;
+        self.copy_script(env, None)
     }
 
-    fn name_copy(&mut self, copy: &mut Copying) -> Option<Waits> {
-        let Job { chunk, volume, ref mut script, .. } = copy.job;
-        let cluster = self.cluster;
+    fn name_copy(&mut self, env: &mut JobContext) -> Option<Waits> {
+        let Job { chunk, volume, ref mut script, .. } = self.job;
+        let cluster = env.cx.cluster;
         script.step(DiskRequest::MakeDir(names::dir(volume, chunk)));
         script.step(DiskRequest::SyncDir(DiskPath::new(volume, "chunks")));
         let (from, to) = (names::staged_data(volume, cluster, chunk), names::data(volume, cluster, chunk));
@@ -383,47 +377,61 @@ impl Chunkserver {
         let (from, to) = (names::staged_meta(volume, cluster, chunk), names::meta(volume, cluster, chunk));
         script.step(DiskRequest::Rename { from, to });
         script.step(DiskRequest::SyncDir(names::dir(volume, chunk)));
-        copy.phase = Phase::Finishing;
-        self.copy_script(copy, None)
+        self.phase = Phase::Finishing;
+        self.copy_script(env, None)
     }
 
-    fn finish_copy(&mut self, copy: &mut Copying) -> Option<Waits> {
-        let (chunk, volume) = (copy.job.chunk, copy.job.volume);
-        let old = self.replicas.get(&chunk).map(|r| r.volume).filter(|old| *old != volume);
-        if let Some(old) = old.filter(|old| self.volume(*old).is_ready()) {
-            match copy.keeps_old {
+    fn finish_copy(&mut self, env: &mut JobContext) -> Option<Waits> {
+        let (chunk, volume) = (self.job.chunk, self.job.volume);
+        let old = env.store.replicas.get(&chunk).map(|r| r.volume).filter(|old| *old != volume);
+        if let Some(old) = old.filter(|old| env.store.volumes[*old].is_ready()) {
+            match self.keeps_old {
                 // As of two that a start finds, one stays.
-                true => self.quarantine_duplicate(chunk, old, false, false),
-                false => self.forget_in_journal(old, chunk),
+                true => env.quarantine.quarantine_duplicate(env.cx, env.store, chunk, old, false, false),
+                false => env.store.forget_in_journal(env.cx, old, chunk),
             }
         }
-        if copy.keeps_old {
-            self.tell_gone(chunk, copy.sealed.version, old);
+        if self.keeps_old {
+            env.store.tell_gone(env.cx, chunk, self.sealed.version, old);
         }
-        self.become_sealed(volume, &copy.sealed, core::mem::take(&mut copy.table), Stored::Durable);
-        self.start_duplicates();
-        self.copy_done(&copy.sealed, None);
+        env.store.become_sealed(
+            env.cx,
+            volume,
+            &self.sealed,
+            core::mem::take(&mut self.table),
+            Stored::Durable,
+        );
+        env.quarantine.start_duplicates(env.cx, env.store);
+        copy_done(env, &self.sealed, None);
         None
     }
 
     /// The job ends only when staging is clean: the chunk's next order may use the same names.
-    fn copy_failed(&mut self, copy: &mut Copying, error: String) -> Option<Waits> {
-        let Job { chunk, volume, .. } = copy.job;
-        self.out.note(Level::Warn, format!("{chunk} could not be copied: {error}"));
-        if matches!(copy.phase, Phase::Clearing | Phase::Finishing) {
+    fn copy_failed(&mut self, env: &mut JobContext, error: String) -> Option<Waits> {
+        let Job { chunk, volume, .. } = self.job;
+        env.cx.out.note(Level::Warn, format!("{chunk} could not be copied: {error}"));
+        if matches!(self.phase, Phase::Clearing | Phase::Finishing) {
             reached!("copy.failed_late");
-            self.tell_changed(chunk);
+            env.store.tell_changed(env.cx, chunk);
         }
-        self.copy_done(&copy.sealed, Some(error));
+        copy_done(env, &self.sealed, Some(error));
         let mut script = Script::default();
-        script.attempt(DiskRequest::Remove(names::staged_data(volume, self.cluster, chunk)));
-        script.attempt(DiskRequest::Remove(names::staged_meta(volume, self.cluster, chunk)));
-        copy.job.script = script;
-        copy.phase = Phase::Cleaning;
-        self.copy_script(copy, None)
+        script.attempt(DiskRequest::Remove(names::staged_data(volume, env.cx.cluster, chunk)));
+        script.attempt(DiskRequest::Remove(names::staged_meta(volume, env.cx.cluster, chunk)));
+        self.job.script = script;
+        self.phase = Phase::Cleaning;
+        self.copy_script(env, None)
     }
+}
 
-    fn copy_done(&mut self, target: &SealedChunk, error: Option<String>) {
-        self.tell_master(FromServer::CopyDone { target: *target, error });
-    }
+fn volume_for_copy(env: &JobContext, wanted: VolumeId, length: u64) -> Option<u16> {
+    let fits = |index: &u16| env.store.volumes[*index].accepts() && env.store.room(env.cx, *index) > length;
+    let wanted = env.store.volumes.volume_index(wanted).filter(fits);
+    // What was to be on a disk is of no use in memory.
+    let rank = |index: &u16| (!env.cx.is_memory(*index), env.store.room(env.cx, *index));
+    wanted.or_else(|| (0..env.cx.setup.volumes).filter(fits).max_by_key(rank))
+}
+
+fn copy_done(env: &mut JobContext, target: &SealedChunk, error: Option<String>) {
+    env.cx.tell_master(FromServer::CopyDone { target: *target, error });
 }

@@ -7,13 +7,10 @@
 use alloc::vec;
 use alloc::vec::Vec;
 
-use super::job::{Event, Job, Waits, Work};
-use crate::chunkserver::Chunkserver;
+use super::job::{Job, JobContext, JobEvent, Waits, Work};
 use crate::chunkserver::journal::Record;
-use crate::chunkserver::stream::Tombstone;
-use crate::chunkserver::volume::names;
-use crate::disk::{DiskRequest, DiskResult};
-use crate::error::ChunkError;
+use crate::chunkserver::replica::tombstones::Tombstone;
+use crate::disk::DiskResult;
 use crate::id::{ChunkId, ChunkVersion, Durability, Incarnation};
 use crate::message::{FromServer, ReplicaState, Vote};
 use crate::reached;
@@ -21,16 +18,16 @@ use crate::time::{Span, Time};
 
 /// What is voted on: a version of a chunk, as it was granted to one incarnation of a volume.
 #[derive(Clone, Copy, Debug, Hash)]
-pub(in crate::chunkserver) struct Granted {
-    pub(in crate::chunkserver) chunk: ChunkId,
-    pub(in crate::chunkserver) version: ChunkVersion,
-    pub(in crate::chunkserver) incarnation: Incarnation,
+pub(super) struct Granted {
+    pub(super) chunk: ChunkId,
+    pub(super) version: ChunkVersion,
+    pub(super) incarnation: Incarnation,
 }
 
 /// A fence that takes effect, and then a vote.
 #[derive(Clone, Debug, Hash)]
-pub(in crate::chunkserver) struct Fencing {
-    pub(in crate::chunkserver) job: Job,
+pub(super) struct Fencing {
+    pub(super) job: Job,
     granted: Granted,
     durability: Durability,
     phase: Phase,
@@ -55,34 +52,31 @@ enum Phase {
 }
 
 impl Work for Fencing {
-    fn on_event(&mut self, server: &mut Chunkserver, event: Event) -> Option<Waits> {
+    fn on_event(&mut self, env: &mut JobContext, event: JobEvent) -> Option<Waits> {
         let Granted { chunk, version, .. } = self.granted;
         if self.phase == Phase::Following {
-            return server.follow(self);
+            return self.follow(env);
         }
         if self.phase == Phase::Logging {
-            if let Some(tombstone) =
-                server.openings.tombstones.get_mut(&chunk).filter(|t| t.version == version)
-            {
-                tombstone.is_durable = true;
-                return server.vote(self.granted, Vote::Absent);
+            if env.store.tombstones.mark_durable(chunk, version) {
+                return self.granted.vote(env, Vote::Absent);
             }
-            return server.vote_as_it_is(self.granted, self.job.volume);
+            return self.granted.vote_as_it_is(env, self.job.volume);
         }
-        if let Some(vote) = server.foregone_vote(self.granted, self.job.volume) {
-            return server.vote(self.granted, vote);
+        if let Some(vote) = self.granted.foregone_vote(env, self.job.volume) {
+            return self.granted.vote(env, vote);
         }
         match event {
-            Event::Quiet => {
-                if !server.may_log(chunk) && server.secure_written(&mut self.job) {
+            JobEvent::Quiet => {
+                if !env.store.may_log(env.cx, chunk) && self.job.secure_written(env) {
                     reached!("fence.syncs_staged");
                     self.phase = Phase::Syncing;
-                    return server.fence_script(self, None);
+                    return self.fence_script(env, None);
                 }
-                server.log_fence(self)
+                self.log_fence(env)
             }
-            Event::Disk { result } => server.fence_script(self, Some(result)),
-            _ => server.log_fence(self),
+            JobEvent::Disk { result } => self.fence_script(env, Some(result)),
+            _ => self.log_fence(env),
         }
     }
 
@@ -95,70 +89,107 @@ impl Work for Fencing {
     }
 }
 
-impl Chunkserver {
+impl Fencing {
     pub(super) fn start_fence(
-        &mut self,
+        env: &mut JobContext,
         mut job: Job,
         granted: Granted,
         durability: Durability,
         awaits: u64,
     ) -> Option<Fencing> {
         let Granted { chunk, incarnation, .. } = granted;
-        let Some(volume) = self.standing_volume(incarnation, durability) else {
+        let Some(volume) = standing_volume(env, incarnation, durability) else {
             reached!("fence.other_incarnation");
-            return self.vote(granted, Vote::OtherIncarnation);
+            return granted.vote(env, Vote::OtherIncarnation);
         };
         job.volume = volume;
-        let (phase, until) = (Phase::Quieting, self.now + FOLLOWS);
+        let (phase, until) = (Phase::Quieting, env.cx.now + FOLLOWS);
         let mut fence = Fencing { job, granted, durability, phase, awaits, until };
-        if !self.replicas.contains_key(&chunk) {
-            self.fence_absent(&mut fence)?;
-        } else if let Some(vote) = self.foregone_vote(granted, volume) {
-            return self.vote(granted, vote);
+        if !env.store.replicas.contains_key(&chunk) {
+            fence.fence_absent(env)?;
+        } else if let Some(vote) = granted.foregone_vote(env, volume) {
+            return granted.vote(env, vote);
         } else {
-            self.follow(&mut fence)?;
+            fence.follow(env)?;
         }
         Some(fence)
     }
 
     /// A member that lacks something of what is committed takes it, as long as it comes, before it votes. The fence takes effect later then, as
     /// if the order had been under way for so long. A vote before that would cut it short, and all of it would have to be copied anew.
-    fn follow(&mut self, fence: &mut Fencing) -> Option<Waits> {
-        let Granted { chunk, version, .. } = fence.granted;
-        if let Some(replica) = self.replicas.get_mut(&chunk).filter(|replica| replica.version == version) {
+    fn follow(&mut self, env: &mut JobContext) -> Option<Waits> {
+        let Granted { chunk, version, .. } = self.granted;
+        if let Some(replica) = env.store.replicas.get_mut(&chunk).filter(|replica| replica.version == version)
+        {
             let length = replica.length;
             let is_coming = replica.stream().is_some_and(|stream| !stream.stopped && stream.gate.is_none());
-            if length < fence.awaits && is_coming && self.now < fence.until {
+            if length < self.awaits && is_coming && env.cx.now < self.until {
                 reached!("fence.follows");
-                fence.phase = Phase::Following;
+                self.phase = Phase::Following;
                 return Some(Waits);
             }
         }
-        fence.phase = Phase::Quieting;
-        if self.stop_for_good(chunk, version) {
-            return fence.on_event(self, Event::Quiet);
+        self.phase = Phase::Quieting;
+        if env.store.stop_for_good(env.cx, chunk, version) {
+            return self.on_event(env, JobEvent::Quiet);
         }
         reached!("fence.waits_for_stream");
         Some(Waits)
     }
 
-    /// Ends the waiting for what does not come any more.
-    pub(in crate::chunkserver) fn tend_followers(&mut self) {
-        for chunk in self.orders.jobs.followers(self.now) {
-            self.on_quiet(chunk);
+    fn fence_script(&mut self, env: &mut JobContext, result: Option<DiskResult>) -> Option<Waits> {
+        match self.job.run_script(env, result) {
+            Ok(false) => Some(Waits),
+            Ok(true) => self.log_fence(env),
+            Err(error) => {
+                reached!("fence.sync_failed");
+                let why = alloc::format!("its bytes can't be synced: {error}");
+                env.store.mark_damaged(env.cx, self.granted.chunk, &why);
+                self.granted.vote(env, Vote::Damaged)
+            }
         }
     }
 
-    /// The volume on which what was granted to `incarnation` still stands.
-    fn standing_volume(&self, incarnation: Incarnation, durability: Durability) -> Option<u16> {
-        let volume = self.volume_index(incarnation.volume)?;
-        incarnation.stands(durability, self.incarnation(volume)).then_some(volume)
+    fn log_fence(&mut self, env: &mut JobContext) -> Option<Waits> {
+        let Granted { chunk, version, .. } = self.granted;
+        let mut records = env.store.end_stream(env.cx, chunk);
+        let replica = env.store.replicas.get_mut(&chunk)?;
+        let volume = replica.volume;
+        let is_durable = replica.unsealed.as_ref().is_some_and(|u| u.fence_logged);
+        if is_durable && records.is_empty() {
+            reached!("fence.asked_again");
+            return self.granted.vote_as_it_is(env, self.job.volume);
+        }
+        records.extend(replica.opened_records());
+        records.push(Record::Fenced { chunk, fence: version });
+        self.phase = Phase::Logging;
+        env.store.log(env.cx, volume, records, self.job.waiter(), self.durability == Durability::Sync);
+        Some(Waits)
     }
 
+    fn fence_absent(&mut self, env: &mut JobContext) -> Option<Waits> {
+        reached!("fence.absent");
+        let Granted { chunk, version, .. } = self.granted;
+        let known = env.store.tombstones.get(&chunk).is_some_and(|t| t.version >= version && t.is_durable);
+        let session = env.cx.session_id().unwrap_or_default();
+        if known {
+            reached!("fence.tombstone_known");
+            return self.granted.vote(env, Vote::Absent);
+        }
+        let volume = self.job.volume;
+        env.store.tombstones.insert(chunk, Tombstone { version, session, volume, is_durable: false });
+        self.phase = Phase::Logging;
+        let records = vec![Record::Tombstone { chunk, version, session }];
+        env.store.log(env.cx, volume, records, self.job.waiter(), true);
+        Some(Waits)
+    }
+}
+
+impl Granted {
     /// A vote that needs no work.
-    pub(super) fn foregone_vote(&self, granted: Granted, volume: u16) -> Option<Vote> {
-        let Granted { chunk, version, .. } = granted;
-        let replica = self.replicas.get(&chunk)?;
+    pub(super) fn foregone_vote(self, env: &JobContext, volume: u16) -> Option<Vote> {
+        let Granted { chunk, version, .. } = self;
+        let replica = env.store.replicas.get(&chunk)?;
         if replica.volume != volume {
             reached!("fence.other_volume");
             return Some(Vote::OtherIncarnation);
@@ -177,131 +208,34 @@ impl Chunkserver {
         None
     }
 
-    /// Fences in memory. True when nothing of the stream is under way.
-    pub(super) fn stop_for_good(&mut self, chunk: ChunkId, version: ChunkVersion) -> bool {
-        let Some(replica) = self.replicas.get_mut(&chunk) else { return true };
-        if replica.state == ReplicaState::Open {
-            replica.state = ReplicaState::Fenced;
-        }
-        let Some(unsealed) = replica.unsealed.as_mut() else { return true };
-        if unsealed.fence < Some(version) {
-            unsealed.fence = Some(version);
-            unsealed.fence_logged = false;
-        }
-        let Some(stream) = unsealed.stream.as_mut() else { return true };
-        let (is_quiet, gate) = (stream.stop(), stream.gate.take());
-        if let Some(gate) = gate {
-            self.close_gate(chunk, version, &gate, &ChunkError::Fenced { chunk, version });
-        }
-        is_quiet
-    }
-
-    /// Adds the steps that make durable in the file what is written and not promised yet. False if there is nothing.
-    pub(super) fn secure_written(&mut self, job: &mut Job) -> bool {
-        let (chunk, cluster) = (job.chunk, self.cluster);
-        let Some(replica) = self.replicas.get_mut(&chunk) else { return false };
-        let (volume, length) = (replica.volume, replica.length);
-        let Some(unsealed) = replica.unsealed.as_mut() else { return false };
-        let sync = unsealed.grant.durability == Durability::Sync;
-        let Some(stream) = unsealed.stream.as_mut().filter(|s| sync && s.written_end(length) > length) else {
-            return false;
-        };
-        stream.secured = true;
-        if !stream.created {
-            job.script.step(DiskRequest::SyncDir(names::dir(volume, chunk)));
-        }
-        job.script.step(DiskRequest::Sync(names::data(volume, cluster, chunk)));
-        true
-    }
-
-    fn fence_script(&mut self, fence: &mut Fencing, result: Option<DiskResult>) -> Option<Waits> {
-        match self.run_script(&mut fence.job, result) {
-            Ok(false) => Some(Waits),
-            Ok(true) => self.log_fence(fence),
-            Err(error) => {
-                reached!("fence.sync_failed");
-                let why = alloc::format!("its bytes can't be synced: {error}");
-                self.mark_damaged(fence.granted.chunk, &why);
-                self.vote(fence.granted, Vote::Damaged)
-            }
-        }
-    }
-
-    /// Everything written is synced, or goes into the journal: takes it into the promised prefix and ends the stream.
-    pub(super) fn end_stream(&mut self, chunk: ChunkId) -> alloc::vec::Vec<Record> {
-        let is_secured = self.replicas.get_mut(&chunk).and_then(|r| r.stream()).is_some_and(|s| s.secured);
-        let with_bytes = !is_secured && self.may_log(chunk);
-        let records = self.absorb(chunk, u64::MAX, with_bytes);
-        if !records.is_empty() {
-            self.note_growth(chunk);
-        }
-        if let Some(replica) = self.replicas.get_mut(&chunk)
-            && let Some(unsealed) = replica.unsealed.as_mut()
-            && let Some(stream) = unsealed.stream.take()
-        {
-            unsealed.has_surplus = stream.staged_end > replica.length;
-        }
-        self.openings.open.remove(&chunk);
-        records
-    }
-
-    fn log_fence(&mut self, fence: &mut Fencing) -> Option<Waits> {
-        let Granted { chunk, version, .. } = fence.granted;
-        let mut records = self.end_stream(chunk);
-        let replica = self.replicas.get_mut(&chunk)?;
-        let volume = replica.volume;
-        let is_durable = replica.unsealed.as_ref().is_some_and(|u| u.fence_logged);
-        if is_durable && records.is_empty() {
-            reached!("fence.asked_again");
-            return self.vote_as_it_is(fence.granted, fence.job.volume);
-        }
-        records.extend(replica.opened_records());
-        records.push(Record::Fenced { chunk, fence: version });
-        fence.phase = Phase::Logging;
-        self.log(volume, records, fence.job.waiter(), fence.durability == Durability::Sync);
-        Some(Waits)
-    }
-
     /// Votes with the promised prefix.
-    pub(super) fn vote_as_it_is<T>(&mut self, granted: Granted, volume: u16) -> Option<T> {
-        if let Some(vote) = self.foregone_vote(granted, volume) {
-            return self.vote(granted, vote);
+    pub(super) fn vote_as_it_is<T>(self, env: &mut JobContext, volume: u16) -> Option<T> {
+        if let Some(vote) = self.foregone_vote(env, volume) {
+            return self.vote(env, vote);
         }
-        let Some(replica) = self.replicas.get_mut(&granted.chunk) else {
-            return self.vote(granted, Vote::Damaged);
+        let Some(replica) = env.store.replicas.get_mut(&self.chunk) else {
+            return self.vote(env, Vote::Damaged);
         };
         if let Some(unsealed) = replica.unsealed.as_mut() {
             unsealed.fence_logged = true;
         }
         let vote = Vote::Prefix { length: replica.length, crc: replica.prefix_crc() };
         let marks = replica.unsealed.as_ref().map_or_else(Vec::new, |u| u.marks.within(replica.length));
-        let Granted { chunk, version, incarnation } = granted;
-        self.tell_master(FromServer::Vote { chunk, version, incarnation, vote, marks });
+        let Granted { chunk, version, incarnation } = self;
+        env.cx.tell_master(FromServer::Vote { chunk, version, incarnation, vote, marks });
         None
-    }
-
-    fn fence_absent(&mut self, fence: &mut Fencing) -> Option<Waits> {
-        reached!("fence.absent");
-        let Granted { chunk, version, .. } = fence.granted;
-        let known =
-            self.openings.tombstones.get(&chunk).is_some_and(|t| t.version >= version && t.is_durable);
-        let session = self.master.session.id().unwrap_or_default();
-        if known {
-            reached!("fence.tombstone_known");
-            return self.vote(fence.granted, Vote::Absent);
-        }
-        let volume = fence.job.volume;
-        self.openings.tombstones.insert(chunk, Tombstone { version, session, volume, is_durable: false });
-        fence.phase = Phase::Logging;
-        let records = vec![Record::Tombstone { chunk, version, session }];
-        self.log(volume, records, fence.job.waiter(), true);
-        Some(Waits)
     }
 
     /// Sends a vote. Always ends the job.
-    pub(in crate::chunkserver) fn vote<T>(&mut self, granted: Granted, vote: Vote) -> Option<T> {
-        let Granted { chunk, version, incarnation } = granted;
-        self.tell_master(FromServer::Vote { chunk, version, incarnation, vote, marks: Vec::new() });
+    pub(super) fn vote<T>(self, env: &mut JobContext, vote: Vote) -> Option<T> {
+        let Granted { chunk, version, incarnation } = self;
+        env.cx.tell_master(FromServer::Vote { chunk, version, incarnation, vote, marks: Vec::new() });
         None
     }
+}
+
+/// The volume on which what was granted to `incarnation` still stands.
+fn standing_volume(env: &JobContext, incarnation: Incarnation, durability: Durability) -> Option<u16> {
+    let volume = env.store.volumes.volume_index(incarnation.volume)?;
+    incarnation.stands(durability, env.store.volumes.incarnation(env.cx, volume)).then_some(volume)
 }

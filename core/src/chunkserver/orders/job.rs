@@ -4,55 +4,143 @@
 //! fails under a job, its order is simply looked at again: it then finds the volume or the replica unusable and answers
 //! accordingly.
 
-use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
-use core::hash::{Hash, Hasher};
 use core::ops::{Deref, DerefMut};
 
 use super::complete::Completing;
-use super::copy::{Copying, Origin};
-use super::derive::{Sum, Trying};
-use super::fence::{Fencing, Granted};
+use super::copy::Copying;
+use super::drop::Dropping;
+use super::fence::Fencing;
 use super::flush::Flushing;
-use super::pull::Pull;
-use super::quarantine::Dropping;
+use super::pull::{Pull, Pulls};
+use super::reconstruct::Trying;
 use super::seal::Sealing;
-use crate::chunkserver::Chunkserver;
-use crate::chunkserver::journal::Waiter;
+use crate::chunkserver::context::Context;
+use crate::chunkserver::event::Waiter;
+use crate::chunkserver::journal::Record;
 use crate::chunkserver::out::Then;
-use crate::chunkserver::replica::Replica;
+use crate::chunkserver::quarantine::Quarantine;
+use crate::chunkserver::replica::records::Logged;
+use crate::chunkserver::store::Store;
+use crate::chunkserver::volume::names;
 use crate::chunkserver::volume::script::Script;
-use crate::disk::{DiskError, DiskRequest, DiskResult};
-use crate::id::ChunkId;
+use crate::disk::{DiskError, DiskPath, DiskRequest, DiskResult};
+use crate::id::{ChunkId, Durability};
 use crate::machine::Level;
-use crate::message::{FromServer, ToServer};
+use crate::message::ToServer;
+use crate::reached;
 use crate::time::Time;
-
-/// Orders that wait behind one chunk's job; more are dropped, the master repeats what it still wants.
-const WAITING_MAX: usize = 16;
 
 /// What all kinds of jobs have.
 #[derive(Clone, Debug, Hash)]
-pub(in crate::chunkserver) struct Job {
-    pub(in crate::chunkserver) id: u64,
-    pub(in crate::chunkserver) chunk: ChunkId,
+pub(super) struct Job {
+    pub(super) id: u64,
+    pub(super) chunk: ChunkId,
     /// Looked at again when the volume fails; the same order is not taken twice.
-    order: ToServer,
+    pub(super) order: ToServer,
     /// The volume that it works on.
-    pub(in crate::chunkserver) volume: u16,
-    pub(in crate::chunkserver) script: Script,
+    pub(super) volume: u16,
+    pub(super) script: Script,
 }
 
 impl Job {
     /// For the journal: the job goes on when it has what was logged.
-    pub(in crate::chunkserver) fn waiter(&self) -> Waiter {
+    pub(super) fn waiter(&self) -> Waiter {
         Waiter::Job { chunk: self.chunk, job: self.id }
     }
+
+    /// Starts a disk operation, for which the job then waits.
+    pub(super) fn job_disk(&self, env: &mut JobContext, request: DiskRequest) -> Option<Waits> {
+        env.cx.out.disk(request, Then::Job { chunk: self.chunk, job: self.id });
+        Some(Waits)
+    }
+
+    /// Goes on with the script. `Ok(true)` at its end.
+    pub(super) fn run_script(
+        &mut self,
+        env: &mut JobContext,
+        result: Option<DiskResult>,
+    ) -> Result<bool, DiskError> {
+        if let Some(Err(error)) = result.map(|result| self.script.check(&result)) {
+            // What a failed sync was about may be marked as clean, so that no later one writes it: the journal must keep it.
+            env.store.doubt(env.cx, self.volume, self.chunk, &alloc::format!("{error}"));
+            return Err(error);
+        }
+        let Some(request) = self.script.next() else { return Ok(true) };
+        env.quarantine.schedule_purge(env.cx, env.store, &request);
+        self.job_disk(env, request);
+        Ok(false)
+    }
+
+    /// A disk failed a job in a way that has no other answer.
+    pub(super) fn note_job_error(&self, env: &mut JobContext, what: &str, error: &DiskError) {
+        env.cx.out.note(Level::Warn, alloc::format!("{}: {what}: {error}", self.chunk));
+    }
+
+    /// The job goes on when a volume's journal has durably forgotten its chunk.
+    pub(super) fn forget_first(&self, env: &mut JobContext, volume: u16) -> Option<Waits> {
+        env.store.log(env.cx, volume, alloc::vec![Record::Forget { chunk: self.chunk }], self.waiter(), true);
+        Some(Waits)
+    }
+
+    /// Adds the steps that make durable in the file what is written and not promised yet. False if there is nothing.
+    pub(super) fn secure_written(&mut self, env: &mut JobContext) -> bool {
+        let (chunk, cluster) = (self.chunk, env.cx.cluster);
+        let Some(replica) = env.store.replicas.get_mut(&chunk) else { return false };
+        let (volume, length) = (replica.volume, replica.length);
+        let Some(unsealed) = replica.unsealed.as_mut() else { return false };
+        let sync = unsealed.grant.durability == Durability::Sync;
+        let Some(stream) = unsealed.stream.as_mut().filter(|s| sync && s.written_end(length) > length) else {
+            return false;
+        };
+        stream.secured = true;
+        if !stream.created {
+            self.script.step(DiskRequest::SyncDir(names::dir(volume, chunk)));
+        }
+        self.script.step(DiskRequest::Sync(names::data(volume, cluster, chunk)));
+        true
+    }
+
+    /// Adds the steps that make an empty chunk file.
+    pub(super) fn empty_file(&mut self, env: &JobContext, sync: bool) {
+        let Job { chunk, volume, ref mut script, .. } = *self;
+        script.step(DiskRequest::MakeDir(names::dir(volume, chunk)));
+        script.step(DiskRequest::SyncDir(DiskPath::new(volume, "chunks")));
+        let path = names::data(volume, env.cx.cluster, chunk);
+        script.step(DiskRequest::Write { path, offset: 0, data: Vec::new(), create: true });
+        if sync {
+            // A sidecar without its file would be damage.
+            script.step(DiskRequest::SyncDir(names::dir(volume, chunk)));
+        }
+    }
+
+    /// Adds the steps that put into the file, and on the disk, what only the journal has of an unsealed replica.
+    pub(super) fn write_back_alone(&mut self, env: &JobContext) {
+        let Job { chunk, volume, ref mut script, .. } = *self;
+        let logged = env.store.replicas.get(&chunk).and_then(|replica| replica.logged.as_deref());
+        let Some(Logged::Pieces(pieces)) = logged else { return };
+        reached!("write_back.alone");
+        let path = names::data(volume, env.cx.cluster, chunk);
+        for (offset, bytes) in pieces {
+            let (path, offset, data) = (path.clone(), *offset, alloc::vec![bytes.clone()]);
+            script.step(DiskRequest::Write { path, offset, data, create: false });
+        }
+        script.step(DiskRequest::Sync(path));
+        script.step(DiskRequest::SyncDir(names::dir(volume, chunk)));
+    }
+}
+
+/// The components that a step of a job may use. It excludes the other jobs, so steps never nest.
+pub(super) struct JobContext<'a> {
+    pub(super) cx: &'a mut Context,
+    pub(super) store: &'a mut Store,
+    pub(super) quarantine: &'a mut Quarantine,
+    pub(super) pulls: &'a mut Pulls,
 }
 
 /// What a job waited for.
 #[derive(Clone, Debug, Hash)]
-pub(in crate::chunkserver) enum Event {
+pub(in crate::chunkserver) enum JobEvent {
     Quiet,
     Journalled,
     Disk {
@@ -63,12 +151,12 @@ pub(in crate::chunkserver) enum Event {
 }
 
 /// The job has started something and goes on when that has happened. Steps return `None` where the job ends.
-pub(in crate::chunkserver) struct Waits;
+pub(super) struct Waits;
 
 /// What a kind of job does, and what it tells others about itself.
-pub(in crate::chunkserver) trait Work {
+pub(super) trait Work {
     /// Takes the next step.
-    fn on_event(&mut self, server: &mut Chunkserver, event: Event) -> Option<Waits>;
+    fn on_event(&mut self, env: &mut JobContext, event: JobEvent) -> Option<Waits>;
 
     /// Whether operations of the chunk's stream have to end first.
     fn is_quieting(&self) -> bool {
@@ -101,7 +189,7 @@ pub(in crate::chunkserver) trait Work {
     }
 
     /// Whether the journal has nothing to say about the replica any more, or is about to forget it.
-    fn is_forgotten(&self, _replica: &Replica) -> bool {
+    fn is_forgotten(&self, _is_unsealed: bool) -> bool {
         false
     }
 
@@ -115,12 +203,12 @@ macro_rules! tasks {
     ($($task:ident),*) => {
         /// A job with its own state.
         #[derive(Clone, Debug, Hash)]
-        pub(in crate::chunkserver) enum Task {
+        pub(super) enum Task {
             $($task($task)),*
         }
 
         impl Task {
-            pub(in crate::chunkserver) fn job(&self) -> &Job {
+            pub(super) fn job(&self) -> &Job {
                 match self {
                     $(Task::$task(task) => &task.job),*
                 }
@@ -148,240 +236,3 @@ macro_rules! tasks {
 }
 
 tasks!(Fencing, Completing, Sealing, Copying, Dropping, Flushing, Trying);
-
-/// All jobs.
-#[derive(Clone, Debug, Default)]
-pub(in crate::chunkserver) struct Jobs {
-    /// `None` while the job's event is being handled.
-    running: BTreeMap<ChunkId, Option<Task>>,
-    waiting: BTreeMap<ChunkId, VecDeque<ToServer>>,
-    /// The number of the last one.
-    last: u64,
-}
-
-/// What the next one is called decides nothing.
-impl Hash for Jobs {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        (&self.running, &self.waiting).hash(state);
-    }
-}
-
-impl Jobs {
-    pub(in crate::chunkserver) fn is_running(&self, chunk: ChunkId) -> bool {
-        self.running.contains_key(&chunk)
-    }
-
-    pub(in crate::chunkserver) fn len(&self) -> usize {
-        self.running.len()
-    }
-
-    fn iter(&self) -> impl Iterator<Item = &Task> {
-        self.running.values().flatten()
-    }
-
-    pub(in crate::chunkserver) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Task> {
-        self.running.values_mut().flatten()
-    }
-
-    /// The chunk's job, unless its event is being handled.
-    pub(in crate::chunkserver) fn get(&self, chunk: ChunkId) -> Option<&Task> {
-        self.running.get(&chunk)?.as_ref()
-    }
-
-    pub(in crate::chunkserver) fn get_mut(&mut self, chunk: ChunkId) -> Option<&mut Task> {
-        self.running.get_mut(&chunk)?.as_mut()
-    }
-
-    /// Whether a chunk's fence waits for what is still to come.
-    pub(in crate::chunkserver) fn follows(&self, chunk: ChunkId) -> bool {
-        self.get(chunk).is_some_and(|task| task.follows_until().is_some())
-    }
-
-    /// Chunks whose job has waited for long enough for what is on its way to them.
-    pub(super) fn followers(&self, now: Time) -> Vec<ChunkId> {
-        let is_over = |task: &&Task| task.follows_until().is_some_and(|until| until <= now);
-        self.iter().filter(is_over).map(|task| task.job().chunk).collect()
-    }
-
-    /// Bytes of the copies that are on their way to a volume.
-    pub(in crate::chunkserver) fn copying_to(&self, volume: u16) -> u64 {
-        let copies = self.iter().filter(|task| task.job().volume == volume);
-        copies.map(|task| task.copied_bytes()).fold(0, u64::saturating_add)
-    }
-
-    /// Whether the replica of a chunk is to be dropped, now or when its turn comes.
-    pub(in crate::chunkserver) fn is_leaving(&self, chunk: ChunkId) -> bool {
-        let drops = |order: &ToServer| matches!(order, ToServer::Drop { .. });
-        self.get(chunk).is_some_and(|task| task.is_leaving())
-            || self.waiting.get(&chunk).is_some_and(|orders| orders.iter().any(drops))
-    }
-}
-
-/// The chunk that an order is about.
-fn subject(order: &ToServer) -> Option<ChunkId> {
-    match order {
-        ToServer::Fence { chunk, .. } | ToServer::Complete { chunk, .. } | ToServer::Drop { chunk, .. } => {
-            Some(*chunk)
-        }
-        ToServer::Seal { sealed, .. }
-        | ToServer::Copy { sealed, .. }
-        | ToServer::Derive { sealed, .. }
-        | ToServer::Try { sealed, .. } => Some(sealed.chunk),
-        _ => None,
-    }
-}
-
-impl Chunkserver {
-    /// An order about one chunk.
-    pub(in crate::chunkserver) fn on_order(&mut self, order: ToServer) {
-        let Some(chunk) = subject(&order) else { return };
-        if !self.orders.jobs.is_running(chunk) {
-            return self.start_order(chunk, order);
-        }
-        let same = self.orders.jobs.get(chunk).is_some_and(|task| task.job().order == order);
-        let waiting = self.orders.jobs.waiting.entry(chunk).or_default();
-        if same || waiting.contains(&order) {
-            return;
-        }
-        if matches!(
-            order,
-            ToServer::Copy { .. }
-                | ToServer::Complete { .. }
-                | ToServer::Derive { .. }
-                | ToServer::Try { .. }
-        ) {
-            // Tokens run out while they wait: in a queue that is never empty every order would fail.
-            waiting.retain(|older| core::mem::discriminant(older) != core::mem::discriminant(&order));
-        }
-        if waiting.len() < WAITING_MAX {
-            waiting.push_back(order);
-        } else if let ToServer::Drop { chunk, version, .. } = order {
-            // The master does not count the replica until it is answered.
-            self.tell_master(FromServer::DropDone { chunk, version, dropped: false });
-        }
-    }
-
-    /// Takes an order apart, once: jobs keep what they need of it.
-    fn start_order(&mut self, chunk: ChunkId, order: ToServer) {
-        self.start_job(chunk, order.clone(), |server, job| match order {
-            ToServer::Fence { version, incarnation, durability, awaits, .. } => {
-                let granted = Granted { chunk, version, incarnation };
-                server.start_fence(job, granted, durability, awaits).map(Task::Fencing)
-            }
-            ToServer::Complete { version, incarnation, length, crc, sources, tokens, marks, .. } => {
-                let granted = Granted { chunk, version, incarnation };
-                server
-                    .start_complete(job, granted, length, crc, ((sources, tokens), marks))
-                    .map(Task::Completing)
-            }
-            ToServer::Seal { base, sealed } => server.start_seal(job, base, sealed).map(Task::Sealing),
-            ToServer::Copy { sealed, sources, tokens, volume, moves } => server
-                .start_copy(job, sealed, Origin::Replicas(sources, tokens), (volume, moves))
-                .map(Task::Copying),
-            ToServer::Derive { sealed, is_new, terms, trailer, volume } => {
-                let sum = Sum::new(&server.setup.config, terms, sealed.length, trailer);
-                server
-                    .start_copy(job, sealed, Origin::Sum { sum, is_new }, (volume, false))
-                    .map(Task::Copying)
-            }
-            ToServer::Try { group, sealed, terms } => {
-                server.start_trial(job, group, sealed, terms).map(Task::Trying)
-            }
-            ToServer::Drop { version, volume, reason, .. } => {
-                server.start_drop(job, version, volume, reason).map(Task::Dropping)
-            }
-            _ => None,
-        });
-    }
-
-    /// Makes a job; `start` takes its first step.
-    pub(super) fn start_job(
-        &mut self,
-        chunk: ChunkId,
-        order: ToServer,
-        start: impl FnOnce(&mut Chunkserver, Job) -> Option<Task>,
-    ) {
-        self.orders.jobs.last += 1;
-        let job =
-            Job { id: self.orders.jobs.last, chunk, order, volume: u16::MAX, script: Script::default() };
-        self.orders.jobs.running.insert(chunk, None);
-        let task = start(self, job);
-        self.put_back(chunk, task);
-    }
-
-    /// Something that the chunk's job waited for has happened. Events of earlier jobs are ignored.
-    pub(in crate::chunkserver) fn on_job_event(&mut self, chunk: ChunkId, id: u64, event: Event) {
-        let Some(slot) = self.orders.jobs.running.get_mut(&chunk) else { return };
-        let Some(mut task) = slot.take_if(|task| task.job().id == id) else { return };
-        let waits = task.on_event(self, event);
-        self.put_back(chunk, waits.map(|Waits| task));
-    }
-
-    fn put_back(&mut self, chunk: ChunkId, task: Option<Task>) {
-        if task.is_some() {
-            self.orders.jobs.running.insert(chunk, task);
-            return;
-        }
-        self.orders.jobs.running.remove(&chunk);
-        let Some(waiting) = self.orders.jobs.waiting.get_mut(&chunk) else { return };
-        let next = waiting.pop_front();
-        if waiting.is_empty() {
-            self.orders.jobs.waiting.remove(&chunk);
-        }
-        if let Some(order) = next {
-            self.start_order(chunk, order);
-        }
-    }
-
-    /// The chunk's stream has no operation under way any more.
-    pub(in crate::chunkserver) fn on_quiet(&mut self, chunk: ChunkId) {
-        if let Some(task) = self.orders.jobs.get(chunk).filter(|task| task.is_quieting()) {
-            self.on_job_event(chunk, task.job().id, Event::Quiet);
-        }
-    }
-
-    /// The volume failed: the order is looked at again.
-    pub(in crate::chunkserver) fn abort_job_on(&mut self, chunk: ChunkId, volume: u16) {
-        let waits = |task: &&Task| task.job().volume == volume || task.is_releasing();
-        if let Some(task) = self.orders.jobs.get(chunk).filter(waits) {
-            self.start_order(chunk, task.job().order.clone());
-        }
-    }
-
-    /// The same for jobs whose chunk has no replica there (copies, tombstones).
-    pub(in crate::chunkserver) fn abort_jobs_of_volume(&mut self, volume: u16) {
-        let jobs = self.orders.jobs.iter().map(Task::job).filter(|job| job.volume == volume);
-        let chunks: Vec<ChunkId> = jobs.map(|job| job.chunk).collect();
-        for chunk in chunks {
-            self.abort_job_on(chunk, volume);
-        }
-    }
-
-    /// Starts a disk operation, for which the job then waits.
-    pub(super) fn job_disk(&mut self, job: &Job, request: DiskRequest) -> Option<Waits> {
-        self.out.disk(request, Then::Job { chunk: job.chunk, job: job.id });
-        Some(Waits)
-    }
-
-    /// Goes on with the script. `Ok(true)` at its end.
-    pub(super) fn run_script(
-        &mut self,
-        job: &mut Job,
-        result: Option<DiskResult>,
-    ) -> Result<bool, DiskError> {
-        if let Some(Err(error)) = result.map(|result| job.script.check(&result)) {
-            // What a failed sync was about may be marked as clean, so that no later one writes it: the journal must keep it.
-            self.doubt(job.volume, job.chunk, &alloc::format!("{error}"));
-            return Err(error);
-        }
-        let Some(request) = job.script.next() else { return Ok(true) };
-        self.schedule_purge(&request);
-        self.job_disk(job, request);
-        Ok(false)
-    }
-
-    /// A disk failed a job in a way that has no other answer.
-    pub(super) fn note_job_error(&mut self, job: &Job, what: &str, error: &DiskError) {
-        self.out.note(Level::Warn, alloc::format!("{}: {what}: {error}", job.chunk));
-    }
-}

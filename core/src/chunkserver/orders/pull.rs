@@ -3,17 +3,20 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use bytes::Bytes;
-use core::hash::{Hash, Hasher};
 
-use super::job::{Event, Task};
+use super::Jobs;
+use super::job::{JobContext, JobEvent, Task};
 use crate::access::{Token, Tokens};
-use crate::chunkserver::Chunkserver;
+use crate::chunkserver::context::Context;
 use crate::chunkserver::out::Then;
+use crate::chunkserver::quarantine::Quarantine;
+use crate::chunkserver::replica::blocks::read_step;
+use crate::chunkserver::store::Store;
 use crate::disk::DiskPath;
 use crate::error::ChunkError;
 use crate::id::{Address, ChunkId, ChunkVersion, Peer};
 use crate::message::ReadMessage;
-use crate::payload::{BLOCK_BYTES, MAX_PAYLOAD, Payload, combine, pieces};
+use crate::payload::{BLOCK_BYTES, Payload, combine, pieces};
 use crate::reached;
 use crate::time::{Span, Time};
 
@@ -30,7 +33,7 @@ pub(super) enum Sink {
 
 /// A range on its way from other servers.
 #[derive(Clone, Debug, Hash)]
-pub(in crate::chunkserver) struct Pull {
+pub(super) struct Pull {
     sink: Sink,
     chunk: ChunkId,
     version: ChunkVersion,
@@ -48,7 +51,7 @@ pub(in crate::chunkserver) struct Pull {
     /// No source has room: nothing is asked until the next housekeeping.
     waits: bool,
     /// Writes of pulled bytes under way, or the piece that waits.
-    pub(in crate::chunkserver) writing: u32,
+    pub(super) writing: u32,
     /// CRC32 and length of each piece, by its offset.
     pieces: BTreeMap<u64, (u64, u32)>,
 }
@@ -140,7 +143,7 @@ impl Pull {
     }
 
     /// The reads to send now.
-    fn requests(&mut self, now: Time, next_read: &mut u64) -> Vec<(Peer, ReadMessage)> {
+    fn requests(&mut self, now: Time, mut next_read: impl FnMut() -> u64) -> Vec<(Peer, ReadMessage)> {
         let mut requests = Vec::new();
         while !self.waits && !self.has_failed() && self.asked.len() + (self.writing as usize) < self.width {
             let (offset, length) = match self.again.pop() {
@@ -154,10 +157,10 @@ impl Pull {
                 }
                 None => break,
             };
-            *next_read += 1;
+            let read = next_read();
             let asked = Asked { offset, length, source: self.source, deadline: now + self.timeout };
-            self.asked.insert(*next_read, asked);
-            let (chunk, version, read) = (self.chunk, self.version, *next_read);
+            self.asked.insert(read, asked);
+            let (chunk, version) = (self.chunk, self.version);
             let (address, token) = self.sources[self.source].clone();
             let length = length as u32;
             let request = ReadMessage::Request { read, chunk, version, offset, length, token };
@@ -244,7 +247,7 @@ impl Pull {
     }
 
     /// The block checksums of the whole, given those of what lies before the pulled range.
-    pub(in crate::chunkserver) fn join(&self, mut table: Vec<u32>) -> Vec<u32> {
+    pub(super) fn join(&self, mut table: Vec<u32>) -> Vec<u32> {
         for (offset, (length, crc)) in &self.pieces {
             match table.last_mut() {
                 Some(last) if offset % BLOCK_BYTES != 0 => *last = combine(*last, *crc, *length),
@@ -255,60 +258,43 @@ impl Pull {
     }
 }
 
-/// A read's size: whole blocks, at least one, at most what one read may have.
-pub(in crate::chunkserver) fn read_step(bytes: u32) -> u64 {
-    (u64::from(bytes.min(MAX_PAYLOAD)) / BLOCK_BYTES).max(1) * BLOCK_BYTES
-}
-
 /// Our own reads of other servers.
-#[derive(Clone, Debug, Default)]
-pub(in crate::chunkserver) struct Pulls {
+#[derive(Clone, Debug, Default, Hash)]
+pub(super) struct Pulls {
     /// For which chunk's job each is.
     under_way: BTreeMap<u64, ChunkId>,
-    /// The number of the last one.
-    last: u64,
 }
 
 impl Pulls {
-    pub(in crate::chunkserver) fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.under_way.len()
     }
-
-    /// A number for a read that belongs to no job, but shares connections with those that do.
-    pub(in crate::chunkserver) fn next_read(&mut self) -> u64 {
-        self.last += 1;
-        self.last
-    }
 }
 
-/// What the next one is called decides nothing.
-impl Hash for Pulls {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        self.under_way.hash(state);
-    }
-}
-
-impl Chunkserver {
-    /// Sends what a pull of a chunk's job wants to read next.
-    pub(super) fn drive_pull(&mut self, chunk: ChunkId, pull: &mut Pull) {
-        let now = self.now;
-        for (to, message) in pull.requests(now, &mut self.orders.pulls.last) {
-            if let ReadMessage::Request { read, .. } = message {
-                self.orders.pulls.under_way.insert(read, chunk);
-            }
-            self.out.send(to, message);
+/// Sends what a pull of a chunk's job wants to read next.
+pub(super) fn drive_pull(env: &mut JobContext, chunk: ChunkId, pull: &mut Pull) {
+    let now = env.cx.now;
+    for (to, message) in pull.requests(now, || env.cx.next_read()) {
+        if let ReadMessage::Request { read, .. } = message {
+            env.pulls.under_way.insert(read, chunk);
         }
+        env.cx.out.send(to, message);
     }
+}
 
+impl Jobs {
     /// [`ReadMessage::Reply`] to one of our own reads.
     pub(in crate::chunkserver) fn on_pull_reply(
         &mut self,
+        cx: &mut Context,
+        store: &mut Store,
+        quarantine: &mut Quarantine,
         from: &Peer,
         read: u64,
         result: Result<Payload, ChunkError>,
     ) {
-        let Some(chunk) = self.orders.pulls.under_way.get(&read).copied() else { return };
-        let Some(task) = self.orders.jobs.get_mut(chunk) else { return };
+        let Some(chunk) = self.pulls.under_way.get(&read).copied() else { return };
+        let Some(task) = self.running.get_mut(&chunk).and_then(Option::as_mut) else { return };
         let id = task.job().id;
         let Some(pull) = task.pulls().iter_mut().find(|pull| pull.asked.contains_key(&read)) else { return };
         let asked_there = pull
@@ -318,52 +304,75 @@ impl Chunkserver {
         if !asked_there {
             return;
         }
-        self.orders.pulls.under_way.remove(&read);
+        self.pulls.under_way.remove(&read);
         if matches!(result, Err(ChunkError::Busy(_))) {
             pull.on_busy(read);
         } else if let Some(payload) = pull.on_reply(read, result) {
-            self.upkeep.traffic.copied_bytes += payload.len();
+            cx.counters.traffic.copied_bytes += payload.len();
             match &mut pull.sink {
                 Sink::Memory(piece) => *piece = Some(payload.bytes),
                 Sink::File(path) => {
                     let (path, offset, data) = (path.clone(), payload.offset, alloc::vec![payload.bytes]);
                     // The file is there; a new one would have a hole where the rest was.
                     let request = crate::disk::DiskRequest::Write { path, offset, data, create: false };
-                    self.out.disk(request, Then::Job { chunk, job: id });
+                    cx.out.disk(request, Then::Job { chunk, job: id });
                 }
             }
         }
-        self.on_job_event(chunk, id, Event::Pull);
+        self.on_job_event(cx, store, quarantine, chunk, id, JobEvent::Pull);
     }
 
     /// Reads without an answer for too long are tried elsewhere; pulls that waited for room go on.
-    pub(in crate::chunkserver) fn expire_pulls(&mut self) {
-        let now = self.now;
-        self.fail_pulls(|asked, _| now >= asked.deadline);
-        self.change_pulls(Pull::resume);
+    pub(in crate::chunkserver) fn expire_pulls(
+        &mut self,
+        cx: &mut Context,
+        store: &mut Store,
+        quarantine: &mut Quarantine,
+    ) {
+        let now = cx.now;
+        self.fail_pulls(cx, store, quarantine, |asked, _| now >= asked.deadline);
+        self.change_pulls(cx, store, quarantine, Pull::resume);
     }
 
     /// Jobs go on of whose pulls one is changed.
-    fn change_pulls(&mut self, change: impl Fn(&mut Pull) -> bool) {
+    fn change_pulls(
+        &mut self,
+        cx: &mut Context,
+        store: &mut Store,
+        quarantine: &mut Quarantine,
+        change: impl Fn(&mut Pull) -> bool,
+    ) {
         let changed = |task: &mut Task| {
             let any = task.pulls().iter_mut().fold(false, |any, pull| change(pull) | any);
             any.then(|| (task.job().chunk, task.job().id))
         };
-        for (chunk, id) in self.orders.jobs.iter_mut().filter_map(changed).collect::<Vec<_>>() {
-            self.on_job_event(chunk, id, Event::Pull);
+        for (chunk, id) in self.iter_mut().filter_map(changed).collect::<Vec<_>>() {
+            self.on_job_event(cx, store, quarantine, chunk, id, JobEvent::Pull);
         }
     }
 
     /// The connection to a source is lost.
-    pub(in crate::chunkserver) fn on_pull_peer_lost(&mut self, peer: &Peer) {
+    pub(in crate::chunkserver) fn on_pull_peer_lost(
+        &mut self,
+        cx: &mut Context,
+        store: &mut Store,
+        quarantine: &mut Quarantine,
+        peer: &Peer,
+    ) {
         let Peer::Dial(lost) = peer else { return };
-        self.fail_pulls(|_, address| address == lost);
+        self.fail_pulls(cx, store, quarantine, |_, address| address == lost);
     }
 
-    fn fail_pulls(&mut self, which: impl Fn(&Asked, &Address) -> bool) {
-        self.change_pulls(|pull| pull.fail_all(&which));
-        let pulls = self.orders.jobs.iter_mut().flat_map(|task| task.pulls());
+    fn fail_pulls(
+        &mut self,
+        cx: &mut Context,
+        store: &mut Store,
+        quarantine: &mut Quarantine,
+        which: impl Fn(&Asked, &Address) -> bool,
+    ) {
+        self.change_pulls(cx, store, quarantine, |pull| pull.fail_all(&which));
+        let pulls = self.iter_mut().flat_map(|task| task.pulls());
         let asked: BTreeSet<u64> = pulls.flat_map(|pull| pull.asked.keys().copied()).collect();
-        self.orders.pulls.under_way.retain(|read, _| asked.contains(read));
+        self.pulls.under_way.retain(|read, _| asked.contains(read));
     }
 }

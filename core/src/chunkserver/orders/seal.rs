@@ -12,24 +12,24 @@ use alloc::string::ToString;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-use super::job::{Event, Job, Waits, Work};
-use crate::chunkserver::Chunkserver;
-use crate::chunkserver::journal::write_back::Logged;
-use crate::chunkserver::journal::{Record, Waiter};
+use super::job::{Job, JobContext, JobEvent, Waits, Work};
+use crate::chunkserver::event::Waiter;
+use crate::chunkserver::journal::Record;
+use crate::chunkserver::replica::Stored;
+use crate::chunkserver::replica::records::Logged;
 use crate::chunkserver::replica::sidecar::{Sidecar, whole_crc};
-use crate::chunkserver::replica::{Replica, Stored};
 use crate::chunkserver::volume::{data_of, names};
-use crate::disk::{DiskError, DiskPath, DiskRequest, DiskResult};
-use crate::id::{ChunkId, ChunkVersion, Durability};
+use crate::disk::{DiskError, DiskRequest, DiskResult};
+use crate::id::{ChunkId, ChunkVersion};
 use crate::machine::Level;
-use crate::message::{FromServer, ReplicaReport, ReplicaState, SealedChunk};
+use crate::message::{ReplicaState, SealedChunk};
 use crate::payload::BLOCK_BYTES;
 use crate::reached;
 
 /// A replica on its way to being sealed.
 #[derive(Clone, Debug, Hash)]
-pub(in crate::chunkserver) struct Sealing {
-    pub(in crate::chunkserver) job: Job,
+pub(super) struct Sealing {
+    pub(super) job: Job,
     sealed: SealedChunk,
     /// It is made durable later.
     lazy: bool,
@@ -55,26 +55,26 @@ enum Phase {
 }
 
 impl Work for Sealing {
-    fn on_event(&mut self, server: &mut Chunkserver, event: Event) -> Option<Waits> {
+    fn on_event(&mut self, env: &mut JobContext, event: JobEvent) -> Option<Waits> {
         let (chunk, sealed) = (self.job.chunk, self.sealed);
-        if server.replicas.get(&chunk).is_none_or(|r| r.state == ReplicaState::Damaged) {
+        if env.store.replicas.get(&chunk).is_none_or(|r| r.state == ReplicaState::Damaged) {
             return None;
         }
         match (self.phase, event) {
-            (Phase::Quieting, _) => server.sync_sealed(self),
-            (Phase::ReadingCut, Event::Disk { result }) => match data_of(result) {
+            (Phase::Quieting, _) => self.sync_sealed(env),
+            (Phase::ReadingCut, JobEvent::Disk { result }) => match data_of(result) {
                 Ok(payload) if payload.len() == sealed.length % BLOCK_BYTES => {
-                    server.write_sidecar(self, Some(payload.crc()))
+                    self.write_sidecar(env, Some(payload.crc()))
                 }
                 Ok(_) => {
                     reached!("seal.file_cut_short");
-                    server.seal_failed(chunk, "its file is shorter than what was promised")
+                    seal_failed(env, chunk, "its file is shorter than what was promised")
                 }
-                Err(DiskError::NotFound) => server.seal_file_gone(chunk),
-                Err(error) => server.seal_later(chunk, &error.to_string()),
+                Err(DiskError::NotFound) => seal_file_gone(env, chunk),
+                Err(error) => seal_later(env, chunk, &error.to_string()),
             },
-            (Phase::Logging, Event::Journalled) => server.finish_seal(self),
-            (_, Event::Disk { result }) => server.seal_script(self, Some(result)),
+            (Phase::Logging, JobEvent::Journalled) => self.finish_seal(env),
+            (_, JobEvent::Disk { result }) => self.seal_script(env, Some(result)),
             _ => Some(Waits),
         }
     }
@@ -84,17 +84,17 @@ impl Work for Sealing {
     }
 }
 
-impl Chunkserver {
+impl Sealing {
     pub(super) fn start_seal(
-        &mut self,
+        env: &mut JobContext,
         mut job: Job,
         base: ChunkVersion,
         sealed: SealedChunk,
     ) -> Option<Sealing> {
         let chunk = sealed.chunk;
-        let Some(replica) = self.replicas.get(&chunk) else {
+        let Some(replica) = env.store.replicas.get(&chunk) else {
             reached!("seal.absent");
-            self.tell_gone(chunk, sealed.version, None);
+            env.store.tell_gone(env.cx, chunk, sealed.version, None);
             return None;
         };
         job.volume = replica.volume;
@@ -103,169 +103,115 @@ impl Chunkserver {
         if !unsealed_at_base
             || fence.is_some_and(|f| f > base)
             || replica.state == ReplicaState::Damaged
-            || !self.volume(job.volume).is_ready()
+            || !env.store.volumes[job.volume].is_ready()
         {
             // Sealed before (the same or not), beyond the order, or beyond hope: the report says which.
             reached!("seal.not_at_base");
-            self.tell_changed(chunk);
+            env.store.tell_changed(env.cx, chunk);
             return None;
         }
         let mut seal =
             Sealing { job, sealed, lazy: false, logged: false, table: Vec::new(), phase: Phase::Quieting };
-        if self.stop_for_good(chunk, base) {
-            seal.on_event(self, Event::Quiet)?;
+        if env.store.stop_for_good(env.cx, chunk, base) {
+            seal.on_event(env, JobEvent::Quiet)?;
         } else {
             reached!("seal.waits_for_stream");
         }
         Some(seal)
     }
 
-    fn sync_sealed(&mut self, seal: &mut Sealing) -> Option<Waits> {
-        let (chunk, volume, length) = (seal.job.chunk, seal.job.volume, seal.sealed.length);
-        seal.phase = Phase::Syncing;
+    fn sync_sealed(&mut self, env: &mut JobContext) -> Option<Waits> {
+        let (chunk, volume, length) = (self.job.chunk, self.job.volume, self.sealed.length);
+        self.phase = Phase::Syncing;
         // What was promised under `sync` is durable: another sync could only fail.
-        let relaxed = self.is_async(chunk);
-        seal.lazy = relaxed && (self.is_inherited(chunk) || self.may_flush_later(volume, length));
+        let relaxed = env.store.replicas.is_async(chunk);
+        self.lazy = relaxed
+            && (env.store.replicas.is_inherited(chunk) || env.store.may_flush_later(env.cx, volume, length));
         if length == 0 {
             // It may have been fenced before its file was made.
             reached!("seal.empty");
-            self.empty_file(&mut seal.job, !seal.lazy);
+            self.job.empty_file(env, !self.lazy);
         }
-        seal.logged = self.is_all_logged(chunk, length);
-        if !seal.logged {
-            self.write_back_alone(&mut seal.job);
+        self.logged = env.store.replicas.is_all_logged(chunk, length);
+        if !self.logged {
+            self.job.write_back_alone(env);
         }
-        if !self.secure_written(&mut seal.job) && relaxed && !seal.lazy {
-            seal.job.script.step(DiskRequest::Sync(names::data(volume, self.cluster, chunk)));
+        if !self.job.secure_written(env) && relaxed && !self.lazy {
+            self.job.script.step(DiskRequest::Sync(names::data(volume, env.cx.cluster, chunk)));
         }
-        self.seal_script(seal, None)
+        self.seal_script(env, None)
     }
 
-    /// Whether the journal has, for certain, all that a start would need to seal the replica at this length again.
-    fn is_all_logged(&self, chunk: ChunkId, length: u64) -> bool {
-        let Some(replica) = self.replicas.get(&chunk) else { return false };
-        let is_fenced = replica.unsealed.as_ref().is_some_and(|u| u.stream.is_none() && u.fence_logged);
-        replica.logged.is_some() && replica.stored == Stored::Durable && is_fenced && replica.length == length
-    }
-
-    /// Adds the steps that make an empty chunk file.
-    pub(super) fn empty_file(&self, job: &mut Job, sync: bool) {
-        let Job { chunk, volume, ref mut script, .. } = *job;
-        script.step(DiskRequest::MakeDir(names::dir(volume, chunk)));
-        script.step(DiskRequest::SyncDir(DiskPath::new(volume, "chunks")));
-        let path = names::data(volume, self.cluster, chunk);
-        script.step(DiskRequest::Write { path, offset: 0, data: Vec::new(), create: true });
-        if sync {
-            // A sidecar without its file would be damage.
-            script.step(DiskRequest::SyncDir(names::dir(volume, chunk)));
-        }
-    }
-
-    /// Adds the steps that put into the file, and on the disk, what only the journal has of an unsealed replica.
-    pub(super) fn write_back_alone(&self, job: &mut Job) {
-        let Job { chunk, volume, ref mut script, .. } = *job;
-        let logged = self.replicas.get(&chunk).and_then(|replica| replica.logged.as_deref());
-        let Some(Logged::Pieces(pieces)) = logged else { return };
-        reached!("write_back.alone");
-        let path = names::data(volume, self.cluster, chunk);
-        for (offset, bytes) in pieces {
-            let (path, offset, data) = (path.clone(), *offset, alloc::vec![bytes.clone()]);
-            script.step(DiskRequest::Write { path, offset, data, create: false });
-        }
-        script.step(DiskRequest::Sync(path));
-        script.step(DiskRequest::SyncDir(names::dir(volume, chunk)));
-    }
-
-    /// Those steps were taken.
-    pub(super) fn written_back_alone(&mut self, chunk: ChunkId) {
-        if let Some(replica) = self.replicas.get_mut(&chunk)
-            && let Some(Logged::Pieces(_)) = replica.logged.as_deref()
-        {
-            replica.logged = None;
-            replica.stored = Stored::Durable;
-        }
-    }
-
-    fn seal_script(&mut self, seal: &mut Sealing, result: Option<DiskResult>) -> Option<Waits> {
-        let (chunk, volume) = (seal.job.chunk, seal.job.volume);
-        let syncs = seal.phase == Phase::Syncing;
-        match self.run_script(&mut seal.job, result) {
+    fn seal_script(&mut self, env: &mut JobContext, result: Option<DiskResult>) -> Option<Waits> {
+        let (chunk, volume) = (self.job.chunk, self.job.volume);
+        let syncs = self.phase == Phase::Syncing;
+        match self.job.run_script(env, result) {
             Ok(false) => Some(Waits),
-            Ok(true) if syncs => self.seal_synced(seal),
-            Ok(true) if seal.logged => {
-                seal.phase = Phase::Logging;
-                let records = alloc::vec![Record::Sealed { sealed: seal.sealed }];
-                self.log(volume, records, seal.job.waiter(), true);
+            Ok(true) if syncs => self.seal_synced(env),
+            Ok(true) if self.logged => {
+                self.phase = Phase::Logging;
+                let records = alloc::vec![Record::Sealed { sealed: self.sealed }];
+                env.store.log(env.cx, volume, records, self.job.waiter(), true);
                 Some(Waits)
             }
-            Ok(true) => self.finish_seal(seal),
+            Ok(true) => self.finish_seal(env),
             // Asked again it would fail again, and keep every report from looking.
             Err(DiskError::NotFound)
-                if seal.job.script.is_about(&names::data(volume, self.cluster, chunk)) =>
+                if self.job.script.is_about(&names::data(volume, env.cx.cluster, chunk)) =>
             {
-                self.seal_file_gone(chunk)
+                seal_file_gone(env, chunk)
             }
-            Err(error) if syncs && !seal.lazy && self.is_async(chunk) => {
+            Err(error) if syncs && !self.lazy && env.store.replicas.is_async(chunk) => {
                 reached!("seal.sync_failed");
-                self.seal_failed(chunk, &format!("its bytes can't be synced: {error}"))
+                seal_failed(env, chunk, &format!("its bytes can't be synced: {error}"))
             }
             Err(error) => {
-                self.cut_to_sealed(seal);
-                self.seal_later(chunk, &error.to_string())
+                self.cut_to_sealed(env);
+                seal_later(env, chunk, &error.to_string())
             }
         }
     }
 
     /// The sidecar may be in place and the file cut: what is beyond the sealed length is not there any more.
-    fn cut_to_sealed(&mut self, seal: &mut Sealing) {
-        let replica = self.replicas.get_mut(&seal.job.chunk);
-        let Some(replica) = replica.filter(|_| seal.phase == Phase::Finishing) else { return };
-        replica.length = seal.sealed.length;
+    fn cut_to_sealed(&mut self, env: &mut JobContext) {
+        let replica = env.store.replicas.get_mut(&self.job.chunk);
+        let Some(replica) = replica.filter(|_| self.phase == Phase::Finishing) else { return };
+        replica.length = self.sealed.length;
         if let Some(unsealed) = replica.unsealed.as_mut() {
-            unsealed.crcs = core::mem::take(&mut seal.table);
+            unsealed.crcs = core::mem::take(&mut self.table);
         }
-    }
-
-    /// Whether a sync of its bytes would prove nothing: they have to be written again.
-    fn is_inherited(&self, chunk: ChunkId) -> bool {
-        self.replicas.get(&chunk).is_some_and(|r| r.stored == Stored::Inherited)
-    }
-
-    fn is_async(&self, chunk: ChunkId) -> bool {
-        let unsealed = self.replicas.get(&chunk).and_then(|r| r.unsealed.as_ref());
-        unsealed.is_some_and(|u| u.grant.durability == Durability::Async)
     }
 
     /// Everything written is durable: compares it with what was sealed.
-    fn seal_synced(&mut self, seal: &mut Sealing) -> Option<Waits> {
-        let (chunk, volume, sealed) = (seal.job.chunk, seal.job.volume, seal.sealed);
-        if !seal.logged {
-            self.written_back_alone(chunk);
+    fn seal_synced(&mut self, env: &mut JobContext) -> Option<Waits> {
+        let (chunk, volume, sealed) = (self.job.chunk, self.job.volume, self.sealed);
+        if !self.logged {
+            env.store.replicas.written_back_alone(chunk);
         }
         // Nobody waits for the records: the sidecar is about to decide. But it may fail to be written.
-        let records = self.end_stream(chunk);
-        self.log(volume, records, Waiter::Nobody, false);
-        let replica = self.replicas.get(&chunk)?;
+        let records = env.store.end_stream(env.cx, chunk);
+        env.store.log(env.cx, volume, records, Waiter::Nobody, false);
+        let replica = env.store.replicas.get(&chunk)?;
         if replica.length < sealed.length {
             reached!("seal.short_replica");
-            self.mark_behind(chunk, sealed.length);
+            env.store.mark_behind(env.cx, chunk, sealed.length);
             return None;
         }
         if replica.length > sealed.length && sealed.length % BLOCK_BYTES != 0 {
             reached!("seal.cut_in_block");
-            let path = names::data(volume, self.cluster, chunk);
+            let path = names::data(volume, env.cx.cluster, chunk);
             let offset = sealed.length / BLOCK_BYTES * BLOCK_BYTES;
             let length = (sealed.length - offset) as u32;
-            seal.phase = Phase::ReadingCut;
-            return self.job_disk(&seal.job, DiskRequest::Read { path, offset, length });
+            self.phase = Phase::ReadingCut;
+            return self.job.job_disk(env, DiskRequest::Read { path, offset, length });
         }
-        self.write_sidecar(seal, None)
+        self.write_sidecar(env, None)
     }
 
-    fn write_sidecar(&mut self, seal: &mut Sealing, last: Option<u32>) -> Option<Waits> {
-        let Sealing { job: Job { chunk, volume, ref mut script, .. }, sealed, lazy, logged, .. } = *seal;
+    fn write_sidecar(&mut self, env: &mut JobContext, last: Option<u32>) -> Option<Waits> {
+        let Sealing { job: Job { chunk, volume, ref mut script, .. }, sealed, lazy, logged, .. } = *self;
         let is_synced = !lazy && !logged;
-        let mut blocks = self.replicas.get(&chunk)?.unsealed.as_ref()?.crcs.clone();
+        let mut blocks = env.store.replicas.get(&chunk)?.unsealed.as_ref()?.crcs.clone();
         match last {
             Some(crc) => {
                 blocks.truncate((sealed.length / BLOCK_BYTES) as usize);
@@ -275,10 +221,10 @@ impl Chunkserver {
         }
         if whole_crc(&blocks, sealed.length) != Some(sealed.crc) {
             reached!("seal.other_bytes");
-            return self.seal_failed(chunk, "its bytes are not those that were sealed");
+            return seal_failed(env, chunk, "its bytes are not those that were sealed");
         }
-        let cluster = self.cluster;
-        let unsynced = (!is_synced).then_some(self.setup.boot);
+        let cluster = env.cx.cluster;
+        let unsynced = (!is_synced).then_some(env.cx.setup.boot);
         let sidecar = Sidecar { cluster, sealed, blocks, unsynced, journaled: logged };
         let path = names::data(volume, cluster, chunk);
         if logged {
@@ -286,15 +232,15 @@ impl Chunkserver {
             let (path, data) =
                 (names::meta(volume, cluster, chunk), alloc::vec![Bytes::from(sidecar.encode())]);
             script.step(DiskRequest::Write { path, offset: 0, data, create: true });
-            if self.replicas.get(&chunk)?.unsealed.as_ref()?.has_surplus {
+            if env.store.replicas.get(&chunk)?.unsealed.as_ref()?.has_surplus {
                 script.step(DiskRequest::Truncate {
                     path: names::data(volume, cluster, chunk),
                     length: sealed.length,
                 });
             }
-            seal.table = sidecar.blocks;
-            seal.phase = Phase::Finishing;
-            return self.seal_script(seal, None);
+            self.table = sidecar.blocks;
+            self.phase = Phase::Finishing;
+            return self.seal_script(env, None);
         }
         let new = sidecar.stage(script, volume, is_synced);
         script.step(DiskRequest::Rename { from: new, to: names::meta(volume, cluster, chunk) });
@@ -305,99 +251,69 @@ impl Chunkserver {
         if is_synced {
             script.step(DiskRequest::Sync(path));
         }
-        seal.table = sidecar.blocks;
-        seal.phase = Phase::Finishing;
-        self.seal_script(seal, None)
+        self.table = sidecar.blocks;
+        self.phase = Phase::Finishing;
+        self.seal_script(env, None)
     }
 
-    fn finish_seal(&mut self, seal: &mut Sealing) -> Option<Waits> {
-        let (chunk, volume) = (seal.job.chunk, seal.job.volume);
-        let is_doubted = seal.logged && self.replicas.get(&chunk).is_some_and(|r| r.stored == Stored::Cached);
-        let stored = match seal.lazy {
-            true if self.is_inherited(chunk) => Stored::Inherited,
+    fn finish_seal(&mut self, env: &mut JobContext) -> Option<Waits> {
+        let (chunk, volume) = (self.job.chunk, self.job.volume);
+        let is_doubted =
+            self.logged && env.store.replicas.get(&chunk).is_some_and(|r| r.stored == Stored::Cached);
+        let stored = match self.lazy {
+            true if env.store.replicas.is_inherited(chunk) => Stored::Inherited,
             true => Stored::Cached,
             false if is_doubted => Stored::Cached,
-            false if seal.logged => Stored::Logged,
+            false if self.logged => Stored::Logged,
             false => Stored::Durable,
         };
-        let sealed = Record::Sealed { sealed: seal.sealed };
-        let promise = self.replicas.get(&chunk).filter(|_| seal.logged).map(|r| {
+        let sealed = Record::Sealed { sealed: self.sealed };
+        let promise = env.store.replicas.get(&chunk).filter(|_| self.logged).map(|r| {
             let mut records = r.snapshot(chunk);
             records.push(sealed);
             records
         });
-        self.become_sealed(volume, &seal.sealed, core::mem::take(&mut seal.table), stored);
+        env.store.become_sealed(env.cx, volume, &self.sealed, core::mem::take(&mut self.table), stored);
         if let Some(promise) = promise {
             reached!("seal.journaled");
-            if let Some(replica) = self.replicas.get_mut(&chunk) {
+            if let Some(replica) = env.store.replicas.get_mut(&chunk) {
                 replica.logged = Some(Box::new(Logged::Sealed(promise)));
             }
-            self.write_back_later(volume, chunk, 0);
+            env.store.write_back_later(env.cx, volume, chunk, 0);
             return None;
         }
         // The sidecar already overrules what the journal says about the unsealed replica.
-        self.log(volume, alloc::vec![Record::Forget { chunk }], Waiter::Nobody, false);
+        env.store.log(env.cx, volume, alloc::vec![Record::Forget { chunk }], Waiter::Nobody, false);
         None
     }
+}
 
-    /// The chunk's files are in place.
-    pub(super) fn become_sealed(
-        &mut self,
-        volume: u16,
-        sealed: &SealedChunk,
-        table: Vec<u32>,
-        stored: Stored,
-    ) {
-        let chunk = sealed.chunk;
-        let generation = self.next_generation();
-        self.volume_mut(volume).dirs.insert(chunk.0 as u8);
-        self.openings.open.remove(&chunk);
-        self.replicas.insert(chunk, Replica::sealed(volume, generation, sealed, stored));
-        self.flush_later(chunk);
-        self.tables.put(chunk, table);
-        self.tell_changed(chunk);
-    }
+fn seal_failed(env: &mut JobContext, chunk: ChunkId, why: &str) -> Option<Waits> {
+    env.store.mark_damaged(env.cx, chunk, why);
+    None
+}
 
-    fn seal_failed(&mut self, chunk: ChunkId, why: &str) -> Option<Waits> {
-        self.mark_damaged(chunk, why);
-        None
-    }
+/// Somebody removed the file under the running server.
+fn seal_file_gone(env: &mut JobContext, chunk: ChunkId) -> Option<Waits> {
+    reached!("seal.file_gone");
+    seal_failed(env, chunk, "its file is gone")
+}
 
-    /// Somebody removed the file under the running server.
-    fn seal_file_gone(&mut self, chunk: ChunkId) -> Option<Waits> {
-        reached!("seal.file_gone");
-        self.seal_failed(chunk, "its file is gone")
+/// The disk refused a step. What was promised is as good as before, so the replica stays fenced and the master asks
+/// again; bytes beyond the promise are in doubt and are let go.
+fn seal_later(env: &mut JobContext, chunk: ChunkId, why: &str) -> Option<Waits> {
+    reached!("seal.put_off");
+    if let Some(stream) = env.store.replicas.get_mut(&chunk).and_then(|r| r.stream())
+        && !stream.queue.is_empty()
+    {
+        reached!("seal.lets_go");
+        stream.queue.clear();
     }
-
-    /// The disk refused a step. What was promised is as good as before, so the replica stays fenced and the master asks
-    /// again; bytes beyond the promise are in doubt and are let go.
-    fn seal_later(&mut self, chunk: ChunkId, why: &str) -> Option<Waits> {
-        reached!("seal.put_off");
-        if let Some(stream) = self.replicas.get_mut(&chunk).and_then(|r| r.stream())
-            && !stream.queue.is_empty()
-        {
-            reached!("seal.lets_go");
-            stream.queue.clear();
-        }
-        self.end_stream(chunk);
-        if let Some(replica) = self.replicas.get_mut(&chunk).filter(|r| r.logged.is_some()) {
-            // After a failed sync a later one of the volume would find nothing to write, and say that all is well.
-            replica.stored = Stored::Cached;
-        }
-        self.out.note(Level::Warn, format!("{chunk} can't be sealed yet: {why}"));
-        None
+    env.store.end_stream(env.cx, chunk);
+    if let Some(replica) = env.store.replicas.get_mut(&chunk).filter(|r| r.logged.is_some()) {
+        // After a failed sync a later one of the volume would find nothing to write, and say that all is well.
+        replica.stored = Stored::Cached;
     }
-
-    /// The replica is not here.
-    pub(in crate::chunkserver) fn tell_gone(
-        &mut self,
-        chunk: ChunkId,
-        version: ChunkVersion,
-        volume: Option<u16>,
-    ) {
-        let volume = volume.map_or_else(Default::default, |index| self.volume(index).identity.volume);
-        let state = ReplicaState::Gone;
-        let report = ReplicaReport { chunk, volume, version, length: 0, crc: 0, state };
-        self.tell_master(FromServer::ReplicaChanged(report));
-    }
+    env.cx.out.note(Level::Warn, format!("{chunk} can't be sealed yet: {why}"));
+    None
 }

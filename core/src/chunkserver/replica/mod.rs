@@ -1,18 +1,22 @@
-//! One replica: what it promised, and how its files are kept. Beside it are its sidecar, and reads.
+//! The in-memory record of a replica, and the tables that are kept by chunk: checksums, tombstones, locks and recent changes.
 
-pub(super) mod read;
+pub(super) mod blocks;
+pub(super) mod changes;
+pub(super) mod locks;
+pub(super) mod records;
 pub(super) mod replicas;
 pub mod sidecar;
 pub(super) mod tables;
+pub(super) mod tombstones;
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
+use self::records::Logged;
 use self::sidecar::{Sidecar, whole_crc};
-use super::journal::write_back::Logged;
 use super::stream::Stream;
-use super::stream::marks::Marks;
-use crate::id::{ChunkVersion, WriterId};
+use super::stream::dedup::Marks;
+use crate::id::{BootId, ChunkVersion, WriterId};
 use crate::message::{Grant, ReplicaState, SealedChunk};
 
 /// A replica on one volume.
@@ -55,6 +59,15 @@ pub(super) enum Stored {
 }
 
 impl Stored {
+    /// How files are kept that a start found, and whose sidecar says this.
+    pub(super) fn after_restart(current: BootId, unsynced: Option<BootId>) -> Stored {
+        match unsynced {
+            Some(boot) if boot == current => Stored::Inherited,
+            Some(_) => Stored::Recovered,
+            None => Stored::Durable,
+        }
+    }
+
     /// Whether a power cut may take them.
     pub(super) fn is_at_risk(self) -> bool {
         matches!(self, Stored::Cached | Stored::Inherited)
@@ -91,6 +104,26 @@ pub(super) struct Unsealed {
 }
 
 impl Replica {
+    /// A new, open replica.
+    pub(super) fn open(volume: u16, generation: u64, unsealed: Unsealed) -> Replica {
+        Replica {
+            volume,
+            version: unsealed.grant.version,
+            state: ReplicaState::Open,
+            length: 0,
+            crc: 0,
+            stored: Stored::Durable,
+            generation,
+            unread: false,
+            logged: None,
+            unsealed: Some(Box::new(unsealed)),
+        }
+    }
+
+    pub(super) fn stream(&mut self) -> Option<&mut Stream> {
+        self.unsealed.as_mut()?.stream.as_mut()
+    }
+
     /// A sealed replica.
     pub(super) fn sealed(volume: u16, generation: u64, sealed: &SealedChunk, stored: Stored) -> Replica {
         Replica {
@@ -130,5 +163,24 @@ impl Replica {
     pub(super) fn staged(&self) -> u64 {
         let stream = self.unsealed.as_ref().and_then(|u| u.stream.as_ref());
         stream.map_or(self.length, |s| s.staged_end.max(self.length))
+    }
+}
+
+impl Unsealed {
+    /// Of a replica that has no bytes yet, and of which the journal knows nothing.
+    pub(super) fn new(grant: Grant, position: u8, writer: WriterId, stream: Option<Stream>) -> Unsealed {
+        Unsealed {
+            grant,
+            position,
+            writer,
+            fence: None,
+            fence_logged: false,
+            opened_logged: false,
+            crcs: Vec::new(),
+            record: 0,
+            marks: Marks::default(),
+            has_surplus: false,
+            stream,
+        }
     }
 }

@@ -1,17 +1,25 @@
 //! All replicas of a server, and a count of changes: whoever looks at them again and again can tell that there is nothing new.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use core::hash::{Hash, Hasher};
 use core::ops::Deref;
 
-use super::Replica;
-use crate::id::ChunkId;
+use super::records::Logged;
+use super::{Replica, Stored};
+use crate::chunkserver::stream::Stream;
+use crate::chunkserver::stream::gate::Gate;
+use crate::id::{ChunkId, ChunkVersion, Durability};
+use crate::message::{ReplicaState, SealedChunk};
 
 /// Read as a map; changed in three ways only.
 #[derive(Clone, Debug, Default)]
 pub(in crate::chunkserver) struct Replicas {
     all: BTreeMap<ChunkId, Replica>,
     touched: u64,
+    /// Those whose replica has a stream.
+    open: BTreeSet<ChunkId>,
+    /// The last generation that was allocated.
+    generation: u64,
 }
 
 impl Deref for Replicas {
@@ -38,15 +46,102 @@ impl Replicas {
         self.all.remove(chunk);
     }
 
+    /// The chunks whose replicas have a write stream.
+    pub(in crate::chunkserver) fn open(&self) -> &BTreeSet<ChunkId> {
+        &self.open
+    }
+
+    pub(in crate::chunkserver) fn add_open(&mut self, chunk: ChunkId) {
+        self.open.insert(chunk);
+    }
+
+    pub(in crate::chunkserver) fn remove_open(&mut self, chunk: ChunkId) {
+        self.open.remove(&chunk);
+    }
+
+    /// Allocates a generation that no replica has had in this process.
+    pub(in crate::chunkserver) fn next_generation(&mut self) -> u64 {
+        self.generation += 1;
+        self.generation
+    }
+
     /// How often one of them may have changed.
     pub(in crate::chunkserver) fn touched(&self) -> u64 {
         self.touched
+    }
+
+    /// The stream of exactly this replica.
+    pub(in crate::chunkserver) fn stream(&mut self, chunk: ChunkId, generation: u64) -> Option<&mut Stream> {
+        self.get_mut(&chunk).filter(|r| r.generation == generation)?.stream()
+    }
+
+    pub(in crate::chunkserver) fn open_stream(
+        &mut self,
+        chunk: ChunkId,
+        version: ChunkVersion,
+    ) -> Option<&mut Stream> {
+        let replica = self.get_mut(&chunk).filter(|replica| replica.version == version)?;
+        replica.stream().filter(|stream| !stream.stopped)
+    }
+
+    /// The gate of a tail of which this server is the primary, and which takes appends.
+    pub(in crate::chunkserver) fn gate(
+        &mut self,
+        chunk: ChunkId,
+        version: ChunkVersion,
+    ) -> Option<&mut Gate> {
+        self.open_stream(chunk, version)?.gate.as_deref_mut()
+    }
+
+    /// Whether a replica accepts appends.
+    pub(in crate::chunkserver) fn is_open(&self, chunk: ChunkId) -> bool {
+        self.get(&chunk).is_some_and(|r| r.state == ReplicaState::Open)
+    }
+
+    pub(in crate::chunkserver) fn is_same(&self, chunk: ChunkId, generation: u64) -> bool {
+        self.get(&chunk).is_some_and(|r| r.generation == generation)
+    }
+
+    pub(in crate::chunkserver) fn has_good(&self, sealed: &SealedChunk) -> bool {
+        self.get(&sealed.chunk).is_some_and(|r| {
+            r.state == ReplicaState::Sealed
+                && r.version == sealed.version
+                && r.length == sealed.length
+                && r.crc == sealed.crc
+        })
+    }
+
+    /// Whether the journal has, for certain, all that a start would need to seal the replica at this length again.
+    pub(in crate::chunkserver) fn is_all_logged(&self, chunk: ChunkId, length: u64) -> bool {
+        let Some(replica) = self.get(&chunk) else { return false };
+        let is_fenced = replica.unsealed.as_ref().is_some_and(|u| u.stream.is_none() && u.fence_logged);
+        replica.logged.is_some() && replica.stored == Stored::Durable && is_fenced && replica.length == length
+    }
+
+    /// Whether a sync of its bytes would prove nothing: they have to be written again.
+    pub(in crate::chunkserver) fn is_inherited(&self, chunk: ChunkId) -> bool {
+        self.get(&chunk).is_some_and(|r| r.stored == Stored::Inherited)
+    }
+
+    pub(in crate::chunkserver) fn is_async(&self, chunk: ChunkId) -> bool {
+        let unsealed = self.get(&chunk).and_then(|r| r.unsealed.as_ref());
+        unsealed.is_some_and(|u| u.grant.durability == Durability::Async)
+    }
+
+    /// Those steps were taken.
+    pub(in crate::chunkserver) fn written_back_alone(&mut self, chunk: ChunkId) {
+        if let Some(replica) = self.get_mut(&chunk)
+            && let Some(Logged::Pieces(_)) = replica.logged.as_deref()
+        {
+            replica.logged = None;
+            replica.stored = Stored::Durable;
+        }
     }
 }
 
 /// How they came to be what they are decides nothing.
 impl Hash for Replicas {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        self.all.hash(state);
+        (&self.all, &self.open).hash(state);
     }
 }

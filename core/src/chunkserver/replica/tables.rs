@@ -34,7 +34,7 @@ impl Tables {
         }
     }
 
-    pub(super) fn lookup(&mut self, chunk: ChunkId) -> Option<Arc<Vec<u32>>> {
+    pub(in crate::chunkserver) fn lookup(&mut self, chunk: ChunkId) -> Option<Arc<Vec<u32>>> {
         let (stamp, table) = self.entries.get_mut(&chunk)?;
         self.order.remove(stamp);
         self.clock += 1;

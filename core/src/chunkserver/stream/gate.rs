@@ -9,19 +9,14 @@ use alloc::format;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-use super::Stream;
-use super::append::Incoming;
-use crate::chunkserver::Chunkserver;
-use crate::config::ms;
+use crate::chunkserver::context::Context;
 use crate::error::ChunkError;
 use crate::id::{ChunkId, ChunkVersion, Peer, WriterId};
-use crate::message::{AppendMessage, FromServer, Grant, ReadMessage, WriterMark};
+use crate::message::{AppendMessage, ReadMessage, WriterMark};
 use crate::payload::{MAX_BATCH, MAX_PAYLOAD, Payload};
 use crate::reached;
 use crate::time::Time;
 
-/// Merged batches on their way to the disks before others wait for them.
-const UNDER_WAY: usize = 2;
 /// Batches merged into one, so that their marks fit into a message's header.
 const MERGED_MAX: usize = 1_000;
 /// Readers that may wait for one tail to grow.
@@ -44,7 +39,26 @@ pub(in crate::chunkserver) struct Gate {
     declined: VecDeque<(u64, WriterId, u64)>,
     followers: Vec<Follower>,
     /// When something was last added or asked.
-    pub(in crate::chunkserver) quiet_since: Time,
+    quiet_since: Time,
+}
+
+/// The fields of an [`AppendMessage::Batch`] that describe the batch.
+#[derive(Debug)]
+pub(in crate::chunkserver) struct BatchPart {
+    pub(in crate::chunkserver) writer: WriterId,
+    pub(in crate::chunkserver) number: u64,
+    pub(in crate::chunkserver) length: u32,
+    pub(in crate::chunkserver) expected: Option<u64>,
+    pub(in crate::chunkserver) payload: Payload,
+}
+
+/// Batches that were placed one after the other and are written together.
+#[derive(Debug)]
+pub(in crate::chunkserver) struct Merged {
+    pub(in crate::chunkserver) marks: Vec<WriterMark>,
+    pub(in crate::chunkserver) parts: Vec<Bytes>,
+    /// The offset at which the last batch ends.
+    pub(in crate::chunkserver) end: u64,
 }
 
 /// A batch in several parts.
@@ -67,16 +81,185 @@ struct Batch {
 
 /// A reader that waits for what comes next.
 #[derive(Clone, Debug, Hash)]
-struct Follower {
-    peer: Peer,
-    read: u64,
-    offset: u64,
-    length: u32,
+pub(in crate::chunkserver) struct Follower {
+    pub(in crate::chunkserver) peer: Peer,
+    pub(in crate::chunkserver) read: u64,
+    pub(in crate::chunkserver) offset: u64,
+    pub(in crate::chunkserver) length: u32,
 }
 
 impl Gate {
     pub(in crate::chunkserver) fn new(now: Time) -> Gate {
         Gate { quiet_since: now, ..Gate::default() }
+    }
+
+    /// Admits a writer, whose responses go to `peer` from now on.
+    pub(in crate::chunkserver) fn join(&mut self, writer: WriterId, peer: Peer) {
+        self.writers.insert(writer, peer);
+    }
+
+    pub(in crate::chunkserver) fn quiet_since(&self) -> Time {
+        self.quiet_since
+    }
+
+    pub(in crate::chunkserver) fn has_room_for_follower(&self) -> bool {
+        self.followers.len() < FOLLOWERS_MAX
+    }
+
+    pub(in crate::chunkserver) fn add_follower(&mut self, follower: Follower) {
+        self.followers.push(follower);
+    }
+
+    /// Accepts, rejects or deduplicates a part of a batch. `known` is the writer's last batch that is READY here.
+    /// Returns whether a complete batch was queued.
+    pub(in crate::chunkserver) fn receive(
+        &mut self,
+        cx: &mut Context,
+        from: Peer,
+        (chunk, version): (ChunkId, ChunkVersion),
+        part: &BatchPart,
+        known: Option<WriterMark>,
+        committed: u64,
+    ) -> bool {
+        let BatchPart { writer, number, length, expected, payload: ref part } = *part;
+        let held_max = cx.setup.config.append_window_bytes.saturating_mul(2).max(MAX_BATCH);
+        if self.writers.get(&writer) != Some(&from) {
+            // Only who joined on this connection was admitted.
+            cx.send_failed(from, chunk, version, ChunkError::Fenced { chunk, version });
+            return false;
+        }
+        let last = match self.taken.get(&writer) {
+            Some(&(number, end)) => Some((number, end)),
+            None => known.map(|mark| (mark.number, Some(mark.end))),
+        };
+        if let Some((last, end)) = last.filter(|(last, _)| *last >= number) {
+            reached!("gate.batch_again");
+            // What is not committed yet is told when it is.
+            let end = end.filter(|end| last == number && *end <= committed);
+            if let Some(end) = end {
+                let mark = WriterMark { writer, number, end };
+                cx.out.send(from, AppendMessage::Placed { chunk, version, mark });
+            }
+            return false;
+        }
+        let decline = |error| AppendMessage::Declined { chunk, version, writer, number, error };
+        if length == 0 || u64::from(length) > MAX_BATCH {
+            cx.out.send(from, decline(ChunkError::OutOfBounds(chunk)));
+            return false;
+        }
+        if self.held + part.len() > held_max {
+            self.forget_parts(writer);
+            cx.out.send(from, decline(ChunkError::Busy(format!("many write to {chunk}"))));
+            return false;
+        }
+        let batch = Batch { writer, number, expected, parts: Vec::new(), length: u64::from(length) };
+        let Some(batch) = self.arrive(batch, part) else { return false };
+        self.taken.insert(writer, (number, None));
+        self.waiting.push_back(batch);
+        true
+    }
+
+    /// Assigns offsets from `start` on to as many queued batches as fit into one merged batch, and declines those that cannot be placed.
+    pub(in crate::chunkserver) fn place(
+        &mut self,
+        cx: &mut Context,
+        (chunk, version): (ChunkId, ChunkVersion),
+        start: u64,
+        capacity: u64,
+    ) -> Merged {
+        let (mut marks, mut parts, mut end) = (Vec::new(), Vec::new(), start);
+        let mut answers = Vec::new();
+        while let Some(batch) = self.waiting.front() {
+            let merged = end - start + batch.length;
+            if !marks.is_empty() && (merged > u64::from(MAX_PAYLOAD) || marks.len() >= MERGED_MAX) {
+                break;
+            }
+            let Some(batch) = self.waiting.pop_front() else { break };
+            self.held -= batch.length;
+            let Batch { writer, number, .. } = batch;
+            if batch.expected.is_some_and(|expected| expected != end) {
+                reached!("gate.ends_elsewhere");
+                self.taken.remove(&writer);
+                self.declined.push_back((end, writer, number));
+                continue;
+            }
+            if batch.length > capacity - end {
+                reached!("gate.chunk_full");
+                self.taken.remove(&writer);
+                let error = ChunkError::OutOfBounds(chunk);
+                let declined = AppendMessage::Declined { chunk, version, writer, number, error };
+                answers.extend(self.writers.get(&writer).map(|peer| (peer.clone(), declined)));
+                continue;
+            }
+            end += batch.length;
+            parts.extend(batch.parts);
+            let mark = WriterMark { writer, number, end };
+            self.taken.insert(writer, (number, Some(end)));
+            self.placed.push_back(mark);
+            self.quiet_since = cx.now;
+            marks.push(mark);
+        }
+        for (peer, answer) in answers {
+            cx.out.send(peer, answer);
+        }
+        Merged { marks, parts, end }
+    }
+
+    /// Responds to the writers whose batches are decided. Returns the waiting reads that can be served now, cut to the readable length.
+    pub(in crate::chunkserver) fn answer(
+        &mut self,
+        cx: &mut Context,
+        (chunk, version): (ChunkId, ChunkVersion),
+        committed: u64,
+        ready: u64,
+    ) -> Vec<Follower> {
+        let mut answers = Vec::new();
+        while let Some(mark) = self.placed.pop_front_if(|mark| mark.end <= committed) {
+            let peer = self.writers.get(&mark.writer).cloned();
+            answers.extend(peer.map(|peer| (peer, AppendMessage::Placed { chunk, version, mark })));
+        }
+        while let Some((end, writer, number)) = self.declined.pop_front_if(|(end, ..)| *end <= committed) {
+            let error = ChunkError::EndsElsewhere { chunk, end };
+            let declined = AppendMessage::Declined { chunk, version, writer, number, error };
+            answers.extend(self.writers.get(&writer).cloned().map(|peer| (peer, declined)));
+        }
+        // What the others have may be committed before it is safe here.
+        let readable = committed.min(ready);
+        let (mut due, rest): (Vec<Follower>, _) =
+            core::mem::take(&mut self.followers).into_iter().partition(|f: &Follower| f.offset < readable);
+        self.followers = rest;
+        for (peer, answer) in answers {
+            cx.out.send(peer, answer);
+        }
+        for follower in &mut due {
+            follower.length = (readable - follower.offset).min(u64::from(follower.length)) as u32;
+        }
+        due
+    }
+
+    /// The stream of a tail ended: everybody has to ask the master.
+    pub(in crate::chunkserver) fn close(
+        &self,
+        cx: &mut Context,
+        chunk: ChunkId,
+        version: ChunkVersion,
+        error: &ChunkError,
+    ) {
+        let mut peers: Vec<&Peer> = self.writers.values().collect();
+        peers.sort_unstable();
+        peers.dedup();
+        for peer in peers {
+            cx.send_failed(peer.clone(), chunk, version, error.clone());
+        }
+        dismiss(cx, &self.followers, error);
+    }
+
+    /// Fails the waiting reads: without a lease, this chunkserver may not know what is committed.
+    pub(in crate::chunkserver) fn dismiss_followers(&mut self, cx: &mut Context, chunk: ChunkId) {
+        if !self.followers.is_empty() {
+            reached!("gate.followers_sent_on");
+            dismiss(cx, &core::mem::take(&mut self.followers), &ChunkError::LeaseExpired(chunk));
+        }
     }
 
     /// Takes a part of a batch. Yields the batch when it is whole.
@@ -108,7 +291,7 @@ impl Gate {
     }
 
     /// A connection ended: whoever spoke on it will come again, or not.
-    fn leave(&mut self, peer: &Peer) {
+    pub(in crate::chunkserver) fn leave(&mut self, peer: &Peer) {
         let gone: Vec<WriterId> = self.writers.iter().filter(|(_, p)| *p == peer).map(|(w, _)| *w).collect();
         for writer in gone {
             self.writers.remove(&writer);
@@ -127,295 +310,9 @@ impl Gate {
     }
 }
 
-impl Chunkserver {
-    /// [`AppendMessage::Join`].
-    pub(in crate::chunkserver) fn on_join(&mut self, from: Peer, grant: Grant, writer: WriterId) {
-        let (chunk, version, now) = (grant.chunk, grant.version, self.now);
-        if let Err(error) = self.admit_writer(&from, &grant, 0) {
-            return self.send_failed(from, chunk, version, error);
-        }
-        if let Some(gate) = self.gate(chunk, version) {
-            gate.writers.insert(writer, from);
-            return;
-        }
-        match self.check_open(&grant, 0) {
-            Ok(volume) => {
-                self.open_replica(from.clone(), grant, 0, WriterId::MANY, volume);
-                if let Some(stream) = self.replicas.get_mut(&chunk).and_then(|replica| replica.stream()) {
-                    let gate = stream.gate.insert(alloc::boxed::Box::new(Gate::new(now)));
-                    gate.writers.insert(writer, from);
-                }
-            }
-            Err(error) => self.send_failed(from, chunk, version, error),
-        }
+fn dismiss(cx: &mut Context, followers: &[Follower], error: &ChunkError) {
+    for follower in followers {
+        let reply = ReadMessage::Reply { read: follower.read, result: Err(error.clone()) };
+        cx.out.send(follower.peer.clone(), reply);
     }
-
-    /// The gate of a tail of which this server is the primary, and which takes appends.
-    fn gate(&mut self, chunk: ChunkId, version: ChunkVersion) -> Option<&mut Gate> {
-        self.open_stream(chunk, version)?.gate.as_deref_mut()
-    }
-
-    fn open_stream(&mut self, chunk: ChunkId, version: ChunkVersion) -> Option<&mut Stream> {
-        let replica = self.replicas.get_mut(&chunk).filter(|replica| replica.version == version)?;
-        replica.stream().filter(|stream| !stream.stopped)
-    }
-
-    /// [`AppendMessage::Batch`]; the arguments are its fields.
-    pub(in crate::chunkserver) fn on_batch(
-        &mut self,
-        from: Peer,
-        (chunk, version): (ChunkId, ChunkVersion),
-        writer: WriterId,
-        number: u64,
-        length: u32,
-        expected: Option<u64>,
-        part: &Payload,
-    ) {
-        let held_max = self.setup.config.append_window_bytes.saturating_mul(2).max(MAX_BATCH);
-        let known = self.replicas.get(&chunk).and_then(|replica| replica.unsealed.as_ref()?.marks.of(writer));
-        let Some(stream) = self.open_stream(chunk, version).filter(|stream| stream.gate.is_some()) else {
-            return self.send_failed(from, chunk, version, ChunkError::Fenced { chunk, version });
-        };
-        let committed = stream.committed;
-        let Some(gate) = stream.gate.as_deref_mut() else { return };
-        if gate.writers.get(&writer) != Some(&from) {
-            // Only who joined on this connection was admitted.
-            return self.send_failed(from, chunk, version, ChunkError::Fenced { chunk, version });
-        }
-        let last = match gate.taken.get(&writer) {
-            Some(&(number, end)) => Some((number, end)),
-            None => known.map(|mark| (mark.number, Some(mark.end))),
-        };
-        if let Some((last, end)) = last.filter(|(last, _)| *last >= number) {
-            reached!("gate.batch_again");
-            // What is not committed yet is told when it is.
-            let end = end.filter(|end| last == number && *end <= committed);
-            if let Some(end) = end {
-                let mark = WriterMark { writer, number, end };
-                self.out.send(from, AppendMessage::Placed { chunk, version, mark });
-            }
-            return;
-        }
-        let decline = |error| AppendMessage::Declined { chunk, version, writer, number, error };
-        if length == 0 || u64::from(length) > MAX_BATCH {
-            return self.out.send(from, decline(ChunkError::OutOfBounds(chunk)));
-        }
-        if gate.held + part.len() > held_max {
-            gate.forget_parts(writer);
-            return self.out.send(from, decline(ChunkError::Busy(format!("many write to {chunk}"))));
-        }
-        let batch = Batch { writer, number, expected, parts: Vec::new(), length: u64::from(length) };
-        if let Some(batch) = gate.arrive(batch, part) {
-            gate.taken.insert(writer, (number, None));
-            gate.waiting.push_back(batch);
-            self.admit(chunk, version);
-        }
-    }
-
-    /// Gives waiting batches their places, as many as may be under way.
-    pub(super) fn admit(&mut self, chunk: ChunkId, version: ChunkVersion) {
-        loop {
-            let capacity = match self.replicas.get(&chunk).and_then(|replica| replica.unsealed.as_ref()) {
-                Some(unsealed) => unsealed.grant.capacity,
-                None => return,
-            };
-            let now = self.now;
-            let Some(stream) = self.open_stream(chunk, version) else { return };
-            if stream.uncommitted.len() >= UNDER_WAY {
-                return;
-            }
-            let (start, mut record) = (stream.staged_end, stream.next_record);
-            let Some(gate) = stream.gate.as_deref_mut() else { return };
-            let (mut marks, mut parts, mut end) = (Vec::new(), Vec::new(), start);
-            let mut answers = Vec::new();
-            while let Some(batch) = gate.waiting.front() {
-                let merged = end - start + batch.length;
-                if !marks.is_empty() && (merged > u64::from(MAX_PAYLOAD) || marks.len() >= MERGED_MAX) {
-                    break;
-                }
-                let Some(batch) = gate.waiting.pop_front() else { break };
-                gate.held -= batch.length;
-                let Batch { writer, number, .. } = batch;
-                if batch.expected.is_some_and(|expected| expected != end) {
-                    reached!("gate.ends_elsewhere");
-                    gate.taken.remove(&writer);
-                    gate.declined.push_back((end, writer, number));
-                    continue;
-                }
-                if batch.length > capacity - end {
-                    reached!("gate.chunk_full");
-                    gate.taken.remove(&writer);
-                    let error = ChunkError::OutOfBounds(chunk);
-                    let declined = AppendMessage::Declined { chunk, version, writer, number, error };
-                    answers.extend(gate.writers.get(&writer).map(|peer| (peer.clone(), declined)));
-                    continue;
-                }
-                end += batch.length;
-                parts.extend(batch.parts);
-                let mark = WriterMark { writer, number, end };
-                gate.taken.insert(writer, (number, Some(end)));
-                gate.placed.push_back(mark);
-                gate.quiet_since = now;
-                marks.push(mark);
-            }
-            for (peer, answer) in answers {
-                self.out.send(peer, answer);
-            }
-            if marks.is_empty() {
-                return self.answer_gate(chunk, version);
-            }
-            let mut at = start;
-            let mut pieces = pieces_of(parts, end - start).into_iter().peekable();
-            while let Some(bytes) = pieces.next() {
-                let payload = Payload::new(at, bytes);
-                at = payload.end();
-                let marks = if pieces.peek().is_none() { core::mem::take(&mut marks) } else { Vec::new() };
-                let incoming = Incoming { writer: WriterId::MANY, record, marks: Some(marks), payload };
-                self.take_record(chunk, incoming);
-                record += 1;
-            }
-        }
-    }
-
-    /// Tells writers and followers what was committed since.
-    pub(super) fn answer_gate(&mut self, chunk: ChunkId, version: ChunkVersion) {
-        let Some(replica) = self.replicas.get_mut(&chunk).filter(|replica| replica.version == version) else {
-            return;
-        };
-        let ready = replica.length;
-        let Some(stream) = replica.stream().filter(|stream| !stream.stopped) else { return };
-        let committed = stream.committed;
-        let Some(gate) = stream.gate.as_deref_mut() else { return };
-        let mut answers = Vec::new();
-        while let Some(mark) = gate.placed.pop_front_if(|mark| mark.end <= committed) {
-            let peer = gate.writers.get(&mark.writer).cloned();
-            answers.extend(peer.map(|peer| (peer, AppendMessage::Placed { chunk, version, mark })));
-        }
-        while let Some((end, writer, number)) = gate.declined.pop_front_if(|(end, ..)| *end <= committed) {
-            let error = ChunkError::EndsElsewhere { chunk, end };
-            let declined = AppendMessage::Declined { chunk, version, writer, number, error };
-            answers.extend(gate.writers.get(&writer).cloned().map(|peer| (peer, declined)));
-        }
-        // What the others have may be committed before it is safe here.
-        let readable = committed.min(ready);
-        let (due, rest) =
-            core::mem::take(&mut gate.followers).into_iter().partition(|f: &Follower| f.offset < readable);
-        gate.followers = rest;
-        for (peer, answer) in answers {
-            self.out.send(peer, answer);
-        }
-        for Follower { peer, read, offset, length } in due {
-            let length = (readable - offset).min(u64::from(length)) as u32;
-            self.on_read(peer, read, chunk, version, offset, length);
-        }
-    }
-
-    /// [`ReadMessage::Next`].
-    pub(in crate::chunkserver) fn on_next(
-        &mut self,
-        peer: Peer,
-        read: u64,
-        (chunk, version): (ChunkId, ChunkVersion),
-        offset: u64,
-        length: u32,
-    ) {
-        let is_leased = self.is_leased();
-        let error = match self.gate(chunk, version).filter(|_| is_leased) {
-            Some(gate) if gate.followers.len() < FOLLOWERS_MAX => {
-                gate.followers.push(Follower { peer, read, offset, length: length.min(MAX_PAYLOAD) });
-                return self.answer_gate(chunk, version);
-            }
-            Some(_) => ChunkError::Busy(format!("too many follow {chunk}")),
-            None => ChunkError::Fenced { chunk, version },
-        };
-        self.out.send(peer, ReadMessage::Reply { read, result: Err(error) });
-    }
-
-    /// [`crate::message::ToServer::Measure`].
-    pub(in crate::chunkserver) fn on_measure(
-        &mut self,
-        chunk: ChunkId,
-        version: ChunkVersion,
-        question: u64,
-    ) {
-        let now = self.now;
-        let told = self.open_stream(chunk, version).and_then(|stream| {
-            let quiet_since = stream.gate.as_ref()?.quiet_since;
-            Some((stream.committed, now.since(quiet_since).as_ms()))
-        });
-        let (committed, idle_ms) = (told.map(|(committed, _)| committed), told.map_or(0, |(_, idle)| idle));
-        self.tell_master(FromServer::Measured { chunk, version, question, committed, idle_ms });
-    }
-
-    /// The stream of a tail ended: everybody has to ask the master.
-    pub(in crate::chunkserver) fn close_gate(
-        &mut self,
-        chunk: ChunkId,
-        version: ChunkVersion,
-        gate: &Gate,
-        error: &ChunkError,
-    ) {
-        let mut peers: Vec<&Peer> = gate.writers.values().collect();
-        peers.sort_unstable();
-        peers.dedup();
-        for peer in peers {
-            self.send_failed(peer.clone(), chunk, version, error.clone());
-        }
-        self.dismiss(&gate.followers, error);
-    }
-
-    fn dismiss(&mut self, followers: &[Follower], error: &ChunkError) {
-        for follower in followers {
-            let reply = ReadMessage::Reply { read: follower.read, result: Err(error.clone()) };
-            self.out.send(follower.peer.clone(), reply);
-        }
-    }
-
-    /// A connection ended on which writers or readers of tails may have been.
-    pub(super) fn leave_gates(&mut self, peer: &Peer) {
-        for chunk in self.openings.open.iter().copied().collect::<Vec<ChunkId>>() {
-            let stream = self.replicas.get_mut(&chunk).and_then(|replica| replica.stream());
-            if let Some(gate) = stream.and_then(|stream| stream.gate.as_deref_mut()) {
-                gate.leave(peer);
-            }
-        }
-    }
-
-    /// Has tails sealed to which nobody has written for long, and sends their readers on if this server may not know what is committed.
-    pub(in crate::chunkserver) fn tend_gates(&mut self) {
-        let (now, is_leased) = (self.now, self.is_leased());
-        let patience = ms(self.setup.config.tail_idle_ms);
-        for chunk in self.openings.open.iter().copied().collect::<Vec<ChunkId>>() {
-            let Some(replica) = self.replicas.get_mut(&chunk) else { continue };
-            let version = replica.version;
-            let Some(gate) = replica.stream().filter(|s| !s.stopped).and_then(|s| s.gate.as_deref_mut())
-            else {
-                continue;
-            };
-            let is_idle = now >= gate.quiet_since + patience;
-            if !is_leased && !gate.followers.is_empty() {
-                reached!("gate.followers_sent_on");
-                let followers = core::mem::take(&mut gate.followers);
-                self.dismiss(&followers, &ChunkError::LeaseExpired(chunk));
-            }
-            if is_idle {
-                reached!("gate.idle");
-                self.tell_master(FromServer::Retire { chunk, version });
-            }
-        }
-    }
-}
-
-/// The bytes of merged batches, cut into payloads.
-fn pieces_of(parts: Vec<Bytes>, length: u64) -> Vec<Bytes> {
-    let most = MAX_PAYLOAD as usize;
-    if parts.len() == 1 && length as usize <= most {
-        return parts;
-    }
-    let mut whole = Bytes::from(parts.concat());
-    let mut pieces = Vec::with_capacity(whole.len().div_ceil(most));
-    while !whole.is_empty() {
-        pieces.push(whole.split_to(whole.len().min(most)));
-    }
-    pieces
 }

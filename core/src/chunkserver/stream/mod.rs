@@ -1,45 +1,19 @@
-//! Bytes of an open chunk: records go down the pipeline, READY comes up. `append` and `ready` carry them, `gate` puts those of many
-//! writers into one order, and `marks` remembers who wrote last.
+//! The state of an open replica's write stream: staged records, and how far each replica of the pipeline is READY. `gate` orders the
+//! batches of many writers, and `dedup` remembers each writer's last batch. `pipeline/` drives this state.
 
-pub(super) mod append;
+pub(super) mod dedup;
 pub(super) mod gate;
-pub(super) mod marks;
-mod ready;
 
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
 use self::gate::Gate;
-use self::marks::Marks;
-use super::replica::{Replica, Stored, Unsealed};
-use crate::id::{ChunkId, ChunkVersion, Peer, SessionId, WriterId};
-use crate::message::{Grant, ReplicaState, WriterMark};
+use crate::id::Peer;
+use crate::message::WriterMark;
 use crate::payload::{BLOCK_BYTES, Payload, combine, pieces};
-
-/// Which chunks are open here, and which never will be again.
-#[derive(Clone, Debug, Default, Hash)]
-pub(super) struct Openings {
-    /// Those whose replica has a stream.
-    pub(super) open: BTreeSet<ChunkId>,
-    /// Versions that are refused although they were never here.
-    pub(super) tombstones: BTreeMap<ChunkId, Tombstone>,
-    /// Files' tails that were opened here, and in which session: none is opened twice.
-    pub(super) tails: BTreeMap<ChunkId, SessionId>,
-}
-
-/// A chunk version that is refused although it was never here (rule 3).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Tombstone {
-    pub(super) version: ChunkVersion,
-    pub(super) session: SessionId,
-    /// Whose journal has it.
-    pub(super) volume: u16,
-    /// It is in the journal.
-    pub(super) is_durable: bool,
-}
 
 /// The moving part of an open replica.
 #[derive(Clone, Debug, Hash)]
@@ -191,46 +165,5 @@ impl Stream {
         self.stopped = true;
         self.queue.retain(|s| s.bytes.is_none());
         self.busy == 0
-    }
-}
-
-impl Unsealed {
-    /// Of a replica that has no bytes yet, and of which the journal knows nothing.
-    pub(super) fn new(grant: Grant, position: u8, writer: WriterId, stream: Option<Stream>) -> Unsealed {
-        Unsealed {
-            grant,
-            position,
-            writer,
-            fence: None,
-            fence_logged: false,
-            opened_logged: false,
-            crcs: Vec::new(),
-            record: 0,
-            marks: Marks::default(),
-            has_surplus: false,
-            stream,
-        }
-    }
-}
-
-impl Replica {
-    /// A new, open replica.
-    pub(super) fn open(volume: u16, generation: u64, unsealed: Unsealed) -> Replica {
-        Replica {
-            volume,
-            version: unsealed.grant.version,
-            state: ReplicaState::Open,
-            length: 0,
-            crc: 0,
-            stored: Stored::Durable,
-            generation,
-            unread: false,
-            logged: None,
-            unsealed: Some(Box::new(unsealed)),
-        }
-    }
-
-    pub(super) fn stream(&mut self) -> Option<&mut Stream> {
-        self.unsealed.as_mut()?.stream.as_mut()
     }
 }

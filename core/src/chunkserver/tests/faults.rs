@@ -282,14 +282,14 @@ fn tombstones_end_with_their_session() {
         let grant = world.grant(chunk, Durability::Sync);
         assert_eq!(world.fence(0, &grant), Vote::Absent);
     }
-    assert_eq!(world.nodes[0].machine.openings.tombstones.len(), 40, "they bind while the session lasts");
+    assert_eq!(world.nodes[0].machine.store.tombstones.len(), 40, "they bind while the session lasts");
     world.lose(0, Peer::Dial(Address::new("master")));
     world.pass(3_000);
     for chunk in 41..=120 {
         let grant = world.grant(chunk, Durability::Sync);
         assert_eq!(world.fence(0, &grant), Vote::Absent);
     }
-    assert_eq!(world.nodes[0].machine.openings.tombstones.len(), 80);
+    assert_eq!(world.nodes[0].machine.store.tombstones.len(), 80);
     // What they kept out is kept out by its session.
     world.open(&first);
     assert_eq!(world.failure(), Some(ChunkError::WrongIncarnation(ChunkId(1))));

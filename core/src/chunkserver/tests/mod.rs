@@ -1,7 +1,6 @@
 //! Stories of three chunkservers, with a scripted master and writer.
 
 mod decode;
-mod derive;
 mod disks;
 mod duplicates;
 mod faults;
@@ -9,12 +8,14 @@ mod flushing;
 mod guard;
 mod journal;
 mod journaled;
+mod layers;
+mod maintenance;
 mod masters;
 mod misreads;
 mod quarantine;
+mod reconstruct;
 mod settling;
 mod steps;
-mod upkeep;
 mod world;
 mod writing;
 

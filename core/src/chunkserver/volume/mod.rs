@@ -5,20 +5,53 @@ pub(super) mod names;
 pub(super) mod script;
 
 use alloc::collections::BTreeSet;
+use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::ops::{Index, IndexMut};
 
 use self::identity::Identity;
 use self::script::Script;
-use super::Chunkserver;
-use super::journal::write_back::WriteBack;
-use super::journal::{End, Journal};
-use super::orders::flush::Flusher;
+use super::context::Context;
+use super::event::Event;
 use super::out::Then;
 use crate::disk::{DiskError, DiskOk, DiskRequest, DiskResult};
-use crate::id::{Incarnation, VolumeId};
-use crate::message::{Medium, VolumeCondition, VolumeStatus};
+use crate::id::{ChunkId, Incarnation, VolumeId};
+use crate::machine::Level;
+use crate::message::VolumeCondition;
 use crate::payload::Payload;
+use crate::reached;
+
+/// One value for each volume, indexed by the volume's number.
+#[derive(Clone, Debug, Hash)]
+pub(super) struct PerVolume<T>(Vec<T>);
+
+impl<T> PerVolume<T> {
+    pub(super) fn new(volumes: u16, make: impl Fn() -> T) -> PerVolume<T> {
+        PerVolume((0..volumes).map(|_| make()).collect())
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &T> {
+        self.0.iter()
+    }
+}
+
+impl<T> Index<u16> for PerVolume<T> {
+    type Output = T;
+
+    fn index(&self, volume: u16) -> &T {
+        &self.0[usize::from(volume)]
+    }
+}
+
+impl<T> IndexMut<u16> for PerVolume<T> {
+    fn index_mut(&mut self, volume: u16) -> &mut T {
+        &mut self.0[usize::from(volume)]
+    }
+}
+
+/// All volumes of a chunkserver.
+pub(super) type Volumes = PerVolume<Volume>;
 
 /// Whether a volume can be used.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -32,54 +65,36 @@ pub(super) enum VolumeState {
     Failed(String),
 }
 
-/// Where a volume's journal is on its way to the process's end.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) enum Closing {
-    #[default]
-    No,
-    Wanted,
-    Syncing,
-    Done,
-}
-
 /// With no more files left than these a volume counts as full: what is being written needs some.
 const LEAST_FILES: u64 = 32;
 /// What a new chunk may need: its directory, its bytes, its sidecar, and one of these while it takes its name.
 const FILES_OF_CHUNK: u64 = 4;
 
-/// A rewritten journal's number, and where it goes on.
-pub(super) type Successor = (u64, End);
-
 /// One data directory.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Volume {
-    pub(super) identity: Identity,
-    pub(super) state: VolumeState,
-    pub(super) journal: Journal,
-    /// Steps of rewriting the journal, and what the journal is afterwards; `None` if the old one goes on.
-    pub(super) switch: Option<(Script, Option<Successor>)>,
+    identity: Identity,
+    state: VolumeState,
+
     /// Steps of writing the cluster into the identity.
-    pub(super) adopting: Option<Script>,
+    adopting: Option<Script>,
     /// Why it is out of use, in a word.
-    pub(super) fault: VolumeCondition,
+    fault: VolumeCondition,
     /// Total and free bytes of the file system, once known.
-    pub(super) space: Option<(u64, u64)>,
+    space: Option<(u64, u64)>,
     /// How many more files it takes, and how many may have been made since that was known, and since it was last asked for.
-    pub(super) files: u64,
-    pub(super) made: u64,
-    pub(super) made_at_poll: u64,
+    files: u64,
+    made: u64,
+    made_at_poll: u64,
     /// Bytes written since that was measured, and how many of them when a measurement under way was asked for.
-    pub(super) written: u64,
-    pub(super) written_at_poll: u64,
+    written: u64,
+    written_at_poll: u64,
     /// Chunk directories that exist durably.
-    pub(super) dirs: BTreeSet<u8>,
+    dirs: BTreeSet<u8>,
     /// Bytes in the quarantine that wait for their time.
-    pub(super) quarantined: u64,
+    quarantined: u64,
     /// The next number in the quarantine.
-    pub(super) quarantine_number: u64,
-    pub(super) flusher: Flusher,
-    pub(super) write_back: WriteBack,
-    pub(super) closing: Closing,
+    quarantine_number: u64,
 }
 
 impl Volume {
@@ -87,8 +102,7 @@ impl Volume {
         Volume {
             identity: Identity::default(),
             state: VolumeState::Starting,
-            journal: Journal::new(0, End { offset: 0, next_index: 0, marked: true }, 0),
-            switch: None,
+
             adopting: None,
             fault: VolumeCondition::Failed,
             space: None,
@@ -100,10 +114,75 @@ impl Volume {
             dirs: BTreeSet::new(),
             quarantined: 0,
             quarantine_number: 1,
-            flusher: Flusher::default(),
-            write_back: WriteBack::default(),
-            closing: Closing::No,
         }
+    }
+
+    pub(super) fn identity(&self) -> Identity {
+        self.identity
+    }
+
+    pub(super) fn set_identity(&mut self, identity: Identity) {
+        self.identity = identity;
+    }
+
+    pub(super) fn state(&self) -> &VolumeState {
+        &self.state
+    }
+
+    /// Puts the volume into service after its recovery.
+    pub(super) fn set_ready(&mut self) {
+        self.state = VolumeState::Ready;
+    }
+
+    /// The total and free bytes of the file system at the last measurement.
+    pub(super) fn space(&self) -> Option<(u64, u64)> {
+        self.space
+    }
+
+    /// The free bytes at the last measurement, unless the file system has run out of inodes.
+    pub(super) fn usable_bytes(&self) -> Option<u64> {
+        self.space.filter(|_| !self.lacks_files()).map(|(_, free)| free)
+    }
+
+    /// The bytes written since the last measurement.
+    pub(super) fn written(&self) -> u64 {
+        self.written
+    }
+
+    /// Whether the directory for this chunk's files exists durably.
+    pub(super) fn has_dir_of(&self, chunk: ChunkId) -> bool {
+        self.dirs.contains(&(chunk.0 as u8))
+    }
+
+    pub(super) fn add_dir_of(&mut self, chunk: ChunkId) {
+        self.dirs.insert(chunk.0 as u8);
+    }
+
+    pub(super) fn set_dirs(&mut self, dirs: BTreeSet<u8>) {
+        self.dirs = dirs;
+    }
+
+    pub(super) fn quarantined(&self) -> u64 {
+        self.quarantined
+    }
+
+    pub(super) fn add_quarantined(&mut self, bytes: u64) {
+        self.quarantined += bytes;
+    }
+
+    pub(super) fn remove_quarantined(&mut self, bytes: u64) {
+        self.quarantined = self.quarantined.saturating_sub(bytes);
+    }
+
+    /// Allocates a number that no file in the quarantine has.
+    pub(super) fn next_quarantine_number(&mut self) -> u64 {
+        self.quarantine_number += 1;
+        self.quarantine_number - 1
+    }
+
+    /// Records that a file in the quarantine has this number.
+    pub(super) fn reserve_quarantine_number(&mut self, number: u64) {
+        self.quarantine_number = self.quarantine_number.max(number + 1);
     }
 
     pub(super) fn is_ready(&self) -> bool {
@@ -125,7 +204,7 @@ impl Volume {
     }
 
     /// What it is good for now.
-    fn condition(&self, room: u64) -> VolumeCondition {
+    pub(super) fn condition(&self, room: u64) -> VolumeCondition {
         match self.state {
             VolumeState::Starting => VolumeCondition::Starting,
             VolumeState::ReadOnly(_) => VolumeCondition::ReadOnly,
@@ -142,102 +221,52 @@ impl Volume {
     }
 }
 
-impl Chunkserver {
+/// The bytes of a read, or why there are none.
+pub(super) fn data_of(result: DiskResult) -> Result<Payload, DiskError> {
+    match result {
+        Ok(DiskOk::Data(payload)) => Ok(payload),
+        Ok(_) => Err(DiskError::Io("the read yielded no data".into())),
+        Err(error) => Err(error),
+    }
+}
+
+impl Volumes {
     /// The index of a volume that is ready.
     pub(super) fn volume_index(&self, id: VolumeId) -> Option<u16> {
-        self.volumes.iter().position(|v| v.is_ready() && v.identity.volume == id).map(|i| i as u16)
-    }
-
-    pub(super) fn volume(&self, index: u16) -> &Volume {
-        &self.volumes[usize::from(index)]
-    }
-
-    pub(super) fn volume_mut(&mut self, index: u16) -> &mut Volume {
-        &mut self.volumes[usize::from(index)]
+        self.iter().position(|v| v.is_ready() && v.identity.volume == id).map(|i| i as u16)
     }
 
     /// What this server's promises on a volume hang on now.
-    pub fn incarnation(&self, index: u16) -> Incarnation {
-        Incarnation {
-            volume: self.volume(index).identity.volume,
-            boot: self.setup.boot,
-            process: self.setup.process,
-        }
-    }
-
-    /// Bytes that a new chunk may take: free, less the reserve, what was written since the free space was measured, and
-    /// what open chunks and copies under way were promised.
-    pub(super) fn room(&self, index: u16) -> u64 {
-        let Some((_, free)) = self.volume(index).space.filter(|_| !self.volume(index).lacks_files()) else {
-            return 0;
-        };
-        let taken = self.volume(index).written.saturating_add(self.orders.jobs.copying_to(index));
-        let promised: u64 = self
-            .openings
-            .open
-            .iter()
-            .filter_map(|chunk| self.replicas.get(chunk))
-            .filter(|r| r.volume == index)
-            .filter_map(|r| r.unsealed.as_ref().map(|u| u.grant.capacity.saturating_sub(r.length)))
-            .sum();
-        free.saturating_sub(promised).saturating_sub(taken).saturating_sub(self.setup.config.reserve_bytes)
+    pub(super) fn incarnation(&self, cx: &Context, index: u16) -> Incarnation {
+        Incarnation { volume: self[index].identity.volume, boot: cx.setup.boot, process: cx.setup.process }
     }
 
     /// `bytes` were written since the free space was measured.
     pub(super) fn spend(&mut self, index: u16, bytes: u64) {
-        let volume = self.volume_mut(index);
+        let volume = &mut self[index];
         volume.written = volume.written.saturating_add(bytes);
-    }
-
-    /// What a volume is good for now.
-    pub(super) fn condition(&self, index: usize) -> VolumeCondition {
-        self.volumes[index].condition(self.room(index as u16))
     }
 
     /// The files of another chunk are made.
     pub(super) fn spend_files(&mut self, index: u16) {
-        self.volume_mut(index).made += FILES_OF_CHUNK;
-    }
-
-    /// Whether a volume is memory.
-    pub(super) fn is_memory(&self, index: u16) -> bool {
-        self.setup.media.get(usize::from(index)) == Some(&Some(Medium::Ram))
-    }
-
-    /// The volumes as the master sees them. One that could not be read has no id.
-    pub(super) fn volume_statuses(&self) -> Vec<VolumeStatus> {
-        (0..self.setup.volumes)
-            .map(|index| {
-                let volume = self.volume(index);
-                let free_bytes = if volume.is_ready() { self.room(index) } else { 0 };
-                VolumeStatus {
-                    volume: volume.identity.volume,
-                    total_bytes: volume.space.map_or(0, |(total, _)| total),
-                    free_bytes,
-                    writable: volume.accepts() && free_bytes > 0,
-                    condition: Some(volume.condition(free_bytes)),
-                    quarantine_bytes: volume.quarantined,
-                    medium: self.setup.media.get(usize::from(index)).copied().flatten(),
-                }
-            })
-            .collect()
+        self[index].made += FILES_OF_CHUNK;
     }
 
     /// Asks for the space of every usable volume.
-    pub(super) fn poll_space(&mut self) {
-        for volume in 0..self.setup.volumes {
-            if self.volume(volume).serves() {
-                self.volume_mut(volume).written_at_poll = self.volume(volume).written;
-                self.volume_mut(volume).made_at_poll = self.volume(volume).made;
-                self.out.disk(DiskRequest::Space { volume }, Then::Space { volume });
+    pub(super) fn poll_space(&mut self, cx: &mut Context) {
+        for volume in 0..cx.setup.volumes {
+            if self[volume].serves() {
+                self[volume].written_at_poll = self[volume].written;
+                self[volume].made_at_poll = self[volume].made;
+                cx.out.disk(DiskRequest::Space { volume }, Then::Space { volume });
             }
         }
     }
 
-    pub(super) fn on_space(&mut self, volume: u16, result: DiskResult) {
+    pub(super) fn on_space(&mut self, cx: &mut Context, volume: u16, result: DiskResult) {
         match result {
             Ok(DiskOk::Space { total, free, files }) => {
-                let volume = self.volume_mut(volume);
+                let volume = &mut self[volume];
                 volume.space = Some((total, free));
                 volume.files = files;
                 volume.made = volume.made.saturating_sub(core::mem::take(&mut volume.made_at_poll));
@@ -245,16 +274,90 @@ impl Chunkserver {
             }
             Ok(_) => {}
             // The file system, or the directory itself, is gone.
-            Err(error) => self.fail_volume(volume, "its space can't be measured", &error),
+            Err(error) => cx.fail_volume(volume, "its space can't be measured", &error),
         }
     }
-}
 
-/// The bytes of a read, or why there are none.
-pub(super) fn data_of(result: DiskResult) -> Result<Payload, DiskError> {
-    match result {
-        Ok(DiskOk::Data(payload)) => Ok(payload),
-        Ok(_) => Err(DiskError::Io("the read yielded no data".into())),
-        Err(error) => Err(error),
+    /// The index and the error message of each volume that has failed.
+    pub(super) fn failures(&self) -> impl Iterator<Item = (u16, &str)> {
+        (0..).zip(self.iter()).filter_map(|(index, volume)| match &volume.state {
+            VolumeState::Failed(why) => Some((index, why.as_str())),
+            _ => None,
+        })
+    }
+
+    /// Records and logs a failure. Returns whether sealed replicas are still served, or `None` if the failure changes nothing.
+    pub(super) fn set_failed(
+        &mut self,
+        cx: &mut Context,
+        index: u16,
+        what: &str,
+        error: &DiskError,
+    ) -> Option<bool> {
+        let state = &self[index].state;
+        let is_read_only = matches!(error, DiskError::ReadOnly(_));
+        if matches!(state, VolumeState::Failed(_))
+            || is_read_only && matches!(state, VolumeState::ReadOnly(_))
+        {
+            return None;
+        }
+        let serves_on = is_read_only && *state == VolumeState::Ready;
+        let (state, reason): (fn(String) -> VolumeState, _) = if serves_on {
+            let text = format!(
+                "volume {index}: {what}: {error}; what is sealed on it is still served. Check the disk, mount it read-write, \
+                 and start the chunkserver again"
+            );
+            (VolumeState::ReadOnly, text)
+        } else {
+            reached!("chunkserver.volume_failed");
+            let text =
+                format!("volume {index}: {what}: {error}; it is out of use until the chunkserver restarts");
+            (VolumeState::Failed, text)
+        };
+        cx.out.note(Level::Alarm, reason.clone());
+        self[index].state = state(reason);
+        self[index].fault = match error {
+            DiskError::ReadOnly(_) => VolumeCondition::ReadOnly,
+            DiskError::Gone(_) => VolumeCondition::Missing,
+            _ => VolumeCondition::Failed,
+        };
+        Some(serves_on)
+    }
+
+    /// Volumes that were formatted before this server knew its cluster become part of it.
+    pub(super) fn adopt_volumes(&mut self, cx: &mut Context) {
+        let cluster = cx.cluster;
+        for index in 0..cx.setup.volumes {
+            let volume = &mut self[index];
+            if volume.is_ready() && volume.identity.cluster.0 == 0 && volume.adopting.is_none() {
+                volume.adopting = Some(Identity { cluster, ..volume.identity }.write(index));
+                self.adopt_step(cx, index, None);
+            }
+        }
+    }
+
+    /// Steps of writing the cluster's id into a volume's identity; chunks are taken only afterwards.
+    pub(super) fn adopt_step(&mut self, cx: &mut Context, index: u16, result: Option<DiskResult>) {
+        let cluster = cx.cluster;
+        let volume = &mut self[index];
+        let Some(script) = volume.adopting.as_mut() else { return };
+        let checked = result.map_or(Ok(()), |result| script.check(&result));
+        match (checked, script.next()) {
+            (Err(DiskError::NoSpace), _) => {
+                reached!("session.identity_waits");
+                volume.adopting = None;
+                let text = format!("volume {index} is full: it takes no chunks until there is space");
+                cx.out.note(Level::Warn, text);
+            }
+            (Err(error), _) => cx.fail_volume(index, "its identity can't be written", &error),
+            (Ok(()), Some(request)) => cx.out.disk(request, Then::Adopt { volume: index }),
+            (Ok(()), None) => {
+                volume.adopting = None;
+                volume.identity.cluster = cluster;
+                if cx.session_id().is_some() {
+                    cx.emit(Event::HeartbeatDue);
+                }
+            }
+        }
     }
 }

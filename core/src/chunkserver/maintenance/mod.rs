@@ -1,0 +1,4 @@
+//! Background checks of the stored replicas: `scrub` verifies their bytes, and `report` looks for missing files and sends block reports.
+
+pub(super) mod report;
+pub(super) mod scrub;

@@ -1,0 +1,251 @@
+//! Block reports: all replicas that the server knows, once a list of the directories has shown which of their files are missing.
+//!
+//! A directory whose names have not changed since all in it was found whole is not listed again: with a million chunks that would take half a
+//! core. A file that is cut short without its name changing is found by whoever reads it, or by a scrub.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+use core::hash::{Hash, Hasher};
+
+use crate::chunkserver::context::Context;
+use crate::chunkserver::event::Event;
+use crate::chunkserver::out::Then;
+use crate::chunkserver::replica::changes::Changes;
+use crate::chunkserver::store::Store;
+use crate::chunkserver::store::status::describe;
+use crate::chunkserver::volume::names;
+use crate::disk::{DiskError, DiskOk, DiskPath, DiskRequest, DiskResult};
+use crate::id::ChunkId;
+use crate::limits::REPORT_PART;
+use crate::message::{FromServer, ReplicaReport, ReplicaState};
+use crate::reached;
+
+/// A scan of all volumes under way.
+#[derive(Clone, Debug, Default, Hash)]
+struct Scan {
+    id: u64,
+    /// Replicas that changed after this are not judged.
+    started: u64,
+    under_way: u32,
+    /// Volumes whose lists failed: their replicas are reported as known.
+    blind: BTreeSet<u16>,
+    /// Length of the data file, and whether there is a sidecar.
+    found: BTreeMap<(u16, ChunkId), (Option<u64>, bool)>,
+    /// Directories that are as they were when all in them was found whole.
+    unchanged: BTreeSet<(u16, u8)>,
+    /// What those were last changed that are listed.
+    stamps: BTreeMap<(u16, u8), u64>,
+}
+
+impl Scan {
+    /// Whether a change was made before the scan began.
+    fn is_before(&self, change: u64) -> bool {
+        change <= self.started
+    }
+}
+
+/// What reports are made of.
+#[derive(Clone, Debug, Default)]
+pub(in crate::chunkserver) struct Reports {
+    scan: Option<Scan>,
+    /// The last one of this session.
+    number: u64,
+
+    /// When directories had changed last, of those in which all was found whole.
+    whole: BTreeMap<(u16, u8), u64>,
+}
+
+impl Reports {
+    /// A session has begun: its master has heard of nothing.
+    pub(in crate::chunkserver) fn start_anew(&mut self) {
+        self.number = 0;
+    }
+
+    /// Whether the master was told of everything just once.
+    fn has_first(&self) -> bool {
+        self.number == 1
+    }
+
+    /// Of changes it counts only whether a scan that is under way may judge them.
+    pub(in crate::chunkserver) fn fingerprint<H: Hasher>(&self, changes: &Changes, state: &mut H) {
+        (self.number, &self.scan, &self.whole).hash(state);
+        if let Some(scan) = &self.scan {
+            changes.iter().for_each(|(chunk, at)| (chunk, scan.is_before(at)).hash(state));
+        }
+    }
+
+    /// Starts a scan, unless one is under way.
+    pub(in crate::chunkserver) fn start_report(&mut self, cx: &mut Context, store: &mut Store) {
+        if self.scan.is_some() {
+            return;
+        }
+        let id = cx.next_key();
+        let mut scan = Scan { id, started: store.changes.count(), ..Scan::default() };
+        for volume in 0..cx.setup.volumes {
+            if store.volumes[volume].is_ready() {
+                scan.under_way += 1;
+                let then = Then::Report { scan: id, volume, dir: None };
+                cx.out.disk(DiskRequest::List(DiskPath::new(volume, "chunks")), then);
+            } else {
+                scan.blind.insert(volume);
+            }
+        }
+        let empty = scan.under_way == 0;
+        self.scan = Some(scan);
+        if empty {
+            self.finish_report(cx, store);
+        }
+    }
+
+    pub(in crate::chunkserver) fn on_report_list(
+        &mut self,
+        cx: &mut Context,
+        store: &mut Store,
+        id: u64,
+        volume: u16,
+        dir: Option<u8>,
+        result: DiskResult,
+    ) {
+        let Some(scan) = self.scan.as_mut().filter(|s| s.id == id) else { return };
+        scan.under_way -= 1;
+        match (result, dir) {
+            (Ok(DiskOk::Entries(entries)), None) => {
+                for entry in entries {
+                    let Some(dir) = u8::from_str_radix(&entry.name, 16).ok().filter(|_| entry.directory)
+                    else {
+                        continue;
+                    };
+                    scan.under_way += 1;
+                    let then = Then::ReportStamp { scan: id, volume, dir };
+                    cx.out.disk(DiskRequest::Stamp(directory(volume, dir)), then);
+                }
+            }
+            (Ok(DiskOk::Entries(entries)), Some(_)) => {
+                for entry in entries {
+                    let Some((cluster, chunk, meta)) = names::parse(&entry.name) else { continue };
+                    if cluster == cx.cluster {
+                        let found = scan.found.entry((volume, chunk)).or_default();
+                        if meta {
+                            found.1 = true;
+                        } else {
+                            found.0 = Some(entry.length);
+                        }
+                    }
+                }
+            }
+            // A directory that is not there holds nothing.
+            (Err(DiskError::NotFound), _) => {}
+            _ => {
+                scan.blind.insert(volume);
+            }
+        }
+        if scan.under_way == 0 {
+            self.finish_report(cx, store);
+        }
+    }
+
+    pub(in crate::chunkserver) fn on_report_stamp(
+        &mut self,
+        cx: &mut Context,
+        store: &mut Store,
+        id: u64,
+        volume: u16,
+        dir: u8,
+        result: DiskResult,
+    ) {
+        let Some(scan) = self.scan.as_mut().filter(|s| s.id == id) else { return };
+        let place = (volume, dir);
+        if let Ok(DiskOk::Stamp(Some(stamp))) = result {
+            if self.whole.get(&place) == Some(&stamp) {
+                scan.unchanged.insert(place);
+                scan.under_way -= 1;
+                if scan.under_way == 0 {
+                    self.finish_report(cx, store);
+                }
+                return;
+            }
+            scan.stamps.insert(place, stamp);
+        }
+        let then = Then::Report { scan: id, volume, dir: Some(dir) };
+        cx.out.disk(DiskRequest::List(directory(volume, dir)), then);
+    }
+
+    fn finish_report(&mut self, cx: &mut Context, store: &mut Store) {
+        let Some(scan) = self.scan.take() else { return };
+        let started = scan.started;
+        self.judge(cx, store, scan);
+        store.changes.forget_until(started);
+        if cx.session_id().is_none() {
+            return;
+        }
+        self.number += 1;
+        let report = self.number;
+        let all: Vec<ReplicaReport> = store
+            .replicas
+            .iter()
+            .filter(|(chunk, _)| !store.locks.is_leaving(**chunk))
+            .map(|(chunk, r)| describe(*chunk, r, store.volumes[r.volume].identity().volume))
+            .collect();
+        let mut parts: Vec<Vec<ReplicaReport>> = all.chunks(REPORT_PART).map(<[_]>::to_vec).collect();
+        if parts.is_empty() {
+            parts.push(Vec::new());
+        }
+        let count = parts.len();
+        for (i, replicas) in parts.into_iter().enumerate() {
+            cx.tell_master(FromServer::BlockReport { report, replicas, last: i + 1 == count });
+        }
+        self.on_reported(cx);
+    }
+
+    /// Marks what is not as it should be.
+    fn judge(&mut self, cx: &mut Context, store: &mut Store, mut scan: Scan) {
+        let mut bad = Vec::new();
+        for (chunk, r) in store.replicas.iter() {
+            let place = (r.volume, chunk.0 as u8);
+            let changed = store.changes.last_of(*chunk).is_some_and(|at| !scan.is_before(at));
+            if scan.unchanged.contains(&place) || scan.blind.contains(&r.volume) {
+                continue;
+            }
+            // A file that is still written to changes without its directory, and nothing else looks at it.
+            if changed || store.locks.is_locked(*chunk) || r.unsealed.is_some() {
+                scan.stamps.remove(&place);
+            }
+            // The next report judges them.
+            if changed || store.locks.is_locked(*chunk) {
+                continue;
+            }
+            let found = scan.found.get(&(r.volume, *chunk)).copied().unwrap_or_default();
+            let why = match (r.state, found) {
+                (ReplicaState::Sealed, (None, _)) => Some("its file is gone"),
+                (ReplicaState::Sealed, (Some(length), _)) if length != r.length => {
+                    Some("its file has another length")
+                }
+                (ReplicaState::Sealed, (_, false)) => Some("its sidecar is gone"),
+                (ReplicaState::Open | ReplicaState::Fenced, (found, _)) if r.length > found.unwrap_or(0) => {
+                    Some("its file is gone or shorter than what was promised")
+                }
+                _ => None,
+            };
+            bad.extend(why.map(|why| (*chunk, why)));
+        }
+        for (chunk, why) in bad {
+            reached!("report.found_missing");
+            store.mark_damaged(cx, chunk, why);
+        }
+        let whole = &mut self.whole;
+        whole.retain(|place, _| scan.unchanged.contains(place));
+        whole.extend(scan.stamps.into_iter().filter(|((volume, _), _)| !scan.blind.contains(volume)));
+    }
+
+    /// The master has been told all that is here. Its answer to this heartbeat says which run to write down.
+    fn on_reported(&mut self, cx: &mut Context) {
+        if self.has_first() {
+            cx.emit(Event::HeartbeatDue);
+        }
+    }
+}
+
+/// Where the chunks are whose ids end so.
+fn directory(volume: u16, dir: u8) -> DiskPath {
+    DiskPath::new(volume, &alloc::format!("chunks/{dir:02x}"))
+}

@@ -1,0 +1,338 @@
+//! Scrubbing: every sealed replica is read again and again, slowly, volume by volume; and checks that the master orders.
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::ToString;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use core::hash::{Hash, Hasher};
+
+use crate::chunkserver::context::Context;
+use crate::chunkserver::out::Then;
+use crate::chunkserver::replica::blocks::{first_bad_block, read_step};
+use crate::chunkserver::replica::sidecar::Sidecar;
+use crate::chunkserver::replica::{Replica, Stored};
+use crate::chunkserver::store::Store;
+use crate::chunkserver::volume::{data_of, names};
+use crate::disk::{DiskError, DiskOk, DiskRequest, DiskResult};
+use crate::id::{ChunkId, ChunkVersion};
+use crate::message::ReplicaState;
+use crate::reached;
+use crate::time::{Span, Time};
+
+/// Each read costs the scrubber at least so many bytes of its budget, so that tiny chunks don't make it spin.
+const READ_COST_MIN: u64 = 512 * 1024;
+/// Pause between two passes over a volume.
+const PASS_PAUSE: Span = Span::from_ms(10_000);
+
+/// One volume's scrubber.
+#[derive(Clone, Debug, Default, Hash)]
+struct Scrubber {
+    /// The chunk that was looked at last.
+    cursor: ChunkId,
+    /// When the next read may start; `None` while one is under way.
+    next: Option<Time>,
+    /// The chunk under way.
+    current: Option<ChunkId>,
+}
+
+/// A replica being checked.
+#[derive(Clone, Debug, Hash)]
+struct Check {
+    generation: u64,
+    volume: u16,
+    offset: u64,
+    table: Option<Arc<Vec<u32>>>,
+    /// The master waits for the outcome: unthrottled.
+    ordered: bool,
+}
+
+/// All scrubbers, and the checks under way.
+#[derive(Clone, Debug, Default)]
+pub(in crate::chunkserver) struct Scrubs {
+    /// One for each volume.
+    scrubbers: Vec<Scrubber>,
+    checks: BTreeMap<ChunkId, Check>,
+    /// How much was read.
+    bytes: u64,
+}
+
+impl Scrubs {
+    pub(in crate::chunkserver) fn new(volumes: u16) -> Scrubs {
+        let scrubbers = (0..volumes).map(|_| Scrubber::default()).collect();
+        Scrubs { scrubbers, checks: BTreeMap::new(), bytes: 0 }
+    }
+
+    /// When the next read may start.
+    pub(in crate::chunkserver) fn wake(&self) -> Option<Time> {
+        self.scrubbers.iter().filter_map(|s| s.next).min()
+    }
+
+    /// Checks under way.
+    pub(in crate::chunkserver) fn checks(&self) -> usize {
+        self.checks.len()
+    }
+
+    pub(in crate::chunkserver) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// A volume is ready to be scrubbed.
+    pub(in crate::chunkserver) fn start_scrubbing(&mut self, cx: &mut Context, volume: u16) {
+        if cx.setup.config.scrub_bytes_per_second > 0 {
+            let pause = Span::from_ms(cx.rng.between(1_000, 5_000));
+            self.scrubbers[usize::from(volume)].next = Some(cx.now + pause);
+        }
+    }
+
+    /// Whatever is due.
+    pub(in crate::chunkserver) fn scrub_due(&mut self, cx: &mut Context, store: &mut Store) {
+        for index in 0..cx.setup.volumes {
+            let scrubber = &mut self.scrubbers[usize::from(index)];
+            if scrubber.next.is_some_and(|at| at <= cx.now) {
+                scrubber.next = None;
+                if store.volumes[index].is_ready() {
+                    self.scrub_step(cx, store, index);
+                }
+            }
+        }
+    }
+
+    /// Scrubbers that wait for a check that is over: they would stand still for ever.
+    pub(in crate::chunkserver) fn ended_scrubs(&self) -> usize {
+        self.scrubbed().filter(|chunk| !self.checks.contains_key(chunk)).count()
+    }
+
+    /// Chunks that scrubbers are looking at.
+    pub(in crate::chunkserver) fn scrubbed(&self) -> impl Iterator<Item = ChunkId> {
+        self.scrubbers.iter().filter_map(|scrubber| scrubber.current)
+    }
+
+    fn scrub_step(&mut self, cx: &mut Context, store: &mut Store, index: u16) {
+        let scrubber = &self.scrubbers[usize::from(index)];
+        if let Some(chunk) = scrubber.current {
+            return self.check_step(cx, store, chunk);
+        }
+        let cursor = scrubber.cursor;
+        let next = store
+            .replicas
+            .range((core::ops::Bound::Excluded(cursor), core::ops::Bound::Unbounded))
+            .filter(|(_, r)| r.volume == index)
+            .take(1)
+            .map(|(chunk, r)| (*chunk, r.unsealed.is_none()))
+            .next();
+        let now = cx.now;
+        let scrubber = &mut self.scrubbers[usize::from(index)];
+        match next {
+            None => {
+                scrubber.cursor = ChunkId(0);
+                scrubber.next = Some(now + PASS_PAUSE);
+            }
+            Some((chunk, sealed)) => {
+                scrubber.cursor = chunk;
+                // Damaged ones too: what was a passing error of the disk may be sound, and it may be the last replica.
+                if !sealed || self.checks.contains_key(&chunk) || store.locks.is_locked(chunk) {
+                    scrubber.next = Some(now + Span::from_ms(1));
+                } else {
+                    scrubber.current = Some(chunk);
+                    self.start_check(cx, store, chunk, false);
+                }
+            }
+        }
+    }
+
+    /// [`crate::message::ToServer::Verify`].
+    pub(in crate::chunkserver) fn on_verify(
+        &mut self,
+        cx: &mut Context,
+        store: &mut Store,
+        chunk: ChunkId,
+        version: ChunkVersion,
+    ) {
+        let Some(replica) = store.replicas.get(&chunk) else {
+            return store.tell_gone(cx, chunk, version, None);
+        };
+        let ready = store.volumes[replica.volume].is_ready();
+        if replica.version != version || replica.state == ReplicaState::Open || !ready {
+            return store.tell_changed(cx, chunk);
+        }
+        match self.checks.get_mut(&chunk) {
+            Some(check) => {
+                reached!("scrub.ordered_meanwhile");
+                check.ordered = true;
+            }
+            None => self.start_check(cx, store, chunk, true),
+        }
+    }
+
+    fn start_check(&mut self, cx: &mut Context, store: &mut Store, chunk: ChunkId, ordered: bool) {
+        let Some(replica) = store.replicas.get(&chunk) else { return };
+        let (generation, volume) = (replica.generation, replica.volume);
+        let unsealed = replica.unsealed.is_some();
+        // What is in memory says nothing about the sidecar on the disk.
+        let table = if unsealed { store.table_of(chunk) } else { None };
+        let known = table.is_some();
+        self.checks.insert(chunk, Check { generation, volume, offset: 0, table, ordered });
+        if known {
+            self.check_step(cx, store, chunk);
+        } else {
+            store.read_sidecar(cx, chunk, Then::ScrubTable { chunk });
+        }
+    }
+
+    fn check_step(&mut self, cx: &mut Context, store: &mut Store, chunk: ChunkId) {
+        let step = read_step(cx.setup.config.copy_read_bytes);
+        let Some(check) = self.checks.get(&chunk) else { return };
+        let (offset, volume) = (check.offset, check.volume);
+        let same = |r: &&Replica| r.generation == check.generation;
+        let Some(replica) = store.replicas.get(&chunk).filter(same) else {
+            return self.end_check(cx, store, chunk, None);
+        };
+        // An empty chunk has a file too: it is looked at all the same.
+        if offset >= replica.length && offset > 0 {
+            return self.end_check(cx, store, chunk, Some(Ok(())));
+        }
+        let path = names::data(volume, cx.cluster, chunk);
+        let length = step.min(replica.length - offset) as u32;
+        cx.out.disk(DiskRequest::Read { path, offset, length }, Then::ScrubData { chunk });
+    }
+
+    pub(in crate::chunkserver) fn on_scrub_table(
+        &mut self,
+        cx: &mut Context,
+        store: &mut Store,
+        chunk: ChunkId,
+        result: DiskResult,
+    ) {
+        let Some(check) = self.checks.get(&chunk) else { return };
+        if store.replicas.get(&chunk).is_none_or(|r| r.generation != check.generation) {
+            return self.end_check(cx, store, chunk, None);
+        }
+        learn_identity(cx, store, chunk, &result);
+        match store.take_sidecar(chunk, result) {
+            Ok(table) => {
+                if let Some(check) = self.checks.get_mut(&chunk) {
+                    check.table = Some(table);
+                }
+                self.check_step(cx, store, chunk);
+            }
+            Err(error) => self.end_check(cx, store, chunk, Some(Err(error))),
+        }
+    }
+
+    pub(in crate::chunkserver) fn on_scrub_data(
+        &mut self,
+        cx: &mut Context,
+        store: &mut Store,
+        chunk: ChunkId,
+        result: DiskResult,
+    ) {
+        let step = read_step(cx.setup.config.copy_read_bytes);
+        let Some(check) = self.checks.get_mut(&chunk) else { return };
+        let Some(replica) = store.replicas.get(&chunk).filter(|r| r.generation == check.generation) else {
+            return self.end_check(cx, store, chunk, None);
+        };
+        let expected = step.min(replica.length - check.offset);
+        let payload = match data_of(result) {
+            Ok(payload) => payload,
+            Err(error) => return self.end_check(cx, store, chunk, Some(Err(error))),
+        };
+        let table = check.table.clone().unwrap_or_default();
+        if let Some(offset) = first_bad_block(&payload, expected, &table) {
+            reached!("scrub.found_damage");
+            let error = DiskError::Io(format!("block at offset {offset} fails its checksum"));
+            return self.end_check(cx, store, chunk, Some(Err(error)));
+        }
+        self.bytes += expected;
+        check.offset += expected;
+        let (ordered, volume, done) = (check.ordered, check.volume, check.offset >= replica.length);
+        if done {
+            return self.end_check(cx, store, chunk, Some(Ok(())));
+        }
+        if ordered {
+            return self.check_step(cx, store, chunk);
+        }
+        self.scrubber_pays(cx, volume, expected);
+    }
+
+    fn scrubber_pays(&mut self, cx: &Context, volume: u16, bytes: u64) {
+        let rate = cx.setup.config.scrub_bytes_per_second;
+        let cost = bytes.max(READ_COST_MIN).saturating_mul(1_000_000_000);
+        if let Some(nanos) = cost.checked_div(rate) {
+            self.scrubbers[usize::from(volume)].next = Some(cx.now + Span(nanos));
+        }
+    }
+
+    /// `None`: the replica changed meanwhile, which says nothing about it.
+    fn end_check(
+        &mut self,
+        cx: &mut Context,
+        store: &mut Store,
+        chunk: ChunkId,
+        verdict: Option<Result<(), DiskError>>,
+    ) {
+        let Some(check) = self.checks.remove(&chunk) else { return };
+        let scrubber = &mut self.scrubbers[usize::from(check.volume)];
+        if scrubber.current == Some(chunk) {
+            scrubber.current = None;
+            self.scrubber_pays(cx, check.volume, 0);
+        }
+        match verdict {
+            Some(Err(error)) if !store.locks.is_locked(chunk) => {
+                store.mark_damaged(cx, chunk, &error.to_string())
+            }
+            Some(Ok(())) if found_sound(cx, store, chunk) && !check.ordered => store.tell_changed(cx, chunk),
+            _ => {}
+        }
+        if check.ordered {
+            store.tell_changed(cx, chunk);
+        }
+    }
+}
+
+/// How much was read decides nothing.
+impl Hash for Scrubs {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        (&self.scrubbers, &self.checks).hash(state);
+    }
+}
+
+/// A sidecar that could not be read when the process started may be readable now: it tells what the replica is.
+fn learn_identity(cx: &Context, store: &mut Store, chunk: ChunkId, result: &DiskResult) {
+    let Ok(DiskOk::Data(payload)) = result else { return };
+    let Ok(sidecar) = Sidecar::decode(&payload.bytes) else { return };
+    let stored = Stored::after_restart(cx.setup.boot, sidecar.cached_by());
+    let Some(replica) = store.replicas.get_mut(&chunk).filter(|r| r.is_unknown()) else { return };
+    if sidecar.sealed.chunk == chunk && sidecar.cluster == cx.cluster {
+        reached!("scrub.sidecar_readable_again");
+        let sealed = sidecar.sealed;
+        (replica.version, replica.length, replica.crc) = (sealed.version, sealed.length, sealed.crc);
+        // What the journal still tells of may be in the page cache only, or in the journal alone: then the next start writes it.
+        replica.unread = replica.logged.is_some() && sidecar.unsynced.is_some();
+        replica.stored = if replica.unread { Stored::Inherited } else { stored };
+        replica.logged = replica.logged.take().filter(|_| replica.unread);
+        store.changes.touch(chunk);
+    }
+}
+
+/// Every byte of a replica is good. Whether it was taken for damaged: a passing disk error.
+fn found_sound(cx: &mut Context, store: &mut Store, chunk: ChunkId) -> bool {
+    let running = store.locks.is_locked(chunk);
+    let Some(replica) = store.replicas.get_mut(&chunk).filter(|_| !running) else { return false };
+    if replica.state != ReplicaState::Damaged || replica.unsealed.is_some() {
+        return false;
+    }
+    if !store.volumes[replica.volume].is_ready() {
+        // It went out of use while its bytes were read.
+        return false;
+    }
+    if replica.stored.is_at_risk() {
+        // A sync of it may have failed: the page cache is no witness of the disk. It is written again first.
+        reached!("scrub.only_cached");
+        store.flush_later(cx, chunk);
+        return false;
+    }
+    reached!("scrub.found_sound");
+    store.take_back(cx, chunk);
+    true
+}

@@ -1,0 +1,144 @@
+//! Drops a replica: stops its stream, has the journal forget it, and moves its files into the quarantine (chunk protocol, rule 14).
+
+use alloc::format;
+
+use super::job::{Job, JobContext, JobEvent, Waits, Work};
+use crate::chunkserver::quarantine::quarantine_steps;
+use crate::disk::DiskResult;
+use crate::id::{ChunkId, ChunkVersion, VolumeId};
+use crate::machine::Level;
+use crate::message::{DropReason, FromServer};
+use crate::reached;
+
+/// A replica on its way to the quarantine.
+#[derive(Clone, Debug, Hash)]
+pub(super) struct Dropping {
+    pub(super) job: Job,
+    /// The highest version that may be dropped.
+    version: ChunkVersion,
+    reason: DropReason,
+    phase: Phase,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Phase {
+    /// Operations of the chunk's stream have to end first.
+    Quieting,
+    /// An unsealed replica is being forgotten by the journal.
+    Forgetting,
+    /// The files are being moved.
+    Finishing,
+}
+
+impl Work for Dropping {
+    fn on_event(&mut self, env: &mut JobContext, event: JobEvent) -> Option<Waits> {
+        match (self.phase, event) {
+            (Phase::Quieting, _) => self.drop_quiet(env),
+            (Phase::Forgetting, JobEvent::Journalled) => {
+                self.phase = Phase::Finishing;
+                self.drop_script(env, None)
+            }
+            (_, JobEvent::Disk { result }) => self.drop_script(env, Some(result)),
+            _ => Some(Waits),
+        }
+    }
+
+    fn is_quieting(&self) -> bool {
+        self.phase == Phase::Quieting
+    }
+
+    fn is_moving(&self) -> bool {
+        true
+    }
+
+    fn is_leaving(&self) -> bool {
+        true
+    }
+
+    fn is_forgotten(&self, is_unsealed: bool) -> bool {
+        self.phase != Phase::Quieting && is_unsealed
+    }
+}
+
+impl Dropping {
+    pub(super) fn start_drop(
+        env: &mut JobContext,
+        mut job: Job,
+        version: ChunkVersion,
+        volume: VolumeId,
+        reason: DropReason,
+    ) -> Option<Dropping> {
+        let chunk = job.chunk;
+        if reason == DropReason::Unknown {
+            // Only masters of earlier releases say so, also when it is they who are wrong.
+            return drop_done(env, chunk, version, false);
+        }
+        let Some(replica) = env.store.replicas.get(&chunk) else {
+            reached!("drop.absent");
+            return drop_done(env, chunk, version, true);
+        };
+        job.volume = replica.volume;
+        // Rule 14: the order was given for a replica that it names; what is here may have advanced since.
+        let here = &env.store.volumes[job.volume];
+        let other = here.identity().volume != volume || replica.version > version;
+        if !here.is_ready() || other {
+            reached!("drop.refused");
+            return drop_done(env, chunk, version, false);
+        }
+        let fence = replica.version;
+        let mut drop = Dropping { job, version, reason, phase: Phase::Quieting };
+        if env.store.stop_for_good(env.cx, chunk, fence) {
+            drop.on_event(env, JobEvent::Quiet)?;
+        } else {
+            reached!("drop.waits_for_stream");
+        }
+        Some(drop)
+    }
+
+    fn drop_quiet(&mut self, env: &mut JobContext) -> Option<Waits> {
+        let (chunk, volume) = (self.job.chunk, self.job.volume);
+        env.cx.out.note(Level::Info, format!("{chunk} is dropped: {:?}", self.reason));
+        env.store.renew(chunk);
+        self.job.script = quarantine_steps(env.cx, env.store, chunk, volume, false);
+        if env.store.replicas.get(&chunk).is_some_and(|replica| replica.unsealed.is_some()) {
+            // A promise that came back without its file would be taken for damage.
+            self.phase = Phase::Forgetting;
+            return self.job.forget_first(env, volume);
+        }
+        self.phase = Phase::Finishing;
+        self.drop_script(env, None)
+    }
+
+    fn drop_script(&mut self, env: &mut JobContext, result: Option<DiskResult>) -> Option<Waits> {
+        let (chunk, version) = (self.job.chunk, self.version);
+        match self.job.run_script(env, result) {
+            Ok(false) => Some(Waits),
+            Ok(true) => {
+                env.store.replicas.remove(&chunk);
+                env.store.replicas.remove_open(chunk);
+                env.store.tables.forget(chunk);
+                env.store.changes.touch(chunk);
+                env.store.forget_in_journal(env.cx, self.job.volume, chunk);
+                if self.reason == DropReason::SpaceNeeded {
+                    env.quarantine.purge_now(env.cx, chunk);
+                }
+                drop_done(env, chunk, version, true)
+            }
+            Err(error) => {
+                reached!("drop.failed");
+                env.store.mark_damaged(
+                    env.cx,
+                    chunk,
+                    &format!("it could not be moved to the quarantine: {error}"),
+                );
+                drop_done(env, chunk, version, false)
+            }
+        }
+    }
+}
+
+/// Answers the master. Always ends the job.
+fn drop_done<T>(env: &mut JobContext, chunk: ChunkId, version: ChunkVersion, dropped: bool) -> Option<T> {
+    env.cx.tell_master(FromServer::DropDone { chunk, version, dropped });
+    None
+}

@@ -1,0 +1,166 @@
+//! Making a chunk out of others (`docs/internals/erasure-coding.md`): new parity, a lost member of a group, and the trial of parity all go through one sum.
+//!
+//! A piece of each term is pulled, the pieces are added up, and the result is written as a copy's bytes are; from there on it is a copy
+//! ([`super::copy`]). A term that is read whole must have its logged checksum: a wrong byte in it would be in all parity, where no trial sees it.
+
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use bytes::Bytes;
+
+use super::job::{Job, JobContext, JobEvent, Waits, Work};
+use super::pull::{Pull, drive_pull};
+use crate::chunkserver::replica::blocks::read_step;
+use crate::chunkserver::replica::sidecar::whole_crc;
+use crate::config::{ChunkserverConfig, MAX_CHUNK_BYTES};
+use crate::disk::{DiskPath, DiskRequest};
+use crate::id::ChunkId;
+use crate::message::{FromServer, SealedChunk, Term};
+use crate::payload::Payload;
+
+/// Pieces of a sum that may wait for the disk.
+const WRITES: u32 = 2;
+
+/// A sum under way.
+#[derive(Clone, Debug, Hash)]
+pub(super) struct Sum {
+    terms: Vec<(u8, SealedChunk)>,
+    pub(super) pulls: Vec<Pull>,
+    trailer: Vec<u8>,
+    /// Of the whole, the trailer included.
+    length: u64,
+    step: u64,
+    /// Where the next piece begins.
+    next: u64,
+    writing: u32,
+    /// Block checksums of what was added up.
+    table: Vec<u32>,
+    error: Option<String>,
+}
+
+impl Sum {
+    /// One that has `length` bytes, of which the last are `trailer`.
+    pub(super) fn new(config: &ChunkserverConfig, terms: Vec<Term>, length: u64, trailer: Vec<u8>) -> Sum {
+        let summed = length.checked_sub(trailer.len() as u64).filter(|_| length <= MAX_CHUNK_BYTES);
+        let pull = |term: &Term| {
+            let (what, end) =
+                ((term.chunk.chunk, term.chunk.version), term.chunk.length.min(summed.unwrap_or(0)));
+            Pull::one_by_one(config, what, end, (term.sources.clone(), term.tokens.clone()))
+        };
+        Sum {
+            pulls: terms.iter().map(pull).collect(),
+            terms: terms.iter().map(|term| (term.factor, term.chunk)).collect(),
+            trailer,
+            length,
+            step: read_step(config.copy_read_bytes),
+            next: 0,
+            writing: 0,
+            table: Vec::new(),
+            error: summed.is_none().then(|| "no chunk has this length".into()),
+        }
+    }
+
+    /// Goes on, and writes to `path` if there is one. At the end, when no write is under way: the block checksums, or why there are none.
+    pub(super) fn on_event(
+        &mut self,
+        env: &mut JobContext,
+        (job, path): (&Job, Option<&DiskPath>),
+        event: JobEvent,
+    ) -> Option<Result<Vec<u32>, String>> {
+        if let JobEvent::Disk { result } = event {
+            self.writing -= 1;
+            self.error = self.error.take().or(result.err().map(|error| format!("{error}")));
+        }
+        while self.error.is_none() && self.writing < WRITES && self.is_piece_there() {
+            let piece = self.add_up(env);
+            self.table.extend(&piece.crcs);
+            if let Some(path) = path.cloned() {
+                self.writing += 1;
+                let data = alloc::vec![piece.bytes];
+                job.job_disk(env, DiskRequest::Write { path, offset: piece.offset, data, create: false });
+            }
+        }
+        if let Some(failed) = self.pulls.iter().find(|pull| pull.has_failed() && pull.end() > self.next) {
+            self.error.get_or_insert_with(|| format!("no source of {} could be read", failed.chunk()));
+        }
+        if self.error.is_some() {
+            self.pulls.iter_mut().for_each(Pull::give_up);
+        }
+        self.pulls.iter_mut().for_each(|pull| drive_pull(env, job.chunk, pull));
+        let is_over = self.writing == 0 && (self.error.is_some() || self.next == self.length);
+        is_over.then(|| {
+            self.error
+                .take()
+                .or_else(|| self.wrong_term())
+                .map_or_else(|| Ok(core::mem::take(&mut self.table)), Err)
+        })
+    }
+
+    fn is_piece_there(&self) -> bool {
+        self.next < self.length && self.pulls.iter().all(|pull| pull.end() <= self.next || pull.has_piece())
+    }
+
+    fn add_up(&mut self, env: &JobContext) -> Payload {
+        let (offset, length) = (self.next, self.step.min(self.length - self.next));
+        let pieces: Vec<Bytes> = self.pulls.iter_mut().map(Pull::take_piece).collect();
+        let terms: Vec<(u8, &[u8])> =
+            self.terms.iter().zip(&pieces).map(|(term, piece)| (term.0, &piece[..])).collect();
+        let mut bytes = env.cx.adder.sum(&terms, length as usize);
+        let summed = self.length - self.trailer.len() as u64;
+        let behind = bytes.iter_mut().skip(summed.saturating_sub(offset) as usize);
+        let trailer = self.trailer.iter().skip(offset.saturating_sub(summed) as usize);
+        behind.zip(trailer).for_each(|(byte, of_trailer)| *byte = *of_trailer);
+        self.next += length;
+        Payload::new(offset, bytes.into())
+    }
+
+    fn wrong_term(&self) -> Option<String> {
+        let is_wrong = |((_, chunk), pull): &(&(u8, SealedChunk), &Pull)| {
+            pull.end() == chunk.length && whole_crc(&pull.join(Vec::new()), chunk.length) != Some(chunk.crc)
+        };
+        let ((_, chunk), _) = self.terms.iter().zip(&self.pulls).find(is_wrong)?;
+        Some(format!("the bytes of {} are not those that were sealed", chunk.chunk))
+    }
+}
+
+/// A sum of which only the checksum is wanted.
+#[derive(Clone, Debug, Hash)]
+pub(super) struct Trying {
+    pub(super) job: Job,
+    group: ChunkId,
+    sealed: SealedChunk,
+    sum: Sum,
+}
+
+impl Work for Trying {
+    fn on_event(&mut self, env: &mut JobContext, event: JobEvent) -> Option<Waits> {
+        let Some(table) = self.sum.on_event(env, (&self.job, None), event) else { return Some(Waits) };
+        let error = match table.map(|table| whole_crc(&table, self.sealed.length)) {
+            Ok(crc) if crc == Some(self.sealed.crc) => None,
+            Ok(_) => Some("the parity does not give the bytes that were sealed".into()),
+            Err(error) => Some(error),
+        };
+        env.cx.tell_master(FromServer::Checked { group: self.group, chunk: self.sealed.chunk, error });
+        None
+    }
+
+    fn pulls(&mut self) -> &mut [Pull] {
+        &mut self.sum.pulls
+    }
+}
+
+impl Trying {
+    /// [`crate::message::ToServer::Try`].
+    pub(super) fn start_trial(
+        env: &mut JobContext,
+        job: Job,
+        group: ChunkId,
+        sealed: SealedChunk,
+        terms: Vec<Term>,
+    ) -> Option<Trying> {
+        let sum = Sum::new(&env.cx.setup.config, terms, sealed.length, Vec::new());
+        let mut trial = Trying { job, group, sealed, sum };
+        trial.on_event(env, JobEvent::Pull)?;
+        Some(trial)
+    }
+}

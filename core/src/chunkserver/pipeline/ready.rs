@@ -1,0 +1,227 @@
+//! The way up: READY flows towards the primary, which commits what W members hold and its lease allows.
+
+use alloc::vec::Vec;
+
+use super::tail::{admit, answer_gate};
+use crate::chunkserver::context::Context;
+use crate::chunkserver::event::Event;
+use crate::chunkserver::read::Reads;
+use crate::chunkserver::store::Store;
+use crate::error::ChunkError;
+use crate::id::{ChunkId, ChunkVersion, Peer, ServerId};
+use crate::message::{AppendMessage, FromServer};
+use crate::reached;
+
+/// Everything below `end` is as durable here as the grant demands.
+pub(in crate::chunkserver) fn on_ready(
+    cx: &mut Context,
+    store: &mut Store,
+    reads: &mut Reads,
+    chunk: ChunkId,
+    generation: u64,
+    end: u64,
+) {
+    let Some(replica) = store.replicas.get_mut(&chunk).filter(|r| r.generation == generation) else {
+        return;
+    };
+    let Some(unsealed) = replica.unsealed.as_mut() else { return };
+    let position = usize::from(unsealed.position);
+    let Some(stream) = unsealed.stream.as_mut().filter(|s| !s.stopped) else { return };
+    stream.ends[position] = stream.ends[position].max(end);
+    pass_ready(cx, store, reads, chunk);
+    cx.emit(Event::StreamAdvanced { chunk });
+}
+
+/// [`AppendMessage::Ready`] from the next member.
+pub(in crate::chunkserver) fn on_ready_below(
+    cx: &mut Context,
+    store: &mut Store,
+    reads: &mut Reads,
+    from: &Peer,
+    chunk: ChunkId,
+    version: ChunkVersion,
+    ends: &[u64],
+) {
+    let Some(replica) = store.replicas.get_mut(&chunk).filter(|r| r.version == version) else { return };
+    let Some(unsealed) = replica.unsealed.as_mut() else { return };
+    let below = usize::from(unsealed.position) + 1;
+    let Some(stream) = unsealed.stream.as_mut() else { return };
+    // A member that is in trouble itself still passes on what others hold.
+    if (stream.stopped && below == 1) || stream.downstream.as_ref() != Some(from) {
+        return;
+    }
+    let staged = stream.staged_end;
+    for (known, told) in stream.ends[below..].iter_mut().zip(ends) {
+        *known = (*known).max((*told).min(staged));
+    }
+    pass_ready(cx, store, reads, chunk);
+}
+
+fn pass_ready(cx: &mut Context, store: &mut Store, reads: &mut Reads, chunk: ChunkId) {
+    let window = cx.setup.config.append_window_bytes;
+    let leased = cx.is_leased();
+    let Some(replica) = store.replicas.get_mut(&chunk) else { return };
+    let version = replica.version;
+    let Some(unsealed) = replica.unsealed.as_mut() else { return };
+    let position = unsealed.position;
+    let quorum = usize::from(unsealed.grant.quorum);
+    let Some(stream) = unsealed.stream.as_mut() else { return };
+    if position == 0 && stream.stopped {
+        return;
+    }
+    if position > 0 {
+        let ends = stream.ends[usize::from(position)..].to_vec();
+        let upstream = stream.upstream.clone();
+        return cx.out.send(upstream, AppendMessage::Ready { chunk, version, ends });
+    }
+    let mut ends: Vec<u64> = stream.ends.clone();
+    ends.sort_unstable_by(|a, b| b.cmp(a));
+    let mut end = ends[quorum - 1];
+    // Pacing: the writer's window opens only as far as the slowest member can follow, so that none is overrun while all
+    // are well. With trouble below, the quorum alone counts.
+    let paced = ends[ends.len() - 1].saturating_add(window / 2);
+    let is_tail = stream.gate.is_some();
+    if !stream.trouble_below && paced < end && !is_tail {
+        let whole = stream.uncommitted.iter().take_while(|(_, at)| *at <= paced).last();
+        end = whole.map_or(stream.committed, |(_, at)| *at);
+    }
+    let everywhere = ends[ends.len() - 1].min(end.max(stream.committed));
+    // A writer with `settle_ms` waits for the slowest member before it has a chunk sealed, so that none is cut short.
+    let caught_up = everywhere == stream.committed && everywhere > stream.everywhere && !is_tail;
+    if end <= stream.committed && !caught_up {
+        // Its own disk may have been the last one.
+        return answer_gate(cx, store, reads, chunk, version);
+    }
+    if !leased {
+        reached!("append.lease_expired");
+        return store.fail_stream(cx, chunk, ChunkError::LeaseExpired(chunk));
+    }
+    stream.committed = end.max(stream.committed);
+    stream.everywhere = everywhere;
+    let end = stream.committed;
+    while let Some((record, _)) = stream.uncommitted.pop_front_if(|(_, at)| *at <= end) {
+        stream.committed_record = record;
+    }
+    let record = stream.committed_record;
+    let committed = AppendMessage::Committed { chunk, version, end, record, everywhere };
+    if !is_tail {
+        let to = stream.upstream.clone();
+        return cx.out.send(to, committed);
+    }
+    answer_gate(cx, store, reads, chunk, version);
+    admit(cx, store, reads, chunk, version);
+    // What was just passed on has told the others; else they hear of it now, so that any of them can say what was committed.
+    let stream = store.replicas.get_mut(&chunk).and_then(|replica| replica.stream());
+    if let Some(stream) = stream.filter(|stream| stream.uncommitted.is_empty() && stream.passing)
+        && let Some(next) = stream.downstream.clone()
+    {
+        cx.out.send(next, committed);
+    }
+}
+
+/// [`AppendMessage::Committed`] from the member before: of a file's tail.
+pub(in crate::chunkserver) fn on_committed_above(
+    cx: &mut Context,
+    store: &mut Store,
+    from: &Peer,
+    chunk: ChunkId,
+    version: ChunkVersion,
+    end: u64,
+) {
+    let Some(replica) = store.replicas.get_mut(&chunk).filter(|r| r.version == version) else { return };
+    let Some(unsealed) = replica.unsealed.as_mut().filter(|u| u.position > 0) else { return };
+    let Some(stream) = unsealed.stream.as_mut().filter(|s| s.upstream == *from && !s.stopped) else {
+        return;
+    };
+    stream.committed = stream.committed.max(end.min(stream.staged_end));
+    if let Some(next) = stream.downstream.clone().filter(|_| stream.passing) {
+        let (record, everywhere) = (stream.next_record - 1, 0);
+        cx.out.send(next, AppendMessage::Committed { chunk, version, end, record, everywhere });
+    }
+}
+
+/// A record came again: what is committed is said again, and no more than that (rule 10).
+pub(super) fn acknowledge_again(cx: &mut Context, store: &mut Store, chunk: ChunkId) {
+    let Some(replica) = store.replicas.get_mut(&chunk) else { return };
+    let version = replica.version;
+    let Some(unsealed) = replica.unsealed.as_mut() else { return };
+    let position = usize::from(unsealed.position);
+    let Some(stream) = unsealed.stream.as_mut() else { return };
+    let to = stream.upstream.clone();
+    let message = if position > 0 {
+        AppendMessage::Ready { chunk, version, ends: stream.ends[position..].to_vec() }
+    } else {
+        AppendMessage::Committed {
+            chunk,
+            version,
+            end: stream.committed,
+            record: stream.committed_record,
+            everywhere: stream.everywhere,
+        }
+    };
+    cx.out.send(to, message);
+}
+
+/// [`AppendMessage::Failed`] from the next member: the writer has to know. Others go on towards the quorum.
+pub(in crate::chunkserver) fn on_failed_below(
+    cx: &mut Context,
+    store: &mut Store,
+    reads: &mut Reads,
+    from: &Peer,
+    (chunk, version): (ChunkId, ChunkVersion),
+    (server, error): (ServerId, ChunkError),
+) {
+    let Some(replica) = store.replicas.get_mut(&chunk).filter(|r| r.version == version) else { return };
+    let Some(unsealed) = replica.unsealed.as_mut() else { return };
+    let next = unsealed.grant.members.get(usize::from(unsealed.position) + 1).map(|m| m.server);
+    let Some(stream) = unsealed.stream.as_mut() else { return };
+    if stream.downstream.as_ref() != Some(from) {
+        return;
+    }
+    if next == Some(server) {
+        stream.passing = false;
+    }
+    stream.trouble_below = true;
+    let (upstream, is_tail) = (stream.upstream.clone(), stream.gate.is_some());
+    match is_tail {
+        // The quorum goes on; a new tail gets a whole set of members.
+        true => cx.tell_master(FromServer::Retire { chunk, version }),
+        false => cx.out.send(upstream, AppendMessage::Failed { chunk, version, server, error }),
+    }
+    pass_ready(cx, store, reads, chunk);
+}
+
+/// A connection of the data plane ended: streams from it stop, streams to it go on without it.
+pub(in crate::chunkserver) fn on_stream_peer_lost(
+    cx: &mut Context,
+    store: &mut Store,
+    reads: &mut Reads,
+    chunk: ChunkId,
+    peer: &Peer,
+) {
+    let Some(replica) = store.replicas.get_mut(&chunk) else { return };
+    let version = replica.version;
+    let Some(unsealed) = replica.unsealed.as_mut() else { return };
+    let below = unsealed.grant.members.get(usize::from(unsealed.position) + 1).map(|m| m.server);
+    let Some(stream) = unsealed.stream.as_mut() else { return };
+    if stream.upstream == *peer && !stream.stopped && stream.gate.is_none() {
+        reached!("append.upstream_lost");
+        let quiet = stream.stop();
+        if quiet {
+            cx.emit(Event::StreamQuiesced { chunk });
+        }
+    } else if stream.downstream.as_ref() == Some(peer)
+        && let Some(server) = below
+    {
+        reached!("append.downstream_lost");
+        stream.downstream = None;
+        stream.trouble_below = true;
+        let (upstream, is_tail) = (stream.upstream.clone(), stream.gate.is_some());
+        let error = ChunkError::ReplicaLost { chunk, server };
+        match is_tail {
+            true => cx.tell_master(FromServer::Retire { chunk, version }),
+            false => cx.out.send(upstream, AppendMessage::Failed { chunk, version, server, error }),
+        }
+        pass_ready(cx, store, reads, chunk);
+    }
+}

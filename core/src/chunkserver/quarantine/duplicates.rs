@@ -1,0 +1,204 @@
+//! Of two replicas that a start found on two volumes one stays; the files of the other go into the quarantine, one chunk after
+//! the other and in the order that survives a crash: as with a drop, what the journal promises is forgotten before its file goes.
+//! None goes as long as a power cut may take the one that stays.
+
+use alloc::collections::VecDeque;
+use core::hash::{Hash, Hasher};
+
+use super::{Quarantine, quarantine_steps};
+use crate::chunkserver::context::Context;
+use crate::chunkserver::event::Waiter;
+use crate::chunkserver::journal::Record;
+use crate::chunkserver::out::Then;
+use crate::chunkserver::store::Store;
+use crate::chunkserver::volume::script::Script;
+use crate::disk::DiskResult;
+use crate::id::ChunkId;
+use crate::message::ReplicaState;
+use crate::reached;
+
+/// A replica that lost.
+#[derive(Clone, Debug, Hash)]
+struct Duplicate {
+    chunk: ChunkId,
+    volume: u16,
+    /// Its journal is to forget what it promises before its files go; else it does so when they are gone.
+    forgets_first: bool,
+    /// A power cut may still take the one that stays.
+    is_needed: bool,
+    phase: Phase,
+    script: Script,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Phase {
+    Waiting,
+    /// The journal is forgetting what it promises.
+    Forgetting,
+    Moving,
+}
+
+/// All that are still to go.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Duplicates {
+    waiting: VecDeque<Duplicate>,
+    /// How many there were.
+    found: u64,
+}
+
+impl Duplicates {
+    pub(super) fn len(&self) -> usize {
+        self.waiting.len()
+    }
+
+    pub(super) fn found(&self) -> u64 {
+        self.found
+    }
+}
+
+/// How many there were decides nothing.
+impl Hash for Duplicates {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.waiting.hash(state);
+    }
+}
+
+impl Quarantine {
+    /// Nothing is done to it before [`Quarantine::start_duplicates`]: the journal may be written anew from the replicas that are in
+    /// their places.
+    ///
+    /// `keep`: it is not to be purged.
+    pub(in crate::chunkserver) fn quarantine_duplicate(
+        &mut self,
+        cx: &Context,
+        store: &mut Store,
+        chunk: ChunkId,
+        volume: u16,
+        is_unsealed: bool,
+        keep: bool,
+    ) {
+        self.duplicates.found += 1;
+        let script = quarantine_steps(cx, store, chunk, volume, keep);
+        let (forgets_first, is_needed, phase) = (is_unsealed, false, Phase::Waiting);
+        self.duplicates.waiting.push_back(Duplicate {
+            chunk,
+            volume,
+            forgets_first,
+            is_needed,
+            phase,
+            script,
+        });
+    }
+
+    /// Whether a chunk's names on some volume are still those of a replica that lost.
+    pub(in crate::chunkserver) fn is_losing(&self, chunk: ChunkId) -> bool {
+        self.duplicates.waiting.iter().any(|duplicate| duplicate.chunk == chunk)
+    }
+
+    /// The first of them goes, unless one is under way.
+    pub(in crate::chunkserver) fn start_duplicates(&mut self, cx: &mut Context, store: &mut Store) {
+        if self.is_duplicate_waiting() {
+            self.step_duplicates(cx, store);
+        }
+    }
+
+    fn is_duplicate_waiting(&self) -> bool {
+        self.duplicates.waiting.front().is_some_and(|duplicate| duplicate.phase == Phase::Waiting)
+    }
+
+    pub(in crate::chunkserver) fn on_duplicate_moved(
+        &mut self,
+        cx: &mut Context,
+        store: &mut Store,
+        result: &DiskResult,
+    ) {
+        if let Some(duplicate) = self.duplicates.waiting.front_mut()
+            && duplicate.script.check(result).is_err()
+        {
+            // What could not be moved the next start finds again.
+            reached!("duplicates.not_moved");
+            duplicate.script = Script::default();
+        }
+        self.step_duplicates(cx, store);
+    }
+
+    pub(in crate::chunkserver) fn on_duplicate_forgotten(&mut self, cx: &mut Context, store: &mut Store) {
+        if let Some(duplicate) = self.duplicates.waiting.front_mut() {
+            duplicate.phase = Phase::Moving;
+        }
+        self.step_duplicates(cx, store);
+    }
+
+    /// A volume is out of use: its journal answers nobody any more. Disk operations that are under way will still be answered.
+    pub(in crate::chunkserver) fn abandon_duplicates(
+        &mut self,
+        cx: &mut Context,
+        store: &mut Store,
+        volume: u16,
+    ) {
+        self.duplicates
+            .waiting
+            .retain(|duplicate| duplicate.volume != volume || duplicate.phase == Phase::Moving);
+        self.start_duplicates(cx, store);
+    }
+
+    /// The next one to go comes to the front, unless one is under way; false if there is none, or all that are left are needed. If
+    /// the one that stayed turned out to be damaged before it was durable, this one is left where it is: the next start takes it.
+    fn choose_duplicate(&mut self, store: &Store) -> bool {
+        if !self.is_duplicate_waiting() {
+            return !self.duplicates.waiting.is_empty();
+        }
+        let replicas = &store.replicas;
+        let stays =
+            |duplicate: &Duplicate| replicas.get(&duplicate.chunk).map(|r| (r.state, r.stored.is_at_risk()));
+        self.duplicates.waiting.retain(|duplicate| {
+            !duplicate.is_needed || !matches!(stays(duplicate), Some((ReplicaState::Damaged, _)))
+        });
+        for duplicate in &mut self.duplicates.waiting {
+            duplicate.is_needed = stays(duplicate) == Some((ReplicaState::Sealed, true));
+            if duplicate.is_needed {
+                reached!("duplicates.needed");
+            }
+        }
+        let Some(next) = self.duplicates.waiting.iter().position(|duplicate| !duplicate.is_needed) else {
+            return false;
+        };
+        self.duplicates.waiting.swap(0, next);
+        true
+    }
+
+    fn step_duplicates(&mut self, cx: &mut Context, store: &mut Store) {
+        while self.choose_duplicate(store)
+            && let Some(&Duplicate { chunk, volume, forgets_first, phase, .. }) =
+                self.duplicates.waiting.front()
+        {
+            let is_in_use = store.volumes[volume].is_ready();
+            let Some(duplicate) = self.duplicates.waiting.front_mut().filter(|_| is_in_use) else {
+                self.duplicates.waiting.pop_front();
+                continue;
+            };
+            if phase == Phase::Waiting {
+                duplicate.phase = if forgets_first { Phase::Forgetting } else { Phase::Moving };
+                if forgets_first {
+                    reached!("duplicates.forgotten_first");
+                    return store.log(
+                        cx,
+                        volume,
+                        alloc::vec![Record::Forget { chunk }],
+                        Waiter::Duplicate,
+                        true,
+                    );
+                }
+            }
+            let Some(request) = duplicate.script.next() else {
+                self.duplicates.waiting.pop_front();
+                if !forgets_first {
+                    store.forget_in_journal(cx, volume, chunk);
+                }
+                continue;
+            };
+            self.schedule_purge(cx, store, &request);
+            return cx.out.disk(request, Then::DuplicateMoved);
+        }
+    }
+}

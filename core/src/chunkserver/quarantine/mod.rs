@@ -1,0 +1,188 @@
+//! Dropped and replaced replicas are renamed into `quarantine/` and purged later, or as soon as somebody needs the space.
+//!
+//! The sidecar goes first, durably: a power cut after it leaves a data file without one, which recovery quarantines too.
+//! The other way round, a sidecar without its data would be taken for damage. A purge clock starts anew with each
+//! process, so a file may stay longer than set. Names with `.keep` stay for good.
+
+mod duplicates;
+
+use alloc::collections::VecDeque;
+use alloc::format;
+use alloc::vec::Vec;
+
+use self::duplicates::Duplicates;
+use super::context::Context;
+use super::out::Then;
+use super::store::Store;
+use super::volume::names;
+use super::volume::script::Script;
+use crate::disk::{DiskError, DiskPath, DiskRequest, DiskResult};
+use crate::id::ChunkId;
+use crate::reached;
+use crate::time::{Span, Time};
+
+/// Files purged in one step. No fewer than one order of the master can bring: what is dropped must not come faster than it
+/// goes, or the quarantine takes the space that was to be freed.
+const PURGE_BATCH: usize = 512;
+
+/// A sidecar that is still needed is looked at again after so long.
+const PURGE_AGAIN: Span = Span::from_ms(1_000);
+
+/// A file in the quarantine that waits for its time.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Purge {
+    pub(super) due: Time,
+    pub(super) path: DiskPath,
+    pub(super) bytes: u64,
+}
+
+/// The files that wait to be purged, and the duplicate replicas that wait to be moved into the quarantine.
+#[derive(Clone, Debug, Default, Hash)]
+pub(super) struct Quarantine {
+    /// Files in quarantine, oldest first.
+    purges: VecDeque<Purge>,
+    duplicates: Duplicates,
+}
+
+impl Quarantine {
+    /// The number of files that wait to be purged.
+    pub(super) fn len(&self) -> usize {
+        self.purges.len()
+    }
+
+    /// The number of duplicate replicas found since the start.
+    pub(super) fn duplicates_found(&self) -> u64 {
+        self.duplicates.found()
+    }
+
+    /// The number of duplicate replicas that are still in place.
+    pub(super) fn duplicates_left(&self) -> usize {
+        self.duplicates.len()
+    }
+
+    /// A file's time in quarantine runs from the moment at which it is moved there, whatever that had to wait for.
+    pub(super) fn schedule_purge(&mut self, cx: &Context, store: &mut Store, request: &DiskRequest) {
+        if let DiskRequest::Rename { to, .. } = request
+            && names::is_purged(to)
+        {
+            let data = names::quarantined_chunk(to).filter(|(_, meta)| !meta);
+            let bytes = data.and_then(|(chunk, _)| Some(store.replicas.get(&chunk)?.length)).unwrap_or(0);
+            let due = purge_due(cx);
+            self.put_aside(store, Purge { due, path: to.clone(), bytes });
+        }
+    }
+
+    /// A file is in the quarantine, or is about to be.
+    pub(super) fn put_aside(&mut self, store: &mut Store, purge: Purge) {
+        store.volumes[purge.path.volume].add_quarantined(purge.bytes);
+        self.purges.push_back(purge);
+    }
+
+    /// The space is needed: nothing waits for its time any more.
+    pub(super) fn empty_quarantine(&mut self, cx: &mut Context, store: &mut Store) {
+        let now = cx.now;
+        self.purges.iter_mut().for_each(|purge| purge.due = now);
+        self.purge(cx, store);
+    }
+
+    /// The same for what was just dropped of one chunk.
+    pub(super) fn purge_now(&mut self, cx: &Context, chunk: ChunkId) {
+        let is_its = |purge: &Purge| names::quarantined_chunk(&purge.path).is_some_and(|(id, _)| id == chunk);
+        // Both files came last, or nearly so.
+        for _ in 0..2 {
+            let Some(at) = self.purges.iter().rposition(|purge| is_its(purge) && purge.due > cx.now) else {
+                return;
+            };
+            if let Some(purge) = self.purges.remove(at) {
+                self.purges.push_front(Purge { due: cx.now, ..purge });
+            }
+        }
+    }
+
+    /// Removes what was long enough in quarantine, a bounded number of files at a time.
+    pub(super) fn purge(&mut self, cx: &mut Context, store: &mut Store) {
+        let now = cx.now;
+        let mut due = Vec::new();
+        while due.len() < PURGE_BATCH {
+            let Some(purge) = self.purges.pop_front_if(|purge| purge.due <= now) else { break };
+            due.push(purge);
+        }
+        for Purge { path, bytes, .. } in due {
+            let again = Purge { due: now + PURGE_AGAIN, path: path.clone(), bytes };
+            let (volume, journal) = (&store.volumes[path.volume], &store.journals[path.volume]);
+            if volume.is_starting() {
+                reached!("quarantine.volume_starts");
+                self.purges.push_back(again);
+                continue;
+            }
+            // Until the journal has durably forgotten the chunk, its sidecar shows that there is nothing to forget, and while
+            // files are being moved the journal is not even told. A replica that came since has a sidecar of its own, and may
+            // have a note of damage that must stay.
+            let is_moving = |chunk: ChunkId| store.locks.is_locked(chunk);
+            let needed = |chunk: ChunkId| {
+                is_moving(chunk) || !(journal.is_durable() || store.replicas.contains_key(&chunk))
+            };
+            let sidecar = names::quarantined_chunk(&path).filter(|(chunk, meta)| *meta && needed(*chunk));
+            if let Some((chunk, _)) = sidecar {
+                reached!("quarantine.sidecar_needed");
+                if journal.is_idle() && !journal.has_pending() && !is_moving(chunk) {
+                    store.forget_in_journal(cx, path.volume, chunk);
+                }
+                self.purges.push_back(again);
+            } else if volume.is_ready() {
+                reached!("quarantine.purged");
+                cx.out.disk(DiskRequest::Remove(path.clone()), Then::Purged { path, bytes });
+            }
+        }
+    }
+
+    /// What could not be removed is tried again, as long as its volume is in use.
+    pub(super) fn on_purged(
+        &mut self,
+        cx: &Context,
+        store: &mut Store,
+        path: DiskPath,
+        bytes: u64,
+        result: &DiskResult,
+    ) {
+        // After a leap of the clock it may be due before it has been moved.
+        let is_moving =
+            || names::quarantined_chunk(&path).is_some_and(|(chunk, _)| store.locks.is_locked(chunk));
+        let is_left = result.as_ref().is_err_and(|error| *error != DiskError::NotFound || is_moving());
+        if is_left && store.volumes[path.volume].is_ready() {
+            reached!("quarantine.not_purged");
+            self.purges.push_back(Purge { due: cx.now + PURGE_AGAIN, path, bytes });
+        } else {
+            store.volumes[path.volume].remove_quarantined(bytes);
+        }
+    }
+}
+
+/// The steps that move a chunk's files on `volume` into the quarantine.
+pub(super) fn quarantine_steps(
+    cx: &Context,
+    store: &mut Store,
+    chunk: ChunkId,
+    volume: u16,
+    keep: bool,
+) -> Script {
+    let number = store.volumes[volume].next_quarantine_number();
+    let cluster = cx.cluster;
+    let data = names::file_name(cluster, chunk);
+    let meta = format!("{data}.meta");
+    let mut script = Script::default();
+    for (from, file) in
+        [(names::meta(volume, cluster, chunk), meta), (names::data(volume, cluster, chunk), data)]
+    {
+        let to = names::quarantined(volume, &file, number, keep);
+        script.attempt(DiskRequest::Rename { from, to });
+        script.attempt(DiskRequest::SyncDir(names::dir(volume, chunk)));
+    }
+    script.step(DiskRequest::SyncDir(DiskPath::new(volume, "quarantine")));
+    script
+}
+
+/// When what comes into quarantine now is purged.
+pub(super) fn purge_due(cx: &Context) -> Time {
+    cx.now + crate::config::ms(cx.setup.config.quarantine_ms)
+}

@@ -1,0 +1,284 @@
+//! Reads: whole blocks are read, compared with their checksums, and only then cut to what was asked for.
+//!
+//! A mismatch is never served: the reader gets `DataCorrupt`, the replica is damaged, the master is told.
+
+use alloc::collections::BTreeMap;
+use alloc::string::ToString;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use bytes::{Bytes, BytesMut};
+
+use super::context::Context;
+use super::event::Event;
+use super::out::Then;
+use super::replica::blocks::first_bad_block;
+use super::store::Store;
+use super::volume::{data_of, names};
+use crate::disk::{DiskError, DiskRequest, DiskResult};
+use crate::error::ChunkError;
+use crate::id::{ChunkId, ChunkVersion, Peer};
+use crate::limits::FILE_PIECE;
+use crate::message::{ReadMessage, ReplicaState};
+use crate::payload::{BLOCK_BYTES, MAX_PAYLOAD, Payload};
+use crate::reached;
+
+/// A read under way.
+#[derive(Clone, Debug, Hash)]
+struct Read {
+    /// `None` if a degraded read on this chunkserver needs the bytes.
+    peer: Option<Peer>,
+    read: u64,
+    chunk: ChunkId,
+    generation: u64,
+    offset: u64,
+    length: u64,
+    /// How long the replica was: an open one may grow meanwhile.
+    limit: u64,
+    table: Arc<Vec<u32>>,
+    parts: Vec<Option<Payload>>,
+}
+
+/// All of them.
+#[derive(Clone, Debug, Default, Hash)]
+pub(super) struct Reads {
+    under_way: BTreeMap<u64, Read>,
+    /// How many each connection has.
+    of: BTreeMap<Peer, u32>,
+}
+
+impl Reads {
+    pub(super) fn len(&self) -> usize {
+        self.under_way.len()
+    }
+
+    pub(super) fn readers(&self) -> usize {
+        self.of.len()
+    }
+
+    /// [`ReadMessage::Request`].
+    pub(super) fn on_read(
+        &mut self,
+        cx: &mut Context,
+        store: &mut Store,
+        (from, read): (Peer, u64),
+        (chunk, version): (ChunkId, ChunkVersion),
+        (offset, length): (u64, u32),
+    ) {
+        let under_way = self.of.get(&from).copied().unwrap_or(0);
+        let checked = if under_way >= cx.setup.config.reads_per_connection {
+            reached!("read.busy");
+            Err(ChunkError::Busy("too many reads on this connection".into()))
+        } else {
+            check_read(store, chunk, version, offset, length)
+        };
+        let generation = match checked {
+            Ok(generation) => generation,
+            Err(error) => return cx.out.send(from, ReadMessage::Reply { read, result: Err(error) }),
+        };
+        if length == 0 {
+            let result = Ok(Payload::new(offset, Bytes::new()));
+            return cx.out.send(from, ReadMessage::Reply { read, result });
+        }
+        *self.of.entry(from.clone()).or_default() += 1;
+        self.start_read(cx, store, (Some(from), read), (chunk, generation), (offset, length));
+    }
+
+    /// Reads a range of a local shard for a degraded read. Unless this fails at once, the result goes to [`Event::ShardRead`] later.
+    pub(super) fn read_own_shard(
+        &mut self,
+        cx: &mut Context,
+        store: &mut Store,
+        read: u64,
+        (chunk, version): (ChunkId, ChunkVersion),
+        (offset, length): (u64, u32),
+    ) -> Result<(), ChunkError> {
+        let generation = check_read(store, chunk, version, offset, length)?;
+        self.start_read(cx, store, (None, read), (chunk, generation), (offset, length));
+        Ok(())
+    }
+
+    fn start_read(
+        &mut self,
+        cx: &mut Context,
+        store: &mut Store,
+        (peer, read): (Option<Peer>, u64),
+        (chunk, generation): (ChunkId, u64),
+        (offset, length): (u64, u32),
+    ) {
+        let key = cx.next_key();
+        let (length, table, parts) = (u64::from(length), Arc::default(), Vec::new());
+        let limit = store.replicas.get(&chunk).map_or(0, |replica| replica.length);
+        let read = Read { peer, read, chunk, generation, offset, length, limit, table, parts };
+        self.under_way.insert(key, read);
+        match store.table_of(chunk) {
+            Some(table) => self.start_parts(cx, store, key, table),
+            None => store.read_sidecar(cx, chunk, Then::ReadTable { key }),
+        }
+    }
+
+    pub(super) fn on_read_table(
+        &mut self,
+        cx: &mut Context,
+        store: &mut Store,
+        key: u64,
+        result: DiskResult,
+    ) {
+        let Some(read) = self.under_way.get(&key) else { return };
+        let chunk = read.chunk;
+        if !store.replicas.is_same(chunk, read.generation) {
+            return self.read_moved(cx, key);
+        }
+        match store.take_sidecar(chunk, result) {
+            Ok(table) => self.start_parts(cx, store, key, table),
+            Err(error) => self.read_failed(cx, store, key, &error),
+        }
+    }
+
+    /// Reads the blocks that the range touches, in as many operations as their size takes.
+    fn start_parts(&mut self, cx: &mut Context, store: &Store, key: u64, table: Arc<Vec<u32>>) {
+        let Some(read) = self.under_way.get_mut(&key) else { return };
+        let Some(replica) = store.replicas.get(&read.chunk) else { return };
+        let path = names::data(replica.volume, cx.cluster, read.chunk);
+        let start = read.offset / BLOCK_BYTES * BLOCK_BYTES;
+        let end = ((read.offset + read.length).div_ceil(BLOCK_BYTES) * BLOCK_BYTES).min(read.limit);
+        let step = u64::from(FILE_PIECE);
+        let count = (end - start).div_ceil(step);
+        read.table = table;
+        read.parts = (0..count).map(|_| None).collect();
+        for part in 0..count {
+            let offset = start + part * step;
+            let request =
+                DiskRequest::Read { path: path.clone(), offset, length: step.min(end - offset) as u32 };
+            cx.out.disk(request, Then::ReadPart { key, part: part as u8 });
+        }
+    }
+
+    pub(super) fn on_read_part(
+        &mut self,
+        cx: &mut Context,
+        store: &Store,
+        key: u64,
+        part: u8,
+        result: DiskResult,
+    ) {
+        let Some(read) = self.under_way.get(&key) else { return };
+        let (chunk, generation) = (read.chunk, read.generation);
+        if !store.replicas.is_same(chunk, generation) {
+            return self.read_moved(cx, key);
+        }
+        let payload = match data_of(result) {
+            Ok(payload) => payload,
+            Err(error) => return self.read_failed(cx, store, key, &error),
+        };
+        let Some(read) = self.under_way.get_mut(&key) else { return };
+        let start = read.offset / BLOCK_BYTES * BLOCK_BYTES + u64::from(part) * u64::from(FILE_PIECE);
+        let end = ((read.offset + read.length).div_ceil(BLOCK_BYTES) * BLOCK_BYTES).min(read.limit);
+        let expected = (end - start).min(u64::from(FILE_PIECE));
+        if let Some(offset) = first_bad_block(&payload, expected, &read.table) {
+            reached!("read.corrupt");
+            // A seal or a copy may be cutting or moving the file just now.
+            if store.locks.is_locked(chunk) {
+                return self.read_moved(cx, key);
+            }
+            self.answer_read(cx, key, Err(ChunkError::DataCorrupt { chunk, offset }));
+            let why = alloc::format!("block at offset {offset} fails its checksum");
+            return cx.emit(Event::ReadFoundDamage { chunk, why });
+        }
+        read.parts[usize::from(part)] = Some(payload);
+        if read.parts.iter().all(Option::is_some) {
+            let parts: Vec<Payload> = read.parts.drain(..).flatten().collect();
+            let (offset, length) = (read.offset, read.length);
+            self.answer_read(cx, key, Ok(join(parts).slice(offset, length)));
+        }
+    }
+
+    /// The replica changed under the read; asking again finds what it is now.
+    fn read_moved(&mut self, cx: &mut Context, key: u64) {
+        reached!("read.moved");
+        self.answer_read(cx, key, Err(ChunkError::Busy("the replica is being changed".into())));
+    }
+
+    fn read_failed(&mut self, cx: &mut Context, store: &Store, key: u64, error: &DiskError) {
+        let Some(read) = self.under_way.get(&key) else { return };
+        let chunk = read.chunk;
+        if store.locks.is_locked(chunk) {
+            return self.read_moved(cx, key);
+        }
+        self.answer_read(cx, key, Err(ChunkError::Disk { chunk, error: error.to_string() }));
+        // A sealed replica is looked at again by the scrubber, an unsealed one would stay damaged for a passing error.
+        if store.replicas.get(&chunk).is_some_and(|r| r.unsealed.is_none()) {
+            cx.emit(Event::ReadFoundDamage { chunk, why: error.to_string() });
+        }
+    }
+
+    fn answer_read(&mut self, cx: &mut Context, key: u64, result: Result<Payload, ChunkError>) {
+        let Some(read) = self.under_way.remove(&key) else { return };
+        let Some(peer) = read.peer else { return cx.emit(Event::ShardRead { read: read.read, result }) };
+        if let Some(count) = self.of.get_mut(&peer) {
+            *count -= 1;
+            if *count == 0 {
+                self.of.remove(&peer);
+            }
+        }
+        cx.counters.traffic.read_bytes += result.as_ref().map_or(0, Payload::len);
+        cx.out.send(peer, ReadMessage::Reply { read: read.read, result });
+    }
+
+    /// The asker is gone: its answers would go nowhere.
+    pub(super) fn on_reader_lost(&mut self, peer: &Peer) {
+        if self.of.remove(peer).is_some() {
+            self.under_way.retain(|_, read| read.peer.as_ref() != Some(peer));
+        }
+    }
+}
+
+/// Neighbouring parts as one payload.
+fn join(mut parts: Vec<Payload>) -> Payload {
+    if parts.len() == 1 {
+        return parts.swap_remove(0);
+    }
+    let offset = parts.first().map_or(0, |p| p.offset);
+    let mut bytes = BytesMut::new();
+    let mut crcs = Vec::new();
+    for part in parts {
+        bytes.extend_from_slice(&part.bytes);
+        crcs.extend(part.crcs);
+    }
+    Payload { offset, bytes: bytes.freeze(), crcs }
+}
+
+/// Whether a replica can serve the range under that version. Yields its generation.
+fn check_read(
+    store: &Store,
+    chunk: ChunkId,
+    asked: ChunkVersion,
+    offset: u64,
+    length: u32,
+) -> Result<u64, ChunkError> {
+    let replica = store.replicas.get(&chunk).ok_or(ChunkError::UnknownChunk(chunk))?;
+    let have = replica.version;
+    let serves = match replica.state {
+        // Who follows a file knows its tail by the version under which it grew.
+        ReplicaState::Sealed => have == asked || have == asked.next(),
+        ReplicaState::Fenced => have == asked || have.next() == asked,
+        ReplicaState::Damaged => return Err(ChunkError::DataCorrupt { chunk, offset }),
+        ReplicaState::Open => have == asked,
+        ReplicaState::Gone => false,
+    };
+    if !serves {
+        return Err(ChunkError::WrongVersion { chunk, asked, have });
+    }
+    let length = u64::from(length);
+    let is_behind = |end| replica.state == ReplicaState::Open && end > replica.length;
+    if offset.checked_add(length).is_some_and(is_behind) {
+        reached!("read.behind");
+        return Err(ChunkError::Busy(alloc::format!("{chunk} is still being written here")));
+    }
+    if length > u64::from(MAX_PAYLOAD) || offset > replica.length || length > replica.length - offset {
+        return Err(ChunkError::BeyondEnd { chunk, length: replica.length });
+    }
+    if !store.volumes[replica.volume].serves() {
+        return Err(ChunkError::NotReady("volume is out of use".into()));
+    }
+    Ok(replica.generation)
+}

@@ -1,0 +1,302 @@
+//! What a start makes of a volume's journal: it is read, and a new one of the same records takes over.
+
+use alloc::format;
+use alloc::string::ToString;
+use alloc::vec::Vec;
+use bytes::Bytes;
+
+use super::recovery_disk;
+use super::scan::{Phase, Recovery};
+use super::tail::is_sealed;
+use crate::chunkserver::context::Context;
+use crate::chunkserver::journal::{self, End, Record, Replay};
+use crate::chunkserver::quarantine::Quarantine;
+use crate::chunkserver::store::Store;
+use crate::chunkserver::volume::identity::Identity;
+use crate::chunkserver::volume::script::Script;
+use crate::chunkserver::volume::{data_of, names};
+use crate::disk::{DiskError, DiskOk, DiskPath, DiskRequest, DiskResult};
+use crate::id::{ChunkId, VolumeId};
+use crate::limits::LOG_PIECE;
+use crate::log::{FileHeader, HEADER_BYTES, LogKind, Scan, ScanEnd};
+use crate::machine::Level;
+use crate::reached;
+
+impl Recovery {
+    /// Has a journal take over from the one that was read.
+    fn replace_journal(&mut self, index: u16, (pieces, end): (Vec<Bytes>, End)) {
+        let number = self.journal.unwrap_or(0) + 1;
+        self.script.append(journal::install(index, number, pieces));
+        self.stale_journals.extend(self.journal.replace(number));
+        self.journal_end = Some(end);
+    }
+
+    /// A sealed replica's drop does not wait for the journal, which may be without space: a promise from before the seal is
+    /// over all the same, and as soon as the sidecar is moved away, since a seal may have cut what was promised. No unsealed
+    /// replica ever follows a sealed one; once chunks can be reopened, versions have to decide.
+    fn forget_dropped(&mut self) {
+        for chunk in &self.dropped {
+            let gone = self.files.get(chunk).is_none_or(|found| !found.meta);
+            if gone && self.replay.replicas.remove(chunk).is_some() {
+                reached!("recovery.dropped_before_forgotten");
+                self.replay.damaged.remove(chunk);
+                self.forgotten.push(*chunk);
+            }
+        }
+    }
+
+    /// What was found damaged before anything of it was promised is not there any more, and its note must not be held against
+    /// what comes in its place.
+    fn forget_notes_of_nothing(&mut self) {
+        let (replicas, files) = (&self.replay.replicas, &self.files);
+        let is_there = |chunk: &ChunkId| {
+            replicas.contains_key(chunk) || files.get(chunk).is_some_and(|found| found.meta)
+        };
+        let notes = self.replay.damaged.keys().copied();
+        let gone: Vec<ChunkId> = notes.filter(|chunk| !is_there(chunk)).collect();
+        for chunk in gone {
+            reached!("recovery.note_of_nothing");
+            self.replay.damaged.remove(&chunk);
+            self.forgotten.push(chunk);
+        }
+    }
+
+    /// Whether the journal that was read can go on: it is sound, and the new one has not taken its name yet.
+    pub(super) fn may_keep_journal(&self) -> bool {
+        self.phase == Phase::Installing && self.sound.is_some() && self.script.will_rename()
+    }
+
+    pub(super) fn read_journal(&self, cx: &mut Context, index: u16) {
+        let path = names::journal(index, self.journal.unwrap_or(0));
+        let request = DiskRequest::Read { path, offset: self.journal_at, length: LOG_PIECE };
+        recovery_disk(cx, index, 0, request);
+    }
+
+    pub(super) fn on_journal_read(
+        &mut self,
+        cx: &mut Context,
+        store: &mut Store,
+        quarantine: &mut Quarantine,
+        index: u16,
+        result: DiskResult,
+    ) -> Result<(), DiskError> {
+        let payload = match data_of(result) {
+            Ok(payload) => payload,
+            Err(error @ DiskError::ReadOnly(_)) => return Err(error),
+            Err(error) => {
+                self.journal_damaged(cx, store, quarantine, index, &error.to_string());
+                return Ok(());
+            }
+        };
+        let mut bytes = &payload.bytes[..];
+        if self.journal_at == 0 {
+            let owner = store.volumes[index].identity().volume.0;
+            match FileHeader::decode(bytes) {
+                Ok(h) if h.kind == LogKind::Journal && h.owner == owner => {
+                    self.scan = Some(Scan::new(h.first_index));
+                    bytes = &bytes[HEADER_BYTES as usize..];
+                }
+                Ok(_) => {
+                    self.journal_damaged(cx, store, quarantine, index, "it belongs to another volume");
+                    return Ok(());
+                }
+                Err(error) => {
+                    self.journal_damaged(cx, store, quarantine, index, &error.to_string());
+                    return Ok(());
+                }
+            }
+        }
+        self.journal_at += payload.len();
+        let Some(scan) = self.scan.as_mut() else { return Ok(()) };
+        scan.feed(bytes);
+        let last = payload.len() < u64::from(LOG_PIECE);
+        let verdict = last.then(|| scan.finish());
+        let mut malformed = false;
+        while let Some((_, _, payload)) = scan.next_record() {
+            match Record::decode(&payload) {
+                Ok(record) => self.replay.apply(record),
+                Err(_) => malformed = true,
+            }
+        }
+        match verdict {
+            _ if malformed => self.journal_damaged(
+                cx,
+                store,
+                quarantine,
+                index,
+                "it has a record that this release does not know",
+            ),
+            None => self.read_journal(cx, index),
+            Some(Err(damage)) => self.journal_damaged(cx, store, quarantine, index, &damage.to_string()),
+            Some(Ok(end)) if self.is_rotten(cx, &end) => {
+                reached!("recovery.journal_holed");
+                let why = format!("byte {} is wrong, which no crash can have made", end.valid_end);
+                self.journal_damaged(cx, store, quarantine, index, &why);
+            }
+            Some(Ok(end)) => {
+                if end.torn > 0 {
+                    reached!("recovery.torn_journal");
+                }
+                self.start_redo(cx, store, quarantine, index, end);
+            }
+        }
+        Ok(())
+    }
+
+    /// Everything that the journal says is known, and what only the journal had is in its files.
+    pub(super) fn renew_journal(
+        &mut self,
+        cx: &mut Context,
+        store: &mut Store,
+        quarantine: &mut Quarantine,
+        index: u16,
+        end: &ScanEnd,
+    ) {
+        // What was read may be in the page cache only, marked as clean by a sync that failed: another sync of
+        // the same file would promise nothing. A new file is written for good.
+        let (offset, next_index, marked) = (end.valid_end, end.next_index, end.ends_with_mark);
+        self.sound = self.journal.map(|number| (number, End { offset, next_index, marked }));
+        // What is over is forgotten later: that the files are gone may be in the page cache only, and they may come back.
+        let records = self.replay.records();
+        self.forget_dropped();
+        self.forget_notes_of_nothing();
+        let (owner, boot) = (store.volumes[index].identity().volume, cx.setup.boot);
+        self.replace_journal(index, journal::whole_file(owner, boot, end.next_index, &records));
+        self.phase = Phase::Tails;
+        self.next_tail(cx, store, quarantine, index);
+    }
+
+    /// Whether a journal's end is not a torn write: its beginning was durable before it had a name, and a process that dies makes no
+    /// holes.
+    fn is_rotten(&self, cx: &Context, end: &ScanEnd) -> bool {
+        let unbroken = self.replay.begun.is_none_or(|boot| boot == cx.setup.boot && end.holed);
+        end.torn > 0 && unbroken
+    }
+
+    /// What was promised below the damage is not known any more, so every promise of the volume is void: it becomes
+    /// another volume (rule 2), its unsealed replicas are damaged. Sealed ones have their sidecars.
+    pub(super) fn journal_damaged(
+        &mut self,
+        cx: &mut Context,
+        store: &mut Store,
+        quarantine: &mut Quarantine,
+        index: u16,
+        why: &str,
+    ) {
+        reached!("recovery.damaged_journal");
+        cx.counters.damaged_journals += 1;
+        self.distrusted = true;
+        let old = store.volumes[index].identity();
+        let volume = VolumeId(cx.rng.u64() | 1);
+        let identity = Identity { volume, ..old };
+        let text = format!(
+            "volume {index}: its journal is damaged ({why}); it goes on as {}, its unsealed replicas are damaged",
+            identity.volume
+        );
+        cx.out.note(Level::Alarm, text);
+        let (replicas, mut damaged) = (self.replay.replicas.clone(), self.replay.damaged.clone());
+        for (chunk, replayed) in &replicas {
+            // For a sealed one the sidecar speaks; a note from before the seal would speak against it.
+            let sealed = self.files.get(chunk).is_some_and(|found| is_sealed(found, Some(replayed)));
+            if sealed {
+                reached!("recovery.sealed_since");
+            } else {
+                self.broken.insert(*chunk, "the journal is damaged".into());
+                damaged.insert(*chunk, replayed.grant.version);
+            }
+        }
+        let records = Replay { replicas, damaged, ..Replay::default() }.records();
+        // The identity first: the old journal's promises must never be read under the new journal's silence.
+        let dir = DiskPath::new(index, "quarantine");
+        self.script.step(DiskRequest::MakeDir(dir.clone()));
+        self.script.append(identity.write(index));
+        self.distrust_journaled(cx, store, index);
+        // Then what only the old journal could have told of: the new one's silence would make nothing of it.
+        self.put_orphans_aside(store, index);
+        self.script.step(DiskRequest::SyncDir(dir));
+        self.sync_dirs(index);
+        self.replace_journal(index, journal::whole_file(identity.volume, cx.setup.boot, 1, &records));
+        store.volumes[index].set_identity(identity);
+        self.phase = Phase::Tails;
+        self.next_tail(cx, store, quarantine, index);
+    }
+
+    /// What was sealed while the journal had all of it may have been in the page cache only. Its sidecar has to say so before there is
+    /// a new journal, whose silence would mean that it was synced.
+    fn distrust_journaled(&mut self, cx: &Context, store: &Store, index: u16) {
+        let cluster = store.volumes[index].identity().cluster;
+        for (chunk, found) in &mut self.files {
+            let Some(sidecar) = found.sidecar.as_mut().filter(|sidecar| sidecar.journaled) else { continue };
+            sidecar.journaled = false;
+            let new = sidecar.stage(&mut self.script, index, true);
+            self.script.step(DiskRequest::Rename { from: new, to: names::meta(index, cluster, *chunk) });
+            if sidecar.unsynced != Some(cx.setup.boot) {
+                reached!("recovery.journaled_unverified");
+                self.unverified.insert(*chunk);
+            }
+        }
+        self.sync_dirs(index);
+    }
+
+    /// A full disk must not take away what is on it. Overwriting needs no room, and makes what may be in the page cache
+    /// only as durable as a new file would be.
+    pub(super) fn keep_journal(&mut self, cx: &mut Context, index: u16) {
+        let Some((number, end)) = self.sound.take() else { return };
+        reached!("recovery.journal_kept");
+        let text = format!(
+            "volume {index} is full: there is no room for a new journal, so the old one goes on; what is here can be read, \
+             writing waits until there is space"
+        );
+        cx.out.note(Level::Warn, text);
+        self.stale_journals.retain(|stale| *stale != number);
+        (self.journal, self.journal_end, self.journal_at) = (Some(number), Some(end), 0);
+        self.phase = Phase::Rewriting;
+        recovery_disk(cx, index, 0, DiskRequest::Remove(names::journal_new(index)));
+    }
+
+    /// Reads a piece of the journal, writes it where it was, and so on to the end of what counts.
+    pub(super) fn rewrite_in_place(
+        &mut self,
+        cx: &mut Context,
+        store: &mut Store,
+        quarantine: &mut Quarantine,
+        index: u16,
+        result: DiskResult,
+    ) -> Result<(), DiskError> {
+        let path = names::journal(index, self.journal.unwrap_or(0));
+        let end = self.journal_end.map_or(0, |end| end.offset);
+        match result {
+            Ok(DiskOk::Data(piece)) => {
+                let whole = (end - self.journal_at).min(u64::from(LOG_PIECE));
+                if piece.len() < whole {
+                    return Err(DiskError::Io("the journal became shorter while it was read".into()));
+                }
+                let data = alloc::vec![piece.bytes.slice(..whole as usize)];
+                let offset = self.journal_at;
+                self.journal_at += whole;
+                recovery_disk(cx, index, 0, DiskRequest::Write { path, offset, data, create: false });
+            }
+            // Of the new file there may be nothing to remove.
+            Ok(_) | Err(DiskError::NotFound) if self.journal_at < end => {
+                let request = DiskRequest::Read { path, offset: self.journal_at, length: LOG_PIECE };
+                recovery_disk(cx, index, 0, request);
+            }
+            Ok(_) => {
+                self.script = Script::default();
+                self.script.step(DiskRequest::Truncate { path: path.clone(), length: end });
+                self.script.step(DiskRequest::Sync(path));
+                self.script.step(DiskRequest::SyncDir(DiskPath::new(index, "")));
+                self.phase = Phase::Installing;
+                self.recovery_script(cx, store, quarantine, index);
+            }
+            // File systems that copy on write need space even for this. What is sealed can be read all the same.
+            Err(DiskError::NoSpace) => {
+                let why =
+                    "no space is left to write its journal anew; free some and start the chunkserver again";
+                return Err(DiskError::ReadOnly(why.into()));
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,169 @@
+//! What a start makes of the volumes, from their identities to the last byte of each unsealed replica.
+
+mod journal;
+mod redo;
+mod returns;
+mod scan;
+mod tail;
+
+use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::vec::Vec;
+
+use self::scan::{Phase, Recovery};
+use super::context::Context;
+use super::event::Event;
+use super::out::Then;
+use super::quarantine::Quarantine;
+use super::store::Store;
+use super::volume::identity::Identity;
+use super::volume::{Volume, names};
+use crate::disk::{DiskError, DiskPath, DiskRequest, DiskResult};
+use crate::id::ServerId;
+use crate::reached;
+
+/// The volumes that are still being recovered.
+#[derive(Clone, Debug, Default, Hash)]
+pub(super) struct Recoveries {
+    volumes: BTreeMap<u16, Box<Recovery>>,
+}
+
+/// How a volume's recovery ended.
+pub(super) enum RecoveryEnd {
+    /// The volume is in service.
+    Ready,
+    /// The volume takes no writes. The caller installs its sealed replicas with [`Recovery::install_read_only`].
+    ReadOnly(Box<Recovery>),
+    /// The volume cannot be used.
+    Failed,
+}
+
+impl Recoveries {
+    /// Whether all volumes are recovered or failed.
+    pub(super) fn has_recovered(&self) -> bool {
+        self.volumes.is_empty()
+    }
+
+    /// First wake: reads all identities.
+    pub(super) fn start_recovery(&mut self, cx: &mut Context) {
+        for volume in 0..cx.setup.volumes {
+            self.volumes.insert(volume, Box::default());
+            let path = DiskPath::new(volume, names::IDENTITY);
+            recovery_disk(cx, volume, 0, DiskRequest::Read { path, offset: 0, length: 4096 });
+        }
+    }
+
+    pub(super) fn on_recovery(
+        &mut self,
+        cx: &mut Context,
+        store: &mut Store,
+        quarantine: &mut Quarantine,
+        index: u16,
+        tag: u64,
+        result: DiskResult,
+    ) -> Option<RecoveryEnd> {
+        let mut recovery = self.volumes.remove(&index)?;
+        match recovery.recovery_step(cx, store, quarantine, index, tag, result) {
+            Ok(true) => {
+                recovery.finish_recovery(cx, store, quarantine, index);
+                Some(RecoveryEnd::Ready)
+            }
+            Ok(false) => {
+                self.volumes.insert(index, recovery);
+                self.pass_barrier(cx, store, quarantine);
+                None
+            }
+            Err(DiskError::ReadOnly(why)) if recovery.has_read_all() => {
+                recovery.serve_sealed(cx, store, index, &why);
+                Some(RecoveryEnd::ReadOnly(recovery))
+            }
+            Err(error) => {
+                reached!("recovery.failed");
+                cx.fail_volume(index, "it can't be recovered", &error);
+                Some(RecoveryEnd::Failed)
+            }
+        }
+    }
+
+    /// When every volume's identity is known: all must be one server's; blank ones are formatted as this server's.
+    pub(super) fn pass_barrier(&mut self, cx: &mut Context, store: &mut Store, quarantine: &mut Quarantine) {
+        if self.volumes.is_empty() || self.volumes.values().any(|r| r.phase != Phase::Waiting) {
+            return;
+        }
+        let known: Vec<(u16, Identity)> =
+            self.volumes.iter().filter_map(|(index, r)| Some((*index, r.identity?))).collect();
+        for (i, (index, identity)) in known.iter().enumerate() {
+            if let Some((other, _)) = known[..i].iter().find(|(_, o)| o.volume == identity.volume) {
+                reached!("recovery.copied_volume");
+                let text = format!(
+                    "volumes {other} and {index} are copies of {}: what one promised the other does not know; take one of \
+                     them out of the configuration",
+                    identity.volume
+                );
+                return cx.out.halt(text, true);
+            }
+            let other_server = cx.server.0 != 0 && identity.server != cx.server;
+            let other_cluster =
+                cx.cluster.0 != 0 && identity.cluster.0 != 0 && identity.cluster != cx.cluster;
+            if other_server || other_cluster {
+                reached!("recovery.foreign_volume");
+                let text = format!(
+                    "volume {index} belongs to {} of {}, another one here to {} of {}; give each chunkserver its own directories",
+                    identity.server, identity.cluster, cx.server, cx.cluster
+                );
+                return cx.out.halt(text, true);
+            }
+            cx.server = identity.server;
+            if identity.cluster.0 != 0 {
+                cx.cluster = identity.cluster;
+            }
+        }
+        if let Some(certified) = cx.setup.certified.filter(|id| cx.server.0 != 0 && *id != cx.server) {
+            let text = format!(
+                "the volumes here belong to {}, but this chunkserver's certificate is for {certified}: give it the directories of \
+                 {certified}, or have {} join the cluster again",
+                cx.server, cx.server
+            );
+            return cx.out.halt(text, true);
+        }
+        if cx.server.0 == 0 {
+            let unreadable = store.volumes.failures().next().map(|(_, why)| {
+                format!(
+                    "{why}. The others are blank, so nobody knows which server this is: make it readable, or take it out of \
+                     the configuration to start as a new server"
+                )
+            });
+            if let Some(text) = unreadable.filter(|_| cx.setup.certified.is_none()) {
+                return cx.out.halt(text, true);
+            }
+            let drawn = ServerId(cx.rng.u64() | 1);
+            cx.server = cx.setup.certified.unwrap_or(drawn);
+        }
+        for (index, mut r) in core::mem::take(&mut self.volumes) {
+            match r.identity {
+                Some(identity) => {
+                    store.volumes[index].set_identity(identity);
+                    r.read_root(cx, index);
+                }
+                None => r.format(cx, store, quarantine, index),
+            }
+            self.volumes.insert(index, r);
+        }
+    }
+
+    /// When the last volume is ready or failed, the server starts to talk.
+    pub(super) fn check_recovered(&mut self, cx: &mut Context, store: &Store) {
+        if !self.volumes.is_empty() || store.volumes.iter().any(Volume::is_starting) {
+            return;
+        }
+        if !store.volumes.iter().any(Volume::serves) {
+            return cx.out.halt("none of the volumes can be used; see the messages above", true);
+        }
+        cx.emit(Event::Recovered);
+    }
+}
+
+fn recovery_disk(cx: &mut Context, volume: u16, tag: u64, request: DiskRequest) {
+    cx.out.disk(request, Then::Recovery { volume, tag });
+}

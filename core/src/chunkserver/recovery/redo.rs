@@ -1,0 +1,193 @@
+//! What only the journal has when a chunkserver starts is written into its files again (`journal/write_back.rs`).
+//!
+//! The bytes of a chunk never change, so it does no harm to write them once more, whatever the crash left. A replica whose
+//! sidecar agrees with the journal stays sealed, and gets its sidecar again, which may be in the page cache only. After one sync of the
+//! volume all of it counts as if its files had been synced in the first place. Where that fails the journal keeps the bytes: the
+//! replica comes back unsealed, and is sealed once more.
+
+use alloc::vec::Vec;
+use bytes::Bytes;
+
+use super::recovery_disk;
+use super::scan::{Phase, Recovery};
+use super::tail::is_sealed;
+use crate::chunkserver::context::Context;
+use crate::chunkserver::journal::Replayed;
+use crate::chunkserver::quarantine::Quarantine;
+use crate::chunkserver::replica::sidecar::{Sidecar, whole_crc};
+use crate::chunkserver::store::Store;
+use crate::chunkserver::volume::names;
+use crate::chunkserver::volume::script::Script;
+use crate::disk::{DiskError, DiskRequest, DiskResult};
+use crate::id::{BootId, ChunkId, ClusterId};
+use crate::log::ScanEnd;
+use crate::machine::Level;
+use crate::reached;
+
+/// One volume's replicas that are written again.
+#[derive(Clone, Debug, Default, Hash)]
+pub(super) struct Redo {
+    waiting: Vec<ChunkId>,
+    /// Written, and not synced yet.
+    written: Vec<ChunkId>,
+    under_way: Option<ChunkId>,
+    /// The volume is being synced.
+    syncs: bool,
+    end: Option<ScanEnd>,
+}
+
+impl Recovery {
+    /// Whether the files of a chunk are to be what the journal says.
+    fn is_redone(&self, chunk: ChunkId) -> bool {
+        let is_logged = |r: &&Replayed| !r.pieces.is_empty() || r.sealed.is_some();
+        let Some(replayed) = self.replay.replicas.get(&chunk).filter(is_logged) else { return false };
+        let found = self.files.get(&chunk);
+        let is_gone = found.is_none_or(|found| !found.meta && found.data.is_none());
+        // A sealed one that is known to be damaged stays so until somebody has read what is written now.
+        let is_given_up = replayed.sealed.is_none() && self.replay.damaged.contains_key(&chunk);
+        if is_given_up || (is_gone && self.dropped.contains(&chunk)) {
+            return false;
+        }
+        let Some(found) = found.filter(|found| is_sealed(found, Some(replayed))) else { return true };
+        // A sidecar of another length was synced after the bytes.
+        let agrees = |sidecar: &Sidecar| {
+            let sealed = sidecar.sealed;
+            sealed.length == replayed.length && whole_crc(&replayed.crcs, replayed.length) == Some(sealed.crc)
+        };
+        found.sidecar.as_ref().map_or(replayed.sealed.is_some(), agrees)
+    }
+
+    /// The sidecar of a replica that was sealed.
+    fn redone_sidecar(&self, cluster: ClusterId, chunk: ChunkId) -> Option<Sidecar> {
+        let replayed = self.replay.replicas.get(&chunk)?;
+        let found = self.files.get(&chunk).filter(|found| is_sealed(found, Some(replayed)));
+        let there = found.and_then(|found| found.sidecar.clone());
+        there.or_else(|| {
+            let (sealed, blocks) = (replayed.sealed?, replayed.crcs.clone());
+            Some(Sidecar { cluster, sealed, blocks, unsynced: None, journaled: false })
+        })
+    }
+
+    /// The steps that write a chunk's files again.
+    fn redo_steps(&self, index: u16, cluster: ClusterId, boot: BootId, chunk: ChunkId) -> Script {
+        let mut script = Script::default();
+        let Some(replayed) = self.replay.replicas.get(&chunk) else { return script };
+        script.step(DiskRequest::MakeDir(names::dir(index, chunk)));
+        for (offset, bytes) in &replayed.pieces {
+            let (path, offset) = (names::data(index, cluster, chunk), *offset);
+            let data: Vec<Bytes> = alloc::vec![bytes.clone()];
+            script.step(DiskRequest::Write { path, offset, data, create: true });
+        }
+        // One that the journal could not write once more is left alone: it may be on the disk already, and a crash would take it.
+        if let Some(sidecar) = self.redone_sidecar(cluster, chunk).filter(|_| replayed.sealed.is_some()) {
+            // Should the journal be lost before all this is synced, it must not pass for synced.
+            let sidecar = Sidecar { unsynced: Some(boot), journaled: true, ..sidecar };
+            let new = sidecar.stage(&mut script, index, false);
+            script.step(DiskRequest::Rename { from: new, to: names::meta(index, cluster, chunk) });
+        }
+        script
+    }
+
+    /// The journal is read: what its files may lack goes into them before anybody looks.
+    pub(super) fn start_redo(
+        &mut self,
+        cx: &mut Context,
+        store: &mut Store,
+        quarantine: &mut Quarantine,
+        index: u16,
+        end: ScanEnd,
+    ) {
+        for (chunk, replayed) in &mut self.replay.replicas {
+            let found = self.files.get(chunk);
+            let sidecar =
+                found.filter(|found| is_sealed(found, Some(replayed))).and_then(|f| f.sidecar.as_ref());
+            let is_its = |sidecar: &&Sidecar| sidecar.journaled && sidecar.sealed.length == replayed.length;
+            if let Some(sidecar) = sidecar.filter(is_its)
+                && replayed.sealed.is_none()
+            {
+                // The process ended before the seal was in the journal, and the sidecar may be one that no sync will ever write.
+                reached!("recovery.seal_unlogged");
+                replayed.sealed = Some(sidecar.sealed);
+            }
+            if !replayed.joins(found.and_then(|found| found.data).unwrap_or(0)) {
+                // Somebody removed or cut the file: with a hole in it, it would pass for whole.
+                reached!("recovery.redo_gap");
+                (replayed.pieces, replayed.sealed) = (Vec::new(), None);
+            }
+        }
+        for sidecar in self.files.values_mut().filter_map(|found| found.sidecar.as_mut()) {
+            if sidecar.journaled {
+                // What the journal does not have any more was synced.
+                (sidecar.unsynced, sidecar.journaled) = (None, false);
+            }
+        }
+        let waiting = self.replay.replicas.keys().copied().filter(|chunk| self.is_redone(*chunk)).collect();
+        self.redo = Redo { waiting, end: Some(end), ..Redo::default() };
+        self.phase = Phase::Redoing;
+        self.next_redo(cx, store, quarantine, index);
+    }
+
+    fn next_redo(&mut self, cx: &mut Context, store: &mut Store, quarantine: &mut Quarantine, index: u16) {
+        loop {
+            if let Some(request) = self.script.next() {
+                return recovery_disk(cx, index, 0, request);
+            }
+            self.redo.written.extend(self.redo.under_way.take());
+            let Some(chunk) = self.redo.waiting.pop() else { break };
+            reached!("recovery.redone");
+            self.redo.under_way = Some(chunk);
+            self.script =
+                self.redo_steps(index, store.volumes[index].identity().cluster, cx.setup.boot, chunk);
+        }
+        if !self.redo.written.is_empty() && !self.redo.syncs {
+            self.redo.syncs = true;
+            return recovery_disk(cx, index, 0, DiskRequest::SyncAll { volume: index });
+        }
+        let cluster = store.volumes[index].identity().cluster;
+        for chunk in core::mem::take(&mut self.redo.written) {
+            let sidecar = self.redone_sidecar(cluster, chunk);
+            let Some(replayed) = self.replay.replicas.get_mut(&chunk) else { continue };
+            let ends = replayed.pieces.drain(..).map(|(offset, bytes)| offset + bytes.len() as u64);
+            let found = self.files.entry(chunk).or_default();
+            found.data = found.data.max(ends.max());
+            if sidecar.is_some() {
+                (found.meta, found.unreadable, found.sidecar) = (true, false, sidecar);
+            }
+            self.dirs.insert(chunk.0 as u8);
+        }
+        if let Some(end) = self.redo.end.take() {
+            self.renew_journal(cx, store, quarantine, index, &end);
+        }
+    }
+
+    pub(super) fn on_redone(
+        &mut self,
+        cx: &mut Context,
+        store: &mut Store,
+        quarantine: &mut Quarantine,
+        index: u16,
+        result: DiskResult,
+    ) {
+        let checked = if self.redo.syncs { result.map(drop) } else { self.script.check(&result) };
+        if let Err(error) = checked {
+            reached!("recovery.not_redone");
+            self.script = Script::default();
+            let failed = if self.redo.syncs { core::mem::take(&mut self.redo.written) } else { Vec::new() };
+            for chunk in failed.into_iter().chain(self.redo.under_way.take()) {
+                self.leave_logged(cx, index, chunk, &error);
+            }
+        }
+        self.next_redo(cx, store, quarantine, index);
+    }
+
+    /// The journal goes on being the only one that has the bytes for certain.
+    fn leave_logged(&mut self, cx: &mut Context, index: u16, chunk: ChunkId, error: &DiskError) {
+        let text = alloc::format!("volume {index}: {chunk} could not be written from the journal: {error}");
+        cx.out.note(Level::Warn, text);
+        if let Some(found) = self.files.get_mut(&chunk) {
+            found.sidecar = None;
+        }
+        // If the file lacks them now, the next start may do better.
+        self.unread.insert(chunk);
+    }
+}

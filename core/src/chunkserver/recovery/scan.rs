@@ -1,0 +1,555 @@
+//! What a volume's files say after a start: identity, lists, sidecars, journal, then the tails of unsealed replicas.
+//!
+//! Nothing is believed before it is durable: what was only in the page cache of a process that died is synced again
+//! (journal, directories) before the volume is used. A replica that was open comes back fenced (chunk protocol, rule 4), with
+//! exactly the prefix that the journal promised; bytes beyond it were never promised and are cut. Bytes missing or wrong
+//! below it make the replica damaged, never shorter (rule 6). A replica that was sealed in the page cache of another boot
+//! counts only if each of its bytes is there.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use super::recovery_disk;
+use super::redo::Redo;
+use crate::chunkserver::context::Context;
+use crate::chunkserver::event::Event;
+use crate::chunkserver::journal::{self, Replay};
+use crate::chunkserver::master::{known, obeyed};
+use crate::chunkserver::out::Then;
+use crate::chunkserver::quarantine::{Purge, Quarantine, purge_due};
+use crate::chunkserver::replica::sidecar::Sidecar;
+use crate::chunkserver::store::Store;
+use crate::chunkserver::volume::identity::Identity;
+use crate::chunkserver::volume::script::Script;
+use crate::chunkserver::volume::{data_of, names};
+use crate::disk::{DiskError, DiskOk, DiskPath, DiskRequest, DiskResult, Entry};
+use crate::id::{ChunkId, VolumeId};
+use crate::log::{HEADER_BYTES, Scan};
+use crate::machine::Level;
+use crate::payload::MAX_PAYLOAD;
+use crate::reached;
+
+/// Directory lists and sidecar reads under way at once.
+const WIDTH: usize = 16;
+
+/// Where a volume's recovery is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) enum Phase {
+    #[default]
+    Identity,
+    /// No identity: whether there are chunks all the same.
+    BlankCheck,
+    /// The other volumes' identities are being read.
+    Waiting,
+    Formatting,
+    Root,
+    /// What the last master told.
+    Memories,
+    Staging,
+    Quarantine,
+    Chunks,
+    Dirs,
+    /// What was kept in the quarantine takes its old names again.
+    Returning,
+    Sidecars,
+    Journal,
+    /// What only the journal has is being written into files.
+    Redoing,
+    Tails,
+    /// The new journal takes over.
+    Installing,
+    /// There was no room for it: the old one is written again in its place.
+    Rewriting,
+    Repairs,
+    Space,
+}
+
+/// A chunk's files.
+#[derive(Clone, Debug, Default, Hash)]
+pub(super) struct Found {
+    /// Length of the data file.
+    pub(super) data: Option<u64>,
+    pub(super) meta: bool,
+    pub(super) sidecar: Option<Sidecar>,
+    /// The disk would not read the sidecar, and may do so again.
+    pub(super) unreadable: bool,
+}
+
+/// A file in the quarantine that is never purged.
+#[derive(Clone, Debug, Hash)]
+pub(super) struct SetAside {
+    pub(super) chunk: ChunkId,
+    pub(super) meta: bool,
+    pub(super) length: u64,
+    pub(super) name: String,
+}
+
+/// One volume's recovery.
+#[derive(Clone, Debug, Default, Hash)]
+pub(in crate::chunkserver) struct Recovery {
+    pub(super) phase: Phase,
+    pub(super) identity: Option<Identity>,
+    pub(super) script: Script,
+    under_way: u32,
+    queue: Vec<u64>,
+    pub(super) files: BTreeMap<ChunkId, Found>,
+    pub(super) dirs: BTreeSet<u8>,
+    /// Highest journal and the others.
+    pub(super) journal: Option<u64>,
+    pub(super) stale_journals: Vec<u64>,
+    /// Files with what the last master told that are still to be read.
+    memories: Vec<&'static str>,
+    pub(super) scan: Option<Scan>,
+    pub(super) journal_at: u64,
+    /// Number of the journal that was read, if it is sound, and where it ends.
+    pub(super) sound: Option<(u64, journal::End)>,
+    /// Where the journal is to go on.
+    pub(super) journal_end: Option<journal::End>,
+    pub(super) replay: Replay,
+    pub(super) redo: Redo,
+    /// What lies in the quarantine for good.
+    pub(super) set_aside: Vec<SetAside>,
+    /// Chunks whose sealed replicas were moved to the quarantine not long ago.
+    pub(super) dropped: BTreeSet<ChunkId>,
+    /// Those of them of which the journal that goes on still tells.
+    pub(super) forgotten: Vec<ChunkId>,
+    /// The journal was damaged: what it does not know of may have been promised all the same.
+    pub(super) distrusted: bool,
+    pub(super) tail: Option<super::tail::Tail>,
+    /// Sealed replicas that a power cut found in the page cache: what there is of them must be read.
+    pub(super) unverified: BTreeSet<ChunkId>,
+    /// Replicas whose promise is not kept, and why.
+    pub(super) broken: BTreeMap<ChunkId, String>,
+    /// Those of them that the disk would not read.
+    pub(super) unread: BTreeSet<ChunkId>,
+}
+
+impl Recovery {
+    /// Whether all that the volume has is known, and only writing is left.
+    pub(super) fn has_read_all(&self) -> bool {
+        matches!(self.phase, Phase::Installing | Phase::Rewriting | Phase::Repairs)
+    }
+
+    /// Makes the names in all directories of chunks durable.
+    pub(super) fn sync_dirs(&mut self, index: u16) {
+        for dir in &self.dirs {
+            self.script.step(DiskRequest::SyncDir(DiskPath::new(index, &format!("chunks/{dir:02x}"))));
+        }
+    }
+
+    /// True when the volume's recovery is complete.
+    pub(super) fn recovery_step(
+        &mut self,
+        cx: &mut Context,
+        store: &mut Store,
+        quarantine: &mut Quarantine,
+        index: u16,
+        tag: u64,
+        result: DiskResult,
+    ) -> Result<bool, DiskError> {
+        match self.phase {
+            Phase::Identity => self.on_identity(cx, index, result)?,
+            Phase::BlankCheck => {
+                if !entries_or_none(result)?.is_empty() {
+                    reached!("recovery.identity_missing");
+                    let text = format!(
+                        "volume {index} has chunks but no {} file; restore it, or use an empty directory",
+                        names::IDENTITY
+                    );
+                    cx.out.halt(text, true);
+                }
+                self.phase = Phase::Waiting;
+            }
+            Phase::Waiting => {}
+            Phase::Formatting | Phase::Returning | Phase::Installing | Phase::Repairs => {
+                match self.script.check(&result) {
+                    Err(DiskError::NoSpace) if self.may_keep_journal() => self.keep_journal(cx, index),
+                    checked => {
+                        checked?;
+                        self.recovery_script(cx, store, quarantine, index);
+                    }
+                }
+            }
+            Phase::Rewriting => self.rewrite_in_place(cx, store, quarantine, index, result)?,
+            Phase::Root => {
+                let entries = entries_or_none(result)?;
+                let mut numbers: Vec<u64> =
+                    entries.iter().filter_map(|e| names::parse_journal(&e.name)).collect();
+                numbers.sort_unstable();
+                self.journal = numbers.pop();
+                self.stale_journals = numbers;
+                let is_there = |name: &&str| entries.iter().any(|entry| entry.name == **name);
+                self.memories = [obeyed::FILE, known::FILE].into_iter().filter(is_there).collect();
+                self.phase = Phase::Memories;
+                self.read_memory(cx, index);
+            }
+            Phase::Memories => {
+                if let Ok(payload) = data_of(result) {
+                    cx.emit(Event::MasterFileRead(payload.bytes));
+                }
+                self.read_memory(cx, index);
+            }
+            Phase::Staging => {
+                for entry in entries_or_none(result)? {
+                    reached!("recovery.staging_left");
+                    let path = DiskPath::new(index, &format!("staging/{}", entry.name));
+                    self.script.attempt(DiskRequest::Remove(path));
+                }
+                self.phase = Phase::Quarantine;
+                recovery_disk(cx, index, 0, DiskRequest::List(DiskPath::new(index, "quarantine")));
+            }
+            Phase::Quarantine => {
+                self.on_quarantine_list(cx, store, quarantine, index, &entries_or_none(result)?);
+                self.phase = Phase::Chunks;
+                recovery_disk(cx, index, 0, DiskRequest::List(DiskPath::new(index, "chunks")));
+            }
+            Phase::Chunks => {
+                for entry in entries_or_none(result)? {
+                    if let (true, Ok(dir)) = (entry.directory, u8::from_str_radix(&entry.name, 16)) {
+                        self.dirs.insert(dir);
+                    }
+                }
+                self.queue = self.dirs.iter().map(|dir| u64::from(*dir)).collect();
+                self.phase = Phase::Dirs;
+                self.recovery_pump(cx, store, quarantine, index);
+            }
+            Phase::Dirs => {
+                self.under_way -= 1;
+                self.on_dir_list(cx, store, index, &entries_or_none(result)?);
+                self.recovery_pump(cx, store, quarantine, index);
+            }
+            Phase::Sidecars => {
+                self.under_way -= 1;
+                self.on_sidecar(cx, index, ChunkId(tag), result)?;
+                self.recovery_pump(cx, store, quarantine, index);
+            }
+            Phase::Journal => self.on_journal_read(cx, store, quarantine, index, result)?,
+            Phase::Redoing => self.on_redone(cx, store, quarantine, index, result),
+            Phase::Tails => self.on_tail_read(cx, store, quarantine, index, result),
+            Phase::Space => {
+                store.volumes.on_space(cx, index, Ok(result?));
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    fn on_identity(&mut self, cx: &mut Context, index: u16, result: DiskResult) -> Result<(), DiskError> {
+        let payload = match data_of(result) {
+            Ok(payload) => payload,
+            Err(DiskError::NotFound) => {
+                self.phase = Phase::BlankCheck;
+                recovery_disk(cx, index, 0, DiskRequest::List(DiskPath::new(index, "chunks")));
+                return Ok(());
+            }
+            Err(error) => return Err(error),
+        };
+        match Identity::decode(&payload.bytes) {
+            Ok(identity) => {
+                self.identity = Some(identity);
+                self.phase = Phase::Waiting;
+            }
+            Err(error) => {
+                reached!("recovery.identity_damaged");
+                let text = format!(
+                    "volume {index}: its file {} {error}; restore it, or use an empty directory",
+                    names::IDENTITY
+                );
+                cx.out.halt(text, true);
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn read_root(&mut self, cx: &mut Context, index: u16) {
+        self.phase = Phase::Root;
+        recovery_disk(cx, index, 0, DiskRequest::List(DiskPath::new(index, "")));
+    }
+
+    /// The identity comes last, so a crash before it leaves a blank volume again.
+    pub(super) fn format(
+        &mut self,
+        cx: &mut Context,
+        store: &mut Store,
+        quarantine: &mut Quarantine,
+        index: u16,
+    ) {
+        let identity =
+            Identity { cluster: cx.cluster, server: cx.server, volume: VolumeId(cx.rng.u64() | 1) };
+        cx.out.note(Level::Info, format!("volume {index} is blank: formatting it as {}", identity.volume));
+        for dir in ["chunks", "staging", "quarantine"] {
+            self.script.step(DiskRequest::MakeDir(DiskPath::new(index, dir)));
+        }
+        let (pieces, _) = journal::whole_file(identity.volume, cx.setup.boot, 1, &[]);
+        self.script.append(journal::install(index, 1, pieces));
+        self.script.append(identity.write(index));
+        self.identity = Some(identity);
+        store.volumes[index].set_identity(identity);
+        self.phase = Phase::Formatting;
+        self.recovery_script(cx, store, quarantine, index);
+    }
+
+    /// A script's next step, or what follows.
+    pub(super) fn recovery_script(
+        &mut self,
+        cx: &mut Context,
+        store: &mut Store,
+        quarantine: &mut Quarantine,
+        index: u16,
+    ) {
+        match self.script.next() {
+            Some(request) => {
+                quarantine.schedule_purge(cx, store, &request);
+                recovery_disk(cx, index, 0, request);
+            }
+            None if self.phase == Phase::Formatting => self.read_root(cx, index),
+            None if self.phase == Phase::Returning => self.read_sidecars(cx, store, quarantine, index),
+            None if self.phase == Phase::Installing => self.repair(cx, store, quarantine, index),
+            None => {
+                self.phase = Phase::Space;
+                recovery_disk(cx, index, 0, DiskRequest::Space { volume: index });
+            }
+        }
+    }
+
+    fn read_memory(&mut self, cx: &mut Context, index: u16) {
+        let Some(name) = self.memories.pop() else { return self.read_staging(cx, index) };
+        let read = DiskRequest::Read {
+            path: DiskPath::new(index, name),
+            offset: 0,
+            length: known::BYTES_MAX as u32,
+        };
+        recovery_disk(cx, index, 0, read);
+    }
+
+    fn read_staging(&mut self, cx: &mut Context, index: u16) {
+        self.phase = Phase::Staging;
+        recovery_disk(cx, index, 0, DiskRequest::List(DiskPath::new(index, "staging")));
+    }
+
+    fn read_sidecars(
+        &mut self,
+        cx: &mut Context,
+        store: &mut Store,
+        quarantine: &mut Quarantine,
+        index: u16,
+    ) {
+        self.phase = Phase::Sidecars;
+        self.queue = self.files.iter().filter(|(_, f)| f.meta).map(|(chunk, _)| chunk.0).collect();
+        self.recovery_pump(cx, store, quarantine, index);
+    }
+
+    fn on_quarantine_list(
+        &mut self,
+        cx: &Context,
+        store: &mut Store,
+        quarantine: &mut Quarantine,
+        index: u16,
+        entries: &[Entry],
+    ) {
+        let due = purge_due(cx);
+        let cluster = store.volumes[index].identity().cluster;
+        for entry in entries {
+            let Some((name, number, keep)) = names::parse_quarantined(&entry.name) else { continue };
+            if let Some((owner, chunk, meta)) = names::parse(name)
+                && owner == cluster
+            {
+                if meta {
+                    self.dropped.insert(chunk);
+                }
+                if keep {
+                    self.set_aside.push(SetAside {
+                        chunk,
+                        meta,
+                        length: entry.length,
+                        name: entry.name.clone(),
+                    });
+                }
+            }
+            store.volumes[index].reserve_quarantine_number(number);
+            if !keep {
+                reached!("recovery.quarantine_left");
+                let path = DiskPath::new(index, &format!("quarantine/{}", entry.name));
+                quarantine.put_aside(store, Purge { due, path, bytes: entry.length });
+            }
+        }
+    }
+
+    fn on_dir_list(&mut self, cx: &mut Context, store: &Store, index: u16, entries: &[Entry]) {
+        let cluster = store.volumes[index].identity().cluster;
+        for entry in entries {
+            let Some((owner, chunk, meta)) = names::parse(&entry.name) else { continue };
+            if owner != cluster {
+                reached!("recovery.foreign_file");
+                let text = format!("volume {index}: {} belongs to {owner}; it is left alone", entry.name);
+                cx.out.note(Level::Alarm, text);
+                continue;
+            }
+            let found = self.files.entry(chunk).or_default();
+            if meta {
+                found.meta = true;
+            } else {
+                found.data = Some(entry.length);
+            }
+        }
+    }
+
+    fn on_sidecar(
+        &mut self,
+        cx: &mut Context,
+        index: u16,
+        chunk: ChunkId,
+        result: DiskResult,
+    ) -> Result<(), DiskError> {
+        let Some(found) = self.files.get_mut(&chunk) else { return Ok(()) };
+        let payload = match data_of(result) {
+            Ok(payload) => payload,
+            Err(error @ DiskError::ReadOnly(_)) => return Err(error),
+            Err(error) => {
+                reached!("recovery.sidecar_unreadable");
+                let text = format!("volume {index}: sidecar of {chunk} can't be read: {error}");
+                cx.out.note(Level::Alarm, text);
+                found.unreadable = error != DiskError::NotFound;
+                return Ok(());
+            }
+        };
+        match Sidecar::decode(&payload.bytes) {
+            Ok(sidecar) if sidecar.sealed.chunk == chunk => {
+                if sidecar.cached_by().is_some_and(|boot| boot != cx.setup.boot) {
+                    self.unverified.insert(chunk);
+                }
+                found.sidecar = Some(sidecar);
+            }
+            Ok(_) => {}
+            Err(error) => {
+                reached!("recovery.sidecar_damaged");
+                cx.out.note(Level::Alarm, format!("volume {index}: {chunk}: {error}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Starts more lists or sidecar reads, or the next phase when all are done.
+    fn recovery_pump(
+        &mut self,
+        cx: &mut Context,
+        store: &mut Store,
+        quarantine: &mut Quarantine,
+        index: u16,
+    ) {
+        while (self.under_way as usize) < WIDTH {
+            let Some(next) = self.queue.pop() else { break };
+            let request = if self.phase == Phase::Dirs {
+                DiskRequest::List(DiskPath::new(index, &format!("chunks/{next:02x}")))
+            } else {
+                let path = names::meta(index, store.volumes[index].identity().cluster, ChunkId(next));
+                DiskRequest::Read { path, offset: 0, length: MAX_PAYLOAD }
+            };
+            self.under_way += 1;
+            recovery_disk(cx, index, next, request);
+        }
+        if self.under_way > 0 {
+            return;
+        }
+        if self.phase == Phase::Dirs {
+            self.phase = Phase::Returning;
+            self.plan_returns(store, index);
+            return self.recovery_script(cx, store, quarantine, index);
+        }
+        self.phase = Phase::Journal;
+        match self.journal {
+            Some(_) => self.read_journal(cx, index),
+            None => self.journal_damaged(cx, store, quarantine, index, "it is missing"),
+        }
+    }
+
+    /// Everything is read: the new journal comes first.
+    pub(super) fn start_repairs(
+        &mut self,
+        cx: &mut Context,
+        store: &mut Store,
+        quarantine: &mut Quarantine,
+        index: u16,
+    ) {
+        self.phase = Phase::Installing;
+        self.recovery_script(cx, store, quarantine, index);
+    }
+
+    /// Mends what a crash left behind, and makes durable what was only in the page cache.
+    fn repair(&mut self, cx: &mut Context, store: &mut Store, quarantine: &mut Quarantine, index: u16) {
+        self.phase = Phase::Repairs;
+        for number in core::mem::take(&mut self.stale_journals) {
+            reached!("recovery.stale_journal");
+            self.script.attempt(DiskRequest::Remove(names::journal(index, number)));
+        }
+        self.plan_cuts(store, index);
+        self.put_orphans_aside(store, index);
+        self.sync_dirs(index);
+        for dir in ["staging", "quarantine"] {
+            self.script.step(DiskRequest::MakeDir(DiskPath::new(index, dir)));
+        }
+        for dir in ["chunks", "quarantine", ""] {
+            self.script.step(DiskRequest::SyncDir(DiskPath::new(index, dir)));
+        }
+        self.recovery_script(cx, store, quarantine, index);
+    }
+
+    pub(super) fn finish_recovery(
+        mut self,
+        cx: &mut Context,
+        store: &mut Store,
+        quarantine: &mut Quarantine,
+        index: u16,
+    ) {
+        let blank = journal::End { offset: HEADER_BYTES, next_index: 1, marked: true };
+        let end = self.journal_end.unwrap_or(blank);
+        let journal_bytes = cx.setup.config.journal_bytes;
+        store.journals[index].resume(self.journal.unwrap_or(1), end, journal_bytes);
+        store.volumes[index].set_dirs(core::mem::take(&mut self.dirs));
+        store.volumes[index].set_ready();
+        let forgotten = core::mem::take(&mut self.forgotten);
+        self.install_recovered(cx, store, quarantine, index);
+        // Not before every replica is in its place: a group may have the journal rewritten from what is in memory.
+        for chunk in forgotten {
+            store.forget_in_journal(cx, index, chunk);
+        }
+    }
+
+    /// A volume that takes no writes: what was sealed on it durably, and is whole, is served. Nobody hears of the rest.
+    pub(super) fn serve_sealed(&mut self, cx: &mut Context, store: &mut Store, index: u16, why: &str) {
+        let marked = core::mem::take(&mut self.replay).damaged;
+        let unverified = core::mem::take(&mut self.unverified);
+        self.files.retain(|chunk, found| {
+            let Some(sealed) = found.sidecar.as_ref().map(|sidecar| sidecar.sealed) else { return false };
+            let is_whole = found.data.is_some_and(|data| data >= sealed.length);
+            let is_marked = marked.get(chunk).is_some_and(|version| *version <= sealed.version);
+            is_whole && !is_marked && !unverified.contains(chunk)
+        });
+        store.volumes[index].set_ready();
+        cx.fail_volume(index, "it takes no writes", &DiskError::ReadOnly(why.into()));
+    }
+
+    /// Starts to serve the replicas of a read-only volume. The caller must have routed the volume's failure first.
+    pub(in crate::chunkserver) fn install_read_only(
+        self,
+        cx: &mut Context,
+        store: &mut Store,
+        quarantine: &mut Quarantine,
+        index: u16,
+    ) {
+        self.install_recovered(cx, store, quarantine, index);
+        cx.out.disk(DiskRequest::Space { volume: index }, Then::Space { volume: index });
+    }
+}
+
+/// A directory's entries; none if it is not there.
+fn entries_or_none(result: DiskResult) -> Result<Vec<Entry>, DiskError> {
+    match result {
+        Ok(DiskOk::Entries(entries)) => Ok(entries),
+        Err(DiskError::NotFound) => Ok(Vec::new()),
+        Ok(_) => Err(DiskError::Io("the list yielded no entries".into())),
+        Err(error) => Err(error),
+    }
+}

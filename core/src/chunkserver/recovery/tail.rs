@@ -1,0 +1,347 @@
+//! The end of recovery: each unsealed replica's bytes against what the journal promised, those of replicas sealed in a page
+//! cache that is gone against their sidecars, and what each file becomes.
+
+use alloc::boxed::Box;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::ops::Bound;
+
+use super::scan::{Found, Recovery};
+use crate::chunkserver::context::Context;
+use crate::chunkserver::event::Waiter;
+use crate::chunkserver::journal::{Record, Replayed};
+use crate::chunkserver::out::Then;
+use crate::chunkserver::quarantine::Quarantine;
+use crate::chunkserver::replica::blocks::first_bad_block;
+use crate::chunkserver::replica::records::Logged;
+use crate::chunkserver::replica::tombstones::Tombstone;
+use crate::chunkserver::replica::{Replica, Stored, Unsealed};
+use crate::chunkserver::store::Store;
+use crate::chunkserver::volume::{data_of, names};
+use crate::disk::{DiskRequest, DiskResult};
+use crate::id::{ChunkId, ChunkVersion, Durability};
+use crate::limits::FILE_PIECE;
+use crate::machine::Level;
+use crate::message::{ReplicaState, SealedChunk};
+use crate::reached;
+
+/// The replica whose bytes are being read.
+#[derive(Clone, Copy, Debug, Hash)]
+pub(super) struct Tail {
+    chunk: ChunkId,
+    offset: u64,
+}
+
+/// Whether a chunk's sidecar makes it a sealed one in spite of what the journal says. One that the disk would not read may: by the
+/// journal's word its bytes would be cut to less than was sealed.
+pub(super) fn is_sealed(found: &Found, replayed: Option<&Replayed>) -> bool {
+    let version = found.sidecar.as_ref().map(|s| s.sealed.version);
+    found.unreadable || version.is_some_and(|v| replayed.is_none_or(|r| v > r.grant.version))
+}
+
+impl Recovery {
+    /// Length and block checksums of what must be there of a replica; `None` if nobody doubts it.
+    fn promise(&self, chunk: ChunkId) -> Option<(u64, &[u32])> {
+        let replayed = self.replay.replicas.get(&chunk);
+        match self.files.get(&chunk) {
+            Some(found) if is_sealed(found, replayed) => {
+                let sidecar = found.sidecar.as_ref().filter(|_| self.unverified.contains(&chunk));
+                sidecar.map(|s| (s.sealed.length, &s.blocks[..]))
+            }
+            _ => replayed.map(|r| (r.length, &r.crcs[..])),
+        }
+    }
+
+    /// The next replica that may have to be read.
+    fn doubtful_after(&self, chunk: Option<ChunkId>) -> Option<ChunkId> {
+        let from = (chunk.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+        let unsealed = self.replay.replicas.range(from).next().map(|(chunk, _)| *chunk);
+        let unverified = self.unverified.range(from).next().copied();
+        unsealed.into_iter().chain(unverified).min()
+    }
+
+    /// Looks at the next replica that may not be what was promised.
+    pub(super) fn next_tail(
+        &mut self,
+        cx: &mut Context,
+        store: &mut Store,
+        quarantine: &mut Quarantine,
+        index: u16,
+    ) {
+        loop {
+            let Some(chunk) = self.doubtful_after(self.tail.map(|tail| tail.chunk)) else {
+                return self.start_repairs(cx, store, quarantine, index);
+            };
+            self.tail = Some(Tail { chunk, offset: 0 });
+            let have = self.files.entry(chunk).or_default().data;
+            let Some((length, _)) = self.promise(chunk).filter(|_| !self.broken.contains_key(&chunk)) else {
+                continue;
+            };
+            if have.unwrap_or(0) < length {
+                reached!("recovery.short_replica");
+                let have = have.unwrap_or(0);
+                self.broken.insert(chunk, format!("{have} bytes are there, {length} were promised"));
+            } else if length > 0 {
+                return self.read_tail(cx, store, index);
+            }
+        }
+    }
+
+    fn read_tail(&self, cx: &mut Context, store: &Store, index: u16) {
+        let Some(tail) = self.tail else { return };
+        let length = self.promise(tail.chunk).map_or(0, |(length, _)| length);
+        let path = names::data(index, store.volumes[index].identity().cluster, tail.chunk);
+        let (offset, length) = (tail.offset, (length - tail.offset).min(u64::from(FILE_PIECE)) as u32);
+        cx.out.disk(DiskRequest::Read { path, offset, length }, Then::Recovery { volume: index, tag: 0 });
+    }
+
+    pub(super) fn on_tail_read(
+        &mut self,
+        cx: &mut Context,
+        store: &mut Store,
+        quarantine: &mut Quarantine,
+        index: u16,
+        result: DiskResult,
+    ) {
+        let Some(Tail { chunk, offset }) = self.tail else { return };
+        let Some((length, crcs)) = self.promise(chunk) else { return };
+        let expected = (length - offset).min(u64::from(FILE_PIECE));
+        let why = match data_of(result) {
+            Err(error) => {
+                reached!("recovery.tail_unreadable");
+                self.unread.insert(chunk);
+                Some(error.to_string())
+            }
+            Ok(payload) => {
+                let bad = first_bad_block(&payload, expected, crcs);
+                bad.map(|offset| {
+                    reached!("recovery.bad_block");
+                    format!("block at offset {offset} fails its checksum")
+                })
+            }
+        };
+        self.tail = Some(Tail { chunk, offset: offset + expected });
+        match why {
+            Some(why) => {
+                self.broken.insert(chunk, why);
+                self.next_tail(cx, store, quarantine, index);
+            }
+            None if offset + expected >= length => self.next_tail(cx, store, quarantine, index),
+            None => self.read_tail(cx, store, index),
+        }
+    }
+
+    /// Steps that cut what was never promised.
+    pub(super) fn plan_cuts(&mut self, store: &Store, index: u16) {
+        let cluster = store.volumes[index].identity().cluster;
+        for (chunk, found) in &self.files {
+            let replayed = self.replay.replicas.get(chunk);
+            let sealed = is_sealed(found, replayed);
+            // Of what is known to be damaged every byte may be wanted by somebody who looks into it.
+            let damaged = self.broken.contains_key(chunk) || self.replay.damaged.contains_key(chunk);
+            let length = match (sealed, &found.sidecar, replayed) {
+                // Whatever the journal knows: of what was never promised it was never told.
+                (true, Some(sidecar), _) => sidecar.sealed.length,
+                (false, _, Some(replayed)) if !damaged => replayed.length,
+                _ => continue,
+            };
+            // A file that somebody removes meanwhile is missed later, and must not cost the whole volume.
+            let path = names::data(index, cluster, *chunk);
+            if found.data.is_some_and(|data| data > length) {
+                reached!("recovery.cut_unpromised");
+                // The seal's name may be in the page cache only: were it lost, the cut would be damage to what the journal promised.
+                if sealed {
+                    reached!("recovery.cut_to_seal");
+                    self.script.step(DiskRequest::SyncDir(names::dir(index, *chunk)));
+                }
+                self.script.attempt(DiskRequest::Truncate { path: path.clone(), length });
+                // It may tell of a sync of the volume that failed under an earlier process. A cut that is lost the next start makes again.
+                self.script.hope(DiskRequest::Sync(path));
+            }
+        }
+    }
+
+    /// Steps that put aside what promised nothing: bytes that neither a sidecar nor the journal describes.
+    pub(super) fn put_orphans_aside(&mut self, store: &mut Store, index: u16) {
+        let cluster = store.volumes[index].identity().cluster;
+        let is_orphan =
+            |chunk: &ChunkId, found: &Found| !found.meta && !self.replay.replicas.contains_key(chunk);
+        let orphans: Vec<ChunkId> = self
+            .files
+            .iter()
+            .filter(|(chunk, found)| is_orphan(chunk, found))
+            .map(|(chunk, _)| *chunk)
+            .collect();
+        for chunk in orphans {
+            reached!("recovery.orphan");
+            self.files.remove(&chunk);
+            let number = store.volumes[index].next_quarantine_number();
+            // A move of its sidecar may be in the page cache only: if that came back, and this move did not, it would look
+            // like a sealed replica without its bytes.
+            self.script.step(DiskRequest::SyncDir(names::dir(index, chunk)));
+            let to = names::quarantined(index, &names::file_name(cluster, chunk), number, self.distrusted);
+            self.script.attempt(DiskRequest::Rename { from: names::data(index, cluster, chunk), to });
+        }
+    }
+
+    /// Takes a volume's replicas and tombstones into service.
+    pub(super) fn install_recovered(
+        self,
+        cx: &mut Context,
+        store: &mut Store,
+        quarantine: &mut Quarantine,
+        index: u16,
+    ) {
+        for (chunk, (version, session)) in &self.replay.tombstones {
+            let tombstone =
+                Tombstone { version: *version, session: *session, volume: index, is_durable: true };
+            store.tombstones.insert(*chunk, tombstone);
+        }
+        let mut replayed = self.replay.replicas;
+        let mut forgets = Vec::new();
+        for (chunk, found) in self.files {
+            let unsealed = replayed.remove(&chunk);
+            let marked = self.replay.damaged.get(&chunk).copied();
+            let had_journal = unsealed.is_some();
+            let replica = match unsealed {
+                Some(unsealed) if !is_sealed(&found, Some(&unsealed)) => {
+                    let broken = self.broken.get(&chunk);
+                    // It may have been sealed when it was found out.
+                    let known = marked.is_some_and(|version| version >= unsealed.grant.version);
+                    if let Some(why) = broken.filter(|_| !known) {
+                        let text = format!("volume {index}: {chunk} does not keep its promise: {why}");
+                        // What the journal still has is not lost: a start that finds room for it writes it.
+                        let is_lost = unsealed.pieces.is_empty();
+                        cx.out.note(if is_lost { Level::Alarm } else { Level::Warn }, text);
+                        cx.counters.damage_found += u64::from(is_lost);
+                    }
+                    let damaged = broken.is_some() || known;
+                    let unread = damaged && self.unread.contains(&chunk) && !known;
+                    Replica { unread, ..fenced_by_restart(store, index, unsealed, damaged) }
+                }
+                unsealed => {
+                    let why = self.broken.get(&chunk).map(String::as_str);
+                    let mut replica = recovered_sealed(cx, store, index, chunk, &found, marked, why);
+                    // Its sidecar stays provisional, so the next start reads its bytes again.
+                    let is_unverified = replica.stored == Stored::Recovered && self.unread.contains(&chunk);
+                    replica.unread |= is_unverified && marked.is_none();
+                    if let Some(unsealed) = unsealed.filter(|_| found.unreadable) {
+                        // Until somebody has read what was sealed, it is all that is known, and a new journal has to say it, too.
+                        reached!("recovery.seal_unreadable");
+                        let promise = || Box::new(Logged::Sealed(unsealed.records()));
+                        replica.logged = replica.unread.then(promise);
+                    } else if had_journal {
+                        reached!("recovery.sealed_before_forgotten");
+                        forgets.push(chunk);
+                    }
+                    replica
+                }
+            };
+            install(cx, store, quarantine, chunk, replica);
+            if store
+                .replicas
+                .get(&chunk)
+                .is_some_and(|it| it.state == ReplicaState::Sealed && it.volume == index)
+            {
+                store.flush_later(cx, chunk);
+            }
+        }
+        for chunk in forgets {
+            // Whether it is damaged is all that the journal is to know of the replica from now on.
+            let replica = store.replicas.get(&chunk).filter(|replica| replica.volume == index);
+            let known = replica.into_iter().flat_map(|replica| replica.snapshot(chunk));
+            let records = [Record::Forget { chunk }].into_iter().chain(known).collect();
+            store.log(cx, index, records, Waiter::Nobody, true);
+        }
+        quarantine.start_duplicates(cx, store);
+    }
+}
+
+fn fenced_by_restart(store: &mut Store, volume: u16, replayed: Replayed, damaged: bool) -> Replica {
+    let state = if damaged { ReplicaState::Damaged } else { ReplicaState::Fenced };
+    let version = replayed.grant.version;
+    let unsealed = Unsealed {
+        grant: replayed.grant,
+        position: replayed.position,
+        writer: replayed.writer,
+        fence: replayed.fence,
+        fence_logged: replayed.fence.is_some(),
+        opened_logged: true,
+        crcs: replayed.crcs,
+        record: replayed.record,
+        marks: replayed.marks,
+        has_surplus: false,
+        stream: None,
+    };
+    let generation = store.replicas.next_generation();
+    let stored = match unsealed.grant.durability {
+        Durability::Async => Stored::Inherited,
+        // What could not be written again is in the journal alone.
+        Durability::Sync if !replayed.pieces.is_empty() => Stored::Cached,
+        Durability::Sync => Stored::Durable,
+    };
+    let (length, unsealed) = (replayed.length, Some(Box::new(unsealed)));
+    let logged = (!replayed.pieces.is_empty()).then(|| Box::new(Logged::Pieces(replayed.pieces)));
+    Replica { volume, version, state, length, crc: 0, stored, generation, unread: false, logged, unsealed }
+}
+
+fn recovered_sealed(
+    cx: &mut Context,
+    store: &mut Store,
+    index: u16,
+    chunk: ChunkId,
+    found: &Found,
+    marked: Option<ChunkVersion>,
+    broken: Option<&str>,
+) -> Replica {
+    let unknown = SealedChunk { chunk, version: ChunkVersion(0), length: 0, crc: 0 };
+    let sealed = found.sidecar.as_ref().map_or(unknown, |s| s.sealed);
+    let generation = store.replicas.next_generation();
+    let unsynced = found.sidecar.as_ref().and_then(|s| s.unsynced);
+    let stored = Stored::after_restart(cx.setup.boot, unsynced);
+    // Of what was known to be damaged that stays known, whatever can't be read now.
+    let unread = found.unreadable && marked.is_none();
+    let mut replica = Replica { unread, ..Replica::sealed(index, generation, &sealed, stored) };
+    // The cut of what lies beyond may have been lost.
+    let fits = found.data.is_some_and(|data| data >= sealed.length);
+    if stored == Stored::Recovered && (broken.is_some() || !fits) {
+        // What an `async` file risks.
+        reached!("recovery.unsynced_seal_lost");
+        let why = broken.unwrap_or("its file is gone");
+        let text = format!("volume {index}: {chunk} was not synced when the power failed: {why}");
+        cx.out.note(Level::Warn, text);
+        replica.state = ReplicaState::Damaged;
+    } else if found.sidecar.is_none() || !fits || marked.is_some_and(|v| v <= sealed.version) {
+        reached!("recovery.sealed_damaged");
+        let text = format!("volume {index}: {chunk} {} is damaged", sealed.version);
+        cx.out.note(Level::Alarm, text);
+        cx.counters.damage_found += 1;
+        replica.state = ReplicaState::Damaged;
+    }
+    replica
+}
+
+/// One replica of a chunk on each server: of two, after a copy that a crash interrupted, the better one stays. Of equals it is
+/// the one that a power cut can't take, and then the one on a disk: the other may be of a volume that was out of use while the chunk was copied. One whose
+/// sidecar the disk would not read may be as good as any: only one that is known to be sound goes before it.
+fn install(cx: &Context, store: &mut Store, quarantine: &mut Quarantine, chunk: ChunkId, replica: Replica) {
+    let rank = |r: &Replica| {
+        let is_safe = !r.stored.is_at_risk();
+        let may_be_sound = r.is_unknown() && r.unread;
+        let lasts = !cx.is_memory(r.volume);
+        (r.state == ReplicaState::Sealed, may_be_sound, r.version, r.length, is_safe, lasts)
+    };
+    let Some(other) = store.replicas.get(&chunk) else {
+        store.replicas.insert(chunk, replica);
+        return;
+    };
+    reached!("recovery.two_replicas");
+    let is_better = rank(&replica) > rank(other);
+    let (won, lost) = if is_better { (&replica, other) } else { (other, &replica) };
+    let (duplicate, is_unsealed, keep) = (lost.volume, lost.unsealed.is_some(), won.is_unknown());
+    if is_better {
+        store.replicas.insert(chunk, replica);
+    }
+    quarantine.quarantine_duplicate(cx, store, chunk, duplicate, is_unsealed, keep);
+}

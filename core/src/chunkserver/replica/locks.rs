@@ -1,0 +1,62 @@
+//! The chunks that a job is working on. A job may cut, move or replace a replica's files, so other components must not judge them
+//! meanwhile. Only `orders/` changes this table; it lets lower layers see the jobs without depending on them.
+
+use alloc::collections::BTreeMap;
+
+use super::Replica;
+use crate::id::ChunkId;
+
+/// What other components need to know about a chunk's job.
+///
+/// While the job executes a step, the lock shows only the queued orders, so a job never counts its own reservation.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::chunkserver) struct Lock {
+    /// The job or a queued order drops the replica.
+    pub(in crate::chunkserver) is_leaving: bool,
+    /// A rewritten journal must omit the replica if it is sealed.
+    pub(in crate::chunkserver) forgets_sealed: bool,
+    /// A rewritten journal must omit the replica if it is unsealed.
+    pub(in crate::chunkserver) forgets_unsealed: bool,
+    /// The job's volume, and the bytes that the job is copying to it.
+    pub(in crate::chunkserver) incoming: Option<(u16, u64)>,
+}
+
+/// One lock for each chunk that has a job.
+#[derive(Clone, Debug, Default)]
+pub(in crate::chunkserver) struct Locks {
+    held: BTreeMap<ChunkId, Lock>,
+}
+
+impl Locks {
+    /// Takes or updates a chunk's lock.
+    pub(in crate::chunkserver) fn lock(&mut self, chunk: ChunkId, lock: Lock) {
+        self.held.insert(chunk, lock);
+    }
+
+    pub(in crate::chunkserver) fn unlock(&mut self, chunk: ChunkId) {
+        self.held.remove(&chunk);
+    }
+
+    pub(in crate::chunkserver) fn is_locked(&self, chunk: ChunkId) -> bool {
+        self.held.contains_key(&chunk)
+    }
+
+    /// Whether the replica of a chunk is to be dropped, now or when its turn comes.
+    pub(in crate::chunkserver) fn is_leaving(&self, chunk: ChunkId) -> bool {
+        self.held.get(&chunk).is_some_and(|lock| lock.is_leaving)
+    }
+
+    /// Whether a rewritten journal must omit this replica.
+    pub(in crate::chunkserver) fn is_forgotten(&self, chunk: ChunkId, replica: &Replica) -> bool {
+        let forgets = |lock: &Lock| {
+            if replica.unsealed.is_some() { lock.forgets_unsealed } else { lock.forgets_sealed }
+        };
+        self.held.get(&chunk).is_some_and(forgets)
+    }
+
+    /// Bytes of the copies that are on their way to a volume.
+    pub(in crate::chunkserver) fn copying_to(&self, volume: u16) -> u64 {
+        let copies = self.held.values().filter_map(|lock| lock.incoming).filter(|(to, _)| *to == volume);
+        copies.map(|(_, bytes)| bytes).fold(0, u64::saturating_add)
+    }
+}

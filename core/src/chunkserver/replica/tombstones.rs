@@ -1,0 +1,49 @@
+//! Tombstones: a chunk version that was fenced before it was opened here must never be opened (chunk protocol, rule 3).
+
+use alloc::collections::BTreeMap;
+use core::ops::Deref;
+
+use crate::id::{ChunkId, ChunkVersion, SessionId};
+
+/// A chunk version that is refused although it was never here (rule 3).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(in crate::chunkserver) struct Tombstone {
+    pub(in crate::chunkserver) version: ChunkVersion,
+    pub(in crate::chunkserver) session: SessionId,
+    /// Whose journal has it.
+    pub(in crate::chunkserver) volume: u16,
+    /// It is in the journal.
+    pub(in crate::chunkserver) is_durable: bool,
+}
+
+/// Versions that are refused although they were never here.
+#[derive(Clone, Debug, Default, Hash)]
+pub(in crate::chunkserver) struct Tombstones {
+    all: BTreeMap<ChunkId, Tombstone>,
+}
+
+impl Deref for Tombstones {
+    type Target = BTreeMap<ChunkId, Tombstone>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.all
+    }
+}
+
+impl Tombstones {
+    pub(in crate::chunkserver) fn insert(&mut self, chunk: ChunkId, tombstone: Tombstone) {
+        self.all.insert(chunk, tombstone);
+    }
+
+    /// Records that the journal has the tombstone of this version. Returns whether there is one.
+    pub(in crate::chunkserver) fn mark_durable(&mut self, chunk: ChunkId, version: ChunkVersion) -> bool {
+        let Some(tombstone) = self.all.get_mut(&chunk).filter(|t| t.version == version) else { return false };
+        tombstone.is_durable = true;
+        true
+    }
+
+    /// Removes a volume's tombstones of other sessions. Without an open session, all of them stay.
+    pub(in crate::chunkserver) fn expire(&mut self, volume: u16, session: Option<SessionId>) {
+        self.all.retain(|_, t| t.volume != volume || session.is_none_or(|id| id == t.session));
+    }
+}

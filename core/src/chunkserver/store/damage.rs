@@ -1,0 +1,104 @@
+//! What is bad is written off: a replica, or all that a volume had.
+
+use alloc::format;
+use alloc::string::ToString;
+use alloc::vec::Vec;
+
+use super::Store;
+use super::flush_queue::Flusher;
+use crate::chunkserver::context::Context;
+use crate::chunkserver::event::Waiter;
+use crate::chunkserver::journal::Record;
+use crate::chunkserver::journal::write_back::WriteBack;
+use crate::chunkserver::replica::Replica;
+use crate::disk::DiskError;
+use crate::error::ChunkError;
+use crate::id::{ChunkId, ChunkVersion};
+use crate::machine::Level;
+use crate::message::ReplicaState;
+
+impl Store {
+    /// The volume's journal can't be trusted any more, so nothing on it can: its replicas are damaged until a restart
+    /// has looked again. Other volumes go on.
+    ///
+    /// Returns the replicas that the caller must give up, or `None` if the volume had failed before.
+    pub(in crate::chunkserver) fn close_volume(
+        &mut self,
+        cx: &mut Context,
+        index: u16,
+        what: &str,
+        error: &DiskError,
+    ) -> Option<Vec<ChunkId>> {
+        let serves_on = self.volumes.set_failed(cx, index, what, error)?;
+        self.flushers[index] = Flusher::default();
+        self.write_back[index] = WriteBack::default();
+        let is_kept = |r: &Replica| {
+            serves_on && r.unsealed.is_none() && r.state == ReplicaState::Sealed && !r.stored.is_at_risk()
+        };
+        let lost = self.replicas.iter().filter(|(_, r)| r.volume == index && !is_kept(r));
+        Some(lost.map(|(chunk, _)| *chunk).collect())
+    }
+
+    /// Gives up one of the replicas that [`Store::close_volume`] returned.
+    pub(in crate::chunkserver) fn lose_replica(
+        &mut self,
+        cx: &mut Context,
+        chunk: ChunkId,
+        error: &DiskError,
+    ) {
+        let disk = ChunkError::Disk { chunk, error: error.to_string() };
+        self.fail_stream(cx, chunk, disk);
+        cx.counters.damage_found += 1;
+        self.mark_damaged_unlogged(cx, chunk);
+    }
+
+    /// Notes damage in memory, in the journal and at the master.
+    pub(in crate::chunkserver) fn mark_damaged(&mut self, cx: &mut Context, chunk: ChunkId, why: &str) {
+        let Some(replica) = self.replicas.get(&chunk).filter(|r| r.state != ReplicaState::Damaged) else {
+            return;
+        };
+        let (volume, version) = (replica.volume, replica.version);
+        cx.out.note(Level::Alarm, format!("{chunk} {version} on volume {volume} is damaged: {why}"));
+        cx.counters.damage_found += 1;
+        self.write_off(cx, chunk, volume, version);
+    }
+
+    /// The chunk was sealed by the others beyond what this replica has. Nothing promised is lost, so nobody needs to look;
+    /// but it is of no use any more than a damaged one.
+    pub(in crate::chunkserver) fn mark_behind(&mut self, cx: &mut Context, chunk: ChunkId, sealed: u64) {
+        let Some(replica) = self.replicas.get(&chunk).filter(|r| r.state != ReplicaState::Damaged) else {
+            return;
+        };
+        let (volume, version, length) = (replica.volume, replica.version, replica.length);
+        let text = format!(
+            "{chunk} {version} on volume {volume} fell behind: {length} of {sealed} bytes; it is to be copied"
+        );
+        cx.out.note(Level::Info, text);
+        self.write_off(cx, chunk, volume, version);
+    }
+
+    fn write_off(&mut self, cx: &mut Context, chunk: ChunkId, volume: u16, version: ChunkVersion) {
+        self.mark_damaged_unlogged(cx, chunk);
+        if self.volumes[volume].is_ready() {
+            let records = alloc::vec![Record::Damaged { chunk, version }];
+            self.log(cx, volume, records, Waiter::Nobody, true);
+        }
+    }
+
+    fn mark_damaged_unlogged(&mut self, cx: &mut Context, chunk: ChunkId) {
+        if let Some(replica) = self.replicas.get_mut(&chunk) {
+            replica.state = ReplicaState::Damaged;
+            self.tables.forget(chunk);
+            self.tell_changed(cx, chunk);
+        }
+    }
+
+    /// A replica that was taken for damaged counts again.
+    pub(in crate::chunkserver) fn take_back(&mut self, cx: &mut Context, chunk: ChunkId) {
+        let Some(replica) = self.replicas.get_mut(&chunk) else { return };
+        (replica.state, replica.unread) = (ReplicaState::Sealed, false);
+        let volume = replica.volume;
+        self.flush_later(cx, chunk);
+        self.forget_in_journal(cx, volume, chunk);
+    }
+}

@@ -1,0 +1,101 @@
+//! The queue, on each volume, of sealed replicas that are not durable yet. `orders/flush.rs` makes them durable one at a time.
+
+use alloc::collections::VecDeque;
+
+use super::Store;
+use crate::chunkserver::context::Context;
+use crate::config::ms;
+use crate::id::ChunkId;
+use crate::reached;
+use crate::time::Time;
+
+/// Each chunk counts at least so much, so that tiny ones don't make the queue long.
+const COST_MIN: u64 = 1024 * 1024;
+
+#[derive(Clone, Copy, Debug, Hash)]
+struct Waiting {
+    due: Time,
+    chunk: ChunkId,
+    cost: u64,
+}
+
+/// One volume's chunks that wait to be made durable.
+#[derive(Clone, Debug, Default, Hash)]
+pub(in crate::chunkserver) struct Flusher {
+    queue: VecDeque<Waiting>,
+    under_way: Option<Waiting>,
+    /// Of all that wait or are under way.
+    cost: u64,
+}
+
+impl Flusher {
+    fn push(&mut self, waiting: Waiting) {
+        self.cost += waiting.cost;
+        self.queue.push_back(waiting);
+    }
+
+    /// When the next one may start.
+    pub(in crate::chunkserver) fn wake(&self) -> Option<Time> {
+        self.queue.front().filter(|_| self.under_way.is_none()).map(|waiting| waiting.due)
+    }
+
+    pub(in crate::chunkserver) fn start(&mut self, now: Time) -> Option<ChunkId> {
+        if self.wake().is_none_or(|due| due > now) {
+            return None;
+        }
+        self.under_way = self.queue.pop_front();
+        self.under_way.map(|waiting| waiting.chunk)
+    }
+
+    fn has(&self, chunk: ChunkId) -> bool {
+        self.queue.iter().chain(&self.under_way).any(|waiting| waiting.chunk == chunk)
+    }
+
+    /// What was under way is done with, or is looked at again at `again`.
+    pub(in crate::chunkserver) fn end(&mut self, again: Option<Time>) {
+        let Some(waiting) = self.under_way.take() else { return };
+        match again {
+            Some(due) => self.queue.push_back(Waiting { due, ..waiting }),
+            None => self.cost -= waiting.cost,
+        }
+    }
+
+    /// Bytes that wait, tiny chunks counting more than they have.
+    pub(in crate::chunkserver) fn cost(&self) -> u64 {
+        self.cost
+    }
+}
+
+fn cost_of(length: u64) -> u64 {
+    length.max(COST_MIN)
+}
+
+impl Store {
+    /// Whether a chunk of this length may be sealed in the page cache: what a power cut would leave to be read stays bounded.
+    pub(in crate::chunkserver) fn may_flush_later(&self, cx: &Context, volume: u16, length: u64) -> bool {
+        let config = &cx.setup.config;
+        let waits = self.flushers[volume].cost();
+        if waits.saturating_add(cost_of(length)) > config.lazy_sync_bytes {
+            reached!("flush.full");
+            return false;
+        }
+        config.lazy_sync_ms > 0
+    }
+
+    /// The replica is sealed in the page cache, or came back from a power cut: its files are made durable later.
+    pub(in crate::chunkserver) fn flush_later(&mut self, cx: &Context, chunk: ChunkId) {
+        let Some(replica) = self.replicas.get(&chunk).filter(|r| r.stored.is_flushed_alone()) else { return };
+        let due = cx.now + ms(cx.setup.config.lazy_sync_ms);
+        let (volume, cost) = (replica.volume, cost_of(replica.length));
+        let flusher = &mut self.flushers[volume];
+        if !flusher.has(chunk) {
+            flusher.push(Waiting { due, chunk, cost });
+        }
+    }
+
+    /// When the first queued flush on a usable volume is due.
+    pub(in crate::chunkserver) fn earliest_flush(&self) -> Option<Time> {
+        let usable = self.volumes.iter().zip(self.flushers.iter()).filter(|(volume, _)| volume.is_ready());
+        usable.filter_map(|(_, flusher)| flusher.wake()).min()
+    }
+}

@@ -1,0 +1,81 @@
+//! Appends records to a volume's journal, and rewrites the journal from the replicas in memory when it has grown too long.
+
+use alloc::vec::Vec;
+
+use super::Store;
+use crate::chunkserver::context::Context;
+use crate::chunkserver::event::Waiter;
+use crate::chunkserver::journal::Record;
+use crate::chunkserver::replica::Replica;
+use crate::id::ChunkId;
+use crate::reached;
+
+impl Store {
+    /// Puts records into a volume's journal; the waiter waits for the last of them.
+    pub(in crate::chunkserver) fn log(
+        &mut self,
+        cx: &mut Context,
+        volume: u16,
+        records: Vec<Record>,
+        waiter: Waiter,
+        sync: bool,
+    ) {
+        let count = records.len();
+        for (i, record) in records.into_iter().enumerate() {
+            let last = i + 1 == count;
+            let waiter = if last { waiter } else { Waiter::Nobody };
+            self.journals[volume].push(record, waiter, sync);
+        }
+        self.pump_journal(cx, volume);
+    }
+
+    /// Durably, in its own time.
+    pub(in crate::chunkserver) fn forget_in_journal(
+        &mut self,
+        cx: &mut Context,
+        volume: u16,
+        chunk: ChunkId,
+    ) {
+        self.log(cx, volume, alloc::vec![Record::Forget { chunk }], Waiter::Nobody, true);
+    }
+
+    /// Starts the next group if none is under way.
+    pub(in crate::chunkserver) fn pump_journal(&mut self, cx: &mut Context, index: u16) {
+        if !self.volumes[index].is_ready() {
+            return;
+        }
+        if cx.stopping {
+            return self.journals.close_journal(cx, &self.volumes, index);
+        }
+        if self.journals[index].wants_rewrite() {
+            self.start_rewrite(cx, index);
+        }
+        self.journals.write_next_batch(cx, index);
+    }
+
+    /// All that the volume's journal must say now.
+    fn journal_snapshot(&self, index: u16) -> Vec<Record> {
+        let mut records = Vec::new();
+        let kept = |(chunk, replica): &(&ChunkId, &Replica)| {
+            let is_forgotten = self.locks.is_forgotten(**chunk, replica);
+            replica.volume == index && !is_forgotten
+        };
+        for (chunk, replica) in self.replicas.iter().filter(kept) {
+            records.extend(replica.snapshot(*chunk));
+        }
+        for (chunk, tombstone) in self.tombstones.iter().filter(|(_, t)| t.volume == index) {
+            let (version, session) = (tombstone.version, tombstone.session);
+            records.push(Record::Tombstone { chunk: *chunk, version, session });
+        }
+        records
+    }
+
+    fn start_rewrite(&mut self, cx: &mut Context, index: u16) {
+        reached!("chunkserver.journal_rewritten");
+        let session = cx.session_id();
+        // A tombstone binds until its session ends: an Open of an earlier session is refused for that alone.
+        self.tombstones.expire(index, session);
+        let records = self.journal_snapshot(index);
+        self.journals.rewrite(cx, &self.volumes, index, &records);
+    }
+}

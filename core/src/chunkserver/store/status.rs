@@ -1,0 +1,113 @@
+//! Free space, and the state of volumes and replicas as it is reported to the master.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use super::Store;
+use crate::chunkserver::context::Context;
+use crate::chunkserver::replica::Replica;
+use crate::id::{ChunkId, ChunkVersion, VolumeId};
+use crate::message::{FromServer, ReplicaReport, ReplicaState, SealedChunk, VolumeCondition, VolumeStatus};
+use crate::reached;
+
+impl Store {
+    /// Bytes that a new chunk may take: free, less the reserve, what was written since the free space was measured, and
+    /// what open chunks and copies under way were promised.
+    pub(in crate::chunkserver) fn room(&self, cx: &Context, index: u16) -> u64 {
+        let Some(free) = self.volumes[index].usable_bytes() else {
+            return 0;
+        };
+        let taken = self.volumes[index].written().saturating_add(self.locks.copying_to(index));
+        let promised: u64 = self
+            .replicas
+            .open()
+            .iter()
+            .filter_map(|chunk| self.replicas.get(chunk))
+            .filter(|r| r.volume == index)
+            .filter_map(|r| r.unsealed.as_ref().map(|u| u.grant.capacity.saturating_sub(r.length)))
+            .sum();
+        free.saturating_sub(promised).saturating_sub(taken).saturating_sub(cx.setup.config.reserve_bytes)
+    }
+
+    /// What a volume is good for now.
+    pub(in crate::chunkserver) fn condition(&self, cx: &Context, index: u16) -> VolumeCondition {
+        self.volumes[index].condition(self.room(cx, index))
+    }
+
+    /// The volumes as the master sees them. One that could not be read has no id.
+    pub(in crate::chunkserver) fn volume_statuses(&self, cx: &Context) -> Vec<VolumeStatus> {
+        (0..cx.setup.volumes)
+            .map(|index| {
+                let volume = &self.volumes[index];
+                let free_bytes = if volume.is_ready() { self.room(cx, index) } else { 0 };
+                VolumeStatus {
+                    volume: volume.identity().volume,
+                    total_bytes: volume.space().map_or(0, |(total, _)| total),
+                    free_bytes,
+                    writable: volume.accepts() && free_bytes > 0,
+                    condition: Some(volume.condition(free_bytes)),
+                    quarantine_bytes: volume.quarantined(),
+                    medium: cx.setup.media.get(usize::from(index)).copied().flatten(),
+                }
+            })
+            .collect()
+    }
+
+    /// Tells the master a replica's state.
+    pub(in crate::chunkserver) fn tell_changed(&mut self, cx: &mut Context, chunk: ChunkId) {
+        let leaving = self.locks.is_leaving(chunk);
+        self.changes.touch(chunk);
+        if let Some(replica) = self.replicas.get_mut(&chunk) {
+            if leaving && replica.state == ReplicaState::Sealed {
+                reached!("chunkserver.sealed_while_leaving");
+                return;
+            }
+            let volume = self.volumes[replica.volume].identity().volume;
+            let report = describe(chunk, replica, volume);
+            cx.tell_master(FromServer::ReplicaChanged(report));
+        }
+    }
+
+    /// The replica is not here.
+    pub(in crate::chunkserver) fn tell_gone(
+        &mut self,
+        cx: &mut Context,
+        chunk: ChunkId,
+        version: ChunkVersion,
+        volume: Option<u16>,
+    ) {
+        let volume = volume.map_or_else(Default::default, |index| self.volumes[index].identity().volume);
+        let state = ReplicaState::Gone;
+        let report = ReplicaReport { chunk, volume, version, length: 0, crc: 0, state };
+        cx.tell_master(FromServer::ReplicaChanged(report));
+    }
+
+    /// [`crate::message::ToServer::Confirm`].
+    pub(in crate::chunkserver) fn on_confirm(
+        &mut self,
+        cx: &mut Context,
+        group: ChunkId,
+        sealed: SealedChunk,
+    ) {
+        let chunk = sealed.chunk;
+        let error = match self.replicas.get(&chunk) {
+            _ if !self.replicas.has_good(&sealed) => Some("there is no such replica"),
+            Some(replica) if replica.stored.is_at_risk() => Some("the replica is still being synced"),
+            _ => None,
+        };
+        cx.tell_master(FromServer::Checked { group, chunk, error: error.map(String::from) });
+    }
+}
+
+/// How a replica is reported.
+pub(in crate::chunkserver) fn describe(chunk: ChunkId, replica: &Replica, volume: VolumeId) -> ReplicaReport {
+    let sealed = replica.unsealed.is_none();
+    ReplicaReport {
+        chunk,
+        volume,
+        version: replica.version,
+        length: if sealed { replica.length } else { replica.staged() },
+        crc: if sealed { replica.crc } else { 0 },
+        state: replica.state,
+    }
+}

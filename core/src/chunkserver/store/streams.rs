@@ -1,0 +1,103 @@
+//! The operations on a write stream that both the pipeline and jobs need: acknowledging written records, and stopping the stream.
+
+use alloc::format;
+use alloc::vec::Vec;
+
+use super::Store;
+use crate::chunkserver::context::Context;
+use crate::chunkserver::journal::Record;
+use crate::error::ChunkError;
+use crate::id::{ChunkId, ChunkVersion};
+use crate::machine::Level;
+use crate::message::ReplicaState;
+
+impl Store {
+    /// Takes a replica's written records up to `end` into its promised prefix.
+    pub(in crate::chunkserver) fn absorb(
+        &mut self,
+        cx: &Context,
+        chunk: ChunkId,
+        end: u64,
+        with_bytes: bool,
+    ) -> Vec<Record> {
+        let Some(replica) = self.replicas.get_mut(&chunk) else { return Vec::new() };
+        let before = replica.length;
+        let records = replica.absorb(end, with_bytes);
+        let (volume, grown) = (replica.volume, replica.length.saturating_sub(before));
+        self.volumes.spend(volume, grown);
+        if with_bytes && !records.is_empty() {
+            self.write_back_later(cx, volume, chunk, grown);
+        }
+        records
+    }
+
+    /// A list that was made before the file grew shows less than what is promised from here on.
+    pub(in crate::chunkserver) fn note_growth(&mut self, chunk: ChunkId) {
+        self.changes.touch(chunk);
+    }
+
+    /// The stream is in trouble: it accepts nothing more and the writer is told.
+    pub(in crate::chunkserver) fn fail_stream(
+        &mut self,
+        cx: &mut Context,
+        chunk: ChunkId,
+        error: ChunkError,
+    ) {
+        let Some(replica) = self.replicas.get_mut(&chunk) else { return };
+        let version = replica.version;
+        let Some(stream) = replica.stream().filter(|s| !s.stopped) else { return };
+        let (upstream, gate) = (stream.upstream.clone(), stream.gate.take());
+        stream.stop();
+        cx.out.note(Level::Info, format!("{chunk} {version}: stream stopped: {error}"));
+        match gate {
+            Some(gate) => gate.close(cx, chunk, version, &error),
+            None => cx.send_failed(upstream, chunk, version, error),
+        }
+    }
+
+    /// Fences in memory. True when nothing of the stream is under way.
+    pub(in crate::chunkserver) fn stop_for_good(
+        &mut self,
+        cx: &mut Context,
+        chunk: ChunkId,
+        version: ChunkVersion,
+    ) -> bool {
+        let Some(replica) = self.replicas.get_mut(&chunk) else { return true };
+        if replica.state == ReplicaState::Open {
+            replica.state = ReplicaState::Fenced;
+        }
+        let Some(unsealed) = replica.unsealed.as_mut() else { return true };
+        if unsealed.fence < Some(version) {
+            unsealed.fence = Some(version);
+            unsealed.fence_logged = false;
+        }
+        let Some(stream) = unsealed.stream.as_mut() else { return true };
+        let (is_quiet, gate) = (stream.stop(), stream.gate.take());
+        if let Some(gate) = gate {
+            gate.close(cx, chunk, version, &ChunkError::Fenced { chunk, version });
+        }
+        is_quiet
+    }
+
+    /// Everything written is synced, or goes into the journal: takes it into the promised prefix and ends the stream.
+    pub(in crate::chunkserver) fn end_stream(
+        &mut self,
+        cx: &Context,
+        chunk: ChunkId,
+    ) -> alloc::vec::Vec<Record> {
+        let is_secured = self.replicas.get_mut(&chunk).and_then(|r| r.stream()).is_some_and(|s| s.secured);
+        let with_bytes = !is_secured && self.may_log(cx, chunk);
+        let records = self.absorb(cx, chunk, u64::MAX, with_bytes);
+        if !records.is_empty() {
+            self.note_growth(chunk);
+        }
+        if let Some(replica) = self.replicas.get_mut(&chunk)
+            && let Some(unsealed) = replica.unsealed.as_mut()
+            && let Some(stream) = unsealed.stream.take()
+        {
+            unsealed.has_surplus = stream.staged_end > replica.length;
+        }
+        self.replicas.remove_open(chunk);
+        records
+    }
+}

@@ -1,0 +1,151 @@
+//! Schedules and completes the volume syncs that make journaled small writes durable in their files. `journal/write_back.rs` describes the order.
+
+use alloc::string::ToString;
+use alloc::vec::Vec;
+
+use super::Store;
+use crate::chunkserver::context::Context;
+use crate::chunkserver::event::Waiter;
+use crate::chunkserver::journal::Record;
+use crate::chunkserver::journal::write_back::Covered;
+use crate::chunkserver::out::Then;
+use crate::chunkserver::replica::Stored;
+use crate::disk::{DiskRequest, DiskResult};
+use crate::error::ChunkError;
+use crate::id::{ChunkId, Durability};
+use crate::machine::Level;
+use crate::reached;
+
+impl Store {
+    /// Whether the journal can take what is written of a replica and not promised yet, instead of a sync of its file.
+    pub(in crate::chunkserver) fn may_log(&self, cx: &Context, chunk: ChunkId) -> bool {
+        let Some(replica) = self.replicas.get(&chunk).filter(|r| r.stored == Stored::Durable) else {
+            return false;
+        };
+        let Some(unsealed) = replica.unsealed.as_ref() else { return false };
+        let Some(stream) = unsealed.stream.as_ref() else { return false };
+        let Some(bytes) = stream.small_bytes(replica.length) else { return false };
+        let waiting = self.write_back[replica.volume].waiting_bytes();
+        unsealed.grant.durability == Durability::Sync
+            && bytes <= cx.setup.config.small_write_bytes
+            && waiting + bytes <= cx.setup.config.journal_bytes / 2
+    }
+
+    /// The journal was given `bytes` of a replica, or the promise of a seal.
+    pub(in crate::chunkserver) fn write_back_later(
+        &mut self,
+        cx: &Context,
+        volume: u16,
+        chunk: ChunkId,
+        bytes: u64,
+    ) {
+        self.write_back[volume].schedule(cx, chunk, bytes);
+    }
+
+    /// Starts a sync of the volume if one is due.
+    pub(in crate::chunkserver) fn write_back_due(&mut self, cx: &mut Context) {
+        for index in 0..cx.setup.volumes {
+            let due = self.write_back[index].wake();
+            if due.is_some_and(|due| due <= cx.now) && self.volumes[index].is_ready() {
+                self.write_back(cx, index);
+            }
+        }
+    }
+
+    fn write_back(&mut self, cx: &mut Context, index: u16) {
+        let mut write_back = core::mem::take(&mut self.write_back[index]);
+        let covered = |chunk: &ChunkId| {
+            let replica = self.replicas.get(chunk).filter(|r| r.volume == index && r.logged.is_some())?;
+            let (generation, length) = (replica.generation, replica.length);
+            // After a failed sync another one of all promises nothing.
+            let is_sure = matches!(replica.stored, Stored::Durable | Stored::Logged);
+            is_sure.then_some(Covered { chunk: *chunk, generation, length })
+        };
+        let covered: Vec<Covered> = write_back.take_chunks().iter().filter_map(covered).collect();
+        if covered.is_empty() {
+            return;
+        }
+        self.write_back[index].start_sync(covered, write_back.waiting_bytes());
+        cx.out.disk(DiskRequest::SyncAll { volume: index }, Then::VolumeSynced { volume: index });
+    }
+
+    pub(in crate::chunkserver) fn on_volume_synced(
+        &mut self,
+        cx: &mut Context,
+        index: u16,
+        result: DiskResult,
+    ) {
+        let Some(covered) = self.write_back[index].end_sync() else { return };
+        if !self.volumes[index].is_ready() {
+            return;
+        }
+        match result {
+            Err(error) => {
+                reached!("write_back.sync_failed");
+                let text = alloc::format!(
+                    "volume {index} could not be synced: {error}; its files are synced one by one"
+                );
+                cx.out.note(Level::Warn, text);
+                // Of what was written since it began, too, nobody knows whether it was about that.
+                let since = self.write_back[index].take_chunks();
+                for chunk in covered.into_iter().map(|covered| covered.chunk).chain(since) {
+                    self.doubt(cx, index, chunk, &error.to_string());
+                }
+            }
+            Ok(_) => self.written_back(cx, index, &covered),
+        }
+    }
+
+    fn written_back(&mut self, cx: &mut Context, index: u16, covered: &[Covered]) {
+        for Covered { chunk, generation, length } in covered {
+            let Some(replica) = self.replicas.get_mut(chunk) else { continue };
+            if replica.volume != index || replica.generation != *generation {
+                // It was sealed or moved meanwhile, after the sync began.
+                reached!("write_back.changed_meanwhile");
+                self.write_back_later(cx, index, *chunk, 0);
+                continue;
+            }
+            if replica.stored == Stored::Cached {
+                reached!("write_back.doubted_meanwhile");
+            } else if replica.unsealed.is_some() {
+                replica.durable_to(*length);
+                if let Some(stream) = replica.stream() {
+                    stream.created = true;
+                }
+                if replica.logged.is_some() {
+                    self.write_back_later(cx, index, *chunk, 0);
+                }
+            } else if replica.stored == Stored::Logged {
+                replica.stored = Stored::Durable;
+                replica.logged = None;
+                // Whether it is damaged the journal is still to know.
+                let known = replica.snapshot(*chunk);
+                cx.counters.flushed += 1;
+                let records = [Record::Forget { chunk: *chunk }].into_iter().chain(known).collect();
+                self.log(cx, index, records, Waiter::Nobody, false);
+            }
+        }
+    }
+
+    /// What the disk has of a replica is not known any more; the journal has it.
+    pub(in crate::chunkserver) fn doubt(
+        &mut self,
+        cx: &mut Context,
+        index: u16,
+        chunk: ChunkId,
+        error: &str,
+    ) {
+        let Some(replica) = self.replicas.get_mut(&chunk).filter(|r| r.volume == index) else { return };
+        if replica.logged.is_none() {
+            return;
+        }
+        replica.stored = Stored::Cached;
+        if let Some(stream) = replica.stream() {
+            // Bytes that are not promised yet may be lost, too.
+            stream.queue.clear();
+            self.fail_stream(cx, chunk, ChunkError::Disk { chunk, error: error.into() });
+        } else {
+            self.flush_later(cx, chunk);
+        }
+    }
+}
