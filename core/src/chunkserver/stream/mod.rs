@@ -42,7 +42,7 @@ pub(super) struct Stream {
     /// Where the last whole batch ends, of a file's tail.
     pub(super) whole_end: u64,
     /// Checksum of the started block at `staged_end`.
-    tail: u32,
+    pub(super) tail: u32,
     pub(super) queue: VecDeque<Staged>,
     /// Disk operations of the stream under way.
     pub(super) busy: u32,
