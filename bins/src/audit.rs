@@ -5,14 +5,14 @@ use std::iter::Peekable;
 use std::path::Path;
 
 use anyhow::Result;
+use cairn_common::exit::usage;
+use cairn_common::text::escaped;
 use cairn_core::access;
 use cairn_core::master::command::Command;
 use runtime_real::audit::{AUDIT, before};
 use serde_json::{Value, json};
 
-use crate::exit::usage;
 use crate::inspect::{cluster, read_log, tell};
-use crate::text::escaped;
 
 /// An event of the trail.
 struct Event {

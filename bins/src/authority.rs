@@ -5,13 +5,13 @@ use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Result, bail};
+use cairn_common::exit::{Exit, usage};
 use cairn_core::access::Role;
 use cairn_trust::{Authority, Invitation, RootInvitation, random_secret};
 use runtime_real::client::membership;
 use runtime_real::config::{MasterOptions, check_address, is_any, is_loopback};
 use runtime_real::daemon::{AUTHORITY, ROOT_INVITATION};
 
-use crate::exit::{Exit, usage};
 use crate::inspect::tell;
 
 /// No invitation is longer.

@@ -6,12 +6,12 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, bail};
+use cairn_common::exit::usage;
 use cairn_core::master::catalog::Catalog;
 use cairn_core::master::checkpoint;
 use cairn_core::master::{read_record, segment_index};
 use runtime_real::daemon::AUTHORITY;
 
-use crate::exit::usage;
 use crate::inspect::{IDENTITY, cluster, files, load, read_segment, tell};
 
 /// How often a running master may remove a file before it can be opened.

@@ -35,7 +35,7 @@ pub(crate) async fn run(address: String, membership: Membership, reserve: u64) {
     let client = || {
         Cluster::builder()
             .masters([&address])
-            .identity(crate::gateway::root())
+            .identity(cairn_common::root())
             .known_as(membership.clone())
             .connect()
     };

@@ -4,6 +4,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use cairn_common::exit::{Exit, usage};
 use clap::{Args, Command, Subcommand, ValueEnum};
 use runtime_real::config::{ChunkserverOptions, CommonOptions, ConfigError, LogFormat, MasterOptions};
 use runtime_real::daemon::{ChunkserverDaemon, Handle, IDENTITY, MasterDaemon, StartError};
@@ -11,7 +12,6 @@ use rustix::fs::Mode;
 
 use crate::authority::pasted;
 use crate::cleaner;
-use crate::exit::{Exit, usage};
 use crate::gateway::GatewayArgs;
 use crate::inspect::MasterTool;
 use crate::log::Log;

@@ -5,13 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
+use cairn_common::exit::usage;
+use cairn_common::root;
 use cairn_gateway::{Gateway, GatewayError, GatewayOptions, Serving};
 use clap::Args;
-use runtime_real::client::{Cluster, Identity};
+use runtime_real::client::Cluster;
 use runtime_real::config::ClientOptions;
 use tokio::net::TcpListener;
 
-use crate::exit::usage;
 use crate::process::{asked_to_end, end_with, write_ports};
 
 /// What `cairn-gateway` takes.
@@ -59,11 +60,6 @@ fn bucket_mode(text: &str) -> Result<u16, String> {
 
 /// What an upload may have in memory: dozens come at once, and each waits for the slowest of its chunkservers.
 const WINDOW_BYTES: u64 = 2 * 1024 * 1024;
-
-/// As whom a gateway asks for what is its own.
-pub fn root() -> Identity {
-    Identity { user: "root".into(), groups: vec!["root".into()] }
-}
 
 /// Runs a gateway until SIGINT or SIGTERM.
 ///

@@ -5,6 +5,8 @@ use std::io::{BufWriter, ErrorKind, Read, Write};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, bail};
+use cairn_common::exit::usage;
+use cairn_common::text::escaped;
 use cairn_core::id::ClusterId;
 use cairn_core::log::{HEADER_BYTES, Scan};
 use cairn_core::master::catalog::Catalog;
@@ -17,8 +19,6 @@ use serde_json::json;
 
 use crate::authority::SecureArgs;
 use crate::daemon::MasterArgs;
-use crate::exit::usage;
-use crate::text::escaped;
 use crate::{audit, authority, backup};
 
 /// Bytes read at a time.

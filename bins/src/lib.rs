@@ -5,18 +5,16 @@ mod authority;
 mod backup;
 mod cleaner;
 mod daemon;
-pub mod exit;
 mod gateway;
 mod inspect;
 mod log;
 mod process;
 mod settings;
-pub mod text;
 
 pub use authority::pasted;
 pub use daemon::{
     ChunkserverArgs, ChunkserverTool, MasterArgs, check_chunkserver, commands, join_volumes, run_chunkserver,
     run_master, start_master,
 };
-pub use gateway::{GatewayArgs, root, run_gateway};
+pub use gateway::{GatewayArgs, run_gateway};
 pub use inspect::{MasterTool, run_tool};

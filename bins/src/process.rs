@@ -4,10 +4,9 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use anyhow::{Context, Result};
+use cairn_common::exit::usage;
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
 use tokio::signal::unix::{SignalKind, signal};
-
-use crate::exit::usage;
 
 /// Has the kernel end this process with the one that started it.
 pub(crate) fn end_with(parent: i32) -> Result<()> {

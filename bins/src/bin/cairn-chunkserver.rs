@@ -20,5 +20,5 @@ fn main() -> ExitCode {
         Some(bins::ChunkserverTool::Join { line }) => bins::join_volumes(args, &line),
         None => bins::run_chunkserver(args),
     };
-    bins::exit::finish("cairn-chunkserver", done)
+    cairn_common::exit::finish("cairn-chunkserver", done)
 }

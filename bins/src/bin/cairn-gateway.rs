@@ -19,5 +19,5 @@ struct Cli {
 
 fn main() -> ExitCode {
     let Cli { args } = Cli::parse();
-    bins::exit::finish("cairn-gateway", bins::run_gateway(args))
+    cairn_common::exit::finish("cairn-gateway", bins::run_gateway(args))
 }

@@ -20,5 +20,5 @@ fn main() -> ExitCode {
         Some(tool) => bins::run_tool(&tool, args),
         None => bins::run_master(args),
     };
-    bins::exit::finish("cairn-master", done)
+    cairn_common::exit::finish("cairn-master", done)
 }

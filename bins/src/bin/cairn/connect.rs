@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Result;
-use bins::exit::usage;
+use cairn_common::exit::usage;
 use cairn_node::membership::Membership;
 use runtime_real::client::{Cluster, MasterReply, MasterRequest, membership};
 use runtime_real::config::ClientOptions;

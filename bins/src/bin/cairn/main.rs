@@ -9,9 +9,6 @@ mod logs;
 mod mount;
 mod names;
 mod operate;
-mod output;
-mod streams;
-mod trial;
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -20,7 +17,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Result;
-use bins::exit::{Exit, exit_of, finish, usage};
+use cairn_common::exit::{Exit, exit_of, finish, usage};
+use cairn_common::output::Output;
 use clap::Parser;
 use indicatif::HumanDuration;
 use runtime_real::client::Cluster;
@@ -34,8 +32,6 @@ use crate::copy::{cat, get, put, server_copy, sync};
 use crate::logs::{append, tail};
 use crate::names::{attributes, class, edit, find, links, list, show, snapshot, trash};
 use crate::operate::{doctor, drain, health, keys, masters, members, stats};
-use crate::output::Output;
-use crate::trial::{bench, chaos, dev};
 
 /// A master may take so long to answer before the user is told.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -118,7 +114,7 @@ async fn perform(global: Global, mut command: Command) -> Result<()> {
         Command::Man { directory } => return complete::manual(&directory),
         Command::Dev(args) => {
             interrupt::terminate_when_hung_up()?;
-            return dev::run(out, args).await;
+            return cairn_tools::run_dev(out, args, |options| Box::pin(bins::start_master(options))).await;
         }
         Command::Doctor(args) => return doctor::doctor(out, args).await,
         Command::Join(args) => {
@@ -126,10 +122,10 @@ async fn perform(global: Global, mut command: Command) -> Result<()> {
         }
         Command::Invite(ref mut args) => args.take_groups(&global.groups),
         Command::Umount(args) => return mount::umount(out, &args),
-        Command::Bench(args) => return interrupt::dropped(bench::run(out, args)).await,
+        Command::Bench(args) => return interrupt::dropped(cairn_tools::run_bench(out, args)).await,
         Command::Chaos(args) => {
             interrupt::terminate_when_hung_up()?;
-            return chaos::run(out, args).await;
+            return cairn_tools::run_chaos(out, args).await;
         }
         _ => {}
     }

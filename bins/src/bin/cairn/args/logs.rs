@@ -1,9 +1,10 @@
 //! Options of what concerns files that grow: `append`, `tail`.
 
 use bytesize::ByteSize;
+use cairn_common::storage::StorageArgs;
 use clap::Args;
 
-use super::{StorageArgs, remote_path};
+use super::remote_path;
 use crate::complete::remote_completer;
 
 #[derive(Debug, Args)]

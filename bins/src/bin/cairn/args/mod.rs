@@ -8,13 +8,13 @@ mod names;
 mod operate;
 #[cfg(test)]
 mod released;
-mod trial;
 
 use std::convert::Infallible;
 
+use cairn_tools::{BenchArgs, ChaosArgs, DevArgs};
 use clap::{Args, Parser, Subcommand};
 
-pub(crate) use copy::{CatArgs, ConcatArgs, CpArgs, GetArgs, HeadArgs, PutArgs, StorageArgs, SyncArgs};
+pub(crate) use copy::{CatArgs, ConcatArgs, CpArgs, GetArgs, HeadArgs, PutArgs, SyncArgs};
 pub(crate) use logs::{AppendArgs, Place, TailArgs};
 pub(crate) use members::{InviteArgs, JoinArgs, RevokeArgs};
 pub(crate) use mount::{MountArgs, UmountArgs};
@@ -27,7 +27,6 @@ pub(crate) use operate::{
     AdminCommand, DoctorArgs, DrainArgs, FsckArgs, MastersCommand, PublicArgs, S3KeyCommand, StatsArgs,
     StatusArgs,
 };
-pub(crate) use trial::{BenchArgs, BenchOf, ChaosArgs, DevArgs};
 
 use crate::names::trash::TrashArgs;
 

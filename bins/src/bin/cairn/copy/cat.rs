@@ -3,13 +3,13 @@
 use std::os::fd::AsFd;
 
 use anyhow::{Context, Result};
+use cairn_common::output::Output;
 use runtime_real::client::{Cluster, FileReader};
 use tokio::fs::File;
 use tokio::io::AsyncWriteExt;
 
 use super::results::each;
 use crate::args::{CatArgs, HeadArgs};
-use crate::output::Output;
 
 pub(crate) async fn cat(cluster: &Cluster, out: Output, args: CatArgs) -> Result<()> {
     let copy = async |path: &String| {

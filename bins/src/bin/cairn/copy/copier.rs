@@ -10,7 +10,9 @@ use std::path::Path;
 use std::rc::Rc;
 
 use anyhow::Result;
-use bins::exit::Exit;
+use cairn_common::exit::Exit;
+use cairn_common::output::Output;
+use cairn_common::storage::StorageArgs;
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::UploadId;
 use cairn_core::message::FileStatus;
@@ -25,9 +27,7 @@ use super::progress::Progress;
 use super::results::{Claims, Tally};
 use super::source::local_error;
 use super::walk::{AT_ONCE, walk};
-use crate::args::StorageArgs;
 use crate::interrupt::Stop;
-use crate::output::Output;
 
 /// How to copy.
 #[derive(Clone, Copy, Debug, Default)]

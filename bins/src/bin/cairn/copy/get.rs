@@ -4,8 +4,9 @@ use std::io::SeekFrom;
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use bins::exit::usage;
-use bins::text::shown;
+use cairn_common::exit::usage;
+use cairn_common::output::Output;
+use cairn_common::text::shown;
 use cairn_core::message::FileStatus;
 use runtime_real::client::Cluster;
 use serde_json::json;
@@ -21,7 +22,6 @@ use super::source::local_error;
 use super::walk::{places, walk};
 use crate::args::{GetArgs, without_slash};
 use crate::names::contents_of;
-use crate::output::Output;
 
 /// A block that need not be written. Smaller ones would make files of many pieces.
 static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];

@@ -4,8 +4,8 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use anyhow::Result;
-use bins::exit::Exists;
-use bins::text::shown;
+use cairn_common::exit::Exists;
+use cairn_common::text::shown;
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::message::FileKind;
 use runtime_real::client::Cluster;

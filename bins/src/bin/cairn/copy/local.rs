@@ -5,8 +5,8 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use bins::exit::{Exists, Exit, usage};
-use bins::text::shown;
+use cairn_common::exit::{Exists, Exit, usage};
+use cairn_common::text::shown;
 use rustix::fs::Mode;
 use tempfile::TempPath;
 

@@ -7,8 +7,9 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use bins::exit::usage;
-use bins::text::shown;
+use cairn_common::exit::usage;
+use cairn_common::query::pages;
+use cairn_common::text::shown;
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::message::{FileKind, FileStatus};
 use runtime_real::client::Cluster;
@@ -16,8 +17,8 @@ use runtime_real::client::Cluster;
 use super::preserve::modified;
 use super::source::local_error;
 use crate::args::{CLUSTER, without_slash};
+use crate::names::base_name;
 use crate::names::show::read_crc;
-use crate::names::{base_name, pages};
 
 /// Bytes read at once to sum them.
 const PIECE: usize = 256 * 1024;

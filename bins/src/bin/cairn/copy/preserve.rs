@@ -6,6 +6,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::Result;
+use cairn_common::output::Output;
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::message::FileStatus;
 use cairn_core::time::UnixMs;
@@ -14,7 +15,6 @@ use tokio::sync::OnceCell;
 
 use super::accounts::Accounts;
 use super::local::umask;
-use crate::output::Output;
 
 /// The bits for owner, group and others; with the sticky bit, which narrows what others may do; and all permission bits.
 const PLAIN: u32 = 0o777;

@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
+use cairn_common::output::Output;
 use indicatif::ProgressBar;
 use runtime_real::client::Cluster;
 
 use crate::names::join;
-use crate::output::Output;
 
 /// What there is to do in all, counted while it is begun.
 #[derive(Debug, Default)]

@@ -4,8 +4,9 @@ use std::fs::Metadata;
 use std::path::Path;
 
 use anyhow::Result;
-use bins::exit::{Exit, unless_forced, usage};
-use bins::text::shown;
+use cairn_common::exit::{Exit, unless_forced, usage};
+use cairn_common::output::{Output, status_json};
+use cairn_common::text::shown;
 use cairn_core::error::ClientError;
 use cairn_core::message::FileStatus;
 use futures_util::future::join_all;
@@ -23,7 +24,6 @@ use crate::args::{PutArgs, without_slash};
 use crate::interrupt::{GRACE, Stop};
 use crate::names::{contents_of, is_directory};
 use crate::operate::health;
-use crate::output::{Output, status_json};
 
 pub(crate) async fn put(cluster: &Cluster, out: Output, args: PutArgs, stop: Stop) -> Result<()> {
     let PutArgs { force, preserve, recursive: times, storage, .. } = args;

@@ -5,11 +5,11 @@ use std::collections::{HashMap, HashSet};
 use std::io::ErrorKind;
 
 use anyhow::Result;
-use bins::exit::{Exists, Exit, NobodyReads, exit_of};
-use bins::text::escaped;
+use cairn_common::exit::{Exists, Exit, NobodyReads, exit_of};
+use cairn_common::output::Output;
+use cairn_common::text::escaped;
 
 use crate::names::{base_name, contents_of};
-use crate::output::Output;
 
 /// Counts things to do, and those that were not done.
 #[derive(Debug, Default)]

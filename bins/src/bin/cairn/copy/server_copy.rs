@@ -3,7 +3,8 @@
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use bins::exit::{unless_forced, usage};
+use cairn_common::exit::{unless_forced, usage};
+use cairn_common::output::{Output, status_json};
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::message::{FileKind, FileStatus};
 use runtime_real::client::Cluster;
@@ -19,7 +20,6 @@ use super::walk::walk;
 use crate::args::{ConcatArgs, CpArgs, without_slash};
 use crate::names::class::Scratch;
 use crate::names::{base_name, check_target, contents_of, if_there, into_directory, join, snapshot};
-use crate::output::{Output, status_json};
 
 pub(crate) async fn concat(cluster: &Cluster, out: Output, args: ConcatArgs) -> Result<()> {
     let scratch = Scratch::find(cluster, out).await?;

@@ -8,15 +8,14 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use anyhow::{Context, Result};
-use bins::exit::{Exit, usage};
-use bins::text::shown;
 use bytes::{Bytes, BytesMut};
+use cairn_common::exit::{Exit, usage};
+use cairn_common::streams::stdin_closed;
+use cairn_common::text::shown;
 use crc32fast::Hasher;
 use rustix::fs::OFlags;
 use tokio::fs::File;
 use tokio::io::{AsyncReadExt, AsyncSeekExt};
-
-use crate::streams::stdin_closed;
 
 /// Bytes read at once.
 const PIECE: u64 = 1024 * 1024;

@@ -9,7 +9,8 @@ use std::io::ErrorKind;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 
 use anyhow::Result;
-use bins::exit::{Exit, exit_of, usage};
+use cairn_common::exit::{Exit, exit_of, usage};
+use cairn_common::output::{self, Output};
 use cairn_core::error::{ClientError, MasterError};
 use runtime_real::client::Cluster;
 use serde_json::json;
@@ -28,7 +29,6 @@ use crate::names::class::Scratch;
 use crate::names::join;
 use crate::names::pattern::Excluded;
 use crate::names::snapshot;
-use crate::output::{self, Output};
 
 /// What was done, or would be.
 #[derive(Debug, Default)]

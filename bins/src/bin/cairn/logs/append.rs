@@ -3,8 +3,10 @@
 use std::collections::VecDeque;
 
 use anyhow::{Context, Result};
-use bins::exit::{Exit, usage};
 use bytes::{Bytes, BytesMut};
+use cairn_common::exit::{Exit, usage};
+use cairn_common::output::Output;
+use cairn_common::streams::stdin_closed;
 use cairn_core::payload::MAX_BATCH;
 use runtime_real::client::{Appending, Cluster, FileAppender};
 use serde_json::json;
@@ -13,8 +15,6 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use crate::args::{AppendArgs, without_slash};
 use crate::copy::local::masked;
 use crate::interrupt::Stop;
-use crate::output::Output;
-use crate::streams::stdin_closed;
 
 /// Bytes under way before standard input has to wait.
 const WINDOW: usize = 32 * 1024 * 1024;

@@ -5,6 +5,7 @@ use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use cairn_common::output::Output;
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::FileId;
 use runtime_real::client::{Cluster, FileReader};
@@ -14,7 +15,6 @@ use tokio::time::timeout;
 
 use crate::args::{Place, TailArgs};
 use crate::copy::cat::copy_rest;
-use crate::output::Output;
 
 /// Bytes that are looked through at once for the ends of lines.
 const STEP: u64 = 256 * 1024;

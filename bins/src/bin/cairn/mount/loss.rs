@@ -3,13 +3,12 @@
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use bins::exit::{Exit, usage};
+use cairn_common::exit::{Exit, usage};
+use cairn_common::mount::{place, table};
+use cairn_common::output::Output;
 use cairn_mount::LOSS_ATTRIBUTE;
 use rustix::io::Errno;
 use serde_json::json;
-
-use super::{place, table};
-use crate::output::Output;
 
 /// The largest extended attribute that Linux passes on.
 const MAX_ATTRIBUTE_BYTES: usize = 64 << 10;

@@ -3,24 +3,22 @@
 pub(crate) mod helper;
 pub(crate) mod loss;
 mod options;
-mod table;
 
 use std::fs::{File, OpenOptions};
 use std::io::{BufRead, BufReader, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result};
-use bins::exit::{Exit, usage};
-use cairn_mount::{MountError, MountOptions, Mounted};
+use cairn_common::exit::{Exit, usage};
+use cairn_common::mount::{mount_at, place, table, take_down};
+use cairn_common::output::Output;
 use runtime_real::client::Cluster;
 use rustix::io::Errno;
-use rustix::mount::UnmountFlags;
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::args::{MountArgs, UmountArgs};
-use crate::output::Output;
 
 /// Tells a process that it is the one in the background, and to say [`DONE`] once the mount is there.
 const BEHIND: &str = "CAIRN_MOUNT_IN_BACKGROUND";
@@ -63,10 +61,6 @@ pub(crate) fn in_background(out: Output, args: &MountArgs) -> Result<()> {
     // It has said why.
     let code = other.wait().context("waiting for the mount's process")?.code();
     std::process::exit(code.unwrap_or(Exit::Failed as i32));
-}
-
-fn place(at: &Path) -> Result<PathBuf> {
-    table::place(at).map_err(|error| usage(format!("{}: {error}", at.display())))
 }
 
 /// Mounts, and serves until it is unmounted or the process is told to end.
@@ -124,49 +118,10 @@ pub(crate) async fn mount(cluster: &Cluster, masters: &[String], out: Output, ar
     ended.map_err(|why| Exit::Failed.because(format!("{}: {why}", at.display())))
 }
 
-/// Mounts at a place that was made by [`place`].
-async fn mount_at(cluster: &Cluster, at: &Path, options: MountOptions) -> Result<Mounted> {
-    clear(at)?;
-    if !at.is_dir() {
-        return Err(usage(format!("{} is no directory; make it first", at.display())));
-    }
-    cairn_mount::mount(cluster.clone(), at, options).await.map_err(refused)
-}
-
-/// Mounts all of a cluster that was just made. Returns where, too.
-pub(crate) async fn of_dev(cluster: &Cluster, at: &Path) -> Result<(PathBuf, Mounted)> {
-    let at = place(at)?;
-    let options = MountOptions { source: "dev/".to_owned(), ..MountOptions::default() };
-    let mounted = mount_at(cluster, &at, options).await?;
-    Ok((at, mounted))
-}
-
-fn refused(error: MountError) -> anyhow::Error {
-    match error {
-        MountError::Cluster(error) => error.into(),
-        MountError::NotADirectory(_) => usage(error),
-        MountError::Outdated | MountError::Kernel { .. } => Exit::Refused.because(error),
-    }
-}
-
 /// Whether this very mount is there already.
 fn is_served(at: &Path, source: &str) -> Result<bool> {
     let is_there = table::at(at)?.is_some_and(|entry| entry.source == source);
     Ok(is_there && std::fs::metadata(at).is_ok())
-}
-
-/// Removes a mount whose process was killed. One that is served is not to be hidden by another one.
-fn clear(at: &Path) -> Result<()> {
-    if table::at(at)?.is_none() {
-        return Ok(());
-    }
-    match std::fs::metadata(at) {
-        Err(error) if Errno::from_io_error(&error) == Some(Errno::NOTCONN) => take_down(at, true),
-        _ => {
-            let text = format!("{} has a cluster mounted already (`cairn umount` removes it)", at.display());
-            Err(Exit::Refused.because(text))
-        }
-    }
 }
 
 /// Where the mount in the background writes what it has to say.
@@ -214,33 +169,4 @@ pub(crate) fn umount(out: Output, args: &UmountArgs) -> Result<()> {
         out.done(&json!({ "at": at.display().to_string() }))?;
     }
     Ok(())
-}
-
-fn take_down(at: &Path, lazy: bool) -> Result<()> {
-    let flags = if lazy { UnmountFlags::DETACH } else { UnmountFlags::empty() };
-    let busy = || {
-        let text =
-            format!("{} is in use; end the programs there (`fuser -vm {0}`), or use --lazy", at.display());
-        Exit::Refused.because(text)
-    };
-    match rustix::mount::unmount(at, flags) {
-        Ok(()) => return Ok(()),
-        Err(Errno::BUSY) => return Err(busy()),
-        // Other users have a program that may do it for them.
-        Err(Errno::PERM) => {}
-        Err(error) => return Err(error).with_context(|| at.display().to_string()),
-    }
-    let how = if lazy { "-uz" } else { "-u" };
-    for helper in ["fusermount3", "fusermount"] {
-        match Command::new(helper).arg(how).arg("--").arg(at).output() {
-            Ok(done) if done.status.success() => return Ok(()),
-            Ok(done) => {
-                let why = String::from_utf8_lossy(&done.stderr).trim().to_owned();
-                return Err(if why.contains("busy") { busy() } else { Exit::Failed.because(why) });
-            }
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-            Err(error) => return Err(error).context(helper),
-        }
-    }
-    Err(Exit::Refused.because("only root can unmount without `fusermount3`, which the package fuse3 has"))
 }

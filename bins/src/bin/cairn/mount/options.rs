@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
-use bins::exit::usage;
+use cairn_common::exit::usage;
+use cairn_common::mount::place;
 use cairn_mount::{CommitMode, MountOptions};
 
-use super::place;
 use crate::args::MountArgs;
 
 const FLAGS: [&str; 9] =

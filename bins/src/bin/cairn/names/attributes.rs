@@ -4,7 +4,9 @@ use std::cell::RefCell;
 use std::str::FromStr;
 
 use anyhow::Result;
-use bins::exit::usage;
+use cairn_common::exit::usage;
+use cairn_common::output::Output;
+use cairn_common::query::pages;
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::message::FileStatus;
 use cairn_core::time::UnixMs;
@@ -12,12 +14,11 @@ use chrono::{DateTime, Local, NaiveDate, NaiveDateTime, NaiveTime};
 use runtime_real::client::Cluster;
 use serde_json::json;
 
-use super::{join, now_ms, pages};
+use super::{join, now_ms};
 use crate::args::{ChmodArgs, ChownArgs, TouchArgs};
 use crate::copy::local::{masked, umask};
 use crate::copy::results::{Tally, each};
 use crate::copy::walk::{inner_first, walk};
-use crate::output::Output;
 
 /// What the owner of a directory needs to find what is in it.
 const SEARCHABLE: u16 = 0o500;

@@ -3,8 +3,9 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use bins::exit::{Exit, usage};
-use bins::text::escaped;
+use cairn_common::exit::{Exit, usage};
+use cairn_common::output::{self, Output};
+use cairn_common::text::escaped;
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::message::{ClusterStatus, Medium, VolumeStatus};
 use runtime_real::client::{ClassProgress, ClassStatus, Cluster, StorageClass};
@@ -16,7 +17,6 @@ use super::{class_fallback, join};
 use crate::args::{ClassArg, ClassCommand};
 use crate::copy::results::each;
 use crate::operate::cold;
-use crate::output::{self, Output};
 
 /// Between two looks at how far files are.
 const PAUSE: Duration = Duration::from_millis(100);

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use bins::exit::Exit;
-use bins::text::escaped;
+use cairn_common::exit::Exit;
+use cairn_common::output::Output;
+use cairn_common::text::escaped;
 use cairn_core::error::{ClientError, MasterError};
 use runtime_real::client::{Cluster, ClusterStatus};
 use runtime_real::status::{Health, health};
 
 use crate::operate::health::wait_until;
-use crate::output::Output;
 
 /// Whether the master does not know the request that failed.
 pub(super) fn is_unsupported(error: &anyhow::Error) -> bool {

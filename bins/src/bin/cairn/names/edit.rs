@@ -1,7 +1,9 @@
 //! Commands that change what is in a file: `truncate`, `write`.
 
 use anyhow::{Context, Result};
-use bins::exit::usage;
+use cairn_common::exit::usage;
+use cairn_common::output::Output;
+use cairn_common::streams::stdin_closed;
 use runtime_real::client::{ClientError, Cluster, MasterError};
 use serde_json::json;
 use tokio::io::AsyncReadExt;
@@ -9,8 +11,6 @@ use tokio::io::AsyncReadExt;
 use crate::args::{Size, TruncateArgs, WriteArgs};
 use crate::copy::local::masked;
 use crate::copy::results::each;
-use crate::output::Output;
-use crate::streams::stdin_closed;
 
 /// Bytes of one read of standard input.
 const PIECE: usize = 1 << 20;

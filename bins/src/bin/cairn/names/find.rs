@@ -4,15 +4,16 @@ use std::str::FromStr;
 
 use anyhow::Result;
 use bytesize::ByteSize;
+use cairn_common::output::{Output, status_json};
+use cairn_common::query::pages;
 use cairn_core::message::{FileKind, FileStatus};
 use glob::{MatchOptions, Pattern};
 use runtime_real::client::Cluster;
 
 use super::links::Operand;
-use super::{base_name, now_ms, pages, pattern};
+use super::{base_name, now_ms, pattern};
 use crate::args::{FindArgs, KindArg};
 use crate::copy::results::{Tally, each};
-use crate::output::{Output, status_json};
 
 /// A number as it is.
 pub(crate) type Amount = f64;

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
-use bins::exit::usage;
+use cairn_common::exit::usage;
 use cairn_core::error::ClientError;
 use runtime_real::client::{Cluster, FileKind, FileStatus};
 

@@ -3,15 +3,16 @@
 use std::cmp::Reverse;
 
 use anyhow::Result;
+use cairn_common::output::{self, Output, status_json};
+use cairn_common::query::pages;
 use cairn_core::message::{FileKind, FileStatus};
 use runtime_real::client::Cluster;
 use serde_json::{Value, json};
 
+use super::join;
 use super::links::Operand;
-use super::{join, pages};
 use crate::args::{DuArgs, LsArgs};
 use crate::copy::results::{Tally, each};
-use crate::output::{self, Output, status_json};
 
 pub(crate) async fn ls(cluster: &Cluster, out: Output, args: LsArgs) -> Result<()> {
     if args.directory {

@@ -16,7 +16,8 @@ use std::collections::HashMap;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::Result;
-use bins::exit::{Exit, unless_forced, usage};
+use cairn_common::exit::{Exit, unless_forced, usage};
+use cairn_common::output::{self, Output};
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::TrashId;
 use cairn_core::message::FileStatus;
@@ -27,19 +28,6 @@ use self::class::Scratch;
 use crate::args::{MkdirArgs, MvArgs, RestoreArgs, RmArgs, without_slash};
 use crate::copy::local::masked;
 use crate::copy::results::each;
-use crate::output::{self, Output};
-
-/// Calls `each` with every page of a directory, in name order.
-pub(crate) async fn pages<F>(cluster: &Cluster, path: &str, mut each: F) -> Result<()>
-where
-    F: FnMut(Vec<FileStatus>) -> Result<()>,
-{
-    let mut listing = cluster.list(path);
-    while let Some(entries) = listing.next_page().await? {
-        each(entries)?;
-    }
-    Ok(())
-}
 
 /// Milliseconds since 1970.
 fn now_ms() -> u64 {

@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 
 use anyhow::Result;
-use bins::exit::usage;
+use cairn_common::exit::usage;
+use cairn_common::query::pages;
 use cairn_core::error::{ClientError, MasterError};
 use glob::{MatchOptions, Pattern};
 use runtime_real::client::Cluster;
 
-use super::{join, pages};
+use super::join;
 use crate::args::without_slash;
 
 /// As a shell has it: a dot at the beginning must be written out.

@@ -3,12 +3,12 @@
 use std::cell::Cell;
 
 use anyhow::{Context, Result};
-use bins::exit::{Exit, usage};
-use bins::text::escaped;
+use cairn_common::exit::{Exit, usage};
+use cairn_common::output::{self, Output, status_json};
+use cairn_common::query::extents;
+use cairn_common::text::escaped;
 use cairn_core::id::{ChunkUuid, ClusterId};
-use cairn_core::message::{
-    ExtentPlan, FileKind, FilePlan, FileStatus, MasterReply, MasterRequest, Medium, ReplicaPlace,
-};
+use cairn_core::message::{ExtentPlan, FileKind, FileStatus, Medium, ReplicaPlace};
 use runtime_real::client::{ClassStatus, Cluster};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -17,14 +17,6 @@ use crate::args::{ChecksumArgs, Paths};
 use crate::copy::results::each;
 use crate::names::class;
 use crate::operate::cold;
-use crate::output::{self, Output, status_json};
-
-pub(crate) async fn locate(cluster: &Cluster, path: &str, offset: u64, length: u64) -> Result<FilePlan> {
-    match cluster.master(MasterRequest::Locate { path: path.to_owned(), offset, length }).await? {
-        MasterReply::Located(plan) => Ok(plan),
-        other => Err(anyhow::anyhow!("unexpected answer {other:?}")),
-    }
-}
 
 pub(crate) async fn stat(cluster: &Cluster, out: Output, args: Paths) -> Result<()> {
     // Only the leader knows where chunks are.
@@ -45,19 +37,6 @@ pub(crate) async fn stat(cluster: &Cluster, out: Output, args: Paths) -> Result<
         out.result(&stat_text(id, &status, class.as_ref(), &extents), &value)
     };
     each(out, &args.all, "shown", tell).await
-}
-
-/// All extents of a file, plan by plan.
-pub(crate) async fn extents(cluster: &Cluster, path: &str, length: u64) -> Result<Vec<ExtentPlan>> {
-    let mut extents = Vec::new();
-    let mut at = 0;
-    while at < length {
-        let plan = locate(cluster, path, at, length - at).await?;
-        let Some(last) = plan.extents.last() else { break };
-        at = last.file_offset + last.length;
-        extents.extend(plan.extents);
-    }
-    Ok(extents)
 }
 
 fn extent_json(cluster: ClusterId, extent: &ExtentPlan) -> Value {

@@ -1,8 +1,9 @@
 //! `snapshot`: how directories were.
 
 use anyhow::Result;
-use bins::exit::Exit;
-use bins::text::escaped;
+use cairn_common::exit::Exit;
+use cairn_common::output::{self, Output};
+use cairn_common::text::escaped;
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::time::UnixMs;
 use runtime_real::client::{Cluster, Difference, DifferenceKind, Schedule};
@@ -12,7 +13,6 @@ use super::class::Scratch;
 use super::{join, now_ms};
 use crate::args::{RmArgs, SnapshotCommand, without_slash};
 use crate::copy::results::each;
-use crate::output::{self, Output};
 
 /// Where they are, below a directory.
 pub(crate) const DIRECTORY: &str = ".snapshot";

@@ -1,7 +1,8 @@
 //! `cairn trash`: what was deleted, and how to have its space back before its time.
 
 use anyhow::Result;
-use bins::exit::usage;
+use cairn_common::exit::usage;
+use cairn_common::output::{self, Output};
 use cairn_core::id::TrashId;
 use cairn_core::message::TrashEntry;
 use clap::{Args, Subcommand};
@@ -10,7 +11,6 @@ use serde_json::json;
 
 use crate::args::without_slash;
 use crate::names;
-use crate::output::{self, Output};
 
 /// Entries that are given up with one request.
 const BATCH: usize = 1_000;

@@ -1,11 +1,11 @@
 //! What commands say of cold data and its groups.
 
+use cairn_common::output;
 use cairn_core::id::ServerId;
 use cairn_core::message::{ClusterStatus, GroupPlan, Medium, ServerStatus};
 use serde_json::{Value, json};
 
 use super::tolerance;
-use crate::output;
 
 /// What the class `cold` means in this cluster.
 pub(crate) fn about(status: &ClusterStatus) -> String {

@@ -10,14 +10,14 @@ use std::process::Command;
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::Result;
-use bins::exit::{Exit, usage};
+use cairn_common::exit::{Exit, usage};
+use cairn_common::output::{Output, size};
 use runtime_real::config::{ChunkserverOptions, MasterOptions};
 use runtime_real::daemon::MasterDaemon;
 use rustix::fs::{StatVfsMountFlags, statfs, statvfs};
 use serde_json::json;
 
 use crate::args::DoctorArgs;
-use crate::output::{Output, size};
 
 /// Where packages put the daemons' settings.
 const MASTER: &str = "/etc/cairn/master.yaml";

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use bins::exit::{Exit, usage};
+use cairn_common::exit::{Exit, usage};
+use cairn_common::output::Output;
 use cairn_core::id::ServerId;
 use cairn_core::message::{ClusterStatus, ServerStatus};
 use runtime_real::client::Cluster;
@@ -12,7 +13,6 @@ use serde_json::json;
 
 use crate::args::DrainArgs;
 use crate::operate::{cold, health, tolerance};
-use crate::output::Output;
 
 pub(crate) async fn drain(
     cluster: &Cluster,

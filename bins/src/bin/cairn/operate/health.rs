@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use bins::exit::Exit;
-use bins::text::escaped;
+use cairn_common::exit::Exit;
+use cairn_common::output::{self, Output};
+use cairn_common::text::escaped;
 use cairn_core::chunkserver::chunk_path;
 use cairn_core::message::{ClusterStatus, GroupProblem, Medium, Problem, ServerStatus, StorageClass};
 use runtime_real::client::{Backlog, Chore, Cleaned, ClientError, Cluster, MasterError, MasterRequest};
@@ -15,7 +16,6 @@ use serde_json::json;
 
 use crate::args::{CleanArgs, DfArgs, StatusArgs};
 use crate::operate::{cold, masters, tolerance};
-use crate::output::{self, Output};
 
 /// Between two looks at a cluster that is waited for.
 const PAUSE: Duration = Duration::from_millis(500);

@@ -1,13 +1,13 @@
 //! `cairn admin s3-key` and `s3-public`: who may use the S3 gateways.
 
 use anyhow::Result;
-use bins::exit::usage;
+use cairn_common::exit::usage;
+use cairn_common::output::{self, Output};
 use cairn_gateway::{AccessKey, Keys, set_public};
 use runtime_real::client::Cluster;
 use serde_json::json;
 
 use crate::args::{PublicArgs, S3KeyCommand};
-use crate::output::{self, Output};
 
 pub(crate) async fn keys(cluster: &Cluster, out: Output, command: S3KeyCommand) -> Result<()> {
     match command {

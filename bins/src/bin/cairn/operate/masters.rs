@@ -3,7 +3,8 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use bins::exit::{Exit, usage};
+use cairn_common::exit::{Exit, usage};
+use cairn_common::output::{self, Output};
 use cairn_core::message::{ClusterStatus, MasterStatus};
 use runtime_real::client::Cluster;
 use runtime_real::status::master_json;
@@ -11,7 +12,6 @@ use serde_json::json;
 
 use crate::args::MastersCommand;
 use crate::operate::health;
-use crate::output::{self, Output};
 
 pub(crate) async fn masters(
     cluster: &Cluster,

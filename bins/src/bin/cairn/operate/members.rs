@@ -5,8 +5,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Result;
-use bins::exit::{Exit, usage};
-use bins::text::escaped;
+use cairn_common::exit::{Exit, usage};
+use cairn_common::output::{self, Output};
+use cairn_common::text::escaped;
 use cairn_core::access::Role;
 use cairn_core::message::{ClusterStatus, MasterReply, MasterRequest};
 use cairn_trust::{Identity, Invitation};
@@ -15,7 +16,6 @@ use runtime_real::config::{ClientOptions, is_any, is_loopback};
 use serde_json::json;
 
 use crate::args::{InviteArgs, JoinArgs, RevokeArgs};
-use crate::output::{self, Output};
 
 /// Members asked for at a time.
 const PAGE: u32 = 1_000;

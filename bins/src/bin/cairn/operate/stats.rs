@@ -6,8 +6,9 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use bins::exit::{Exit, usage};
-use bins::text::escaped;
+use cairn_common::exit::{Exit, usage};
+use cairn_common::output::{self, Output};
+use cairn_common::text::escaped;
 use cairn_core::time::UnixMs;
 use runtime_real::client::Cluster;
 use runtime_real::config::ClientOptions;
@@ -15,7 +16,6 @@ use runtime_real::status::{MINUTES, Remote, RemoteError, page};
 use serde_json::{Value, json};
 
 use crate::args::StatsArgs;
-use crate::output::{self, Output};
 
 /// How long the master may take for an answer, and after its start for the first one.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -91,17 +91,17 @@ async fn save(remote: &Remote, out: Output, file: &Path, force: bool) -> Result<
     if file.as_os_str() == "-" {
         return out.raw(page.as_bytes());
     }
-    let said = || format!("writing {}", bins::text::shown(file));
+    let said = || format!("writing {}", cairn_common::text::shown(file));
     match std::fs::metadata(file) {
         // A pipe or device is written to as it is.
         Ok(there) if !there.is_file() && !there.is_dir() => {
             std::fs::write(file, page).with_context(said)?;
         }
         Ok(there) if there.is_dir() => {
-            return Err(usage(format!("{} is a directory", bins::text::shown(file))));
+            return Err(usage(format!("{} is a directory", cairn_common::text::shown(file))));
         }
         Ok(_) if !force => {
-            let text = format!("{} exists already (-f replaces it)", bins::text::shown(file));
+            let text = format!("{} exists already (-f replaces it)", cairn_common::text::shown(file));
             return Err(Exit::Refused.because(text));
         }
         _ => replace(file, page.as_bytes()).with_context(said)?,
@@ -240,7 +240,7 @@ impl Screen {
 impl Drop for Screen {
     fn drop(&mut self) {
         if !self.text.is_empty() {
-            let text = bins::text::escaped_lines(&self.text);
+            let text = cairn_common::text::escaped_lines(&self.text);
             // The command ends in any case.
             let _ = self.written(&format!("\x1b[?7h\x1b[?25h\x1b[?1049l{text}\n"));
         }

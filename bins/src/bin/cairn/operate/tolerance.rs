@@ -2,12 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use cairn_common::output;
 use cairn_core::id::ServerId;
 use cairn_core::master::{code_for, fits_racks};
 use cairn_core::message::{ClusterStatus, ColdStatus, FaultTolerance, Medium, ServerStatus};
 use runtime_real::status::counted;
-
-use crate::output;
 
 /// `survives the loss of any 2 chunkservers, or of 1 rack`.
 pub(super) fn survives(FaultTolerance { servers, racks }: FaultTolerance) -> String {

@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 
 use anyhow::Result;
-use bins::exit::usage;
-use bins::text::escaped;
+use cairn_common::exit::usage;
+use cairn_common::output::{self, Output};
+use cairn_common::query::extents;
+use cairn_common::text::escaped;
 use runtime_real::client::{ChunkId, ChunkUser, ChunkUsers, Cluster, UserKind};
 use serde_json::json;
 
-use crate::names::show::extents;
 use crate::operate::cold;
-use crate::output::{self, Output};
 
 /// Chunks of one file that are explained.
 const MOST: usize = 20;

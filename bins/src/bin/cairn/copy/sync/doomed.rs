@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use anyhow::Result;
-use bins::exit::{Exit, exit_of};
+use cairn_common::exit::{Exit, exit_of};
 
 use super::super::place::{Entry, Place, below};
 use super::super::walk::walk;

@@ -1,0 +1,16 @@
+//! Code that the daemons' command lines, the `cairn` CLI and `cairn-tools` share.
+
+pub mod exit;
+pub mod mount;
+pub mod output;
+pub mod query;
+pub mod storage;
+pub mod streams;
+pub mod text;
+
+use cairn_client::Identity;
+
+/// As whom a gateway asks for what is its own.
+pub fn root() -> Identity {
+    Identity { user: "root".into(), groups: vec!["root".into()] }
+}

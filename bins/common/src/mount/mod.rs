@@ -1,0 +1,80 @@
+//! Mounting and unmounting, for `cairn mount`, `cairn umount` and `cairn dev --mount`.
+
+pub mod table;
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result};
+use cairn_client::Cluster;
+use cairn_mount::{MountError, MountOptions, Mounted};
+use rustix::io::Errno;
+use rustix::mount::UnmountFlags;
+
+use crate::exit::{Exit, usage};
+
+/// Resolves a mount point to the path under which the kernel lists it.
+pub fn place(at: &Path) -> Result<PathBuf> {
+    table::place(at).map_err(|error| usage(format!("{}: {error}", at.display())))
+}
+
+/// Mounts at a place that was made by [`place`].
+pub async fn mount_at(cluster: &Cluster, at: &Path, options: MountOptions) -> Result<Mounted> {
+    clear(at)?;
+    if !at.is_dir() {
+        return Err(usage(format!("{} is no directory; make it first", at.display())));
+    }
+    cairn_mount::mount(cluster.clone(), at, options).await.map_err(refused)
+}
+
+fn refused(error: MountError) -> anyhow::Error {
+    match error {
+        MountError::Cluster(error) => error.into(),
+        MountError::NotADirectory(_) => usage(error),
+        MountError::Outdated | MountError::Kernel { .. } => Exit::Refused.because(error),
+    }
+}
+
+/// Removes a mount whose process was killed. One that is served is not to be hidden by another one.
+fn clear(at: &Path) -> Result<()> {
+    if table::at(at)?.is_none() {
+        return Ok(());
+    }
+    match std::fs::metadata(at) {
+        Err(error) if Errno::from_io_error(&error) == Some(Errno::NOTCONN) => take_down(at, true),
+        _ => {
+            let text = format!("{} has a cluster mounted already (`cairn umount` removes it)", at.display());
+            Err(Exit::Refused.because(text))
+        }
+    }
+}
+
+/// Unmounts, through `fusermount` if this user may not do so directly. With `lazy`, it detaches a mount that is in use.
+pub fn take_down(at: &Path, lazy: bool) -> Result<()> {
+    let flags = if lazy { UnmountFlags::DETACH } else { UnmountFlags::empty() };
+    let busy = || {
+        let text =
+            format!("{} is in use; end the programs there (`fuser -vm {0}`), or use --lazy", at.display());
+        Exit::Refused.because(text)
+    };
+    match rustix::mount::unmount(at, flags) {
+        Ok(()) => return Ok(()),
+        Err(Errno::BUSY) => return Err(busy()),
+        // Other users have a program that may do it for them.
+        Err(Errno::PERM) => {}
+        Err(error) => return Err(error).with_context(|| at.display().to_string()),
+    }
+    let how = if lazy { "-uz" } else { "-u" };
+    for helper in ["fusermount3", "fusermount"] {
+        match Command::new(helper).arg(how).arg("--").arg(at).output() {
+            Ok(done) if done.status.success() => return Ok(()),
+            Ok(done) => {
+                let why = String::from_utf8_lossy(&done.stderr).trim().to_owned();
+                return Err(if why.contains("busy") { busy() } else { Exit::Failed.because(why) });
+            }
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error).context(helper),
+        }
+    }
+    Err(Exit::Refused.because("only root can unmount without `fusermount3`, which the package fuse3 has"))
+}

@@ -1,0 +1,87 @@
+//! What is mounted where, as the kernel says it.
+
+use std::ffi::OsString;
+use std::io;
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::path::{Path, PathBuf};
+
+use cairn_mount::SCHEME;
+
+/// A mount of a cluster.
+#[derive(Debug, PartialEq)]
+pub struct Entry {
+    /// The mount point.
+    pub at: PathBuf,
+    /// The masters and the mounted directory.
+    pub source: String,
+    /// By which the kernel tells it from others, at this place and elsewhere.
+    pub device: String,
+}
+
+/// The mount that is seen at a place.
+pub fn at(place: &Path) -> io::Result<Option<Entry>> {
+    let table = std::fs::read("/proc/self/mountinfo")?;
+    Ok(parse(&table).into_iter().rfind(|entry| entry.at == place))
+}
+
+/// All mounts of clusters, the latest last.
+fn parse(table: &[u8]) -> Vec<Entry> {
+    let line = |line: &[u8]| {
+        let fields: Vec<&[u8]> = line.split(|byte| *byte == b' ').collect();
+        // Some optional fields end with a dash.
+        let dash = fields.iter().skip(6).position(|field| *field == b"-")? + 6;
+        let source = unescaped(fields.get(dash + 2)?).to_string_lossy().strip_prefix(SCHEME)?.to_owned();
+        fields.get(dash + 1)?.starts_with(b"fuse").then(|| unescaped(fields[4]).into()).map(|at| {
+            let device = String::from_utf8_lossy(fields[2]).into_owned();
+            Entry { at, source, device }
+        })
+    };
+    table.split(|byte| *byte == b'\n').filter_map(line).collect()
+}
+
+/// Blanks and the like stand as `\040`.
+fn unescaped(field: &[u8]) -> OsString {
+    let (mut bytes, mut left) = (Vec::new(), field);
+    while let Some((first, rest)) = left.split_first() {
+        let digits = rest.get(..3).filter(|_| *first == b'\\');
+        let octal = digits.and_then(|digits| u8::from_str_radix(std::str::from_utf8(digits).ok()?, 8).ok());
+        bytes.push(octal.unwrap_or(*first));
+        left = if octal.is_some() { &rest[3..] } else { rest };
+    }
+    OsString::from_vec(bytes)
+}
+
+/// The place that a path names, without asking what is there: a mount whose process was killed answers nobody.
+pub(super) fn place(path: &Path) -> io::Result<PathBuf> {
+    let path = std::path::absolute(path)?;
+    match (path.parent(), path.file_name()) {
+        (Some(parent), Some(name)) if name.as_bytes() != b".." => Ok(parent.canonicalize()?.join(name)),
+        _ => path.canonicalize(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mounts_of_clusters_are_found_among_others() {
+        let table = "22 1 259:1 / / rw,relatime shared:1 - ext4 /dev/root rw\n\
+                     40 22 0:51 / /mnt/my\\040files ro,nosuid,nodev shared:5 master:2 - fuse cairn://m1:7400,m2:7400/ ro,user_id=0\n\
+                     41 22 0:52 / /mnt/x ro - fuse.sshfs host: ro\n\
+                     42 22 0:53 / /mnt/y ro - ext4 cairn://m1/ ro\n\
+                     torn - fuse\n";
+        let entry =
+            Entry { at: "/mnt/my files".into(), source: "m1:7400,m2:7400/".into(), device: "0:51".into() };
+        assert_eq!(parse(table.as_bytes()), [entry]);
+        assert_eq!(unescaped(br"a\134b\09\"), r"a\b\09\");
+    }
+
+    #[test]
+    fn a_place_is_found_without_looking_at_it() {
+        let home = tempfile::tempdir().unwrap();
+        std::os::unix::fs::symlink(home.path(), home.path().join("link")).unwrap();
+        let real = home.path().canonicalize().unwrap();
+        assert_eq!(place(&home.path().join("link/gone")).unwrap(), real.join("gone"));
+    }
+}

@@ -1,0 +1,232 @@
+//! What commands print: tables for people, JSON for programs.
+
+use std::io::{ErrorKind, IsTerminal, Write};
+use std::sync::OnceLock;
+
+use anyhow::Result;
+use bytesize::ByteSize;
+use cairn_core::message::{FileKind, FileStatus};
+use cairn_core::time::UnixMs;
+use chrono::{Local, TimeZone};
+use comfy_table::{CellAlignment, Table, presets};
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use serde_json::{Value, json};
+
+use crate::exit::{Exit, NobodyReads};
+use crate::streams::stdout_closed;
+use crate::text::{escaped, escaped_lines};
+
+/// Why standard output, of which a process has one, did not take something, while the command had other things to do.
+static LOST: OnceLock<std::io::Error> = OnceLock::new();
+
+/// How to talk.
+#[derive(Clone, Copy, Debug)]
+pub struct Output {
+    /// Print JSON instead of text.
+    pub json: bool,
+    /// Suppress progress bars and notes.
+    pub quiet: bool,
+    /// Whether printing is all that the command does: it ends when nobody reads any more. Other commands go on with their work.
+    pub only_prints: bool,
+}
+
+impl Output {
+    /// A line for people on standard output; nothing under `--json` and `--quiet`.
+    pub fn say(self, text: &str) -> Result<()> {
+        if self.json || self.quiet { Ok(()) } else { self.line(text) }
+    }
+
+    /// A result: `text` for people (also under `--quiet`), `value` for programs.
+    pub fn result(self, text: &str, value: &Value) -> Result<()> {
+        if self.json { self.line(&value.to_string()) } else { self.line(text) }
+    }
+
+    /// What a command did, where people take no news for good news: for programs alone.
+    pub fn done(self, value: &Value) -> Result<()> {
+        if self.json { self.line(&value.to_string()) } else { Ok(()) }
+    }
+
+    /// Something that the user should know though all is well; on standard error, nothing under `--quiet`. That it reaches nobody
+    /// is no reason to end.
+    pub fn note(self, text: &str) -> Result<()> {
+        if !self.quiet {
+            self.complain(text);
+        }
+        Ok(())
+    }
+
+    /// An error that does not end the command.
+    pub fn complain(self, text: &str) {
+        // Nobody is left who could be told of a failure to tell; the exit code remains.
+        let _ = writeln!(std::io::stderr(), "cairn: {}", escaped_lines(text));
+    }
+
+    /// Bytes for another program, as they are.
+    pub fn raw(self, bytes: &[u8]) -> Result<()> {
+        self.written(std::io::stdout().lock().write_all(bytes))
+    }
+
+    fn line(self, text: &str) -> Result<()> {
+        let mut out = std::io::stdout().lock();
+        let text = if out.is_terminal() { escaped_lines(text) } else { text.into() };
+        self.written(writeln!(out, "{text}"))
+    }
+
+    /// What it means for the command that a write to standard output ended so.
+    pub fn written(self, written: std::io::Result<()>) -> Result<()> {
+        match written {
+            Ok(()) if self.only_prints && stdout_closed() => {
+                Err(Exit::Failed.because("standard output is closed"))
+            }
+            Err(error) if error.kind() == ErrorKind::BrokenPipe && self.only_prints => {
+                Err(NobodyReads.into())
+            }
+            Err(error) if self.only_prints => Err(error.into()),
+            Err(error) if error.kind() != ErrorKind::BrokenPipe => {
+                // The first reason is told at the end.
+                let _ = LOST.set(error);
+                Ok(())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The end of a command whose work ended with `result`: output that could not be written is a failure, too.
+    pub fn end(result: Result<()>) -> Result<()> {
+        match LOST.get() {
+            Some(error) if result.is_ok() => {
+                let text = format!("all was done, but not all could be written to standard output: {error}");
+                Err(Exit::Failed.because(text))
+            }
+            _ => result,
+        }
+    }
+
+    /// A progress bar over `total` bytes on a terminal, hidden otherwise. It clears itself when dropped.
+    pub fn progress(self, name: &str, total: Option<u64>) -> ProgressBar {
+        if self.json || self.quiet || !std::io::stderr().is_terminal() {
+            return ProgressBar::hidden();
+        }
+        let template = match total {
+            Some(_) => "{msg} {wide_bar} {bytes}/{total_bytes} {binary_bytes_per_sec} {eta}",
+            None => "{msg} {spinner} {bytes} {binary_bytes_per_sec}",
+        };
+        let bar = total
+            .map_or_else(ProgressBar::new_spinner, ProgressBar::new)
+            .with_finish(ProgressFinish::AndClear);
+        if let Ok(style) = ProgressStyle::with_template(template) {
+            bar.set_style(style);
+        }
+        bar.set_message(escaped(name).into_owned());
+        bar
+    }
+}
+
+/// A table without borders; `right` names the columns that hold numbers.
+pub fn table(header: &[&str], rows: Vec<Vec<String>>, right: &[usize]) -> String {
+    let mut table = Table::new();
+    table.load_style(presets::NOTHING);
+    if !header.is_empty() {
+        table.set_header(header.to_vec());
+    }
+    for row in rows {
+        table.add_row(row);
+    }
+    for column in table.column_iter_mut() {
+        column.set_padding((0, 2));
+    }
+    for column in right {
+        if let Some(column) = table.column_mut(*column) {
+            column.set_cell_alignment(CellAlignment::Right);
+        }
+    }
+    table.lines().map(|line| line.trim_end().to_owned()).collect::<Vec<_>>().join("\n")
+}
+
+/// `1.5 GiB`.
+pub fn size(bytes: u64) -> String {
+    ByteSize(bytes).display().iec().to_string()
+}
+
+/// `drwxr-xr-x`.
+pub fn mode_in(status: &FileStatus) -> String {
+    let kind = match status.kind {
+        _ if status.directory => 'd',
+        FileKind::Regular => '-',
+        FileKind::Link => 'l',
+        FileKind::Fifo => 'p',
+        FileKind::Socket => 's',
+        FileKind::CharDevice => 'c',
+        FileKind::BlockDevice => 'b',
+    };
+    mode_of(kind, status.mode)
+}
+
+fn mode_of(kind: char, mode: u16) -> String {
+    let mut text = String::from(kind);
+    for shift in [6, 3, 0] {
+        let bits = mode >> shift;
+        text.push(if bits & 4 != 0 { 'r' } else { '-' });
+        text.push(if bits & 2 != 0 { 'w' } else { '-' });
+        text.push(if bits & 1 != 0 { 'x' } else { '-' });
+    }
+    if mode & 0o1000 != 0 {
+        text.pop();
+        text.push(if mode & 1 != 0 { 't' } else { 'T' });
+    }
+    text
+}
+
+/// `2026-11-20 09:30:00` where the user is, as `TZ` or the system says.
+pub fn time(at: UnixMs) -> String {
+    let time = i64::try_from(at.0).ok().and_then(|at| Local.timestamp_millis_opt(at).single());
+    time.map_or_else(|| format!("{} ms", at.0), |time| time.format("%Y-%m-%d %H:%M:%S").to_string())
+}
+
+fn type_of(status: &FileStatus) -> &'static str {
+    match status.kind {
+        _ if status.directory => "directory",
+        FileKind::Regular => "file",
+        FileKind::Link => "link",
+        FileKind::Fifo => "pipe",
+        FileKind::Socket => "socket",
+        FileKind::CharDevice | FileKind::BlockDevice => "device",
+    }
+}
+
+/// A file's or directory's attributes as JSON.
+pub fn status_json(status: &FileStatus) -> Value {
+    let mut value = json!({
+        "path": status.path,
+        "id": status.id.0,
+        "type": type_of(status),
+        "length": status.length,
+        // Of a directory the set-user-id bit is no permission: S3 gateways keep there that a bucket is public.
+        "mode": format!("{:04o}", if status.directory { status.mode & !0o4000 } else { status.mode }),
+        "owner": status.owner,
+        "group": status.group,
+        "modified_ms": status.modified.0,
+        "replication": status.replication,
+        "chunk_bytes": status.chunk_bytes,
+        "extents": status.extents,
+        "growing": status.growing,
+        "crc32": status.known_crc().map(|crc| format!("{crc:08x}")),
+    });
+    if status.kind != FileKind::Regular {
+        // Where a link leads, or which device it is.
+        value["target"] = status.notes.as_str().into();
+    }
+    value
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn modes_read_like_ls() {
+        assert_eq!(mode_of('d', 0o1777), "drwxrwxrwt");
+        assert_eq!(mode_of('-', 0o640), "-rw-r-----");
+        assert_eq!(mode_of('d', 0o1770), "drwxrwx--T");
+    }
+}

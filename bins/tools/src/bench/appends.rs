@@ -1,0 +1,124 @@
+//! Records appended to one file: by many writers at once, and by one alone.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use bytes::Bytes;
+use cairn_common::storage::StorageArgs;
+use cairn_core::id::Durability;
+use runtime_real::client::{Cluster, FileAppender};
+
+use super::{Figure, blocking, log_ceiling, median};
+
+const LOG: &str = "/log";
+/// Bytes of a record.
+pub(super) const RECORD: usize = 256;
+/// Writers at once.
+const WRITERS: u32 = 64;
+/// Turns of the many and their ceiling. Odd.
+const ROUNDS: u32 = 3;
+/// Turns of one writer and its ceiling: many short ones, since a single fdatasync feels whatever else the machine does.
+const TURNS: u32 = 20;
+/// Of so many records that the many append, one is appended alone.
+const ALONE: u32 = 20;
+
+pub(super) async fn measure(
+    cluster: &Cluster,
+    dir: &Path,
+    records: u32,
+    storage: StorageArgs,
+) -> Result<Vec<Figure>> {
+    let dir = &dir.join("ceiling");
+    let mut figures = vec![together(cluster, storage, dir, records.div_ceil(ROUNDS)).await?];
+    let appender = open(cluster, storage).await?;
+    let count = records.div_ceil(ALONE);
+    let (mut ours, mut bare) = (Vec::new(), Vec::new());
+    // In turns, so that both see the same noise.
+    for _ in 0..TURNS {
+        let (dir, count) = (dir.clone(), count.div_ceil(TURNS) as usize);
+        bare.extend(blocking(move || log_ceiling::alone(&dir, count, RECORD)).await?);
+        ours.extend(one_by_one(&appender, count).await?);
+    }
+    for (name, of_100) in [("append one record at a time, median", 50), ("the same, 99th percentile", 99)] {
+        let (ours, bare) = (percentile(&mut ours, of_100), percentile(&mut bare, of_100));
+        figures.push(Figure::new(name, ours, "µs").beside(bare));
+    }
+    appender.close().await?;
+    cluster.delete(LOG, false).await?;
+    Ok(figures)
+}
+
+/// Opens the file for one more writer, whose first record finds its way before anything is measured.
+async fn open(cluster: &Cluster, storage: StorageArgs) -> Result<FileAppender> {
+    let appender = storage.apply_to_log(cluster.append(LOG)).durability(Durability::Sync).await?;
+    appender.append(record()).await?;
+    Ok(appender)
+}
+
+pub(super) fn record() -> Bytes {
+    Bytes::from_static(&[7; RECORD])
+}
+
+/// Many writers, each of which waits for its record before it sends the next.
+async fn together(cluster: &Cluster, storage: StorageArgs, dir: &Path, records: u32) -> Result<Figure> {
+    let each = records.div_ceil(WRITERS);
+    let records = each * WRITERS;
+    let (mut ours, mut bare) = (Vec::new(), Vec::new());
+    for _ in 0..ROUNDS {
+        let dir = dir.to_path_buf();
+        let grouped = move || log_ceiling::grouped(&dir, records.into(), RECORD, WRITERS.into());
+        bare.push(blocking(grouped).await?);
+        let mut writers = Vec::new();
+        for _ in 0..WRITERS {
+            writers.push(open(cluster, storage).await?);
+        }
+        let started = Instant::now();
+        let mut tasks = tokio::task::JoinSet::new();
+        for writer in writers {
+            tasks.spawn(async move {
+                for _ in 0..each {
+                    writer.append(record()).await?;
+                }
+                Ok::<_, anyhow::Error>(writer)
+            });
+        }
+        let writers = tasks.join_all().await;
+        ours.push(f64::from(records) / started.elapsed().as_secs_f64());
+        for writer in writers {
+            writer?.close().await?;
+        }
+    }
+    let name = format!("append {RECORD}-byte records, {WRITERS} writers at once");
+    Ok(Figure::new(name, median(ours), "records/s").beside(median(bare)))
+}
+
+/// How long each of `count` records takes.
+async fn one_by_one(appender: &FileAppender, count: usize) -> Result<Vec<Duration>> {
+    let mut times = Vec::with_capacity(count);
+    while times.len() < count {
+        let started = Instant::now();
+        appender.append(record()).await?;
+        times.push(started.elapsed());
+    }
+    Ok(times)
+}
+
+/// In microseconds: so many of a hundred are not longer.
+pub(super) fn percentile(times: &mut [Duration], of_100: usize) -> f64 {
+    times.sort_unstable();
+    let place = (times.len() * of_100).div_ceil(100).saturating_sub(1);
+    times.get(place).map_or(0.0, |time| time.as_secs_f64() * 1e6)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn percentiles_are_times_that_were_measured() {
+        let mut times: Vec<Duration> = (1..=200).rev().map(Duration::from_micros).collect();
+        assert_eq!([50, 99, 100].map(|of_100| percentile(&mut times, of_100).round()), [100.0, 198.0, 200.0]);
+        assert_eq!(percentile(&mut [Duration::from_micros(7)], 99).round(), 7.0);
+    }
+}

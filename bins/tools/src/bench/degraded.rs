@@ -1,0 +1,119 @@
+//! `cairn bench degraded`: in a secure cluster with one chunkserver down, an ordinary user's read of an erasure-coded file, compared with root's.
+
+use std::path::Path;
+use std::time::Instant;
+
+use anyhow::{Context, Result, ensure};
+use cairn_common::exit::usage;
+use cairn_common::output::Output;
+use cairn_common::query::extents;
+use cairn_core::message::{Identity, StorageClass};
+use runtime_real::client::{Cluster, FileReader};
+use runtime_real::status::usable;
+use serde_json::json;
+
+use super::cold::until;
+use super::work::PATTERN;
+use super::{Figure, READ_ROUNDS, finish, median, report, store};
+use crate::closed::{self, Entry, Founded};
+use crate::processes::Daemon;
+
+/// Enough for the code 4+2.
+const SERVERS: u16 = 7;
+/// The file is one stripe, so a quarter of it is decoded. With 256 MiB, its chunks have the default size.
+const CHUNKS: u64 = 4;
+/// Chunk sizes are a multiple of this.
+const UNIT: u64 = 64 * 1024;
+const PATH: &str = "/cold";
+
+pub(super) async fn measure(out: Output, dir: &Path, size: u64) -> Result<()> {
+    if !(1 << 20..=2 << 30).contains(&size) {
+        return Err(usage("--size takes 1MiB to 2GiB"));
+    }
+    let chunk = size / CHUNKS / UNIT * UNIT;
+    let size = chunk * CHUNKS;
+    let (mut daemons, entry) = start(dir).await?;
+    let root = entry.client().connect();
+    until(&root, "all chunkservers", |status| usable(status) == usize::from(SERVERS) && !status.starting)
+        .await?;
+    let user = join(&entry, "reader").await?;
+
+    store(root.create(PATH).chunk_bytes(chunk).mode(0o644), size).await?;
+    root.set_class(PATH, Some(StorageClass::Cold), 0).await?;
+    until(&root, "erasure coding", |status| {
+        let is_encoded = status.cold.as_ref().is_some_and(|cold| cold.coded_bytes == size);
+        is_encoded && status.servers.iter().map(|server| server.replicas).sum::<u64>() == status.chunks
+    })
+    .await?;
+
+    // The master reconstructs a shard when a client asks for its location, so both readers get the locations before the failure.
+    let mut readers = [user.open(PATH).await?, root.open(PATH).await?];
+    let all = extents(&root, PATH, size).await?;
+    let holder = &all.first().and_then(|extent| extent.replicas.first()).context("a replica")?.address;
+    let victim =
+        daemons.iter().position(|daemon| daemon.is_at(holder)).context("the process of a chunkserver")?;
+    daemons.remove(victim).kill().await?;
+
+    // The readers take turns, so that both see the same noise.
+    let mut rates = [Vec::new(), Vec::new()];
+    for _ in 0..READ_ROUNDS {
+        for (reader, rates) in readers.iter_mut().zip(&mut rates) {
+            rates.push(read(reader).await?);
+        }
+    }
+    verify(&mut readers[0]).await?;
+    let reconstructed = root.status().await?.cold.map_or(0, |cold| cold.derived);
+    ensure!(reconstructed == 0, "the shard was reconstructed during the measurement; run it again");
+    let [user, root] = rates.map(median);
+    let figure =
+        Figure::new("degraded read by an ordinary user, 4+2, one server down", user, "B/s").beside(root);
+    report(out, "ROOT", &[figure], &finish(daemons).await?)
+}
+
+/// Reads the whole file, and returns the bytes per second.
+async fn read(reader: &mut FileReader) -> Result<f64> {
+    reader.seek_to(0);
+    let started = Instant::now();
+    while reader.next_bytes().await?.is_some() {}
+    Ok(reader.len() as f64 / started.elapsed().as_secs_f64())
+}
+
+async fn verify(reader: &mut FileReader) -> Result<()> {
+    for offset in (0..reader.len()).step_by(PATTERN.len()) {
+        let bytes = reader.read_at(offset, PATTERN.len()).await?;
+        ensure!(PATTERN.starts_with(&bytes), "the degraded read returned wrong bytes after offset {offset}");
+    }
+    Ok(())
+}
+
+/// Starts a secure cluster that repairs nothing during the measurement.
+async fn start(dir: &Path) -> Result<(Vec<Daemon>, Entry)> {
+    let master = json!({ "tuning": {
+        "heartbeat_ms": 100, "dead_after_ms": "1h", "startup_grace_ms": 500, "repair_delay_ms": 0,
+        "cold_least_bytes": UNIT, "background_bytes_per_second": "1TiB", "min_free_bytes": "64MiB",
+    } });
+    let server = json!({ "media": "hdd", "tuning": { "reserve_bytes": "64MiB" } });
+    let configs = [dir.join("master.yaml"), dir.join("chunkserver.yaml")];
+    std::fs::write(&configs[0], master.to_string())?;
+    std::fs::write(&configs[1], server.to_string())?;
+    let founded = Founded::new(&[dir.join("master")])?;
+    let mut master = Daemon::master(dir, "master", Some(&configs[0]))?.with_flag("--closed");
+    master.start().await?;
+    let masters = vec![master.listen().to_owned()];
+    let entry = closed::entry(masters.clone(), founded.enter(masters).await?)?;
+    let invitation = closed::invite_servers(&entry).await?;
+    let mut daemons = vec![master];
+    for index in 1..=SERVERS {
+        let server = Daemon::chunkserver(dir, index, &entry.masters[0], Some(&configs[1]))?;
+        let mut server = server.with_argument("--join", &invitation);
+        server.start().await?;
+        daemons.push(server);
+    }
+    Ok((daemons, entry))
+}
+
+/// A client with the certificate of a new user.
+async fn join(root: &Entry, name: &str) -> Result<Cluster> {
+    let entry = closed::join_as_user(root, name).await?;
+    Ok(entry.client().identity(Identity { user: name.into(), groups: Vec::new() }).connect())
+}

@@ -1,0 +1,330 @@
+//! What files cost a master: memory, the time of a start, and what others notice while much happens to many of them.
+//!
+//! The files are made by the master's own catalog, without a log and a network. A master of its own then starts on a checkpoint of it, and
+//! meets chunkservers that have all chunks, but no disks.
+
+mod calls;
+mod maker;
+mod server;
+
+use std::ffi::OsString;
+use std::fs::File;
+use std::io::Write;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use cairn_common::output::Output;
+use cairn_core::id::{ChunkId, ServerId};
+use cairn_core::master::checkpoint::{self, write_directory};
+use cairn_core::message::{ClusterStatus, Identity, MasterReply, MasterRequest, StorageOptions};
+use serde_json::{Map, Value, json};
+
+use self::calls::Calls;
+pub(crate) use self::maker::Stock;
+use self::maker::{LARGE, Maker, SERVERS, TREE, path};
+use self::server::Server;
+use crate::processes::{Daemon, processor_time, resident_memory};
+
+/// However many files there are.
+const PATIENCE: Duration = Duration::from_secs(600);
+/// Entries of one page of a listing.
+const PAGE: u32 = 1_000;
+
+/// Makes a request of a number.
+type Request = fn(u64) -> MasterRequest;
+
+/// What was measured, told as soon as it is known.
+struct Report {
+    out: Output,
+    figures: Map<String, Value>,
+}
+
+impl Report {
+    /// Tells a figure with so many decimals, and behind it what it is.
+    fn say(&mut self, key: &str, value: f64, decimals: usize, text: &str) -> Result<()> {
+        self.figures.insert(key.into(), json!(value));
+        self.out.say(&format!("{value:8.decimals$} {text}"))
+    }
+
+    /// Tells how long something took that has just ended.
+    fn took(&mut self, key: &str, started: Instant, text: &str) -> Result<()> {
+        self.say(&format!("{key}_seconds"), started.elapsed().as_secs_f64(), 2, &format!("s     {text}"))
+    }
+
+    fn wait(&mut self, key: &str, waited: Duration, while_what: &str) -> Result<()> {
+        let ms = waited.as_secs_f64() * 1e3;
+        self.say(key, ms, 1, &format!("ms    the longest that a `stat` waited while {while_what}"))
+    }
+}
+
+fn memory(master: &Daemon) -> Result<u64> {
+    master.pid().and_then(resident_memory).context("the memory of the master is not told")
+}
+
+pub(crate) async fn measure(out: Output, dir: &Path, stock: Stock) -> Result<()> {
+    let Stock { files, packed, snapshots, copies } = stock;
+    ensure!(files >= 10, "there is nothing to measure with fewer than 10 files");
+    let identity = Identity { user: "ann".into(), groups: vec!["staff".into()] };
+    let mut report = Report { out, figures: Map::new() };
+    report.figures.insert("files".into(), json!(files));
+    report.figures.insert("packed".into(), json!(packed));
+    report.figures.insert("snapshots".into(), json!(snapshots));
+    report.figures.insert("copies".into(), json!(copies));
+
+    let config = dir.join("master.yaml");
+    // Reports of many millions of replicas take longer than a heartbeat may be late, and nobody has an hour for a checkpoint.
+    let tuning = json!({ "dead_after_ms": 20_000, "checkpoint_bytes": 8 * 1024 * 1024 });
+    std::fs::write(&config, json!({ "tuning": tuning }).to_string())?;
+    let mut master = Daemon::master(dir, "master", Some(&config))?;
+    let calls = Calls::new(master.listen(), &identity)?;
+    master.start().await?;
+    // The first question that a master answers: others wait for a chunkserver that knows the master's log.
+    calls.wait(&MasterRequest::ClusterStatus, PATIENCE).await?;
+    let empty = memory(&master)?;
+    master.kill().await?;
+    std::fs::remove_dir_all(dir.join("master"))?;
+    std::fs::create_dir(dir.join("master"))?;
+
+    let into = dir.join("master");
+    let maker = identity.clone();
+    let (rate, names) = tokio::task::spawn_blocking(move || make(&into, &maker, stock)).await??;
+    let changes = if packed { "a thousand with each change" } else { "four changes each" };
+    report.say("files_per_second", rate, 0, &format!("files/s made: {changes}, without log and network"))?;
+
+    let started = Instant::now();
+    master.start().await?;
+    calls.wait(&MasterRequest::ClusterStatus, PATIENCE).await?;
+    let seconds = started.elapsed().as_secs_f64();
+    report.say("start_seconds", seconds, 1, "s     until a master that starts with them serves")?;
+    let each = |bytes: u64| bytes.saturating_sub(empty) as f64 / files as f64;
+    let alone = each(memory(&master)?);
+
+    let (mut servers, started) = (Vec::new(), Instant::now());
+    for number in SERVERS {
+        let mut server = Server::register(master.listen(), number).await?;
+        server.report(stock).await?;
+        servers.push(server);
+    }
+    let replicas = (stock.chunks() * servers.len() as u64) as f64;
+    let rate = replicas / started.elapsed().as_secs_f64();
+    report.say("replicas_per_second", rate, 0, "replicas/s reported for the first time")?;
+    // Of a few chunks it can't be measured.
+    if !packed {
+        // What was told after the first report need not be in the second one; from then on it goes without saying.
+        let busy =
+            || master.pid().and_then(processor_time).context("the master's processor time is not told");
+        let before = busy()?;
+        servers[0].report(stock).await?;
+        let share = (busy()? - before).as_secs_f64() / files as f64 * 100_000.0 / 30.0 * 100.0;
+        report.say(
+            "report_percent",
+            share,
+            2,
+            "%     of a core for 100,000 unchanged replicas, reported every 30 s",
+        )?;
+    }
+    let bytes = each(memory(&master)?);
+    let chunk = if packed { "its part of a chunk" } else { "its chunk" };
+    let text = format!(
+        "bytes of memory a file: with its name of {names:.0} bytes, {chunk}, and the places of three replicas; {alone:.0} without these"
+    );
+    report.say("bytes_each", bytes, 0, &text)?;
+
+    calls.wait(&MasterRequest::Stat { path: "/".into() }, PATIENCE).await?;
+    rates(&calls, &mut report, files).await?;
+    look_at_all(&calls, &mut report, snapshots).await?;
+    waits(&calls, &mut report, &dir.join("master"), stock.chunks(), servers).await?;
+    ensure!(master.is_running(), "the master ended by itself: {}", master.last_words()?);
+    master.kill().await?;
+    out.done(&Value::Object(report.figures))
+}
+
+/// Writes a master's directory with so many files. Returns how many were made in a second, and how long their names are.
+fn make(dir: &Path, identity: &Identity, stock: Stock) -> Result<(f64, f64)> {
+    let mut maker = Maker::new(identity, stock)?;
+    let started = Instant::now();
+    maker.make()?;
+    let rate = stock.files as f64 / started.elapsed().as_secs_f64();
+    write_directory(&maker.catalog, |name, bytes| {
+        File::options().create(true).append(true).open(dir.join(name))?.write_all(bytes)
+    })?;
+    Ok((rate, maker.names as f64 / stock.files as f64))
+}
+
+async fn rates(calls: &Calls, report: &mut Report, files: u64) -> Result<()> {
+    let empty = calls.empty_rate().await?;
+    report.say("empty_calls", empty, 0, "calls/s that do nothing")?;
+    let mkdir =
+        |number| MasterRequest::Mkdir { path: format!("/made-{number}"), parents: false, mode: 0o755 };
+    let create = |number| MasterRequest::CreateFile {
+        path: format!("/created-{number}"),
+        mode: 0o644,
+        options: StorageOptions::default(),
+    };
+    let stat = |number| MasterRequest::Stat { path: path(number % 10, 100) };
+    let kinds: [(&str, Request); 3] = [("stat", stat), ("mkdir", mkdir), ("create", create)];
+    for (name, request) in kinds {
+        let rate = calls.rate_of(request).await.with_context(|| name.to_owned())?;
+        let share = rate / empty * 100.0;
+        report.say(name, rate, 0, &format!("{name}/s, {share:.0} % of that"))?;
+    }
+    let (mut entries, mut after, started) = (0, None, Instant::now());
+    loop {
+        let list = MasterRequest::List { path: LARGE.into(), after, limit: PAGE };
+        let MasterReply::Entries { entries: page, more } = calls.ask(list).await? else { break };
+        entries += page.len();
+        after = page.last().map(|entry| entry.path.clone());
+        if !more {
+            break;
+        }
+    }
+    ensure!(entries as u64 == files / 10, "{entries} entries were listed");
+    let rate = entries as f64 / started.elapsed().as_secs_f64();
+    report.say("listed", rate, 0, &format!("entries/s listed, of a directory with {entries}"))
+}
+
+/// The name of the last checkpoint in a master's directory.
+fn newest_checkpoint(dir: &Path) -> Result<Option<OsString>> {
+    let names = std::fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name())).collect::<Result<Vec<_>>>()?;
+    Ok(names.into_iter().filter(|name| name.to_str().and_then(checkpoint::index).is_some()).max())
+}
+
+/// What takes a look at all files and snapshots: how long that is, and what others notice.
+async fn look_at_all(calls: &Calls, report: &mut Report, snapshots: u64) -> Result<()> {
+    let root = calls.as_root();
+    let mut looks = vec![
+        (
+            "parts",
+            MasterRequest::ListParts { after: None, limit: 1_000, dead_percent: 1 },
+            "what can be moved out of chunks",
+        ),
+        ("users", MasterRequest::FindUsers { chunk: ChunkId(1) }, "who needs a chunk"),
+    ];
+    if snapshots > 0 {
+        let request = MasterRequest::WeighSnapshots { path: TREE.into(), names: vec!["0".into()] };
+        looks.push(("weight", request, "what a snapshot keeps"));
+    }
+    for (key, request, what) in looks {
+        let started = Instant::now();
+        let (_, waited) = calls.longest_wait(root.ask(request)).await?;
+        report.took(key, started, &format!("to find {what}"))?;
+        report.wait(&format!("wait_{key}"), waited, "that was looked for")?;
+    }
+    if snapshots == 0 {
+        return Ok(());
+    }
+    go_back(calls, report).await?;
+    let started = Instant::now();
+    let forget = async {
+        for name in (0..snapshots).map(|number| number.to_string()).chain(BEFORE.map(String::from)) {
+            calls.ask(MasterRequest::DeleteSnapshot { path: TREE.into(), name }).await?;
+        }
+        until(calls, |status| status.snapshot_bytes == 0).await
+    };
+    let ((), waited) = calls.longest_wait(forget).await?;
+    report.took("forget", started, "until all snapshots are deleted, and what they kept")?;
+    report.wait("wait_forget", waited, "that was done")
+}
+
+/// The snapshots that [`go_back`] leaves.
+const BEFORE: [&str; 2] = ["deleted", "tenth"];
+
+/// Compares with the first snapshot and restores it; then again without a tenth of all files.
+async fn go_back(calls: &Calls, report: &mut Report) -> Result<()> {
+    let (started, mut lines) = (Instant::now(), 0);
+    let diff = async {
+        let mut after = None;
+        loop {
+            let request =
+                MasterRequest::DiffSnapshots { path: TREE.into(), from: "0".into(), to: None, after };
+            let MasterReply::Differences { differences, next } = calls.ask(request).await? else { break };
+            (lines, after) = (lines + differences.len(), next);
+            if next.is_none() {
+                break;
+            }
+        }
+        Ok(())
+    };
+    let ((), waited) = calls.longest_wait(diff).await?;
+    report.took("diff", started, &format!("to tell {lines} differences from the first snapshot"))?;
+    report.wait("wait_diff", waited, "they were looked for")?;
+    for (keep_as, what) in BEFORE.into_iter().zip(["these are", "a tenth of all files is"]) {
+        if keep_as == BEFORE[1] {
+            calls.ask(MasterRequest::Delete { path: LARGE.into(), recursive: true }).await?;
+        }
+        let request =
+            MasterRequest::RestoreSnapshot { path: TREE.into(), name: "0".into(), keep_as: keep_as.into() };
+        let started = Instant::now();
+        let (_, waited) = calls.longest_wait(calls.ask(request)).await?;
+        report.took(&format!("restore_{keep_as}"), started, &format!("until {what} restored"))?;
+        report.wait(&format!("wait_restore_{keep_as}"), waited, "that was done")?;
+    }
+    Ok(())
+}
+
+/// Waits for a state of the cluster.
+async fn until(calls: &Calls, is_so: impl Fn(&ClusterStatus) -> bool) -> Result<()> {
+    loop {
+        match calls.ask(MasterRequest::ClusterStatus).await? {
+            MasterReply::Cluster(status) if is_so(&status) => return Ok(()),
+            MasterReply::Cluster(_) => tokio::time::sleep(Duration::from_millis(100)).await,
+            other => anyhow::bail!("{other:?}"),
+        }
+    }
+}
+
+/// What others notice while something happens to everything.
+async fn waits(
+    calls: &Calls,
+    report: &mut Report,
+    dir: &Path,
+    chunks: u64,
+    mut servers: Vec<Server>,
+) -> Result<()> {
+    let tree = || TREE.to_owned();
+    let nothing = async {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        Ok(())
+    };
+    let ((), waited) = calls.longest_wait(nothing).await?;
+    report.wait("wait_idle", waited, "nothing else happened")?;
+    let checkpoint = async {
+        let before = newest_checkpoint(dir)?;
+        let mkdir = |number| MasterRequest::Mkdir {
+            path: format!("/more-{number}-{:?}", Instant::now()),
+            parents: false,
+            mode: 0o755,
+        };
+        while newest_checkpoint(dir)? == before {
+            calls.rate_of(mkdir).await?;
+        }
+        anyhow::Ok(())
+    };
+    let ((), waited) = calls.longest_wait(checkpoint).await?;
+    report.wait("wait_checkpoint", waited, "64 others made directories and a checkpoint was written")?;
+    let delete = MasterRequest::Delete { path: tree(), recursive: true };
+    let (reply, waited) = calls.longest_wait(calls.ask(delete)).await?;
+    report.wait("wait_delete", waited, "all files were deleted as one tree")?;
+    let MasterReply::Trashed(entry) = reply else { anyhow::bail!("{reply:?}") };
+    let restore = MasterRequest::Restore { entry: Some(entry), path: tree(), to: None };
+    let (_, waited) = calls.longest_wait(calls.ask(restore)).await?;
+    report.wait("wait_restore", waited, "they were restored")?;
+    let rename = MasterRequest::Rename { from: tree(), to: "/elsewhere".into(), replace: false };
+    let (_, waited) = calls.longest_wait(calls.ask(rename)).await?;
+    report.wait("wait_move", waited, "they were moved")?;
+
+    let drain = async {
+        calls.as_root().ask(MasterRequest::Drain { server: ServerId(1), draining: true }).await?;
+        until(calls, |status| status.servers.iter().any(|server| server.needed_for == Some(chunks))).await
+    };
+    let ((), waited) = calls.longest_wait(drain).await?;
+    report.wait("wait_drain", waited, "a chunkserver with all chunks was to be emptied")?;
+    drop(servers.pop());
+    let is_dead = |status: &ClusterStatus| {
+        status.under_replicated >= chunks && status.servers.iter().any(|server| !server.live)
+    };
+    let died = until(calls, is_dead);
+    let ((), waited) = calls.longest_wait(died).await?;
+    report.wait("wait_death", waited, "a chunkserver with all chunks died")
+}

@@ -1,0 +1,105 @@
+//! System calls in a directory, many of one kind.
+
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result};
+use clap::ValueEnum;
+use rustix::fs::{Advice, fadvise};
+
+use crate::bench::work::PATTERN;
+use crate::bench::{Figure, PARALLEL, SMALL};
+
+const PIECE: usize = 1 << 20;
+/// So often each file is asked for.
+const STATS: u64 = 10;
+
+/// What is done. Those that read follow those that make.
+#[derive(Clone, Copy, Debug, PartialEq, ValueEnum)]
+pub(crate) enum Call {
+    Write,
+    Read,
+    Create,
+    CreateSynced,
+    Stat,
+    Mkdir,
+}
+
+impl Call {
+    pub(super) fn argument(self) -> String {
+        self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
+    }
+
+    pub(super) fn figure(self, value: f64) -> Figure {
+        let (name, unit) = match self {
+            Call::Write => ("write a large file, and fsync".into(), "B/s"),
+            Call::Read => ("hot read of it, past the kernel's pages".into(), "B/s"),
+            Call::Create => (format!("create 4 KiB files, {PARALLEL} at once"), "files/s"),
+            Call::CreateSynced => ("the same, with fsync".into(), "files/s"),
+            Call::Stat => (format!("stat, {PARALLEL} at once"), "files/s"),
+            Call::Mkdir => (format!("make directories, {PARALLEL} at once"), "dirs/s"),
+        };
+        Figure { name, value, unit, ceiling: None }
+    }
+
+    /// How much it does with so many bytes, files or directories.
+    pub(super) fn done(self, amount: u64) -> u64 {
+        if self == Call::Stat { amount * STATS } else { amount }
+    }
+
+    /// Does it in a directory, and tells how long that took.
+    pub(in crate::bench) fn make(self, dir: &Path, amount: u64) -> Result<Duration> {
+        let (large, at) = (dir.join("large"), |kind: &str, number: u64| dir.join(format!("{kind}{number}")));
+        fs::create_dir_all(dir).with_context(|| dir.display().to_string())?;
+        if self == Call::Read {
+            fadvise(File::open(&large)?, 0, None, Advice::DontNeed)?;
+        }
+        let piece = &*PATTERN;
+        let small = &piece[..SMALL];
+        let started = Instant::now();
+        let done = match self {
+            Call::Write => write(&large, piece, amount, true),
+            Call::Read => read(&large, amount),
+            Call::Create => at_once(amount, |number| write(&at("f", number), small, SMALL as u64, false)),
+            Call::CreateSynced => {
+                at_once(amount, |number| write(&at("s", number), small, SMALL as u64, true))
+            }
+            Call::Stat => at_once(self.done(amount), |turn| fs::metadata(at("f", turn % amount)).map(drop)),
+            Call::Mkdir => at_once(amount, |number| fs::create_dir(at("d", number))),
+        };
+        done.with_context(|| dir.display().to_string())?;
+        Ok(started.elapsed())
+    }
+}
+
+fn write(path: &Path, piece: &[u8], length: u64, is_synced: bool) -> io::Result<()> {
+    let mut file = File::create_new(path)?;
+    for at in (0..length).step_by(piece.len()) {
+        file.write_all(&piece[..piece.len().min((length - at) as usize)])?;
+    }
+    if is_synced {
+        file.sync_all()?;
+    }
+    // Dropping it would hide an error.
+    Ok(nix::unistd::close(file)?)
+}
+
+fn read(path: &Path, length: u64) -> io::Result<()> {
+    let (mut file, mut piece) = (File::open(path)?, vec![0; PIECE]);
+    (0..length)
+        .step_by(PIECE)
+        .try_for_each(|at| file.read_exact(&mut piece[..PIECE.min((length - at) as usize)]))
+}
+
+fn at_once(count: u64, work: impl Fn(u64) -> io::Result<()> + Sync) -> io::Result<()> {
+    std::thread::scope(|scope| {
+        let (work, step) = (&work, PARALLEL as usize);
+        let start = |first| scope.spawn(move || (first..count).step_by(step).try_for_each(work));
+        let threads: Vec<_> = (0..u64::from(PARALLEL)).map(start).collect();
+        threads
+            .into_iter()
+            .try_for_each(|thread| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+    })
+}

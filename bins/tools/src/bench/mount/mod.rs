@@ -1,0 +1,138 @@
+//! A mount beside the client library, or beside a directory of another file system: the same work, in turns, in one run.
+//!
+//! This process serves the mount and never enters it: killed while it waits for itself, it would never end.
+
+mod calls;
+mod programs;
+
+pub(crate) use calls::Call;
+pub(super) use programs::Tree;
+
+use std::path::{Path, PathBuf};
+
+use anyhow::Result;
+use cairn_common::exit::Exit;
+use cairn_core::id::Durability;
+use cairn_mount::{CommitMode, MountOptions, Mounted};
+use runtime_real::client::Cluster;
+use rustix::mount::UnmountFlags;
+use tokio::process::Command;
+
+use super::{Figure, compare, listing, read_all, small_files, store};
+use crate::args::BenchArgs;
+use crate::closed::Entry;
+
+/// Turns, of which the medians count. Odd.
+const ROUNDS: usize = 3;
+
+/// All of a cluster, in a temporary place.
+pub(super) struct Mount {
+    place: Place,
+    _mounted: Mounted,
+}
+
+/// It is taken away however the measurement ends. Nobody waits for that: a container that was started meanwhile may keep a copy.
+struct Place(PathBuf);
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        if rustix::mount::unmount(&self.0, UnmountFlags::DETACH) == Err(rustix::io::Errno::PERM) {
+            let _ = std::process::Command::new("fusermount3").arg("-uzq").arg(&self.0).output();
+        }
+        let _ = std::fs::remove_dir(&self.0);
+    }
+}
+
+impl Mount {
+    /// With a client of its own, as `cairn mount` has.
+    pub(super) async fn new(entry: &Entry, everybody: bool, mode: CommitMode) -> Result<Mount> {
+        let place = Place(tempfile::Builder::new().prefix("cairn-bench-mount-").tempdir()?.keep());
+        let options =
+            MountOptions { source: "bench/".to_owned(), everybody, mode, ..MountOptions::default() };
+        let mounted = cairn_mount::mount(entry.client().connect(), &place.0, options).await;
+        Ok(Mount { _mounted: mounted.map_err(|error| Exit::Refused.because(error))?, place })
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.place.0
+    }
+}
+
+pub(super) async fn measure(
+    cluster: &Cluster,
+    dir: &Path,
+    entry: &Entry,
+    args: &BenchArgs,
+) -> Result<Vec<Figure>> {
+    let beside = args.beside.as_deref().map(programs::directory_in).transpose()?;
+    let mode = if args.writeback { CommitMode::WriteBack } else { CommitMode::OnClose };
+    let mount = Mount::new(entry, false, mode).await?;
+    let is_root = rustix::process::geteuid().is_root();
+    // `initdb` refuses to be root.
+    let for_all = if is_root { Some(Mount::new(entry, true, mode).await?) } else { None };
+    let tree = if args.files > 0 { Some(Tree::make(dir, args.files).await?) } else { None };
+    let (mut ours, mut others) = (Vec::new(), Vec::new());
+    for _ in 0..ROUNDS {
+        let places = (mount.path(), for_all.as_ref().unwrap_or(&mount).path());
+        ours.push(in_directory(places, tree.as_ref(), args).await?);
+        others.push(match &beside {
+            Some(beside) => in_directory((beside.path(), beside.path()), tree.as_ref(), args).await?,
+            None => by_library(cluster, dir, args).await?,
+        });
+    }
+    Ok(compare(&ours, &others))
+}
+
+/// One turn of a directory. `for_all` is where other users get in.
+async fn in_directory(
+    (dir, for_all): (&Path, &Path),
+    tree: Option<&Tree>,
+    args: &BenchArgs,
+) -> Result<Vec<Figure>> {
+    let (files, mut figures) = (u64::from(args.files), Vec::new());
+    let calls = [
+        (Call::Write, args.size.0),
+        (Call::Read, args.size.0),
+        (Call::Create, files),
+        (Call::CreateSynced, files),
+        (Call::Stat, files),
+        (Call::Mkdir, args.entries.into()),
+    ];
+    let work = dir.join("calls");
+    for (call, amount) in calls.into_iter().filter(|(_, amount)| *amount > 0) {
+        let mut command = Command::new(std::env::current_exe()?);
+        command.args(["bench", "calls", &call.argument()]).arg(&work).arg(amount.to_string());
+        let seconds: f64 = programs::run(&mut command).await?.trim().parse()?;
+        figures.push(call.figure(call.done(amount) as f64 / seconds));
+    }
+    programs::remove(&work).await?;
+    if let Some(tree) = tree {
+        figures.extend(tree.unpack(dir, true).await?);
+        figures.extend(tree.clone_into(dir).await?);
+        figures.extend(programs::database(for_all).await?);
+    }
+    Ok(figures)
+}
+
+/// One turn of the library, which syncs all that it stores.
+async fn by_library(cluster: &Cluster, dir: &Path, args: &BenchArgs) -> Result<Vec<Figure>> {
+    let (mut figures, mut made, mut old) = (Vec::new(), Vec::new(), Vec::new());
+    if args.size.0 > 0 {
+        let create = cluster.create("/large").durability(Durability::Sync);
+        figures.push(Call::Write.figure(store(create, args.size.0).await?));
+        figures.push(Call::Read.figure(read_all(cluster, "/large", args.size.0).await?));
+        old.push(cluster.delete("/large", false).await?);
+    }
+    small_files(cluster, dir, args.files, args.storage, &mut made).await?;
+    if let Some(small) = made.pop() {
+        figures.extend([Call::Create, Call::CreateSynced].map(|call| call.figure(small.value)));
+        old.push(cluster.delete("/small", true).await?);
+    }
+    listing(cluster, args.entries, &mut made).await?;
+    if let Some(directories) = made.first() {
+        figures.push(Call::Mkdir.figure(directories.value));
+        old.push(cluster.delete("/names", true).await?);
+    }
+    cluster.purge_trash(&old).await?;
+    Ok(figures)
+}

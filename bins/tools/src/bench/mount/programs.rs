@@ -1,0 +1,152 @@
+//! Programs of this machine at work in a directory. Those that are not installed are left out.
+
+use std::fmt::Write as _;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Instant;
+
+use anyhow::{Context, Result};
+use cairn_common::exit::usage;
+use cairn_core::rng::Rng;
+use tempfile::TempDir;
+use tokio::process::Command;
+
+use crate::bench::Figure;
+
+/// Files in each directory of the tree: one source, and the headers that it includes.
+const NEIGHBOURS: u32 = 20;
+/// A header has up to so many lines of about 50 bytes.
+const LINES: u64 = 400;
+const MAKEFILE: &str = "all.a: $(patsubst %.c,%.o,$(wildcard */*.c))\n\t$(AR) rc $@ $^\n";
+/// Who runs what root may not.
+const NOBODY: u32 = 65_534;
+
+/// A project in C on this machine's disk: as an archive, and as a repository.
+pub(in crate::bench) struct Tree {
+    dir: PathBuf,
+    files: u32,
+}
+
+impl Tree {
+    pub(in crate::bench) async fn make(dir: &Path, files: u32) -> Result<Tree> {
+        let (dir, mut rng) = (std::path::absolute(dir)?, Rng::new(1));
+        let top = dir.join("tree");
+        for first in (0..files).step_by(NEIGHBOURS as usize) {
+            let (part, mut source) = (top.join(format!("part{first}")), String::new());
+            fs::create_dir_all(&part)?;
+            for number in first + 1..files.min(first + NEIGHBOURS) {
+                let mut header = String::new();
+                for line in 0..=rng.below(LINES) {
+                    writeln!(header, "int call_{number}_{line}(const char *name_{:x});", rng.u64())?;
+                }
+                fs::write(part.join(format!("{number}.h")), header)?;
+                writeln!(source, "#include \"{number}.h\"")?;
+            }
+            writeln!(source, "int part{first}(void) {{ return {first}; }}")?;
+            fs::write(part.join(format!("part{first}.c")), source)?;
+        }
+        fs::write(top.join("Makefile"), MAKEFILE)?;
+        if has("tar") {
+            run(Command::new("tar").args(["cf", "tree.tar", "tree"]).current_dir(&dir)).await?;
+        }
+        if has("git") {
+            for step in [&["init"][..], &["add", "."], &["commit", "-m", "tree"], &["gc"]] {
+                run(git().args(step).current_dir(&top)).await?;
+            }
+        }
+        Ok(Tree { dir, files })
+    }
+
+    /// Unpacks it, searches it, perhaps builds it, and removes it.
+    pub(in crate::bench) async fn unpack(&self, dir: &Path, builds: bool) -> Result<Vec<Figure>> {
+        if !["tar", "grep"].into_iter().all(has) {
+            return Ok(Vec::new());
+        }
+        let (archive, top) = (self.dir.join("tree.tar"), dir.join("tree"));
+        let mut figures = vec![
+            self.rate("tar x", Command::new("tar").arg("xf").arg(archive).arg("-C").arg(dir)).await?,
+            self.rate("grep -r", Command::new("grep").args(["-rl", "return"]).arg(&top)).await?,
+        ];
+        if builds && ["make", "cc", "ar"].into_iter().all(has) {
+            figures.push(self.rate("make -j2", Command::new("make").args(["-j2", "-C"]).arg(&top)).await?);
+        }
+        figures.push(self.rate("rm -r", Command::new("rm").arg("-r").arg(&top)).await?);
+        Ok(figures)
+    }
+
+    pub(super) async fn clone_into(&self, dir: &Path) -> Result<Option<Figure>> {
+        if !has("git") {
+            return Ok(None);
+        }
+        let (from, to) = (self.dir.join("tree"), dir.join("clone"));
+        let figure =
+            self.rate("git clone", git().args(["clone", "--no-hardlinks"]).arg(from).arg(&to)).await?;
+        remove(&to).await?;
+        Ok(Some(figure))
+    }
+
+    async fn rate(&self, name: &str, command: &mut Command) -> Result<Figure> {
+        let value = f64::from(self.files) / seconds(command).await?;
+        Ok(Figure::new(name, value, "files/s"))
+    }
+}
+
+/// Has PostgreSQL make a database, and removes it.
+pub(super) async fn database(dir: &Path) -> Result<Option<Figure>> {
+    if !has("initdb") {
+        return Ok(None);
+    }
+    let (data, mut initdb) = (dir.join("database"), Command::new("initdb"));
+    initdb.args(["--no-locale", "--username", "bench"]).arg(&data).current_dir("/");
+    if rustix::process::geteuid().is_root() {
+        if run(Command::new("test").arg("-w").arg(dir).uid(NOBODY).gid(NOBODY)).await.is_err() {
+            // A directory above lets nobody else in.
+            return Ok(None);
+        }
+        initdb.uid(NOBODY).gid(NOBODY);
+    }
+    let value = seconds(&mut initdb).await? * 1e3;
+    remove(&data).await?;
+    Ok(Some(Figure::new("initdb", value, "ms")))
+}
+
+/// A directory to work in, for every user.
+pub(super) fn directory_in(other: &Path) -> Result<TempDir> {
+    let made = tempfile::Builder::new().prefix("cairn-bench-").tempdir_in(other);
+    let made = made.map_err(|error| usage(format!("{}: {error}", other.display())))?;
+    fs::set_permissions(made.path(), Permissions::from_mode(0o1777))?;
+    Ok(made)
+}
+
+pub(super) async fn remove(tree: &Path) -> Result<()> {
+    run(Command::new("rm").arg("-rf").arg(tree)).await.map(drop)
+}
+
+/// Without this account's settings and hooks, and outside of the repository that it may be in.
+fn git() -> Command {
+    let mut git = Command::new("git");
+    git.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path))).env("GIT_CONFIG_NOSYSTEM", "1");
+    git.args(["-c", "user.name=bench", "-c", "user.email=bench@localhost", "-c", "gc.auto=0"]);
+    git
+}
+
+fn has(program: &str) -> bool {
+    std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default())
+        .any(|dir| dir.join(program).is_file())
+}
+
+async fn seconds(command: &mut Command) -> Result<f64> {
+    let started = Instant::now();
+    run(command).await?;
+    Ok(started.elapsed().as_secs_f64())
+}
+
+/// What a program prints that has to succeed.
+pub(super) async fn run(command: &mut Command) -> Result<String> {
+    let name = command.as_std().get_program().display().to_string();
+    let done = command.stdin(Stdio::null()).kill_on_drop(true).output().await.context(name.clone())?;
+    anyhow::ensure!(done.status.success(), "{name}: {}", String::from_utf8_lossy(&done.stderr).trim());
+    Ok(String::from_utf8_lossy(&done.stdout).into_owned())
+}

@@ -1,0 +1,104 @@
+//! A closed cluster beside an open one: the same files, in turns, in one run.
+
+use std::path::Path;
+
+use anyhow::Result;
+use cairn_common::output::Output;
+use runtime_real::client::Cluster;
+
+use super::mount::{Mount, Tree};
+use super::work::{Times, get, store};
+use super::{Figure, SMALL, appends, compare, connect, edits, small_files, start};
+use crate::args::BenchArgs;
+use crate::closed::Entry;
+use crate::processes::Daemon;
+
+/// Turns of the large file, of which the medians count. Odd.
+const ROUNDS: usize = 5;
+const SHARED_ROUNDS: usize = 3;
+
+pub(super) async fn measure(out: Output, dir: &Path, args: &BenchArgs) -> Result<(Vec<Figure>, Vec<Daemon>)> {
+    let (bytes, files, storage) = (args.size.0, args.files, args.storage);
+    let (mut daemons, open) = start(&dir.join("open"), false).await?;
+    let (closed_daemons, closed) = start(&dir.join("closed"), true).await?;
+    daemons.extend(closed_daemons);
+    let both = [connect(&open).await?, connect(&closed).await?];
+    let mut times: [Times; 2] = Default::default();
+    for _ in 0..ROUNDS {
+        for (cluster, times) in both.iter().zip(&mut times) {
+            times.of("put", store(storage.apply(cluster.create("/bench")), bytes)).await?;
+            let read = times.of("get", get(cluster, "/bench")).await?;
+            anyhow::ensure!(read == bytes, "read {read} of {bytes} bytes");
+            let old = cluster.delete("/bench", false).await?;
+            cluster.purge_trash(&[old]).await?;
+        }
+    }
+    for number in 0..files {
+        for (cluster, times) in both.iter().zip(&mut times) {
+            let path = format!("/bench-{number}");
+            times.of("round trip to the master", cluster.stat("/")).await?;
+            times.of("put of 4 KiB", store(storage.apply(cluster.create(&path)), SMALL as u64)).await?;
+            times.of("get of 4 KiB", get(cluster, &path)).await?;
+        }
+    }
+    let mut figures = Vec::new();
+    for what in ["put", "get", "put of 4 KiB", "get of 4 KiB", "round trip to the master"] {
+        let [Some(open), Some(closed)] = times.each_ref().map(|times| times.median(what)) else { continue };
+        // All as rates, so that a ratio says the same in each line.
+        let (amount, unit) =
+            if matches!(what, "put" | "get") { (bytes as f64, "B/s") } else { (1.0, "a second") };
+        figures.push(Figure::new(what, amount / closed, unit).beside(amount / open));
+    }
+    let mut rates: [Vec<Vec<Figure>>; 2] = Default::default();
+    for _ in 0..SHARED_ROUNDS {
+        for (cluster, rates) in both.iter().zip(&mut rates) {
+            rates.push(shared(cluster, dir, args).await?);
+        }
+    }
+    figures.extend(compare(&rates[1], &rates[0]));
+    if files > 0 {
+        match mount_both([&open, &closed]).await {
+            Ok(mounts) => figures.extend(mounted(mounts, &Tree::make(dir, files).await?).await?),
+            Err(error) => out.note(&format!("a mounted tree is left out: {error:#}"))?,
+        }
+    }
+    Ok((figures, daemons))
+}
+
+async fn mount_both([open, closed]: [&Entry; 2]) -> Result<[Mount; 2]> {
+    Ok([
+        Mount::new(open, false, cairn_mount::CommitMode::OnClose).await?,
+        Mount::new(closed, false, cairn_mount::CommitMode::OnClose).await?,
+    ])
+}
+
+/// The rates of programs in a mount of each.
+async fn mounted(mounts: [Mount; 2], tree: &Tree) -> Result<Vec<Figure>> {
+    let mut rates: [Vec<Vec<Figure>>; 2] = Default::default();
+    for _ in 0..SHARED_ROUNDS {
+        for (mount, rates) in mounts.iter().zip(&mut rates) {
+            rates.push(tree.unpack(mount.path(), false).await?);
+        }
+    }
+    let mut figures = compare(&rates[1], &rates[0]);
+    figures.iter_mut().for_each(|figure| figure.name.insert_str(0, "mounted: "));
+    Ok(figures)
+}
+
+/// The rates of what shares chunks: small files, records and changes in place.
+async fn shared(cluster: &Cluster, dir: &Path, args: &BenchArgs) -> Result<Vec<Figure>> {
+    let mut figures = Vec::new();
+    if args.files > 0 {
+        small_files(cluster, dir, args.files, args.storage, &mut figures).await?;
+        cluster.delete("/small", true).await?;
+    }
+    if args.records > 0 {
+        figures.extend(appends::measure(cluster, dir, args.records, args.storage).await?.into_iter().take(1));
+    }
+    if args.writes > 0 {
+        figures.extend(
+            edits::measure(cluster, dir, (args.size.0, args.writes), args.storage).await?.into_iter().take(1),
+        );
+    }
+    Ok(figures)
+}

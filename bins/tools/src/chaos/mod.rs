@@ -1,0 +1,438 @@
+//! The storm around real processes: the simulator's users, model and checkers over daemons that are killed, paused, cut off
+//! and robbed of their disks. The same machines run in the simulator; this proves the processes around them.
+//!
+//! A run is a series of rounds: users work while things go wrong, then everything is healed and must become whole.
+
+mod arena;
+mod check;
+mod cluster;
+mod copies;
+mod damage;
+mod enclosure;
+mod groups;
+mod histories;
+mod log;
+mod network;
+mod party;
+mod plan;
+mod report;
+mod sockets;
+mod strike;
+mod switch;
+mod volume;
+mod wires;
+mod workloads;
+
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use cairn_common::exit::{Exit, usage};
+use cairn_common::output::Output;
+use cairn_core::rng::Rng;
+use tokio::signal::unix::{SignalKind, signal};
+use workload::generate::Habits;
+use workload::violation::Violations;
+
+use self::arena::Arena;
+use self::cluster::Processes;
+use self::copies::Copies;
+use self::enclosure::Enclosure;
+pub(crate) use self::enclosure::{NetworkArg, Reentry};
+use self::log::Log;
+use self::party::Party;
+pub(crate) use self::plan::Kind;
+use self::plan::Stage;
+use self::report::Report;
+use self::strike::Striker;
+use self::switch::Switch;
+use self::wires::Wires;
+use self::workloads::archive::Archive;
+use self::workloads::editors::{Desk, EDITORS, Editors};
+use self::workloads::hoard::Hoard;
+use self::workloads::meeting::{Meeting, Record};
+use self::workloads::mounts::{Hosts, Work};
+use self::workloads::team::Round;
+use self::workloads::users::{Crowd, USERS, User};
+use self::workloads::writers::{Logs, WRITERS, Writers};
+use crate::args::ChaosArgs;
+
+/// How long things go wrong in one round.
+const ROUND: Duration = Duration::from_secs(25);
+/// What users of earlier rounds left is looked at again for so many rounds, then deleted.
+const ROUNDS_KEPT: usize = 2;
+/// A master writes a checkpoint after so many bytes of its log. Where copies are to be slow it takes few, so that whoever was away for a moment
+/// needs one.
+const LOG_BYTES: u64 = 256 * 1024;
+const LOG_BYTES_FEW: u64 = 16 * 1024;
+/// How long the trash keeps files: longer than a round, where users bring things back; else so briefly that what was
+/// deleted is collected in the middle of the storm.
+const UNDELETE: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(60)];
+
+pub(crate) async fn run(out: Output, args: ChaosArgs) -> Result<()> {
+    if !(args.minutes > 0.0 && args.minutes <= 24.0 * 60.0) {
+        return Err(usage("--minutes takes a number above 0, up to 1440"));
+    }
+    let Some(enclosure) = enclosure::enter(args.network, &args.told).await? else { return Ok(()) };
+    if args.mount && !enclosure.mounts {
+        return Err(usage("--mount takes a namespace of mounts: run this as root"));
+    }
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut arena = Arena::new(args.dir.as_deref(), enclosure.mounts)?;
+    let mut log = Log::new(out, arena.dir())?;
+    let mut cluster = None;
+    let told = tokio::select! {
+        biased;
+        _ = interrupt.recv() => None,
+        _ = terminate.recv() => None,
+        told = story(&args, &enclosure, &mut arena, &mut log, &mut cluster) => Some(told),
+    };
+    // Directories are removed only when nobody writes to them any more.
+    if let Some(cluster) = &mut cluster {
+        cluster.kill_all().await?;
+    }
+    let Some(told) = told else {
+        return Err(Exit::Failed.because("interrupted"));
+    };
+    if args.keep || !told.as_ref().is_ok_and(Report::is_clean) {
+        arena.keep();
+    }
+    let kept = format!("directories and logs are kept in {}", arena.dir().display());
+    let report = told.map_err(|error| error.context(kept.clone()))?;
+    out.result(&report.text(&log), &report.json(args.seed, &log))?;
+    if report.is_clean() {
+        return Ok(());
+    }
+    let again = format!("{kept}; the same storm again: {}", command(&args, report.network));
+    Err(Exit::Failed.because(again))
+}
+
+/// What draws the same storm. Its timing is the machine's.
+fn command(args: &ChaosArgs, network: &str) -> String {
+    let mut text = format!(
+        "cairn chaos --minutes {} --seed {} --chunkservers {} --network {network}",
+        args.minutes, args.seed, args.chunkservers
+    );
+    if args.masters > 1 {
+        text.push_str(&format!(" --masters {}", args.masters));
+    }
+    for (is_given, flag) in
+        [(args.closed, " --closed"), (args.fill_up, " --fill-up"), (args.mount, " --mount")]
+    {
+        text.extend(is_given.then_some(flag));
+    }
+    if !args.faults.is_empty() {
+        let names: Vec<String> = args.faults.iter().map(Kind::to_string).collect();
+        text.push_str(&format!(" --faults {}", names.join(",")));
+    }
+    text
+}
+
+async fn story(
+    args: &ChaosArgs,
+    enclosure: &Enclosure,
+    arena: &mut Arena,
+    log: &mut Log,
+    cluster: &mut Option<Processes>,
+) -> Result<Report> {
+    let (mut kinds, left_out) = plan::kinds(&args.faults, args.masters, args.fill_up);
+    if args.fill_up {
+        arena
+            .cramp(args.chunkservers)
+            .map_err(|error| usage(format!("--fill-up needs small disks: {error}")))?;
+    }
+    let wires = wires(enclosure, args, arena).await?;
+    let network = wires.name();
+    log.say(&format!("{} in {}", command(args, network), arena.dir().display()))?;
+    if let Some(why) = &enclosure.denied {
+        log.say(&format!("proxies on loopback: network namespaces are not permitted ({why})"))?;
+    }
+    left_out.iter().try_for_each(|line| log.say(line))?;
+    let small = small(&kinds, arena, log)?;
+    let disks = disks(&mut kinds, args.masters, arena, log)?;
+    let log_bytes = if kinds.contains(&Kind::SlowCopy) { LOG_BYTES_FEW } else { LOG_BYTES };
+    let copies = kinds.contains(&Kind::OldDisk).then(|| Copies::new(arena.dir().join("copies")));
+    let restores = Rng::stream(args.seed, "trash").chance(1, 2);
+    let undelete = UNDELETE[usize::from(restores)];
+    let undelete_ms = undelete.as_millis() as u64;
+    let started = Processes::start(
+        arena,
+        wires,
+        (small.as_deref(), &disks),
+        (args.masters, args.chunkservers, args.closed),
+        args.seed,
+        (undelete_ms, log_bytes),
+    );
+    let cluster = cluster.insert(started.await?);
+    let servers = usize::from(args.chunkservers);
+    let length = ROUND.min(Duration::from_secs_f64(args.minutes * 60.0));
+    let (users, small_disk) = (USERS + WRITERS + EDITORS, small.as_ref().map(|_| servers - 1));
+    let masters = usize::from(args.masters);
+    let stage = Stage { kinds, masters, servers, users, small: small_disk, length };
+    let mut storm = Storm {
+        args,
+        stage,
+        habits: workloads::users::habits(args.seed, args.chunkservers, restores),
+        striker: Striker::new(args.seed, small.as_deref(), &disks, copies),
+        hoard: if args.fill_up { Some(Hoard::new(cluster.entry(), args.seed).await?) } else { None },
+        archive: None,
+        users: Vec::new(),
+        logs: Vec::new(),
+        desks: Vec::new(),
+        met: None,
+        places: args.mount.then(|| arena.dir().to_owned()),
+        worked: None,
+        violations: Violations::default(),
+        report: Report { network, ..Report::default() },
+        log,
+    };
+    if let Err(error) = storm.rage(cluster).await {
+        storm.violations.add("daemons", format!("{error:#}"));
+    }
+    storm.end(cluster, undelete).await?;
+    Ok(storm.report)
+}
+
+/// The network's lowest part.
+async fn wires(enclosure: &Enclosure, args: &ChaosArgs, arena: &mut Arena) -> Result<Wires> {
+    if !enclosure.network {
+        return Ok(Wires::Loopback);
+    }
+    let mut parties = vec![Party::Users];
+    // One more machine, for a copy of a master's disk.
+    parties.extend((0..usize::from(args.masters + u16::from(args.masters > 1))).map(Party::Master));
+    parties.extend((0..usize::from(args.chunkservers)).map(Party::Server));
+    Ok(Wires::Switch(Switch::build(&arena.mount_names()?, parties).await?))
+}
+
+/// Mounts the small file system if a fault needs it.
+fn small(kinds: &[Kind], arena: &mut Arena, log: &mut Log) -> Result<Option<PathBuf>> {
+    if !kinds.contains(&Kind::FullDisk) {
+        return Ok(None);
+    }
+    match arena.mount_small() {
+        Ok(place) => Ok(Some(place)),
+        Err(error) => {
+            log.say(&format!("no full disks: mounting a small file system is not permitted ({error})"))?;
+            Ok(None)
+        }
+    }
+}
+
+/// Mounts a small file system for each master if one of them is to run full.
+fn disks(kinds: &mut Vec<Kind>, masters: u16, arena: &mut Arena, log: &mut Log) -> Result<Vec<PathBuf>> {
+    if !kinds.contains(&Kind::FullLog) {
+        return Ok(Vec::new());
+    }
+    let mounted = (0..usize::from(masters)).map(|master| arena.mount_log(&Party::Master(master).to_string()));
+    match mounted.collect() {
+        Ok(disks) => Ok(disks),
+        Err(error) => {
+            kinds.retain(|kind| *kind != Kind::FullLog);
+            log.say(&format!(
+                "no full disks of masters: mounting a small file system is not permitted ({error})"
+            ))?;
+            Ok(Vec::new())
+        }
+    }
+}
+
+/// All that a run consists of, but the daemons.
+struct Storm<'a> {
+    args: &'a ChaosArgs,
+    stage: Stage,
+    habits: Habits,
+    striker: Striker,
+    /// With `--fill-up`, who is there in place of all others.
+    hoard: Option<Hoard>,
+    /// Who has cold files, where the cluster has a code.
+    archive: Option<Archive>,
+    users: Vec<User>,
+    /// What was appended to, by rounds; kept for as long as the users of its round.
+    logs: Vec<Logs>,
+    /// What was changed in place, likewise.
+    desks: Vec<Desk>,
+    /// What the last round's guests saw, until it is judged.
+    met: Option<Record>,
+    /// Where mounts are made, if any are, and what was done in those of the last round.
+    places: Option<PathBuf>,
+    worked: Option<Work>,
+    violations: Violations,
+    report: Report,
+    log: &'a mut Log,
+}
+
+impl Storm<'_> {
+    /// Round after round until the time is over, then everybody down at once.
+    async fn rage(&mut self, cluster: &mut Processes) -> Result<()> {
+        if self.hoard.is_none() {
+            self.archive = Archive::new(cluster, self.args.seed).await?;
+        }
+        let end = self.log.seconds() + self.args.minutes * 60.0;
+        while self.log.seconds() < end && !self.violations.any() {
+            match self.hoard.take() {
+                Some(hoard) => self.fill_up(cluster, hoard).await?,
+                None => self.round(cluster).await?,
+            }
+            self.settle(cluster).await?;
+            if self.users.len() > ROUNDS_KEPT * USERS {
+                self.delete(cluster, USERS).await;
+            }
+        }
+        if self.violations.any() {
+            return Ok(());
+        }
+        self.log.say("kill -9 of everybody at once")?;
+        cluster.kill_all().await?;
+        for party in cluster.parties() {
+            cluster.up(party).await?;
+        }
+        self.settle(cluster).await
+    }
+
+    /// New users at work while things go wrong; healed at its end.
+    async fn round(&mut self, cluster: &mut Processes) -> Result<()> {
+        let (round, seed) = (self.report.rounds, self.args.seed);
+        let strikes = self.stage.draw(&mut Rng::stream(seed, &format!("round {round}")));
+        self.log.say(&format!("round {round}"))?;
+        let (habits, violations) = (&self.habits, &self.violations);
+        let round = Round { entry: cluster.entry(), seed, number: round, habits, violations };
+        let hosts = match &self.places {
+            Some(at) => Some(Hosts::start(&round, at).await?),
+            None => None,
+        };
+        let crowd = Crowd::start(&round);
+        let meeting = Meeting::start(&round).await;
+        let writers = Writers::start(&round);
+        let editors = Editors::start(&round).await;
+        let (end, violations) = (Instant::now() + self.stage.length, self.violations.clone());
+        let archiving = self.archive.take().map(|archive| tokio::spawn(archive.in_a_storm(end, violations)));
+        self.report.rounds += 1;
+        let clients = [&crowd.killers[..], writers.killers(), editors.killers()].concat();
+        let struck = self.striker.storm(cluster, &strikes, self.stage.length, &clients, self.log).await;
+        let healed = self.striker.heal(cluster, self.log).await;
+        self.log.say("healed")?;
+        // Whoever walked away from a half-written file leaves a client that rightly keeps it alive: it ends here.
+        let (users, figures) = crowd.disperse(&self.violations).await;
+        self.users.extend(users);
+        self.met = Some(meeting.stop(&self.violations).await);
+        self.report.figures.add(figures);
+        let (logs, records) = writers.stop(&self.violations).await;
+        self.logs.push(logs);
+        self.report.records.add(records);
+        let (desk, edits) = editors.stop(&self.violations).await;
+        self.desks.push(desk);
+        self.report.edits.add(edits);
+        if let Some(archiving) = archiving {
+            self.archive = Some(archiving.await?);
+        }
+        if let Some(hosts) = hosts {
+            self.worked = Some(hosts.stop().await);
+        }
+        struck.and(healed)
+    }
+
+    /// A round in which the cluster gets full, again and again.
+    async fn fill_up(&mut self, cluster: &mut Processes, hoard: Hoard) -> Result<()> {
+        let round = format!("round {}", self.report.rounds);
+        let strikes = self.stage.draw(&mut Rng::stream(self.args.seed, &round));
+        self.log.say(&round)?;
+        self.report.rounds += 1;
+        let hoarding = tokio::spawn(hoard.in_a_storm(Instant::now() + self.stage.length));
+        self.striker.storm(cluster, &strikes, self.stage.length, &[], self.log).await?;
+        self.striker.heal(cluster, self.log).await?;
+        self.log.say("healed")?;
+        let told = self.hoard.insert(hoarding.await?).in_peace(&self.violations).await;
+        self.log.say(&told)
+    }
+
+    /// Everything must be whole, and as the users were told.
+    async fn settle(&mut self, cluster: &Processes) -> Result<()> {
+        if self.violations.any() {
+            return Ok(());
+        }
+        let start = Instant::now();
+        let mut checked = check::whole(cluster, start, &mut self.users, &self.violations).await;
+        for logs in &self.logs {
+            let (more, records) = logs.check(cluster, start, &self.violations).await;
+            checked.add(more);
+            self.report.records.found += records;
+        }
+        for desk in &mut self.desks {
+            let (more, files) = desk.check(cluster, start, &self.violations).await;
+            checked.add(more);
+            self.report.edits.checked += files;
+        }
+        if let Some(hoard) = &self.hoard {
+            checked.add(hoard.check(cluster, start, &self.violations).await);
+        }
+        if let Some(archive) = self.archive.as_mut().filter(|_| !self.violations.any()) {
+            checked.add(archive.check(cluster, start, &self.violations).await);
+        }
+        self.report.checked.add(checked);
+        if let Some(met) = self.met.take() {
+            self.report.ordered += met.judge(&cluster.client(), &self.violations).await;
+        }
+        if let Some(work) = self.worked.take() {
+            self.log.say(&work.judge(&cluster.client()).await)?;
+        }
+        for party in self.striker.trusting(cluster) {
+            self.violations
+                .add("journals", format!("{party} has read a rotten journal, and takes it for sound"));
+        }
+        if cluster.masters() > 1 && !self.violations.any() {
+            let last = histories::check(cluster, &self.violations).await?;
+            self.log.note(&format!("all masters have the same, up to record {last}"))?;
+        }
+        if self.violations.any() {
+            return Ok(());
+        }
+        self.log.say(&format!(
+            "whole after {:.1} s: {} files, {} replicas of chunks, every byte as acknowledged",
+            checked.after, checked.files, checked.replicas
+        ))
+    }
+
+    /// Deletes what the first `count` users have, and the logs and changed files of their rounds.
+    async fn delete(&mut self, cluster: &Processes, count: usize) {
+        let client = cluster.client();
+        for mut user in self.users.drain(..count) {
+            check::delete_home(&client, &mut user, &self.violations).await;
+        }
+        for logs in self.logs.drain(..count / USERS) {
+            logs.delete(&client, &self.violations).await;
+        }
+        for desk in self.desks.drain(..count / USERS) {
+            desk.delete(&client, &self.violations).await;
+        }
+    }
+
+    /// Nothing may be left of what is deleted, and every daemon must end in good order.
+    async fn end(&mut self, cluster: &mut Processes, undelete: Duration) -> Result<()> {
+        if !self.violations.any() {
+            self.log.say("everything is deleted; nothing may be left")?;
+            self.delete(cluster, self.users.len()).await;
+            if let Some(hoard) = self.hoard.take() {
+                hoard.delete(&self.violations).await;
+            }
+            if let Some(archive) = &mut self.archive {
+                archive.delete(&cluster.client(), &self.violations).await;
+            }
+            check::delete_parts(&cluster.client(), &self.violations).await;
+            check::empty(cluster, undelete, self.striker.keepers(), &self.violations).await;
+        }
+        if !self.violations.any()
+            && let Err(text) = cluster.shut_down().await
+        {
+            self.violations.add("shutdown", text);
+        }
+        [self.report.failovers, self.report.vanished] = self.striker.failovers().await;
+        self.report.cold = self.archive.as_ref().map(|archive| archive.figures);
+        self.report.violations = self.violations.take();
+        for violation in &self.report.violations {
+            self.log.note(&format!("VIOLATION {violation}"))?;
+        }
+        Ok(())
+    }
+}

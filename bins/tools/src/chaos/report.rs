@@ -1,0 +1,137 @@
+//! What a storm came to, in words and as JSON.
+
+use std::time::Duration;
+
+use cairn_common::output;
+use serde_json::{Value, json};
+use workload::violation::Violation;
+
+use super::check::Checked;
+use super::log::Log;
+use super::workloads::archive::Cold;
+use super::workloads::editors::Edits;
+use super::workloads::users::Figures;
+use super::workloads::writers::Records;
+
+/// Bytes shown of one violation: those of the model list everything that might be.
+const SHOWN: usize = 600;
+
+/// The sum of a run.
+#[derive(Debug, Default)]
+pub(super) struct Report {
+    /// What carried packets, as the argument `--network` calls it.
+    pub(super) network: &'static str,
+    pub(super) rounds: usize,
+    pub(super) figures: Figures,
+    pub(super) records: Records,
+    pub(super) edits: Edits,
+    pub(super) cold: Option<Cold>,
+    /// Sums over all checks, and the longest time until everything was whole.
+    pub(super) checked: Checked,
+    /// Calls on shared names whose answers were put in order.
+    pub(super) ordered: usize,
+    pub(super) violations: Vec<Violation>,
+    /// For how long nothing could be changed after each death of a leader, the shortest first.
+    pub(super) failovers: Vec<Duration>,
+    /// The same each time that a leader's machine vanished.
+    pub(super) vanished: Vec<Duration>,
+}
+
+impl Report {
+    /// A run that stored and checked nothing proves nothing.
+    pub(super) fn is_clean(&self) -> bool {
+        self.violations.is_empty() && self.checked.replicas > 0
+    }
+
+    pub(super) fn text(&self, log: &Log) -> String {
+        let Figures { done, refused, failed, unknown, stored_bytes, read_bytes } = self.figures;
+        let Records { acknowledged, doubtful, followed_bytes, found } = self.records;
+        let synced = self.edits.synced;
+        let strikes: Vec<String> =
+            log.strikes().iter().map(|(kind, count)| format!("{count} {kind}")).collect();
+        let mut text = format!(
+            "chaos: {:.0} s, {} rounds, network: {}; faults: {}\n  \
+             operations: {done} done, {refused} rightly refused, {failed} failed, {unknown} of unknown fate; {} stored, {} read\n  \
+             checked afterwards: {} files ({}), {} replicas of chunks on disks; whole again at most {:.1} s after a storm\n  \
+             {} calls on shared names put in order\n  \
+             records appended to shared files: {acknowledged} acknowledged, {doubtful} of unknown fate; {} followed; {found} found afterwards\n  \
+             changes of files in place: {synced} synced, {} of unknown fate; {} files compared afterwards",
+            log.seconds(),
+            self.rounds,
+            self.network,
+            if strikes.is_empty() { "none".into() } else { strikes.join(", ") },
+            output::size(stored_bytes),
+            output::size(read_bytes),
+            self.checked.files,
+            output::size(self.checked.bytes),
+            self.checked.replicas,
+            self.checked.after,
+            self.ordered,
+            output::size(followed_bytes),
+            self.edits.doubtful,
+            self.edits.checked,
+        );
+        if self.checked.groups > 0 {
+            let (coded, groups) = (output::size(self.checked.coded_bytes), self.checked.groups);
+            text.push_str(&format!(
+                "\n  cold files: {coded} found coded afterwards, and the parity of {groups} groups compared"
+            ));
+        }
+        if let Some(Cold { read_around, derived }) = self.cold {
+            text.push_str(&format!("\n  {read_around} cold files read with a member away; at least {derived} lost members computed again"));
+        }
+        for (gaps, what) in [
+            (&self.failovers, "deaths of the master that led"),
+            (&self.vanished, "times its machine vanished"),
+        ] {
+            let Some(longest) = gaps.last() else { continue };
+            text.push_str(&format!(
+                "\n  {} {what}: nothing could be changed for {} ms (median), {} ms at most",
+                gaps.len(),
+                gaps[gaps.len() / 2].as_millis(),
+                longest.as_millis()
+            ));
+        }
+        for violation in &self.violations {
+            let mut line = violation.to_string();
+            if line.len() > SHOWN {
+                line.truncate(line.floor_char_boundary(SHOWN));
+                line.push_str("… (whole in events.log)");
+            }
+            text.push_str(&format!("\n  VIOLATION {line}"));
+        }
+        text.push_str(match (self.is_clean(), self.violations.is_empty()) {
+            (true, _) => "\nclean",
+            (false, true) => "\nFAILED: nothing was stored, so nothing was proven",
+            (false, false) => "\nFAILED",
+        });
+        text
+    }
+
+    pub(super) fn json(&self, seed: u64, log: &Log) -> Value {
+        let Figures { done, refused, failed, unknown, stored_bytes, read_bytes } = self.figures;
+        let Records { acknowledged, doubtful, followed_bytes, found } = self.records;
+        let strikes: serde_json::Map<String, Value> =
+            log.strikes().iter().map(|(kind, count)| (kind.to_string(), json!(count))).collect();
+        let violations: Vec<Value> = self
+            .violations
+            .iter()
+            .map(|violation| json!({ "checker": violation.checker, "text": violation.text }))
+            .collect();
+        let milliseconds =
+            |gaps: &[Duration]| gaps.iter().map(|gap| gap.as_millis() as u64).collect::<Vec<_>>();
+        json!({
+            "seed": seed, "seconds": log.seconds(), "rounds": self.rounds, "network": self.network, "faults": strikes,
+            "done": done, "refused": refused, "failed": failed, "unknown": unknown,
+            "stored_bytes": stored_bytes, "read_bytes": read_bytes, "ordered": self.ordered,
+            "checked_files": self.checked.files, "checked_bytes": self.checked.bytes,
+            "checked_replicas": self.checked.replicas, "whole_after_seconds": self.checked.after,
+            "appended": acknowledged, "append_unknown": doubtful, "followed_bytes": followed_bytes, "checked_records": found,
+            "edited": self.edits.synced, "edit_unknown": self.edits.doubtful, "checked_edited": self.edits.checked,
+            "checked_groups": self.checked.groups, "checked_coded_bytes": self.checked.coded_bytes,
+            "read_around": self.cold.map(|cold| cold.read_around), "derived": self.cold.map(|cold| cold.derived),
+            "failover_ms": milliseconds(&self.failovers), "vanished_ms": milliseconds(&self.vanished),
+            "violations": violations, "clean": self.is_clean(),
+        })
+    }
+}

@@ -1,0 +1,223 @@
+//! The user who has cold files: stores, reads, copies and deletes them, keeps a snapshot, and has some get their replicas back and be coded again.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use cairn_common::query::extents;
+use cairn_core::message::{ExtentPlan, Identity, StorageClass};
+use cairn_core::rng::Rng;
+use runtime_real::client::Cluster;
+use workload::content::Content;
+use workload::violation::Violations;
+
+use super::belongings::Belongings;
+use crate::chaos::check::{self, Checked};
+use crate::chaos::cluster::{Processes, client_within};
+use crate::closed::Entry;
+
+/// Of the promises that are checked here.
+const NAME: &str = "cold";
+const HOME: &str = "/archive";
+/// Directories that are always cold, and by turns.
+const COLD: &str = "/archive/cold";
+const FICKLE: &str = "/archive/fickle";
+const CHUNK_BYTES: u64 = 256 * 1024;
+/// Shorter files would share their chunks.
+const LEAST_BYTES: u64 = 1 << 20;
+/// So many files are there before the first fault, and at the most.
+const FIRST_FILES: usize = 6;
+const MOST_FILES: usize = 16;
+/// An operation waits so long for progress.
+const GIVES_UP_MS: u64 = 4_000;
+/// Between two operations.
+const PAUSE: Duration = Duration::from_millis(150);
+
+/// What came of cold files.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::chaos) struct Cold {
+    /// Reads that got the right bytes of a file though the server of one of its chunks was away.
+    pub(in crate::chaos) read_around: u64,
+    /// Lost members that were computed again, as far as their master told before it died.
+    pub(in crate::chaos) derived: u64,
+}
+
+/// All that this user has.
+pub(in crate::chaos) struct Archive {
+    entry: Entry,
+    rng: Rng,
+    own: Belongings,
+    /// What the master said last that it had derived.
+    derived: u64,
+    pub(in crate::chaos) figures: Cold,
+}
+
+impl Archive {
+    /// With its first files, which are coded; `None` in a cluster that has no code.
+    pub(in crate::chaos) async fn new(cluster: &Processes, seed: u64) -> Result<Option<Archive>> {
+        let client = cluster.client();
+        if client.status().await?.cold.is_none_or(|cold| cold.code.is_none()) {
+            return Ok(None);
+        }
+        client.create_dir_all(COLD).await?;
+        client.create_dir_all(FICKLE).await?;
+        client.set_cold_after(HOME, Duration::ZERO, 0).await?;
+        let mut archive = Archive {
+            entry: cluster.entry(),
+            rng: Rng::stream(seed, "archive"),
+            own: Belongings::below(HOME),
+            derived: 0,
+            figures: Cold::default(),
+        };
+        for _ in 0..FIRST_FILES {
+            archive.store(&client).await?;
+        }
+        check::until(Instant::now(), || archive.is_as_its_class_says(&client))
+            .await
+            .map_err(anyhow::Error::msg)?;
+        Ok(Some(archive))
+    }
+
+    /// Works until `end`, whatever fails.
+    pub(in crate::chaos) async fn in_a_storm(mut self, end: Instant, violations: Violations) -> Archive {
+        // Its uploads that have failed end with it.
+        let client = client_within(&self.entry, GIVES_UP_MS);
+        // In a closed cluster nobody else may add chunks up.
+        let root = client.with_identity(Identity { user: "root".into(), groups: Vec::new() });
+        while Instant::now() < end {
+            // What fails is not counted on.
+            let _ = match self.rng.below(40) {
+                0 => self.turn_class(&client).await,
+                1 => self.keep_snapshot(&client).await,
+                2..4 if self.own.files.len() < MOST_FILES => self.copy(&client).await,
+                4..12 if self.own.files.len() < MOST_FILES => self.store(&client).await,
+                12..17 if self.own.files.len() > FIRST_FILES => self.delete_one(&client).await,
+                17..22 => self.read(&client, &violations).await,
+                _ => self.read(&root, &violations).await,
+            };
+            self.count_derived(&client).await;
+            tokio::time::sleep(PAUSE).await;
+        }
+        self
+    }
+
+    /// Waits until all is coded that can be, and compares every chunk and its group on the disks.
+    pub(in crate::chaos) async fn check(
+        &mut self,
+        cluster: &Processes,
+        start: Instant,
+        violations: &Violations,
+    ) -> Checked {
+        let client = cluster.client();
+        if let Err(error) = self.own.throw_away(&client).await {
+            violations.add("progress", format!("cold files can't be deleted in peace: {error}"));
+        }
+        if let Err(text) = check::until(start, || self.is_as_its_class_says(&client)).await {
+            violations.add(NAME, text);
+        }
+        let checked = check::on_disks(cluster, start, &self.own.all(), violations).await;
+        self.count_derived(&client).await;
+        checked
+    }
+
+    /// Leaves nothing.
+    pub(in crate::chaos) async fn delete(&mut self, client: &Cluster, violations: &Violations) {
+        self.own.delete(client, violations).await;
+    }
+
+    async fn is_as_its_class_says(&self, client: &Cluster) -> Result<(), String> {
+        let look = async {
+            for directory in [COLD, FICKLE] {
+                let is_cold = client.class_of(directory).await?.keeping.class == StorageClass::Cold;
+                let mut after = None;
+                loop {
+                    let page = client.class_progress(directory, after).await?;
+                    anyhow::ensure!(
+                        page.pending == 0 && (is_cold || page.coded_bytes == 0),
+                        "{directory}: {page:?}"
+                    );
+                    after = page.next;
+                    if after.is_none() {
+                        break;
+                    }
+                }
+            }
+            let mut left = BTreeSet::new();
+            for (path, content) in self.own.files.iter().filter(|(path, _)| path.starts_with(COLD)) {
+                let all = extents(client, path, content.length.into()).await?;
+                let is_left =
+                    |extent: &&ExtentPlan| extent.length == CHUNK_BYTES && extent.replicas.len() > 1;
+                left.extend(all.iter().filter(is_left).map(|extent| extent.chunk.chunk));
+            }
+            let code = client.status().await?.cold.and_then(|cold| cold.code);
+            anyhow::ensure!(
+                code.is_some_and(|code| left.len() < code.data.into()),
+                "{left:?} are not coded, with the code {code:?}"
+            );
+            Ok(())
+        };
+        look.await.map_err(|error: anyhow::Error| format!("{error:#}"))
+    }
+
+    async fn count_derived(&mut self, client: &Cluster) {
+        let Some(cold) = client.status().await.ok().and_then(|status| status.cold) else { return };
+        // A new leader counts from 0.
+        self.figures.derived += cold.derived.checked_sub(self.derived).unwrap_or(cold.derived);
+        self.derived = cold.derived;
+    }
+
+    async fn store(&mut self, client: &Cluster) -> Result<()> {
+        let (number, length) = (self.own.name(), self.rng.between(LEAST_BYTES, 2 * LEAST_BYTES));
+        let path = format!("{}/{number}", if number % 3 == 0 { FICKLE } else { COLD });
+        let content = Content { number, length: length as u32 };
+        let done = async {
+            let mut writer = client.create(&path).chunk_bytes(CHUNK_BYTES).await?;
+            writer.write_bytes(content.bytes(0, length)).await?;
+            writer.close().await.map(drop)
+        };
+        let done = done.await;
+        Ok(self.own.learn((path, content), done)?)
+    }
+
+    /// Within its directory, so that what is always cold shares no chunk with what is not.
+    async fn copy(&mut self, client: &Cluster) -> Result<()> {
+        let Some((from, content)) = self.rng.pick(&self.own.files).cloned() else { return Ok(()) };
+        let path = format!("{}/{}", if from.starts_with(COLD) { COLD } else { FICKLE }, self.own.name());
+        let done = client.concat([from], &path, false, 0o644).await;
+        Ok(self.own.learn((path, content), done.map(drop))?)
+    }
+
+    async fn read(&mut self, client: &Cluster, violations: &Violations) -> Result<()> {
+        let Some((path, content)) = self.rng.pick(&self.own.files) else { return Ok(()) };
+        let is_away = |extent: &ExtentPlan| {
+            let own = extent.group.as_ref().and_then(|group| group.members.get(usize::from(group.place)));
+            own.is_some_and(|own| own.replicas.is_empty())
+        };
+        let lacks = extents(client, path, content.length.into()).await?.iter().any(is_away);
+        if client.read(path).await? == content.bytes(0, u64::MAX) {
+            self.figures.read_around += u64::from(lacks);
+        } else {
+            violations.add(NAME, format!("{path} was read with other bytes than were written"));
+        }
+        Ok(())
+    }
+
+    async fn turn_class(&mut self, client: &Cluster) -> Result<()> {
+        let is_cold = client.class_of(FICKLE).await?.keeping.class == StorageClass::Cold;
+        Ok(client.set_class(FICKLE, is_cold.then_some(StorageClass::Standard), 0).await?)
+    }
+
+    /// In place of the last one.
+    async fn keep_snapshot(&mut self, client: &Cluster) -> Result<()> {
+        self.own.give_up_snapshots();
+        // One that may not have been made goes, too.
+        let _ = self.own.snapshot(client).await;
+        Ok(self.own.throw_away(client).await?)
+    }
+
+    async fn delete_one(&mut self, client: &Cluster) -> Result<()> {
+        let (path, _) = self.own.files.swap_remove(self.rng.below(self.own.files.len() as u64) as usize);
+        self.own.unwanted.push(path);
+        Ok(self.own.throw_away(client).await?)
+    }
+}

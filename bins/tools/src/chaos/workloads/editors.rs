@@ -1,0 +1,375 @@
+//! Users who change files in place while things go wrong, each of them files of their own (invariant 55).
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use bytes::Bytes;
+use cairn_core::rng::Rng;
+use runtime_real::client::{ClientError, Cluster, File, MasterError};
+use tokio::sync::Notify;
+use workload::content::Content;
+use workload::contents::{Change, Contents};
+use workload::operation::{Operation, Outcome, Storage, is_definite};
+use workload::perform::perform;
+use workload::violation::Violations;
+
+use super::team::{Round, Team, Worker};
+use crate::chaos::check::{self, Checked};
+use crate::chaos::cluster::{Processes, client};
+
+/// How many edit.
+pub(in crate::chaos) const EDITORS: usize = 2;
+/// What its violations are called.
+const NAME: &str = "edits";
+/// A user goes on to another file after so many steps.
+const STEPS: u32 = 60;
+/// A file is closed and opened again after so many of them, at the most.
+const SITTING: u64 = 20;
+/// Files hardly get longer.
+const LONGEST: u64 = 300_000;
+/// Changes that may be under way at once, and bytes that may be possible: each is compared.
+const MOST_ASKED: usize = 16;
+
+/// What became of changes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::chaos) struct Edits {
+    /// Those that were synced.
+    pub(in crate::chaos) synced: u64,
+    /// Those that may be there, or not.
+    pub(in crate::chaos) doubtful: u64,
+    /// Files that were compared afterwards, over all checks.
+    pub(in crate::chaos) checked: u64,
+}
+
+impl Edits {
+    pub(in crate::chaos) fn add(&mut self, other: Edits) {
+        self.synced += other.synced;
+        self.doubtful += other.doubtful;
+        self.checked += other.checked;
+    }
+}
+
+/// Editors at work.
+pub(in crate::chaos) struct Editors {
+    team: Team<(Vec<Owned>, Edits)>,
+    dir: String,
+}
+
+impl Editors {
+    /// Makes a directory for the editors of a round, and sends them there.
+    pub(in crate::chaos) async fn start(round: &Round<'_>) -> Editors {
+        let (dir, habits) = (format!("/edited{}", round.number), round.habits);
+        round.mkdir(&dir).await;
+        let mut team = Team::new();
+        for editor in 0..EDITORS {
+            let mut rng = round.rng(&format!("editor{editor} of round {}", round.number));
+            let home = format!("{dir}/{editor}");
+            let life = |worker| Life {
+                worker,
+                file: Owned::new(format!("{home}-0"), &habits.storages, &mut rng),
+                others: Vec::new(),
+                rng,
+                storages: habits.storages.clone(),
+                pause_ms: habits.pause_ms,
+                home,
+                written: editor as u32 + 1,
+                edits: Edits::default(),
+            };
+            team.send(round, |worker| life(worker).lead());
+        }
+        Editors { team, dir }
+    }
+
+    /// As of [`Team::killers`].
+    pub(in crate::chaos) fn killers(&self) -> &[Arc<Notify>] {
+        &self.team.killers
+    }
+
+    /// Lets everybody sync what they have written, and end.
+    pub(in crate::chaos) async fn stop(mut self, violations: &Violations) -> (Desk, Edits) {
+        let (mut files, mut edits) = (Vec::new(), Edits::default());
+        for (owned, told) in self.team.stop(violations).await {
+            files.extend(owned);
+            edits.add(told);
+        }
+        (Desk { dir: self.dir, files }, edits)
+    }
+}
+
+/// A file that one user changes.
+#[derive(Clone)]
+struct Owned {
+    path: String,
+    contents: Contents,
+    /// Whether it was ever opened: it need not be there before.
+    is_made: bool,
+    storage: Storage,
+    steps: u32,
+}
+
+impl Owned {
+    fn new(path: String, storages: &[Storage], rng: &mut Rng) -> Owned {
+        let storage = rng.pick(storages).copied().unwrap_or_default();
+        Owned { path, contents: Contents::blank(), is_made: false, storage, steps: 0 }
+    }
+}
+
+struct Life {
+    worker: Worker,
+    rng: Rng,
+    storages: Vec<Storage>,
+    pause_ms: u64,
+    /// What the names of this user's files begin with.
+    home: String,
+    /// What is being changed.
+    file: Owned,
+    /// What this user has done with, and copies: nobody changes them any more.
+    others: Vec<Owned>,
+    /// The number of the last bytes that were written: no two changes bring the same.
+    written: u32,
+    edits: Edits,
+}
+
+impl Life {
+    async fn lead(mut self) -> (Vec<Owned>, Edits) {
+        let killed = self.worker.killed.clone();
+        let mut client = client(&self.worker.entry);
+        loop {
+            let is_over = tokio::select! {
+                biased;
+                () = killed.notified() => {
+                    // What a dead client has sent may come in later than what the next one sends: nobody touches that file any more.
+                    self.doubt();
+                    self.begin_file();
+                    client = self::client(&self.worker.entry);
+                    continue;
+                }
+                is_over = self.sit(&client) => is_over,
+            };
+            if is_over || self.worker.violations.any() {
+                self.others.push(self.file);
+                return (self.others, self.edits);
+            }
+            if self.file.steps >= STEPS {
+                self.begin_file();
+            }
+        }
+    }
+
+    fn begin_file(&mut self) {
+        let path = format!("{}-{}", self.home, self.others.len() + 1);
+        let next = Owned::new(path, &self.storages, &mut self.rng);
+        self.others.push(std::mem::replace(&mut self.file, next));
+    }
+
+    fn doubt(&mut self) {
+        self.edits.doubtful += self.file.contents.doubt();
+    }
+
+    fn done(&mut self) {
+        self.edits.synced += self.file.contents.done();
+    }
+
+    fn violation(&self, text: &str) {
+        self.worker.violations.add(NAME, format!("{}: {text}", self.file.path));
+    }
+
+    /// Opens the file, changes it for a while, and closes it. Returns whether the storm is over.
+    async fn sit(&mut self, client: &Cluster) -> bool {
+        let pause = self.rng.below(self.pause_ms + 1);
+        if self.worker.is_over(pause).await {
+            return true;
+        }
+        let (path, storage) = (self.file.path.clone(), self.file.storage);
+        let open = client.edit(path).create(true).replication(storage.replication).quorum(storage.quorum);
+        let file = match open.await {
+            Ok(file) => file,
+            Err(error) => {
+                self.judge(&error);
+                return false;
+            }
+        };
+        self.file.is_made = true;
+        for _ in 0..self.rng.between(1, SITTING) {
+            let pause = self.rng.below(self.pause_ms + 1);
+            let is_over = self.worker.is_over(pause).await;
+            let stepped = if is_over { file.sync().await } else { self.step(client, &file).await };
+            match stepped {
+                Ok(()) if is_over => self.done(),
+                Ok(()) => {}
+                Err(error) => {
+                    // Opened again, the file has what it has: nothing of this comes later.
+                    self.doubt();
+                    self.judge(&error);
+                    return is_over;
+                }
+            }
+            if is_over || self.worker.violations.any() {
+                return true;
+            }
+        }
+        if self.rng.chance(1, 4) {
+            // What was not sent is gone with what was opened.
+            self.file.contents.forget();
+            return false;
+        }
+        match file.close().await {
+            Ok(()) => self.done(),
+            Err(error) => {
+                self.doubt();
+                self.judge(&error);
+            }
+        }
+        false
+    }
+
+    /// Nobody but this user touches these files, so none of the changes is wrong.
+    fn judge(&self, error: &ClientError) {
+        if let ClientError::Master(refusal) = error
+            && is_definite(refusal)
+        {
+            self.violation(&format!("a change was refused: {refusal}"));
+        }
+    }
+
+    /// What a user does at once. After an error nobody knows what became of what was asked for.
+    async fn step(&mut self, client: &Cluster, file: &File) -> Result<(), ClientError> {
+        self.file.steps += 1;
+        if self.file.contents.asked() >= MOST_ASKED {
+            file.sync().await?;
+            self.done();
+        }
+        match self.rng.below(100) {
+            0..50 => self.write(file).await,
+            50..60 => self.append(file).await,
+            60..70 => self.resize(file).await,
+            70..80 => {
+                file.sync().await?;
+                self.done();
+                Ok(())
+            }
+            80..90 => self.read(file).await,
+            90..96 => self.look(client, file).await,
+            _ => self.copy(client, file).await,
+        }
+    }
+
+    /// Bytes that no other change has.
+    fn bytes(&mut self) -> Bytes {
+        self.written += EDITORS as u32;
+        let most = if self.rng.chance(1, 6) { 100_000 } else { 5_000 };
+        let length = 1 + self.rng.below(most);
+        Content { number: self.written, length: length as u32 }.bytes(0, length)
+    }
+
+    /// Anywhere, or at the end. It is not sent yet.
+    async fn write(&mut self, file: &File) -> Result<(), ClientError> {
+        let bytes = self.bytes();
+        let end = self.file.contents.longest().min(LONGEST);
+        if self.rng.chance(1, 5) && end < LONGEST {
+            self.file.contents.ask(Change::Add(bytes.clone()));
+            return file.write_end(bytes).await;
+        }
+        // Now and then beyond the end.
+        let room = if self.rng.chance(1, 10) { 20_000 } else { 0 };
+        let offset = self.rng.below(end + room + 1);
+        self.file.contents.ask(Change::Write(offset, bytes.clone()));
+        file.write_at(offset, bytes).await
+    }
+
+    async fn append(&mut self, file: &File) -> Result<(), ClientError> {
+        let bytes = self.bytes();
+        let length = bytes.len() as u64;
+        self.file.contents.ask(Change::Add(bytes.clone()));
+        let offset = file.append(bytes).await?;
+        self.done();
+        if let Err(text) = self.file.contents.added_at(offset, length) {
+            self.violation(&text);
+        }
+        Ok(())
+    }
+
+    async fn resize(&mut self, file: &File) -> Result<(), ClientError> {
+        let length = self.rng.below(self.file.contents.longest().min(LONGEST) * 3 / 2 + 1);
+        self.file.contents.ask(Change::Length(length));
+        file.set_len(length).await?;
+        self.done();
+        Ok(())
+    }
+
+    /// Through the open file, which sends first what was written.
+    async fn read(&mut self, file: &File) -> Result<(), ClientError> {
+        let all = self.file.contents.longest() as usize + 1;
+        let bytes = file.read_at(0, all).await?;
+        self.done();
+        self.see(&bytes);
+        Ok(())
+    }
+
+    /// As anybody else does, who must find what was synced.
+    async fn look(&mut self, client: &Cluster, file: &File) -> Result<(), ClientError> {
+        file.sync().await?;
+        self.done();
+        let path = self.file.path.clone();
+        let bytes = client.read(path).await?;
+        self.see(&bytes);
+        Ok(())
+    }
+
+    fn see(&mut self, bytes: &[u8]) {
+        if let Err(text) = self.file.contents.see(bytes) {
+            self.violation(&text);
+        }
+    }
+
+    /// A copy stays as it is, whatever becomes of the file.
+    async fn copy(&mut self, client: &Cluster, file: &File) -> Result<(), ClientError> {
+        self.read(file).await?;
+        let path = format!("{}-{}-copy", self.home, self.others.len() + 1);
+        // If nobody knows whether it is there, nobody looks for it.
+        client.concat([&*self.file.path], &*path, false, 0o644).await?;
+        self.others.push(Owned { path, ..self.file.clone() });
+        Ok(())
+    }
+}
+
+/// The files of one round, and what is known of them.
+pub(in crate::chaos) struct Desk {
+    dir: String,
+    files: Vec<Owned>,
+}
+
+impl Desk {
+    /// Reads all files, and compares every replica with them. To be called when everything else is whole.
+    pub(in crate::chaos) async fn check(
+        &mut self,
+        cluster: &Processes,
+        start: Instant,
+        violations: &Violations,
+    ) -> (Checked, u64) {
+        let client = cluster.client();
+        let mut files = Vec::new();
+        for owned in &mut self.files {
+            match client.read(&owned.path).await {
+                Ok(bytes) => {
+                    if let Err(text) = owned.contents.see(&bytes) {
+                        violations.add(NAME, format!("{}: {text}", owned.path));
+                    }
+                    files.push((owned.path.clone(), bytes));
+                }
+                Err(ClientError::Master(MasterError::NotFound(_))) if !owned.is_made => {}
+                Err(error) => violations.add(NAME, format!("{} can't be read: {error}", owned.path)),
+            }
+        }
+        let count = files.len() as u64;
+        (check::on_disks(cluster, start, &files, violations).await, count)
+    }
+
+    /// Deletes them.
+    pub(in crate::chaos) async fn delete(self, client: &Cluster, violations: &Violations) {
+        let outcome = perform(client, &Operation::Delete { path: self.dir, recursive: true }).await;
+        if let Outcome::Failed(error) | Outcome::Unknown(error) = outcome {
+            violations.add("progress", format!("changed files can't be deleted in peace: {error}"));
+        }
+    }
+}

@@ -1,0 +1,195 @@
+//! The user of `--fill-up`, who stores small and large files, copies and snapshots until the cluster is full, and then deletes nine of ten.
+
+use std::time::{Duration, Instant};
+
+use cairn_core::error::ClientError;
+use cairn_core::message::ServerStatus;
+use cairn_core::rng::Rng;
+use runtime_real::client::Cluster;
+use workload::content::Content;
+use workload::violation::Violations;
+
+use super::belongings::Belongings;
+use crate::chaos::arena::MIN_FREE_BYTES;
+use crate::chaos::check::{self, Checked};
+use crate::chaos::cluster::{Processes, client_within};
+use crate::closed::Entry;
+
+/// Of the promise that is checked here.
+const NAME: &str = "room";
+const HOME: &str = "/hoard";
+/// After the deletions there is room within this time.
+const ROOM_WITHIN: Duration = Duration::from_secs(60);
+/// Disks of this size are full long before.
+const FULL_WITHIN: Duration = Duration::from_secs(180);
+/// The most bytes of a file that shares its chunk, and of one that has several.
+const SMALL: u64 = 200_000;
+const LARGE: u64 = 3_000_000;
+/// Small files that are written at once.
+const AT_ONCE: usize = 12;
+/// A write waits so long for room.
+const GIVES_UP_MS: u64 = 4_000;
+/// Between an error and the next attempt.
+const PAUSE: Duration = Duration::from_millis(300);
+
+/// All that this user has.
+pub(in crate::chaos) struct Hoard {
+    client: Cluster,
+    rng: Rng,
+    own: Belongings,
+}
+
+impl Hoard {
+    pub(in crate::chaos) async fn new(entry: Entry, seed: u64) -> Result<Hoard, ClientError> {
+        let client = client_within(&entry, GIVES_UP_MS);
+        client.create_dir_all(HOME).await?;
+        if client.status().await?.cold.is_some_and(|cold| cold.code.is_some()) {
+            client.set_cold_after(HOME, Duration::ZERO, 0).await?;
+        }
+        Ok(Hoard { client, rng: Rng::stream(seed, "hoard"), own: Belongings::below(HOME) })
+    }
+
+    /// Fills and deletes in turns until `end`, whatever fails.
+    pub(in crate::chaos) async fn in_a_storm(mut self, end: Instant) -> Hoard {
+        while Instant::now() < end {
+            if self.is_refused().await {
+                // What can't be deleted now is deleted later.
+                let _ = self.thin_out().await;
+            }
+        }
+        self
+    }
+
+    /// Fills the cluster once more, deletes, and waits for room. Says what came of it.
+    pub(in crate::chaos) async fn in_peace(&mut self, violations: &Violations) -> String {
+        // What is on its way back comes back first, or a cluster is "full" of what was deleted in the storm.
+        let mut full = 0;
+        for _ in 0..2 {
+            if let Err(error) = self.until(ROOM_WITHIN, Hoard::thin_out).await {
+                violations.add(NAME, format!("nothing can be deleted: {error}"));
+            }
+            let deleted = Instant::now();
+            if let Err(error) = self.until(ROOM_WITHIN, Hoard::store_both).await {
+                violations.add(NAME, format!("a minute after nine of ten files were deleted: {error}"));
+            }
+            if full > 0 || violations.any() {
+                let seconds = deleted.elapsed().as_secs_f64();
+                return format!("full with {full} files; room {seconds:.1} s after nine of ten were deleted");
+            }
+            while !self.is_refused().await {
+                if deleted.elapsed() > FULL_WITHIN {
+                    violations.add(NAME, "the cluster does not get full".to_owned());
+                    break;
+                }
+            }
+            full = self.own.files.len();
+        }
+        violations.add(NAME, "the cluster is full of nothing".to_owned());
+        String::new()
+    }
+
+    /// Compares every replica of the files, and what the snapshots have.
+    pub(in crate::chaos) async fn check(
+        &self,
+        cluster: &Processes,
+        start: Instant,
+        violations: &Violations,
+    ) -> Checked {
+        check::on_disks(cluster, start, &self.own.all(), violations).await
+    }
+
+    /// Leaves nothing.
+    pub(in crate::chaos) async fn delete(mut self, violations: &Violations) {
+        self.own.delete(&self.client, violations).await;
+    }
+
+    async fn until(
+        &mut self,
+        limit: Duration,
+        attempt: impl AsyncFn(&mut Hoard) -> Result<(), ClientError>,
+    ) -> Result<(), ClientError> {
+        let start = Instant::now();
+        loop {
+            match attempt(self).await {
+                Err(_) if start.elapsed() < limit => tokio::time::sleep(PAUSE).await,
+                done => return done,
+            }
+        }
+    }
+
+    /// Stores something, and returns whether that has failed in a cluster that has no room for it.
+    async fn is_refused(&mut self) -> bool {
+        if self.store().await.is_ok() {
+            return false;
+        }
+        tokio::time::sleep(PAUSE).await;
+        let has_room = |server: &&ServerStatus| server.free_bytes > MIN_FREE_BYTES + 2 * LARGE;
+        self.client.status().await.is_ok_and(|status| status.servers.iter().filter(has_room).count() < 3)
+    }
+
+    async fn store(&mut self) -> Result<(), ClientError> {
+        match self.rng.below(10) {
+            0 => self.own.snapshot(&self.client).await,
+            1..4 => self.copy().await,
+            4..6 => self.store_large().await,
+            _ => self.store_small().await,
+        }
+    }
+
+    async fn store_both(&mut self) -> Result<(), ClientError> {
+        self.store_large().await?;
+        self.store_small().await
+    }
+
+    fn draw(&mut self, most_bytes: u64) -> (String, Content) {
+        let (number, length) = (self.own.name(), self.rng.between(most_bytes / 8, most_bytes) as u32);
+        (format!("{HOME}/{number}"), Content { number, length })
+    }
+
+    async fn store_large(&mut self) -> Result<(), ClientError> {
+        let (path, content) = self.draw(LARGE);
+        let done = self.client.write(&path, content.bytes(0, LARGE)).await;
+        self.own.learn((path, content), done.map(drop))
+    }
+
+    async fn store_small(&mut self) -> Result<(), ClientError> {
+        let mut writing = tokio::task::JoinSet::new();
+        for _ in 0..AT_ONCE {
+            let (client, (path, content)) = (self.client.clone(), self.draw(SMALL));
+            writing.spawn(async move {
+                let done = async {
+                    let file = client.edit(&path).create(true).await?;
+                    file.write_at(0, content.bytes(0, SMALL)).await?;
+                    file.close().await
+                };
+                let done = done.await;
+                ((path, content), done)
+            });
+        }
+        let all = writing.join_all().await.into_iter().map(|(file, done)| self.own.learn(file, done));
+        all.collect::<Vec<_>>().into_iter().collect()
+    }
+
+    async fn copy(&mut self) -> Result<(), ClientError> {
+        let Some((from, content)) = self.rng.pick(&self.own.files).cloned() else { return Ok(()) };
+        let (path, _) = self.draw(SMALL);
+        let done = self.client.concat([from], &path, false, 0o644).await;
+        self.own.learn((path, content), done.map(drop))
+    }
+
+    /// Deletes nine of ten files, and all snapshots. A new one keeps what is left, half of which goes then: it alone has that.
+    async fn thin_out(&mut self) -> Result<(), ClientError> {
+        self.own.give_up_snapshots();
+        self.give_up(10);
+        self.own.throw_away(&self.client).await?;
+        self.own.snapshot(&self.client).await?;
+        self.give_up(2);
+        self.own.throw_away(&self.client).await
+    }
+
+    /// Keeps one file of so many.
+    fn give_up(&mut self, of: u64) {
+        let gone = self.own.files.extract_if(.., |_| !self.rng.chance(1, of));
+        self.own.unwanted.extend(gone.map(|(path, _)| path));
+    }
+}

@@ -1,0 +1,103 @@
+//! Users who meet in one directory while things go wrong: what all of them saw must be what a single machine could have shown
+//! (invariant 18). The simulator's steps and the simulator's judge.
+
+use std::time::Instant;
+
+use cairn_core::time::Time;
+use runtime_real::client::Cluster;
+use workload::generate::Step;
+use workload::linearizability::history::Recorder;
+use workload::linearizability::objects::judge;
+use workload::linearizability::search::STEPS_MAX;
+use workload::operation::{Operation, Outcome};
+use workload::perform::perform;
+use workload::shared::{ROOT, Sharing, looks, names, steps};
+use workload::violation::Violations;
+
+use super::team::{Round, Team};
+use super::users::USERS;
+use crate::chaos::cluster::client;
+
+/// How many meet.
+const GUESTS: usize = 3;
+
+/// Users at work on the same names.
+pub(in crate::chaos) struct Meeting {
+    guests: Team<()>,
+    record: Record,
+}
+
+/// What was asked and answered, to be judged when all is well again.
+#[derive(Clone)]
+pub(in crate::chaos) struct Record {
+    recorder: Recorder,
+    names: Vec<String>,
+    began: Instant,
+}
+
+impl Record {
+    async fn note(&self, client: &Cluster, who: &str, operation: &Operation) -> Outcome {
+        let now = Time(self.began.elapsed().as_nanos() as u64);
+        let asked = self.recorder.ask(who, operation, now);
+        let outcome = perform(client, operation).await;
+        self.recorder.answer(asked, &outcome);
+        outcome
+    }
+
+    /// Looks at every name as a last guest would, and judges all that was seen; leaves nothing behind. How many calls were put in order.
+    pub(in crate::chaos) async fn judge(self, client: &Cluster, violations: &Violations) -> usize {
+        for look in looks(&self.names) {
+            self.note(client, "judge", &look).await;
+        }
+        let judgement = tokio::task::block_in_place(|| judge(&self.recorder.history(), ROOT, STEPS_MAX));
+        for text in &judgement.contradictions {
+            violations.add("linearizability", text);
+        }
+        let all = Operation::Delete { path: ROOT.to_owned(), recursive: true };
+        let outcome = perform(client, &all).await;
+        if let Outcome::Refused(_) | Outcome::Failed(_) | Outcome::Unknown(_) = outcome {
+            violations.add("progress", format!("{ROOT} can't be deleted in peace: {}", outcome.brief()));
+        }
+        judgement.calls
+    }
+}
+
+impl Meeting {
+    /// Makes the directory, which must not be there, and sends the guests of a round there.
+    pub(in crate::chaos) async fn start(round: &Round<'_>) -> Meeting {
+        round.mkdir(ROOT).await;
+        let (mut rng, habits) = (round.rng(&format!("meeting {}", round.number)), round.habits);
+        let chunk_bytes = habits.storages.iter().map(|storage| storage.chunk_bytes).min();
+        let sharing = Sharing::draw(&mut rng, chunk_bytes.unwrap_or(65_536));
+        let first = (round.number + 1) * USERS;
+        let plans: Vec<Vec<Step>> =
+            (0..GUESTS).map(|guest| steps(&mut rng, &sharing, habits, first + guest)).collect();
+        let record = Record {
+            recorder: Recorder::default(),
+            names: names(plans.iter().flatten()),
+            began: Instant::now(),
+        };
+        let mut guests = Team::new();
+        for (guest, plan) in plans.into_iter().enumerate() {
+            let (record, client) = (record.clone(), client(&round.entry));
+            guests.send(round, |mut worker| async move {
+                let who = format!("guest{guest}");
+                for step in plan {
+                    if !worker.goes_on(step.pause_ms).await {
+                        break;
+                    }
+                    if let Outcome::Broken(text) = record.note(&client, &who, &step.operation).await {
+                        worker.violations.add("no-wrong-bytes", text);
+                    }
+                }
+            });
+        }
+        Meeting { guests, record }
+    }
+
+    /// Lets everybody end what they are doing.
+    pub(in crate::chaos) async fn stop(mut self, violations: &Violations) -> Record {
+        self.guests.stop(violations).await;
+        self.record
+    }
+}

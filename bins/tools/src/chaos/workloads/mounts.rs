@@ -1,0 +1,255 @@
+//! Two mounts, and ordinary programs in them while things go wrong: they add to one log, replace a document, and read what the other host has written.
+//!
+//! This process serves the mounts and never enters them: killed while it waits for itself, it would never end.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use anyhow::{Context, Result};
+use cairn_mount::{CommitMode, MountOptions, Mounted};
+use runtime_real::client::Cluster;
+use rustix::mount::{UnmountFlags, unmount};
+use tokio::io::AsyncWriteExt;
+use tokio::process::Command;
+use workload::violation::Violations;
+
+use super::team::{Round, Team};
+use crate::chaos::cluster::client;
+
+/// What its violations are called.
+const NAME: &str = "mounts";
+const HOSTS: usize = 2;
+/// A program pauses for so long at the most.
+const PAUSE_MS: u64 = 300;
+/// Makes one write of all that it is given.
+const WRITE: &str = "dd bs=1M iflag=fullblock status=none";
+
+/// A line of the log, or a version of a document. No two are alike, and each says how long it is.
+fn text(number: u64) -> String {
+    format!("{number} {}\n", format!("{number:x}.").repeat((number * 7_919 % 1_500) as usize))
+}
+
+fn number_of(line: &str) -> Option<u64> {
+    let number = line.split(' ').next()?.parse().ok().filter(|number| *number < u64::from(u32::MAX))?;
+    (line == text(number)).then_some(number)
+}
+
+/// A log without the line that is being added: as on a disk, a read may end within that.
+fn without_begun(log: &[u8]) -> &[u8] {
+    let (whole, begun) = log.split_at(log.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1));
+    let number =
+        String::from_utf8_lossy(begun).split(' ').next().and_then(|number| number.parse::<u32>().ok());
+    if number.is_some_and(|number| text(number.into()).as_bytes().starts_with(begun)) { whole } else { log }
+}
+
+/// What programs have written, by numbers that count up, and what they were told.
+#[derive(Clone, Debug, Default)]
+struct Acknowledged {
+    last: u64,
+    lines: BTreeSet<u64>,
+    /// The latest version that was saved, and those that may be, also later.
+    saved: u64,
+    doubtful: BTreeSet<u64>,
+    reads: u64,
+}
+
+impl Acknowledged {
+    /// Judges a log that was opened after all this was told.
+    fn judge_log(&self, bytes: &[u8]) -> Result<(), String> {
+        let mut found = BTreeSet::new();
+        for line in String::from_utf8_lossy(bytes).split_inclusive('\n') {
+            let number = number_of(line).ok_or_else(|| {
+                let zeros = line.matches('\0').count();
+                format!("nobody wrote a line of {} bytes, {zeros} of them NUL: {line:?}", line.len())
+            })?;
+            if !found.insert(number) {
+                return Err(format!("line {number} is in the log twice"));
+            }
+        }
+        let lost = self.lines.difference(&found).next();
+        lost.map_or(Ok(()), |number| Err(format!("line {number} was synced, and is not in the log")))
+    }
+
+    /// The same of the document.
+    fn judge_document(&self, bytes: &[u8]) -> Result<(), String> {
+        match number_of(&String::from_utf8_lossy(bytes)) {
+            None => Err(format!("the document has {} bytes that nobody saved", bytes.len())),
+            Some(number) if number >= self.saved || self.doubtful.contains(&number) => Ok(()),
+            Some(number) => Err(format!("the document is version {number}, and {} was saved", self.saved)),
+        }
+    }
+}
+
+/// What the hosts of one round have done.
+#[derive(Clone)]
+pub(in crate::chaos) struct Work {
+    dir: String,
+    told: Arc<Mutex<Acknowledged>>,
+    violations: Violations,
+}
+
+/// Where a mount is. It is taken away before anybody removes the directory.
+struct Place(PathBuf);
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        let _ = unmount(&self.0, UnmountFlags::DETACH);
+    }
+}
+
+/// Hosts at work.
+pub(in crate::chaos) struct Hosts {
+    programs: Team<()>,
+    mounts: Vec<(Mounted, Place)>,
+    work: Work,
+}
+
+impl Hosts {
+    /// Mounts a directory for a round below `places`, and starts programs there.
+    pub(in crate::chaos) async fn start(round: &Round<'_>, places: &Path) -> Result<Hosts> {
+        let Round { entry, number, violations, .. } = round;
+        let work = Work {
+            dir: format!("/mounted{number}"),
+            told: Arc::default(),
+            violations: (*violations).clone(),
+        };
+        client(entry).mkdir(&*work.dir, false, 0o755).await?;
+        let mut hosts = Hosts { programs: Team::new(), mounts: Vec::new(), work };
+        for host in 0..HOSTS {
+            let at = places.join(format!("mount-{host}"));
+            std::fs::create_dir_all(&at)?;
+            // What is replaced must be gone in the end, as soon as all else is.
+            let mode = if host == 0 { CommitMode::WriteBack } else { CommitMode::OnClose };
+            let options = MountOptions {
+                path: hosts.work.dir.clone(),
+                keeps_deleted: true,
+                mode,
+                ..Default::default()
+            };
+            let mounted = cairn_mount::mount(client(entry), &at, options).await.context("mounting")?;
+            hosts.mounts.push((mounted, Place(at.clone())));
+            for is_writer in [true, false] {
+                let mut rng = round.rng(&format!("host {host} of round {number}, {is_writer}"));
+                let (work, at) = (hosts.work.clone(), at.clone());
+                hosts.programs.send(round, |mut worker| async move {
+                    while worker.goes_on(rng.below(PAUSE_MS)).await {
+                        // One host saves the document, and the other one reads it.
+                        let is_document = (host == 0) == is_writer && rng.chance(1, 2);
+                        if is_writer {
+                            work.write(&at, is_document).await
+                        } else {
+                            work.read(&at, is_document).await
+                        }
+                    }
+                });
+            }
+        }
+        Ok(hosts)
+    }
+
+    /// Lets the programs end, and unmounts.
+    pub(in crate::chaos) async fn stop(mut self) -> Work {
+        self.programs.stop(&self.work.violations).await;
+        for (mounted, _place) in self.mounts {
+            self.work.note(mounted.unmount().await);
+        }
+        self.work
+    }
+}
+
+/// What a script has printed, if it succeeded. `$0` is the mount.
+async fn run(script: &str, at: &Path, input: &str) -> Option<Vec<u8>> {
+    let mut shell = Command::new("sh");
+    shell.args(["-c", script]).arg(at).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
+    let mut shell = shell.kill_on_drop(true).spawn().ok()?;
+    shell.stdin.take()?.write_all(input.as_bytes()).await.ok()?;
+    let output = shell.wait_with_output().await.ok()?;
+    output.status.success().then_some(output.stdout)
+}
+
+impl Work {
+    fn told(&self) -> MutexGuard<'_, Acknowledged> {
+        self.told.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn note(&self, judged: Result<(), String>) {
+        judged.unwrap_or_else(|text| self.violations.add(NAME, format!("{}: {text}", self.dir)));
+    }
+
+    async fn write(&self, at: &Path, is_document: bool) {
+        let number = {
+            let mut told = self.told();
+            told.last += 1;
+            told.last
+        };
+        let script = match is_document {
+            true => format!(r#"{WRITE} of="$0/{number}" && exec mv -f "$0/{number}" "$0/document""#),
+            false => format!(r#"exec {WRITE} of="$0/log" oflag=append,dsync conv=notrunc"#),
+        };
+        let is_done = run(&script, at, &text(number)).await.is_some();
+        let mut told = self.told();
+        match (is_document, is_done) {
+            (true, true) => told.saved = number,
+            (true, false) => drop(told.doubtful.insert(number)),
+            (false, _) => told.lines.extend(is_done.then_some(number)),
+        }
+    }
+
+    async fn read(&self, at: &Path, is_document: bool) {
+        let before = self.told().clone();
+        let name = if is_document { "document" } else { "log" };
+        let Some(bytes) = run(&format!(r#"exec cat "$0/{name}""#), at, "").await else { return };
+        self.note(if is_document {
+            before.judge_document(&bytes)
+        } else {
+            before.judge_log(without_begun(&bytes))
+        });
+        self.told().reads += 1;
+    }
+
+    /// Reads what is there when all is whole, and deletes it. Returns what to say of it.
+    pub(in crate::chaos) async fn judge(self, client: &Cluster) -> String {
+        let told = self.told().clone();
+        let read = async |name: &str| {
+            client.read(format!("{}/{name}", self.dir)).await.map_err(|error| format!("{name}: {error}"))
+        };
+        self.note(match told.lines.is_empty() {
+            true => Err("no line was synced, so nothing was proven".into()),
+            false => read("log").await.and_then(|bytes| told.judge_log(&bytes)),
+        });
+        if told.saved > 0 {
+            self.note(read("document").await.and_then(|bytes| told.judge_document(&bytes)));
+        }
+        self.note(client.delete(&*self.dir, true).await.map(drop).map_err(|error| error.to_string()));
+        format!(
+            "in mounts: {} writes, {} synced lines among them; {} reads",
+            told.last,
+            told.lines.len(),
+            told.reads
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_lost_torn_padded_or_old_is_found() {
+        let told =
+            Acknowledged { lines: [1, 2].into(), saved: 5, doubtful: [3].into(), ..Acknowledged::default() };
+        let [one, two, three] = [1, 2, 3].map(text);
+        assert_eq!(told.judge_log([&*two, &three, &one].concat().as_bytes()), Ok(()));
+        for wrong in [[&*one, &three, ""], [&one, &two, &one], [&one, &two, &three[..9]], [&one, &two, "\0"]]
+        {
+            assert!(told.judge_log(wrong.concat().as_bytes()).is_err());
+        }
+        assert_eq!(
+            [3, 4, 5].map(|number| told.judge_document(text(number).as_bytes()).is_ok()),
+            [true, false, true]
+        );
+        assert!(told.judge_document(b"").is_err());
+    }
+}

@@ -1,0 +1,120 @@
+//! What all who work during one round have in common: how they are sent off, struck, and called back.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_core::rng::Rng;
+use runtime_real::client::Cluster;
+use tokio::sync::{Notify, watch};
+use tokio::task::JoinSet;
+use workload::generate::Habits;
+use workload::operation::{Operation, Outcome};
+use workload::perform::perform;
+use workload::violation::Violations;
+
+use crate::chaos::cluster::client;
+use crate::closed::Entry;
+
+/// How long an operation may go on after everything is well again.
+const END_WITHIN: Duration = Duration::from_secs(60);
+
+/// What users are sent off with.
+pub(in crate::chaos) struct Round<'a> {
+    pub(in crate::chaos) entry: Entry,
+    pub(in crate::chaos) seed: u64,
+    pub(in crate::chaos) number: usize,
+    pub(in crate::chaos) habits: &'a Habits,
+    pub(in crate::chaos) violations: &'a Violations,
+}
+
+impl Round<'_> {
+    pub(super) fn rng(&self, stream: &str) -> Rng {
+        Rng::stream(self.seed, stream)
+    }
+
+    /// Makes a directory, which must not be there, before anything goes wrong.
+    pub(super) async fn mkdir(&self, dir: &str) {
+        let mkdir = Operation::Mkdir { path: dir.to_owned(), parents: false };
+        let outcome = perform(&client(&self.entry), &mkdir).await;
+        if outcome != Outcome::Done {
+            self.violations.add("progress", format!("{dir} can't be made in peace: {}", outcome.brief()));
+        }
+    }
+}
+
+/// Users at work, each of whom comes back with a `T`. Dropped, they end in the middle of what they do.
+pub(in crate::chaos) struct Team<T> {
+    tasks: JoinSet<T>,
+    /// The client process of each user ends when this is notified; the user then takes a new one.
+    pub(in crate::chaos) killers: Vec<Arc<Notify>>,
+    stop: watch::Sender<bool>,
+}
+
+/// One of them.
+pub(super) struct Worker {
+    pub(super) entry: Entry,
+    pub(super) killed: Arc<Notify>,
+    stopped: watch::Receiver<bool>,
+    pub(super) violations: Violations,
+}
+
+impl<T: Send + 'static> Team<T> {
+    pub(super) fn new() -> Team<T> {
+        Team { tasks: JoinSet::new(), killers: Vec::new(), stop: watch::Sender::new(false) }
+    }
+
+    /// Sends one more off.
+    pub(super) fn send<F>(&mut self, round: &Round<'_>, life: impl FnOnce(Worker) -> F)
+    where
+        F: Future<Output = T> + Send + 'static,
+    {
+        let (entry, violations) = (round.entry.clone(), round.violations.clone());
+        let worker = Worker { entry, killed: Arc::default(), stopped: self.stop.subscribe(), violations };
+        self.killers.push(worker.killed.clone());
+        self.tasks.spawn(life(worker));
+    }
+
+    /// Tells everybody to end, which they must be able to, and returns what they come back with.
+    pub(super) async fn stop(&mut self, violations: &Violations) -> Vec<T> {
+        self.stop.send_replace(true);
+        let mut results = Vec::new();
+        let all = async {
+            while let Some(ended) = self.tasks.join_next().await {
+                match ended {
+                    Ok(result) => results.push(result),
+                    Err(error) => violations.add("user", format!("a user's task ended: {error}")),
+                }
+            }
+        };
+        if tokio::time::timeout(END_WITHIN, all).await.is_err() {
+            let seconds = END_WITHIN.as_secs();
+            violations
+                .add("progress", format!("an operation did not end within {seconds} s of the storm's end"));
+        }
+        results
+    }
+}
+
+impl Worker {
+    /// Waits before a step. Whether the storm, or its task, is over meanwhile.
+    pub(super) async fn is_over(&mut self, pause_ms: u64) -> bool {
+        let pause = Duration::from_millis(pause_ms);
+        tokio::time::timeout(pause, self.stopped.wait_for(|stop| *stop)).await.is_ok()
+    }
+
+    /// Waits likewise. Whether there is a next step: not after a broken promise either.
+    pub(super) async fn goes_on(&mut self, pause_ms: u64) -> bool {
+        !self.is_over(pause_ms).await && !self.violations.any()
+    }
+
+    /// `None` if the client's process ended first; `process` is a new one then.
+    pub(super) async fn attempt(&self, process: &mut Cluster, operation: &Operation) -> Option<Outcome> {
+        tokio::select! {
+            biased;
+            () = self.killed.notified() => {}
+            outcome = perform(process, operation) => return Some(outcome),
+        }
+        *process = client(&self.entry);
+        None
+    }
+}

@@ -1,0 +1,141 @@
+//! The users of a storm: the simulator's steps, done by clients on real sockets, judged by the simulator's model.
+
+use cairn_core::error::ClientError;
+use cairn_core::rng::Rng;
+use workload::generate::{Habits, Step, steps};
+use workload::model::Model;
+use workload::operation::{Operation, Outcome, Storage};
+use workload::violation::Violations;
+
+use super::team::{Round, Team, Worker};
+use crate::chaos::cluster::client;
+
+/// Users at once.
+pub(in crate::chaos) const USERS: usize = 4;
+
+/// How operations ended.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::chaos) struct Figures {
+    pub(in crate::chaos) done: u64,
+    pub(in crate::chaos) refused: u64,
+    pub(in crate::chaos) failed: u64,
+    pub(in crate::chaos) unknown: u64,
+    pub(in crate::chaos) stored_bytes: u64,
+    pub(in crate::chaos) read_bytes: u64,
+}
+
+impl Figures {
+    fn count(&mut self, outcome: &Outcome) {
+        match outcome {
+            Outcome::Refused(_) => self.refused += 1,
+            Outcome::Failed(_) => self.failed += 1,
+            Outcome::Unknown(_) => self.unknown += 1,
+            Outcome::Stored { length, .. } => {
+                self.done += 1;
+                self.stored_bytes += length;
+            }
+            Outcome::Read { length, .. } => {
+                self.done += 1;
+                self.read_bytes += length;
+            }
+            _ => self.done += 1,
+        }
+    }
+
+    pub(in crate::chaos) fn add(&mut self, other: Figures) {
+        self.done += other.done;
+        self.refused += other.refused;
+        self.failed += other.failed;
+        self.unknown += other.unknown;
+        self.stored_bytes += other.stored_bytes;
+        self.read_bytes += other.read_bytes;
+    }
+}
+
+/// What a user may have, and what is known of it.
+pub(in crate::chaos) struct User {
+    /// Unique in a run: names the user's directory.
+    pub(in crate::chaos) number: usize,
+    pub(in crate::chaos) model: Model,
+}
+
+/// How users behave in a run, drawn from its seed.
+pub(in crate::chaos) fn habits(seed: u64, servers: u16, restores: bool) -> Habits {
+    let mut rng = Rng::stream(seed, "habits");
+    let storages = (0..3)
+        .map(|_| {
+            let replication = (2 + rng.below(3) as u8).min(servers as u8);
+            // One holder alone could be the one that loses its disk.
+            let quorum = if rng.chance(1, 4) { replication } else { replication / 2 + 1 };
+            let chunk_bytes = 65_536 * (1 + rng.below(32));
+            Storage { replication, quorum, chunk_bytes, relaxed: rng.chance(1, 3) }
+        })
+        .collect();
+    Habits {
+        operations: 2_000,
+        pause_ms: 50 + rng.below(250),
+        file_bytes: (1 << 20) + rng.below(3 << 20) as u32,
+        storages,
+        piece: 256 * 1024,
+        restores,
+    }
+}
+
+/// Users at work.
+pub(in crate::chaos) type Crowd = Team<(User, Figures)>;
+
+impl Crowd {
+    /// Sends the users of a round off.
+    pub(in crate::chaos) fn start(round: &Round<'_>) -> Crowd {
+        let mut crowd = Team::new();
+        let (first, end) = (round.number * USERS, (round.number + 1) * USERS);
+        for number in first..end {
+            let steps = steps(&mut round.rng(&format!("user{number}")), round.habits, number, end);
+            crowd.send(round, |worker| live(worker, number, steps));
+        }
+        crowd
+    }
+
+    /// Lets everybody end what they are doing. Their clients go with them, so that nothing is asked for any more.
+    pub(in crate::chaos) async fn disperse(mut self, violations: &Violations) -> (Vec<User>, Figures) {
+        let mut figures = Figures::default();
+        let mut users = Vec::new();
+        for (user, told) in self.stop(violations).await {
+            users.push(user);
+            figures.add(told);
+        }
+        users.sort_by_key(|user| user.number);
+        (users, figures)
+    }
+}
+
+async fn live(mut worker: Worker, number: usize, steps: Vec<Step>) -> (User, Figures) {
+    let mut user = User { number, model: Model::default() };
+    let mut figures = Figures::default();
+    let mut client = client(&worker.entry);
+    for step in steps {
+        if !worker.goes_on(step.pause_ms).await {
+            break;
+        }
+        let operation = step.operation;
+        if operation.is_change() && user.model.is_crowded() {
+            continue;
+        }
+        let outcome = worker.attempt(&mut client, &operation).await.unwrap_or_else(|| cut_short(&operation));
+        figures.count(&outcome);
+        if let Err(text) = user.model.learn(&operation, &outcome) {
+            let checker = if matches!(outcome, Outcome::Broken(_)) { "no-wrong-bytes" } else { "namespace" };
+            worker.violations.add(checker, text);
+        }
+    }
+    (user, figures)
+}
+
+/// What a user knows of an operation during which the client died.
+fn cut_short(operation: &Operation) -> Outcome {
+    if operation.is_change() {
+        Outcome::Unknown(ClientError::Closed)
+    } else {
+        Outcome::Failed(ClientError::Closed)
+    }
+}

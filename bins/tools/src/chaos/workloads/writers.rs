@@ -1,0 +1,188 @@
+//! Users who append to the same few files while things go wrong, and others who follow these files (invariant 46). The simulator's steps and
+//! the simulator's ledger.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use runtime_real::client::Cluster;
+use tokio::sync::Notify;
+use tokio::task::JoinSet;
+use workload::appending::{follow, read_log, steps};
+use workload::checker::logs::{Ledger, NAME};
+use workload::generate::Step;
+use workload::operation::{Operation, Outcome};
+use workload::perform::perform;
+use workload::violation::Violations;
+
+use super::team::{Round, Team, Worker};
+use crate::chaos::check::{self, Checked};
+use crate::chaos::cluster::{Processes, client};
+
+/// How many append.
+pub(in crate::chaos) const WRITERS: usize = 3;
+/// Within this time after healing a follower has read all that was acknowledged: it asks anew after 30 s at a server that tells nothing.
+const FOLLOWED_WITHIN: Duration = Duration::from_secs(40);
+/// How often a follower looks for a file that is not there yet, and how often it is asked how far it is.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+/// What became of records.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::chaos) struct Records {
+    /// Those whose writers were told where they are.
+    pub(in crate::chaos) acknowledged: u64,
+    /// Those that may be there once, or not at all.
+    pub(in crate::chaos) doubtful: u64,
+    /// Bytes that followers read.
+    pub(in crate::chaos) followed_bytes: u64,
+    /// Those that were found in the files afterwards, over all checks.
+    pub(in crate::chaos) found: u64,
+}
+
+impl Records {
+    fn count(&mut self, outcome: &Outcome) {
+        if let Outcome::Appended(offsets) | Outcome::AppendedAlone(_, offsets) = outcome {
+            let placed = offsets.iter().flatten().count();
+            self.acknowledged += placed as u64;
+            self.doubtful += (offsets.len() - placed) as u64;
+        }
+    }
+
+    pub(in crate::chaos) fn add(&mut self, other: Records) {
+        self.acknowledged += other.acknowledged;
+        self.doubtful += other.doubtful;
+        self.followed_bytes += other.followed_bytes;
+        self.found += other.found;
+    }
+}
+
+/// Writers and followers at work.
+pub(in crate::chaos) struct Writers {
+    team: Team<Records>,
+    followers: JoinSet<()>,
+    logs: Logs,
+}
+
+impl Writers {
+    /// Sends the writers of a round off, and a follower for each of their files.
+    pub(in crate::chaos) fn start(round: &Round<'_>) -> Writers {
+        let (mut team, mut followers, ledger) = (Team::new(), JoinSet::new(), Ledger::default());
+        let mut paths = BTreeSet::new();
+        for writer in 0..WRITERS {
+            let rng = &mut round.rng(&format!("writer{writer} of round {}", round.number));
+            let mut steps = steps(rng, round.habits, writer);
+            for path in steps.iter_mut().flat_map(|step| step.operation.paths_mut()) {
+                // Each round has files of its own, so that none grows for as long as the storm.
+                path.push_str(&format!("-{}", round.number));
+                paths.insert(path.clone());
+            }
+            team.send(round, |worker| live(worker, ledger.clone(), steps));
+        }
+        for path in paths {
+            let (client, ledger) = (client(&round.entry), ledger.clone());
+            followers.spawn(async move {
+                loop {
+                    // The file is not there yet, or could not be reached for too long: the follower begins anew.
+                    let _ = follow(&client, &path, &ledger).await;
+                    tokio::time::sleep(LOOK_EVERY).await;
+                }
+            });
+        }
+        Writers { team, followers, logs: Logs { ledger } }
+    }
+
+    /// As of [`Team::killers`].
+    pub(in crate::chaos) fn killers(&self) -> &[Arc<Notify>] {
+        &self.team.killers
+    }
+
+    /// Lets the writers end what they are doing, and the followers read all of it.
+    pub(in crate::chaos) async fn stop(mut self, violations: &Violations) -> (Logs, Records) {
+        let mut records = Records::default();
+        for told in self.team.stop(violations).await {
+            records.add(told);
+        }
+        let start = Instant::now();
+        while let Some((path, read, end)) = self.logs.ledger.lagging() {
+            if start.elapsed() > FOLLOWED_WITHIN {
+                violations.add(NAME, format!("{path}: a follower has {read} of {end} acknowledged bytes"));
+                break;
+            }
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+        self.followers.shutdown().await;
+        records.followed_bytes = self.logs.ledger.followed();
+        (self.logs, records)
+    }
+}
+
+async fn live(mut worker: Worker, ledger: Ledger, steps: Vec<Step>) -> Records {
+    let mut records = Records::default();
+    let mut client = client(&worker.entry);
+    for step in steps {
+        if !worker.goes_on(step.pause_ms).await {
+            break;
+        }
+        let operation = step.operation;
+        let least = ledger.begin(&operation);
+        let Some(outcome) = worker.attempt(&mut client, &operation).await else {
+            // The ledger knows what was begun: it may be there or not.
+            continue;
+        };
+        records.count(&outcome);
+        if let Outcome::Broken(text) = &outcome {
+            worker.violations.add("no-wrong-bytes", text);
+        }
+        if let Err(text) = ledger.learn(&operation, &outcome, least) {
+            worker.violations.add(NAME, text);
+        }
+    }
+    records
+}
+
+/// The files of one round, and what is known of them.
+pub(in crate::chaos) struct Logs {
+    ledger: Ledger,
+}
+
+impl Logs {
+    /// Judges whole files, and compares every replica with them. To be called when everything else is whole. Returns what was checked and
+    /// how many records there are.
+    pub(in crate::chaos) async fn check(
+        &self,
+        cluster: &Processes,
+        start: Instant,
+        violations: &Violations,
+    ) -> (Checked, u64) {
+        let client = cluster.client();
+        let (mut files, mut records) = (Vec::new(), 0);
+        for path in self.ledger.paths() {
+            let judged = match read_log(&client, &path).await {
+                Ok((_, bytes)) => {
+                    let judged = tokio::task::block_in_place(|| self.ledger.judge(&path, &bytes));
+                    files.push((path, Bytes::from(bytes)));
+                    judged
+                }
+                // Nobody may have got so far as to make it.
+                Err(_) if self.ledger.is_blank(&path) => Ok(0),
+                Err(error) => Err(format!("{path} can't be read: {error}")),
+            };
+            match judged {
+                Ok(found) => records += found,
+                Err(text) => violations.add(NAME, text),
+            }
+        }
+        (check::on_disks(cluster, start, &files, violations).await, records)
+    }
+
+    /// Deletes the files.
+    pub(in crate::chaos) async fn delete(self, client: &Cluster, violations: &Violations) {
+        for path in self.ledger.paths() {
+            let outcome = perform(client, &Operation::Delete { path, recursive: false }).await;
+            if let Outcome::Failed(error) | Outcome::Unknown(error) = outcome {
+                violations.add("progress", format!("a log can't be deleted in peace: {error}"));
+            }
+        }
+    }
+}

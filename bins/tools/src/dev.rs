@@ -1,0 +1,451 @@
+//! `cairn dev`: a whole cluster in this process, on real sockets and real disks, to play with.
+
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result};
+use cairn_common::exit::usage;
+use cairn_common::mount::{mount_at, place};
+use cairn_common::output::Output;
+use cairn_core::config::{ChunkserverConfig, MasterConfig};
+use cairn_gateway::{AccessKey, Gateway, GatewayOptions};
+use cairn_mount::{MountOptions, Mounted};
+use cairn_trust::Identity;
+use futures_util::future::{LocalBoxFuture, select_all};
+use runtime_real::client::Cluster;
+use runtime_real::config::{ChunkserverOptions, ClientOptions, MasterOptions};
+use runtime_real::daemon::{ChunkserverDaemon, Handle, StartError};
+use serde_json::json;
+use tokio::net::TcpListener;
+use tokio::signal::unix::{SignalKind, signal};
+
+use crate::args::DevArgs;
+use crate::closed::{self, Entry, Founded};
+
+/// The file with the addresses of several masters.
+const MASTERS: &str = "masters";
+/// That with what proves that one is root, if the cluster is closed.
+const IDENTITY: &str = "identity";
+/// A directory that is in use is waited for so long.
+const LETS_GO_WITHIN: Duration = Duration::from_secs(3);
+
+/// Starts a master and its compactor in this process. The caller supplies it, so that this crate compiles in parallel with the daemons' library.
+pub type Launcher = fn(MasterOptions) -> LocalBoxFuture<'static, Result<Handle, StartError>>;
+
+pub(crate) async fn run(out: Output, args: DevArgs, launch: Launcher) -> Result<()> {
+    runtime_real::log::init(runtime_real::log::LogFormat::Text, "warn,s3s=off,fuser=error").map_err(usage)?;
+    let temporary =
+        args.ephemeral.then(|| tempfile::Builder::new().prefix("cairn-dev-").tempdir()).transpose()?;
+    let dir = match (&temporary, &args.dir) {
+        (Some(temporary), _) => temporary.path().to_owned(),
+        (None, Some(dir)) => dir.clone(),
+        (None, None) => default_dir()?,
+    };
+    check_dir(&dir)?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut cluster = None;
+    let failed = tokio::select! {
+        biased;
+        _ = interrupt.recv() => None,
+        _ = terminate.recv() => None,
+        failed = serve(out, &dir, &args, launch, &mut cluster) => Some(failed),
+    };
+    if let Some(Running { masters, servers, s3, mount }) = cluster {
+        if let Some((at, mounted)) = mount
+            && let Err(why) = mounted.unmount().await
+        {
+            out.complain(&format!("{}: {why}", at.display()));
+        }
+        if let Some((gateway, _)) = s3 {
+            gateway.shutdown().await;
+        }
+        for server in servers {
+            server.shutdown().await;
+        }
+        let is_alone = masters.len() == 1;
+        for master in masters {
+            // Of several, each would look for another one to lead.
+            if is_alone {
+                master.shutdown().await;
+            } else {
+                master.kill().await;
+            }
+        }
+    }
+    failed.map_or(Ok(()), Err)
+}
+
+#[derive(Default)]
+struct Running {
+    masters: Vec<Handle>,
+    servers: Vec<Handle>,
+    s3: Option<(Gateway, AccessKey)>,
+    mount: Option<(PathBuf, Mounted)>,
+}
+
+impl Running {
+    fn all(&self) -> impl Iterator<Item = &Handle> {
+        self.masters.iter().chain(&self.servers)
+    }
+
+    fn addresses(&self) -> Vec<String> {
+        self.masters.iter().map(|master| master.address().to_string()).collect()
+    }
+}
+
+/// Starts a cluster, says so, and returns why it failed, if it does.
+async fn serve(
+    out: Output,
+    dir: &Path,
+    args: &DevArgs,
+    launch: Launcher,
+    cluster: &mut Option<Running>,
+) -> anyhow::Error {
+    let cluster = cluster.insert(Running::default());
+    match bring_up(cluster, dir, args, launch).await.and_then(|()| greet(out, dir, args, cluster)) {
+        Ok(()) => usage(first_failure(cluster).await),
+        Err(error) => error,
+    }
+}
+
+/// Starts masters and chunkservers, and waits until chunks can be placed on all of these.
+async fn bring_up(cluster: &mut Running, dir: &Path, args: &DevArgs, launch: Launcher) -> Result<()> {
+    let mut known = known_masters(dir)?;
+    if let Some(first) = known.first_mut().filter(|_| !args.listen.ends_with(":0")) {
+        first.clone_from(&args.listen);
+    }
+    // What is there has a part of what was stored, whatever is asked for today.
+    let count = args.masters.max(u16::try_from(known.len()).unwrap_or(u16::MAX));
+    let chunkservers =
+        (1..).take_while(|index| *index <= args.chunkservers || chunkserver(dir, *index).exists());
+    let chunkservers: Vec<u16> = chunkservers.collect();
+    let directories: Vec<PathBuf> = (0..count).map(|index| dir.join(master_name(index))).collect();
+    let founded = args.closed.then(|| Founded::new(&directories)).transpose()?;
+    for index in 0..count {
+        // Where the others look for it.
+        let listen = known.get(usize::from(index)).map(String::as_str);
+        let listen = listen.unwrap_or(if index == 0 { &args.listen } else { "127.0.0.1:0" });
+        let started = start_master(dir, args, (index, &known), chunkservers.len(), listen, launch).await?;
+        cluster.masters.push(started);
+    }
+    let masters = cluster.addresses();
+    let entry = match founded {
+        // Another identity of this account is for another cluster.
+        None => Entry::open(masters.clone()),
+        Some(founded) => {
+            let file = dir.join(IDENTITY);
+            let identity = match Identity::load(&file)? {
+                Some(identity) => identity,
+                None => {
+                    let inside = if known.is_empty() { &masters[..1] } else { &masters[..] };
+                    let identity = founded.enter(inside.to_vec()).await?;
+                    identity.save(&file)?;
+                    identity
+                }
+            };
+            closed::entry(masters.clone(), identity)?
+        }
+    };
+    let client = entry.client().connect();
+    let line = if args.closed { Some(closed::invite_servers(&entry).await?) } else { None };
+    // Before masters are taken in: one that was here before changes nothing until chunkservers say that it has everything.
+    for index in chunkservers {
+        cluster.servers.push(start_chunkserver(dir, index, &masters, line.clone()).await?);
+    }
+    unless_failed(cluster, unite(&client, &masters)).await?;
+    if masters.len() > 1 {
+        std::fs::write(dir.join(MASTERS), masters.join("\n"))
+            .context("writing down where the masters are")?;
+    }
+    for daemon in cluster.all() {
+        wait_ready(daemon).await?;
+    }
+    let registered = async {
+        while client.status().await?.servers.iter().filter(|server| server.live).count()
+            < cluster.servers.len()
+        {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        anyhow::Ok(())
+    };
+    unless_failed(cluster, registered).await?;
+    if let Some(listen) = &args.s3 {
+        cluster.s3 = Some(serve_s3(client.with_identity(cairn_common::root()), listen).await?);
+    }
+    if let Some(at) = &args.mount {
+        cluster.mount = Some(mount_cluster(&client, at).await?);
+    }
+    Ok(())
+}
+
+/// Mounts all of a cluster that was just made. Returns where, too.
+async fn mount_cluster(cluster: &Cluster, at: &Path) -> Result<(PathBuf, Mounted)> {
+    let at = place(at)?;
+    let options = MountOptions { source: "dev/".to_owned(), ..MountOptions::default() };
+    let mounted = mount_at(cluster, &at, options).await?;
+    Ok((at, mounted))
+}
+
+/// Serves S3, with a key that was drawn when this was done for the first time.
+async fn serve_s3(cluster: Cluster, listen: &str) -> Result<(Gateway, AccessKey)> {
+    let refused = |error| usage(format!("--s3 {listen}: {error}"));
+    let listener = TcpListener::bind(listen).await.map_err(refused)?;
+    let gateway =
+        Gateway::start(listener, GatewayOptions { cluster, root: "/".into(), origins: Vec::new() }).await?;
+    let user = runtime_real::client::current_identity();
+    let known = gateway.keys().list().await?.into_iter().find(|key| key.user == user.user);
+    let key = match known {
+        Some(key) => key,
+        None => gateway.keys().create(&user.user, &user.groups).await?,
+    };
+    Ok((gateway, key))
+}
+
+/// Where the masters of a cluster are that was here before: each knows the others by these addresses.
+fn known_masters(dir: &Path) -> Result<Vec<String>> {
+    match std::fs::read_to_string(dir.join(MASTERS)) {
+        Ok(text) => Ok(text.lines().map(str::to_owned).collect()),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
+        Err(error) => Err(error).context(dir.join(MASTERS).display().to_string()),
+    }
+}
+
+/// Makes one cluster of masters that were started each on a directory of its own.
+async fn unite(client: &Cluster, masters: &[String]) -> Result<()> {
+    for master in &masters[1..] {
+        if !client.status().await?.masters.iter().any(|there| *there.address.0 == **master) {
+            client.with_identity(cairn_common::root()).add_master(master.clone(), true).await?;
+        }
+    }
+    while masters.len() > 1
+        && !client.status().await?.masters.iter().all(|master| master.votes && master.live)
+    {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    Ok(())
+}
+
+fn default_dir() -> Result<PathBuf> {
+    let set = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+    set("XDG_DATA_HOME")
+        .or_else(|| set("HOME").map(|home| home.join(".local/share")))
+        .map(|data| data.join("cairn/dev"))
+        .ok_or_else(|| usage("neither XDG_DATA_HOME nor HOME is set; give --dir or --ephemeral"))
+}
+
+/// Refuses a directory with anything in it that `cairn dev` does not make.
+fn check_dir(dir: &Path) -> Result<()> {
+    let fault = |what: String| usage(format!("{}: {what}", dir.display()));
+    let entries = match std::fs::read_dir(dir) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
+        entries => entries.map_err(|error| fault(error.to_string()))?,
+    };
+    for entry in entries {
+        let name = entry.map_err(|error| fault(error.to_string()))?.file_name();
+        let name = name.to_string_lossy();
+        let is_own = name == MASTERS
+            || name == IDENTITY
+            || name.starts_with("master-")
+            || name.starts_with("chunkserver-");
+        if name != "master" && name != "lost+found" && !is_own {
+            let what = format!("has {name:?} in it, which is not of `cairn dev`; name an empty directory");
+            return Err(fault(what));
+        }
+    }
+    Ok(())
+}
+
+fn make(dir: PathBuf) -> Result<PathBuf> {
+    std::fs::create_dir_all(&dir).map_err(|error| usage(format!("{}: {error}", dir.display())))?;
+    Ok(dir)
+}
+
+fn master_name(index: u16) -> String {
+    if index == 0 { "master".to_owned() } else { format!("master-{}", index + 1) }
+}
+
+fn chunkserver(dir: &Path, index: u16) -> PathBuf {
+    dir.join(format!("chunkserver-{index}"))
+}
+
+/// Starts a daemon. A process that was just killed may still be letting its directory go.
+async fn patiently<F>(mut start: impl FnMut() -> F) -> Result<Handle, StartError>
+where
+    F: Future<Output = Result<Handle, StartError>>,
+{
+    let until = Instant::now() + LETS_GO_WITHIN;
+    loop {
+        match start().await {
+            Err(StartError::Locked { .. }) if Instant::now() < until => {
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+            started => return started,
+        }
+    }
+}
+
+async fn start_master(
+    dir: &Path,
+    args: &DevArgs,
+    (index, known): (u16, &[String]),
+    chunkservers: usize,
+    listen: &str,
+    launch: Launcher,
+) -> Result<Handle> {
+    let options = MasterOptions {
+        data: make(dir.join(master_name(index)))?,
+        // Only the first one makes a cluster, and only once.
+        join: index > 0 || !known.is_empty(),
+        masters: known.to_vec(),
+        listen: listen.to_owned(),
+        closed: args.closed,
+        http_listen: "127.0.0.1:0".into(),
+        // A playground restarts often and should be usable at once.
+        tuning: MasterConfig {
+            startup_grace_ms: 3_000,
+            block_report_ms: 10_000,
+            min_free_bytes: 64 * 1024 * 1024,
+            // No more replicas than there will ever be chunkservers to hold them.
+            replication: MasterConfig::default()
+                .replication
+                .min(u8::try_from(chunkservers).unwrap_or(u8::MAX)),
+            ..MasterConfig::default()
+        },
+        ..MasterOptions::default()
+    };
+    patiently(|| launch(options.clone())).await.map_err(|error| {
+        let hint = match error {
+            StartError::Listen { .. } => {
+                " (if another cluster runs there, give --listen 127.0.0.1:0 for a free port)"
+            }
+            StartError::Locked { .. } => " (if another `cairn dev` runs there, give --dir or --ephemeral)",
+            _ => "",
+        };
+        usage(format!("master: {error}{hint}"))
+    })
+}
+
+async fn start_chunkserver(
+    dir: &Path,
+    index: u16,
+    masters: &[String],
+    invitation: Option<String>,
+) -> Result<Handle> {
+    let options = ChunkserverOptions {
+        data: vec![make(chunkserver(dir, index))?],
+        listen: "127.0.0.1:0".into(),
+        http_listen: "127.0.0.1:0".into(),
+        masters: masters.to_vec(),
+        rack: format!("rack-{index}"),
+        invitation,
+        tuning: ChunkserverConfig { reserve_bytes: 256 * 1024 * 1024, ..ChunkserverConfig::default() },
+        ..ChunkserverOptions::default()
+    };
+    patiently(|| ChunkserverDaemon::start(options.clone()))
+        .await
+        .map_err(|error| usage(format!("chunkserver {index}: {error}")))
+}
+
+async fn wait_ready(daemon: &Handle) -> Result<()> {
+    let failed = tokio::select! {
+        biased;
+        reason = daemon.failed() => reason,
+        ready = daemon.ready() => {
+            if ready {
+                return Ok(());
+            }
+            daemon.failed().await
+        }
+    };
+    Err(usage(failed))
+}
+
+/// Waits for `work` as long as all daemons run.
+async fn unless_failed(cluster: &Running, work: impl Future<Output = Result<()>>) -> Result<()> {
+    tokio::select! {
+        biased;
+        reason = first_failure(cluster) => Err(usage(reason)),
+        done = work => done,
+    }
+}
+
+async fn first_failure(cluster: &Running) -> String {
+    select_all(cluster.all().map(|daemon| Box::pin(daemon.failed()))).await.0
+}
+
+fn greet(out: Output, dir: &Path, args: &DevArgs, cluster: &Running) -> Result<()> {
+    let Running { masters, servers, s3, mount } = cluster;
+    let addresses = cluster.addresses();
+    let master = &masters[0];
+    let address = addresses.join(",");
+    let http =
+        |daemon: &Handle| daemon.http_address().map_or_else(String::new, |address| address.to_string());
+    let mut text = format!(
+        "Cairn is up: {}, {} chunkservers, in {}\n",
+        if masters.len() == 1 { "1 master".to_owned() } else { format!("{} masters", masters.len()) },
+        servers.len(),
+        dir.display(),
+    );
+    for (index, master) in masters.iter().enumerate() {
+        let name = if masters.len() == 1 { "master  ".to_owned() } else { format!("master {}", index + 1) };
+        text.push_str(&format!("  {name}       {}   http://{}/\n", master.address(), http(master)));
+    }
+    for (index, server) in servers.iter().enumerate() {
+        text.push_str(&format!(
+            "  chunkserver {}  {}   http://{}/health\n",
+            index + 1,
+            server.address(),
+            http(server)
+        ));
+    }
+    let program = std::env::current_exe().context("own path")?;
+    let program =
+        if std::env::var_os("CARGO").is_some() { program.display().to_string() } else { "cairn".into() };
+    // An identity of this account is for another cluster, which commands would go to.
+    let is_elsewhere = ClientOptions::default().identity_file().is_some();
+    let mut export = String::new();
+    if address != "127.0.0.1:7400" || is_elsewhere {
+        export.push_str(&format!("  export CAIRN_MASTER={address}\n"));
+    }
+    if args.closed {
+        export.push_str(&format!("  export CAIRN_IDENTITY={}\n", dir.join(IDENTITY).display()));
+    } else if is_elsewhere {
+        export.push_str("  export CAIRN_IDENTITY=none\n");
+    }
+    let after = if args.ephemeral { "what was stored goes with it" } else { "what was stored stays" };
+    if let Some((gateway, key)) = s3 {
+        let (endpoint, id, secret) = (format!("http://{}", gateway.address()), &key.id, &key.secret);
+        text.push_str(&format!(
+            "  S3             {endpoint}\n\nFor aws-cli, and programs that read its variables:\n  export AWS_ENDPOINT_URL={endpoint} \
+             AWS_ACCESS_KEY_ID={id} AWS_SECRET_ACCESS_KEY={secret} AWS_DEFAULT_REGION=us-east-1\n  aws s3 mb s3://first && aws s3 cp \
+             README.md s3://first/ && {program} ls /first\nFor Python, with these variables and `pip install pandas s3fs pyarrow`:\n  \
+             python3 -c 'import pandas, s3fs; s3fs.S3FileSystem().makedirs(\"tables\", exist_ok=True); \
+             pandas.DataFrame({{\"n\": [1, 2]}}).to_parquet(\"s3://tables/n.parquet\"); \
+             print(pandas.read_parquet(\"s3://tables/n.parquet\"))'\nFor rclone:\n  rclone lsd \
+             ':s3,provider=Other,endpoint=\"{endpoint}\",access_key_id={id},secret_access_key={secret}:'\n"
+        ));
+    }
+    if let Some((at, _)) = mount {
+        text.push_str(&format!(
+            "\nAny program works with it at {}, for example `ls -l {0}`.\n",
+            at.display()
+        ));
+    }
+    let page = http(master);
+    text.push_str(&format!(
+        "\nHow it does is shown at http://{page}/ in a browser.\nIn another terminal:\n{export}  {program} put README.md /hello\n  {program} ls -l /\n  {program} cat /hello\n  {program} status\n\nCtrl-C ends it; {after}."
+    ));
+    let of_servers: Vec<String> = servers.iter().map(|server| server.address().to_string()).collect();
+    let value = json!({
+        "dir": dir.display().to_string(), "master": address, "master_http": http(master),
+        "masters": addresses, "masters_http": masters.iter().map(http).collect::<Vec<_>>(),
+        "chunkservers": of_servers, "chunkservers_http": servers.iter().map(http).collect::<Vec<_>>(),
+        "mount": mount.as_ref().map(|(at, _)| at.display().to_string()),
+        "identity": args.closed.then(|| dir.join(IDENTITY)),
+        "s3": s3.as_ref().map(|(gateway, key)| json!({
+            "endpoint": format!("http://{}", gateway.address()), "access_key": key.id, "secret_key": key.secret,
+        })),
+    });
+    out.result(&text, &value)
+}

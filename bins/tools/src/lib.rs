@@ -1,0 +1,36 @@
+//! Clusters to try things on: to play with, to measure, and to torment.
+//!
+//! The entry points return boxed futures. The compiler generates the code of an `async fn` in the crate that awaits it, so without the box all of
+//! this crate would be compiled as a part of the `cairn` binary.
+
+mod args;
+mod bench;
+mod chaos;
+mod closed;
+mod dev;
+mod processes;
+
+use anyhow::Result;
+use cairn_common::output::Output;
+use futures_util::future::LocalBoxFuture;
+
+pub use args::{BenchArgs, ChaosArgs, DevArgs};
+pub use dev::Launcher;
+
+/// Runs `cairn dev` until a signal stops it.
+#[inline(never)]
+pub fn run_dev(out: Output, args: DevArgs, launch: Launcher) -> LocalBoxFuture<'static, Result<()>> {
+    Box::pin(dev::run(out, args, launch))
+}
+
+/// Runs `cairn bench`.
+#[inline(never)]
+pub fn run_bench(out: Output, args: BenchArgs) -> LocalBoxFuture<'static, Result<()>> {
+    Box::pin(bench::run(out, args))
+}
+
+/// Runs `cairn chaos`.
+#[inline(never)]
+pub fn run_chaos(out: Output, args: ChaosArgs) -> LocalBoxFuture<'static, Result<()>> {
+    Box::pin(chaos::run(out, args))
+}
