@@ -1,15 +1,17 @@
 //! Forms with a file, as pages in browsers send them. `s3s` would have the whole file in memory before it looks at who sends it. So it gets
 //! the form without the file, and checks signature and policy of that; the file is stored as it comes, like any other upload.
 
-use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
-use std::task::{Context, Poll, ready};
+use std::convert::Infallible;
+use std::pin::pin;
+use std::sync::{Arc, Mutex, PoisonError, mpsc};
+use std::task::Poll;
 
 use axum::http::HeaderValue;
 use axum::http::header::CONTENT_TYPE;
 use axum::http::request::Parts;
-use bytes::{Bytes, BytesMut};
-use futures_util::{Stream, StreamExt as _, stream};
+use bytes::Bytes;
+use futures_util::{FutureExt as _, StreamExt as _, stream};
+use multer::{Field, Multipart};
 use s3s::dto::{EncodingType, StreamingBlob, Tag, Tagging};
 use s3s::post_policy::{PostPolicy, PostPolicyCondition};
 use s3s::xml::{Deserialize as _, Deserializer};
@@ -21,6 +23,8 @@ use crate::ids::draw_name;
 
 /// What may come before the file: S3 allows 20 KB.
 const MOST_BEFORE: usize = 64 * 1024;
+/// The parser searches a part's headers from their start for every piece that arrives, so this bounds the work that tiny pieces can cause.
+const MAX_PART_HEADERS: usize = 4 * 1024;
 /// Stands for a file of the least size that a policy allows.
 static ZEROS: [u8; 1 << 20] = [0; 1 << 20];
 
@@ -56,27 +60,21 @@ fn malformed() -> S3Error {
 pub(crate) async fn take(head: &mut Parts, body: Body) -> S3Result<Body> {
     let kind = head.headers.get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or_default();
     let boundary = kind.split(';').find_map(|part| part.trim().strip_prefix("boundary="));
-    let end = format!("\r\n--{}", boundary.ok_or_else(malformed)?.trim_matches('"')).into_bytes();
-    // The first line has no line before it that it ends: with one, all parts begin in the same way.
-    let (mut body, mut read, mut start) =
-        (StreamingBlob::from(body), BytesMut::from(&b"\r\n"[..]), Start::default());
-    let file_name = loop {
-        if read.starts_with(b"\r\n\r\n") {
-            drop(read.split_to(2));
+    let (mut feed, mut parser) = Feed::new(body, boundary.ok_or_else(malformed)?.trim_matches('"'));
+    let mut fields: Vec<(String, String)> = Vec::new();
+    let (part, file_name) = loop {
+        let limit = MOST_BEFORE.min(feed.received + MAX_PART_HEADERS);
+        let part = feed.drive(parser.next_field(), limit).await?.ok_or_else(malformed)?;
+        let (name, file_name) = named(&part)?;
+        if name == "file" {
+            break (part, file_name);
         }
-        if let Some(file_name) = start.read_on(&read, &end)? {
-            break file_name;
+        if fields.iter().any(|(other, _)| *other == name) {
+            return Err(s3_error!(InvalidArgument, "the field {name} is there more than once"));
         }
-        if read.len() > MOST_BEFORE {
-            return Err(s3_error!(
-                EntityTooLarge,
-                "the fields before the file have {MOST_BEFORE} bytes at the most"
-            ));
-        }
-        let more = body.next().await.and_then(Result::ok);
-        read.extend_from_slice(&more.ok_or_else(|| s3_error!(IncompleteBody, "the form ended early"))?);
+        let value = feed.drive(part.bytes(), MOST_BEFORE).await?;
+        fields.push((name, String::from_utf8(value.into()).map_err(|_| malformed())?));
     };
-    let Start { mut fields, at, .. } = start;
     // What is looked at here is what `s3s` gets.
     fields.iter_mut().for_each(|(_, value)| *value = value.replace("${filename}", &file_name));
     let field = |wanted: &str| fields.iter().find(|(name, _)| name == wanted).map(|(_, value)| &**value);
@@ -107,8 +105,7 @@ pub(crate) async fn take(head: &mut Parts, body: Body) -> S3Result<Body> {
     });
     let form = Written::new(&fields)?;
     head.headers.insert(CONTENT_TYPE, form.kind);
-    let held = read.split_off(at);
-    let file = File { body, held, end, length: 0, least, most, is_over: false };
+    let file = stream::try_unfold(File { feed, part, length: 0, least, most }, File::next_piece);
     let posted = Posted { file: StreamingBlob::wrap(file), tagging, acl };
     head.extensions.insert(Form(Arc::new(Mutex::new(Some(posted)))));
 
@@ -116,7 +113,7 @@ pub(crate) async fn take(head: &mut Parts, body: Body) -> S3Result<Body> {
     let some = Bytes::from_static(&ZEROS[..(least % ZEROS.len() as u64) as usize]);
     let parts =
         std::iter::once(form.start).chain(zeros).chain([some, form.end]).filter(|bytes| !bytes.is_empty());
-    Ok(StreamingBlob::wrap(stream::iter(parts.map(Ok::<_, std::convert::Infallible>))).into())
+    Ok(StreamingBlob::wrap(stream::iter(parts.map(Ok::<_, Infallible>))).into())
 }
 
 /// A form as `s3s` reads it, which takes other texts for the end of a field than this module, and one field of several with the same name.
@@ -155,107 +152,62 @@ fn tags_of_form(xml: &str) -> S3Result<String> {
     Ok(tagging.tag_set.into_iter().map(pair).collect::<Vec<_>>().join("&"))
 }
 
-fn find(bytes: &[u8], wanted: &[u8]) -> Option<usize> {
-    let mut from = 0;
-    while let Some(at) = bytes[from..].iter().position(|byte| *byte == wanted[0]) {
-        if bytes[from + at..].starts_with(wanted) {
-            return Some(from + at);
-        }
-        from += at + 1;
-    }
-    None
+/// Hands the request body to the parser one piece at a time, and only when the parser can make no progress without it. Given the body itself,
+/// `multer` would buffer everything that is ready, which a fast client can make arbitrarily much.
+struct Feed {
+    body: StreamingBlob,
+    pieces: mpsc::Sender<Bytes>,
+    received: usize,
 }
 
-/// What comes before the bytes of the file, as far as it has come. However small the pieces are, each byte is looked at about once.
-#[derive(Default)]
-struct Start {
-    /// By names in lower case, each of which is there once.
-    fields: Vec<(String, String)>,
-    next: Next,
-    /// Where that begins; in the end, where the file does.
-    at: usize,
-    /// Where its end is looked for.
-    looked: usize,
-}
-
-/// What is being read.
-#[derive(Default)]
-enum Next {
-    /// The line before a part.
-    #[default]
-    Line,
-    Headers,
-    /// The value of a field with this name.
-    Value(String),
-}
-
-impl Start {
-    fn go_on(&mut self, next: Next, at: usize) {
-        (self.next, self.at, self.looked) = (next, at, at);
+impl Feed {
+    fn new(body: Body, boundary: &str) -> (Feed, Multipart<'static>) {
+        let (pieces, queue) = mpsc::channel();
+        // No waker is needed, because `drive` polls the parser again after each piece.
+        let input = stream::poll_fn(move |_| {
+            queue.try_recv().map_or(Poll::Pending, |piece| Poll::Ready(Some(Ok::<Bytes, Infallible>(piece))))
+        });
+        (Feed { body: body.into(), pieces, received: 0 }, Multipart::new(input, boundary))
     }
 
-    /// Where the next `wanted` is.
-    fn find(&mut self, bytes: &[u8], wanted: &[u8]) -> Option<usize> {
-        let found = find(&bytes[self.looked..], wanted).map(|at| self.looked + at);
-        if found.is_none() {
-            // The last bytes may be the beginning of it.
-            self.looked = self.looked.max((bytes.len() + 1).saturating_sub(wanted.len()));
-        }
-        found
-    }
-
-    /// Goes on with all that has come. Returns the name of the file once its bytes begin; nothing, if there must come more. `end` is what ends a
-    /// field, and begins the next one.
-    fn read_on(&mut self, bytes: &[u8], end: &[u8]) -> S3Result<Option<String>> {
+    /// Completes one step of the parser. Fails if the step needs more input after `limit` bytes of the body.
+    async fn drive<T>(&mut self, step: impl Future<Output = multer::Result<T>>, limit: usize) -> S3Result<T> {
+        let mut step = pin!(step);
         loop {
-            match &self.next {
-                Next::Line => {
-                    let line_end = self.at + end.len();
-                    if bytes.len() < line_end + 2 {
-                        return Ok(None);
+            if let Some(result) = step.as_mut().now_or_never() {
+                return result.map_err(|error| match error {
+                    multer::Error::ReadHeaderFailed(_) => {
+                        s3_error!(InvalidArgument, "a part of the form has an invalid header")
                     }
-                    if !bytes[self.at..].starts_with(end) || !bytes[line_end..].starts_with(b"\r\n") {
-                        return Err(malformed());
-                    }
-                    self.go_on(Next::Headers, line_end);
-                }
-                Next::Headers => {
-                    let Some(found) = self.find(bytes, b"\r\n\r\n") else { return Ok(None) };
-                    let (name, file_name) = named(&bytes[self.at..found])?;
-                    if name == "file" {
-                        self.at = found + 4;
-                        return Ok(Some(file_name));
-                    }
-                    if self.fields.iter().any(|(other, _)| *other == name) {
-                        return Err(s3_error!(InvalidArgument, "the field {name} is there more than once"));
-                    }
-                    self.go_on(Next::Value(name), found + 4);
-                }
-                Next::Value(_) => {
-                    let Some(found) = self.find(bytes, end) else { return Ok(None) };
-                    let value = std::str::from_utf8(&bytes[self.at..found]).map_err(|_| malformed())?;
-                    if let Next::Value(name) = std::mem::take(&mut self.next) {
-                        self.fields.push((name, value.to_owned()));
-                    }
-                    self.go_on(Next::Line, found);
-                }
+                    _ => malformed(),
+                });
             }
+            if self.received > limit {
+                return Err(if self.received > MOST_BEFORE {
+                    s3_error!(
+                        EntityTooLarge,
+                        "the fields before the file have {MOST_BEFORE} bytes at the most"
+                    )
+                } else {
+                    malformed()
+                });
+            }
+            let more = self.body.next().await.and_then(Result::ok);
+            let piece = more.ok_or_else(|| s3_error!(IncompleteBody, "the form ended early"))?;
+            self.received = self.received.saturating_add(piece.len());
+            self.pieces.send(piece).map_err(|_| malformed())?;
         }
     }
 }
 
 /// The name of a part, in lower case, and that of the file that it is, from its headers.
-fn named(headers: &[u8]) -> S3Result<(String, String)> {
-    let text = std::str::from_utf8(headers).map_err(|_| malformed())?;
-    let is_it = |line: &&str| line.to_ascii_lowercase().starts_with("content-disposition:");
-    let line = text.split("\r\n").find(is_it).unwrap_or_default();
-    let parameter = |wanted: &str| {
-        let begins = [format!("; {wanted}=\""), format!(";{wanted}=\"")];
-        let after = begins.iter().find_map(|begin| Some(line.split_once(&**begin)?.1))?;
-        after.split('"').next()
-    };
-    let name = parameter("name").filter(|name| !name.is_empty()).ok_or_else(malformed)?.to_ascii_lowercase();
-    let path = parameter("filename").unwrap_or_default();
+fn named(part: &Field<'_>) -> S3Result<(String, String)> {
+    // The parser would report a file name that is not UTF-8 as absent.
+    if part.headers().values().any(|value| std::str::from_utf8(value.as_bytes()).is_err()) {
+        return Err(malformed());
+    }
+    let name = part.name().filter(|name| !name.is_empty()).ok_or_else(malformed)?.to_ascii_lowercase();
+    let path = part.file_name().unwrap_or_default();
     if name.contains(char::is_control) || path.contains(char::is_control) {
         return Err(s3_error!(InvalidArgument, "a name in the form has a control character"));
     }
@@ -264,53 +216,29 @@ fn named(headers: &[u8]) -> S3Result<(String, String)> {
 
 /// The bytes of the file, up to what ends it.
 struct File {
-    body: StreamingBlob,
-    held: BytesMut,
-    end: Vec<u8>,
+    feed: Feed,
+    part: Field<'static>,
     length: u64,
     /// What the policy allows.
     least: u64,
     most: u64,
-    is_over: bool,
 }
 
-impl Stream for File {
-    type Item = Result<Bytes, S3Error>;
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let file = &mut *self;
-        while !file.is_over {
-            let end = find(&file.held, &file.end);
-            file.is_over = end.is_some();
-            // The last bytes may be the beginning of the end.
-            let given = end.unwrap_or((file.held.len() + 1).saturating_sub(file.end.len()));
-            file.length += given as u64;
-            if file.length > file.most {
-                file.is_over = true;
-                return Poll::Ready(Some(Err(s3_error!(
-                    EntityTooLarge,
-                    "the policy allows {} bytes",
-                    file.most
-                ))));
+impl File {
+    async fn next_piece(mut self) -> S3Result<Option<(Bytes, File)>> {
+        while let Some(piece) = self.feed.drive(self.part.chunk(), usize::MAX).await? {
+            self.length += piece.len() as u64;
+            if self.length > self.most {
+                return Err(s3_error!(EntityTooLarge, "the policy allows {} bytes", self.most));
             }
-            if file.is_over && file.length < file.least {
-                let error = s3_error!(EntityTooSmall, "the policy asks for {} bytes", file.least);
-                return Poll::Ready(Some(Err(error)));
-            }
-            if given > 0 {
-                return Poll::Ready(Some(Ok(file.held.split_to(given).freeze())));
-            }
-            if !file.is_over {
-                match ready!(file.body.poll_next_unpin(cx)) {
-                    Some(Ok(bytes)) => file.held.extend_from_slice(&bytes),
-                    _ => {
-                        file.is_over = true;
-                        return Poll::Ready(Some(Err(s3_error!(IncompleteBody, "the form ended early"))));
-                    }
-                }
+            if !piece.is_empty() {
+                return Ok(Some((piece, self)));
             }
         }
-        Poll::Ready(None)
+        if self.length < self.least {
+            return Err(s3_error!(EntityTooSmall, "the policy asks for {} bytes", self.least));
+        }
+        Ok(None)
     }
 }
 
@@ -394,6 +322,32 @@ mod tests {
             Some("NotImplemented")
         );
         assert_eq!(refusal(&[("key", &"a".repeat(200_000))], "").await.as_deref(), Some("EntityTooLarge"));
+    }
+
+    #[tokio::test]
+    async fn a_body_that_is_always_ready_is_read_only_as_the_file_is_consumed() {
+        use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+        let mut head =
+            crate::tests::request("POST", "/b", &[("content-type", "multipart/form-data; boundary=xyz")]);
+        let start = Bytes::from(form(&[("x-amz-signature", "a"), ("policy", "b")], ""));
+        let pulled = Arc::new(AtomicUsize::new(0));
+        let counter = pulled.clone();
+        let file = std::iter::repeat_n(Bytes::from_static(&ZEROS[..1000]), 100).inspect(move |_| {
+            counter.fetch_add(1, Relaxed);
+        });
+        let body = stream::iter(std::iter::once(start).chain(file).map(Ok::<_, S3Error>));
+        take(&mut head, StreamingBlob::wrap(body).into()).await.unwrap();
+        let mut posted = head.extensions.get::<Form>().unwrap().take().unwrap();
+        for consumed in 0..10 {
+            assert_eq!(pulled.load(Relaxed), consumed);
+            assert_eq!(posted.file.next().await.unwrap().unwrap().len(), 1000);
+        }
+    }
+
+    #[tokio::test]
+    async fn endless_part_headers_are_rejected() {
+        let form = format!("--xyz\r\nX: {}", "a".repeat(2 * MAX_PART_HEADERS));
+        assert_eq!(taken(form.as_bytes(), 100).await.unwrap_err().code().as_str(), "MalformedPOSTRequest");
     }
 
     #[tokio::test]
