@@ -28,6 +28,9 @@
 
 # Require mutual TLS from every peer (a secure cluster). Run `cairn-master secure` first; see docs/guides/security.md.
 # A secure master may listen on any address.
+#secure: false
+
+# Another name for `secure`, and the only one that earlier releases accept. If both are set, they must agree.
 #closed: false
 
 # How chunk data travels in a secure cluster: `tls`, or `plain` (unencrypted) for a trusted network.

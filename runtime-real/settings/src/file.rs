@@ -1,6 +1,7 @@
 //! From a file to checked settings: the steps in their order, and every refusal with its file and line.
 
 use std::path::Path;
+use std::rc::Rc;
 
 use cairn_core::config::SettingError;
 use serde::de::DeserializeOwned;
@@ -37,12 +38,33 @@ fn settings<T: Settings>(root: &Node) -> Result<T, Fault> {
     ];
     keys::check(root, &reader::keys::<T>(), &others)?;
     let notes = Notes::default();
-    let read: T = reader::read(root, &notes)?;
+    let merged = without_repeated_alias(root)?;
+    let read: T = reader::read(merged.as_deref().unwrap_or(root), &notes)?;
     let checked = read.check_tuning();
     if let Some(out) = notes.out_of_range.into_inner().first() {
         return Err(out_of_range(out, checked.err()));
     }
     checked.map(|()| read).map_err(|error| in_file(root, &error))
+}
+
+/// `secure` and `closed` are one setting, and serde rejects a field that is given twice. If the file has both and they agree, this returns the
+/// file without `secure`.
+fn without_repeated_alias(root: &Node) -> Result<Option<Rc<Node>>, Fault> {
+    let given = |key| entry(root, key).filter(|entry| !matches!(entry.value.content, Content::Empty));
+    let (Some(closed), Some(secure), Content::Section(entries)) =
+        (given("closed"), given("secure"), &root.content)
+    else {
+        return Ok(None);
+    };
+    if reader::flag(closed)? != reader::flag(secure)? {
+        let what = format!(
+            "secure: contradicts `closed` in line {}, which is another name for the same setting; remove one of them",
+            closed.line
+        );
+        return Err(fault(secure.line, what));
+    }
+    let others = entries.iter().filter(|entry| entry.key != secure.key).cloned().collect();
+    Node::new(root.line, Content::Section(others)).map(Some)
 }
 
 /// A number that its type can't hold. The machine was given the nearest that it can, and may have named narrower limits.

@@ -67,6 +67,7 @@ pub struct MasterOptions {
     /// Where `/health` and `/metrics` are served; empty: nowhere.
     pub http_listen: String,
     /// Serve the cluster's members alone; `cairn-master secure` comes first. Such a master may listen on any interface.
+    #[serde(alias = "secure")]
     pub closed: bool,
     /// How chunks travel in a closed cluster.
     pub data_plane: DataPlane,

@@ -57,6 +57,12 @@ pub(super) fn read<T: DeserializeOwned>(root: &Node, notes: &Notes) -> Result<T,
     T::deserialize(Value { node: root, key: "", section: "", notes })
 }
 
+/// Reads a top-level entry as a boolean.
+pub(super) fn flag(entry: &Entry) -> Result<bool, Fault> {
+    let value = Value { node: &entry.value, key: &entry.key, section: "", notes: &Notes::default() };
+    serde::Deserialize::deserialize(value)
+}
+
 /// The keys of a file of settings `T`, and of its sections.
 pub(super) fn keys<T: DeserializeOwned>() -> Vec<(String, &'static [&'static str])> {
     let notes = Notes::default();

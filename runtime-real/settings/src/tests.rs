@@ -135,6 +135,31 @@ fn truth_has_many_words() {
 }
 
 #[test]
+fn secure_and_closed_are_one_setting_and_must_agree() {
+    for (text, closed) in [
+        ("secure: true\n", true),
+        ("secure: false\n", false),
+        ("closed: true\n", true),
+        ("closed: yes\nsecure: true\n", true),
+        ("secure: off\nclosed: false\n", false),
+        ("closed:\nsecure: true\n", true),
+        ("closed: true\nsecure:\n", true),
+    ] {
+        assert_eq!(master(text), MasterOptions { closed, ..MasterOptions::default() }, "{text:?}");
+    }
+    for (text, start) in [
+        ("closed: false\nsecure: true\n", "f.yaml: line 2: secure: contradicts `closed` in line 1"),
+        ("secure: false\nclosed: true\n", "f.yaml: line 1: secure: contradicts `closed` in line 2"),
+        ("secure: maybe\n", "f.yaml: line 1: secure: \"maybe\""),
+        ("closed: true\nsecure: maybe\n", "f.yaml: line 2: secure: \"maybe\""),
+    ] {
+        let error = read::<MasterOptions>(text).unwrap_err();
+        assert!(error.starts_with(start), "{text:?}: {error}");
+    }
+    assert!(read::<ChunkserverOptions>("secure: true\n").is_err());
+}
+
+#[test]
 fn one_may_stand_for_a_list() {
     assert_eq!(chunkserver("data: /srv/a\n").data, [Path::new("/srv/a")]);
     assert_eq!(

@@ -53,7 +53,7 @@ pub(super) struct Entry {
 }
 
 impl Node {
-    fn new(line: usize, content: Content) -> Result<Rc<Node>, Fault> {
+    pub(super) fn new(line: usize, content: Content) -> Result<Rc<Node>, Fault> {
         let below = match &content {
             Content::Empty | Content::Text(_) => None,
             Content::List(list) => list.iter().map(|node| node.depth).max(),
