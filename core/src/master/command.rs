@@ -4,10 +4,13 @@
 //! change's fields in order. Op codes and field orders are frozen by golden tests; a new shape gets a new op code.
 
 mod change;
+mod expand;
+mod properties;
 
 use serde::{Deserialize, Serialize};
 
 pub use self::change::Change;
+pub(in crate::master) use self::properties::{Limit, Touch};
 use crate::codec::{self, DecodeError};
 use crate::consensus::Seating;
 use crate::id::{ChunkId, ChunkVersion, ClientId, RequestId, ServerId, VolumeId};

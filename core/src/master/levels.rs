@@ -42,13 +42,5 @@ pub const LATEST: u32 = SAFETY;
 
 /// The level that brought the record with this op code, if there is one.
 pub const fn of(op: u8) -> Option<u32> {
-    match op {
-        1..=38 => Some(FIRST),
-        52 => Some(GROUPS),
-        39..=41 => Some(PACKS),
-        42..=50 | 53..=55 | 59..=60 => Some(MOUNTS),
-        51 | 56..=58 | 64..=70 | 75..=77 => Some(JOINED),
-        79 | 100 => Some(SAFETY),
-        _ => None,
-    }
+    super::command::Change::level_of(op)
 }

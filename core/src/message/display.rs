@@ -1,7 +1,5 @@
 //! One trace line for each message: its name, then what tells it from others. Nothing is allocated, payloads are lengths.
 
-mod request;
-
 use core::fmt::{self, Display, Formatter};
 
 use super::{
@@ -30,7 +28,7 @@ impl Display for Message {
 }
 
 /// `chunk=7 v=1`, the beginning of most lines.
-struct At(ChunkId, ChunkVersion);
+pub(super) struct At(pub(super) ChunkId, pub(super) ChunkVersion);
 
 impl Display for At {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {

@@ -108,6 +108,14 @@ pub enum Edit {
 }
 
 impl Edit {
+    /// The path of the file that this edit creates, if it creates one.
+    pub(crate) fn created_path(&self) -> Option<&String> {
+        match self {
+            Edit::Make { path, .. } => Some(path),
+            _ => None,
+        }
+    }
+
     /// The file that it changes, if it is there already.
     pub fn file(&self) -> Option<FileId> {
         match self {

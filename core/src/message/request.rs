@@ -1,9 +1,23 @@
-//! What a client asks of the master. All that holds for a request by its kind is in `requests.rs`.
+//! The table of requests to the master: the only place where a request is declared.
+//!
+//! Each entry has the variant of [`MasterRequest`], followed by:
+//!
+//! - `rpc`: its RPC and messages in `cairn.proto`, the module generated for the reply, and the replies that it can get.
+//! - `line`: its text in traces and in the audit log, as arguments of `write!`. Operators keep the audit log, so the text must not change.
+//! - `rules`: its [`Rules`].
+//! - `paths`: the paths that it names.
+//!
+//! The expressions see the variant's fields by reference. Append new entries, because serde and `Hash` number the variants.
+
+mod expand;
 
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::fmt::{self, Debug, Display, Formatter};
 use serde::{Deserialize, Serialize};
 
+use self::expand::requests;
+use super::display::At;
 use super::{
     DiffPlace, Edit, FileKind, FileToDelete, Lock, PartPlace, Replaces, Schedule, StorageClass,
     StorageOptions,
@@ -12,11 +26,10 @@ use crate::access::{Role, Secret};
 use crate::id::{
     Address, ChunkId, ChunkVersion, ExclusiveWriter, FileId, ServerId, TrashId, UploadId, WriterId,
 };
+use crate::requests::{CHANGE, Early, READ, REPEATABLE, Rules, Source, Stale, Tells, Who};
 use crate::time::UnixMs;
 
-/// What a client asks of the master. Paths are absolute.
-#[derive(Clone, Debug, PartialEq, Hash, Serialize, Deserialize)]
-pub enum MasterRequest {
+requests! { $
     /// Makes a directory. → [`MasterReply::Done`]
     Mkdir {
         /// The directory.
@@ -25,7 +38,12 @@ pub enum MasterRequest {
         parents: bool,
         /// Permission bits.
         mode: u16,
-    },
+    } => {
+        rpc: Mkdir(MkdirRequest) -> MkdirReply, mkdir_reply { Done },
+        line: ("Mkdir path={path:?} parents={parents} mode={mode:o}"),
+        rules: CHANGE,
+        paths: [path],
+    }
     /// One page of a directory, in name order; of a file, the file itself. → [`MasterReply::Entries`]
     List {
         /// The directory.
@@ -34,19 +52,34 @@ pub enum MasterRequest {
         after: Option<String>,
         /// At most so many; capped at 1,000.
         limit: u32,
-    },
+    } => {
+        rpc: List(ListRequest) -> ListReply, list_reply { Entries },
+        line: ("List path={path:?} after={after:?} limit={limit}"),
+        rules: Rules { stale: Stale::Yes, tells: Tells::Path(path), ..READ },
+        paths: [path],
+    }
     /// A file's or directory's attributes. → [`MasterReply::Status`]
     Stat {
         /// The path.
         path: String,
-    },
+    } => {
+        rpc: Stat(StatRequest) -> StatReply, stat_reply { Status },
+        line: ("Stat path={path:?}"),
+        rules: Rules { stale: Stale::Yes, tells: Tells::Path(path), ..READ },
+        paths: [path],
+    }
     /// Changes permission bits (owner only). → [`MasterReply::Done`]
     Chmod {
         /// The path.
         path: String,
         /// The new bits.
         mode: u16,
-    },
+    } => {
+        rpc: Chmod(ChmodRequest) -> ChmodReply, chmod_reply { Done },
+        line: ("Chmod path={path:?} mode={mode:o}"),
+        rules: CHANGE,
+        paths: [path],
+    }
     /// Changes owner (root only) or group (owner, to a group of theirs). → [`MasterReply::Done`]
     Chown {
         /// The path.
@@ -55,14 +88,24 @@ pub enum MasterRequest {
         owner: Option<String>,
         /// New group.
         group: Option<String>,
-    },
+    } => {
+        rpc: Chown(ChownRequest) -> ChownReply, chown_reply { Done },
+        line: ("Chown path={path:?} owner={owner:?} group={group:?}"),
+        rules: CHANGE,
+        paths: [path],
+    }
     /// Sets the time of the last change (owner only). → [`MasterReply::Done`]
     SetModified {
         /// The path.
         path: String,
         /// The new time.
         modified: UnixMs,
-    },
+    } => {
+        rpc: SetModified(SetModifiedRequest) -> SetModifiedReply, set_modified_reply { Done },
+        line: ("SetModified path={path:?} modified={}", modified.0),
+        rules: CHANGE,
+        paths: [path],
+    }
     /// Renames a file or tree. → [`MasterReply::Done`]
     Rename {
         /// From this path,
@@ -71,7 +114,12 @@ pub enum MasterRequest {
         to: String,
         /// Replace an existing file (never a directory).
         replace: bool,
-    },
+    } => {
+        rpc: Rename(RenameRequest) -> RenameReply, rename_reply { Done },
+        line: ("Rename from={from:?} to={to:?} replace={replace}"),
+        rules: CHANGE,
+        paths: [from, to],
+    }
     /// Makes a file of what others have, in their order; no data moves. → [`MasterReply::Status`]
     Concat {
         /// Files, at most 1,000, all with the same number of replicas. They stay as they are.
@@ -82,32 +130,57 @@ pub enum MasterRequest {
         replace: bool,
         /// Permission bits.
         mode: u16,
-    },
+    } => {
+        rpc: Concat(ConcatRequest) -> ConcatReply, concat_reply { Status },
+        line: ("Concat sources={sources:?} to={to:?} replace={replace}"),
+        rules: Rules { source: Source::Files(sources), ..CHANGE },
+        paths: sources.iter().chain([to]),
+    }
     /// Moves a file or tree to the trash. → [`MasterReply::Trashed`]
     Delete {
         /// The path.
         path: String,
         /// Also directories that are not empty.
         recursive: bool,
-    },
+    } => {
+        rpc: Delete(DeleteRequest) -> DeleteReply, delete_reply { Trashed },
+        line: ("Delete path={path:?} recursive={recursive}"),
+        rules: CHANGE,
+        paths: [path],
+    }
     /// Moves files to the trash in one step, in this order, each only if it is the one that is meant. → [`MasterReply::Deleted`]
     DeleteFiles {
         /// At most 1,000.
         files: Vec<FileToDelete>,
-    },
+    } => {
+        rpc: DeleteFiles(DeleteFilesRequest) -> DeleteFilesReply, delete_files_reply { Deleted },
+        line: ("DeleteFiles count={}{}", files.len(), First(files.first().map(|file| &file.path))),
+        rules: CHANGE,
+        paths: files.iter().map(|file| &file.path),
+    }
     /// One page of the trash, oldest first. → [`MasterReply::Trash`]
     ListTrash {
         /// Only entries after this one.
         after: Option<TrashId>,
         /// At most so many; capped at 1,000.
         limit: u32,
-    },
+    } => {
+        rpc: ListTrash(ListTrashRequest) -> ListTrashReply, list_trash_reply { Trash },
+        line: ("ListTrash limit={limit}"),
+        rules: Rules { stale: Stale::Yes, ..READ },
+        paths: [],
+    }
     /// Gives entries of the trash up for good, and their space back at once; those that are gone already are passed over.
     /// → [`MasterReply::Done`]
     PurgeTrash {
         /// At most 1,000.
         entries: Vec<TrashId>,
-    },
+    } => {
+        rpc: PurgeTrash(PurgeTrashRequest) -> PurgeTrashReply, purge_trash_reply { Done },
+        line: ("PurgeTrash entries={}", entries.len()),
+        rules: CHANGE,
+        paths: [],
+    }
     /// Brings back what was deleted. → [`MasterReply::Restored`]
     Restore {
         /// Which entry; `None`: the latest that was deleted from `path`.
@@ -116,7 +189,12 @@ pub enum MasterRequest {
         path: String,
         /// Where to; `None`: where it was.
         to: Option<String>,
-    },
+    } => {
+        rpc: Restore(RestoreRequest) -> RestoreReply, restore_reply { Restored },
+        line: ("Restore entry={} path={path:?} to={to:?}", entry.map_or(0, |entry| entry.0)),
+        rules: CHANGE,
+        paths: [path].into_iter().chain(to),
+    }
     /// Starts an upload; the file appears at [`MasterRequest::CompleteUpload`]. → [`MasterReply::Upload`]
     BeginUpload {
         /// The file to be.
@@ -127,7 +205,12 @@ pub enum MasterRequest {
         mode: u16,
         /// How it is stored.
         options: StorageOptions,
-    },
+    } => {
+        rpc: BeginUpload(BeginUploadRequest) -> BeginUploadReply, begin_upload_reply { Upload },
+        line: ("BeginUpload path={path:?} replace={replace}"),
+        rules: CHANGE,
+        paths: [path],
+    }
     /// Opens the upload's chunk number `ordinal` for writing; the same grant again while it is open.
     /// → [`MasterReply::Grant`], or [`MasterReply::Sealed`] if that chunk is sealed already
     OpenChunk {
@@ -137,7 +220,12 @@ pub enum MasterRequest {
         ordinal: u32,
         /// Servers the client had trouble with; avoided while others can serve.
         avoid: Vec<ServerId>,
-    },
+    } => {
+        rpc: AssignChunk(AssignChunkRequest) -> AssignChunkReply, assign_chunk_reply { Grant, Sealed },
+        line: ("OpenChunk upload={} ordinal={ordinal} avoid={}", upload.0, avoid.len()),
+        rules: Rules { upload: Some(*upload), ..REPEATABLE },
+        paths: [],
+    }
     /// Fences the chunk and settles its length: it contains everything committed. → [`MasterReply::Sealed`]
     SealChunk {
         /// The upload.
@@ -148,24 +236,45 @@ pub enum MasterRequest {
         version: ChunkVersion,
         /// Its length, if all that was written into it is committed.
         length: Option<u64>,
-    },
+    } => {
+        rpc: SealChunk(SealChunkRequest) -> SealChunkReply, seal_chunk_reply { Sealed },
+        line: ("SealChunk {} upload={} len={}", At(*chunk, *version), upload.0, length.unwrap_or(0)),
+        rules: Rules { upload: Some(*upload), ..REPEATABLE },
+        paths: [],
+    }
     /// Tells that the client is alive. → [`MasterReply::Done`]
     KeepUpload {
         /// The upload.
         upload: UploadId,
-    },
+    } => {
+        rpc: KeepUpload(KeepUploadRequest) -> KeepUploadReply, keep_upload_reply { Done },
+        line: ("KeepUpload upload={}", upload.0),
+        // A pack's writer whose bytes take long says so in the same way as an upload's.
+        rules: Rules { pack: Some(FileId(upload.0)), upload: Some(*upload), ..READ },
+        paths: [],
+    }
     /// Makes the file visible: its chunks in order, all sealed. → [`MasterReply::Status`]
     CompleteUpload {
         /// The upload.
         upload: UploadId,
         /// The file's length in bytes, which must be the sum of its chunks'.
         length: u64,
-    },
+    } => {
+        rpc: CompleteUpload(CompleteUploadRequest) -> CompleteUploadReply, complete_upload_reply { Status },
+        line: ("CompleteUpload upload={} len={length}", upload.0),
+        rules: Rules { upload: Some(*upload), source: Source::Upload(*upload), ..CHANGE },
+        paths: [],
+    }
     /// Gives up. → [`MasterReply::Done`]
     AbortUpload {
         /// The upload.
         upload: UploadId,
-    },
+    } => {
+        rpc: AbortUpload(AbortUploadRequest) -> AbortUploadReply, abort_upload_reply { Done },
+        line: ("AbortUpload upload={}", upload.0),
+        rules: CHANGE,
+        paths: [],
+    }
     /// Where bytes of a file are. → [`MasterReply::Located`]
     Locate {
         /// The file.
@@ -174,7 +283,12 @@ pub enum MasterRequest {
         offset: u64,
         /// Bytes of interest; the answer may cover fewer, at the most 1,000 extents.
         length: u64,
-    },
+    } => {
+        rpc: GetChunkLocation(GetChunkLocationRequest) -> GetChunkLocationReply, get_chunk_location_reply { Located },
+        line: ("Locate path={path:?} at={offset} len={length}"),
+        rules: Rules { stale: Stale::WithoutLeader, tells: Tells::Target(path), ..READ },
+        paths: [path],
+    }
     /// The same for a file that was located before, wherever it is now: moved, replaced or in the trash.
     /// → [`MasterReply::Located`]
     LocateFile {
@@ -184,7 +298,12 @@ pub enum MasterRequest {
         offset: u64,
         /// Bytes of interest, as above.
         length: u64,
-    },
+    } => {
+        rpc: LocateFile(LocateFileRequest) -> LocateFileReply, locate_file_reply { Located },
+        line: ("LocateFile id={} at={offset} len={length}", file.0),
+        rules: Rules { stale: Stale::WithoutLeader, tells: Tells::File(*file), ..READ },
+        paths: [],
+    }
     /// Makes an empty file, unless there is one already. → [`MasterReply::Status`]
     CreateFile {
         /// The file.
@@ -193,7 +312,12 @@ pub enum MasterRequest {
         mode: u16,
         /// How it is stored.
         options: StorageOptions,
-    },
+    } => {
+        rpc: CreateFile(CreateFileRequest) -> CreateFileReply, create_file_reply { Status },
+        line: ("CreateFile path={path:?} mode={mode:o}"),
+        rules: CHANGE,
+        paths: [path],
+    }
     /// Opens a file's tail for appends; the same grant again while it is open. → [`MasterReply::Tail`]
     OpenTail {
         /// The file, wherever it is now.
@@ -202,7 +326,12 @@ pub enum MasterRequest {
         term: ExclusiveWriter,
         /// Servers the client had trouble with; avoided while others can serve.
         avoid: Vec<ServerId>,
-    },
+    } => {
+        rpc: OpenTail(OpenTailRequest) -> OpenTailReply, open_tail_reply { Tail },
+        line: ("OpenTail id={} term={} avoid={}", file.0, term.0, avoid.len()),
+        rules: Rules { pack: Some(*file), ..REPEATABLE },
+        paths: [],
+    }
     /// Settles the length of a file's tail. → [`MasterReply::TailEnd`]
     SealTail {
         /// The file.
@@ -213,20 +342,35 @@ pub enum MasterRequest {
         version: ChunkVersion,
         /// Who asks what became of its last batch.
         writer: WriterId,
-    },
+    } => {
+        rpc: SealTail(SealTailRequest) -> SealTailReply, seal_tail_reply { TailEnd },
+        line: ("SealTail {} id={} {writer}", At(*chunk, *version), file.0),
+        rules: Rules { pack: Some(*file), ..REPEATABLE },
+        paths: [],
+    }
     /// Takes a file for one writer: whoever appended to it before is shut out, and so is everybody else until it is released or taken
     /// again. → [`MasterReply::Taken`]
     TakeTail {
         /// The file.
         file: FileId,
-    },
+    } => {
+        rpc: TakeTail(TakeTailRequest) -> TakeTailReply, take_tail_reply { Taken },
+        line: ("TakeTail id={}", file.0),
+        rules: CHANGE,
+        paths: [],
+    }
     /// Lets everybody append again. Does nothing if somebody else has taken the file since. → [`MasterReply::Done`]
     ReleaseTail {
         /// The file.
         file: FileId,
         /// The number that the writer was given.
         term: ExclusiveWriter,
-    },
+    } => {
+        rpc: ReleaseTail(ReleaseTailRequest) -> ReleaseTailReply, release_tail_reply { Done },
+        line: ("ReleaseTail id={} term={}", file.0, term.0),
+        rules: CHANGE,
+        paths: [],
+    }
     /// A replica could not be read as it should: the master has it checked and repaired. → [`MasterReply::Done`]
     ReportBadReplica {
         /// The chunk.
@@ -235,7 +379,12 @@ pub enum MasterRequest {
         version: ChunkVersion,
         /// Whose replica.
         server: ServerId,
-    },
+    } => {
+        rpc: ReportBadReplica(ReportBadReplicaRequest) -> ReportBadReplicaReply, report_bad_replica_reply { Done },
+        line: ("ReportBadReplica {} on={server}", At(*chunk, *version)),
+        rules: READ,
+        paths: [],
+    }
     /// Has a chunkserver emptied so that it can be taken away, or keeps it after all (root only): it gets no new replicas, and
     /// copies elsewhere take the place of those that it has, which stay. → [`MasterReply::Done`]
     Drain {
@@ -243,9 +392,19 @@ pub enum MasterRequest {
         server: ServerId,
         /// Whether it is to go.
         draining: bool,
-    },
+    } => {
+        rpc: Drain(DrainRequest) -> DrainReply, drain_reply { Done },
+        line: ("Drain {server} {draining}"),
+        rules: CHANGE,
+        paths: [],
+    }
     /// The cluster's state. → [`MasterReply::Cluster`]
-    ClusterStatus,
+    ClusterStatus => {
+        rpc: GetClusterStatus(GetClusterStatusRequest) -> GetClusterStatusReply, get_cluster_status_reply { Cluster },
+        line: ("ClusterStatus"),
+        rules: Rules { early: Early::Yes, ..READ },
+        paths: [],
+    }
     /// One page of all chunks that are not as they should be, and then of files that lack bytes of a chunk which they share.
     /// → [`MasterReply::Findings`]
     Fsck {
@@ -253,7 +412,12 @@ pub enum MasterRequest {
         after: Option<ChunkId>,
         /// Chunks to look at; capped at 500.
         limit: u32,
-    },
+    } => {
+        rpc: Fsck(FsckRequest) -> FsckReply, fsck_reply { Findings },
+        line: ("Fsck after={} limit={limit}", after.map_or(0, |chunk| chunk.0)),
+        rules: Rules { who: Who::Root, early: Early::Yes, ..READ },
+        paths: [],
+    }
     /// One page of what chunkservers have and this log does not know: it was stored after the backup from which the log goes on.
     /// → [`MasterReply::Strays`]
     ListStrays {
@@ -261,7 +425,12 @@ pub enum MasterRequest {
         after: Option<ChunkId>,
         /// Chunks to look at; capped at 500.
         limit: u32,
-    },
+    } => {
+        rpc: ListStrays(ListStraysRequest) -> ListStraysReply, list_strays_reply { Strays },
+        line: ("ListStrays after={} limit={limit}", after.map_or(0, |chunk| chunk.0)),
+        rules: Rules { who: Who::Root, early: Early::Yes, ..READ },
+        paths: [],
+    }
     /// Gives a finished file its place, and notes with it that Cairn does not read, in one step. With the same path twice only the notes
     /// change. → [`MasterReply::Status`]
     Publish {
@@ -273,19 +442,34 @@ pub enum MasterRequest {
         replaces: Replaces,
         /// At most 8 KiB.
         notes: String,
-    },
+    } => {
+        rpc: Publish(PublishRequest) -> PublishReply, publish_reply { Status },
+        line: ("Publish {from} -> {to} replaces={replaces:?}"),
+        rules: CHANGE,
+        paths: [from, to],
+    }
     /// A master is to belong to the cluster (root only). It waits there with a blank directory. → [`MasterReply::Done`]
     AddMaster {
         /// Where it is dialled.
         address: Address,
         /// Whether it gets a vote once it has everything; else it only has a copy.
         votes: bool,
-    },
+    } => {
+        rpc: AddMaster(AddMasterRequest) -> AddMasterReply, add_master_reply { Done },
+        line: ("AddMaster {address} votes={votes}"),
+        rules: Rules { early: Early::WithoutServers, ..REPEATABLE },
+        paths: [],
+    }
     /// A master is to belong to the cluster no more (root only). → [`MasterReply::Done`]
     RemoveMaster {
         /// Its address, as the cluster's status shows it.
         address: Address,
-    },
+    } => {
+        rpc: RemoveMaster(RemoveMasterRequest) -> RemoveMasterReply, remove_master_reply { Done },
+        line: ("RemoveMaster {address}"),
+        rules: Rules { early: Early::WithoutServers, ..REPEATABLE },
+        paths: [],
+    }
     /// Whoever shows a secret may join (root only): as a user once, as a chunkserver or master any number of times.
     /// → [`MasterReply::Done`]
     Invite {
@@ -299,7 +483,12 @@ pub enum MasterRequest {
         groups: Vec<String>,
         /// For so long, at most 30 days.
         valid_ms: u64,
-    },
+    } => {
+        rpc: Invite(InviteRequest) -> InviteReply, invite_reply { Done },
+        line: ("Invite {role} {name:?}"),
+        rules: Rules { who: Who::Members, early: Early::UnlessOutdated, ..CHANGE },
+        paths: [],
+    }
     /// Whoever was invited joins, with a key of their own. Strangers may ask this. → [`MasterReply::Joined`]
     Join {
         /// The invitation's.
@@ -310,12 +499,22 @@ pub enum MasterRequest {
         server: Option<ServerId>,
         /// The public key, if the master is to certify it: a point on the curve P-256, uncompressed (65 bytes).
         public_key: Vec<u8>,
-    },
+    } => {
+        rpc: Join(JoinRequest) -> JoinReply, join_reply { Joined },
+        line: ("Join server={}", server.map_or(0, |server| server.0)),
+        rules: Rules { early: Early::UnlessOutdated, ..REPEATABLE },
+        paths: [],
+    }
     /// A member is one no more, from its next request on, and all its keys are void (root only). → [`MasterReply::Done`]
     Revoke {
         /// Its name, as [`MasterRequest::ListMembers`] has it.
         name: String,
-    },
+    } => {
+        rpc: Revoke(RevokeRequest) -> RevokeReply, revoke_reply { Done },
+        line: ("Revoke {name:?}"),
+        rules: Rules { who: Who::Members, ..CHANGE },
+        paths: [],
+    }
     /// One page of the members, by name, and with the first one the invitations that still hold: root sees all, others themselves.
     /// → [`MasterReply::Members`]
     ListMembers {
@@ -323,26 +522,51 @@ pub enum MasterRequest {
         after: Option<String>,
         /// At most so many; capped at 1,000.
         limit: u32,
-    },
+    } => {
+        rpc: ListMembers(ListMembersRequest) -> ListMembersReply, list_members_reply { Members },
+        line: ("ListMembers after={after:?} limit={limit}"),
+        rules: Rules { early: Early::UnlessOutdated, stale: Stale::Yes, ..READ },
+        paths: [],
+    }
     /// Where the masters are. → [`MasterReply::Masters`]
-    Masters,
+    Masters => {
+        rpc: GetMasters(GetMastersRequest) -> GetMastersReply, get_masters_reply { Masters },
+        line: ("Masters"),
+        rules: Rules { stale: Stale::Yes, ..READ },
+        paths: [],
+    }
     /// Begins a pack, to which only the asker may append. → [`MasterReply::Pack`]
     BeginPack {
         /// How it is stored: files get parts of it that have no more replicas.
         options: StorageOptions,
-    },
+    } => {
+        rpc: BeginPack(BeginPackRequest) -> BeginPackReply, begin_pack_reply { Pack },
+        line: ("BeginPack n={}", options.replication),
+        rules: CHANGE,
+        paths: [],
+    }
     /// Changes files, each edit whole or not at all. → [`MasterReply::Edited`]
     Edit {
         /// Where the bytes are; 0 if there are none.
         pack: FileId,
         /// At most 1,000.
         edits: Vec<Edit>,
-    },
+    } => {
+        rpc: Edit(EditRequest) -> EditReply, edit_reply { Edited },
+        line: ("Edit pack={} count={}{}", pack.0, edits.len(), First(edits.first())),
+        rules: Rules { pack: Some(*pack), source: Source::Edits(edits), ..CHANGE },
+        paths: edits.iter().filter_map(Edit::created_path),
+    }
     /// No more edits come from a pack. What files have of it stays. → [`MasterReply::Done`]
     EndPack {
         /// The pack.
         pack: FileId,
-    },
+    } => {
+        rpc: EndPack(EndPackRequest) -> EndPackReply, end_pack_reply { Done },
+        line: ("EndPack pack={}", pack.0),
+        rules: CHANGE,
+        paths: [],
+    }
     /// Whether the asker could create a file now. → [`MasterReply::Done`]
     CheckCreate {
         /// The file.
@@ -351,7 +575,12 @@ pub enum MasterRequest {
         replace: bool,
         /// Permission bits.
         mode: u16,
-    },
+    } => {
+        rpc: CheckCreate(CheckCreateRequest) -> CheckCreateReply, check_create_reply { Done, Classes },
+        line: ("CheckCreate path={path:?} replace={replace}"),
+        rules: Rules { tells: Tells::Path(path), ..READ },
+        paths: [path],
+    }
     /// One page of what files have of chunks that are mostly dead (root only). → [`MasterReply::Parts`]
     ListParts {
         /// Only what comes after this place.
@@ -360,21 +589,41 @@ pub enum MasterRequest {
         limit: u32,
         /// Only of chunks of which so much is dead.
         dead_percent: u8,
-    },
+    } => {
+        rpc: ListParts(ListPartsRequest) -> ListPartsReply, list_parts_reply { Parts },
+        line: ("ListParts after={}", after.map_or(0, |place| place.file.0)),
+        rules: Rules { who: Who::Root, ..READ },
+        paths: [],
+    }
     /// Has the master clean soon, as root would. → [`MasterReply::Done`]
-    AskCleaning,
+    AskCleaning => {
+        rpc: AskCleaning(AskCleaningRequest) -> EndPackReply, end_pack_reply { Done },
+        line: ("AskCleaning"),
+        rules: READ,
+        paths: [],
+    }
     /// The next stretches of files that consist of many small parts (root only). → [`MasterReply::Parts`], which has a stretch for a part
     ListScattered {
         /// Where the last answer said to go on.
         from: Option<PartPlace>,
         /// Of a file that was changed less than so long ago, only the worst.
         rest_ms: u64,
-    },
+    } => {
+        rpc: ListScattered(ListScatteredRequest) -> ListPartsReply, list_parts_reply { Parts },
+        line: ("ListScattered from={}", from.map_or(0, |place| place.file.0)),
+        rules: Rules { who: Who::Root, ..READ },
+        paths: [],
+    }
     /// The attributes of a file that was looked at before, without a path. → [`MasterReply::Status`]
     StatFile {
         /// Its [`FileStatus::node`](super::FileStatus::node).
         file: FileId,
-    },
+    } => {
+        rpc: StatFile(StatFileRequest) -> StatFileReply, stat_file_reply { Status },
+        line: ("StatFile id={}", file.0),
+        rules: Rules { stale: Stale::Yes, tells: Tells::File(*file), ..READ },
+        paths: [],
+    }
     /// Makes an empty file where nothing is. → [`MasterReply::Status`]
     MakeNode {
         /// Where.
@@ -387,7 +636,12 @@ pub enum MasterRequest {
         target: String,
         /// How the bytes of a regular file are stored.
         options: StorageOptions,
-    },
+    } => {
+        rpc: MakeNode(MakeNodeRequest) -> MakeNodeReply, make_node_reply { Status },
+        line: ("MakeNode path={path:?} mode={mode:o} kind={kind:?}"),
+        rules: CHANGE,
+        paths: [path],
+    }
     /// Takes a name away. → [`MasterReply::Trashed`]
     Unlink {
         /// The name.
@@ -396,7 +650,12 @@ pub enum MasterRequest {
         directory: bool,
         /// `None`: it goes to the trash. Else nobody can restore it, but who has it open can use it for so long.
         keep_ms: Option<u64>,
-    },
+    } => {
+        rpc: Unlink(UnlinkRequest) -> UnlinkReply, unlink_reply { Trashed },
+        line: ("Unlink path={path:?} directory={directory}"),
+        rules: CHANGE,
+        paths: [path],
+    }
     /// Gives something another name, as `rename` of file systems does: an empty directory can be replaced by another one.
     /// → [`MasterReply::Trashed`], 0 if nothing was replaced
     Move {
@@ -408,7 +667,12 @@ pub enum MasterRequest {
         replace: bool,
         /// What becomes of that: see [`MasterRequest::Unlink`].
         keep_ms: Option<u64>,
-    },
+    } => {
+        rpc: Move(MoveRequest) -> MoveReply, move_reply { Trashed },
+        line: ("Move from={from:?} to={to:?} replace={replace}"),
+        rules: CHANGE,
+        paths: [from, to],
+    }
     /// Changes attributes of a file or directory that was looked at before. → [`MasterReply::Status`]
     SetAttributes {
         /// Its [`FileStatus::node`](super::FileStatus::node).
@@ -421,14 +685,27 @@ pub enum MasterRequest {
         group: Option<String>,
         /// When it was last changed.
         modified: Option<UnixMs>,
-    },
+    } => {
+        rpc: SetAttributes(SetAttributesRequest) -> SetAttributesReply, set_attributes_reply { Status },
+        line: (
+            "SetAttributes id={} mode={:?} owner={owner:?} group={group:?} modified={:?}",
+            file.0, mode.map(|mode| alloc::format!("{mode:o}")), modified.map(|at| at.0)
+        ),
+        rules: CHANGE,
+        paths: [],
+    }
     /// Gives a file one more name, where nothing is. → [`MasterReply::Status`]
     Link {
         /// Its [`FileStatus::node`](super::FileStatus::node).
         file: FileId,
         /// The name.
         to: String,
-    },
+    } => {
+        rpc: Link(LinkRequest) -> LinkReply, link_reply { Status },
+        line: ("Link id={} to={to:?}", file.0),
+        rules: CHANGE,
+        paths: [to],
+    }
     /// Sets an extended attribute, or takes it away. → [`MasterReply::Done`]
     SetXattr {
         /// The file's or directory's [`FileStatus::node`](super::FileStatus::node).
@@ -439,12 +716,22 @@ pub enum MasterRequest {
         value: Option<Vec<u8>>,
         /// Whether it has to be there, or must not be; `None`: whatever was.
         exists: Option<bool>,
-    },
+    } => {
+        rpc: SetXattr(SetXattrRequest) -> SetXattrReply, set_xattr_reply { Done },
+        line: ("SetXattr id={} name={name:?}", file.0),
+        rules: CHANGE,
+        paths: [],
+    }
     /// All extended attributes. → [`MasterReply::Xattrs`]
     Xattrs {
         /// As above.
         file: FileId,
-    },
+    } => {
+        rpc: Xattrs(XattrsRequest) -> XattrsReply, xattrs_reply { Xattrs },
+        line: ("Xattrs id={}", file.0),
+        rules: Rules { stale: Stale::Yes, tells: Tells::File(*file), ..READ },
+        paths: [],
+    }
     /// Says how a file, or a directory with all that is below it, is kept. → [`MasterReply::Done`]
     SetClass {
         /// Which one.
@@ -453,38 +740,68 @@ pub enum MasterRequest {
         class: Option<StorageClass>,
         /// How many replicas; 0: as many as the class has.
         replicas: u8,
-    },
+    } => {
+        rpc: SetClass(SetClassRequest) -> SetClassReply, set_class_reply { Done },
+        line: ("SetClass path={path:?} class={class:?} replicas={replicas}"),
+        rules: CHANGE,
+        paths: [path],
+    }
     /// What was said so. → [`MasterReply::Classes`]
     ListClasses {
         /// What holds for this file or directory; `None`: all that was said.
         path: Option<String>,
-    },
+    } => {
+        rpc: ListClasses(ListClassesRequest) -> ListClassesReply, list_classes_reply { Classes },
+        line: ("ListClasses path={path:?}"),
+        rules: Rules { stale: Stale::Yes, ..READ },
+        paths: path,
+    }
     /// Keeps how a directory is now, with all below it; it can be read at `.snapshot/NAME` there. → [`MasterReply::Done`]
     CreateSnapshot {
         /// The directory.
         path: String,
         /// What the snapshot is called.
         name: String,
-    },
+    } => {
+        rpc: CreateSnapshot(CreateSnapshotRequest) -> CreateSnapshotReply, create_snapshot_reply { Done },
+        line: ("CreateSnapshot path={path:?} name={name:?}"),
+        rules: CHANGE,
+        paths: [path],
+    }
     /// Gives a snapshot up. → [`MasterReply::Done`]
     DeleteSnapshot {
         /// The directory.
         path: String,
         /// What the snapshot is called.
         name: String,
-    },
+    } => {
+        rpc: DeleteSnapshot(DeleteSnapshotRequest) -> DeleteSnapshotReply, delete_snapshot_reply { Done },
+        line: ("DeleteSnapshot path={path:?} name={name:?}"),
+        rules: CHANGE,
+        paths: [path],
+    }
     /// Which ones there are. → [`MasterReply::Snapshots`]
     ListSnapshots {
         /// Of this directory; `None`: of all that the asker may find.
         path: Option<String>,
-    },
+    } => {
+        rpc: ListSnapshots(ListSnapshotsRequest) -> ListSnapshotsReply, list_snapshots_reply { Snapshots },
+        line: ("ListSnapshots path={path:?}"),
+        rules: READ,
+        paths: path,
+    }
     /// Has the master make snapshots of a directory by itself, and remove them. → [`MasterReply::Done`]
     KeepSnapshots {
         /// The directory.
         path: String,
         /// How many are kept; none: no more are made, and those that were stay.
         schedule: Schedule,
-    },
+    } => {
+        rpc: KeepSnapshots(KeepSnapshotsRequest) -> KeepSnapshotsReply, keep_snapshots_reply { Done },
+        line: ("KeepSnapshots path={path:?} {schedule:?}"),
+        rules: CHANGE,
+        paths: [path],
+    }
     /// Locks a file for a program, or lets it go. → [`MasterReply::Lock`]
     SetLock {
         /// A pack of the asker's. It tells of itself with each request that names it, and with the pack its locks end.
@@ -493,7 +810,12 @@ pub enum MasterRequest {
         file: FileId,
         /// The lock. [`MasterError::Taken`](crate::error::MasterError::Taken) if somebody else's is in its way.
         lock: Lock,
-    },
+    } => {
+        rpc: SetLock(SetLockRequest) -> SetLockReply, set_lock_reply { Lock },
+        line: ("SetLock id={} holder={} {lock:?}", file.0, holder.0),
+        rules: Rules { pack: Some(*holder), ..CHANGE },
+        paths: [],
+    }
     /// Which lock is in the way of this one. → [`MasterReply::Lock`], with [`LockKind::Free`](super::LockKind::Free) if there is none
     TestLock {
         /// As above.
@@ -502,19 +824,34 @@ pub enum MasterRequest {
         file: FileId,
         /// The lock.
         lock: Lock,
-    },
+    } => {
+        rpc: TestLock(TestLockRequest) -> TestLockReply, test_lock_reply { Lock },
+        line: ("TestLock id={} holder={} {lock:?}", file.0, holder.0),
+        rules: Rules { pack: Some(*holder), ..READ },
+        paths: [],
+    }
     /// Who needs a chunk, and for what. The answer takes a look at all files. → [`MasterReply::Users`]
     FindUsers {
         /// The chunk.
         chunk: ChunkId,
-    },
+    } => {
+        rpc: FindUsers(FindUsersRequest) -> FindUsersReply, find_users_reply { Users },
+        line: ("FindUsers {chunk}"),
+        rules: Rules { who: Who::Root, ..READ },
+        paths: [],
+    }
     /// What would be given back without some snapshots of a directory. The answer takes a look at all files. → [`MasterReply::Weight`]
     WeighSnapshots {
         /// The directory.
         path: String,
         /// They.
         names: Vec<String>,
-    },
+    } => {
+        rpc: WeighSnapshots(WeighSnapshotsRequest) -> WeighSnapshotsReply, weigh_snapshots_reply { Weight },
+        line: ("WeighSnapshots path={path:?} names={names:?}"),
+        rules: READ,
+        paths: [path],
+    }
     /// Makes a directory what it was, in one step. What is replaced or was not there goes to the trash. → [`MasterReply::Done`]
     RestoreSnapshot {
         /// The directory.
@@ -523,7 +860,12 @@ pub enum MasterRequest {
         name: String,
         /// What the directory is now becomes a snapshot of this name.
         keep_as: String,
-    },
+    } => {
+        rpc: RestoreSnapshot(RestoreSnapshotRequest) -> RestoreSnapshotReply, restore_snapshot_reply { Done },
+        line: ("RestoreSnapshot path={path:?} name={name:?} keep_as={keep_as:?}"),
+        rules: CHANGE,
+        paths: [path],
+    }
     /// Gives a snapshot another name. No schedule removes it any more. → [`MasterReply::Done`]
     RenameSnapshot {
         /// The directory.
@@ -532,7 +874,12 @@ pub enum MasterRequest {
         from: String,
         /// and the new one.
         to: String,
-    },
+    } => {
+        rpc: RenameSnapshot(RenameSnapshotRequest) -> RenameSnapshotReply, rename_snapshot_reply { Done },
+        line: ("RenameSnapshot path={path:?} from={from:?} to={to:?}"),
+        rules: CHANGE,
+        paths: [path],
+    }
     /// What became of a directory since a snapshot. → [`MasterReply::Differences`]
     DiffSnapshots {
         /// The directory.
@@ -543,7 +890,15 @@ pub enum MasterRequest {
         to: Option<String>,
         /// Where the last page ended. [`MasterError::Changed`](crate::error::MasterError::Changed) if the master knows that no more.
         after: Option<DiffPlace>,
-    },
+    } => {
+        rpc: DiffSnapshots(DiffSnapshotsRequest) -> DiffSnapshotsReply, diff_snapshots_reply { Differences },
+        line: (
+            "DiffSnapshots path={path:?} from={from:?} to={to:?} after={}",
+            after.map_or(0, |place| place.line)
+        ),
+        rules: if to.is_none() { Rules { tells: Tells::Tree(path), ..READ } } else { READ },
+        paths: [path],
+    }
     /// As [`MasterRequest::Delete`], and the snapshots of the directory and below it go for good: all or nothing. → [`MasterReply::Trashed`]
     DeleteWithSnapshots {
         /// The directory.
@@ -552,7 +907,12 @@ pub enum MasterRequest {
         recursive: bool,
         /// Change nothing, but refuse what would be refused.
         dry_run: bool,
-    },
+    } => {
+        rpc: DeleteWithSnapshots(DeleteWithSnapshotsRequest) -> DeleteWithSnapshotsReply, delete_with_snapshots_reply { Trashed },
+        line: ("DeleteWithSnapshots path={path:?} recursive={recursive} dry_run={dry_run}"),
+        rules: Rules { changes: !dry_run, ..READ },
+        paths: [path],
+    }
     /// Makes a snapshot to copy from, of which nothing is left if whoever copies dies. → [`MasterReply::Done`]
     BorrowSnapshot {
         /// The directory.
@@ -563,14 +923,24 @@ pub enum MasterRequest {
         pack: FileId,
         /// So does what was made at this path meanwhile, and is still there.
         copy: String,
-    },
+    } => {
+        rpc: BorrowSnapshot(BorrowSnapshotRequest) -> BorrowSnapshotReply, borrow_snapshot_reply { Done },
+        line: ("BorrowSnapshot path={path:?} name={name:?} pack={} copy={copy:?}", pack.0),
+        rules: Rules { pack: Some(*pack), ..CHANGE },
+        paths: [path, copy],
+    }
     /// How far a file, or those below a directory, are from their class. → [`MasterReply::ClassProgress`]
     CheckClass {
         /// The file or directory.
         path: String,
         /// Where the last page ended.
         after: Option<FileId>,
-    },
+    } => {
+        rpc: CheckClass(CheckClassRequest) -> CheckClassReply, check_class_reply { ClassProgress },
+        line: ("CheckClass path={path:?} after={}", after.map_or(0, |file| file.0)),
+        rules: Rules { tells: Tells::Tree(path), ..READ },
+        paths: [path],
+    }
     /// As `SetClass` with [`StorageClass::Cold`], for data of another age than the cluster's. → [`MasterReply::Done`]
     SetColdAfter {
         /// Which file or directory.
@@ -579,7 +949,12 @@ pub enum MasterRequest {
         replicas: u8,
         /// How old chunks are when they are coded.
         after_ms: u64,
-    },
+    } => {
+        rpc: SetColdAfter(SetColdAfterRequest) -> SetClassReply, set_class_reply { Done },
+        line: ("SetColdAfter path={path:?} replicas={replicas} after={after_ms}ms"),
+        rules: CHANGE,
+        paths: [path],
+    }
     /// What programs have done in directories on loan, in order, up to the first step that is refused. → [`MasterReply::Changed`], or
     /// [`MasterReply::Status`] of a directory that was made and not lent
     Changes {
@@ -593,10 +968,36 @@ pub enum MasterRequest {
         steps: Vec<super::Step>,
         /// How new files are stored.
         options: StorageOptions,
-    },
+    } => {
+        rpc: Changes(ChangesRequest) -> ChangesReply, changes_reply { Changed, Status },
+        line: (
+            "Changes holder={} pack={} after={first} count={}{}",
+            holder.0, pack.0, steps.len(), First(steps.first())
+        ),
+        rules: Rules { pack: Some(*pack), ..CHANGE },
+        paths: [],
+    }
     /// Tells that a holder of loans lives, and asks whether somebody waits. → [`MasterReply::Renewed`]
     Renew {
         /// As above.
         holder: FileId,
-    },
+    } => {
+        rpc: Renew(RenewRequest) -> RenewReply, renew_reply { Renewed },
+        line: ("Renew holder={}", holder.0),
+        rules: READ,
+        paths: [],
+    }
+}
+
+fn collect_paths<'a>(paths: impl IntoIterator<Item = &'a String>) -> Vec<&'a str> {
+    paths.into_iter().map(String::as_str).collect()
+}
+
+/// The first of a list that has any.
+struct First<T>(Option<T>);
+
+impl<T: Debug> Display for First<T> {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        self.0.as_ref().map_or(Ok(()), |first| write!(f, " first={first:?}"))
+    }
 }

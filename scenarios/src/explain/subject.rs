@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cairn_core::client::{ClientRequest, ClientResponse};
 use cairn_core::disk::DiskRequest;
 use cairn_core::id::{ChunkId, ChunkUuid, HandleId, RequestId, ServerId, UploadId};
-use cairn_core::message::{Edit, FromServer, MasterReply, MasterRequest, Message, ReadMessage, ToServer};
+use cairn_core::message::{FromServer, MasterReply, MasterRequest, Message, ReadMessage, ToServer};
 use runtime_sim::record::{Happening, HappeningId, NodeNumber, Record, What};
 
 /// A file's place in [`Subjects::files`].
@@ -213,7 +213,10 @@ impl Walk {
             MasterRequest::ReportBadReplica { chunk, .. } | MasterRequest::SealTail { chunk, .. } => {
                 self.about_chunk(*chunk)
             }
-            request => match paths(request)[..] {
+            // An estimate of space, and the target of a copy that has not begun, are not part of a file's history.
+            MasterRequest::WeighSnapshots { .. } => About::default(),
+            MasterRequest::BorrowSnapshot { path, .. } => self.about_path(path),
+            request => match request.paths()[..] {
                 [] => About::default(),
                 [path] => self.about_path(path),
                 [first, .., last] => {
@@ -358,55 +361,6 @@ pub fn chunks_in(text: &str) -> Vec<ChunkId> {
         }
     }
     found
-}
-
-/// The files and directories that a request names.
-fn paths(request: &MasterRequest) -> Vec<&str> {
-    match request {
-        MasterRequest::Mkdir { path, .. }
-        | MasterRequest::List { path, .. }
-        | MasterRequest::Stat { path }
-        | MasterRequest::Chmod { path, .. }
-        | MasterRequest::SetModified { path, .. }
-        | MasterRequest::Chown { path, .. }
-        | MasterRequest::Delete { path, .. }
-        | MasterRequest::BeginUpload { path, .. }
-        | MasterRequest::CreateFile { path, .. }
-        | MasterRequest::SetClass { path, .. }
-        | MasterRequest::SetColdAfter { path, .. }
-        | MasterRequest::ListClasses { path: Some(path) }
-        | MasterRequest::CreateSnapshot { path, .. }
-        | MasterRequest::DeleteSnapshot { path, .. }
-        | MasterRequest::KeepSnapshots { path, .. }
-        | MasterRequest::RestoreSnapshot { path, .. }
-        | MasterRequest::RenameSnapshot { path, .. }
-        | MasterRequest::DiffSnapshots { path, .. }
-        | MasterRequest::DeleteWithSnapshots { path, .. }
-        | MasterRequest::BorrowSnapshot { path, .. }
-        | MasterRequest::CheckClass { path, .. }
-        | MasterRequest::ListSnapshots { path: Some(path) }
-        | MasterRequest::CheckCreate { path, .. }
-        | MasterRequest::MakeNode { path, .. }
-        | MasterRequest::Link { to: path, .. }
-        | MasterRequest::Unlink { path, .. }
-        | MasterRequest::Locate { path, .. } => Vec::from([&**path]),
-        MasterRequest::Restore { path, to, .. } => {
-            [Some(&**path), to.as_deref()].into_iter().flatten().collect()
-        }
-        MasterRequest::Rename { from, to, .. }
-        | MasterRequest::Move { from, to, .. }
-        | MasterRequest::Publish { from, to, .. } => Vec::from([&**from, &**to]),
-        MasterRequest::Concat { sources, to, .. } => sources.iter().chain([to]).map(|path| &**path).collect(),
-        MasterRequest::DeleteFiles { files } => files.iter().map(|file| &*file.path).collect(),
-        MasterRequest::Edit { edits, .. } => {
-            let made = edits.iter().filter_map(|edit| match edit {
-                Edit::Make { path, .. } => Some(&**path),
-                _ => None,
-            });
-            made.collect()
-        }
-        _ => Vec::new(),
-    }
 }
 
 #[cfg(test)]

@@ -358,6 +358,22 @@ fn all_ops_have_an_example() {
 }
 
 #[test]
+fn op_codes_keep_the_level_that_introduced_them() {
+    let pinned = |op| match op {
+        1..=38 => Some(1),
+        52 => Some(3),
+        39..=41 => Some(4),
+        42..=50 | 53..=55 | 59..=60 => Some(5),
+        51 | 56..=58 | 64..=70 | 75..=77 => Some(6),
+        79 | 100 => Some(7),
+        _ => None,
+    };
+    for op in 0..=u8::MAX {
+        assert_eq!(crate::master::levels::of(op), pinned(op), "op code {op}");
+    }
+}
+
+#[test]
 fn foreign_records_are_refused_with_a_reason() {
     let (op, payload) = Command { origin: None, at: UnixMs(1), change: Change::Start {} }.encode();
     assert_eq!(Command::decode(200, &payload), Err(CommandError::UnknownOp(200)));

@@ -1,4 +1,6 @@
 //! Requests and replies between client and master: one rpc for each kind of request.
+//!
+//! The table in `message/request.rs` names the RPC and the Protobuf messages of each request.
 
 use alloc::string::ToString;
 
@@ -120,112 +122,7 @@ macro_rules! rpcs {
     };
 }
 
-rpcs! { $
-    Mkdir = Mkdir { path, parents, mode }, MkdirRequest -> MkdirReply: mkdir_reply { Done };
-    List = List { path, after, limit }, ListRequest -> ListReply: list_reply { Entries };
-    Stat = Stat { path }, StatRequest -> StatReply: stat_reply { Status };
-    Chmod = Chmod { path, mode }, ChmodRequest -> ChmodReply: chmod_reply { Done };
-    SetModified = SetModified { path, modified },
-        SetModifiedRequest -> SetModifiedReply: set_modified_reply { Done };
-    PurgeTrash = PurgeTrash { entries }, PurgeTrashRequest -> PurgeTrashReply: purge_trash_reply { Done };
-    Chown = Chown { path, owner, group }, ChownRequest -> ChownReply: chown_reply { Done };
-    Rename = Rename { from, to, replace }, RenameRequest -> RenameReply: rename_reply { Done };
-    Concat = Concat { sources, to, replace, mode }, ConcatRequest -> ConcatReply: concat_reply { Status };
-    Delete = Delete { path, recursive }, DeleteRequest -> DeleteReply: delete_reply { Trashed };
-    DeleteFiles = DeleteFiles { files },
-        DeleteFilesRequest -> DeleteFilesReply: delete_files_reply { Deleted };
-    ListTrash = ListTrash { after, limit }, ListTrashRequest -> ListTrashReply: list_trash_reply { Trash };
-    Restore = Restore { entry, path, to }, RestoreRequest -> RestoreReply: restore_reply { Restored };
-    BeginUpload = BeginUpload { path, replace, mode, options },
-        BeginUploadRequest -> BeginUploadReply: begin_upload_reply { Upload };
-    AssignChunk = OpenChunk { upload, ordinal, avoid },
-        AssignChunkRequest -> AssignChunkReply: assign_chunk_reply { Grant, Sealed };
-    SealChunk = SealChunk { upload, chunk, version, length }, SealChunkRequest -> SealChunkReply: seal_chunk_reply { Sealed };
-    KeepUpload = KeepUpload { upload }, KeepUploadRequest -> KeepUploadReply: keep_upload_reply { Done };
-    CompleteUpload = CompleteUpload { upload, length },
-        CompleteUploadRequest -> CompleteUploadReply: complete_upload_reply { Status };
-    AbortUpload = AbortUpload { upload }, AbortUploadRequest -> AbortUploadReply: abort_upload_reply { Done };
-    GetChunkLocation = Locate { path, offset, length },
-        GetChunkLocationRequest -> GetChunkLocationReply: get_chunk_location_reply { Located };
-    LocateFile = LocateFile { file, offset, length },
-        LocateFileRequest -> LocateFileReply: locate_file_reply { Located };
-    CreateFile = CreateFile { path, mode, options },
-        CreateFileRequest -> CreateFileReply: create_file_reply { Status };
-    OpenTail = OpenTail { file, term, avoid }, OpenTailRequest -> OpenTailReply: open_tail_reply { Tail };
-    SealTail = SealTail { file, chunk, version, writer },
-        SealTailRequest -> SealTailReply: seal_tail_reply { TailEnd };
-    TakeTail = TakeTail { file }, TakeTailRequest -> TakeTailReply: take_tail_reply { Taken };
-    ReleaseTail = ReleaseTail { file, term },
-        ReleaseTailRequest -> ReleaseTailReply: release_tail_reply { Done };
-    ReportBadReplica = ReportBadReplica { chunk, version, server },
-        ReportBadReplicaRequest -> ReportBadReplicaReply: report_bad_replica_reply { Done };
-    Drain = Drain { server, draining }, DrainRequest -> DrainReply: drain_reply { Done };
-    GetClusterStatus = ClusterStatus {},
-        GetClusterStatusRequest -> GetClusterStatusReply: get_cluster_status_reply { Cluster };
-    Fsck = Fsck { after, limit }, FsckRequest -> FsckReply: fsck_reply { Findings };
-    ListStrays = ListStrays { after, limit }, ListStraysRequest -> ListStraysReply: list_strays_reply { Strays };
-    Publish = Publish { from, to, replaces, notes }, PublishRequest -> PublishReply: publish_reply { Status };
-    AddMaster = AddMaster { address, votes }, AddMasterRequest -> AddMasterReply: add_master_reply { Done };
-    RemoveMaster = RemoveMaster { address },
-        RemoveMasterRequest -> RemoveMasterReply: remove_master_reply { Done };
-    Invite = Invite { hash, role, name, groups, valid_ms }, InviteRequest -> InviteReply: invite_reply { Done };
-    Join = Join { secret, key, server, public_key }, JoinRequest -> JoinReply: join_reply { Joined };
-    Revoke = Revoke { name }, RevokeRequest -> RevokeReply: revoke_reply { Done };
-    ListMembers = ListMembers { after, limit },
-        ListMembersRequest -> ListMembersReply: list_members_reply { Members };
-    BeginPack = BeginPack { options }, BeginPackRequest -> BeginPackReply: begin_pack_reply { Pack };
-    Edit = Edit { pack, edits }, EditRequest -> EditReply: edit_reply { Edited };
-    EndPack = EndPack { pack }, EndPackRequest -> EndPackReply: end_pack_reply { Done };
-    StatFile = StatFile { file }, StatFileRequest -> StatFileReply: stat_file_reply { Status };
-    AskCleaning = AskCleaning {}, AskCleaningRequest -> EndPackReply: end_pack_reply { Done };
-    ListScattered = ListScattered { from, rest_ms },
-        ListScatteredRequest -> ListPartsReply: list_parts_reply { Parts };
-    ListParts = ListParts { after, limit, dead_percent },
-        ListPartsRequest -> ListPartsReply: list_parts_reply { Parts };
-    CheckCreate = CheckCreate { path, replace, mode },
-        CheckCreateRequest -> CheckCreateReply: check_create_reply { Done, Classes };
-    MakeNode = MakeNode { path, mode, kind, target, options },
-        MakeNodeRequest -> MakeNodeReply: make_node_reply { Status };
-    Unlink = Unlink { path, directory, keep_ms }, UnlinkRequest -> UnlinkReply: unlink_reply { Trashed };
-    Move = Move { from, to, replace, keep_ms }, MoveRequest -> MoveReply: move_reply { Trashed };
-    SetAttributes = SetAttributes { file, mode, owner, group, modified },
-        SetAttributesRequest -> SetAttributesReply: set_attributes_reply { Status };
-    Link = Link { file, to }, LinkRequest -> LinkReply: link_reply { Status };
-    SetXattr = SetXattr { file, name, value, exists },
-        SetXattrRequest -> SetXattrReply: set_xattr_reply { Done };
-    Xattrs = Xattrs { file }, XattrsRequest -> XattrsReply: xattrs_reply { Xattrs };
-    SetColdAfter = SetColdAfter { path, replicas, after_ms }, SetColdAfterRequest -> SetClassReply: set_class_reply { Done };
-    SetClass = SetClass { path, class, replicas }, SetClassRequest -> SetClassReply: set_class_reply { Done };
-    CreateSnapshot = CreateSnapshot { path, name },
-        CreateSnapshotRequest -> CreateSnapshotReply: create_snapshot_reply { Done };
-    DeleteSnapshot = DeleteSnapshot { path, name },
-        DeleteSnapshotRequest -> DeleteSnapshotReply: delete_snapshot_reply { Done };
-    ListSnapshots = ListSnapshots { path },
-        ListSnapshotsRequest -> ListSnapshotsReply: list_snapshots_reply { Snapshots };
-    KeepSnapshots = KeepSnapshots { path, schedule },
-        KeepSnapshotsRequest -> KeepSnapshotsReply: keep_snapshots_reply { Done };
-    ListClasses = ListClasses { path },
-        ListClassesRequest -> ListClassesReply: list_classes_reply { Classes };
-    SetLock = SetLock { holder, file, lock }, SetLockRequest -> SetLockReply: set_lock_reply { Lock };
-    TestLock = TestLock { holder, file, lock }, TestLockRequest -> TestLockReply: test_lock_reply { Lock };
-    FindUsers = FindUsers { chunk }, FindUsersRequest -> FindUsersReply: find_users_reply { Users };
-    WeighSnapshots = WeighSnapshots { path, names },
-        WeighSnapshotsRequest -> WeighSnapshotsReply: weigh_snapshots_reply { Weight };
-    RestoreSnapshot = RestoreSnapshot { path, name, keep_as },
-        RestoreSnapshotRequest -> RestoreSnapshotReply: restore_snapshot_reply { Done };
-    RenameSnapshot = RenameSnapshot { path, from, to },
-        RenameSnapshotRequest -> RenameSnapshotReply: rename_snapshot_reply { Done };
-    DiffSnapshots = DiffSnapshots { path, from, to, after },
-        DiffSnapshotsRequest -> DiffSnapshotsReply: diff_snapshots_reply { Differences };
-    DeleteWithSnapshots = DeleteWithSnapshots { path, recursive, dry_run },
-        DeleteWithSnapshotsRequest -> DeleteWithSnapshotsReply: delete_with_snapshots_reply { Trashed };
-    BorrowSnapshot = BorrowSnapshot { path, name, pack, copy },
-        BorrowSnapshotRequest -> BorrowSnapshotReply: borrow_snapshot_reply { Done };
-    CheckClass = CheckClass { path, after }, CheckClassRequest -> CheckClassReply: check_class_reply { ClassProgress };
-    Changes = Changes { holder, pack, first, steps, options }, ChangesRequest -> ChangesReply: changes_reply { Changed, Status };
-    Renew = Renew { holder }, RenewRequest -> RenewReply: renew_reply { Renewed };
-    GetMasters = Masters {}, GetMastersRequest -> GetMastersReply: get_masters_reply { Masters };
-}
+crate::message::with_rpcs!(rpcs, $);
 
 variants! {
     MasterReply = proto::MasterReply, proto::master_reply::Body;

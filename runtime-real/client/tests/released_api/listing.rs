@@ -265,7 +265,6 @@ exhaustive_variant!(MasterReply::Changed { 0: Box<Changed> });
 exhaustive_variant!(MasterReply::Renewed { back: bool, clock: UnixMs });
 implements!(MasterReply: Send + Sync + Unpin + Clone + std::fmt::Debug + PartialEq + std::hash::Hash + serde::Serialize + serde::de::DeserializeOwned);
 implements!(MasterReply: std::fmt::Display);
-exhaustive_enum!(MasterRequest { Mkdir, List, Stat, Chmod, Chown, SetModified, Rename, Concat, Delete, DeleteFiles, ListTrash, PurgeTrash, Restore, BeginUpload, OpenChunk, SealChunk, KeepUpload, CompleteUpload, AbortUpload, Locate, LocateFile, CreateFile, OpenTail, SealTail, TakeTail, ReleaseTail, ReportBadReplica, Drain, ClusterStatus, Fsck, ListStrays, Publish, AddMaster, RemoveMaster, Invite, Join, Revoke, ListMembers, Masters, BeginPack, Edit, EndPack, CheckCreate, ListParts, AskCleaning, ListScattered, StatFile, MakeNode, Unlink, Move, SetAttributes, Link, SetXattr, Xattrs, SetClass, ListClasses, CreateSnapshot, DeleteSnapshot, ListSnapshots, KeepSnapshots, SetLock, TestLock, FindUsers, WeighSnapshots, RestoreSnapshot, RenameSnapshot, DiffSnapshots, DeleteWithSnapshots, BorrowSnapshot, CheckClass, SetColdAfter, Changes, Renew });
 exhaustive_variant!(MasterRequest::Mkdir { path: String, parents: bool, mode: u16 });
 exhaustive_variant!(MasterRequest::List { path: String, after: Option<String>, limit: u32 });
 exhaustive_variant!(MasterRequest::Stat { path: String });

@@ -1,5 +1,6 @@
 //! The public API of all releases of this library. `listing.rs` uses every released item, so a change that would break a released program
 //! fails to compile here, and the error points at the line of the item. Additions pass, except for a field or variant of an exhaustive type.
+//! `MasterRequest` and `MasterReply` may gain variants, as they have in every release.
 //!
 //! Fix the library, not the listing: keep the old name as an alias. At a release, append the new lines that `.ci/released-api` prints.
 #![allow(dead_code, deprecated, unused_imports, reason = "the checks are compiled, and never called")]

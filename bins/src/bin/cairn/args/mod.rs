@@ -19,15 +19,15 @@ pub(crate) use logs::{AppendArgs, Place, TailArgs};
 pub(crate) use members::{InviteArgs, JoinArgs, RevokeArgs};
 pub(crate) use mount::{MountArgs, UmountArgs};
 pub(crate) use names::{
-    ChecksumArgs, ChmodArgs, ChownArgs, ClassArg, ClassCommand, CleanArgs, DfArgs, DuArgs, FindArgs, KindArg,
-    LsArgs, MkdirArgs, MvArgs, Paths, RestoreArgs, RmArgs, Size, SnapshotCommand, TouchArgs, TruncateArgs,
-    WriteArgs,
+    ChecksumArgs, ChmodArgs, ChownArgs, CleanArgs, DfArgs, DuArgs, FindArgs, KindArg, LsArgs, MkdirArgs,
+    MvArgs, Paths, RestoreArgs, RmArgs, Size, TouchArgs, TruncateArgs, WriteArgs,
 };
 pub(crate) use operate::{
-    AdminCommand, DoctorArgs, DrainArgs, FsckArgs, MastersCommand, PublicArgs, S3KeyCommand, StatsArgs,
-    StatusArgs,
+    AdminCommand, DoctorArgs, DrainArgs, FsckArgs, PublicArgs, S3KeyCommand, StatsArgs, StatusArgs,
 };
 
+pub(crate) use crate::names::class::ClassCommand;
+pub(crate) use crate::names::snapshot::SnapshotCommand;
 use crate::names::trash::TrashArgs;
 
 /// Cairn: a distributed file system that loses nothing it acknowledged.
@@ -228,7 +228,7 @@ fn remote_target(text: &str) -> Result<String, Infallible> {
 }
 
 /// A path without slashes at its end: the master takes a path in one spelling only.
-fn remote_path(text: &str) -> Result<String, Infallible> {
+pub(crate) fn remote_path(text: &str) -> Result<String, Infallible> {
     remote_target(text).map(|path| without_slash(&path).to_owned())
 }
 

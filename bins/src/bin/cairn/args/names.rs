@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use std::str::FromStr;
 
 use bytesize::ByteSize;
-use clap::{ArgAction, Args, Subcommand, ValueEnum};
+use clap::{ArgAction, Args, ValueEnum};
 
 use super::{octal_mode, remote_path, remote_target};
 use crate::complete::remote_completer;
@@ -330,130 +330,6 @@ impl FromStr for Size {
             _ => Err(format!("{text:?} is not a size such as 4096, 10MiB, +1GiB or -512")),
         }
     }
-}
-
-#[derive(Debug, Subcommand)]
-pub(crate) enum ClassCommand {
-    /// Say how files, and directories with all that is below them, are kept. Data moves in the background.
-    Set {
-        /// What the replicas are on.
-        #[arg(value_enum)]
-        class: ClassArg,
-        /// How many there are [default: the cluster's, and 2 of `scratch`].
-        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=MAX_REPLICAS))]
-        replicas: Option<u8>,
-        /// Code each chunk once it is so old, such as `30d`; with `cold` or `standard`.
-        #[arg(long, value_name = "TIME", value_parser = age)]
-        cold_after: Option<u64>,
-        /// Wait until these files are kept so.
-        #[arg(long)]
-        wait: bool,
-        #[command(flatten)]
-        paths: Paths,
-    },
-    /// Show how files and directories are kept, and where that was said.
-    Show(Paths),
-    /// Have files and directories be kept as what is above them.
-    Unset(Paths),
-    /// List the classes, and what has one.
-    List,
-}
-
-#[derive(Debug, Subcommand)]
-pub(crate) enum SnapshotCommand {
-    /// Keep how a directory is now: it can be read at `.snapshot/NAME` in it.
-    Create {
-        /// A directory in Cairn.
-        #[arg(value_parser = remote_path, add = remote_completer())]
-        path: String,
-        /// What the snapshot is called [default: the time].
-        name: Option<String>,
-    },
-    /// List snapshots, the oldest first.
-    List {
-        /// A directory in Cairn [default: all that have any].
-        #[arg(value_parser = remote_path, add = remote_completer())]
-        path: Option<String>,
-    },
-    /// Delete snapshots. They can't be restored.
-    Delete {
-        /// A directory in Cairn.
-        #[arg(value_parser = remote_path, add = remote_completer())]
-        path: String,
-        #[arg(required = true)]
-        names: Vec<String>,
-        /// Delete nothing, but say what that would give back.
-        #[arg(short = 'n', long)]
-        dry_run: bool,
-    },
-    /// Make a directory what it was, in one step. What it is now becomes a snapshot, too.
-    Restore {
-        /// A directory in Cairn.
-        #[arg(value_parser = remote_path, add = remote_completer())]
-        path: String,
-        /// The snapshot.
-        name: String,
-        /// What the snapshot of how it is now is called [default: before-restore- and the time].
-        #[arg(long, value_name = "NAME")]
-        keep_as: Option<String>,
-    },
-    /// Give a snapshot another name. One that was made by itself stays from then on.
-    Rename {
-        /// A directory in Cairn.
-        #[arg(value_parser = remote_path, add = remote_completer())]
-        path: String,
-        /// Its name,
-        from: String,
-        /// and the new one.
-        to: String,
-    },
-    /// Show what was made, changed, moved and deleted since a snapshot.
-    Diff {
-        /// A directory in Cairn.
-        #[arg(value_parser = remote_path, add = remote_completer())]
-        path: String,
-        /// The older snapshot.
-        from: String,
-        /// The newer one [default: how it is now].
-        to: Option<String>,
-    },
-    /// Have snapshots made by themselves, and the oldest of those deleted. Without numbers: make no more.
-    Keep {
-        /// A directory in Cairn.
-        #[arg(value_parser = remote_path, add = remote_completer())]
-        path: String,
-        /// How many hours there is one of.
-        #[arg(long, value_name = "N", default_value_t = 0)]
-        hourly: u8,
-        /// The same for days,
-        #[arg(long, value_name = "N", default_value_t = 0)]
-        daily: u8,
-        /// and weeks.
-        #[arg(long, value_name = "N", default_value_t = 0)]
-        weekly: u8,
-    },
-}
-
-const MAX_REPLICAS: i64 = cairn_core::config::MAX_REPLICATION as i64;
-
-/// A storage class.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum ClassArg {
-    /// On disks, whichever.
-    Standard,
-    /// On SSDs, as far as there is room.
-    Hot,
-    /// In memory alone: gone when all machines that have it lose their power.
-    Scratch,
-    /// One replica and parity, at about half the space; from five chunkservers on.
-    Cold,
-}
-
-/// In milliseconds. Who writes a number alone may well mean days.
-fn age(text: &str) -> Result<u64, String> {
-    let has_unit = text.contains(char::is_alphabetic);
-    let age = runtime_real::config::milliseconds(text).ok().filter(|ms| has_unit || *ms == 0);
-    age.ok_or_else(|| "give a time with its unit, such as 12h or 30d".to_owned())
 }
 
 #[derive(Debug, Args)]

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use runtime_real::status::MINUTES;
 
+use crate::operate::masters::MastersCommand;
+
 #[derive(Debug, Args)]
 pub(crate) struct StatusArgs {
     /// Wait until every chunk is at its replication factor and no chunkserver is silent; at the most `--timeout`.
@@ -136,24 +138,5 @@ pub(crate) enum S3KeyCommand {
         key: String,
         #[command(flatten)]
         root: RootArgs,
-    },
-}
-
-#[derive(Debug, Subcommand)]
-pub(crate) enum MastersCommand {
-    /// List them: who leads, and how far behind the others are.
-    List,
-    /// Take a master in that was started with a blank directory, and wait until it has everything.
-    Add {
-        /// Where the other masters reach it, `host:port`.
-        address: String,
-        /// It gets a copy and no vote. Adding it again without this gives it one.
-        #[arg(long)]
-        copy_only: bool,
-    },
-    /// Take a master out. Its process ends.
-    Remove {
-        /// Its address, as `cairn admin masters` lists it.
-        address: String,
     },
 }

@@ -8,15 +8,65 @@ use cairn_common::output::{self, Output};
 use cairn_common::text::escaped;
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::message::{ClusterStatus, Medium, VolumeStatus};
+use clap::{Subcommand, ValueEnum};
 use runtime_real::client::{ClassProgress, ClassStatus, Cluster, StorageClass};
 use runtime_real::config::as_time;
 use runtime_real::status::{Health, cold_json, health};
 use serde_json::{Value, json};
 
 use super::{class_fallback, join};
-use crate::args::{ClassArg, ClassCommand};
+use crate::args::Paths;
 use crate::copy::results::each;
 use crate::operate::cold;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ClassCommand {
+    /// Say how files, and directories with all that is below them, are kept. Data moves in the background.
+    Set {
+        /// What the replicas are on.
+        #[arg(value_enum)]
+        class: ClassArg,
+        /// How many there are [default: the cluster's, and 2 of `scratch`].
+        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=MAX_REPLICAS))]
+        replicas: Option<u8>,
+        /// Code each chunk once it is so old, such as `30d`; with `cold` or `standard`.
+        #[arg(long, value_name = "TIME", value_parser = age)]
+        cold_after: Option<u64>,
+        /// Wait until these files are kept so.
+        #[arg(long)]
+        wait: bool,
+        #[command(flatten)]
+        paths: Paths,
+    },
+    /// Show how files and directories are kept, and where that was said.
+    Show(Paths),
+    /// Have files and directories be kept as what is above them.
+    Unset(Paths),
+    /// List the classes, and what has one.
+    List,
+}
+
+const MAX_REPLICAS: i64 = cairn_core::config::MAX_REPLICATION as i64;
+
+/// A storage class.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum ClassArg {
+    /// On disks, whichever.
+    Standard,
+    /// On SSDs, as far as there is room.
+    Hot,
+    /// In memory alone: gone when all machines that have it lose their power.
+    Scratch,
+    /// One replica and parity, at about half the space; from five chunkservers on.
+    Cold,
+}
+
+/// In milliseconds. Who writes a number alone may well mean days.
+fn age(text: &str) -> Result<u64, String> {
+    let has_unit = text.contains(char::is_alphabetic);
+    let age = runtime_real::config::milliseconds(text).ok().filter(|ms| has_unit || *ms == 0);
+    age.ok_or_else(|| "give a time with its unit, such as 12h or 30d".to_owned())
+}
 
 /// Between two looks at how far files are.
 const PAUSE: Duration = Duration::from_millis(100);

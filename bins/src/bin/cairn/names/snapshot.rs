@@ -6,13 +6,90 @@ use cairn_common::output::{self, Output};
 use cairn_common::text::escaped;
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::time::UnixMs;
+use clap::Subcommand;
 use runtime_real::client::{Cluster, Difference, DifferenceKind, Schedule};
 use serde_json::json;
 
 use super::class::Scratch;
 use super::{join, now_ms};
-use crate::args::{RmArgs, SnapshotCommand, without_slash};
+use crate::args::{RmArgs, remote_path, without_slash};
+use crate::complete::remote_completer;
 use crate::copy::results::each;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum SnapshotCommand {
+    /// Keep how a directory is now: it can be read at `.snapshot/NAME` in it.
+    Create {
+        /// A directory in Cairn.
+        #[arg(value_parser = remote_path, add = remote_completer())]
+        path: String,
+        /// What the snapshot is called [default: the time].
+        name: Option<String>,
+    },
+    /// List snapshots, the oldest first.
+    List {
+        /// A directory in Cairn [default: all that have any].
+        #[arg(value_parser = remote_path, add = remote_completer())]
+        path: Option<String>,
+    },
+    /// Delete snapshots. They can't be restored.
+    Delete {
+        /// A directory in Cairn.
+        #[arg(value_parser = remote_path, add = remote_completer())]
+        path: String,
+        #[arg(required = true)]
+        names: Vec<String>,
+        /// Delete nothing, but say what that would give back.
+        #[arg(short = 'n', long)]
+        dry_run: bool,
+    },
+    /// Make a directory what it was, in one step. What it is now becomes a snapshot, too.
+    Restore {
+        /// A directory in Cairn.
+        #[arg(value_parser = remote_path, add = remote_completer())]
+        path: String,
+        /// The snapshot.
+        name: String,
+        /// What the snapshot of how it is now is called [default: before-restore- and the time].
+        #[arg(long, value_name = "NAME")]
+        keep_as: Option<String>,
+    },
+    /// Give a snapshot another name. One that was made by itself stays from then on.
+    Rename {
+        /// A directory in Cairn.
+        #[arg(value_parser = remote_path, add = remote_completer())]
+        path: String,
+        /// Its name,
+        from: String,
+        /// and the new one.
+        to: String,
+    },
+    /// Show what was made, changed, moved and deleted since a snapshot.
+    Diff {
+        /// A directory in Cairn.
+        #[arg(value_parser = remote_path, add = remote_completer())]
+        path: String,
+        /// The older snapshot.
+        from: String,
+        /// The newer one [default: how it is now].
+        to: Option<String>,
+    },
+    /// Have snapshots made by themselves, and the oldest of those deleted. Without numbers: make no more.
+    Keep {
+        /// A directory in Cairn.
+        #[arg(value_parser = remote_path, add = remote_completer())]
+        path: String,
+        /// How many hours there is one of.
+        #[arg(long, value_name = "N", default_value_t = 0)]
+        hourly: u8,
+        /// The same for days,
+        #[arg(long, value_name = "N", default_value_t = 0)]
+        daily: u8,
+        /// and weeks.
+        #[arg(long, value_name = "N", default_value_t = 0)]
+        weekly: u8,
+    },
+}
 
 /// Where they are, below a directory.
 pub(crate) const DIRECTORY: &str = ".snapshot";

@@ -6,12 +6,31 @@ use anyhow::Result;
 use cairn_common::exit::{Exit, usage};
 use cairn_common::output::{self, Output};
 use cairn_core::message::{ClusterStatus, MasterStatus};
+use clap::Subcommand;
 use runtime_real::client::Cluster;
 use runtime_real::status::master_json;
 use serde_json::json;
 
-use crate::args::MastersCommand;
 use crate::operate::health;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum MastersCommand {
+    /// List them: who leads, and how far behind the others are.
+    List,
+    /// Take a master in that was started with a blank directory, and wait until it has everything.
+    Add {
+        /// Where the other masters reach it, `host:port`.
+        address: String,
+        /// It gets a copy and no vote. Adding it again without this gives it one.
+        #[arg(long)]
+        copy_only: bool,
+    },
+    /// Take a master out. Its process ends.
+    Remove {
+        /// Its address, as `cairn admin masters` lists it.
+        address: String,
+    },
+}
 
 pub(crate) async fn masters(
     cluster: &Cluster,

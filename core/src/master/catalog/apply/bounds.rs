@@ -1,18 +1,15 @@
 //! What can be said of a change without the catalog: whether it is too large, who asks for it, and where.
 
-use crate::code::Code;
-use crate::config::MAX_REPLICATION;
 use crate::error::MasterError;
 use crate::master::catalog::Catalog;
 use crate::master::catalog::loans::check_steps;
 use crate::master::catalog::names::path::check_length;
 use crate::master::catalog::names::permission;
-use crate::master::command::{
-    Change, MAX_DELETED, MAX_DROPS, MAX_EDITS, MAX_FREED, MAX_GOALS, MAX_MARKS, MAX_PURGED, MAX_SOURCES,
-};
-use crate::message::{Edit, Identity};
+use crate::master::command::{Change, Limit};
+use crate::message::Identity;
 use alloc::format;
-use alloc::string::String;
+use alloc::string::{String, ToString};
+use core::fmt::Arguments;
 
 impl Catalog {
     /// Whether every text and list of `change` is within its bounds. Only such changes may be logged, so that a record
@@ -31,162 +28,29 @@ impl Catalog {
 
     /// Checks its bounds. Returns who asks for it, and the paths of what is changed.
     pub(super) fn checked(change: &Change) -> Result<(Option<&Identity>, [&str; 2]), MasterError> {
-        let (identity, paths): (Option<&Identity>, [&str; 2]) = match change {
-            Change::Mkdir { identity, path, .. }
-            | Change::Chmod { identity, path, .. }
-            | Change::SetModified { identity, path, .. }
-            | Change::Delete { identity, path, .. }
-            | Change::DeleteWithSnapshots { identity, path, .. }
-            | Change::CreateFile { identity, path, .. }
-            | Change::BeginUpload { identity, path, .. }
-            | Change::SetClass { identity, path, .. }
-            | Change::SetCold { identity, path, .. }
-            | Change::KeepSnapshots { identity, path, .. } => (Some(identity), [path, ""]),
-            Change::Snapshot { identity, path, name, .. } | Change::DropSnapshot { identity, path, name } => {
-                check_length(name)?;
-                (Some(identity), [path, ""])
-            }
-            Change::RenameSnapshot { identity, path, from: one, to: other }
-            | Change::RestoreSnapshot { identity, path, name: one, keep_as: other, .. }
-            | Change::BorrowSnapshot { identity, path, name: one, copy: other, .. } => {
-                check_length(one).and(check_length(other))?;
-                (Some(identity), [path, ""])
-            }
-            Change::LowerGoals { chunks, .. } if chunks.len() > MAX_GOALS => {
-                return too_many(format!("goals of {} chunks", chunks.len()), MAX_GOALS);
-            }
-            Change::FreeKept { chunks, .. } if chunks.len() > MAX_FREED => {
-                return too_many(format!("{} chunks freed at once", chunks.len()), MAX_FREED);
-            }
-            Change::SetGoals { files, chunks } if files.len().max(chunks.len()) > MAX_GOALS => {
-                return too_many(
-                    format!("goals of {} files and {} chunks", files.len(), chunks.len()),
-                    MAX_GOALS,
-                );
-            }
-            Change::BeginGroup { data, .. } if data.len() > Code::MOST.data.into() => {
-                return Err(MasterError::InvalidArgument(format!("a group of {} chunks", data.len())));
-            }
-            Change::MakeNode { identity, path, target, .. } => (Some(identity), [path, target]),
-            Change::Unlink { identity, path, .. } => (Some(identity), [path, ""]),
-            Change::SetLock { identity, .. } => (Some(identity), ["", ""]),
-            Change::Changes { identity, steps, .. } => {
-                check_steps(steps).map(|()| (Some(identity), ["", ""]))?
-            }
-            Change::SetXattr { identity, name, .. } => (Some(identity), [name, ""]),
-            Change::Link { identity, to, .. } => (Some(identity), [to, ""]),
-            Change::SetAttributes { identity, owner, group, .. } => {
-                for name in [owner, group].into_iter().flatten() {
-                    permission::check_principal(name)?;
-                }
-                (Some(identity), ["", ""])
-            }
-            Change::Rename { identity, from, to, .. }
-            | Change::Move { identity, from, to, .. }
-            | Change::Publish { identity, from, to, .. } => (Some(identity), [from, to]),
-            Change::Restore { identity, path, to, .. } => {
-                (Some(identity), [path, to.as_deref().unwrap_or_default()])
-            }
-            Change::Chown { identity, path, owner, group } => {
-                for name in [owner, group].into_iter().flatten() {
-                    permission::check_principal(name)?;
-                }
-                (Some(identity), [path, ""])
-            }
-            Change::Invite { identity, name, groups, .. } => {
-                permission::check_identity(&Identity { user: name.clone(), groups: groups.clone() })?;
-                (Some(identity), ["", ""])
-            }
-            Change::CompleteUpload { identity, .. }
-            | Change::Revoke { identity, .. }
-            | Change::AbortUpload { identity, .. }
-            | Change::Drain { identity, .. } => (Some(identity), ["", ""]),
-            Change::PurgeTrash { entries, .. } if entries.len() > MAX_PURGED => {
-                return too_many(
-                    format!("{} entries of the trash given up by one request", entries.len()),
-                    MAX_PURGED,
-                );
-            }
-            Change::PurgeTrash { identity, .. } => (Some(identity), ["", ""]),
-            Change::DeleteFiles { files, .. } if files.len() > MAX_DELETED => {
-                return too_many(format!("{} files deleted by one request", files.len()), MAX_DELETED);
-            }
-            Change::DeleteFiles { identity, files, .. } => {
-                files.iter().try_for_each(|file| check_length(&file.path))?;
-                (Some(identity), ["", ""])
-            }
-            Change::Concat { sources, .. } if sources.len() > MAX_SOURCES => {
-                return too_many(format!("{} files joined by one request", sources.len()), MAX_SOURCES);
-            }
-            Change::Concat { identity, sources, to, .. } => {
-                sources.iter().try_for_each(|path| check_length(path))?;
-                (Some(identity), [to, ""])
-            }
-            Change::GrantTail { members, .. } | Change::GrantChunk { members, .. }
-                if members.len() > usize::from(MAX_REPLICATION) =>
-            {
-                return Err(MasterError::InvalidArgument(format!("a grant to {} servers", members.len())));
-            }
-            Change::SealTail { marks, .. } if marks.len() > MAX_MARKS => {
-                return Err(MasterError::InvalidArgument(format!("a seal with {} marks", marks.len())));
-            }
-            Change::Edit { edits, .. } if edits.len() > MAX_EDITS => {
-                return too_many(format!("{} changes of files by one request", edits.len()), MAX_EDITS);
-            }
-            Change::Edit { identity, edits, .. } => {
-                for edit in edits {
-                    if let Edit::Make { path, .. } = edit {
-                        check_length(path)?;
-                    }
-                }
-                (Some(identity), ["", ""])
-            }
-            Change::BeginPack { identity, .. }
-            | Change::EndPack { identity, .. }
-            | Change::GrantTail { identity, .. }
-            | Change::TakeTail { identity, .. }
-            | Change::ReleaseTail { identity, .. } => (Some(identity), ["", ""]),
-            Change::DropReplicas { drops } if drops.len() > MAX_DROPS => {
-                return too_many(format!("{} replicas dropped by one command", drops.len()), MAX_DROPS);
-            }
-            Change::Format { .. }
-            | Change::Start {}
-            | Change::Adopt {}
-            | Change::Accept { .. }
-            | Change::SkipChunkIds { .. }
-            | Change::Tell {}
-            | Change::Windows {}
-            | Change::Raise { .. }
-            | Change::Lead { .. }
-            | Change::SeatMaster { .. }
-            | Change::UnseatMaster { .. }
-            | Change::Join { .. }
-            | Change::SetServer { .. }
-            | Change::ForgetServer { .. }
-            | Change::StepClock { .. }
-            | Change::SetGoals { .. }
-            | Change::LowerGoals { .. }
-            | Change::ScheduledSnapshot { .. }
-            | Change::SetMemoryOnly { .. }
-            | Change::BeginGroup { .. }
-            | Change::SealGroup { .. }
-            | Change::EndGroup { .. }
-            | Change::DissolveGroup { .. }
-            | Change::FreeKept { .. }
-            | Change::GrantChunk { .. }
-            | Change::SealChunk { .. }
-            | Change::SealTail { .. }
-            | Change::ExpireUpload { .. }
-            | Change::RevokeDelegations { .. }
-            | Change::ReclaimTrash { .. }
-            | Change::DropReplicas { .. } => (None, ["", ""]),
-        };
+        change.check_limits(check_limit)?;
+        let (identity, paths) = (change.user(), change.paths());
         paths.into_iter().try_for_each(check_length)?;
         identity.map_or(Ok(()), permission::check_identity)?;
         Ok((identity, paths))
     }
 }
 
-fn too_many<T>(what: String, most: usize) -> Result<T, MasterError> {
+fn check_limit(limit: Limit<'_, '_>) -> Result<(), MasterError> {
+    match limit {
+        Limit::Count(count, max, what) if count > max => too_many(what, max),
+        Limit::Holds(false, error) => Err(MasterError::InvalidArgument(error.to_string())),
+        Limit::Count(..) | Limit::Holds(true, _) => Ok(()),
+        Limit::Text(text) => check_length(text),
+        Limit::Texts(texts) => texts.map(String::as_str).try_for_each(check_length),
+        Limit::Principal(name) => name.as_deref().map_or(Ok(()), permission::check_principal),
+        Limit::Account(user, groups) => {
+            permission::check_identity(&Identity { user: user.into(), groups: groups.to_vec() })
+        }
+        Limit::Steps(steps) => check_steps(steps),
+    }
+}
+
+fn too_many(what: Arguments<'_>, most: usize) -> Result<(), MasterError> {
     Err(MasterError::InvalidArgument(format!("{what}; at most {most} are allowed")))
 }

@@ -11,8 +11,8 @@ use crate::error::MasterError;
 use crate::id::{ClientId, FileId};
 use crate::master::catalog::Catalog;
 use crate::master::catalog::names::namespace::ROOT;
-use crate::master::command::Change;
-use crate::message::{Edit, LentChange, MasterRequest};
+use crate::master::command::{Change, Touch};
+use crate::message::{Edit, MasterRequest};
 use crate::mount::MAX_LINKS;
 use crate::requests::Tells;
 
@@ -99,98 +99,21 @@ impl Door<'_> {
     }
 
     fn change(&mut self, change: &Change) {
-        match change {
-            Change::Mkdir { path, .. }
-            | Change::MakeNode { path, .. }
-            | Change::CreateFile { path, .. }
-            | Change::BeginUpload { path, .. }
-            | Change::SetModified { path, .. }
-            | Change::KeepSnapshots { path, .. }
-            | Change::Unlink { path, .. } => self.path(path),
-            Change::Chmod { path, .. }
-            | Change::Chown { path, .. }
-            | Change::Delete { path, .. }
-            | Change::DeleteWithSnapshots { path, .. }
-            | Change::SetClass { path, .. }
-            | Change::SetCold { path, .. }
-            | Change::Snapshot { path, .. }
-            | Change::BorrowSnapshot { path, .. }
-            | Change::RestoreSnapshot { path, .. } => self.tree_at(path),
-            Change::ScheduledSnapshot { directory, .. } => self.tree(*directory),
-            Change::Rename { from, to, .. }
-            | Change::Move { from, to, .. }
-            | Change::Publish { from, to, .. } => {
-                self.tree_at(from);
-                self.path(to);
+        change.for_each_touch(&mut |touch| match touch {
+            Touch::Path(path) => self.path(path),
+            Touch::TreeAt(path) => self.tree_at(path),
+            Touch::File(file) => self.file(file),
+            Touch::Tree(directory) => self.tree(directory),
+            Touch::Attributes { file, permissions } => self.attributes(file, permissions),
+            Touch::Upload(upload) => {
+                self.catalog.upload(upload).into_iter().for_each(|upload| self.path(&upload.path));
             }
-            Change::Concat { sources, to, .. } => sources.iter().chain([to]).for_each(|path| self.path(path)),
-            Change::DeleteFiles { files, .. } => files.iter().for_each(|file| self.path(&file.path)),
-            Change::Restore { entry, path, to, .. } => {
+            Touch::RestoreTarget { entry, path, to } => {
                 let deleted = entry.and_then(|entry| self.catalog.trash.entry(entry));
-                self.path(to.as_deref().or(deleted.map(|deleted| &*deleted.path)).unwrap_or(path));
+                self.path(to.or(deleted.map(|deleted| &*deleted.path)).unwrap_or(path));
             }
-            Change::CompleteUpload { upload, .. } => {
-                self.catalog.upload(*upload).into_iter().for_each(|upload| self.path(&upload.path));
-            }
-            Change::Link { file, to, .. } => {
-                self.file(*file);
-                self.path(to);
-            }
-            Change::GrantTail { file, .. } | Change::TakeTail { file, .. } => self.file(*file),
-            Change::SetAttributes { file, mode, owner, group, .. } => {
-                self.attributes(*file, mode.is_some() || owner.is_some() || group.is_some());
-            }
-            Change::SetXattr { file, .. } => self.attributes(*file, false),
-            Change::Edit { edits, .. } => self.edits(edits),
-            // Other steps are carried out in their holder's directories only.
-            Change::Changes { steps, .. } => {
-                if let Some(LentChange::Borrow { path, .. }) = steps.first().map(|step| &step.change) {
-                    self.path(path);
-                }
-            }
-            // These change no name, attribute or byte that a holder knows.
-            Change::Format { .. }
-            | Change::Start {}
-            | Change::Adopt {}
-            | Change::Accept { .. }
-            | Change::SkipChunkIds { .. }
-            | Change::Tell {}
-            | Change::Windows {}
-            | Change::Raise { .. }
-            | Change::Lead { .. }
-            | Change::SeatMaster { .. }
-            | Change::UnseatMaster { .. }
-            | Change::Invite { .. }
-            | Change::Join { .. }
-            | Change::Revoke { .. }
-            | Change::SetServer { .. }
-            | Change::ForgetServer { .. }
-            | Change::Drain { .. }
-            | Change::StepClock { .. }
-            | Change::SetGoals { .. }
-            | Change::LowerGoals { .. }
-            | Change::SetMemoryOnly { .. }
-            | Change::FreeKept { .. }
-            | Change::BeginGroup { .. }
-            | Change::SealGroup { .. }
-            | Change::EndGroup { .. }
-            | Change::DissolveGroup { .. }
-            | Change::GrantChunk { .. }
-            | Change::SealChunk { .. }
-            | Change::SealTail { .. }
-            | Change::ReleaseTail { .. }
-            | Change::AbortUpload { .. }
-            | Change::ExpireUpload { .. }
-            | Change::PurgeTrash { .. }
-            | Change::ReclaimTrash { .. }
-            | Change::DropReplicas { .. }
-            | Change::BeginPack { .. }
-            | Change::EndPack { .. }
-            | Change::RevokeDelegations { .. }
-            | Change::SetLock { .. }
-            | Change::DropSnapshot { .. }
-            | Change::RenameSnapshot { .. } => {}
-        }
+            Touch::Edits(edits) => self.edits(edits),
+        });
     }
 
     fn read(&mut self, request: &MasterRequest) {
