@@ -1,7 +1,5 @@
 //! A closed cluster in this process, on real sockets: what strangers get, and what can be seen of members.
 
-mod rig;
-
 use std::sync::{Arc, Mutex};
 
 use cairn_core::access::{Role, Token};
@@ -12,7 +10,6 @@ use cairn_core::wire::frame;
 use cairn_node::connection::{Budget, serve};
 use cairn_node::membership::Membership;
 use cairn_trust::{Authority, Credentials, Invitation, RootInvitation, Stream, random_secret};
-use rig::{LIMIT, await_ready, eventually};
 use runtime_real::audit::AUDIT;
 use runtime_real::client::{Cluster, membership};
 use runtime_real::config::{ChunkserverOptions, DataPlane, MasterOptions};
@@ -22,6 +19,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio_util::io::InspectReader;
+
+use crate::rig::{self, LIMIT, await_ready, eventually};
 
 const SECRET: &[u8] = b"what nobody else may read ";
 

@@ -1,17 +1,16 @@
 //! A whole cluster in this process, on real disks and sockets: one master, three chunkservers, clients.
 
-mod rig;
-
 use std::path::{Path, PathBuf};
 
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::Durability;
-use rig::{LIMIT, await_ready, eventually, fetch, store};
 use runtime_real::client::Cluster;
 use runtime_real::config::{ChunkserverOptions, MasterOptions};
 use runtime_real::daemon::{ChunkserverDaemon, Handle, MasterDaemon, StartError};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncSeekExt, AsyncWriteExt};
+
+use crate::rig::{self, LIMIT, await_ready, eventually, fetch, store};
 
 struct Fixture {
     master: Option<Handle>,

@@ -1,7 +1,5 @@
 //! What programs do most: whole files in one call, errors in the words of the standard library, and operations that are given up.
 
-mod rig;
-
 use std::io::{ErrorKind, SeekFrom};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
@@ -11,6 +9,8 @@ use runtime_real::client::{ClientError, Cluster, FileStream, MasterError, UnixMs
 use runtime_real::daemon::Handle;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _, AsyncWriteExt as _};
+
+use crate::rig;
 
 /// One master and one chunkserver.
 async fn cluster() -> (Cluster, [Handle; 2], TempDir) {

@@ -1,7 +1,5 @@
 //! The suite that the crate `object_store` has for its own stores, on a whole cluster.
 
-mod rig;
-
 use std::sync::Arc;
 
 use cairn_core::config::ClientConfig;
@@ -9,6 +7,8 @@ use object_store::ObjectStore;
 use object_store::integration;
 use runtime_real::client::Cluster;
 use runtime_real::client::object_store::CairnStore;
+
+use crate::rig;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cairn_is_an_object_store() {

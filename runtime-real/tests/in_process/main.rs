@@ -1,0 +1,8 @@
+//! Tests that run daemons inside the test process. They share one binary, because each binary links and instantiates all of the daemons' code.
+
+mod cluster;
+mod object_store;
+#[path = "../rig/mod.rs"]
+mod rig;
+mod secure;
+mod whole_files;
