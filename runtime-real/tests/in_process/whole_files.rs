@@ -1,0 +1,180 @@
+//! What programs do most: whole files in one call, errors in the words of the standard library, and operations that are given up.
+
+use std::io::{ErrorKind, SeekFrom};
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
+
+use bytes::Bytes;
+use runtime_real::client::{ClientError, Cluster, FileStream, MasterError, UnixMs};
+use runtime_real::daemon::Handle;
+use tempfile::TempDir;
+use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _, AsyncWriteExt as _};
+
+use crate::rig;
+
+/// One master and one chunkserver.
+async fn cluster() -> (Cluster, [Handle; 2], TempDir) {
+    let directory = TempDir::new().unwrap();
+    let mut options = rig::master_options(directory.path());
+    options.tuning.startup_grace_ms = 500;
+    options.tuning.replication = 1;
+    let daemons = rig::start_pair(options).await;
+    (Cluster::connect([daemons[0].address().to_string()]), daemons, directory)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn whole_files_take_one_call() {
+    let (cluster, _daemons, directory) = cluster().await;
+    cluster.create_dir_all("/a/b").await.unwrap();
+    cluster.create_dir_all("/a/b").await.unwrap();
+    cluster.write("/a/b/c", "one").await.unwrap();
+    cluster.write("/a/b/c", "two").await.unwrap();
+    assert_eq!(cluster.read("/a/b/c").await.unwrap(), "two");
+
+    let local = directory.path().join("local");
+    let bytes: Vec<u8> = (0..3_000_000_u32).map(|n| n as u8).collect();
+    std::fs::write(&local, &bytes).unwrap();
+    assert_eq!(cluster.upload(&local, "/a/b/c").await.unwrap().length, 3_000_000);
+    assert_eq!(cluster.read("/a/b/c").await.unwrap(), bytes);
+    std::fs::remove_file(&local).unwrap();
+    assert_eq!(cluster.upload(&local, "/a/b/c").await.unwrap_err().kind(), ErrorKind::NotFound);
+    assert_eq!(cluster.stat("/a/b/c").await.unwrap().length, 3_000_000, "as it was");
+
+    let refused = cluster.remove_file("/a/b").await.unwrap_err();
+    assert_eq!(refused.kind(), ErrorKind::IsADirectory);
+    cluster.remove_file("/a/b/c").await.unwrap();
+    let missing: std::io::Error = cluster.read("/a/b/c").await.unwrap_err().into();
+    assert_eq!(missing.kind(), ErrorKind::NotFound);
+
+    let time = SystemTime::UNIX_EPOCH + Duration::from_secs(1_000_000_000);
+    cluster.set_modified("/a", time.into()).await.unwrap();
+    assert_eq!(cluster.stat("/a").await.unwrap().modified, UnixMs::from(time));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_write_that_is_given_up_leaves_all_of_its_piece_or_nothing() {
+    let (cluster, _daemons, _directory) = cluster().await;
+    let mut whole = 0;
+    for polls in 0..40 {
+        let mut file = cluster.create("/pieces").replace(true).await.unwrap();
+        let pieces = [b'a', b'b', b'c'].map(|byte| Bytes::from(vec![byte; 8 << 20]));
+        file.write_bytes(pieces[0].clone()).await.unwrap();
+        {
+            let mut writing = std::pin::pin!(file.write_bytes(pieces[1].clone()));
+            for _ in 0..polls {
+                let polled =
+                    std::future::poll_fn(|cx| std::task::Poll::Ready(writing.as_mut().poll(cx))).await;
+                if polled.is_ready() {
+                    break;
+                }
+                tokio::task::yield_now().await;
+            }
+        }
+        file.write_all(&pieces[2][..10]).await.unwrap();
+        let length = file.close().await.unwrap().length;
+        let with_it = 2 * (8 << 20) + 10;
+        assert!(length == with_it || length == (8 << 20) + 10, "{length} after {polls} polls");
+        whole += u32::from(length == with_it);
+        if whole > 2 {
+            break;
+        }
+    }
+    assert!(whole > 0, "none was begun");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dropped_appender_stores_what_it_had_gathered() {
+    let (cluster, _daemons, _directory) = cluster().await;
+    let mut log = cluster.append("/log").await.unwrap();
+    log.write_all(b"a line\n").await.unwrap();
+    drop(log);
+    // Whoever takes the log over has it sealed behind what was on its way.
+    let is_stored = async || (cluster.read("/log").await.unwrap() == "a line\n").then_some(());
+    rig::eventually("it was lost", is_stored).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_that_is_not_there_shows_at_once() {
+    let wrong = Cluster::connect(["http://127.0.0.1:7400"]);
+    let refused = wrong.stat("/").await.unwrap_err();
+    assert!(matches!(refused, ClientError::Master(MasterError::InvalidArgument(_))), "{refused}");
+    assert!(refused.to_string().contains("host:port"), "{refused}");
+
+    // Nobody listens where a listener has just gone.
+    let address = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    let away = Cluster::builder().masters([address.clone()]).timeout(Duration::from_millis(300)).connect();
+    assert_eq!(away.stat("/").await.unwrap_err().kind(), ErrorKind::TimedOut);
+    let away = Cluster::connect([address.clone()]);
+    let error = away.ping().await.unwrap_err().to_string();
+    assert!(error.contains(&address), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tasks_share_a_file_that_they_change() {
+    let (cluster, _daemons, _directory) = cluster().await;
+    assert_eq!(cluster.edit("/image").await.unwrap_err().kind(), ErrorKind::NotFound);
+    let file = Arc::new(cluster.edit("/image").create(true).await.unwrap());
+    let writers: Vec<_> = (0..8_u64)
+        .map(|n| {
+            let file = file.clone();
+            tokio::spawn(async move {
+                for at in (n * 1_000..80_000).step_by(8_000) {
+                    file.write_at(at, vec![n as u8 + 1; 1_000]).await.unwrap();
+                }
+                file.sync().await.unwrap();
+            })
+        })
+        .collect();
+    for writer in writers {
+        writer.await.unwrap();
+    }
+    let expected: Vec<u8> = (0..80_000).map(|at| (at / 1_000 % 8) as u8 + 1).collect();
+    assert_eq!(cluster.read("/image").await.unwrap(), expected);
+
+    // What another one changes shows, and who has opened the old content never reads a mixture.
+    let opened = cluster.open("/image").await.unwrap();
+    let other = cluster.edit("/image").await.unwrap();
+    assert_eq!(other.append("end").await.unwrap(), 80_000);
+    other.write_at(0, "begin").await.unwrap();
+    assert_eq!(other.read_at(0, 6).await.unwrap(), "begin\x01");
+    if let Ok(bytes) = opened.read_at(0, 80_000).await {
+        assert_eq!(bytes, expected);
+    }
+    let deadline = Instant::now() + Duration::from_secs(30);
+    while file.read_at(0, 5).await.unwrap() != "begin" {
+        assert!(Instant::now() < deadline, "it never sees what others wrote");
+    }
+    assert_eq!(file.len().await.unwrap(), 80_003);
+    file.set_len(4).await.unwrap();
+    assert_eq!(cluster.read("/image").await.unwrap(), "begi");
+
+    let mut stream = FileStream::new(file.clone());
+    stream.seek(SeekFrom::End(-1)).await.unwrap();
+    stream.write_all(b"nning").await.unwrap();
+    stream.flush().await.unwrap();
+    stream.seek(SeekFrom::Start(0)).await.unwrap();
+    let mut text = String::new();
+    stream.read_to_string(&mut text).await.unwrap();
+    assert_eq!(text, "begnning");
+    cluster.rename("/image", "/moved", false).await.unwrap();
+    file.write_at(10, "far").await.unwrap();
+    file.sync().await.unwrap();
+    assert_eq!(cluster.read("/moved").await.unwrap(), "begnning\0\0far");
+    cluster.remove_file("/moved").await.unwrap();
+    file.write_at(0, "x").await.unwrap();
+    assert_eq!(file.sync().await.unwrap_err().kind(), ErrorKind::NotFound);
+    assert_eq!(file.sync().await.unwrap_err().kind(), ErrorKind::NotFound, "the error stays");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn bytes_are_added_once_though_somebody_else_has_cut_the_file() {
+    let (cluster, _daemons, _directory) = cluster().await;
+    let file = cluster.edit("/log").create(true).await.unwrap();
+    file.set_len(100).await.unwrap();
+    cluster.edit("/log").await.unwrap().set_len(3).await.unwrap();
+    // The file is believed to have 100 bytes: without zeros before it, the second write is refused.
+    file.write_end("added").await.unwrap();
+    file.write_at(10, "far").await.unwrap();
+    file.sync().await.unwrap();
+    assert_eq!(cluster.read("/log").await.unwrap(), "\0\0\0added\0\0far");
+}
