@@ -1,4 +1,5 @@
-//! The audit trail: who joined, who was refused. What members changed is in the operation log.
+//! The audit log, which records joins and rejected peers. Changes made by principals are in the operation log
+//! instead.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -9,14 +10,15 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde_json::json;
 
-/// The file in a master's directory. The one before it has `.1` at its end.
+/// The name of the audit log in a master's directory. The previous log has the suffix `.1`.
 pub const AUDIT: &str = "cairn-master-audit";
-/// A file is put aside beyond this size: the trail takes twice as much at the most.
+/// The log is rotated beyond this size, so the two files take about twice as much at most.
 const MAX_BYTES: u64 = 16 * 1024 * 1024;
-/// Lines that wait for the disk. The machine never does: what is more is counted, and told of.
+/// The maximum number of lines queued for the disk. The state machine never blocks: further lines are
+/// dropped, and their number is logged.
 const WAITING: usize = 1_024;
 
-/// Takes lines for the trail in `directory`.
+/// Starts the thread that writes the audit log in `directory`. Returns a function that queues a line.
 pub(crate) fn keep(directory: &Path) -> io::Result<impl Fn(&str) + Send + 'static> {
     let (lines, written) = sync_channel::<(u64, String)>(WAITING);
     let path = directory.join(AUDIT);
@@ -40,7 +42,7 @@ fn sender(lines: SyncSender<(u64, String)>) -> impl Fn(&str) + Send + 'static {
 }
 
 fn write(path: &Path, lines: &Receiver<(u64, String)>) {
-    // A crash may have cut the last line short.
+    // A crash may have truncated the last line.
     let mut failed = path.exists() && append(path, b"\n").is_err();
     while let Ok(first) = lines.recv() {
         let all: Vec<u8> = std::iter::once(first)
@@ -68,7 +70,7 @@ fn append(path: &Path, lines: &[u8]) -> io::Result<()> {
     file.sync_data()
 }
 
-/// The file that was put aside last.
+/// Returns the path of the rotated log.
 pub fn before(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(".1");

@@ -1,4 +1,4 @@
-//! Connections of the data plane that are accepted.
+//! Accepts a chunkserver's data-plane connections, and passes their messages to the state machine.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,7 +16,7 @@ use cairn_node::outgoing::Inbox as _;
 
 use crate::entrance::{self, Door};
 
-/// Accepts connections until aborted; at most `most` at once, later ones wait unaccepted.
+/// Accepts connections until aborted. At most `most` are served at once; further ones wait.
 pub(crate) async fn accept(
     listener: TcpListener,
     door: Option<Door>,
@@ -41,7 +41,7 @@ pub(crate) async fn accept(
         connections.spawn(async move {
             let caller = entrant.caller().clone();
             let (stream, mut unknown) = entrant.into_parts();
-            // Who is known has no place to lose.
+            // An authenticated peer holds no limiter slot, so it cannot be evicted.
             let lost = unknown.as_ref().map(|place| place.lost.clone()).unwrap_or_default();
             let budget = if unknown.is_some() { budget.wary() } else { budget };
             let (queue, waiting) = mpsc::unbounded_channel();
@@ -50,7 +50,7 @@ pub(crate) async fn accept(
             let speaks = Arc::new(AtomicBool::new(false));
             let spoke = speaks.clone();
             let deliver = Box::new(move |message| {
-                // From here on the machine judges by what is said.
+                // After the first message, the state machine decides whether to keep the peer.
                 drop(unknown.take());
                 spoke.store(true, Ordering::Relaxed);
                 to.message(sender.clone(), message);
@@ -63,11 +63,11 @@ pub(crate) async fn accept(
             let from = caller.from.map_or_else(String::new, |from| from.to_string());
             match end {
                 Ok(()) | Err(Broken::Closed) => tracing::debug!("{peer} from {from} ended"),
-                // Programs that end don't take their leave of TLS; frames tell whether one is whole.
+                // Exiting programs send no TLS close_notify. The framing detects a truncated message.
                 Err(Broken::Io(error)) if error.kind() == std::io::ErrorKind::UnexpectedEof => {
                     tracing::debug!("{peer} from {from} ended without a word");
                 }
-                // Anybody can send nonsense as often as they like.
+                // Rate-limit the warning: any peer can send garbage at will.
                 Err(broken) if !speaks.load(Ordering::Relaxed) && !nonsense.is_news() => {
                     tracing::debug!("{peer} from {from}: {broken}");
                 }

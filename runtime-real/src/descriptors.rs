@@ -1,38 +1,40 @@
-//! Open files and connections: how many this process may have, and how they are shared out.
+//! Raises the process's file descriptor limit and divides it up.
 //!
-//! Shells and service managers give 1,024 and permit more on request. Half of what there is goes to connections, a quarter to files that
-//! are kept open for the next use; the rest is for everything else, so that an operation on a disk finds one.
+//! Shells and service managers set a soft limit of 1,024, which a process can raise. Half of the limit goes
+//! to connections and a quarter to cached open files. The rest is left for everything else, so that a disk
+//! operation can always get a descriptor.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// More than this many are never asked for: some systems permit a billion, and programs that this process starts go through all of them.
+/// The highest limit to request. Some systems allow a billion, and child processes may iterate over all of
+/// them.
 const MOST: u64 = 1 << 20;
-/// Fewer files are not worth being kept, and fewer connections are of no use.
+/// The minimum share. A smaller file cache or connection limit would be useless.
 const LEAST: usize = 8;
 
 static LIMIT: OnceLock<usize> = OnceLock::new();
-/// Data directories in use in this process, and daemons that accept connections: each has its part.
+/// The numbers of data directories and listening daemons in this process, which split their budget equally.
 static DIRECTORIES: AtomicUsize = AtomicUsize::new(0);
 static LISTENERS: AtomicUsize = AtomicUsize::new(0);
 
-/// One of several that share what there is, for as long as it lives.
+/// An equal share of a descriptor budget, held until dropped.
 #[derive(Debug)]
 pub(crate) struct Share {
     of: &'static AtomicUsize,
-    /// The part of the limit that they have together.
+    /// The budget of all holders together is the limit divided by this.
     part: usize,
 }
 
 impl Share {
-    /// A data directory's share: files that it may keep open.
+    /// Takes a data directory's share, for cached open files.
     pub(crate) fn of_directory() -> Share {
         Share::new(&DIRECTORIES, 4)
     }
 
-    /// A listening daemon's share: connections that it may accept.
+    /// Takes a listening daemon's share, for accepted connections.
     pub(crate) fn of_listener() -> Share {
         Share::new(&LISTENERS, 2)
     }
@@ -42,7 +44,7 @@ impl Share {
         Share { of, part }
     }
 
-    /// How many it is now.
+    /// Returns the current number of descriptors in this share.
     pub(crate) fn size(&self) -> usize {
         (limit() / self.part / self.of.load(Ordering::Relaxed).max(1)).max(LEAST)
     }
@@ -54,7 +56,7 @@ impl Drop for Share {
     }
 }
 
-/// How many descriptors this process may have, after asking for as many as are permitted.
+/// Returns the process's descriptor limit. The first call raises it as far as permitted.
 pub(crate) fn limit() -> usize {
     *LIMIT.get_or_init(|| {
         let now = getrlimit(Resource::Nofile);

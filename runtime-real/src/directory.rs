@@ -1,4 +1,5 @@
-//! Data directories: there, writable, this process's own, of its own kind, and the same one for as long as it is used.
+//! Opens and locks data directories. A directory must exist, be writable, belong to this process and kind of
+//! daemon, and stay the same directory while it is in use.
 
 use cairn_core::chunkserver::VOLUME_IDENTITY;
 use std::fs::{File, TryLockError};
@@ -13,17 +14,16 @@ use cairn_core::message::Medium;
 
 use crate::daemon::StartError;
 
-/// Whose directory it is.
+/// The kind of daemon that a directory belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// A master's.
     Master,
-    /// A chunkserver's.
+    /// One of a chunkserver's data directories.
     Volume,
 }
 
 impl Kind {
-    /// The file that makes a directory one of this kind.
+    /// Returns the name of the identity file, which marks a directory as formatted for this kind.
     fn identity(self) -> &'static str {
         match self {
             Kind::Master => "cairn-master",
@@ -45,7 +45,8 @@ impl Kind {
         }
     }
 
-    /// What may lie in a directory without identity: the beginnings of one, and what mkfs leaves in an empty file system.
+    /// Whether an entry is allowed in an unformatted directory: remains of an interrupted format, or the
+    /// `lost+found` that mkfs creates.
     fn may_precede(self, name: &str) -> bool {
         let own: &[&str] = match self {
             Kind::Master => &["cairn-master", "master-"],
@@ -55,7 +56,7 @@ impl Kind {
     }
 }
 
-/// Refuses a directory of the other kind, and one of something else: nobody wants a cluster among their photographs.
+/// Rejects a directory of the other kind of daemon, or one that contains unrelated files.
 fn check_kind(path: &Path, kind: Kind) -> Result<(), String> {
     let mut stranger = None;
     for entry in std::fs::read_dir(path).map_err(|error| format!("can't be listed ({error})"))? {
@@ -77,11 +78,12 @@ fn check_kind(path: &Path, kind: Kind) -> Result<(), String> {
     }
 }
 
-/// A data directory, locked until this is dropped. The directory itself is locked: no file is left behind, and the lock ends
-/// with the process.
+/// A data directory, locked until this is dropped. The lock is on the directory itself, so it leaves no file
+/// behind and ends with the process.
 ///
-/// Whatever is done in it starts from its descriptor, never from its path: when its file system is unmounted, the path leads to
-/// a directory of another one, which would take all that is written and acknowledge it.
+/// All operations are relative to the directory's descriptor, never to its path. If the file system were
+/// unmounted, the path would lead to the empty mount point, and writes to that would succeed and be
+/// acknowledged.
 #[derive(Debug)]
 pub(crate) struct DataDir {
     path: PathBuf,
@@ -99,12 +101,12 @@ impl DataDir {
         &self.path
     }
 
-    /// What names in the directory are relative to.
+    /// Returns the descriptor that all names are resolved against.
     pub(crate) fn fd(&self) -> BorrowedFd<'_> {
         self.opened.as_fd()
     }
 
-    /// Whether it has an identity.
+    /// Whether the directory has an identity file.
     pub(crate) fn is_formatted(&self) -> bool {
         self.look_for_identity().is_ok()
     }
@@ -113,7 +115,7 @@ impl DataDir {
         rustix::fs::statat(self.fd(), self.kind.identity(), rustix::fs::AtFlags::empty()).map(drop)
     }
 
-    /// Refuses a directory without identity, which would be formatted.
+    /// Fails if the directory has no identity file, and would therefore be formatted.
     pub(crate) fn require_formatted(&self) -> Result<(), StartError> {
         let identity = self.kind.identity();
         self.look_for_identity().map_err(|error| {
@@ -126,7 +128,7 @@ impl DataDir {
         })
     }
 
-    /// An error if the path leads elsewhere by now: the next start would not find what is written.
+    /// Fails if the path no longer leads to this directory, because the next start would not find the data.
     pub(crate) fn check(&self) -> io::Result<()> {
         let opened = self.opened.metadata()?;
         let same = |named: std::fs::Metadata| (named.dev(), named.ino()) == (opened.dev(), opened.ino());
@@ -145,10 +147,10 @@ impl DataDir {
     }
 }
 
-/// File systems that are memory.
+/// The `statfs` types of tmpfs and ramfs.
 const IN_MEMORY: [i64; 2] = [0x0102_1994, 0x8584_58f6];
 
-/// What a directory is on, as far as the system tells.
+/// Detects the storage medium of a directory, if the system reports it.
 pub(crate) fn medium(path: &Path) -> Option<Medium> {
     let kind = rustix::fs::statfs(path).ok()?.f_type as i64;
     if IN_MEMORY.contains(&kind) {
@@ -157,7 +159,7 @@ pub(crate) fn medium(path: &Path) -> Option<Medium> {
     let device = std::fs::metadata(path).ok()?.dev();
     let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
     let device = std::fs::canonicalize(format!("/sys/dev/block/{major}:{minor}")).ok()?;
-    // A partition has what is told of its disk above it.
+    // For a partition, the queue attributes are in the parent directory, that of the disk.
     let disk = [device.as_path(), device.parent()?].into_iter().find(|disk| disk.join("queue").is_dir())?;
     let name = disk.file_name()?.to_str()?;
     if name.starts_with("ram") || name.starts_with("zram") {
@@ -169,7 +171,8 @@ pub(crate) fn medium(path: &Path) -> Option<Medium> {
     }
 }
 
-/// What keeps a disk from being used, as opposed to a mistake in the settings: others can go on without it.
+/// Returns the error if a disk is missing or unreadable. Unlike a configuration error, this does not stop the
+/// other volumes.
 pub(crate) fn absence(path: &Path) -> Option<DiskError> {
     let text = |error: &dyn std::fmt::Display| format!("{}: {error}; is its disk mounted?", path.display());
     match std::fs::metadata(path) {
@@ -181,7 +184,7 @@ pub(crate) fn absence(path: &Path) -> Option<DiskError> {
     }
 }
 
-/// Locks `path`.
+/// Validates and locks a data directory.
 pub(crate) fn lock(path: &Path, kind: Kind) -> Result<Arc<DataDir>, StartError> {
     let fault = |what: String| StartError::Directory { path: path.to_owned(), what };
     let about = std::fs::metadata(path).map_err(|error| {
@@ -193,7 +196,7 @@ pub(crate) fn lock(path: &Path, kind: Kind) -> Result<Arc<DataDir>, StartError> 
         return Err(fault("is not a directory".into()));
     }
     match rustix::fs::access(path, rustix::fs::Access::WRITE_OK | rustix::fs::Access::EXEC_OK) {
-        // What is on a read-only disk can be served.
+        // A read-only volume can still serve reads.
         Err(rustix::io::Errno::ROFS) if kind == Kind::Volume => {}
         Err(error) => {
             let text = format!("can't be written ({error}); check its owner, its mode and how it is mounted");

@@ -1,14 +1,14 @@
-//! A machine's figures in Prometheus's text format.
+//! Renders a state machine's metrics in the Prometheus text format.
 //!
-//! Machines count in milliseconds and name figures as they like. Prometheus's users expect base units (seconds, bytes) and
-//! `_total` at the end of counters and of nothing else. A figure whose name breaks these rules is served under the right name
-//! as well; the old one stays for those who have it in their dashboards.
+//! State machines count in milliseconds and follow no naming convention. Prometheus expects base units
+//! (seconds, bytes), and the suffix `_total` on counters only. A metric that breaks these rules is also
+//! served under a conforming name; the old name remains for existing dashboards.
 
 use cairn_core::stats::{Metric, MetricKind, Metrics};
 use metrics::{Key, Label, Level, Metadata, Recorder, Unit};
 use metrics_exporter_prometheus::PrometheusBuilder;
 
-/// Each scrape has its own recorder: what a machine no longer reports disappears.
+/// Uses a new recorder for each scrape, so that metrics that are no longer reported disappear.
 pub(crate) fn render(figures: &Metrics, ready: bool) -> String {
     let recorder = PrometheusBuilder::new().build_recorder();
     let about = Metadata::new("cairn", Level::INFO, None);
@@ -41,7 +41,7 @@ pub(crate) fn render(figures: &Metrics, ready: bool) -> String {
     recorder.handle().render()
 }
 
-/// The figure under the name that it should have, if that is another one.
+/// Returns the metric under its conventional name, if that differs.
 fn renamed(figure: &Metric) -> Option<Metric> {
     let stem = figure.name.strip_suffix("_total").unwrap_or(&figure.name);
     let (stem, value, help) = match stem.strip_suffix("_ms") {
@@ -55,12 +55,12 @@ fn renamed(figure: &Metric) -> Option<Metric> {
         MetricKind::Counter => format!("{stem}_total"),
         MetricKind::Gauge => stem,
     };
-    // The recorder keeps counters whole: parts of a second would be lost.
+    // The recorder stores counters as integers, so fractions of a second would be lost.
     let kind = figure.kind;
     (name != figure.name).then_some(Metric { name, value, help, kind, label: figure.label.clone() })
 }
 
-/// What is known of the process itself, under the names that every client library of Prometheus uses.
+/// Returns the process metrics, under the names that all Prometheus client libraries use.
 fn own(ready: bool) -> Vec<Metric> {
     let gauge = |name: &str, help: &str, value: Option<u64>| {
         let (name, help) = (name.into(), help.into());
@@ -99,7 +99,7 @@ mod tests {
     /// A sample: name, label and value.
     type Sample = (String, Option<(String, String)>, f64);
 
-    /// Undoes the format's escapes; `quotes` says whether a quotation mark has one.
+    /// Reverses the format's escaping. `quotes` says whether quotation marks are escaped.
     fn unescape(text: &str, quotes: bool) -> String {
         let mut chars = text.chars();
         let mut out = String::new();
@@ -123,8 +123,8 @@ mod tests {
             && name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | ':'))
     }
 
-    /// Reads the text format (version 0.0.4) as strictly as its description is: help and type come before the samples of a name,
-    /// which stand together, and no sample comes twice.
+    /// Parses the text format (version 0.0.4) strictly: HELP and TYPE precede a metric's samples, which are
+    /// contiguous and unique.
     fn parse(text: &str) -> (HashMap<String, String>, HashMap<String, String>, Vec<Sample>) {
         assert!(text.is_empty() || text.ends_with('\n'));
         let (mut helps, mut types, mut samples) = (HashMap::new(), HashMap::new(), Vec::<Sample>::new());

@@ -1,7 +1,7 @@
-//! The master's services over gRPC: unary calls, session streams, letters of other masters, health, reflection.
+//! The master's gRPC services: unary calls, chunkserver sessions, Raft messages, health and reflection.
 //!
-//! Every unary call is a connection of its own to the machine: opened with the request, lost with the reply. A
-//! chunkserver's session stream is one connection for as long as it lasts.
+//! To the state machine, each unary call is a separate connection that opens with the request and closes with
+//! the reply. A chunkserver's session stream is one connection for as long as it lasts.
 
 mod letters;
 mod registrar;
@@ -45,26 +45,29 @@ use tonic_health::server::HealthReporter;
 pub(crate) use self::registrar::Registrar;
 use crate::entrance::{self, Door, Entrant};
 
-/// The largest request of a client in bytes. Far smaller than replies and reports may be: decoding multiplies.
+/// The maximum size of a client request in bytes. It is far below the limit for replies and reports, because
+/// decoding multiplies the memory used.
 const MAX_REQUEST_BYTES: usize = 1024 * 1024;
-/// Calls under way at once, in all; more are refused as busy before the machine sees them.
+/// The maximum number of calls in flight. Further calls are rejected as busy before the state machine sees
+/// them.
 const MAX_CALLS: usize = 16_384;
-/// Calls under way at once on one connection; more wait with their sender.
+/// The maximum number of calls in flight on one connection. Further calls wait in the client.
 const MAX_CALLS_PER_CONNECTION: u32 = 1_024;
-/// Messages waiting for one chunkserver; one that falls further behind loses its session.
+/// The maximum number of messages queued for one chunkserver. Its session is closed if it falls further
+/// behind.
 const MAX_QUEUED: usize = 65_536;
 
-/// The services for clients and for chunkservers, whose health can be asked for.
+/// The services for clients and chunkservers, which the health service covers.
 const SERVICES: [&str; 2] = ["cairn.v1.Master", "cairn.v1.MasterSession"];
-/// The one for other masters.
+/// The service for Raft messages from other masters.
 const GROUP: &str = "cairn.v1.MasterGroup";
 
-/// A port, and who answers there.
+/// A listener with its security configuration.
 pub(crate) struct Port {
     pub(crate) listener: TcpListener,
-    /// Of a cluster with members.
+    /// Set if the cluster has a certificate authority.
     pub(crate) door: Option<Door>,
-    /// Takes new members in.
+    /// Issues certificates to joining principals.
     pub(crate) registrar: Option<Registrar>,
 }
 
@@ -74,8 +77,8 @@ impl From<TcpListener> for Port {
     }
 }
 
-/// Serves `port` until `stop`, then lets the calls under way end. The health service tells what `ready` does. `pages` are served
-/// as plain HTTP/2.
+/// Serves `port` until `stop`, and then lets the calls in flight finish. The health service follows `ready`.
+/// `pages` are served as plain HTTP/2.
 pub(crate) async fn serve(
     port: Port,
     inbox: Arc<dyn Inbox>,
@@ -88,7 +91,7 @@ pub(crate) async fn serve(
     let (health, health_service) = tonic_health::server::health_reporter();
     let serves = *ready.borrow();
     tell_health(&health, serves).await;
-    // Dropped with this future, it ends its task.
+    // Dropping this future drops the set, which aborts the task.
     let mut report = JoinSet::new();
     report.spawn(report_health(health, ready));
     let reflection = || {
@@ -110,19 +113,19 @@ pub(crate) async fn serve(
         .add_routes(services.add_to(routes, &[GROUP]))
         .add_service(health_service)
         .add_service(reflection().build_v1().map_err(io::Error::other)?)
-        // What older tools ask for.
+        // Older tools use this version.
         .add_service(reflection().build_v1alpha().map_err(io::Error::other)?)
         .serve_with_incoming_shutdown(entrants(&mut arrivals.served), stop.cancelled_owned());
     tokio::try_join!(served, strangers).map(drop).map_err(io::Error::other)
 }
 
-/// Connections as tonic takes them.
+/// Adapts the queue of admitted connections for tonic.
 fn entrants(arrivals: &mut mpsc::Receiver<Entrant>) -> impl Stream<Item = io::Result<Entrant>> {
     let arrivals = std::mem::replace(arrivals, mpsc::channel(1).1);
     ReceiverStream::new(arrivals).map(|entrant| Ok(entrant.seated()))
 }
 
-/// Keeps the told health what `ready` says.
+/// Keeps the health service in step with `ready`.
 async fn report_health(health: HealthReporter, mut ready: watch::Receiver<bool>) {
     loop {
         let serves = *ready.borrow_and_update();
@@ -141,7 +144,7 @@ async fn tell_health(health: &HealthReporter, serves: bool) {
     }
 }
 
-/// Tells the machine that a connection is over, however its future ends.
+/// Notifies the state machine that a connection has closed, however its future ends.
 struct Conn {
     inbox: Arc<dyn Inbox>,
     id: ConnId,
@@ -155,17 +158,18 @@ impl Drop for Conn {
 
 type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// All of Cairn's own services. They are one type, since a router is compiled anew for each.
+/// All of Cairn's own services. They share one type, because the router is monomorphized for each service
+/// type.
 #[derive(Clone)]
 struct Services {
     calls: Calls,
     stop: CancellationToken,
-    /// How long a message of a chunkserver or of another master may be.
+    /// The maximum size of a message from a chunkserver or another master.
     most: usize,
 }
 
 impl Services {
-    /// Serves those with these names, besides `routes`.
+    /// Adds the named services to `routes`.
     fn add_to(&self, routes: Routes, names: &[&str]) -> Routes {
         let add =
             |router: axum::Router, name| router.route_service(&format!("/{name}/{{*rest}}"), self.clone());
@@ -174,7 +178,7 @@ impl Services {
 }
 
 impl Service<axum::extract::Request> for Services {
-    /// Errors are in its trailers.
+    /// gRPC errors are sent in the trailers.
     type Response = http::Response<Body>;
     type Error = Infallible;
     type Future = Boxed<Result<Self::Response, Infallible>>;
@@ -198,15 +202,15 @@ impl Service<axum::extract::Request> for Services {
     }
 }
 
-/// The service `Master`: asks the machine of this process.
+/// The `Master` service, which forwards calls to this process's state machine.
 #[derive(Clone)]
 pub(crate) struct Calls {
     inbox: Arc<dyn Inbox>,
     free: Arc<Semaphore>,
     registrar: Option<Registrar>,
-    /// How large a request may be.
+    /// The maximum size of a request.
     most: usize,
-    /// How long an answer takes at the least.
+    /// The delay before each call is handled.
     pause: Duration,
 }
 
@@ -221,13 +225,13 @@ impl Calls {
         }
     }
 
-    /// For those who have proven nothing, where members alone are served.
+    /// Returns a copy with the tighter limits for unauthenticated peers of a secure cluster.
     fn for_strangers(&self) -> Calls {
         let free = Arc::new(Semaphore::new(strangers::CALLS));
         Calls { free, most: strangers::REQUEST_BYTES, pause: strangers::PAUSE, ..self.clone() }
     }
 
-    /// Asks for somebody who called.
+    /// Handles a call, and adds the certificate to the reply if it is a join request.
     async fn answer(&self, by: &Caller, message: Message) -> Result<MasterReply, MasterError> {
         if let Some(registrar) = &self.registrar
             && let Some(public_key) = registrar.receive(&message).await
@@ -237,7 +241,7 @@ impl Calls {
         self.ask(by, message).await
     }
 
-    /// Asks for whoever called.
+    /// Sends a request to the state machine on behalf of `by`, and waits for the reply.
     pub(crate) async fn ask(&self, by: &Caller, message: Message) -> Result<MasterReply, MasterError> {
         let Ok(_place) = self.free.try_acquire() else {
             return Err(MasterError::Busy("too many requests are under way".into()));
@@ -250,7 +254,7 @@ impl Calls {
                 if let Message::MasterReply { result, .. } = message
                     && let Some(reply) = reply.take()
                 {
-                    // The asker may have gone away.
+                    // The caller may have gone away.
                     let _ = reply.send(result);
                 }
             }),
@@ -265,7 +269,7 @@ impl Calls {
     }
 }
 
-/// How the messages of one rpc are read and written.
+/// The codec for the request and reply of one RPC.
 #[derive(Clone, Copy)]
 struct Format {
     read: fn(Bytes) -> Result<Message, String>,
@@ -283,7 +287,7 @@ impl Format {
         }
     }
 
-    /// That of the rpc at `path`.
+    /// Returns the codec of the RPC at `path`.
     fn at(path: &str) -> Option<Format> {
         macro_rules! find {
             ($($rpc:ident($request:ident)),*) => {
@@ -307,7 +311,7 @@ impl UnaryService<Bytes> for Unary {
         let (calls, format) = (self.0.clone(), self.1);
         let by = request.extensions().get::<Caller>().cloned().unwrap_or_default();
         Box::pin(async move {
-            // A sleep of no length takes a millisecond.
+            // Even a zero-length sleep would take a millisecond.
             if !calls.pause.is_zero() {
                 tokio::time::sleep(calls.pause).await;
             }
@@ -333,13 +337,14 @@ impl StreamingService<Bytes> for Services {
         let incoming = request.into_inner();
         let (queue, outgoing) = mpsc::channel(MAX_QUEUED);
         let over = self.stop.child_token();
-        // The machine closes the connection by dropping the sink: what is queued still goes out, the guard ends the other
-        // direction. When that one ends first, the machine is told and drops the sink.
+        // The state machine closes the connection by dropping the sink: queued messages are still sent, and
+        // the guard ends the inbound direction. If that direction ends first, the state machine is notified
+        // and drops the sink.
         let closed = over.clone().drop_guard();
         let inbox = self.calls.inbox.clone();
         let conn = Conn { id: inbox.new_conn(&by, session_sink(queue, closed)), inbox };
         tokio::spawn(receive(incoming, conn, over.clone()));
-        // A client that goes away drops this stream, and with it the other direction.
+        // If the peer disconnects, this stream is dropped, which also ends the inbound direction.
         let gone = over.drop_guard();
         let stream = ReceiverStream::new(outgoing).map(move |message| {
             let _ = &gone;
@@ -380,7 +385,8 @@ async fn receive(mut incoming: Streaming<Bytes>, conn: Conn, over: CancellationT
                 Ok(message) => {
                     let is_long = matches!(message, FromServer::BlockReport { .. });
                     conn.inbox.message(Peer::Conn(conn.id), Message::FromServer(message));
-                    // A report can have thousands of parts. Others are served between them, and what waits does so with its sender.
+                    // A block report can have thousands of messages. Waiting after each lets other requests
+                    // in between, and applies backpressure to the sender.
                     if is_long {
                         let _ = conn.inbox.handled().await;
                     }

@@ -1,4 +1,4 @@
-//! `/health` and `/metrics` of a daemon, and a master's page.
+//! A daemon's HTTP port: `/health`, `/metrics` and, on a master, the status page.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,18 +22,19 @@ use crate::entrance::Acceptor;
 use crate::exposition;
 use crate::status::{self, Observer};
 
-/// A machine that does not answer in this time is not healthy.
+/// A state machine that does not respond within this time is reported as unhealthy.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// A request must be complete after so long. A connection without one is closed then, too; who asks again dials again.
+/// The timeout for receiving a request. It also closes idle connections; clients reconnect.
 const REQUEST_WITHIN: Duration = Duration::from_secs(10);
-/// Connections at once; later ones wait unaccepted, for no longer than [`REQUEST_WITHIN`].
+/// The maximum number of concurrent connections. Further ones wait to be accepted, for no longer than
+/// [`REQUEST_WITHIN`].
 const CONNECTIONS: usize = 256;
-/// The figure of a master that tells whether its log found no space.
+/// The master's metric that shows that there is no space for its log.
 const LOG_FULL: &str = "cairn_master_log_full";
-/// How a connection of HTTP/2 begins.
+/// The start of the HTTP/2 connection preface.
 const HTTP2: &[u8; 3] = b"PRI";
 
-/// Serves until aborted; with an `observer` also what it sees of the cluster.
+/// Serves until aborted. With an `observer`, also serves the status page.
 pub(crate) async fn serve(listener: TcpListener, hosted: Arc<dyn Hosted>, observer: Option<Arc<Observer>>) {
     let routes = Router::new()
         .route("/health", get(health))
@@ -64,7 +65,7 @@ pub(crate) async fn serve(listener: TcpListener, hosted: Arc<dyn Hosted>, observ
             let Ok(Ok(_)) = timeout(REQUEST_WITHIN, stream.peek(&mut begins)).await else { return };
             let stream = TokioIo::new(stream);
             let ended = if begins == *HTTP2 {
-                // A gRPC client that was given the wrong port: it is to hear so.
+                // Probably a gRPC client with the wrong port. Respond, so that it gets a clear error.
                 timeout(REQUEST_WITHIN, new.serve_connection(stream, routes)).await.unwrap_or(Ok(()))
             } else {
                 old.serve_connection(stream, routes).await
@@ -77,7 +78,7 @@ pub(crate) async fn serve(listener: TcpListener, hosted: Arc<dyn Hosted>, observ
 }
 
 async fn elsewhere(asked: HeaderMap, there: &'static str) -> (StatusCode, &'static str) {
-    // A gRPC client would take the text for a message, and complain of that.
+    // A gRPC client would parse the text as a message, and report a misleading error.
     let grpc =
         asked.get(header::CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
     (StatusCode::NOT_FOUND, if grpc { "" } else { there })
@@ -99,7 +100,7 @@ async fn health(State(hosted): State<Arc<dyn Hosted>>) -> (StatusCode, String) {
     }
 }
 
-/// A master whose log is full serves readers, so that it is ready, and is not well.
+/// Fails if the master's log is full. Such a master still serves reads, so it is ready but not healthy.
 fn has_space(figures: &Metrics) -> Result<(), String> {
     let is_full = figures.iter().any(|figure| figure.name == LOG_FULL && figure.value > 0.0);
     let reason =
@@ -127,7 +128,7 @@ mod tests {
 
     use super::*;
 
-    /// Ready, with these figures.
+    /// A daemon that is always ready and reports these metrics.
     struct Ready(Metrics);
 
     impl Hosted for Ready {
@@ -140,7 +141,7 @@ mod tests {
         fn stop(&self) {}
     }
 
-    /// What is answered to a request that begins so, without figures.
+    /// Returns the response to a request with this method and path, from a daemon without metrics.
     async fn answer(request: &str, observer: Option<Arc<Observer>>) -> String {
         let request = format!("{request} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
         answer_of(Ready(Vec::new()), &request, observer).await
@@ -200,7 +201,7 @@ mod tests {
                 &["content-type: text/html; charset=utf-8", "default-src 'none'", "frame-ancestors 'none'"][..],
                 "</html>\n",
             ),
-            // Nobody has looked at a machine here.
+            // The observer has not polled a state machine yet.
             ("GET /status.json", "503", &["cache-control: no-store"], "starting\n"),
             ("GET /status.json?minutes=1", "400", &[], "minutes is one of [15, 180, 1440]\n"),
             ("POST /", "405", &[], "\r\n\r\n"),

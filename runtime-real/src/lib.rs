@@ -1,11 +1,12 @@
-//! Cairn's machines as real daemons, on tokio.
+//! Runs Cairn's state machines as real daemons, on tokio.
 //!
 //! - [`daemon`]: run a master or a chunkserver inside this process.
 //! - [`config`]: their settings, from YAML.
-//! - [`status`]: a cluster in words, as JSON, over the last hours, and on a page.
-//! - [`client`]: read and write a cluster from Rust. Programs that do only that take the package `cairn-client`, which is this module.
+//! - [`status`]: cluster status as text, as JSON, as recent history and as a web page.
+//! - [`client`]: read and write a cluster from Rust. This re-exports `cairn-client`, which pure clients
+//!   should depend on directly.
 //!
-//! The machines themselves are pure and live in `cairn_core`; everything here only carries out what they ask.
+//! The state machines do no I/O and live in `cairn_core`. This crate only executes their effects.
 
 pub mod audit;
 pub mod daemon;

@@ -1,4 +1,4 @@
-//! Log lines of a process: for people, or as JSON.
+//! Sets up a process's logging, as text or as JSON.
 
 use std::io::IsTerminal;
 
@@ -7,14 +7,14 @@ use tracing_subscriber::EnvFilter;
 use crate::config::ConfigError;
 pub use crate::config::LogFormat;
 
-/// Sends this process's log to standard error, with this [`filter`]. A second call changes nothing.
+/// Sends this process's log to standard error, with this [`filter`]. A second call has no effect.
 ///
 /// # Errors
-/// The filter is not one.
+/// Fails if the filter is invalid.
 pub fn init(format: LogFormat, wanted: &str) -> Result<(), ConfigError> {
     let builder = tracing_subscriber::fmt().with_env_filter(filter(wanted)?).with_writer(std::io::stderr);
     let builder = builder.with_ansi(std::io::stderr().is_terminal());
-    // An error means that a subscriber is set already, by the program that hosts this library: its choice stands.
+    // An error means that the host program has already set a subscriber, which stays in effect.
     let _ = match format {
         LogFormat::Text => builder.with_target(false).try_init(),
         LogFormat::Json => builder.json().flatten_event(true).try_init(),
@@ -22,9 +22,10 @@ pub fn init(format: LogFormat, wanted: &str) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// Reads a filter in `tracing`'s syntax (`info`, `runtime_real=debug`); the variable `CAIRN_LOG` overrides it.
+/// Parses a filter in `tracing`'s syntax (`info`, `runtime_real=debug`). The variable `CAIRN_LOG` overrides
+/// `wanted`.
 pub fn filter(wanted: &str) -> Result<EnvFilter, ConfigError> {
-    // Set to nothing it says nothing, as if it were not set.
+    // An empty variable counts as unset.
     match std::env::var_os("CAIRN_LOG").filter(|filter| !filter.is_empty()) {
         Some(filter) => parse("CAIRN_LOG", &filter.to_string_lossy()),
         None => parse("log_filter", wanted),
@@ -32,7 +33,7 @@ pub fn filter(wanted: &str) -> Result<EnvFilter, ConfigError> {
 }
 
 fn parse(key: &'static str, filter: &str) -> Result<EnvFilter, ConfigError> {
-    // `runtime_real` stands for all of Cairn, which has more packages than when it was written down.
+    // In existing filters, `runtime_real` also covers the client, which is now a separate crate.
     let own = filter.split(',').filter(|part| part.trim().starts_with("runtime_real"));
     let others = own.map(|part| part.replacen("runtime_real", "cairn_client", 1));
     let all: Vec<String> = filter.split(',').map(str::to_owned).chain(others).collect();

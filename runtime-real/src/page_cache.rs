@@ -1,23 +1,26 @@
-//! Whether the page cache that an earlier process wrote to is still there.
+//! Detects whether the page cache that an earlier process wrote to has survived.
 //!
-//! Under `async` a chunkserver acknowledges what is in the page cache only. After its own death it may stand by that as long
-//! as the kernel has kept the cached pages of its file systems, which the kernel's boot id does not tell: a disk that was
-//! detached and mounted again has lost them under the same boot, and some containers get a new boot id with each start though
-//! nothing was lost.
+//! In `async` mode, a chunkserver acknowledges data that is only in the page cache. After a process crash,
+//! those acknowledgements remain valid as long as the kernel has kept the cached pages. The kernel's boot id
+//! does not show that: a disk that was detached and mounted again has lost its pages within one boot, and
+//! some containers get a new boot id at each start although nothing was lost.
 //!
-//! So the kernel is asked for the thing itself. A small file in each directory, whose name holds the identity, has a mark
-//! that Linux keeps in the inode in memory and writes to no disk: a write-life hint (`F_SET_RW_HINT`, since Linux 4.13; the
-//! hint itself, "none", means nothing to the file system). Pages and inodes of a file system go together, at the latest when
-//! it is unmounted, so:
+//! This module therefore tests the cache directly. Each volume has a small marker file whose name contains a
+//! cache id. The file carries a write-life hint, which Linux keeps in the in-memory inode and never writes to
+//! disk (`F_SET_RW_HINT`, since Linux 4.13; the value used, "none", has no effect on the file system). A file
+//! system's pages and inodes are dropped together, at the latest when it is unmounted, so:
 //!
-//! - the mark is there: the file system has been mounted ever since, the identity goes on;
-//! - it is not, for whatever reason: the identity is a new one, and what was promised under the old one is void.
+//! - if the hint is set, the file system has stayed mounted, and the cache id is kept;
+//! - if it is not, for whatever reason, a new id is chosen, and acknowledgements made under the old one are
+//!   void.
 //!
-//! The chunkserver keeps the files open, which keeps their inodes in memory. While it is down the kernel may drop an inode
-//! when it is short of memory, or is told to (`drop_caches`); that errs on the safe side, as do systems without such hints.
+//! The chunkserver keeps the marker files open, which pins their inodes. While it is down, the kernel may
+//! evict an inode under memory pressure or on `drop_caches`. That errs on the safe side, as do systems
+//! without such hints.
 //!
-//! An orderly end needs no page cache: it writes everything to the disks, and says so in the small file. Then the identity goes on wherever
-//! they are mounted next, once. Whoever starts writes another journal, whatever its release, so a note that tells of others is out of date.
+//! A clean shutdown syncs everything and records that in the marker file. The id then survives one start,
+//! wherever the disks are mounted next. The record lists the journals, and every release writes a new journal
+//! at startup, so a record that lists other journals is stale.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -35,42 +38,44 @@ use crate::directory::DataDir;
 use cairn_node::entropy::{kernel_boot, random_u64};
 use cairn_node::environment::End;
 
-/// Followed by the identity in hexadecimal digits. What begins so may lie in a directory that is not formatted yet.
+/// The prefix of a marker file's name, followed by the cache id in hexadecimal. Such files are allowed in an
+/// unformatted directory.
 const PREFIX: &str = "cairn-volume-cache-";
-/// The file that makes a directory a volume.
+/// The file that marks a directory as a formatted volume.
 const IDENTITY: &str = cairn_core::chunkserver::VOLUME_IDENTITY;
-/// What names of journals begin with.
+/// The prefix of journal file names.
 const JOURNAL: &str = "journal-";
 
 /// The page cache of a chunkserver's directories.
 #[derive(Debug)]
 pub(crate) struct PageCache {
     boot: BootId,
-    /// Each directory with its file, open for as long as this lives.
+    /// Each directory with its marker file, held open until this is dropped.
     marked: Vec<(OwnedFd, File)>,
 }
 
-/// What a directory tells of its page cache.
+/// The state of one directory's page cache.
 enum Found {
-    /// Nothing was ever promised here.
+    /// The directory is not formatted, so no write to it was ever acknowledged.
     Blank,
-    /// A volume of a release without marks, which went by the kernel's boot id.
+    /// A volume of a release without marker files, which relied on the kernel's boot id.
     Unmarked,
-    /// The same since this identity was chosen.
+    /// The cache has survived since this id was chosen.
     Kept(u64, File),
-    /// Not the same, or that can't be known.
+    /// The cache was lost, or its state is unknown.
     Lost,
 }
 
 impl PageCache {
-    /// Finds out whether it is the one that the last process wrote to, of all directories: what one has lost is void for all.
+    /// Determines whether the previous process's page cache has survived. A loss in one directory counts for
+    /// all of them.
     pub(crate) fn of<'a>(directories: impl Iterator<Item = &'a Arc<DataDir>>) -> PageCache {
         let places: Vec<BorrowedFd<'_>> = directories.map(|directory| directory.fd()).collect();
         PageCache::of_places(&places)
     }
 
     fn of_places(places: &[BorrowedFd<'_>]) -> PageCache {
-        // What can't be looked at is not known to be the same.
+        // A directory that cannot be inspected counts as lost.
         let found: Vec<Found> = places.iter().map(|place| find(*place).unwrap_or(Found::Lost)).collect();
         let kept: BTreeSet<u64> = found
             .iter()
@@ -104,18 +109,18 @@ impl PageCache {
             "the next start can't know whether the page cache was lost, and will take it for lost: {error}; what is written with \
              durability async is then at risk when all chunkservers end at once"
         );
-        // The kernel's boot id would be found again without a mark.
+        // Avoid the kernel's boot id: without a marker, the next start would choose it again.
         let id = if unmarked { random_u64() } else { id };
         PageCache { boot: BootId(id), marked }
     }
 
-    /// Its identity: to the machine, this boot.
+    /// Returns the cache id, which the state machine uses as its boot id.
     pub(crate) fn boot(&self) -> BootId {
         self.boot
     }
 
-    /// Keeps the marks in memory until `machine` has ended. After an orderly end nothing is in the page cache only; `is_writing` says that this
-    /// is being seen to.
+    /// Keeps the marker files open until `machine` has ended. After a clean shutdown, sets `is_writing` and
+    /// flushes the page cache to disk.
     pub(crate) async fn kept_for(
         self,
         machine: impl Future<Output = End>,
@@ -127,7 +132,7 @@ impl PageCache {
             let (told, mut hears) = tokio::sync::mpsc::channel(self.marked.len().max(1));
             for (place, file) in self.marked {
                 let told = told.clone();
-                // A disk that hangs must not keep the process from ending, as a task of the runtime would.
+                // Use a plain thread: on a hung disk, a runtime task would keep the process from exiting.
                 std::thread::spawn(move || told.blocking_send(write_all(place.as_fd(), &file)));
             }
             drop(told);
@@ -143,10 +148,11 @@ impl PageCache {
     }
 }
 
-/// Makes everything on a disk durable, then notes it. What failed once is void, whatever later syncs say.
+/// Syncs a whole file system and records the clean shutdown. On failure it clears the hint, because a later
+/// successful sync does not bring the data back.
 fn write_all(place: BorrowedFd<'_>, file: &File) -> io::Result<()> {
     let write = || -> io::Result<()> {
-        // It tells of all that failed since the file was opened, at the start.
+        // Reports every writeback error since the file was opened at startup.
         syncfs(file)?;
         file.set_len(0)?;
         file.write_all_at(journals(place)?.as_bytes(), 0)?;
@@ -159,7 +165,7 @@ fn write_all(place: BorrowedFd<'_>, file: &File) -> io::Result<()> {
     written
 }
 
-/// Whether `syncfs` reports what could not be written: since Linux 5.8.
+/// Whether `syncfs` reports writeback errors, which it does since Linux 5.8.
 fn syncs_tell_of_failures() -> bool {
     let system = rustix::system::uname();
     let release = system.release().to_string_lossy();
@@ -168,7 +174,7 @@ fn syncs_tell_of_failures() -> bool {
     (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0)) >= (5, 8)
 }
 
-/// The journals in a directory, each with its length.
+/// Returns the clean-shutdown record for a directory, which lists its journals and their lengths.
 fn journals(place: BorrowedFd<'_>) -> io::Result<String> {
     let mut names = names(place, JOURNAL)?;
     names.sort();
@@ -180,7 +186,8 @@ fn journals(place: BorrowedFd<'_>) -> io::Result<String> {
     Ok(note)
 }
 
-/// Whether an orderly end has written everything to the disk, which counts for one start.
+/// Whether the marker file has a valid clean-shutdown record. Erases the record, so that it counts for one
+/// start only.
 fn was_written(place: BorrowedFd<'_>, mut file: &File) -> io::Result<bool> {
     let mut note = String::new();
     file.read_to_string(&mut note)?;
@@ -221,7 +228,7 @@ fn find(place: BorrowedFd<'_>) -> io::Result<Found> {
     let open =
         |access| openat(place, mark.as_str(), access | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty());
     let (file, was_written) = match open(OFlags::RDWR) {
-        // A disk that takes no more writes has its page cache all the same.
+        // A file system that has become read-only still has its page cache.
         Err(rustix::io::Errno::ROFS) => (File::from(open(OFlags::RDONLY)?), false),
         file => {
             let file = File::from(file?);
@@ -233,14 +240,14 @@ fn find(place: BorrowedFd<'_>) -> io::Result<Found> {
     Ok(if is_same { Found::Kept(id, file) } else { Found::Lost })
 }
 
-/// Makes `id` the identity of the page cache of `place`. The name is durable before anything is promised under it: a disk that is
-/// pulled out must not come back without a mark.
+/// Sets the cache id of the directory `place`. The file name is durable before any write is acknowledged
+/// under that id, so that a disk that is pulled out cannot return without a marker file.
 fn mark(place: BorrowedFd<'_>, id: u64) -> io::Result<File> {
     let name = format!("{PREFIX}{id:016x}");
     let old = marks(place)?;
     let flags = OFlags::RDWR | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     if let Some(first) = old.first() {
-        // A full disk has room for another name, but may have none for another file.
+        // Reuse the file: on a full disk, a rename can succeed where creating a file would fail.
         renameat(place, first.as_str(), place, name.as_str())?;
     }
     let file = File::from(openat(place, name.as_str(), flags | OFlags::CREATE, Mode::from_raw_mode(0o644))?);
@@ -251,7 +258,7 @@ fn mark(place: BorrowedFd<'_>, id: u64) -> io::Result<File> {
     Ok(file)
 }
 
-/// The hint on a file's inode.
+/// Access to the write-life hint of a file's inode.
 mod hint {
     use super::{AsRawFd, BorrowedFd, io};
 
@@ -288,7 +295,7 @@ mod tests {
 
     use super::*;
 
-    /// A formatted volume, or a blank directory.
+    /// Creates a formatted volume or a blank directory.
     fn volume(formatted: bool) -> tempfile::TempDir {
         let directory = tempfile::tempdir().unwrap();
         if formatted {
@@ -308,7 +315,7 @@ mod tests {
         volume.join(&marks[0])
     }
 
-    /// Gives the mark's file a new inode, as it has after its file system was mounted again.
+    /// Gives the marker file a new inode, as a remount would.
     fn mount_again(volume: &tempfile::TempDir) {
         let mark = mark_of(volume.path());
         let copy = volume.path().join("copy");
@@ -323,7 +330,7 @@ mod tests {
         std::fs::write(b.path().join(IDENTITY), "").unwrap();
         assert_eq!(boot(&[&a, &b]), first);
         assert_eq!(boot(&[&b, &a]), first);
-        // One of them is taken away, and comes back.
+        // One volume is removed, and comes back.
         assert_eq!(boot(&[&a]), first);
         assert_eq!(boot(&[&a, &b]), first);
         mount_again(&b);
@@ -333,7 +340,7 @@ mod tests {
         assert_eq!(boot(&[&a]), second);
         mount_again(&a);
         assert!(![first, second].contains(&boot(&[&a])));
-        // It stayed as it was, but the two have no page cache in common any more.
+        // `b` is unchanged, but the two volumes no longer share a cache id.
         assert!(![first, second].contains(&boot(&[&a, &b])));
     }
 
@@ -358,14 +365,14 @@ mod tests {
         [&a, &b].into_iter().for_each(mount_again);
         let second = open();
         assert_eq!(second.boot(), id);
-        // That counted once: what comes now is in the page cache again.
+        // The clean shutdown counted for one start; new writes depend on the page cache again.
         drop(second);
         mount_again(&a);
         let third = open();
         assert_ne!(third.boot(), id);
         let id = third.boot();
         end(third);
-        // Somebody has written since who knows nothing of such notes.
+        // An earlier release, which ignores the clean-shutdown record, has run since.
         std::fs::rename(journal(&a, 1), journal(&a, 2)).unwrap();
         mount_again(&a);
         assert_ne!(open().boot(), id);

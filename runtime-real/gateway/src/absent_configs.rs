@@ -1,6 +1,7 @@
-//! What a bucket can be without, and here always is, where S3 says so with an empty answer.
+//! Bucket configurations that the gateway never has, and whose absence S3 reports with an empty response.
 
-/// Answers such calls. What it writes is what `async_trait` makes of functions: that one does not look into macros.
+/// Implements the given calls with an empty response. It emits the expansion of `async_trait` by hand,
+/// because that attribute does not see inside macro invocations.
 macro_rules! without {
     ($($call:ident($input:ty) -> $output:ty;)*) => {$(
         fn $call<'life0, 'async_trait>(

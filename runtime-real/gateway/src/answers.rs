@@ -1,4 +1,4 @@
-//! What answers are made of: objects, owners, and pages of a bucket.
+//! Building blocks of S3 responses: object headers, owners, ACLs and pages of a bucket listing.
 
 use async_trait::async_trait;
 use cairn_client::{ClientError, FileKind, FileStatus, MasterError};
@@ -12,7 +12,7 @@ use crate::notes::{Notes, etag, modified};
 use crate::objects::listing::{Directories, Listed, MOST_LOOKED_AT, Wanted, list};
 use crate::rights::{READ, SEARCH, is_open};
 
-/// Entries of a directory that are read at once.
+/// The number of directory entries to read per request to the master.
 const PAGE: u32 = 1_000;
 
 pub(crate) type Answer<T> = S3Result<S3Response<T>>;
@@ -21,7 +21,8 @@ pub(crate) fn answer<T>(output: T) -> Answer<T> {
     Ok(S3Response::new(output))
 }
 
-/// What an object is encoded with: `aws-chunked` says only how its bytes were sent. Objects from before that was left out have it still.
+/// Removes `aws-chunked` from a `Content-Encoding`, since it describes only the transfer. Objects stored by
+/// earlier releases may still have it.
 pub(crate) fn encoding_of(header: Option<String>) -> Option<String> {
     let encodings = header.as_deref()?.split(',');
     let kept: Vec<_> =
@@ -29,7 +30,7 @@ pub(crate) fn encoding_of(header: Option<String>) -> Option<String> {
     Some(kept.join(",").trim().to_owned()).filter(|kept| !kept.is_empty())
 }
 
-/// The headers of a request that are kept.
+/// Extracts the request headers that are stored with an object.
 macro_rules! headers {
     ($input:expr, $extensions:expr) => {
         Headers {
@@ -45,7 +46,7 @@ macro_rules! headers {
 }
 pub(crate) use headers;
 
-/// What an object says of itself, or its asker wants to have said.
+/// Fills a GET or HEAD response with the object's headers, applying the request's `response-*` overrides.
 macro_rules! describe {
     ($output:expr, $input:expr, $status:expr, $notes:expr, $span:expr) => {{
         let (status, notes): (&FileStatus, &Notes) = ($status, $notes);
@@ -73,7 +74,7 @@ macro_rules! describe {
 }
 pub(crate) use describe;
 
-/// Keys as asked for: names can have characters that XML can't.
+/// The `encoding-type` of a listing. Keys can contain characters that XML cannot represent.
 pub(crate) struct Encoding(pub(crate) Option<EncodingType>);
 
 impl Encoding {
@@ -84,7 +85,7 @@ impl Encoding {
         }
     }
 
-    /// An empty one is none.
+    /// Encodes a delimiter. An empty delimiter counts as absent.
     pub(crate) fn of_delimiter(&self, delimiter: Option<String>) -> Option<String> {
         delimiter.filter(|delimiter| !delimiter.is_empty()).map(|delimiter| self.of(&delimiter))
     }
@@ -122,7 +123,7 @@ impl Directories for User {
                 }
                 Ok((entries, more))
             }
-            // What is private in a bucket that several use is left out of the others' lists.
+            // In a shared bucket, directories that the user may not read are omitted from the listing.
             Err(ClientError::Master(
                 MasterError::NotFound(_)
                 | MasterError::NotADirectory(_)
@@ -142,11 +143,11 @@ impl Directories for User {
     }
 }
 
-/// A page of a bucket.
+/// One page of a bucket listing.
 pub(crate) struct Page {
     pub(crate) contents: Vec<Object>,
     pub(crate) common: Vec<CommonPrefix>,
-    /// After which key to go on, if there may be more.
+    /// The key after which to continue, if there may be more.
     pub(crate) next: Option<String>,
 }
 
@@ -165,7 +166,7 @@ impl User {
 }
 
 fn object(user: &User, key: &str, status: &FileStatus) -> Object {
-    // A hash of bytes tells whoever guesses them that they are right.
+    // Hide the hash from users without read permission: it would confirm a guess at the content.
     let notes = if user.may(status, READ) { Notes::of(status) } else { Notes::default() };
     Object {
         key: Some(key.to_owned()),
@@ -178,12 +179,12 @@ fn object(user: &User, key: &str, status: &FileStatus) -> Object {
     }
 }
 
-/// What an object has: a directory that stands for one has none.
+/// Returns the size of an object, which is 0 for a directory marker.
 pub(crate) fn bytes(status: &FileStatus) -> u64 {
     if status.directory { 0 } else { status.length }
 }
 
-/// Up to `most` of the parts that an object was made of, which are counted from 1.
+/// Returns up to `most` of the parts of a multipart object. Parts are numbered from 1.
 pub(crate) fn parts_of(notes: &Notes, after: i32, most: i32) -> GetObjectAttributesParts {
     let lengths =
         notes.parts.iter().flat_map(|(count, length)| std::iter::repeat_n(*length, *count as usize));
@@ -204,7 +205,7 @@ pub(crate) fn parts_of(notes: &Notes, after: i32, most: i32) -> GetObjectAttribu
     }
 }
 
-/// How S3 calls the version of an object in a bucket without versions.
+/// The version id that S3 uses for objects in an unversioned bucket.
 pub(crate) const ONLY_VERSION: &str = "null";
 
 pub(crate) fn only_version(object: Object) -> ObjectVersion {
@@ -225,7 +226,7 @@ pub(crate) fn owner(name: &str) -> Owner {
     Owner { display_name: Some(name.to_owned()), id: Some(name.to_owned()) }
 }
 
-/// The list of rights of a bucket, or of an object in it, as far as one can say what permission bits do.
+/// Returns the ACL that best approximates the permission bits of a bucket, or of an object in it.
 pub(crate) fn grants(bucket: &FileStatus, object: Option<&FileStatus>) -> Vec<Grant> {
     let status = object.unwrap_or(bucket);
     let grant = |kind, permission, name: Option<&String>, uri| {
@@ -242,7 +243,8 @@ pub(crate) fn grants(bucket: &FileStatus, object: Option<&FileStatus>) -> Vec<Gr
     grants
 }
 
-/// The key after which a listing goes on: in hexadecimal, so that no client reads anything into it.
+/// Decodes a continuation token: the key after which a listing continues, hex-encoded so that clients treat
+/// it as opaque.
 pub(crate) fn read_token(token: &str) -> S3Result<String> {
     let invalid = || s3_error!(InvalidArgument, "the continuation token is none of this store");
     let digits = token.as_bytes().chunks(2).map(|pair| std::str::from_utf8(pair).ok());

@@ -1,4 +1,4 @@
-//! What a request may ask for: limits, tags, and nothing that would be promised and not kept.
+//! Validation of request parameters: limits, tags, and features that the gateway cannot provide.
 
 use std::collections::BTreeMap;
 
@@ -7,13 +7,13 @@ use s3s::{S3Result, s3_error};
 
 use crate::answers::ONLY_VERSION;
 
-/// The most entries of one page.
+/// The maximum number of entries in one page of a listing.
 pub(crate) const MOST_KEYS: i32 = 1_000;
-/// The most tags of an object, and the most bytes of what users note with one.
+/// The maximum number of tags on an object, and the maximum size of its user metadata in bytes.
 const MOST_TAGS: usize = 10;
 const MOST_METADATA: usize = 2 * 1024;
 
-/// Refuses what would be promised and not kept.
+/// Rejects a request for encryption or object locking, which the gateway cannot provide.
 macro_rules! refuse_promises {
     ($input:expr) => {
         let encrypts = $input.sse_customer_algorithm.is_some() || $input.ssekms_key_id.is_some();
@@ -48,7 +48,7 @@ pub(crate) fn check_tags(tags: Vec<(String, String)>) -> S3Result<Vec<(String, S
     Ok(tags)
 }
 
-/// Text of an address, as it was before its bytes were written as `%20` and the like.
+/// Percent-decodes part of a URL.
 pub(crate) fn decoded(text: &str) -> String {
     let (mut bytes, mut rest) = (Vec::new(), text.as_bytes());
     while let Some((first, more)) = rest.split_first() {
@@ -63,7 +63,7 @@ pub(crate) fn decoded(text: &str) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-/// Names and values, as queries and the header for tags have them.
+/// Parses the URL-encoded `name=value` pairs of a query or of the tagging header.
 pub(crate) fn pairs(text: &str) -> Vec<(String, String)> {
     let decode = |text: &str| decoded(&text.replace('+', " "));
     let pairs = text.split('&').filter(|pair| !pair.is_empty());
@@ -71,7 +71,7 @@ pub(crate) fn pairs(text: &str) -> Vec<(String, String)> {
     pairs.map(|(name, value)| (decode(name), decode(value))).collect()
 }
 
-/// Tags as a header has them.
+/// Parses and validates the `x-amz-tagging` header.
 pub(crate) fn tags_of(header: Option<&str>) -> S3Result<Vec<(String, String)>> {
     check_tags(pairs(header.unwrap_or_default()))
 }
@@ -83,7 +83,7 @@ pub(crate) fn limit(asked: Option<i32>) -> S3Result<i32> {
     }
 }
 
-/// There is one version of each object.
+/// Rejects any version id but `null`, because buckets are unversioned.
 pub(crate) fn check_version(asked: Option<&str>) -> S3Result<()> {
     match asked {
         None | Some(ONLY_VERSION) => Ok(()),

@@ -1,5 +1,5 @@
-//! What a request believes of an object, as RFC 9110 has it in its section 13. `s3s` reads one ETag where there may be several, and refuses
-//! dates that are to be passed over, so these headers are taken out before it sees them.
+//! Conditional requests (RFC 9110, section 13). `s3s` parses only one ETag where a list is allowed, and
+//! rejects invalid dates that should be ignored, so the gateway removes these headers before `s3s` sees them.
 
 use axum::http::header::{CACHE_CONTROL, ETAG, EXPIRES, LAST_MODIFIED};
 use axum::http::{Extensions, HeaderMap, HeaderValue};
@@ -9,7 +9,7 @@ use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
 
 use crate::notes::{Notes, etag, modified};
 
-/// Conditions on one object. Lists without an ETag are none.
+/// The preconditions on one object. An empty ETag list means that there is no such condition.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Conditions {
     pub(crate) if_match: Vec<ETagCondition>,
@@ -18,7 +18,7 @@ pub(crate) struct Conditions {
     pub(crate) unmodified_since: Option<Timestamp>,
 }
 
-/// Those on what a copy is made of.
+/// The preconditions on the source of a copy.
 #[derive(Clone)]
 struct OfSource(Conditions);
 
@@ -29,14 +29,14 @@ pub(crate) fn take(headers: &mut HeaderMap, extensions: &mut Extensions) -> S3Re
     Ok(())
 }
 
-/// A date in any of the three forms that HTTP has had.
+/// Parses a date in any of the three HTTP formats.
 pub(crate) fn date(text: &[u8]) -> Option<Timestamp> {
     let text = std::str::from_utf8(text).ok()?;
     let usual = Timestamp::parse(TimestampFormat::HttpDate, text).ok();
     usual.or_else(|| httpdate::parse_http_date(text).ok().map(Timestamp::from))
 }
 
-/// The ETags of a list. They may have commas between their quotes.
+/// Parses a list of ETags. A quoted ETag may contain commas.
 fn etags(list: &[u8]) -> Option<Vec<ETagCondition>> {
     let mut is_quoted = false;
     let members = list.split(|byte| {
@@ -56,18 +56,18 @@ fn failed() -> S3Error {
 }
 
 impl Conditions {
-    /// Those of a request on the object that it names.
+    /// Returns the request's preconditions on its target object.
     pub(crate) fn of(request: &Extensions) -> Conditions {
         request.get().cloned().unwrap_or_default()
     }
 
-    /// Those of a request on what it copies.
+    /// Returns the request's preconditions on its copy source.
     pub(crate) fn of_source(request: &Extensions) -> Conditions {
         request.get().map(|OfSource(conditions)| conditions.clone()).unwrap_or_default()
     }
 
     fn take(headers: &mut HeaderMap, prefix: &str) -> S3Result<Conditions> {
-        // Several lines are one list.
+        // Repeated header lines form one list.
         let mut take = |name: &str| {
             let name = format!("{prefix}{name}");
             let lines: Vec<&[u8]> = headers.get_all(&name).iter().map(HeaderValue::as_bytes).collect();
@@ -86,12 +86,12 @@ impl Conditions {
         })
     }
 
-    /// Whether an object is changed whatever it is. `If-Modified-Since` is for readers alone.
+    /// Whether a write is unconditional. `If-Modified-Since` applies only to reads.
     pub(crate) fn are_none(&self) -> bool {
         self.if_match.is_empty() && self.if_none_match.is_empty() && self.unmodified_since.is_none()
     }
 
-    /// Whether it is the object that is meant.
+    /// Whether the object satisfies `If-Match` or, without that header, `If-Unmodified-Since`.
     fn is_meant(&self, status: &FileStatus, notes: &Notes) -> bool {
         match self.if_match.is_empty() {
             true => self.unmodified_since.as_ref().is_none_or(|since| modified(status) <= *since),
@@ -99,7 +99,8 @@ impl Conditions {
         }
     }
 
-    /// Whether it is one that the asker has, and does not want again.
+    /// Whether the client already has this version, according to `If-None-Match` or, without that header,
+    /// `If-Modified-Since`.
     fn is_known(&self, status: &FileStatus, notes: &Notes) -> bool {
         match self.if_none_match.is_empty() {
             true => self.modified_since.as_ref().is_some_and(|since| modified(status) <= *since),
@@ -107,7 +108,7 @@ impl Conditions {
         }
     }
 
-    /// Whether an object is to be given.
+    /// Checks the preconditions of a read.
     pub(crate) fn check_reading(&self, status: &FileStatus, notes: &Notes) -> S3Result<()> {
         if !self.is_meant(status, notes) {
             return Err(s3_error!(PreconditionFailed, "the object is another one"));
@@ -120,7 +121,7 @@ impl Conditions {
         Ok(())
     }
 
-    /// Whether it is to be copied.
+    /// Checks the preconditions on the source of a copy.
     pub(crate) fn check_copying(&self, status: &FileStatus, notes: &Notes) -> S3Result<()> {
         match self.is_meant(status, notes) && !self.is_known(status, notes) {
             true => Ok(()),
@@ -128,14 +129,14 @@ impl Conditions {
         }
     }
 
-    /// Whether it is to be replaced, changed or deleted.
+    /// Checks the preconditions for replacing, modifying or deleting an object.
     pub(crate) fn check_changing(&self, status: &FileStatus, notes: &Notes) -> S3Result<()> {
         let is_unwanted = has(&self.if_none_match, &etag(status, notes), ETag::weak_cmp);
         if self.is_meant(status, notes) && !is_unwanted { Ok(()) } else { Err(failed()) }
     }
 }
 
-/// What is said of an object to who has it already.
+/// Returns the headers of a `304 Not Modified` response.
 fn of_unchanged(status: &FileStatus, notes: &Notes) -> HeaderMap {
     let date = |time: &Timestamp| {
         let mut text = Vec::new();
@@ -158,7 +159,8 @@ mod tests {
 
     use super::*;
 
-    /// What comes of reading, and of changing, an object with the ETag `"a"` from the year 2001.
+    /// Returns the HTTP status of reading, and of changing, an object with the ETag `"a"` that was last
+    /// modified in 2001.
     fn told(lines: &[(&'static str, &'static str)]) -> [u16; 2] {
         let mut status = crate::tests::status();
         status.modified.0 = 1_000_000_000_500;

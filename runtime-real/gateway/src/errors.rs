@@ -1,10 +1,10 @@
-//! What Cairn refuses, in S3's words.
+//! Maps Cairn errors to S3 errors.
 
 use axum::http::StatusCode;
 use cairn_client::{ClientError, MasterError};
 use s3s::{S3Error, S3ErrorCode, StdError, s3_error};
 
-/// Why something in `bucket`, which is at a path, was refused.
+/// Converts a client error to an S3 error. `bucket` is the path of the bucket's directory.
 pub(crate) fn refused(error: ClientError, bucket: &str) -> S3Error {
     let text = error.to_string();
     match &error {
@@ -12,7 +12,7 @@ pub(crate) fn refused(error: ClientError, bucket: &str) -> S3Error {
             s3_error!(NoSuchBucket, "there is no such bucket")
         }
         ClientError::Master(MasterError::NotFound(_)) => s3_error!(NoSuchKey, "there is no such object"),
-        // The path may be one that whoever asks may not know.
+        // Omit the path, which the caller may not be allowed to know.
         ClientError::Master(MasterError::PermissionDenied { needs, .. }) => {
             s3_error!(AccessDenied, "permission denied (needs {needs})")
         }
@@ -38,14 +38,15 @@ pub(crate) fn refused(error: ClientError, bucket: &str) -> S3Error {
     }
 }
 
-/// An error of S3 that `s3s` does not know.
+/// Builds an S3 error whose code `s3s` does not define.
 pub(crate) fn custom(code: &'static str, status: StatusCode, message: &'static str) -> S3Error {
     let mut error = S3Error::with_message(S3ErrorCode::Custom(code.into()), message);
     error.set_status_code(status);
     error
 }
 
-/// Why the body of a request did not come as it should. `s3s` keeps the types of its errors to itself, so they are known by their texts.
+/// Converts an error from reading a request body. The error types of `s3s` are private, so they are
+/// recognized by their text.
 pub(crate) fn broken_body(error: StdError) -> S3Error {
     let text = error.to_string();
     match error.downcast::<S3Error>() {
@@ -62,17 +63,17 @@ pub(crate) fn broken_body(error: StdError) -> S3Error {
     }
 }
 
-/// Whether nothing is there.
+/// Whether the error is `NotFound`.
 pub(crate) fn is_missing(error: &ClientError) -> bool {
     matches!(error, ClientError::Master(MasterError::NotFound(_)))
 }
 
-/// `None` if nothing is there.
+/// Converts `NotFound` to `None`.
 pub(crate) fn if_there<T>(found: cairn_client::Result<T>) -> cairn_client::Result<Option<T>> {
     found.map(Some).or_else(|error| if is_missing(&error) { Ok(None) } else { Err(error) })
 }
 
-/// Whether somebody may not do this.
+/// Whether the error is `PermissionDenied`.
 pub(crate) fn is_denied(error: &ClientError) -> bool {
     matches!(error, ClientError::Master(MasterError::PermissionDenied { .. }))
 }

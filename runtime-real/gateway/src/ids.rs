@@ -1,17 +1,17 @@
-//! Names of the gateway's own: drawn, so that nobody can guess them, or made of a user's name.
+//! Identifiers that the gateway generates: random and unguessable, or derived from a user name.
 
 use s3s::crypto::{Checksum as _, Sha256};
 use s3s::{S3Result, s3_error};
 
 const LETTERS: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
-/// Letters of a name that nobody can guess, or that no two users have.
+/// The length of an identifier, enough to make it unguessable and unique per user.
 pub(crate) const LENGTH: usize = 26;
 
 fn letters(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| char::from(LETTERS[usize::from(byte % 32)])).collect()
 }
 
-/// Letters and digits that nobody can guess.
+/// Generates a cryptographically random string of letters and digits.
 pub(crate) fn draw(length: usize) -> std::io::Result<String> {
     let mut random = vec![0; length];
     let mut filled = 0;
@@ -21,17 +21,18 @@ pub(crate) fn draw(length: usize) -> std::io::Result<String> {
     Ok(letters(&random))
 }
 
-/// The same for an answer.
+/// Generates a random identifier, and reports failure as an S3 error.
 pub(crate) fn draw_name() -> S3Result<String> {
     draw(LENGTH).map_err(|error| s3_error!(InternalError, "{error}"))
 }
 
-/// What stands for a user in a path: names may have slashes, and be as long as a name in a path.
+/// Returns the hash that represents a user in paths. User names may contain slashes, and may be as long as a
+/// whole path component.
 pub(crate) fn of_user(name: &str) -> String {
     letters(&Sha256::checksum(name.as_bytes())[..LENGTH])
 }
 
-/// Whether a text can be a name of this kind.
+/// Whether `text` has the form of an identifier.
 pub(crate) fn is_name(text: &str) -> bool {
     text.len() == LENGTH && text.bytes().all(|byte| byte.is_ascii_alphanumeric())
 }

@@ -1,7 +1,9 @@
-//! Cairn behind the interface of S3: a bucket is a directory, an object a file, and what is stored by one door is seen through the other.
+//! The S3 gateway. A bucket is a directory and an object is a file, so data stored through one interface is
+//! visible through the others.
 //!
-//! A gateway has no state of its own, so that there can be any number of them. What an object has and a file does not is noted with the
-//! file; access keys and unfinished uploads are files below `.s3` of the gateways' root.
+//! A gateway is stateless, so any number of them can run. S3 attributes that a file lacks are stored in the
+//! file's object metadata. Access keys and unfinished uploads are files under `.s3` in the gateway's root
+//! directory.
 
 mod absent_configs;
 mod answers;
@@ -40,7 +42,7 @@ mod tests {
         request.body(()).unwrap().into_parts().0
     }
 
-    /// An empty file.
+    /// Returns the status of an empty file.
     pub(crate) fn status() -> FileStatus {
         FileStatus { id: FileId(1), mode: 0o644, replication: 3, ..FileStatus::default() }
     }

@@ -1,67 +1,67 @@
-//! Which path a key is. A bucket is a directory below the gateway's root, and a key is a path in it.
+//! Maps S3 keys to paths. A bucket is a directory in the gateway's root, and a key is a path inside it.
 //!
-//! Each key is either a path that gives it back exactly, or refused.
+//! Every key either maps to a path from which it can be recovered exactly, or is rejected.
 
 use s3s::{S3Error, S3Result, s3_error};
 
 use crate::ids;
 
-/// What the gateway keeps for itself: no bucket has such a name.
+/// The gateway's internal directory. This is not a valid bucket name.
 const OWN: &str = ".s3";
-/// The longest name between two slashes, as Cairn has it.
+/// Cairn's maximum length of a path component, in bytes.
 const MAX_NAME: usize = 255;
-/// The longest key, as S3 has it.
+/// S3's maximum length of a key, in bytes.
 const MAX_KEY: usize = 1024;
 
-/// The directory that has the buckets.
+/// The directory that contains the buckets.
 #[derive(Clone, Debug)]
 pub(crate) struct Root(String);
 
-/// A key in a bucket.
+/// The location of an object in the file system.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Place {
     /// The bucket's directory.
     pub(crate) bucket: String,
-    /// The object's path, without a slash at its end.
+    /// The object's path, without a trailing slash.
     pub(crate) path: String,
-    /// Whether the key ends with a slash: it stands for a directory.
+    /// Whether the key ends with a slash, and so denotes a directory.
     pub(crate) is_directory: bool,
 }
 
 impl Root {
-    /// `path` is absolute.
+    /// `path` must be absolute.
     pub(crate) fn new(path: &str) -> Root {
         Root(path.trim_end_matches('/').to_owned())
     }
 
-    /// The directory itself.
+    /// Returns the path of the root directory.
     pub(crate) fn path(&self) -> &str {
         if self.0.is_empty() { "/" } else { &self.0 }
     }
 
-    /// The directory of a bucket.
+    /// Returns the path of a bucket's directory.
     pub(crate) fn bucket(&self, bucket: &str) -> String {
         format!("{}/{bucket}", self.0)
     }
 
-    /// The directory of the bucket in which a path is.
+    /// Returns the directory of the bucket that contains `path`.
     pub(crate) fn bucket_of<'a>(&self, path: &'a str) -> &'a str {
         let rest = path.get(self.0.len() + 1..).unwrap_or_default();
         let length = rest.find('/').unwrap_or(rest.len());
         &path[..path.len() - rest.len() + length]
     }
 
-    /// What the gateway keeps for itself, under a name.
+    /// Returns the path of `name` in the gateway's internal directory.
     pub(crate) fn own(&self, name: &str) -> String {
         format!("{}/{OWN}/{name}", self.0)
     }
 
-    /// Where the gateways keep what a user has not finished: nobody else may look into it.
+    /// Returns the private directory for a user's unfinished uploads.
     pub(crate) fn home(&self, user: &str) -> String {
         self.own(&format!("users/{}", ids::of_user(user)))
     }
 
-    /// Where an object is, or why it can't be anywhere.
+    /// Maps a key to its location. Fails if the key cannot be represented as a path.
     pub(crate) fn place(&self, bucket: &str, key: &str) -> S3Result<Place> {
         check(key)?;
         let bucket = self.bucket(bucket);
@@ -73,7 +73,7 @@ impl Root {
     }
 }
 
-/// Whether keys can begin with the names of these directories, which a slash follows each.
+/// Whether a valid key can start with `directories`, a sequence of names that each end with a slash.
 pub(crate) fn can_begin_keys(directories: &str) -> bool {
     let is_name = |name: &str| {
         !matches!(name, "" | "." | "..") && !name.contains(char::is_control) && name.len() <= MAX_NAME
@@ -105,7 +105,7 @@ fn check(key: &str) -> S3Result<()> {
     Ok(())
 }
 
-/// Whether a directory below the root can be a bucket: others are there for other programs alone.
+/// Whether `name` is a valid bucket name. Other directories in the root are not visible through S3.
 pub(crate) fn is_bucket(name: &str) -> bool {
     s3s::path::check_bucket_name(name)
 }

@@ -1,4 +1,4 @@
-//! What S3 keeps with an object and a file has no place for: it is noted with the file, as JSON.
+//! S3 attributes that a file has no field for. They are stored as JSON in the file's object metadata.
 
 use std::collections::BTreeMap;
 
@@ -11,11 +11,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::sums::Sums;
 
-/// An object's headers and hashes. What is not there is not written.
+/// An object's headers and hashes. Fields with default values are not serialized.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Notes {
-    /// The length for which the hashes hold: a file may have grown through another door.
+    /// The file length for which the hashes are valid. The file may since have grown through another
+    /// interface.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) length: u64,
     #[serde(skip_serializing_if = "is_default")]
@@ -24,32 +25,36 @@ pub(crate) struct Notes {
     pub(crate) sums: Sums,
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) headers: Headers,
-    /// What users note.
+    /// User metadata (`x-amz-meta-*`).
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) metadata: BTreeMap<String, String>,
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) tags: Vec<(String, String)>,
-    /// Of a directory: an object with the key of the directory and a slash was stored.
+    /// For a directory: whether it is a directory marker, an object whose key is the directory's name
+    /// followed by a slash.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) marker: bool,
-    /// Of such a directory, and of what is left of one: the permission bits that the object asked for, which go with it.
+    /// For a current or deleted directory marker: the permission bits that its ACL requested. They do not
+    /// prevent the removal of the empty directory.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) asked: Option<u16>,
-    /// How many parts of which length it was made of, one after the other: `[[9, 5242880], [1, 17]]`. Nothing, if it came in one piece.
+    /// The run-length encoded part sizes of a multipart object, as in `[[9, 5242880], [1, 17]]`. Empty for a
+    /// single-part upload.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) parts: Vec<(u32, u64)>,
-    /// Of a bucket: everybody may read it, who has no key too, if its directory says so as well ([`crate::rights::OPEN`]).
+    /// For a bucket: anonymous clients may read it, provided that its directory also has the
+    /// [`crate::rights::OPEN`] bit.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) public: bool,
-    /// Of such a bucket: the permission bits that it had before.
+    /// For a public bucket: its permission bits before it was made public.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) before: Option<u16>,
-    /// Of a directory with the parts of an upload: what they are to become.
+    /// For the directory of a multipart upload: the object that it will create.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) upload: Option<Upload>,
 }
 
-/// Headers that are given back as they came.
+/// Headers that are stored with an object and returned unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Headers {
@@ -77,28 +82,30 @@ impl Headers {
     }
 }
 
-/// Where an upload of several parts is to go.
+/// The target and options of a multipart upload.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Upload {
     pub(crate) bucket: String,
     pub(crate) key: String,
-    /// Which checksum its parts have, and whether that of the whole is made of their bytes.
+    /// The checksum algorithm of the parts. `is_full` selects a full-object checksum instead of a composite
+    /// one.
     pub(crate) algorithm: Option<String>,
     pub(crate) is_full: bool,
-    /// The object's permission bits, if they are not the usual ones.
+    /// The object's permission bits, if they differ from the default.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) mode: Option<u16>,
-    /// Set once its parts were joined: the hashes beside it are those of the whole then.
+    /// Set once the parts have been concatenated. The hashes in the enclosing `Notes` then describe the whole
+    /// object.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) joined: Option<Joined>,
 }
 
-/// The whole that an upload made.
+/// The file into which the parts of an upload were concatenated.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Joined {
-    /// Its file's number.
+    /// The file id.
     pub(crate) file: u64,
-    /// When, in milliseconds since 1970.
+    /// The time of the concatenation, in milliseconds since the Unix epoch.
     pub(crate) at: u64,
 }
 
@@ -107,7 +114,7 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 impl Notes {
-    /// Those of a file, as far as they still hold.
+    /// Parses a file's object metadata, and drops the hashes and part sizes if the file's length has changed.
     pub(crate) fn of(status: &FileStatus) -> Notes {
         let mut notes: Notes = serde_json::from_str(&status.notes).unwrap_or_default();
         if !status.directory && notes.length != status.length {
@@ -120,7 +127,8 @@ impl Notes {
         serde_json::to_string(self).unwrap_or_default()
     }
 
-    /// The text of notes that a user has a say in, if they can be kept and told again. Fields of forms can have what no header can.
+    /// Serializes metadata that contains user input. Fails if it is too large, or could not be returned as
+    /// HTTP headers: form fields can contain characters that headers cannot.
     pub(crate) fn checked_text(&self) -> S3Result<String> {
         let Headers {
             content_type,
@@ -152,7 +160,8 @@ impl Notes {
     }
 }
 
-/// The ETag of a file. One that came through another door has one that is no hash of its bytes, as S3's own sometimes are not.
+/// Returns a file's ETag. For a file written through another interface, it is not a hash of the content,
+/// which is also true of some ETags in S3.
 pub(crate) fn etag(status: &FileStatus, notes: &Notes) -> ETag {
     match notes.etag.is_empty() {
         true => {
@@ -162,14 +171,14 @@ pub(crate) fn etag(status: &FileStatus, notes: &Notes) -> ETag {
     }
 }
 
-/// When a file was last written to.
+/// Returns a file's modification time.
 pub(crate) fn modified(status: &FileStatus) -> Timestamp {
-    // S3 clients compare it with headers, which have seconds.
+    // Truncate to seconds, because S3 clients compare it with HTTP dates.
     let at = std::time::UNIX_EPOCH + std::time::Duration::from_secs(status.modified.0 / 1000);
     Timestamp::from(at)
 }
 
-/// What the checksum of a whole object was made of.
+/// Returns the S3 checksum type: full-object or composite.
 pub(crate) fn checksum_type(is_full: bool) -> ChecksumType {
     ChecksumType::from_static(if is_full { ChecksumType::FULL_OBJECT } else { ChecksumType::COMPOSITE })
 }

@@ -1,4 +1,4 @@
-//! Who may do what: S3's lists in requests come down to permission bits, and buckets are looked into by who may.
+//! Permissions: maps S3 canned ACLs to permission bits, checks access to buckets, and makes buckets public.
 
 use cairn_client::{ClientError, Cluster, FileStatus, MasterError, Replaces};
 use s3s::dto::{BucketCannedACL, ObjectCannedACL};
@@ -9,24 +9,25 @@ use crate::errors::refused;
 use crate::names::{Root, is_bucket};
 use crate::notes::Notes;
 
-/// Bits of one class: owner, group or others.
+/// The permission bits within one class: owner, group or others.
 pub(crate) const READ: u16 = 4;
 pub(crate) const WRITE: u16 = 2;
 pub(crate) const SEARCH: u16 = 1;
-/// In a directory with this bit, what is another's can't be replaced.
+/// In a directory with this bit, users cannot replace other users' files.
 pub(crate) const STICKY: u16 = 0o1000;
-/// What a directory has that everybody may look into.
+/// Read and search permission for the group and others.
 const FOR_ALL: u16 = 0o055;
-/// A bucket's directory has this bit if everybody may read it, who has no key too. The notes say so as well, but whoever may write to a bucket
-/// can change these; permission bits are its owner's and root's.
+/// The mode bit of a bucket that anonymous clients may read. The bucket's metadata has a flag too, but any
+/// user with write access can change that, whereas only the owner and root can change the mode.
 pub(crate) const OPEN: u16 = 0o4000;
 
-/// Whether whoever has no key may read a bucket.
+/// Whether anonymous clients may read a bucket.
 pub(crate) fn is_open(bucket: &FileStatus) -> bool {
     bucket.mode & OPEN != 0 && Notes::of(bucket).public
 }
 
-/// The permission bits that a new bucket gets by its list, if it names any. Others are refused earlier.
+/// Returns the permission bits that a canned ACL gives a new bucket, if any. Unsupported ACLs have been
+/// rejected earlier.
 pub(crate) fn of_bucket(acl: Option<&str>) -> Option<u16> {
     match acl {
         Some(BucketCannedACL::PRIVATE) => Some(0o700),
@@ -35,13 +36,14 @@ pub(crate) fn of_bucket(acl: Option<&str>) -> Option<u16> {
     }
 }
 
-/// Those of the directory that stands for an object with these.
+/// Converts an object's mode to that of a directory marker, by adding search permission wherever there is
+/// read permission.
 pub(crate) fn of_marker(mode: u16) -> u16 {
     mode | (mode & 0o444) >> 2
 }
 
 impl User {
-    /// Whether the bits of a file, or directory, let this user do something.
+    /// Whether the permission bits of a file or directory grant this user `needs`.
     pub(crate) fn may(&self, status: &FileStatus, needs: u16) -> bool {
         let class = match () {
             () if self.name == status.owner => 6,
@@ -51,12 +53,12 @@ impl User {
         self.name == "root" || status.mode >> class & needs == needs
     }
 
-    /// Whether a directory is open to this user: to list it, or to go through it.
+    /// Whether this user may list or search a directory.
     pub(crate) fn may_enter(&self, directory: &FileStatus) -> bool {
         self.may(directory, READ) || self.may(directory, SEARCH)
     }
 
-    /// A bucket's directory.
+    /// Returns the status of a bucket's directory.
     pub(crate) async fn bucket(&self, bucket: &str) -> S3Result<FileStatus> {
         let path = self.root.bucket(bucket);
         let status = self.cluster.stat(&path).await.map_err(|error| refused(error, &path))?;
@@ -66,8 +68,9 @@ impl User {
         Ok(status)
     }
 
-    /// The permission bits that an object gets by its list, if it names any. Others are refused earlier. The bucket's owner can read, replace and
-    /// delete what others store in it anyhow.
+    /// Returns the permission bits that a canned ACL gives an object, if any. Unsupported ACLs have been
+    /// rejected earlier. The `bucket-owner-*` ACLs need none, because the bucket's owner can already read,
+    /// replace and delete other users' objects.
     pub(crate) async fn of_object(&self, acl: Option<&str>, bucket: &str) -> S3Result<Option<u16>> {
         match acl {
             Some(ObjectCannedACL::PRIVATE) => Ok(Some(0o600)),
@@ -83,8 +86,8 @@ impl User {
     }
 }
 
-/// Lets everybody read a bucket, who has no key too, as far as its files' permissions let others; or ends that. Only its owner and root can do
-/// this.
+/// Makes a bucket public or private. All clients, including anonymous ones, can read the files in a public
+/// bucket that are readable by others. Only the bucket's owner and root can change this.
 pub async fn set_public(
     cluster: &Cluster,
     root: &str,
@@ -103,7 +106,7 @@ pub async fn set_public(
     let notes = Notes::of(&status);
     let (mode, before) = match public {
         true => (status.mode | OPEN | FOR_ALL, Some(notes.before.unwrap_or(status.mode & !OPEN))),
-        // What was opened to all for this is closed again.
+        // Remove the permissions that making the bucket public had added.
         false => (status.mode & !OPEN & !(FOR_ALL & !notes.before.unwrap_or(FOR_ALL)), None),
     };
     cluster.chmod(&path, mode).await?;
@@ -111,7 +114,7 @@ pub async fn set_public(
     cluster.publish(&path, &path, Replaces::File(status.id), text).await.map(drop)
 }
 
-/// Gives the bit to buckets that everybody could read before there was one.
+/// Sets the `OPEN` bit on buckets that were made public by a release without that bit.
 pub(crate) async fn keep_open(cluster: &Cluster, root: &Root) -> cairn_client::Result<()> {
     let mut listing = cluster.list(root.path());
     while let Some(page) = listing.next_page().await? {

@@ -1,4 +1,4 @@
-//! A gateway as a server: connections that wait no longer than they must, and a clean end.
+//! The gateway's HTTP server: startup, connection limits and timeouts, and graceful shutdown.
 
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -25,42 +25,44 @@ use crate::keys::Keys;
 use crate::store::Store;
 use crate::sweep::sweep;
 
-/// Of those who have not shown a key. One address may be that of a proxy with many behind it; each answer may have several MiB of an object in
-/// memory.
+/// Limits for unauthenticated connections. One address may be a proxy for many clients, and each response may
+/// buffer several MiB of an object.
 const WITHOUT_KEY: Limits = Limits { all: 1024, of_one: 256, answers: 256 };
-/// A client that says nothing for so long while it should loses its connection.
+/// The server closes a connection if the request headers take longer than this to arrive.
 const HEADERS_WITHIN: Duration = Duration::from_secs(30);
-/// The same for one that does not take what it asked for.
+/// The server closes a connection if the client accepts no response data for this long.
 const TAKES_WITHIN: Duration = Duration::from_secs(60);
-/// What is read from a connection at once. Uploads wait in buffers of this size, which more would leave half empty.
+/// The maximum size of a connection's read buffer. Upload data is queued in these buffers, and larger ones
+/// would stay half empty.
 const READ_BYTES: usize = 128 * 1024;
 /// Each metadata entry is a header, and `hyper` allows only 100 by default. With this limit, the size limit of the metadata applies first.
 const MAX_HEADERS: usize = 2048;
-/// Answers under way may take so long after the end was asked for.
+/// How long shutdown waits for responses in flight.
 const ENDS_WITHIN: Duration = Duration::from_secs(10);
 
-/// What a gateway is started with.
+/// The options for starting a gateway.
 #[derive(Clone, Debug)]
 pub struct GatewayOptions {
-    /// The cluster, as root.
+    /// A client that acts as root.
     pub cluster: Cluster,
-    /// The directory that has the buckets.
+    /// The directory that contains the buckets.
     pub root: String,
-    /// Sites whose pages may use it from a browser, such as `https://photos.example`; `*` stands for all.
+    /// The allowed CORS origins, such as `https://photos.example`; `*` allows all.
     pub origins: Vec<String>,
 }
 
-/// How a gateway serves its buckets.
+/// Options for addressing and creating buckets.
 #[derive(Clone, Debug)]
 pub struct Serving {
-    /// Domains below which each bucket has a host name: with `s3.example` the bucket `photos` is at `photos.s3.example`, too.
+    /// Domains for virtual-hosted-style addressing. With `s3.example`, the bucket `photos` is also served at
+    /// `photos.s3.example`.
     pub domains: Vec<String>,
     /// Permission bits of new buckets.
     pub bucket_mode: u16,
 }
 
 impl Default for Serving {
-    /// By paths alone, and each bucket to its owner alone.
+    /// Path-style addressing only, and new buckets are private to their owner.
     fn default() -> Serving {
         Serving { domains: Vec::new(), bucket_mode: 0o700 }
     }
@@ -69,24 +71,24 @@ impl Default for Serving {
 /// Why a gateway can't start.
 #[derive(Debug, thiserror::Error)]
 pub enum GatewayError {
-    /// The cluster did not do what it needs.
+    /// A request to the cluster failed.
     #[error("the gateway can't have the directories that it needs: {0}")]
     Cluster(#[from] cairn_client::ClientError),
-    /// A bucket can't have a host name below it.
+    /// A domain is not a valid host name.
     #[error("{0:?} is no domain: name it as in s3.example.com, without a port")]
     Domain(String),
-    /// The operating system said no.
+    /// An operating system call failed.
     #[error(transparent)]
     System(#[from] std::io::Error),
 }
 
-/// A running gateway. Dropped, it ends at once.
+/// A running gateway. Dropping it stops it immediately.
 #[derive(Debug)]
 pub struct Gateway {
     address: SocketAddr,
     keys: Arc<Keys>,
     stop: CancellationToken,
-    /// Cancelled when nothing is served any more.
+    /// Cancelled once the server has stopped.
     ended: CancellationToken,
     serving: JoinHandle<()>,
     counts: Arc<Counts>,
@@ -98,7 +100,7 @@ impl Gateway {
         Gateway::start_as(listener, options, Serving::default()).await
     }
 
-    /// The same in a certain manner.
+    /// Like `start`, with the given `serving` options.
     pub async fn start_as(
         listener: TcpListener,
         options: GatewayOptions,
@@ -107,14 +109,15 @@ impl Gateway {
         Gateway::start_lagging(listener, options, serving, None).await
     }
 
-    /// The same; HEAD and lists are asked of `lagging`, a client of the same cluster, as root, that takes answers of some age.
+    /// Like `start_as`, but serves HEAD and listings through `lagging`, a root client of the same cluster
+    /// that allows stale reads.
     pub fn start_lagging(
         listener: TcpListener,
         options: GatewayOptions,
         serving: Serving,
         lagging: Option<Cluster>,
     ) -> BoxFuture<'static, Result<Gateway, GatewayError>> {
-        // Boxed, so that the server is compiled with this package, not with each that starts one.
+        // Boxed, so that the server is compiled once in this crate, not in every crate that starts one.
         Box::pin(Gateway::begin(listener, options, serving, lagging))
     }
 
@@ -153,17 +156,17 @@ impl Gateway {
         Ok(Gateway { address, keys, stop, ended, serving, counts })
     }
 
-    /// Where it listens.
+    /// Returns the address that the gateway listens on.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// The access keys.
+    /// Returns the access keys.
     pub fn keys(&self) -> &Keys {
         &self.keys
     }
 
-    /// Figures for Prometheus.
+    /// Returns the metrics in the Prometheus text format.
     pub fn metrics(&self) -> String {
         let Counts { requests, refused, failed } = &*self.counts;
         let figure = |name: &str, help: &str, value: &AtomicU64| {
@@ -182,7 +185,7 @@ impl Gateway {
         .concat()
     }
 
-    /// Ends it once the answers under way are given.
+    /// Stops the gateway after the responses in flight have been sent.
     pub async fn shutdown(&self) {
         self.stop.cancel();
         self.ended.cancelled().await;
@@ -197,12 +200,12 @@ impl Drop for Gateway {
 }
 
 async fn serve(listener: TcpListener, door: Arc<Door>, stop: CancellationToken) {
-    // With HTTP/2 a client can ask for as much as it likes, and take nothing of it for as long as it likes.
+    // HTTP/1 only: an HTTP/2 client could open many requests and leave the responses unread indefinitely.
     let mut server = http1::Builder::new();
     server.timer(TokioTimer::new()).header_read_timeout(HEADERS_WITHIN).max_buf_size(READ_BYTES);
     server.max_headers(MAX_HEADERS);
     let crowd = Crowd::new(WITHOUT_KEY);
-    // Each connection has one of these: when all are gone, none is left.
+    // Each connection holds a sender, so the channel closes when the last connection ends.
     let (open, mut all_ended) = mpsc::channel::<()>(1);
     loop {
         let accepted = tokio::select! {
@@ -213,14 +216,14 @@ async fn serve(listener: TcpListener, door: Arc<Door>, stop: CancellationToken) 
         let (stream, peer) = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
-                // Too many are open: others will be closed.
+                // Probably out of file descriptors. Wait for other connections to close.
                 tracing::warn!("S3: no connection can be accepted: {error}");
                 tokio::time::sleep(Duration::from_millis(100)).await;
                 continue;
             }
         };
         let _ = stream.set_nodelay(true);
-        // Who takes nothing of an answer for so long does not get the rest.
+        // Drop a client that stops reading its response.
         let _ = rustix::net::sockopt::set_tcp_user_timeout(&stream, TAKES_WITHIN.as_millis() as u32);
         let (place, requests) = (Arc::new(crowd.enter(peer.ip())), Requests::new());
         let answers = {
@@ -256,7 +259,7 @@ async fn serve(listener: TcpListener, door: Arc<Door>, stop: CancellationToken) 
                     () = place.lost.cancelled() => break Ok(()),
                     () = &mut ends, if !is_ending => {
                         is_ending = true;
-                        // What is under way is finished.
+                        // Requests in flight still complete.
                         connection.as_mut().graceful_shutdown();
                     }
                 }

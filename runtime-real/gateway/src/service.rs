@@ -1,4 +1,4 @@
-//! S3's calls. None is reached unless `door::admission` names it, and has let its maker in.
+//! The S3 operations. A call gets here only if `door::admission` lists it and has authorized the caller.
 
 use async_trait::async_trait;
 use cairn_client::{ClientError, MasterError};
@@ -25,7 +25,7 @@ use crate::store::{Content, OBJECT_MODE, Store};
 use crate::sums::{Claim, fields, tell};
 use crate::uploads;
 
-/// The most buckets of one page.
+/// The maximum number of buckets in one page.
 const MOST_BUCKETS: i32 = 10_000;
 
 #[async_trait]
@@ -36,7 +36,7 @@ impl S3 for Store {
             return Err(s3_error!(NotImplemented, "objects can't be locked by this store"));
         }
         let bucket = self.root.bucket(&req.input.bucket);
-        // No host can be called so. Those that are there are served.
+        // Such a name is not a valid host name. Existing buckets with one are still served.
         let is_odd = req.input.bucket.contains(".-") || req.input.bucket.contains("-.");
         if is_odd && user.bucket(&req.input.bucket).await.is_err() {
             return Err(s3_error!(InvalidBucketName, "a bucket's name has no hyphen beside a dot"));
@@ -80,7 +80,7 @@ impl S3 for Store {
             let entries;
             (entries, more) = user.page(self.root.path(), after.as_deref()).await?;
             after = entries.last().map(|last| last.path.clone()).or(after);
-            // Each sees those that they can use.
+            // Users see only the buckets that they can access.
             let shown = entries.into_iter().filter(|status| {
                 let is_it = status.directory && is_bucket(&status.path) && status.path.starts_with(prefix);
                 is_it && user.may_enter(status)
@@ -132,7 +132,7 @@ impl S3 for Store {
         let mut input = req.input;
         let (mut claim, mut conditions) = (Claim::of(&req.headers)?, Conditions::of(&req.extensions));
         if let Some(Posted { file, tagging, acl }) = posted {
-            // What came with the form stands for it.
+            // For a form upload, the form's file and fields replace the body and headers.
             (input.body, input.content_length) = (Some(file), None);
             claim = Claim { md5: input.content_md5.take(), values: fields!(input), ..Claim::default() };
             conditions.if_match.extend(input.if_match.take());
@@ -281,7 +281,7 @@ impl S3 for Store {
     ) -> Answer<PutObjectTaggingOutput> {
         let user = User::of(&req.extensions)?;
         let place = self.root.place(&req.input.bucket, &req.input.key)?;
-        // To who may not read it, what is noted does not show, and would be gone.
+        // Require read permission: without it the existing metadata is hidden, and the update would erase it.
         let (status, notes) = user.readable(&place).await?;
         Conditions::of(&req.extensions).check_changing(&status, &notes)?;
         let pair = |tag: Tag| (tag.key.unwrap_or_default(), tag.value.unwrap_or_default());
@@ -374,7 +374,7 @@ impl S3 for Store {
     ) -> Answer<GetObjectAttributesOutput> {
         let user = User::of(&req.extensions)?;
         let (status, notes) = user.readable(&self.root.place(&req.input.bucket, &req.input.key)?).await?;
-        // One header may have several.
+        // One header may list several attributes.
         let asked = || req.input.object_attributes.iter().flat_map(|asked| asked.as_str().split(','));
         let asks = |name| asked().any(|asked| asked.trim() == name);
         let mut output =

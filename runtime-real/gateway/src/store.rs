@@ -1,4 +1,5 @@
-//! Objects as files: found, written and put in their place.
+//! Stores objects as files. Data is written to a temporary file in the user's private directory, and then
+//! published atomically under the object's key.
 
 use std::future::{Future, IntoFuture as _};
 use std::sync::Arc;
@@ -20,18 +21,18 @@ use crate::notes::Notes;
 use crate::rights::{READ, SEARCH, STICKY, WRITE, of_marker};
 use crate::sums::{Claim, Hashing, Sums};
 
-/// Who sends nothing of a body for so long loses what was sent.
+/// An upload fails if no bytes of its body arrive for this long.
 const COMES_WITHIN: Duration = Duration::from_secs(60);
-/// How often a place is looked for again whose directory comes and goes.
+/// The maximum number of attempts when concurrent requests change an object or remove its directory.
 pub(crate) const ATTEMPTS: usize = 8;
-/// The permission bits of objects that name none, and of directories that they need.
+/// The default permission bits of objects, and of the directories created for them.
 pub(crate) const OBJECT_MODE: u16 = 0o644;
 pub(crate) const DIRECTORY_MODE: u16 = 0o755;
 
-/// All that a gateway is made of. It has no state of its own.
+/// The context that all requests share. The gateway has no persistent state of its own.
 #[derive(Clone, Debug)]
 pub(crate) struct Store {
-    /// As root.
+    /// A client that acts as root.
     pub(crate) cluster: Cluster,
     pub(crate) root: Root,
     pub(crate) keys: Arc<Keys>,
@@ -39,7 +40,7 @@ pub(crate) struct Store {
     pub(crate) bucket_mode: u16,
 }
 
-/// Bytes to store, and what their sender says of them.
+/// A body to store, with the length and checksums that the client declared.
 #[derive(Default)]
 pub(crate) struct Content {
     pub(crate) body: Option<StreamingBlob>,
@@ -48,7 +49,7 @@ pub(crate) struct Content {
     pub(crate) trailers: Option<TrailingHeaders>,
 }
 
-/// Bytes that were stored, and have no name yet.
+/// A temporary file that has been written but not yet published.
 pub(crate) struct Stored {
     pub(crate) path: String,
     pub(crate) length: u64,
@@ -64,11 +65,11 @@ impl Store {
 }
 
 impl User {
-    /// An object, with what is noted with it.
+    /// Returns an object's status and metadata.
     pub(crate) async fn find(&self, place: &Place) -> S3Result<(FileStatus, Notes)> {
         let missing = || s3_error!(NoSuchKey, "there is no such object");
         let status = match self.cluster.stat(&place.path).await {
-            // A file in the way has nothing below it.
+            // A component of the path is a file, so the object cannot exist.
             Err(ClientError::Master(MasterError::NotADirectory(_))) => return Err(missing()),
             Err(error) if is_missing(&error) => return Err(self.absent(place).await),
             status => status.map_err(|error| refused(error, &place.bucket))?,
@@ -83,14 +84,16 @@ impl User {
         if is_object { Ok((status, notes)) } else { Err(missing()) }
     }
 
-    /// The object to which a symbolic link leads. One that leads out of its bucket is none: others may read the bucket than what is there.
+    /// Resolves a symbolic link to an object. A link that leaves its bucket is ignored, because the bucket
+    /// may have other readers than the target.
     pub(crate) async fn follow(&self, bucket: &str, link: &str) -> Option<FileStatus> {
         let found = self.cluster.stat_target(link).await.ok()?;
         let is_within = found.path.strip_prefix(bucket).is_some_and(|rest| rest.starts_with('/'));
         (is_within && found.kind == FileKind::Regular && !found.directory).then_some(found)
     }
 
-    /// The same for who wants to know of its content: hashes and metadata tell of it, too.
+    /// Like `find`, but requires read permission, because hashes and metadata reveal information about the
+    /// content.
     pub(crate) async fn readable(&self, place: &Place) -> S3Result<(FileStatus, Notes)> {
         let found = self.find(place).await?;
         match self.may(&found.0, READ) {
@@ -99,7 +102,7 @@ impl User {
         }
     }
 
-    /// What is not there: the object, or its bucket.
+    /// Returns the error for a missing path: `NoSuchBucket` or `NoSuchKey`.
     pub(crate) async fn absent(&self, place: &Place) -> S3Error {
         match self.cluster.stat(&place.bucket).await {
             Err(error) if is_missing(&error) => s3_error!(NoSuchBucket, "there is no such bucket"),
@@ -107,12 +110,13 @@ impl User {
         }
     }
 
-    /// A place of this user's own, in a directory that nobody else may look into.
+    /// Returns a new random path in this user's private directory.
     pub(crate) fn own_path(&self) -> S3Result<String> {
         Ok(format!("{}/{}", self.root.home(&self.name), ids::draw_name()?))
     }
 
-    /// Does something in that directory, which is made if it is not there.
+    /// Runs an operation in this user's private directory. If the directory is missing or inaccessible, sets
+    /// it up and retries.
     pub(crate) async fn at_home<T, F>(&self, act: impl Fn() -> F) -> cairn_client::Result<T>
     where
         F: Future<Output = cairn_client::Result<T>>,
@@ -126,11 +130,12 @@ impl User {
         }
     }
 
-    /// Refuses an object that could not get its place, before its bytes are sent. Returns the pack key of that place.
+    /// Checks that an object can be published at `place`, before the client sends its body. Returns the pack
+    /// key for that location.
     pub(crate) async fn check_place(&self, place: &Place, conditions: &Conditions) -> S3Result<PackKey> {
         let of_cairn = |error| refused(error, &place.bucket);
         let above = match self.cluster.stat(parent(&place.path)).await {
-            // It is made in the last directory that is there.
+            // The missing directories will be created in the deepest existing ancestor.
             Err(ClientError::Master(MasterError::NotFound(missing)))
                 if missing.len() > place.bucket.len() =>
             {
@@ -139,7 +144,7 @@ impl User {
             above => above,
         };
         let above = match above {
-            // Others make and remove directories at this moment.
+            // Other clients are creating and removing directories concurrently.
             Err(ClientError::Master(MasterError::NotFound(missing))) if missing != place.bucket => {
                 return Ok(PackKey::default());
             }
@@ -159,7 +164,8 @@ impl User {
         self.replaces(place, conditions).await.map(|_| above.pack_key)
     }
 
-    /// Stores bytes in a place of the user's own. Whoever sends them waits while they are written. `pack_key` is that of their final place.
+    /// Streams a body into a temporary file in the user's private directory, with backpressure on the client.
+    /// `pack_key` is that of the final location.
     pub(crate) async fn store(&self, content: Content, mode: u16, pack_key: PackKey) -> S3Result<Stored> {
         let Content { body, length, claim, trailers } = content;
         let of_cairn = |error| refused(error, "");
@@ -172,7 +178,7 @@ impl User {
             let stalled =
                 |_| s3_error!(RequestTimeout, "nothing of the body came for {} s", COMES_WITHIN.as_secs());
             while let Some(bytes) = tokio::time::timeout(COMES_WITHIN, body.next()).await.map_err(stalled)? {
-                // A writer that is dropped leaves nothing.
+                // On an error, dropping the writer abandons the file.
                 let bytes = bytes.map_err(broken_body)?;
                 hashing.update(&bytes);
                 stored += bytes.len() as u64;
@@ -187,7 +193,7 @@ impl User {
         Ok(Stored { path, length: stored, etag, sums })
     }
 
-    /// What may be at a place if it is to be as the writer believes.
+    /// Checks the preconditions, and returns what the publish step may replace for them to still hold.
     async fn replaces(&self, place: &Place, conditions: &Conditions) -> S3Result<Replaces> {
         if conditions.are_none() {
             return Ok(Replaces::Anything);
@@ -203,7 +209,7 @@ impl User {
         }
     }
 
-    /// Gives what was stored its name, and notes with it. Whatever goes wrong, nothing is left behind.
+    /// Publishes a temporary file under the object's key, with its metadata. Deletes the file on failure.
     pub(crate) async fn publish(
         &self,
         from: &str,
@@ -218,7 +224,7 @@ impl User {
         published
     }
 
-    /// The same, but what was stored stays if it gets no name.
+    /// Like `publish`, but keeps the temporary file on failure.
     pub(crate) async fn try_publish(
         &self,
         from: &str,
@@ -230,9 +236,9 @@ impl User {
         for _ in 0..ATTEMPTS {
             let replaces = self.replaces(place, conditions).await?;
             match self.cluster.publish(from, &place.path, replaces, &text).await {
-                // Directories are made as objects need them, and go when they are empty.
+                // Directories are created on demand, and removed when they become empty.
                 Err(error) if is_missing(&error) => self.make_parents(place).await?,
-                // What has come there meanwhile may be as believed, too.
+                // Retry: the new object may also satisfy the preconditions.
                 Err(ClientError::Master(MasterError::Changed(_))) => {}
                 published => return published.map_err(|error| refused(error, &place.bucket)),
             }
@@ -251,7 +257,7 @@ impl User {
 
     async fn make_directory(&self, place: &Place, path: &str, mode: u16) -> S3Result<()> {
         self.cluster.mkdir(path, true, mode).await.map_err(|error| match error {
-            // An object is in the way, which is no failed condition.
+            // An object is in the way. Report a key conflict, not a failed precondition.
             ClientError::Master(MasterError::AlreadyExists(path)) => {
                 refused(ClientError::Master(MasterError::NotADirectory(path)), &place.bucket)
             }
@@ -259,7 +265,8 @@ impl User {
         })
     }
 
-    /// A directory that stands for the key with a slash at its end, with the permission bits of such an object if any are named.
+    /// Stores a directory marker, the object for a key with a trailing slash. `mode` holds the object's
+    /// permission bits, if the request specified any.
     pub(crate) async fn mark(&self, place: &Place, notes: Notes, mode: Option<u16>) -> S3Result<FileStatus> {
         let of_cairn = |error| refused(error, &place.bucket);
         self.make_parents(place).await?;
@@ -274,19 +281,19 @@ impl User {
         self.cluster.publish(&place.path, &place.path, Replaces::Anything, text).await.map_err(of_cairn)
     }
 
-    /// Removes what is the gateway's own, for good. What fails here is removed by the next sweep.
+    /// Permanently deletes one of the gateway's temporary files. If that fails, a later sweep removes it.
     pub(crate) async fn discard(&self, path: &str, recursive: bool) {
         let _ = purge(&self.cluster, path, recursive).await;
     }
 }
 
-/// Deletes something for good. Returns whether it was there.
+/// Deletes a path permanently, bypassing the trash. Returns whether it existed.
 pub(crate) async fn purge(cluster: &Cluster, path: &str, recursive: bool) -> cairn_client::Result<bool> {
     let Some(entry) = if_there(cluster.delete(path, recursive).await)? else { return Ok(false) };
     cluster.purge_trash(&[entry]).await.map(|()| true)
 }
 
-/// What is in a directory, as long as that is there.
+/// Lists a directory. A missing directory counts as empty.
 pub(crate) async fn entries(cluster: &Cluster, directory: &str) -> cairn_client::Result<Vec<FileStatus>> {
     let (mut listing, mut entries) = (cluster.list(directory), Vec::new());
     while let Some(page) = if_there(listing.next_page().await)?.flatten() {

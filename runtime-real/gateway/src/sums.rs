@@ -1,4 +1,4 @@
-//! Hashes of what is stored: the ETag, and the checksum that a client asks for.
+//! Computes and verifies the hashes of objects: the ETag, and the checksum that the client requests.
 
 use axum::http::HeaderMap;
 use base64::Engine as _;
@@ -10,13 +10,13 @@ use s3s::dto::Checksum;
 use s3s::{S3Result, TrailingHeaders, s3_error};
 use serde::{Deserialize, Serialize};
 
-/// The checksums that S3 knows, in its own words.
+/// The supported checksum algorithms, by their S3 names.
 pub(crate) const ALGORITHMS: [&str; 5] = ["CRC32", "CRC32C", "SHA1", "SHA256", "CRC64NVME"];
 
-/// A checksum of each of the [`ALGORITHMS`], or none, in base64.
+/// An optional base64 checksum for each of the [`ALGORITHMS`].
 pub(crate) type Values = [Option<String>; 5];
 
-/// Those that are there, with their algorithms.
+/// Returns the checksums that are present, each with its algorithm.
 pub(crate) fn named(values: &Values) -> impl Iterator<Item = (&'static str, &str)> {
     ALGORITHMS.into_iter().zip(values).filter_map(|(algorithm, value)| Some((algorithm, value.as_deref()?)))
 }
@@ -25,38 +25,38 @@ fn header_of(algorithm: &str) -> String {
     format!("x-amz-checksum-{}", algorithm.to_lowercase())
 }
 
-/// Whether a header has the checksum of no bytes.
+/// Whether a header holds the checksum of an empty body.
 pub(crate) fn is_of_nothing(name: &str, value: &str) -> bool {
     let algorithm = ALGORITHMS.into_iter().find(|algorithm| header_of(algorithm) == name);
     hasher(algorithm).is_ok_and(|hasher| named(&values_of(hasher)).any(|(_, made)| made == value))
 }
 
-/// One checksum of an object, if it has any.
+/// The stored checksum of an object. The fields are empty if it has none.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Sums {
     /// One of [`ALGORITHMS`].
     pub(crate) algorithm: String,
-    /// In base64.
+    /// The base64-encoded checksum.
     pub(crate) value: String,
-    /// Whether it is of the bytes, and not of the checksums of parts.
+    /// Whether this is a full-object checksum, rather than a composite of the parts' checksums.
     pub(crate) is_full: bool,
 }
 
-/// What a client says of the bytes that it sends.
+/// The checksums that a client declares for a body.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Claim {
-    /// In base64.
+    /// The base64-encoded `Content-MD5`.
     pub(crate) md5: Option<String>,
-    /// Which checksum to keep; else one of those that are claimed.
+    /// The algorithm whose checksum is stored. Defaults to the first declared one.
     pub(crate) algorithm: Option<String>,
-    /// What is known before the bytes.
+    /// The checksums from the headers.
     pub(crate) values: Values,
-    /// The algorithms of those that are to come after them.
+    /// The algorithms whose checksums will follow in trailers.
     pub(crate) later: Vec<&'static str>,
 }
 
-/// The fields of a request or reply that have checksums.
+/// Collects the checksum fields of a request or response.
 macro_rules! fields {
     ($of:expr) => {
         [
@@ -69,7 +69,7 @@ macro_rules! fields {
     };
 }
 
-/// Puts a checksum into a reply.
+/// Sets the checksum fields of a response.
 macro_rules! tell {
     ($sums:expr, $reply:expr) => {{
         let [crc32, crc32c, sha1, sha256, crc64nvme] = $sums.by_algorithm();
@@ -84,9 +84,9 @@ macro_rules! tell {
 pub(crate) use {fields, tell};
 
 impl Claim {
-    /// What the headers of a request say of its body.
+    /// Reads the declared checksums from the request headers.
     pub(crate) fn of(headers: &HeaderMap) -> S3Result<Claim> {
-        // Several lines make a text that is no checksum.
+        // Repeated headers are joined, which gives an invalid checksum.
         let text = |name: &str| {
             let lines = headers.get_all(name).iter().map(|line| String::from_utf8_lossy(line.as_bytes()));
             Some(lines.collect::<Vec<_>>()).filter(|lines| !lines.is_empty()).map(|lines| lines.join(","))
@@ -110,7 +110,7 @@ impl Claim {
         self.algorithm.as_deref().into_iter().chain(claimed.map(|algorithm| -> &str { algorithm }))
     }
 
-    /// The same with a checksum to keep if none is claimed.
+    /// Sets the algorithm to use if the client declared none.
     pub(crate) fn or(self, algorithm: Option<&str>) -> Claim {
         let algorithm = self.algorithms().next().or(algorithm).map(str::to_owned);
         Claim { algorithm, ..self }
@@ -118,13 +118,13 @@ impl Claim {
 }
 
 impl Sums {
-    /// In the order of [`ALGORITHMS`].
+    /// Returns the checksum at its algorithm's position in [`ALGORITHMS`].
     pub(crate) fn by_algorithm(&self) -> Values {
         ALGORITHMS.map(|name| (name == self.algorithm).then(|| self.value.clone()))
     }
 }
 
-/// Hashes bytes as they pass.
+/// Hashes a body as it streams.
 pub(crate) struct Hashing {
     md5: Md5,
     checksum: ChecksumHasher,
@@ -157,7 +157,7 @@ fn values_of(hasher: ChecksumHasher) -> Values {
     fields!(made)
 }
 
-/// Refuses a checksum that an object of parts can't have.
+/// Rejects a checksum algorithm and type that a multipart object cannot have.
 pub(crate) fn check_joinable(algorithm: Option<&str>, is_full: bool) -> S3Result<()> {
     hasher(algorithm)?;
     match algorithm {
@@ -179,7 +179,8 @@ impl Hashing {
         self.checksum.update(bytes);
     }
 
-    /// The ETag and the checksum, if the bytes are all that the client said, in `trailers` at the latest.
+    /// Verifies the body against the checksums in the headers and `trailers`. Returns the ETag and the
+    /// checksum to store.
     pub(crate) fn finish(self, trailers: Option<&TrailingHeaders>) -> S3Result<(String, Sums)> {
         let after = trailers.and_then(|trailers| trailers.read(Claim::of)).transpose()?;
         self.finish_with(&after.unwrap_or_default().values)
@@ -217,7 +218,7 @@ impl Hashing {
     }
 }
 
-/// In lower case.
+/// Encodes bytes as lower-case hexadecimal.
 pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
@@ -229,7 +230,7 @@ pub(crate) struct Part {
     pub(crate) sums: Sums,
 }
 
-/// The ETag of an object of parts: the hash of their hashes, and how many there are.
+/// Returns the ETag of a multipart object: the MD5 of the parts' MD5s, followed by the number of parts.
 pub(crate) fn joined_etag(parts: &[Part]) -> String {
     let mut md5 = Md5::new();
     for part in parts {
@@ -240,7 +241,8 @@ pub(crate) fn joined_etag(parts: &[Part]) -> String {
     format!("{}-{}", hex(&md5.finalize()), parts.len())
 }
 
-/// The checksum of an object of parts: of its bytes where that follows from those of the parts, else of these.
+/// Computes the checksum of a multipart object from those of its parts: a combined CRC if `is_full`,
+/// otherwise a composite checksum.
 pub(crate) fn joined_sums(parts: &[Part], algorithm: Option<&str>, is_full: bool) -> Option<Sums> {
     let algorithm = algorithm?;
     if parts.iter().any(|part| part.sums.algorithm != algorithm) {

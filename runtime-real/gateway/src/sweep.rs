@@ -1,5 +1,6 @@
-//! What gateways do by themselves: they make the directories that they need, remove what was left unfinished, and change what earlier releases
-//! kept in another way. That waits until this gateway has run for a while, since others of its cluster may be upgraded after it.
+//! Background maintenance: creates the gateway's directories, removes abandoned uploads, and migrates data
+//! from earlier releases. Migration waits until this gateway has run for a while, because the cluster's other
+//! gateways may be upgraded after it.
 
 use std::time::Duration;
 
@@ -13,17 +14,17 @@ use crate::store::{Store, entries, purge};
 use crate::uploads::parts::{PARTS, now_ms};
 
 const EVERY: Duration = Duration::from_secs(3600);
-/// How old is what nobody finishes any more.
+/// The age at which an unfinished upload counts as abandoned.
 const LEFT_AFTER_MS: u64 = 7 * 24 * 3600 * 1000;
-/// So long it is known that an upload was completed.
+/// How long a completed upload is remembered.
 const REMEMBERED_MS: u64 = 3600 * 1000;
-/// Where earlier releases have what is under way, for everybody to write to.
+/// The world-writable directories in which earlier releases keep unfinished uploads.
 const OLD: [&str; 2] = ["tmp", "uploads"];
-/// Nobody can list a directory with these bits, but whoever knows a name in it can go there.
+/// With this mode, users cannot list a directory, but can access an entry whose name they know.
 const UNLISTED: u16 = 0o1733;
 
 impl Store {
-    /// Makes the directories that every gateway needs.
+    /// Creates the directories that every gateway needs.
     pub(crate) async fn prepare(&self) -> cairn_client::Result<()> {
         self.keys.prepare().await?;
         let users = self.root.own("users");
@@ -37,7 +38,7 @@ impl Store {
         }
     }
 
-    /// Removes what clients, or gateways that died, have left unfinished.
+    /// Removes unfinished uploads left by clients or by crashed gateways.
     async fn clean(&self) -> cairn_client::Result<()> {
         let users = self.root.own("users");
         let is_old = |status: &FileStatus| status.modified.0 + LEFT_AFTER_MS <= now_ms();
@@ -53,7 +54,7 @@ impl Store {
                 let joined = Notes::of(&status).upload.and_then(|upload| upload.joined);
                 let is_forgotten = joined.is_some_and(|joined| joined.at + REMEMBERED_MS <= now_ms());
                 let is_left = match status.directory && (is_old(&status) || is_forgotten) {
-                    // Parts that are not there went when the object was stored.
+                    // A missing parts directory was deleted when the upload completed.
                     true => if_there(self.cluster.stat(format!("{path}/{PARTS}")).await)?
                         .as_ref()
                         .is_none_or(is_old),
@@ -83,7 +84,7 @@ pub(crate) async fn sweep(store: Store, stop: CancellationToken) {
         let done = async {
             match runs_for_long {
                 true => store.upgrade().await?,
-                // Who is a member is written down with their keys.
+                // Listing the keys binds each to its user's principal.
                 false => drop(store.keys.list().await?),
             }
             store.clean().await

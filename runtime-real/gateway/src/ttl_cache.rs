@@ -1,15 +1,15 @@
-//! What masters said is good for a few seconds: each request would ask them several times more otherwise.
+//! Caches responses from the master for a few seconds, which saves each S3 request several round trips.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// So long an answer is good.
+/// How long an entry is valid.
 const REMEMBERED: Duration = Duration::from_secs(5);
-/// Answers that are remembered. Strangers can ask for as many names as they like.
+/// The maximum number of entries. Unauthenticated clients can look up any number of names.
 const MOST: usize = 10_000;
 
-/// Answers by what was asked.
+/// A bounded cache with string keys, whose entries expire.
 #[derive(Debug)]
 pub(crate) struct Fresh<T>(Mutex<HashMap<String, (Instant, T)>>);
 

@@ -1,4 +1,4 @@
-//! A chunkserver as a daemon.
+//! Runs the chunkserver state machine as a daemon.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -22,7 +22,7 @@ use cairn_node::entropy::{process_id, random_u64};
 use cairn_node::environment::{self, Node};
 use cairn_node::mailbox::Mailbox;
 
-/// Starts chunkservers.
+/// The entry point for running a chunkserver in this process.
 #[derive(Debug)]
 pub struct ChunkserverDaemon;
 
@@ -44,18 +44,20 @@ impl Hosted for Mailbox<Chunkserver> {
 }
 
 impl ChunkserverDaemon {
-    /// Starts a chunkserver in this process and returns once its ports are bound; it serves once [`Handle::ready`] says so.
+    /// Starts a chunkserver in this process, and returns once its ports are bound. [`Handle::ready`] waits
+    /// until it is serving.
     pub fn start(options: ChunkserverOptions) -> impl Future<Output = Result<Handle, StartError>> + Send {
-        // Boxed, so that a daemon is compiled with this package, not with each that starts one.
+        // Boxed, so that the daemon is compiled once in this crate, not in every crate that starts one.
         Box::pin(start(options)) as Boxed<_>
     }
 
-    /// Has the volumes of a chunkserver join a closed cluster with the invitation in `options`, whether or not it runs. Returns as whom: it is
-    /// that from its next start on.
+    /// Joins a secure cluster with the invitation in `options` and stores the identity on the volumes,
+    /// whether or not the chunkserver is running. Returns the server id, which takes effect at the next
+    /// start.
     pub fn join(options: ChunkserverOptions) -> impl Future<Output = Result<String, StartError>> + Send {
         Box::pin(async move {
             options.validate()?;
-            // A disk that is missing is no reason to become somebody else.
+            // Skip missing disks: they are no reason to get a new identity.
             let volumes: Vec<&Path> =
                 options.data.iter().map(PathBuf::as_path).filter(|volume| volume.is_dir()).collect();
             let holder = members::of_chunkserver(&volumes, &options, false).await?;
@@ -63,7 +65,7 @@ impl ChunkserverDaemon {
         }) as Boxed<_>
     }
 
-    /// Whether a chunkserver could be started with these settings, as far as can be told without opening or binding anything.
+    /// Checks the settings, as far as is possible without opening directories or binding ports.
     pub fn check(
         options: &ChunkserverOptions,
     ) -> impl Future<Output = Result<(), StartError>> + Send + use<> {
@@ -142,7 +144,8 @@ async fn start(mut options: ChunkserverOptions) -> Result<Handle, StartError> {
     Ok(Handle::new(address, http_address, hosted, machine, tasks, locked, is_writing))
 }
 
-/// Locks the data directories. A disk that is missing keeps nobody from serving the others, as long as these say whose they are.
+/// Locks the data directories. A missing disk does not prevent serving the others, provided that one of them
+/// is formatted and so identifies the server.
 fn open_volumes(options: &ChunkserverOptions) -> Result<Vec<Result<Arc<DataDir>, DiskError>>, StartError> {
     let open = |path: &PathBuf| match directory::absence(path) {
         Some(absence) => Ok(Err(absence)),
@@ -159,7 +162,7 @@ fn open_volumes(options: &ChunkserverOptions) -> Result<Vec<Result<Arc<DataDir>,
                 DiskError::Gone(format!("{}: it is blank; is its disk mounted?", path.display()))
             }
             Ok(_) => continue,
-            // Nothing but blank directories: a mistyped path, not a lost disk.
+            // No volume is formatted, so this is a mistyped path rather than a lost disk.
             Err(_) if !knows_itself => {
                 *volume = directory::lock(path, Kind::Volume).map(Ok)?;
                 continue;
@@ -172,10 +175,10 @@ fn open_volumes(options: &ChunkserverOptions) -> Result<Vec<Result<Arc<DataDir>,
     Ok(volumes)
 }
 
-/// Where others are told to dial this server.
+/// Returns the address at which other nodes should connect to this server.
 fn advertised(options: &ChunkserverOptions, bound: SocketAddr) -> Result<String, StartError> {
     if !options.advertise.is_empty() {
-        // A port of 0 stands for the one that was bound.
+        // Port 0 means the port that was bound.
         return Ok(match options.advertise.strip_suffix(":0") {
             Some(host) => format!("{host}:{}", bound.port()),
             None => options.advertise.clone(),

@@ -1,4 +1,4 @@
-//! Binding a daemon's ports.
+//! Resolves and binds a daemon's listen addresses. Non-loopback addresses must be allowed explicitly.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -8,19 +8,19 @@ use tokio::net::TcpListener;
 use super::StartError;
 use crate::config::{ConfigError, check_address};
 
-/// How long a name server may take at the start.
+/// The timeout for resolving a listen address.
 const NAMED_WITHIN: Duration = Duration::from_secs(20);
 
-/// Binds `listen`, given under the key `key`; other interfaces than loopback only if `any`.
+/// Binds `listen`, the value of the setting `key`. Non-loopback addresses are allowed only if `any` is set.
 pub(super) async fn bind(
     key: &'static str,
     listen: &str,
     any: bool,
 ) -> Result<(TcpListener, SocketAddr), StartError> {
     let mut refused = None;
-    // A name may mean an address that this machine does not have: `localhost` where there is no IPv6.
+    // A name may resolve to an address that this host lacks, such as `::1` for `localhost` without IPv6.
     for wanted in listen_addresses(key, listen, any).await? {
-        // tokio sets SO_REUSEADDR: a restarted daemon gets its port back although old connections linger.
+        // tokio sets SO_REUSEADDR, so a restarted daemon can bind its port while old connections linger.
         let bound = TcpListener::bind(wanted).await;
         match bound.and_then(|listener| listener.local_addr().map(|address| (listener, address))) {
             Ok(bound) => return Ok(bound),
@@ -39,7 +39,7 @@ pub(super) async fn bind(
     }))
 }
 
-/// Whether a daemon could be told to listen there.
+/// Checks that the listen addresses resolve and are allowed.
 pub(super) async fn check_listen(
     (listen, anywhere): (&str, bool),
     (http_listen, any): (&str, bool),
@@ -51,7 +51,7 @@ pub(super) async fn check_listen(
     Ok(())
 }
 
-/// The same for an address that may be left empty, for none.
+/// Like `bind`, but an empty address disables the listener.
 pub(super) async fn bind_optional(
     key: &'static str,
     listen: &str,
@@ -60,8 +60,8 @@ pub(super) async fn bind_optional(
     if listen.trim().is_empty() { Ok(None) } else { bind(key, listen, any).await.map(Some) }
 }
 
-/// Finds the addresses that `listen` means, in the order in which to try them. Interfaces other than loopback are refused,
-/// unless they are allowed.
+/// Resolves `listen` to the addresses to try, in order. Non-loopback addresses are rejected unless `any` is
+/// set.
 async fn listen_addresses(
     key: &'static str,
     listen: &str,
@@ -91,7 +91,7 @@ async fn listen_addresses(
             )));
         }
     };
-    // A name of this machine may mean both kinds.
+    // A name may resolve to both loopback and other addresses.
     let permitted: Vec<SocketAddr> =
         found.iter().copied().filter(|address| any || address.ip().is_loopback()).collect();
     if permitted.is_empty() {

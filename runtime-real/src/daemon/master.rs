@@ -1,4 +1,4 @@
-//! The master as a daemon.
+//! Runs the master state machine as a daemon.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -26,13 +26,13 @@ use cairn_node::environment::{self, End, Node};
 use cairn_node::mailbox::Mailbox;
 use cairn_node::membership::Membership;
 
-/// How often the gRPC health service asks the machine whether it serves.
+/// How often the gRPC health service polls the state machine's readiness.
 const READINESS_EVERY: Duration = Duration::from_millis(500);
 
-/// How often the data directory is looked for.
+/// How often the daemon checks that its data directory is still in place.
 const DIRECTORY_EVERY: Duration = Duration::from_secs(1);
 
-/// Starts masters.
+/// The entry point for running a master in this process.
 #[derive(Debug)]
 pub struct MasterDaemon;
 
@@ -54,18 +54,19 @@ impl Hosted for Mailbox<Master> {
 }
 
 impl MasterDaemon {
-    /// Starts a master in this process and returns once its ports are bound; it serves once [`Handle::ready`] says so.
+    /// Starts a master in this process, and returns once its ports are bound. [`Handle::ready`] waits until
+    /// it is serving.
     pub fn start(options: MasterOptions) -> impl Future<Output = Result<Handle, StartError>> + Send {
-        // Boxed, so that a daemon is compiled with this package, not with each that starts one.
+        // Boxed, so that the daemon is compiled once in this crate, not in every crate that starts one.
         Box::pin(start(options)) as Boxed<_>
     }
 
-    /// What a master with these settings shows to others, for a client in its own process.
+    /// Returns the credentials of a master with these settings, for a client in the same process.
     pub fn membership(options: &MasterOptions) -> Result<Membership, StartError> {
         members::of_master(options).map(|members| members.membership)
     }
 
-    /// Whether a master could be started with these settings, as far as can be told without opening or binding anything.
+    /// Checks the settings, as far as is possible without opening directories or binding ports.
     pub fn check(options: &MasterOptions) -> impl Future<Output = Result<(), StartError>> + Send + use<> {
         let options = options.clone();
         Box::pin(async move {
@@ -142,8 +143,8 @@ async fn start(options: MasterOptions) -> Result<Handle, StartError> {
     Ok(Handle::new(address, http_address, hosted, machine, tasks, vec![directory], Arc::default()))
 }
 
-/// A replaced disk of a closed cluster's master lacks the authority, which only the other masters can give it. Making another one would shut
-/// this master out.
+/// Refuses to start a master of a secure cluster on a replaced disk. It lacks the certificate authority,
+/// which only the other masters can provide; creating a new one would lock this master out.
 fn check_authority(options: &MasterOptions, directory: &DataDir) -> Result<(), StartError> {
     let has_others = options.join || options.other_masters(options.own_address()).next().is_some();
     let is_blank = !directory.is_formatted() && !directory.path().join(members::AUTHORITY).exists();
@@ -159,25 +160,26 @@ fn check_authority(options: &MasterOptions, directory: &DataDir) -> Result<(), S
     Err(ConfigError::Value { key: "closed", what }.into())
 }
 
-/// Where other masters are told to dial this one. Whoever has none needs no such address.
+/// Returns the address at which other masters should connect to this one. A single master does not use it.
 fn advertised(options: &MasterOptions, bound: SocketAddr) -> String {
     let given = options.own_address();
     match given.rsplit_once(':') {
-        // A port of 0 stands for the one that was bound.
+        // Port 0 means the port that was bound.
         Some((host, "0")) if !options.advertise.is_empty() => format!("{host}:{}", bound.port()),
-        // A name stays when its address changes.
+        // Prefer a host name, which stays valid when its IP address changes.
         Some((host, port)) if port != "0" && host.parse::<IpAddr>().is_err() => given.to_owned(),
         _ if !options.advertise.is_empty() => given.to_owned(),
         _ => bound.to_string(),
     }
 }
 
-/// Whether a directory without a usable log waits to be filled by the other masters.
+/// Whether a master without a usable log waits to receive one from the other masters.
 fn joins(options: &MasterOptions, advertised: &str, is_formatted: bool) -> bool {
     let has_others = options.join || options.other_masters(advertised).next().is_some();
     match (options.new_cluster, is_formatted) {
         (true, false) => return false,
-        // Whoever left the flag in a unit file has a master that starts, also at night. What is there stays.
+        // Only warn, so that a flag left in a unit file does not prevent an unattended restart. The existing
+        // data is kept.
         (true, true) => tracing::warn!(
             "--new-cluster changes nothing: {} has a cluster already. Start this master without it from now on: on a replaced disk it \
              would make another one",
@@ -193,7 +195,7 @@ fn joins(options: &MasterOptions, advertised: &str, is_formatted: bool) -> bool 
     has_others
 }
 
-/// How the machine ends: by itself, or because its directory went away.
+/// Waits for the state machine to end, and stops it if its data directory disappears.
 async fn while_there(machine: JoinHandle<End>, directory: Arc<DataDir>, hosted: Arc<dyn Hosted>) -> End {
     let mut machine = std::pin::pin!(ended(machine));
     let gone = async {
@@ -217,7 +219,7 @@ async fn while_there(machine: JoinHandle<End>, directory: Arc<DataDir>, hosted: 
     }
 }
 
-/// Tells whether the machine serves, as `/health` does; until it has ended.
+/// Publishes the state machine's readiness, as `/health` reports it, until the state machine ends.
 async fn watch_readiness(hosted: Arc<dyn Hosted>, ready: watch::Sender<bool>) {
     while let Some((_, serves)) = hosted.health().await {
         ready.send_if_modified(|was| std::mem::replace(was, serves.is_ok()) != serves.is_ok());

@@ -1,4 +1,4 @@
-//! Who a daemon is in a cluster with members, and who it lets in.
+//! Loads a daemon's identity and TLS configuration, and joins a chunkserver to a secure cluster.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -15,16 +15,17 @@ use cairn_trust::{Authority, Credentials, Doorman, Identity, Invitation, random_
 use super::StartError;
 use crate::entrance::Door;
 
-/// The file of the cluster's authority in a master's directory.
+/// The file of the cluster's certificate authority, in a master's directory.
 pub const AUTHORITY: &str = "cairn-master-authority";
-/// The file with root's invitation, beside it.
+/// The file of root's invitation, in a master's directory.
 pub const ROOT_INVITATION: &str = "cairn-master-invitation";
-/// The file of a chunkserver's identity on each of its volumes: losing a disk loses no identity.
+/// The file of a chunkserver's identity. Every volume has a copy, so the identity survives the loss of a
+/// disk.
 pub const IDENTITY: &str = "cairn-volume-member";
-/// A volume's own file, written by the machine.
+/// The file that identifies a volume, written by the state machine.
 const VOLUME: &str = cairn_core::chunkserver::VOLUME_IDENTITY;
 
-/// A master's part in a cluster with members.
+/// A master's security configuration. It is empty if there is no certificate authority.
 #[derive(Default)]
 pub(super) struct Founder {
     pub(super) authority: Option<Arc<Authority>>,
@@ -37,7 +38,7 @@ fn unusable(path: &Path, what: &dyn std::fmt::Display) -> StartError {
     StartError::Directory { path: path.to_owned(), what: what.to_string() }
 }
 
-/// What a master's directory says of members.
+/// Loads the security configuration from a master's directory.
 pub(super) fn of_master(options: &MasterOptions) -> Result<Founder, StartError> {
     let failed = |what: &dyn std::fmt::Display| unusable(&options.data, what);
     let found = Authority::load(&options.data.join(AUTHORITY)).map_err(|error| failed(&error))?;
@@ -71,23 +72,24 @@ pub(super) fn of_master(options: &MasterOptions) -> Result<Founder, StartError> 
     })
 }
 
-/// A chunkserver's part.
+/// A chunkserver's security configuration.
 #[derive(Default)]
 pub(super) struct Holder {
-    /// The id that is certified.
+    /// The server id in the certificate.
     pub(super) server: Option<ServerId>,
-    /// Where it joined.
+    /// The masters recorded when the chunkserver joined.
     pub(super) masters: Vec<String>,
     pub(super) door: Option<Door>,
     pub(super) membership: Membership,
 }
 
-/// Whether a chunkserver with these settings is a member, or is about to become one.
+/// Whether a chunkserver with these settings has an identity, or an invitation to get one.
 pub(super) fn is_holder(options: &ChunkserverOptions) -> bool {
     options.invitation.is_some() || options.data.iter().any(|volume| volume.join(IDENTITY).exists())
 }
 
-/// What a chunkserver's volumes say of members. Joins if it was invited and has not done so.
+/// Loads a chunkserver's identity from its volumes. Joins the cluster first if there is an invitation that it
+/// has not used yet.
 pub(super) async fn of_chunkserver(
     volumes: &[&Path],
     options: &ChunkserverOptions,
@@ -109,7 +111,8 @@ pub(super) async fn of_chunkserver(
                     tracing::info!("joined as {}", admission.proof.name);
                     admission.identity(&invitation)
                 }
-                // It is a member, and nobody revoked it: the line is one of several.
+                // The server already has an identity in this cluster that was not revoked; the invitation is
+                // just another one.
                 (Err(error), Some(known)) if known.authority_digest() == invitation.authority => {
                     tracing::info!("this chunkserver keeps the identity that it has: {error}");
                     known
@@ -129,13 +132,14 @@ pub(super) async fn of_chunkserver(
     Ok(Holder {
         server: Some(server),
         masters,
-        // Who speaks in the clear is judged by the machine: it knows what the master allowed.
+        // The state machine decides on plaintext peers, because it knows what the master allows.
         door: Some(Door { doorman, closed: false }),
         membership: Membership::Member(credentials),
     })
 }
 
-/// Joins. A chunkserver waits for a master as it does later, too: disks are replaced and masters restarted on the same nights.
+/// Joins the cluster. If `is_patient`, retries until a master responds, as a running chunkserver would: disks
+/// are often replaced while masters are restarted.
 async fn join_as(
     invitation: &Invitation,
     server: ServerId,
@@ -153,8 +157,8 @@ async fn join_as(
     }
 }
 
-/// The identity that joined last: a disk that was away for a while may come back with an older one. One disk that can't be read leaves the
-/// others their word.
+/// Returns the most recent identity on the volumes, since a disk that was absent may return with an older
+/// one. An unreadable disk is ignored if another has an identity.
 fn newest(volumes: &[&Path]) -> Result<Option<Identity>, StartError> {
     let (mut found, mut failed) = (Vec::new(), None);
     for volume in volumes {
@@ -168,13 +172,13 @@ fn newest(volumes: &[&Path]) -> Result<Option<Identity>, StartError> {
     }
     let newest = found.into_iter().max_by_key(|identity| identity.proof().map(|proof| proof.joined));
     match (newest, failed) {
-        // Nobody knows whether it is a member: as an open one it would serve everybody.
+        // The server may have an identity. Starting it in insecure mode would serve any client.
         (None, Some(failed)) => Err(failed),
         (newest, _) => Ok(newest),
     }
 }
 
-/// Puts the identity on every volume that lacks it, as far as these can be written; on one it must be.
+/// Writes the identity to every volume that lacks it. Fails only if no volume ends up with a copy.
 fn keep(volumes: &[&Path], identity: &Identity) -> Result<(), StartError> {
     let (mut kept, mut failed) = (false, None);
     for volume in volumes {
@@ -194,7 +198,7 @@ fn keep(volumes: &[&Path], identity: &Identity) -> Result<(), StartError> {
     failed.filter(|_| !kept).map_or(Ok(()), Err)
 }
 
-/// Whose volumes these are, if they were used before.
+/// Returns the id of the server that used these volumes before, if any.
 fn server_of(volumes: &[&Path]) -> Option<ServerId> {
     let read = |volume: &&Path| std::fs::read(volume.join(VOLUME)).ok();
     volumes.iter().filter_map(read).find_map(|identity| cairn_core::chunkserver::server_of(&identity))

@@ -1,4 +1,5 @@
-//! A master or a chunkserver running in this process: what the daemons' binaries and `cairn dev` are made of.
+//! Runs a master or a chunkserver in this process. The daemon binaries and `cairn dev` are built on this
+//! module.
 
 mod chunkserver;
 mod listen;
@@ -29,7 +30,8 @@ pub use chunkserver::ChunkserverDaemon;
 pub use master::MasterDaemon;
 pub use members::{AUTHORITY, IDENTITY, ROOT_INVITATION};
 
-/// Cargo unites the features of what is built together, so a build of the whole workspace has daemons that are of no use.
+/// Warns if this binary has the simulator's small limits. Cargo unifies features, so a build of the whole
+/// workspace produces such daemons.
 fn warn_of_build(node: &str) {
     if SIMULATED {
         tracing::warn!(
@@ -39,21 +41,23 @@ fn warn_of_build(node: &str) {
     }
 }
 
-/// How long a graceful shutdown may take before the daemon is stopped as a crash would stop it, which loses nothing.
+/// The time limit for a graceful shutdown. After that, the daemon is stopped as if it had crashed, which
+/// loses no data.
 const SHUTDOWN_LIMIT: Duration = Duration::from_secs(10);
-/// The same for writing what is in the page cache to slow disks, which saves what was acknowledged as `async`.
+/// The additional time limit for flushing the page cache to slow disks, which protects writes acknowledged as
+/// `async`.
 const WRITING_LIMIT: Duration = Duration::from_secs(300);
 
-/// Why a daemon can't start: one sentence that says what to do. Programs exit with code 2.
+/// Why a daemon cannot start. The message says what to do. Programs exit with code 2.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// A setting makes no sense.
+    /// A setting is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The data directory is missing, no directory, or can't be written.
+    /// The data directory is missing, is not a directory, or is not writable.
     #[error("data directory {}: {what}", path.display())]
     Directory {
-        /// The directory.
+        /// The path of the data directory.
         path: PathBuf,
         /// What is wrong and what to do.
         what: String,
@@ -61,45 +65,45 @@ pub enum StartError {
     /// Another process uses the data directory.
     #[error("data directory {} is in use by another process; stop it first, or choose another directory", path.display())]
     Locked {
-        /// The directory.
+        /// The path of the data directory.
         path: PathBuf,
     },
-    /// The address can't be listened on.
+    /// An address cannot be bound.
     #[error("{key}: can't listen on {address}: {error}; stop what uses it, or choose another address")]
     Listen {
-        /// The setting that names it.
+        /// The name of the setting.
         key: &'static str,
-        /// The address.
+        /// The address that could not be bound.
         address: SocketAddr,
-        /// The operating system's word.
+        /// The operating system's error.
         error: std::io::Error,
     },
     /// Something else in the operating system failed.
     #[error("{what}: {error}")]
     System {
-        /// What was tried.
+        /// The operation that failed.
         what: &'static str,
-        /// The operating system's word.
+        /// The operating system's error.
         error: std::io::Error,
     },
 }
 
-/// What a machine tells about itself: its figures, and whether it serves (else why not).
+/// A state machine's metrics, and whether it is serving or the reason why not.
 pub type Health = (Metrics, Result<(), String>);
 
 type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// What [`Handle`] needs of a running machine of either kind.
+/// The interface through which [`Handle`] controls a running master or chunkserver.
 pub(crate) trait Hosted: Send + Sync {
-    /// Asks for figures; `None` when the machine has ended.
+    /// Requests the metrics and readiness. Returns `None` once the state machine has ended.
     fn health(&self) -> Boxed<Option<Health>>;
-    /// Asks the machine to halt in good order.
+    /// Requests a graceful shutdown.
     fn shutdown(&self);
-    /// Ends it at once.
+    /// Stops the state machine immediately.
     fn stop(&self);
 }
 
-/// Gives a node its data directories, with so many threads for each.
+/// Attaches the data directories to a node, with `threads` disk threads for each.
 fn with_disks<M: Machine<Request: Send, Response: Send> + 'static>(
     node: Node<M>,
     directories: Vec<Result<Arc<DataDir>, DiskError>>,
@@ -112,12 +116,12 @@ fn with_disks<M: Machine<Request: Send, Response: Send> + 'static>(
     Ok(node.with_disk(Box::new(move |batch| disks.submit(batch))))
 }
 
-/// For the log: where `/health` and `/metrics` are.
+/// Describes where `/health` and `/metrics` are served, for the log.
 fn serving(http: Option<SocketAddr>) -> String {
     http.map_or("/health and /metrics nowhere".into(), |address| format!("/health and /metrics on {address}"))
 }
 
-/// The end of a machine's task.
+/// Waits for a state machine's task, and reports a panic as a failure.
 async fn ended(machine: JoinHandle<End>) -> End {
     machine.await.unwrap_or_else(|error| End::Halted {
         reason: format!("the machine broke one of its invariants: {error}"),
@@ -132,9 +136,9 @@ pub struct Handle {
     hosted: Arc<dyn Hosted>,
     ended: watch::Receiver<Option<End>>,
     tasks: Vec<AbortHandle>,
-    /// Whether the machine has halted, and the page cache is being written.
+    /// Set once the state machine has halted and the page cache is being flushed.
     is_writing: Arc<AtomicBool>,
-    /// Released last: the locks of the data directories.
+    /// Holds the locks on the data directories. Dropped last.
     _directories: Vec<Arc<DataDir>>,
 }
 
@@ -160,28 +164,28 @@ impl Handle {
             if let End::Halted { reason, failed: true } = &end {
                 tracing::error!(alarm = true, "{reason}");
             }
-            // Nobody may be waiting any more.
+            // There may be no receiver left.
             let _ = tell.send(Some(end));
         });
         Handle { address, http, hosted, ended, tasks, is_writing, _directories: directories }
     }
 
-    /// The bound address: gRPC of a master, the data plane of a chunkserver.
+    /// Returns the bound address: a master's gRPC port, or a chunkserver's data plane.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// The bound address of `/health` and `/metrics`.
+    /// Returns the bound address of `/health` and `/metrics`.
     pub fn http_address(&self) -> Option<SocketAddr> {
         self.http
     }
 
-    /// Figures and readiness; `None` when the daemon has ended.
+    /// Returns the metrics and readiness, or `None` once the daemon has ended.
     pub async fn health(&self) -> Option<Health> {
         self.hosted.health().await
     }
 
-    /// Waits until the daemon serves; false if it ended instead.
+    /// Waits until the daemon is serving. Returns false if it ended instead.
     pub async fn ready(&self) -> bool {
         loop {
             match self.health().await {
@@ -192,7 +196,7 @@ impl Handle {
         }
     }
 
-    /// Waits until the daemon fails by itself, and says why. Pending for ever after a stop that was asked for.
+    /// Waits until the daemon fails, and returns the reason. Never completes after a requested stop.
     pub async fn failed(&self) -> String {
         match self.halted().await {
             (reason, true) => reason,
@@ -200,7 +204,8 @@ impl Handle {
         }
     }
 
-    /// Waits until the daemon ends by itself: why, and whether that is a failure. Pending for ever once it was stopped from outside.
+    /// Waits until the daemon halts, and returns the reason and whether it is a failure. Never completes if
+    /// the daemon was killed.
     pub async fn halted(&self) -> (String, bool) {
         let end = self.ended.clone().wait_for(Option::is_some).await.ok().and_then(|end| end.clone());
         if let Some(End::Halted { reason, failed }) = end {
@@ -209,8 +214,9 @@ impl Handle {
         std::future::pending().await
     }
 
-    /// Ends the daemon in good order: everything acknowledged is durable, connections are closed, the directory unlocked.
-    /// True if it halted by itself within ten seconds; writing the page cache to the disks may take five minutes more.
+    /// Shuts the daemon down gracefully: makes all acknowledged data durable, closes the connections and
+    /// unlocks the directories. Returns whether it halted within ten seconds, plus up to five minutes for
+    /// flushing the page cache.
     pub async fn shutdown(self) -> bool {
         self.hosted.shutdown();
         let mut halted = self.wait_end(SHUTDOWN_LIMIT).await;
@@ -221,7 +227,8 @@ impl Handle {
         halted
     }
 
-    /// Ends the daemon at once, as `kill -9` would, but releases its directory and ports before it returns.
+    /// Stops the daemon immediately, as `kill -9` would, but releases its directories and ports before
+    /// returning.
     pub async fn kill(self) {
         self.stop().await;
     }

@@ -1,4 +1,4 @@
-//! Names to open files: paths confined to the data directory, and the descriptors used last kept open.
+//! Opens files by name, confined to the data directory, and caches the most recently used descriptors.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -12,7 +12,7 @@ use rustix::io::Errno;
 use crate::descriptors::Share;
 use crate::directory::DataDir;
 
-/// Open files kept for each data directory, at the most.
+/// The maximum number of cached descriptors per data directory.
 const KEPT: usize = 512;
 
 /// The files of one data directory.
@@ -26,7 +26,7 @@ pub(crate) struct Files {
 struct Cache {
     open: HashMap<Arc<str>, OpenFile>,
     clock: u64,
-    /// Grows with every rename and removal: a file opened before one is not kept after it.
+    /// Incremented by every rename and removal. A file whose opening overlapped with one is not cached.
     changes: u64,
 }
 
@@ -40,18 +40,18 @@ impl Files {
         Files { directory, cache: Mutex::default(), share: Share::of_directory() }
     }
 
-    /// What every name is relative to.
+    /// Returns the directory that all names are relative to.
     pub(crate) fn directory(&self) -> &DataDir {
         &self.directory
     }
 
-    /// The directory called `name`.
+    /// Opens the subdirectory `name`.
     pub(crate) fn open_directory(&self, name: &str) -> io::Result<File> {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
         Ok(openat(self.directory.fd(), within(name)?, flags, Mode::empty())?.into())
     }
 
-    /// The file called `name`, open for reading and writing; `create` makes a missing one.
+    /// Opens `name` for reading and writing. Creates a missing file if `create` is set.
     pub(crate) fn open(&self, name: &Arc<str>, create: bool) -> io::Result<Arc<File>> {
         let before = {
             let mut cache = self.lock();
@@ -67,7 +67,7 @@ impl Files {
         let open =
             |flags| openat(self.directory.fd(), path, flags | OFlags::CLOEXEC, Mode::from_raw_mode(0o666));
         let file = match open(if create { OFlags::RDWR | OFlags::CREATE } else { OFlags::RDWR }) {
-            // What is there can be read; writing it will fail, and say why.
+            // On a read-only file system, reads still work, and writes fail with their own error.
             Err(Errno::ROFS) if !create => open(OFlags::RDONLY)?,
             opened => opened?,
         };
@@ -83,20 +83,20 @@ impl Files {
         Ok(file)
     }
 
-    /// Closes what was only kept for its next use.
+    /// Closes all cached descriptors.
     pub(crate) fn let_go(&self) {
         let kept = std::mem::take(&mut self.lock().open);
-        drop(kept); // not under the lock
+        drop(kept); // outside the lock
     }
 
-    /// Runs `change`, which makes `names` mean other files than before.
+    /// Runs `change`, a rename or removal, and invalidates the cached descriptors of `names`.
     pub(crate) fn changing<T>(&self, names: &[&Arc<str>], change: impl FnOnce() -> T) -> T {
         let forget = || {
             let mut cache = self.lock();
             cache.changes += 1;
             let gone: Vec<_> = names.iter().filter_map(|name| cache.open.remove(*name)).collect();
             drop(cache);
-            drop(gone); // closing the last descriptor of a removed file frees its blocks: not under the lock
+            drop(gone); // outside the lock: closing a removed file's last descriptor frees its blocks
         };
         forget();
         let changed = change();
@@ -109,7 +109,7 @@ impl Files {
     }
 }
 
-/// The path of `name` from the data directory; an error if it would lie outside.
+/// Returns `name` as a path relative to the data directory. Fails if it would lead outside.
 pub(crate) fn within(name: &str) -> io::Result<&Path> {
     let relative = Path::new(name);
     if name.contains('\0') || !relative.components().all(|part| matches!(part, Component::Normal(_))) {
@@ -120,7 +120,7 @@ pub(crate) fn within(name: &str) -> io::Result<&Path> {
 }
 
 impl Cache {
-    /// Forgets the quarter that was used longest ago.
+    /// Evicts the least recently used quarter of the cache.
     fn make_room(&mut self) {
         let mut used: Vec<u64> = self.open.values().map(|kept| kept.used).collect();
         if used.is_empty() {

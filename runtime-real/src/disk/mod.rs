@@ -1,7 +1,7 @@
-//! Disk operations on dedicated threads: a few for each data directory, one queue for each.
+//! Runs disk operations on dedicated threads. Each data directory has one queue and a few threads.
 //!
-//! Threads rather than a blocking pool: an operation on cached pages costs less than a hand-over to such a pool. Checksums
-//! of what is read are computed here too, on the thread that has the bytes in its cache.
+//! A blocking pool is not used, because handing an operation to it costs more than an operation on cached
+//! pages. Checksums of read data are also computed here, on the thread that has the bytes in its CPU cache.
 
 mod files;
 mod operation;
@@ -17,7 +17,7 @@ use crate::directory::DataDir;
 use cairn_node::buffer::Pool;
 use files::Files;
 
-/// Told of every operation's end.
+/// The callback for each completed operation.
 pub(crate) type Done = Arc<dyn Fn(OpId, DiskResult) + Send + Sync>;
 
 /// The data directories of one node. Dropping it ends the threads once their current operations are done.
@@ -28,7 +28,7 @@ pub(crate) struct Disks {
 }
 
 struct Volume {
-    /// Or why there is none.
+    /// The volume's files, or the reason why it is unavailable.
     files: Result<Files, DiskError>,
     pool: Arc<Pool>,
     queue: Mutex<Queue>,
@@ -45,7 +45,8 @@ struct Queue {
 }
 
 impl Disks {
-    /// Starts `threads` threads for each of `directories`. Every operation on one that is not there fails with the reason.
+    /// Starts `threads` threads for each of `directories`. Every operation on an unavailable directory fails
+    /// with its error.
     pub(crate) fn start(
         directories: Vec<Result<Arc<DataDir>, DiskError>>,
         threads: u16,
@@ -72,7 +73,7 @@ impl Disks {
         Ok(disks)
     }
 
-    /// Takes all operations out of `batch`.
+    /// Queues all operations in `batch`, and leaves it empty.
     pub(crate) fn submit(&mut self, batch: &mut Vec<(OpId, DiskRequest)>) {
         for (op, request) in batch.drain(..) {
             match self.volumes.get(usize::from(volume_of(&request))) {
@@ -87,20 +88,20 @@ impl Drop for Disks {
     fn drop(&mut self) {
         for volume in &self.volumes {
             let mut queue = volume.queue.lock().unwrap_or_else(PoisonError::into_inner);
-            // As in a crash: what was not begun does not happen.
+            // As in a crash, operations that have not started are dropped.
             queue.closed = true;
             queue.waiting.clear();
             volume.arrived.notify_all();
         }
         for thread in self.threads.drain(..) {
-            // A panicked disk thread has already told so.
+            // A disk thread that panicked has already printed its message.
             let _ = thread.join();
         }
     }
 }
 
 impl Queue {
-    /// Takes out the first operation that need not wait for another.
+    /// Dequeues the first operation that is not blocked by a write to the same file.
     fn next(&mut self) -> Option<(OpId, DiskRequest)> {
         let writing = &self.writing;
         let free = |request: &DiskRequest| match request {
@@ -125,7 +126,7 @@ impl Volume {
         }
     }
 
-    /// The next operation, and the numbers of others that it answers too.
+    /// Waits for the next operation. Also returns the ids of the queued syncs that it completes.
     fn take(&self) -> Option<(OpId, DiskRequest, Vec<OpId>)> {
         let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
         loop {
@@ -173,8 +174,8 @@ impl Volume {
     }
 }
 
-/// Takes out the other waiting syncs of what `request` syncs. They were asked for before the one call begins, so what they
-/// are to cover was written before it begins.
+/// Removes the queued syncs that are identical to `request`, and returns their ids. They were requested
+/// before this sync starts, so it covers all the writes that they must cover.
 fn same_sync(waiting: &mut VecDeque<(OpId, DiskRequest)>, request: &DiskRequest) -> Vec<OpId> {
     if !matches!(request, DiskRequest::Sync(_) | DiskRequest::SyncDir(_)) {
         return Vec::new();

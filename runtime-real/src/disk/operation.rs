@@ -1,4 +1,4 @@
-//! One disk operation, carried out by system calls on the calling thread.
+//! Executes one disk operation with system calls on the calling thread.
 
 use std::io::{self, IoSlice};
 use std::ops::RangeInclusive;
@@ -17,14 +17,15 @@ use rustix::io::{Errno, retry_on_intr};
 use super::files::{Files, within};
 use cairn_node::buffer::Pool;
 
-/// Buffers of one vectored write (the kernel takes 1,024).
+/// The maximum number of buffers in one vectored write. The kernel allows 1,024.
 const VECTORS: usize = 256;
 
-/// Pauses between tries of an operation for which the process or the system lacks something else than the disk.
+/// The range of the backoff between retries when descriptors or memory run out.
 const PAUSES: RangeInclusive<Duration> = Duration::from_millis(5)..=Duration::from_secs(1);
 
-/// Carries an operation out, however long that takes: a lack of descriptors or memory is no fault of the disk, and says nothing of what
-/// is on it. To the machine it is a slow disk. `is_over` ends the waiting with the process.
+/// Executes an operation, and retries for as long as descriptors or memory are short. A shortage is not a
+/// disk fault and says nothing about the data, so the state machine sees only a slow disk. `is_over` ends the
+/// retries at shutdown.
 pub(crate) fn carry_out(
     files: &Files,
     pool: &Arc<Pool>,
@@ -44,7 +45,7 @@ pub(crate) fn carry_out(
             }
             outcome => {
                 return outcome.map_err(|error| match error.kind() {
-                    // In a directory that was removed nothing is found and nothing can be made.
+                    // These errors also occur if the data directory itself was removed.
                     io::ErrorKind::NotFound | io::ErrorKind::Other => match files.directory().check() {
                         Err(gone) => DiskError::Gone(gone.to_string()),
                         Ok(()) => classify(&error),
@@ -56,13 +57,14 @@ pub(crate) fn carry_out(
     }
 }
 
-/// Whether something is lacking that others will give back.
+/// Whether the error is a temporary shortage of a resource.
 fn is_shortage(error: &io::Error) -> bool {
     let errno = Errno::from_io_error(error);
     matches!(errno, Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM | Errno::NOBUFS | Errno::AGAIN))
 }
 
-/// A failed sync is not tried again: the next one would succeed, and what the first one could not write would be gone all the same.
+/// Makes a sync error non-retryable. A second sync would succeed, although the data that the first could not
+/// write is lost.
 fn told_once(error: io::Error) -> io::Error {
     if is_shortage(&error) { io::Error::other(error.to_string()) } else { error }
 }
@@ -107,7 +109,7 @@ fn done(_: ()) -> DiskOk {
     DiskOk::Done
 }
 
-/// Makes the directory and its missing parents, below the data directory alone.
+/// Creates a directory and its missing parents, but never the data directory itself.
 fn make_dir(files: &Files, name: &str) -> io::Result<()> {
     let root = files.directory().fd();
     let path = within(name)?;
@@ -144,8 +146,8 @@ fn list(files: &Files, path: &DiskPath) -> io::Result<DiskOk> {
     Ok(DiskOk::Entries(entries))
 }
 
-/// When something was last done to a directory. No tool can set that back, unlike the time of its last change of contents. It is the time of the
-/// system's last tick, so the next change may look the same for some milliseconds.
+/// Returns a directory's ctime, which, unlike its mtime, no tool can set back. Returns none if it is recent:
+/// timestamps have the granularity of a kernel tick, so another change could get the same one.
 fn stamp(files: &Files, path: &DiskPath) -> io::Result<DiskOk> {
     let about = files.open_directory(&path.name)?.metadata()?;
     let changed = Duration::new(about.ctime().unsigned_abs(), about.ctime_nsec().unsigned_abs() as u32);
@@ -197,7 +199,7 @@ fn space(files: &Files) -> io::Result<DiskOk> {
     if about.f_flag.contains(StatVfsMountFlags::RDONLY) {
         return Err(Errno::ROFS.into());
     }
-    // File systems that make inodes as they need them say that they have none at all.
+    // File systems that allocate inodes on demand report a total of 0.
     let files = if about.f_files == 0 { u64::MAX } else { about.f_favail };
     Ok(DiskOk::Space { total: about.f_blocks * about.f_frsize, free: about.f_bavail * about.f_frsize, files })
 }

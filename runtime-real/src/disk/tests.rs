@@ -66,7 +66,7 @@ fn files_are_written_read_renamed_and_removed() {
     assert_eq!(bench.run(DiskRequest::Truncate { path: at("a/b/f"), length: 4 }), Ok(DiskOk::Done));
     let entry = Entry { name: "f".into(), length: 4, directory: false };
     assert_eq!(bench.run(DiskRequest::List(at("a/b"))), Ok(DiskOk::Entries(vec![entry])));
-    // The target's descriptor is in the cache: after the rename the name must mean the new file.
+    // The target's descriptor is cached, but after the rename the name must refer to the new file.
     assert_eq!(bench.write("a/g", 0, &[b"old"], true), Ok(DiskOk::Done));
     assert_eq!(bench.run(DiskRequest::Rename { from: at("a/b/f"), to: at("a/g") }), Ok(DiskOk::Done));
     assert_eq!(bench.read("a/g", 0, 100), b"\0\0on");
@@ -80,7 +80,7 @@ fn files_are_written_read_renamed_and_removed() {
     assert!(matches!(bench.run(DiskRequest::Space { volume: 0 }), Ok(DiskOk::Space { total: 1.., .. })));
 }
 
-/// The directory is renamed and another made in its place, as an unmount leaves an empty mount point.
+/// Renames the directory and creates another in its place, like the empty mount point that an unmount leaves.
 #[test]
 fn nothing_is_made_in_a_directory_that_took_the_place_of_the_first() {
     let mut bench = Bench::new();

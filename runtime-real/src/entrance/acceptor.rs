@@ -1,5 +1,5 @@
-//! Accepting connections, also when there are no descriptors: the others go on, the log says so now and then, and those who
-//! wait are accepted as soon as there are some again.
+//! Accepts connections and survives descriptor exhaustion: existing connections continue, a rate-limited
+//! warning is logged, and waiting peers are accepted once descriptors are available.
 
 use std::io::ErrorKind::{ConnectionAborted, Interrupted};
 use std::net::SocketAddr;
@@ -9,14 +9,15 @@ use cairn_node::log_limit::Trouble;
 use cairn_node::socket::{self, lack};
 use tokio::net::{TcpListener, TcpStream};
 
-/// After a failure to accept the next attempt waits so long: the kernel reports the same connection again and again.
+/// The delay after a failed accept. Without it the loop would spin, because the kernel keeps reporting the
+/// same connection.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// Accepts connections to one port. It never fails.
 #[derive(Debug)]
 pub(crate) struct Acceptor {
     listener: TcpListener,
-    /// What the port is for, in the log.
+    /// The purpose of the port, for log messages.
     serves: &'static str,
     trouble: Trouble,
 }
@@ -26,7 +27,7 @@ impl Acceptor {
         Acceptor { listener, serves, trouble: Trouble::default() }
     }
 
-    /// The next connection, set up as [`socket::tune`] does.
+    /// Returns the next connection, configured with [`socket::tune`].
     pub(crate) async fn accept(&self) -> (TcpStream, SocketAddr) {
         let serves = self.serves;
         loop {
@@ -35,11 +36,11 @@ impl Acceptor {
                     if let Some(failures) = self.trouble.over() {
                         tracing::info!("{serves} accepts connections again, after {failures} attempts");
                     }
-                    // A connection that has ended meanwhile can't be set up; whoever reads from it finds out.
+                    // This fails if the connection has already closed, which the first read will show.
                     let _ = socket::tune(&stream);
                     return (stream, from);
                 }
-                // Linux reports here what went wrong with one connection before it was accepted: the next one is another.
+                // Linux reports errors of a single pending connection here. They do not affect the next one.
                 Err(error) if matches!(error.kind(), ConnectionAborted | Interrupted) => {}
                 Err(error) => {
                     let cure = lack(&error).unwrap_or("trying again");

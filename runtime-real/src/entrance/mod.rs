@@ -1,7 +1,7 @@
-//! The way into a daemon's port: who comes is found out before anybody listens to them.
+//! Authenticates incoming connections on a daemon's port before they reach a service.
 //!
-//! Until somebody has proven who they are they cost one place in the crowd, a little memory and a few seconds; then they are served, or
-//! their connection is closed.
+//! An unauthenticated connection costs at most one slot in the connection limiter, a little memory and a few
+//! seconds. After that it is served or closed.
 
 mod acceptor;
 
@@ -24,30 +24,32 @@ use tonic::transport::server::Connected;
 
 pub(crate) use self::acceptor::Acceptor;
 
-/// Of those who have not proven who they are, at one port: whoever has only one address can't keep the others out.
+/// Limits for unauthenticated connections on one port. The per-address limit stops a single host from locking
+/// others out.
 const UNPROVEN: Limits = Limits { all: 512, of_one: 64, answers: 0 };
-/// Whoever connects must begin to speak, and prove who they are if they want to, in this time.
+/// The time in which a peer must send its first bytes and, if it uses TLS, complete the handshake.
 const KNOWN_WITHIN: Duration = Duration::from_secs(10);
-/// How long a connection lives whose dialler proved nothing, where members alone are served: enough to join, or to hear why not.
+/// The lifetime of an unauthenticated connection in a secure cluster: long enough to join, or to receive a
+/// rejection.
 const STRANGERS_STAY: Duration = Duration::from_secs(30);
-/// Connections that were let in and wait to be served.
+/// The maximum number of admitted connections that wait to be served.
 const WAITING: usize = 64;
 
-/// Who answers at a port, if it has members.
+/// The TLS configuration of a port.
 #[derive(Clone, Debug)]
 pub(crate) struct Door {
     pub(crate) doorman: Doorman,
-    /// Whoever speaks in the clear is a stranger. Else they are served as ever.
+    /// If set, plaintext peers count as unauthenticated. Otherwise they are served normally.
     pub(crate) closed: bool,
 }
 
-/// A connection that was let in.
+/// An admitted connection.
 pub(crate) struct Entrant {
     stream: Stream,
     caller: Caller,
-    /// Held until somebody serves it.
+    /// The limiter slot, held until a service takes the connection.
     place: Option<Place>,
-    /// Ends when a stranger has to go.
+    /// For an unauthenticated peer: completes when its connection must close.
     stay: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
 }
 
@@ -56,24 +58,24 @@ impl Entrant {
         &self.caller
     }
 
-    /// It is served from now on. Strangers go on holding their place.
+    /// Marks the connection as served, which releases its limiter slot unless the peer is unauthenticated.
     pub(crate) fn seated(mut self) -> Entrant {
         self.place = self.place.filter(|_| self.stay.is_some());
         self
     }
 
-    /// The connection, and what it holds until whoever is there is known.
+    /// Returns the stream and, if the peer has no certificate, its limiter slot.
     pub(crate) fn into_parts(self) -> (Stream, Option<Place>) {
         let is_known = self.caller.proof.is_some();
         (self.stream, self.place.filter(|_| !is_known))
     }
 }
 
-/// What comes in at a port: those to be served, and strangers.
+/// A port's admitted connections, in two queues: regular and unauthenticated.
 pub(crate) struct Arrivals {
     pub(crate) served: mpsc::Receiver<Entrant>,
     pub(crate) strangers: mpsc::Receiver<Entrant>,
-    /// Ends the port.
+    /// Aborts the task that accepts connections.
     pub(crate) accepts: tokio::task::AbortHandle,
 }
 
@@ -83,7 +85,7 @@ impl Drop for Arrivals {
     }
 }
 
-/// Accepts connections to `listener`, which `serves` something, until what this returns is dropped.
+/// Accepts connections on `listener` until the result is dropped. `serves` names the port in log messages.
 pub(crate) fn open(listener: TcpListener, door: Option<Door>, serves: &'static str) -> Arrivals {
     let (let_in, served) = mpsc::channel(WAITING);
     let (turned_away, strangers) = mpsc::channel(WAITING);
@@ -125,7 +127,7 @@ pub(crate) fn open(listener: TcpListener, door: Option<Door>, serves: &'static s
     Arrivals { served, strangers, accepts: accepts.abort_handle() }
 }
 
-/// Who has come, if they said anything in time.
+/// Performs the handshake and classifies the peer. Returns `None` on failure, timeout or eviction.
 async fn find_out(
     door: &Door,
     stream: TcpStream,

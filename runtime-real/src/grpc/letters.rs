@@ -1,4 +1,5 @@
-//! The service `MasterGroup`: letters of other masters, in the order in which each wrote them.
+//! The `MasterGroup` service, which receives Raft messages from other masters and preserves each sender's
+//! order.
 
 use bytes::Bytes;
 use cairn_core::id::Peer;
@@ -11,7 +12,8 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{Boxed, Conn, Services};
 
-/// After a longer letter its writer waits until it was read: a checkpoint comes in many of them.
+/// After a message larger than this, the stream waits until the state machine has handled it. That applies
+/// backpressure to checkpoint transfers.
 const LONG: usize = 64 * 1024;
 
 impl ClientStreamingService<Bytes> for Services {
@@ -23,7 +25,7 @@ impl ClientStreamingService<Bytes> for Services {
         let by = request.extensions().get::<Caller>().cloned().unwrap_or_default();
         let mut incoming = request.into_inner();
         Box::pin(async move {
-            // Nobody answers on it: who wants to dials the writer.
+            // The stream is one-way. To reply, a master opens its own stream to the sender.
             let conn = Conn { id: inbox.new_conn(&by, Box::new(|_| {})), inbox };
             loop {
                 let message = tokio::select! {

@@ -1,4 +1,5 @@
-//! What joining needs beside the machine: the authority's signature, and root's invitation, which lies in the master's directory.
+//! The parts of joining that need I/O or keys: signing certificates, and reading root's invitation from the
+//! master's directory.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -9,10 +10,10 @@ use cairn_core::message::{MasterReply, MasterRequest, Message};
 use cairn_core::time::UnixMs;
 use cairn_trust::{Authority, RootInvitation};
 
-/// Tells the machine of root's invitation: the hash of its secret, and until when it is good.
+/// Passes root's invitation to the state machine: the hash of its secret, and its expiry time.
 type InviteRoot = Arc<dyn Fn([u8; 32], UnixMs) + Send + Sync>;
 
-/// Signs for those whom the machine lets join.
+/// Signs certificates for the principals that the state machine admits.
 #[derive(Clone)]
 pub(crate) struct Registrar {
     authority: Arc<Authority>,
@@ -21,7 +22,7 @@ pub(crate) struct Registrar {
 }
 
 impl Registrar {
-    /// With root's invitation, if there is one, in the file `invitation`.
+    /// `invitation` is the path of root's invitation file, which need not exist.
     pub(crate) fn new(
         authority: Arc<Authority>,
         invitation: PathBuf,
@@ -30,8 +31,8 @@ impl Registrar {
         Registrar { authority, invitation, invite_root: Arc::new(invite_root) }
     }
 
-    /// The key of whoever asks to join. Before the machine decides it is told of root's invitation: `cairn-master secure` may have written
-    /// a new one since the start.
+    /// Returns the public key if `message` is a join request. First reloads root's invitation into the state
+    /// machine, because `cairn-master secure` may have written a new one since startup.
     pub(super) async fn receive(&self, message: &Message) -> Option<Vec<u8>> {
         let Message::MasterRequest { body: MasterRequest::Join { public_key, .. }, .. } = message else {
             return None;
@@ -44,14 +45,15 @@ impl Registrar {
                     (self.invite_root)(hash, UnixMs(invitation.until));
                 }
             }
-            // Strangers can have it read as often as they like.
+            // Debug level only, because unauthenticated peers can trigger this at will.
             Ok(Err(error)) => tracing::debug!("root's invitation can't be used: {error}"),
             _ => {}
         }
         Some(public_key.clone())
     }
 
-    /// Adds to a positive answer what proves it. Other masters get the authority itself.
+    /// Adds the certificate to a successful join reply. A joining master also receives the certificate
+    /// authority's private key.
     pub(super) fn certify(
         &self,
         public_key: &[u8],

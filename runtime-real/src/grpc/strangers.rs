@@ -1,5 +1,5 @@
-//! What those hear who have proven nothing, where members alone are served: how the master is, why they are refused, and whether an
-//! invitation is good. Each of them costs a fixed amount of memory, and can't ask fast.
+//! Serves unauthenticated peers of a secure cluster. They can check the master's health, learn why they are
+//! rejected, and redeem an invitation. Each costs a fixed amount of memory and is rate-limited.
 
 use std::io;
 use std::time::Duration;
@@ -11,17 +11,19 @@ use tonic::transport::Server;
 
 use crate::entrance::Entrant;
 
-/// Calls under way at once, in all.
+/// The maximum number of calls in flight, across all unauthenticated peers.
 pub(super) const CALLS: usize = 256;
-/// The largest request: an invitation, a key and a name fit many times, and so does what a chunkserver says first.
+/// The maximum size of a request. It is ample for an invitation, a key and a name, and for a chunkserver's
+/// registration.
 pub(super) const REQUEST_BYTES: usize = 16 * 1024;
-/// An answer takes so long: who guesses or floods waits, who joins does not notice.
+/// The delay of each call. It slows down guessing and flooding, and is negligible for a real join.
 pub(super) const PAUSE: Duration = Duration::from_millis(50);
-/// Calls at once on one connection, and bytes that the master keeps of those that are not complete.
+/// The maximum number of concurrent calls on one connection, and the number of bytes buffered for incomplete
+/// ones.
 const CALLS_EACH: u32 = 4;
 const WINDOW: u32 = 64 * 1024;
 
-/// Serves them until `stop`.
+/// Serves unauthenticated connections until `stop`.
 pub(super) async fn serve(
     arrivals: impl Stream<Item = io::Result<Entrant>>,
     routes: Routes,

@@ -1,4 +1,4 @@
-//! Both ends over loopback, with an inbox in the machine's place.
+//! Tests the gRPC client and server over loopback, with a recording inbox in place of the state machine.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -25,7 +25,7 @@ enum Event {
     Lost(Peer),
 }
 
-/// Writes down what it is told; keeps sinks as a node does.
+/// An inbox that records its events, and keeps sinks as a node does.
 #[derive(Clone)]
 struct Recorder {
     events: mpsc::UnboundedSender<Event>,
@@ -86,7 +86,7 @@ async fn next_reply(
     }
 }
 
-/// Who dials masters, and what it hears.
+/// Returns a client for connecting to masters, and the events that it receives.
 fn dialler() -> (Outgoing<Recorder>, mpsc::UnboundedReceiver<Event>) {
     let (inbox, events) = Recorder::new();
     (Outgoing::new(inbox), events)
@@ -181,7 +181,7 @@ async fn many_requests_share_a_connection_and_keep_their_answers() {
     }
     let mut left = 200;
     while left > 0 {
-        // Between the requests come the ends of answered ones.
+        // The requests are interleaved with `Lost` events for completed calls.
         if let Event::Message(peer, Message::MasterRequest { request, .. }) = next(&mut master.events).await {
             answer(&master.recorder, &peer, request, Ok(MasterReply::Trashed(TrashId(request.0 * 10))));
             left -= 1;
@@ -243,7 +243,7 @@ async fn a_session_carries_both_directions_until_the_master_closes_it() {
         })
     };
 
-    // What is left over from an earlier session opens none.
+    // A message left over from an earlier session does not open a new one.
     outgoing.send(master.address.clone(), heartbeat(9));
     outgoing.send(master.address.clone(), register());
     for sequence in 1..=3 {
@@ -257,7 +257,7 @@ async fn a_session_carries_both_directions_until_the_master_closes_it() {
         assert_eq!(next(&mut master.events).await, Event::Message(peer.clone(), heartbeat(sequence)));
     }
 
-    // What is queued when the master closes still arrives.
+    // Messages that are queued when the master closes the session still arrive.
     let refused = Message::ToServer(ToServer::Refused { reason: "no".into() });
     master.recorder.send(&peer, refused.clone());
     master.recorder.close(&peer);
@@ -286,7 +286,7 @@ async fn stopping_ends_sessions_and_the_service() {
     let served = tokio::time::timeout(Duration::from_secs(20), master.served).await.expect("in time");
     served.unwrap().unwrap();
 
-    // One failed connection is one loss.
+    // A failed connection attempt produces one `Lost` event.
     outgoing.send(master.address.clone(), register());
     assert_eq!(next(&mut told).await, Event::Lost(Peer::Dial(master.address)));
 }
@@ -347,7 +347,7 @@ async fn health_follows_readiness_and_reflection_answers() {
     assert!(listed.service.iter().any(|service| service.name == "cairn.v1.Master"), "{listed:?}");
 }
 
-/// A master behind a name that also has an address where nobody answers.
+/// The master's host name also resolves to an address where nothing listens.
 #[tokio::test]
 async fn a_name_leads_to_the_address_that_answers() {
     let mut master = master().await;
@@ -367,7 +367,7 @@ async fn an_unreachable_master_is_told_in_the_systems_words() {
     assert_eq!(error.to_string(), "master unavailable: Connection refused (os error 111)");
 }
 
-/// Its gRPC port has other services, and not this request.
+/// Its gRPC port has other services, but not this method.
 #[tokio::test]
 async fn a_master_of_an_earlier_release_is_named_as_what_it_is() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -1,9 +1,11 @@
-//! What went through a cluster over the last hours, and how full it was: gone with the process that keeps it.
+//! The recent history of a cluster's throughput and space usage, kept only in the master's memory.
 //!
-//! Chunkservers tell totals with their heartbeats. What was added between two heartbeats is spread evenly over the time between
-//! them. All times are the master's uptime, which comes with each status: nothing here reads a clock.
+//! Chunkservers report running totals in their heartbeats. The increase between two heartbeats is spread
+//! evenly over the time between them. All times are the master's uptime, which is part of each status, so
+//! this module reads no clock.
 //!
-//! Memory is bounded: 3 spans of 180 steps for the cluster, and of 60 steps (2 KiB) for each chunkserver that the master knows.
+//! Memory is bounded: 3 time spans of 180 steps for the cluster, and of 60 steps (2 KiB) for each known
+//! chunkserver.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -11,26 +13,26 @@ use cairn_core::id::ServerId;
 use cairn_core::message::{ClusterStatus, Traffic};
 use serde_json::{Map, Value};
 
-/// The spans of time that are kept, in minutes.
+/// The time spans for which history is kept, in minutes.
 pub const MINUTES: [u32; 3] = [15, 180, 1440];
-/// Steps of each span: for the cluster, and for each chunkserver.
+/// The number of steps in each span, for the cluster and for each chunkserver.
 const CLUSTER_STEPS: u32 = 180;
 const SERVER_STEPS: u32 = 60;
-/// A step is shown when it has been over for so long: heartbeats that tell of its end have come by then.
+/// A step is shown only this long after its end, by when the heartbeats that cover it have arrived.
 const SETTLED_MS: u64 = 4_000;
 
 /// Bytes read, written and copied, in this order, or their rates.
 pub(super) type Amounts = [f32; 3];
 
-/// The names of [`Amounts`] in JSON, as rates.
+/// The JSON keys for the rates of [`Amounts`].
 const RATES: [&str; 3] = ["read_bytes_per_second", "written_bytes_per_second", "copied_bytes_per_second"];
 
-/// Values for equal steps of time, of which the last ones are kept.
+/// A sliding window of values, one for each fixed-length time step.
 #[derive(Clone, Debug)]
 struct Steps<T> {
     step_ms: u64,
     most: usize,
-    /// The number of the first step that is kept, counted from the master's start.
+    /// The number of the oldest retained step, counted from the master's start.
     first: u64,
     values: VecDeque<T>,
 }
@@ -41,10 +43,10 @@ impl<T: Copy> Steps<T> {
         Steps { step_ms, most: steps as usize, first: 0, values: VecDeque::new() }
     }
 
-    /// Goes on to the step of `at_ms`; new steps begin as `blank`.
+    /// Advances the window to the step that contains `at_ms`, and fills new steps with `blank`.
     fn reach(&mut self, at_ms: u64, blank: T) {
         let last = at_ms / self.step_ms;
-        // Besides those that are shown there is one that is not over, and one that has not settled.
+        // In addition to the visible steps, keep the current one and one that has not settled.
         let earliest = last.saturating_sub(self.most as u64 + 1);
         if self.values.is_empty() {
             self.first = last;
@@ -65,7 +67,7 @@ impl<T: Copy> Steps<T> {
         step.checked_sub(self.first).and_then(|index| self.values.get_mut(index as usize))
     }
 
-    /// The steps that were over at `until_ms`.
+    /// Returns the steps that had ended by `until_ms`.
     fn over(&self, until_ms: u64) -> impl Iterator<Item = &T> + Clone {
         let over = (until_ms / self.step_ms).saturating_sub(self.first) as usize;
         let over = over.min(self.values.len());
@@ -74,7 +76,7 @@ impl<T: Copy> Steps<T> {
 }
 
 impl Steps<Amounts> {
-    /// Adds what went through between two moments.
+    /// Spreads `amounts` evenly over the interval from `from_ms` to `to_ms`.
     fn add(&mut self, from_ms: u64, to_ms: u64, amounts: Amounts) {
         let from_ms = from_ms.min(to_ms.saturating_sub(1));
         let whole = (to_ms - from_ms) as f32;
@@ -86,7 +88,7 @@ impl Steps<Amounts> {
         }
     }
 
-    /// The rates of the steps that were over at `until_ms`, by their names.
+    /// Returns the rates of the steps that had ended by `until_ms`, as JSON fields.
     fn rates(&self, until_ms: u64) -> Map<String, Value> {
         let seconds = self.step_ms as f32 / 1000.0;
         let of = |index: usize| -> Value {
@@ -99,15 +101,15 @@ impl Steps<Amounts> {
 
 #[derive(Clone, Debug)]
 struct Server {
-    /// When the master heard the totals.
+    /// When the master received `totals`.
     heard_ms: u64,
     totals: Traffic,
-    /// Between the last two heartbeats.
+    /// The rates between the last two heartbeats.
     rates: Amounts,
     spans: [Steps<Amounts>; MINUTES.len()],
 }
 
-/// See the module's description.
+/// The throughput and space history of a cluster.
 #[derive(Clone, Debug)]
 pub(super) struct History {
     now_ms: u64,
@@ -117,7 +119,7 @@ pub(super) struct History {
     space: [Steps<(u64, u64)>; MINUTES.len()],
 }
 
-/// What was added to a total. A lower one is that of a new process, which began at 0.
+/// Returns the increase of a counter. A lower value means that the process restarted and counts from 0.
 fn added(before: u64, now: u64) -> f32 {
     now.checked_sub(before).unwrap_or(now) as f32
 }
@@ -132,7 +134,7 @@ impl History {
         }
     }
 
-    /// Takes the cluster's latest state.
+    /// Records the cluster's latest status.
     pub(super) fn take(&mut self, status: &ClusterStatus) {
         let now = status.uptime_ms;
         self.now_ms = now;
@@ -146,7 +148,7 @@ impl History {
         for server in &status.servers {
             let heard_ms = now.saturating_sub(server.last_heartbeat_ms);
             if let Some(totals) = server.traffic {
-                // What went through before the first heartbeat may have taken days.
+                // The first totals are only a baseline: they may have accumulated over days.
                 self.servers.entry(server.server).or_insert_with(|| Server {
                     heard_ms,
                     totals,
@@ -156,7 +158,7 @@ impl History {
             }
             let Some(known) = self.servers.get_mut(&server.server) else { continue };
             known.spans.iter_mut().for_each(|span| span.reach(now, Amounts::default()));
-            // Both times are rounded to milliseconds: one more is still the same heartbeat.
+            // Both times are rounded to milliseconds, so a difference of 1 ms is still the same heartbeat.
             if let Some(totals) = server.traffic.filter(|_| heard_ms > known.heard_ms + 1) {
                 let amounts = [
                     added(known.totals.read_bytes, totals.read_bytes),
@@ -177,7 +179,8 @@ impl History {
         self.servers.retain(|id, _| status.servers.iter().any(|server| server.server == *id));
     }
 
-    /// Adds to the state as JSON, in which servers have the same order, what is known of one of [`MINUTES`].
+    /// Adds the current rates, and the history of the span `MINUTES[span]`, to `state`. That JSON must list
+    /// the servers in the same order as `status`.
     pub(super) fn add_to(&self, state: &mut Value, status: &ClusterStatus, span: usize) {
         let until_ms = self.now_ms.saturating_sub(SETTLED_MS);
         let mut sum = Some(Amounts::default()).filter(|_| !self.servers.is_empty());
@@ -221,7 +224,8 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    /// One chunkserver that was heard `ago` ms before, with these totals read and written.
+    /// Returns a status with one chunkserver, whose last heartbeat was `ago` ms ago and had these read and
+    /// write totals.
     fn status(uptime_ms: u64, ago: u64, (read_bytes, written_bytes): (u64, u64)) -> ClusterStatus {
         let traffic = Some(Traffic { read_bytes, written_bytes, copied_bytes: 0 });
         let server = ServerStatus { last_heartbeat_ms: ago, traffic, ..server(true, true, true) };
@@ -241,7 +245,7 @@ mod tests {
     #[test]
     fn what_heartbeats_tell_is_spread_over_the_time_between_them() {
         let mut history = History::new();
-        // Two days of work before the master started are not its first step's.
+        // Traffic from before the master started does not count toward the first step.
         history.take(&status(1_000, 0, (900 * MIB, 0)));
         history.take(&status(9_000, 1_000, (970 * MIB, 0)));
         // The same heartbeat again, a millisecond off.
@@ -295,7 +299,7 @@ mod tests {
             let steps = of_one["written_bytes_per_second"].as_array().unwrap();
             assert!(steps.len() == 60 && steps.iter().all(|rate| *rate == 1000), "{steps:?}");
         }
-        // The machine was asleep for a week: what came after that was heard in one piece.
+        // The host was suspended for a week, and the next heartbeat covers the whole gap.
         let later = last.uptime_ms + 7 * day;
         let late = status(later, 0, (0, 0));
         history.take(&late);

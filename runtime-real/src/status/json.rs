@@ -1,11 +1,12 @@
-//! A cluster's state as JSON, as `cairn status --json` prints it and `/status.json` begins.
+//! Cluster status as JSON: the output of `cairn status --json`, and the basis of `/status.json`.
 
 use cairn_core::message::{ClusterStatus, FaultTolerance, MasterStatus, Medium, Stranger};
 use serde_json::{Value, json};
 
 use super::words::{condition_word, headline, health, server_state};
 
-/// A cluster's state. Ids that are random are strings: a reader that takes numbers for floating-point would round them.
+/// Converts a cluster's status to JSON. Random ids are strings, because parsers that use floating point would
+/// round them.
 pub fn cluster_json(status: &ClusterStatus) -> Value {
     let servers: Vec<Value> = status
         .servers
@@ -65,7 +66,7 @@ pub fn cluster_json(status: &ClusterStatus) -> Value {
     })
 }
 
-/// How cold data is coded, and how much of it; null from a master that knows of none.
+/// Returns the erasure coding status as JSON, or null if the master does not report it.
 pub fn cold_json(status: &ClusterStatus) -> Value {
     let Some(cold) = &status.cold else { return Value::Null };
     let risk = cold.risk.as_ref().map(|risk| {
@@ -90,7 +91,7 @@ pub fn tolerance_json(tolerance: FaultTolerance) -> Value {
     json!({ "servers": tolerance.servers, "racks": tolerance.racks })
 }
 
-/// A master's state.
+/// Converts a master's status to JSON.
 pub fn master_json(status: &ClusterStatus, master: &MasterStatus) -> Value {
     json!({
         "address": master.address.0.as_ref(), "leads": master.leads, "votes": master.votes, "live": master.live,

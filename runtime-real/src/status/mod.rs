@@ -1,8 +1,8 @@
-//! A cluster as its operators see it: in words, as JSON, over the last hours, and on a page.
+//! Cluster status for operators: as text, as JSON, as recent history and as a web page.
 //!
-//! The master's process looks at its machine again and again (`observer`), keeps what went through the cluster (`history`), and
-//! serves both as `/status.json` (`routes`), with a page that shows them (`page`). `cairn status` and `cairn stats` say the same
-//! in the same words.
+//! The master's process polls its state machine (`observer`), records throughput and space usage (`history`),
+//! and serves both as `/status.json` (`routes`), along with a page that displays them (`page`). `cairn
+//! status` and `cairn stats` use the same wording.
 
 mod history;
 mod json;

@@ -1,5 +1,5 @@
-//! Looks at the master's machine every few seconds, as a client would, and keeps what it saw: however many people look at the page,
-//! the machine is asked no more often.
+//! Polls the master's state machine every few seconds, as a client would, and caches the result. The load on
+//! the master is therefore independent of the number of viewers.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -15,13 +15,13 @@ use super::cluster_json;
 use super::history::History;
 use crate::grpc::Calls;
 
-/// Between two looks, and while there is nothing to see: at the start above all.
+/// The polling interval, and the shorter one after a failure, which is usual during startup.
 const EVERY: Duration = Duration::from_secs(2);
 const AGAIN_AFTER: Duration = Duration::from_millis(500);
-/// What was seen longer ago says nothing of the present.
+/// A result older than this is no longer served.
 const STALE_AFTER: Duration = Duration::from_secs(10);
 
-/// What was seen of the cluster.
+/// The latest cluster status and its history.
 #[derive(Debug)]
 pub(crate) struct Observer {
     seen: Mutex<Seen>,
@@ -37,7 +37,7 @@ struct Seen {
 #[derive(Debug)]
 struct Look {
     status: ClusterStatus,
-    /// Unix time.
+    /// The time of the poll, in milliseconds since the Unix epoch.
     at_ms: u64,
 }
 
@@ -57,7 +57,8 @@ impl Observer {
         });
     }
 
-    /// The cluster as JSON, with the span of that place in [`MINUTES`](super::MINUTES); else why there is nothing to say.
+    /// Returns the status document, with the history for the index `span` into [`MINUTES`](super::MINUTES),
+    /// or the reason why there is none.
     pub(super) fn document(&self, span: usize) -> Result<Value, String> {
         let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
         let age = seen.at.elapsed();
@@ -81,7 +82,7 @@ impl Observer {
     }
 }
 
-/// Looks until aborted.
+/// Polls until aborted.
 pub(crate) async fn observe(calls: Calls, observer: Arc<Observer>) {
     loop {
         let looked = look(&calls).await;
@@ -116,7 +117,7 @@ pub(super) mod tests {
     use super::super::words::tests::cluster;
     use super::*;
 
-    /// Answers as a master does whose cluster is in this state, and writes down what it was asked.
+    /// A fake master that replies with a fixed cluster status and records the requests.
     pub(in crate::status) struct Scripted {
         state: Mutex<Result<ClusterStatus, MasterError>>,
         asked: Mutex<Vec<MasterRequest>>,

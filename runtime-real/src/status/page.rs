@@ -1,4 +1,5 @@
-//! The page: one HTML file with everything in it, which loads nothing but `/status.json` beside it, or nothing at all.
+//! The status page: one self-contained HTML file. It loads only `/status.json`, or nothing if the data is
+//! embedded.
 
 use std::sync::LazyLock;
 
@@ -20,12 +21,13 @@ static SCRIPT: LazyLock<String> = LazyLock::new(|| {
     .concat()
 });
 
-/// Puts the page together. It shows `saved`, what `/status.json` said of each span of time; without any it asks for it, again and again.
+/// Assembles the page. It embeds `saved`, the `/status.json` documents for each time span. If `saved` is
+/// empty, the page polls for its data.
 pub fn page(saved: &[Value]) -> String {
-    // Within a script element only these could end it or start a comment.
+    // Escape the only characters that could end the script element or start a comment.
     let data = Value::from(saved).to_string().replace('<', "\\u003c");
     let data = data.replace('\u{2028}', "\\u2028").replace('\u{2029}', "\\u2029");
-    // The data goes in last: whatever it says is not looked at again.
+    // Insert the data last, so that placeholders inside it are not expanded.
     FRAME
         .replace("{{policy}}", &policy(saved.is_empty()))
         .replace("{{style}}", STYLE)
@@ -33,7 +35,8 @@ pub fn page(saved: &[Value]) -> String {
         .replacen("{{data}}", &data, 1)
 }
 
-/// What the page may do, as a `Content-Security-Policy`: run its own script and no other, and load nothing, or its data alone.
+/// Returns the page's `Content-Security-Policy`: it may run only its own script, and may fetch from its own
+/// origin only if `loads` is set.
 pub(crate) fn policy(loads: bool) -> String {
     static HASHES: LazyLock<[String; 2]> =
         LazyLock::new(|| [STYLE, &SCRIPT].map(|text| STANDARD.encode(Sha256::digest(text))));
@@ -49,7 +52,7 @@ pub(crate) fn policy(loads: bool) -> String {
 mod tests {
     use super::*;
 
-    /// What is between a tag and the next tag of that name.
+    /// Returns the text between `begin` and the next `end`.
     fn inside<'a>(page: &'a str, begin: &str, end: &str) -> &'a str {
         let rest = page.split_once(begin).unwrap().1;
         rest.split_once(end).unwrap().0

@@ -1,4 +1,4 @@
-//! A master's view of its cluster, asked for from elsewhere: `/status.json` on its gRPC port.
+//! A client that fetches `/status.json` from a master's gRPC port.
 
 use std::time::Duration;
 
@@ -11,58 +11,58 @@ use tonic::codegen::Service;
 use tonic::codegen::http::{Request, StatusCode, header};
 use tonic::transport::Channel;
 
-/// Names and figures of 10,000 chunkservers fit into it.
+/// The maximum size of the document, enough for 10,000 chunkservers.
 const MAX_BYTES: usize = 256 * 1024 * 1024;
 
-/// Why there is no view.
+/// Why the status could not be fetched.
 #[derive(Debug, thiserror::Error)]
 pub enum RemoteError {
-    /// The address is none.
+    /// The master's address is invalid.
     #[error("{master} is not an address: {reason}")]
     Address {
-        /// The address.
+        /// The address as given.
         master: String,
         /// What is wrong with it.
         reason: String,
     },
-    /// The master can't be reached, or can't say now.
+    /// The master is unreachable, or has no status at the moment.
     #[error("the master at {master} does not tell how its cluster does: {reason}")]
     Unavailable {
-        /// The master.
+        /// The master's address.
         master: String,
-        /// Its reason, or the connection's.
+        /// The error from the master or the connection.
         reason: String,
     },
-    /// The master has no such page.
+    /// The master's release does not serve `/status.json`.
     #[error(
         "the master at {master} is of a release that keeps no figures over time; `cairn status` shows how its cluster does"
     )]
     Older {
-        /// The master.
+        /// The master's address.
         master: String,
     },
 }
 
-/// A cluster's masters, to be asked for their view.
+/// Fetches the status document from a cluster's masters.
 #[derive(Clone, Debug)]
 pub struct Remote {
     masters: Vec<(String, Channel)>,
 }
 
 impl Remote {
-    /// Nothing is connected before somebody asks.
+    /// Creates a client without an identity. It connects on first use.
     ///
     /// # Panics
-    /// Outside of a tokio runtime.
+    /// Panics if called outside a tokio runtime.
     pub fn new(masters: &[String]) -> Result<Remote, RemoteError> {
         let masters = masters.to_vec();
         Remote::of(&ClientOptions { masters, identity: "none".into(), ..ClientOptions::default() })
     }
 
-    /// For a client with these settings: its masters, and what it proves to them.
+    /// Creates a client with the masters and identity in `options`.
     ///
     /// # Panics
-    /// Outside of a tokio runtime.
+    /// Panics if called outside a tokio runtime.
     pub fn of(options: &ClientOptions) -> Result<Remote, RemoteError> {
         let membership = cairn_client::membership::of(options);
         let masters = &options.masters;
@@ -76,7 +76,8 @@ impl Remote {
         Ok(Remote { masters: masters.iter().map(channel).collect::<Result<_, _>>()? })
     }
 
-    /// What `/status.json` says with the last `minutes`, one of [`MINUTES`](super::MINUTES), of the first master that says anything.
+    /// Fetches `/status.json` from the first master that provides it, with the history of the last `minutes`,
+    /// which must be one of [`MINUTES`](super::MINUTES).
     pub async fn document(&self, minutes: u32, patience: Duration) -> Result<Value, RemoteError> {
         let mut failed = None;
         for (master, channel) in &self.masters {
@@ -108,7 +109,7 @@ async fn ask(master: &str, mut channel: Channel, minutes: u32) -> Result<Value, 
     let (head, body) = answer.into_parts();
     let kind =
         head.headers.get(header::CONTENT_TYPE).map(|kind| kind.as_bytes().to_vec()).unwrap_or_default();
-    // What tonic answers where there is no call is a success of HTTP.
+    // For an unknown path, tonic returns a gRPC error with HTTP status 200.
     if kind.starts_with(b"application/grpc") || head.status == StatusCode::NOT_FOUND {
         return Err(RemoteError::Older { master: master.to_owned() });
     }
@@ -139,7 +140,7 @@ mod tests {
         Remote::new(&[master.into()])
     }
 
-    /// What is said by a master whose gRPC port serves these pages besides.
+    /// Fetches the status from a master whose gRPC port also serves `pages`.
     async fn said(pages: axum::Router) -> Result<Value, RemoteError> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
@@ -176,7 +177,7 @@ mod tests {
     #[tokio::test]
     async fn what_is_no_master_is_named() {
         assert!(matches!(remote("a b"), Err(RemoteError::Address { .. })));
-        // Bound, and gone: nobody listens there.
+        // The port was bound and released, so nothing listens there.
         let address = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().to_string();
         let nobody = remote(&address).unwrap().document(15, PATIENCE).await.unwrap_err();
         assert!(matches!(&nobody, RemoteError::Unavailable { master, .. } if *master == address), "{nobody}");

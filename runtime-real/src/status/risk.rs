@@ -9,7 +9,7 @@ pub(super) fn risk(status: &ClusterStatus) -> Option<&StripeRisk> {
     status.cold.as_ref()?.risk.as_ref()
 }
 
-/// `1 stripe`, `2 stripes`.
+/// Formats a count with its noun: `1 stripe`, `2 stripes`.
 pub fn counted(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
@@ -20,7 +20,7 @@ fn size(bytes: u64) -> String {
     format!("{:.1} {unit}", bytes as f64 / (1_u64 << (10 * power)) as f64)
 }
 
-/// What would be lost by which failure.
+/// Describes which further failures would lose data, and how much.
 fn exposure(status: &ClusterStatus) -> Option<String> {
     let (risk, tolerance) = (risk(status)?, status.cold.as_ref()?.tolerance);
     let example = |names: String| if names.is_empty() { names } else { format!(" (for example {names})") };

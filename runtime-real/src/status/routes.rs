@@ -1,4 +1,4 @@
-//! The page and its data over HTTP, for reading only.
+//! The read-only HTTP routes for the status page and its data.
 
 use std::sync::Arc;
 
@@ -10,16 +10,16 @@ use axum::routing::get;
 
 use super::{MINUTES, Observer, page, policy};
 
-/// Each answer is of its moment, and is what its `Content-Type` says.
+/// Headers that disable caching and content type sniffing.
 const AS_IT_IS: [(header::HeaderName, &str); 2] =
     [(header::CACHE_CONTROL, "no-store"), (header::X_CONTENT_TYPE_OPTIONS, "nosniff")];
 
-/// `/status.json`. It is served on the gRPC port as well, where `cairn stats` finds it without being told of another port.
+/// Routes `/status.json`. The gRPC port serves it too, so that `cairn stats` needs no second address.
 pub(crate) fn document(observer: Arc<Observer>) -> Router {
     Router::new().route("/status.json", get(status)).with_state(observer)
 }
 
-/// `/`: the page that shows it.
+/// Routes `/`, the status page.
 pub(crate) fn front() -> Router {
     Router::new().route("/", get(whole))
 }
@@ -48,7 +48,7 @@ async fn status(State(observer): State<Arc<Observer>>, RawQuery(query): RawQuery
     }
 }
 
-/// The place in [`MINUTES`] that a query asks for; the first if it does not say.
+/// Returns the index into [`MINUTES`] that a query selects, 0 by default.
 fn span(query: &str) -> Option<usize> {
     let asked = query.split('&').filter_map(|pair| pair.strip_prefix("minutes=")).next_back();
     asked.map_or(Some(0), |asked| MINUTES.iter().position(|minutes| minutes.to_string() == asked))

@@ -1,51 +1,51 @@
-//! How a cluster does, in the words that operators read.
+//! Classifies a cluster's health, and formats the headline and server states that operators read.
 
 use cairn_core::message::{ClusterStatus, MasterStatus, Medium, ServerStatus, VolumeCondition, VolumeStatus};
 
 use super::risk::{missing, risk, with_outlook};
 
-/// A cluster in a word; the first that holds.
+/// A cluster's overall state. If several apply, the most urgent one is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Health {
-    /// The master's directory is an older copy.
+    /// The master's directory is an outdated copy.
     Outdated,
-    /// Chunkservers have yet to report.
+    /// The master is waiting for block reports.
     Starting,
     /// Chunks have no live replica.
     Missing,
     /// There is no space for the operation log.
     LogFull,
-    /// Too few chunkservers take new files.
+    /// Too few chunkservers can accept new files.
     NoWrites,
     /// Chunks are below their replication factor, and there are too few chunkservers to repair them.
     Degraded {
-        /// How many chunkservers it takes.
+        /// The number of chunkservers needed.
         goal: u8,
     },
     /// Chunks or stripes lack redundancy, and a repair is running.
     Repairing,
-    /// They lack redundancy, and no repair is running at the moment.
+    /// Chunks or stripes lack redundancy, and no repair is running at the moment.
     Waiting,
     /// Stripes are below their guaranteed fault tolerance, and the master cannot restore it.
     AtRisk,
     /// The master is computing the fault tolerance of stripes after a change in the cluster.
     Assessing,
-    /// A chunkserver's connection is lost, and it is not given up yet.
+    /// A chunkserver is disconnected, but has not been declared dead yet.
     Silent,
-    /// The cluster has nothing but memory, and a power cut takes all.
+    /// All volumes are in memory, so a power cut would lose all data.
     InMemory,
-    /// Files are as they should be, and a disk is out of use.
+    /// All files are fully replicated, but a disk is out of use.
     DiskOut,
-    /// Files are as they should be, and not all masters are there.
+    /// All files are fully replicated, but a master is unreachable or has a full disk.
     MasterAway,
-    /// Files are as they should be, and a chunkserver is much slower than the others.
+    /// All files are fully replicated, but a chunkserver is much slower than the others.
     Slow,
-    /// None of these.
+    /// No problems.
     Replicated,
 }
 
 impl Health {
-    /// The word for programs.
+    /// Returns the machine-readable name of the state.
     pub fn word(self) -> &'static str {
         match self {
             Health::Outdated => "outdated",
@@ -59,13 +59,13 @@ impl Health {
             Health::AtRisk => "at-risk",
             Health::Silent => "silent",
             Health::MasterAway => "master-away",
-            // Programs wait for this word, and nothing is left to wait for.
+            // Scripts wait for "replicated", and in these states there is nothing more to wait for.
             Health::InMemory | Health::DiskOut | Health::Slow | Health::Replicated => "replicated",
         }
     }
 }
 
-/// How a cluster does.
+/// Classifies a cluster's health.
 pub fn health(status: &ClusterStatus) -> Health {
     if status.outdated.is_some() {
         Health::Outdated
@@ -109,7 +109,8 @@ fn is_repairing(status: &ClusterStatus) -> bool {
     status.repairs > 0 || risk(status).is_some_and(|risk| risk.is_moving)
 }
 
-/// Why chunkservers take nothing that is to last, if that is so: before there were classes memory counted as a disk.
+/// Returns a hint about chunkservers that cannot store durable data because all their volumes are in memory.
+/// Releases without storage classes treated memory as a disk.
 fn in_memory(status: &ClusterStatus) -> String {
     let has_no_disk = |server: &&ServerStatus| {
         !server.volumes.is_empty() && server.volumes.iter().all(|volume| volume.medium == Some(Medium::Ram))
@@ -125,23 +126,24 @@ fn in_memory(status: &ClusterStatus) -> String {
     }
 }
 
-/// Whether all that chunkservers have is memory.
+/// Whether all volumes in the cluster are in memory.
 fn is_in_memory(status: &ClusterStatus) -> bool {
     let mut volumes = status.servers.iter().flat_map(|server| &server.volumes).peekable();
     volumes.peek().is_some() && volumes.all(|volume| volume.medium == Some(Medium::Ram))
 }
 
-/// How many chunkservers it takes for the most endangered chunks, if that is more than can take copies.
+/// Returns the number of chunkservers that the most endangered chunks need, if fewer than that can accept
+/// replicas.
 fn lacking(status: &ClusterStatus) -> Option<u8> {
     status.wanted.filter(|wanted| usize::from(*wanted) > takers(status))
 }
 
-/// Chunkservers that the master can talk to.
+/// Counts the live, connected chunkservers.
 pub fn usable(status: &ClusterStatus) -> usize {
     status.servers.iter().filter(|server| server.live && server.connected).count()
 }
 
-/// Those of them that take new files, and copies.
+/// Counts the chunkservers that can accept new chunks and replicas.
 fn takers(status: &ClusterStatus) -> usize {
     let memory_must_do = is_in_memory(status);
     let takes = |server: &&ServerStatus| {
@@ -153,7 +155,7 @@ fn takers(status: &ClusterStatus) -> usize {
     status.servers.iter().filter(takes).count()
 }
 
-/// Disks that live chunkservers can't use, each with what is wrong: a server's address, and the path there.
+/// Describes each unusable disk of a live chunkserver: the server's address, the path and the condition.
 pub(super) fn disks_out(status: &ClusterStatus) -> impl Iterator<Item = String> {
     use VolumeCondition::{Failed, Missing, ReadOnly};
     let live = status.servers.iter().filter(|server| server.live && server.connected);
@@ -167,52 +169,53 @@ pub(super) fn disks_out(status: &ClusterStatus) -> impl Iterator<Item = String> 
     })
 }
 
-/// Servers that are gone and not yet given up.
+/// Returns the chunkservers that are disconnected but not yet declared dead.
 fn silent(status: &ClusterStatus) -> impl Iterator<Item = &ServerStatus> {
     status.servers.iter().filter(|server| server.live && !server.connected)
 }
 
-/// Chunkservers that are much slower than the others.
+/// Returns the chunkservers that are much slower than the others.
 fn slow(status: &ClusterStatus) -> impl Iterator<Item = &ServerStatus> {
     status.servers.iter().filter(|server| server.live && server.connected && server.slow)
 }
 
-/// What takes a chunkserver so long: the greater of two times.
+/// Describes why a chunkserver is slow: its sync time or its response time, whichever is greater.
 fn slowness(server: &ServerStatus) -> String {
     let pace = server.pace.unwrap_or_default();
     let (us, what) = match pace.sync_us > pace.answer_us {
         true => (pace.sync_us, "a sync of its disk takes"),
         false => (pace.answer_us, "its answers take"),
     };
-    // Who gets nothing to write has no figures, and is tried again after a while.
+    // A slow server gets no writes, and so has no current measurements until it is tried again.
     match us / 1_000 {
         0..=9 => format!("{} was slow a short time ago", server.address),
         ms => format!("{}, {what} {ms} ms", server.address),
     }
 }
 
-/// Masters that the one that leads does not hear of.
+/// Returns the masters that the leader does not hear from.
 fn masters_away(status: &ClusterStatus) -> impl Iterator<Item = &MasterStatus> {
     status.masters.iter().filter(|master| !master.live)
 }
 
-/// Masters that follow, and have no space for what they follow.
+/// Returns the followers that have no space for their log.
 fn masters_full(status: &ClusterStatus) -> impl Iterator<Item = &MasterStatus> {
     status.masters.iter().filter(|master| master.live && master.full && !master.leads)
 }
 
-/// Chunkservers that belong to the cluster and are not there: whatever is missing is on their disks, or on disks that are out of use.
+/// Returns the addresses of dead and disconnected chunkservers. Any missing data is on these, or on disks
+/// that are out of use.
 pub fn away(status: &ClusterStatus) -> Vec<String> {
     let away = status.servers.iter().filter(|server| !server.live || !server.connected);
     away.map(|server| server.address.to_string()).collect()
 }
 
-/// What [`health`] found, and what to do about it.
+/// Describes the state that [`health`] returned, and what to do about it.
 pub fn headline(status: &ClusterStatus, health: Health) -> String {
     let below = status.under_replicated;
     let outlook = |first: Option<String>| with_outlook(status, first, is_repairing(status));
     let lacking = (below > 0).then(|| format!("{below} chunks below their replication factor"));
-    // These states have advice of their own, and stripes at risk must not hide behind it.
+    // These states have their own advice, which must not hide stripes at risk.
     let with_risk = |text: String| if risk(status).is_some() { outlook(Some(text)) } else { text };
     match health {
         Health::Outdated => format!("OUTDATED: {}", status.outdated.as_deref().unwrap_or_default()),
@@ -311,7 +314,7 @@ pub fn headline(status: &ClusterStatus, health: Health) -> String {
     }
 }
 
-/// A chunkserver's state: `live`, or what is wrong with it.
+/// Returns a chunkserver's state: `live`, or what is wrong with it.
 pub fn server_state(server: &ServerStatus) -> String {
     if !server.live {
         return "DEAD".to_owned();
@@ -329,12 +332,12 @@ pub fn server_state(server: &ServerStatus) -> String {
     disks(server)
 }
 
-/// `1 chunk`, `2 chunks`.
+/// Formats a chunk count: `1 chunk`, `2 chunks`.
 pub fn chunks(count: u64) -> String {
     if count == 1 { "1 chunk".to_owned() } else { format!("{count} chunks") }
 }
 
-/// `live`, or what is wrong with its disks.
+/// Returns `live`, or what is wrong with the server's disks.
 fn disks(server: &ServerStatus) -> String {
     let faults: Vec<&str> = server.volumes.iter().filter_map(fault).collect();
     let Some(first) = faults.first() else {
@@ -348,7 +351,7 @@ fn disks(server: &ServerStatus) -> String {
     }
 }
 
-/// What is wrong with a volume, in a word; nothing if it takes new chunks.
+/// Returns a volume's fault in one word, or `None` if it accepts new chunks.
 fn fault(volume: &VolumeStatus) -> Option<&'static str> {
     match volume.condition {
         Some(VolumeCondition::Good) => None,
@@ -411,7 +414,7 @@ pub(super) mod tests {
         ClusterStatus { servers, dead_after_ms: 15_000, ..ClusterStatus::default() }
     }
 
-    /// What people and programs are told.
+    /// Returns the headline and the machine-readable state.
     fn words(status: &ClusterStatus) -> (String, &'static str) {
         (headline(status, health(status)), health(status).word())
     }
@@ -468,7 +471,7 @@ pub(super) mod tests {
         assert!(!is_healthy(&quiet));
         let said = "SILENT: 1 chunkserver is not connected (a:1); its chunks are copied after another 13 s";
         assert_eq!(words(&quiet).0, said);
-        // One that is dead has had its chunks counted.
+        // The chunks of a dead server are already counted as under-replicated.
         assert!(is_healthy(&cluster(vec![server(true, true, true), server(false, false, true)])));
         let degraded =
             ClusterStatus { under_replicated: 2, wanted: Some(3), ..cluster(vec![server(true, true, true)]) };

@@ -1,5 +1,5 @@
-//! What an operator needs to find the request that a user complains about: an id, in its answer and in the log, whose it was, and why it was
-//! refused.
+//! Per-request data for the access log: an id that also appears in the response, the user, and the reason for
+//! a rejection. Also applies the final corrections to each response.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -13,23 +13,23 @@ use crate::ids::draw;
 
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-amz-request-id");
 
-/// A request that is being answered.
+/// A request in flight.
 #[derive(Debug)]
 pub(crate) struct LoggedRequest {
     pub(crate) id: String,
-    /// That of its connection, which is given back once a key is shown.
+    /// The connection's slot in the connection limiter, released once a request is authenticated.
     place: Option<Arc<Place>>,
-    /// Whose key it was signed with.
+    /// The user whose access key signed the request.
     user: Mutex<Option<String>>,
-    /// When bytes of it came last.
+    /// When the last bytes of the body arrived.
     moved: Mutex<Instant>,
 }
 
-/// The full address of what a request has stored, for its answer.
+/// The full URL of the stored object, for the response.
 #[derive(Clone, Debug)]
 pub(crate) struct Location(pub(crate) String);
 
-/// Of an answer that has its ETag without quotes, as S3 does among the attributes of an object. `s3s` can't write it so.
+/// Marks a response whose ETag must be unquoted, as in S3's `GetObjectAttributes`. `s3s` always quotes it.
 #[derive(Clone, Debug)]
 pub(crate) struct BareEtag;
 
@@ -52,7 +52,7 @@ impl LoggedRequest {
         self.user.lock().unwrap_or_else(PoisonError::into_inner).clone().unwrap_or_else(|| "-".into())
     }
 
-    /// Whether it was signed with a key.
+    /// Whether the request was signed with an access key.
     pub(crate) fn has_key(&self) -> bool {
         self.user.lock().unwrap_or_else(PoisonError::into_inner).is_some()
     }
@@ -65,13 +65,13 @@ impl LoggedRequest {
         self.moved.lock().unwrap_or_else(PoisonError::into_inner).elapsed()
     }
 
-    /// Writes the id into an answer. Returns what the answer says of why it refuses.
+    /// Adds the request id to a response. Returns the error code and message if it is an error response.
     pub(crate) fn finish(&self, answer: &mut HttpResponse) -> Option<String> {
         if let Ok(id) = HeaderValue::from_str(&self.id) {
             answer.headers_mut().insert(REQUEST_ID, id);
         }
         if answer.status() == StatusCode::NOT_MODIFIED {
-            // It has no content, and so nothing to say of any.
+            // A 304 response has no body, and therefore no content type.
             *answer.body_mut() = Body::empty();
             answer.headers_mut().remove(CONTENT_TYPE);
             return None;
@@ -97,7 +97,8 @@ impl LoggedRequest {
     }
 }
 
-/// `s3s` has a path where S3 tells those who sent a form the address of what they stored.
+/// Sets the location in the response to a form upload. S3 returns a full URL, whereas `s3s` returns only a
+/// path.
 fn relocate(answer: &mut HttpResponse, address: &str) {
     if answer.status().is_redirection() {
         return;
@@ -109,12 +110,12 @@ fn relocate(answer: &mut HttpResponse, address: &str) {
     if let Some((before, rest)) = text.as_deref().and_then(|text| text.split_once("<Location>"))
         && let Some((_, after)) = rest.split_once("</Location>")
     {
-        // Addresses have nothing that XML reads otherwise.
+        // The URL contains no characters that need XML escaping.
         *answer.body_mut() = format!("{before}<Location>{address}</Location>{after}").into();
     }
 }
 
-/// The text of an element without others in it.
+/// Returns the unescaped text of an XML element that has no child elements.
 fn element(xml: &str, name: &str) -> Option<String> {
     let (_, rest) = xml.split_once(&format!("<{name}>"))?;
     let (text, _) = rest.split_once(&format!("</{name}>"))?;

@@ -1,7 +1,9 @@
-//! Who may make which call. `s3s` asks here before it runs any, and a call acts as the [`User`] that it gets from here, which is the only
-//! place that makes one. So a call that is not named in [`Call::named`] is refused, and one that is named has said what it needs.
+//! Authorization of S3 calls. `s3s` consults this module before every call, and the call runs as the [`User`]
+//! created here; no other code creates one. A call that is not listed in [`Call::named`] is therefore
+//! rejected, and every listed call declares the access it needs.
 //!
-//! This is about the bucket. What may be done with a path in it is decided by the masters, who are asked in the user's name.
+//! Only access to the bucket is checked here. The master checks permissions on paths inside it, because the
+//! gateway sends its requests with the user's identity.
 
 use std::sync::Arc;
 
@@ -20,25 +22,24 @@ use crate::rights::{READ, is_open};
 use crate::store::Store;
 use crate::ttl_cache::Fresh;
 
-/// Who asks, and was let in.
+/// The authorized caller of a request.
 #[derive(Clone, Debug)]
 pub(crate) struct User {
     pub(crate) cluster: Cluster,
-    /// As root, for what is the gateway's own.
+    /// A client that acts as root, for the gateway's internal files.
     gateway: Cluster,
     pub(crate) root: Root,
-    /// Whose the request is.
     pub(crate) name: String,
     pub(crate) groups: Vec<String>,
 }
 
 impl User {
-    /// Whose a request is.
+    /// Returns the user that admission attached to a request.
     pub(crate) fn of(request: &Extensions) -> S3Result<User> {
         request.get().cloned().ok_or_else(|| s3_error!(AccessDenied, "nobody was let in for this call"))
     }
 
-    /// Makes the directory for what this user has not finished, unless it is there.
+    /// Creates the directory for this user's unfinished uploads, unless it exists.
     pub(crate) async fn make_home(&self) -> cairn_client::Result<()> {
         let home = self.root.home(&self.name);
         match self.gateway.mkdir(&home, false, 0o700).await {
@@ -49,35 +50,37 @@ impl User {
     }
 }
 
-/// What the maker of a call must have.
+/// The access that a call requires.
 #[derive(Clone, Copy, PartialEq)]
 enum Needs {
-    /// A key: the call is about no bucket that is there.
+    /// Only an access key: the call does not concern an existing bucket.
     Key,
-    /// A bucket that is open to them.
+    /// Permission to read or search the bucket's directory.
     Entry,
-    /// The same, for a call that does nothing before the masters have let them through the bucket's directory: so it is enough that it was open
-    /// a moment ago, which spares the most frequent calls a question.
+    /// Like `Entry`, for calls that have no effect until the master has checked search permission on the
+    /// bucket's directory. A recently cached check is then enough, which saves the most frequent calls a
+    /// request to the master.
     Passage,
-    /// The right to list the bucket.
+    /// Permission to list the bucket.
     Listing,
-    /// The bucket itself.
+    /// Ownership of the bucket, or root.
     Ownership,
 }
 
-/// What comes of a call for who has that.
+/// How the gateway handles a call, provided that the caller has the required access.
 #[derive(Clone, Copy, PartialEq)]
 enum Call {
     Done(Needs),
-    /// In a public bucket for those without a key, too.
+    /// Also available to anonymous clients if the bucket is public.
     Public(Needs),
-    /// It reads what a bucket can be without, and here always is. S3 has an error for each such thing, on which clients go on.
+    /// Reads a bucket configuration that the gateway never has. S3 defines an error code for each, which
+    /// clients expect and tolerate.
     Without(&'static str),
     Refused,
 }
 
 impl Call {
-    /// `docs/reference/s3-compatibility.md` has the same as a table, which a test goes through.
+    /// Classifies a call. A test compares this with the table in `docs/reference/s3-compatibility.md`.
     fn named(name: &str) -> Call {
         match name {
             "CreateBucket" | "ListBuckets" => Call::Done(Needs::Key),
@@ -146,7 +149,7 @@ impl Needs {
 pub(super) struct Admission {
     store: Store,
     hosts: Hosts,
-    /// Access keys, each with a bucket that was open to it.
+    /// Pairs of access key and bucket that recently passed the check.
     passed: Fresh<()>,
 }
 
@@ -222,7 +225,8 @@ impl Admission {
         Ok(())
     }
 
-    /// Who has no key is not told which other buckets there are.
+    /// Admits an anonymous client to a public bucket. The error does not reveal whether any other bucket
+    /// exists.
     async fn stranger(&self, needs: Needs, bucket: &str) -> S3Result<User> {
         match self.store.cluster.stat(self.store.root.bucket(bucket)).await {
             Ok(status) if status.directory && is_open(&status) => {

@@ -1,22 +1,24 @@
-//! Which sites' pages may use the gateway from a browser (CORS). Programs don't ask; what they may do is decided by keys.
+//! CORS: which origins may use the gateway from a browser. Other clients ignore CORS; access keys control
+//! what they may do.
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
 
-/// `https://photos.example` and the like; `*` stands for all.
+/// The allowed origins, such as `https://photos.example`; `*` allows all.
 #[derive(Debug)]
 pub(crate) struct Origins(pub(crate) Vec<String>);
 
 const METHODS: HeaderValue = HeaderValue::from_static("GET, HEAD, PUT, POST, DELETE");
-/// What pages may read of answers.
+/// The response headers that scripts may read.
 const SHOWN: HeaderValue = HeaderValue::from_static(
     "ETag, Content-Range, Accept-Ranges, x-amz-request-id, x-amz-checksum-crc32, x-amz-checksum-crc32c, \
      x-amz-checksum-sha1, x-amz-checksum-sha256, x-amz-checksum-crc64nvme",
 );
-/// How long a browser may remember a permission, in seconds.
+/// How long a browser may cache a preflight response, in seconds.
 const REMEMBERED: HeaderValue = HeaderValue::from_static("3000");
 
 impl Origins {
-    /// What to add to the answer; or the whole answer, if a browser only asks what it may.
+    /// Returns the CORS headers to add to the response or, as `Err`, the complete response to a preflight
+    /// request.
     pub(crate) fn before<B>(&self, request: &Request<B>) -> Result<HeaderMap, Box<s3s::HttpResponse>> {
         let header = |name: HeaderName| request.headers().get(name);
         let origin = header(header::ORIGIN);

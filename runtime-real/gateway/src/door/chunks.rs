@@ -1,6 +1,7 @@
-//! Bodies that are sent in chunks, each after a line that says how long it is (`aws-chunked`). `s3s` has all of a chunk in memory before it
-//! gives any of it on, and many clients send an object as one. So chunks without a signature become smaller here, as their bytes come. A
-//! signature is of a whole chunk: with one it stays as it is, and can't be long.
+//! Splits up the chunks of `aws-chunked` request bodies. `s3s` buffers each chunk whole before passing it on,
+//! and many clients send an object as a single chunk. This module therefore splits unsigned chunks into
+//! smaller ones as their bytes arrive. A signature covers a whole chunk, so signed chunks pass through
+//! unchanged and their size is limited.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -14,19 +15,20 @@ use s3s::dto::StreamingBlob;
 use s3s::{Body, S3Error, S3Result, s3_error};
 use tokio::sync::oneshot;
 
-/// A signed chunk has so many bytes at the most.
+/// The maximum size of a signed chunk, in bytes.
 const MOST_SIGNED: u64 = 16 * 1024 * 1024;
-/// So many bytes has the line before a chunk, as `s3s` has it.
+/// The maximum length of a chunk's header line, the same as in `s3s`.
 const MOST_LINE: usize = 1024;
 const LINE_END: &[u8] = b"\r\n";
 
-/// Whether the body of a request is sent so.
+/// Whether the request body is `aws-chunked`.
 pub(super) fn are_in(head: &Parts) -> bool {
     let mut sent = head.headers.get_all("x-amz-content-sha256").iter();
     sent.any(|sent| sent.as_bytes().starts_with(b"STREAMING-"))
 }
 
-/// The same body in chunks that are small enough. What is wrong with it goes to `refuses`: `s3s` would make another error of it.
+/// Returns the body with its chunks split up. Errors go to `refuses`, because `s3s` would replace them with
+/// an error of its own.
 pub(super) fn cut(body: Body, refuses: oneshot::Sender<S3Error>) -> Body {
     let (body, refuses) = (StreamingBlob::from(body), Some(refuses));
     StreamingBlob::wrap(Cut { body, cutter: Cutter::default(), ready: VecDeque::new(), refuses }).into()
@@ -36,34 +38,34 @@ fn malformed() -> S3Error {
     s3_error!(InvalidRequest, "the body is not in chunks as x-amz-content-sha256 has it")
 }
 
-/// What comes next of a body.
+/// What the parser expects next.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 enum Next {
-    /// The line before a chunk.
+    /// The header line of a chunk.
     #[default]
     Line,
     Bytes {
         left: u64,
         is_signed: bool,
     },
-    /// The end of the line that a chunk is, of which one byte may have come.
+    /// The CRLF after a chunk's data. `has_begun` is set once the CR has arrived.
     End {
         has_begun: bool,
         is_signed: bool,
     },
-    /// What is after the last chunk.
+    /// Everything after the last chunk.
     Trailers,
 }
 
 #[derive(Debug, Default)]
 struct Cutter {
     next: Next,
-    /// What has come of the line before a chunk.
+    /// The part of the header line received so far.
     line: Vec<u8>,
 }
 
 impl Cutter {
-    /// Takes what comes of a body, and gives what to send on.
+    /// Consumes received bytes, and appends the output to `ready`.
     fn take(&mut self, mut bytes: Bytes, ready: &mut VecDeque<Bytes>) -> S3Result<()> {
         while !bytes.is_empty() {
             match self.next {
@@ -97,7 +99,7 @@ impl Cutter {
                     if bytes.split_to(1)[0] != LINE_END[usize::from(has_begun)] {
                         return Err(malformed());
                     }
-                    // Those without a signature have theirs already.
+                    // The pieces of an unsigned chunk already end with a CRLF.
                     ready.extend((has_begun && is_signed).then(|| Bytes::from_static(LINE_END)));
                     self.next = if has_begun { Next::Line } else { Next::End { has_begun: true, is_signed } };
                 }
@@ -107,7 +109,7 @@ impl Cutter {
         Ok(())
     }
 
-    /// Begins a chunk with the line before it.
+    /// Starts a chunk, given its header line.
     fn begin(&mut self, line: &[u8], ready: &mut VecDeque<Bytes>) -> S3Result<()> {
         let line = line.strip_suffix(b"\r\n").and_then(|line| std::str::from_utf8(line).ok());
         let line = line.ok_or_else(malformed)?;
@@ -132,7 +134,7 @@ struct Cut {
     body: StreamingBlob,
     cutter: Cutter,
     ready: VecDeque<Bytes>,
-    /// Nothing comes any more once it is used.
+    /// Receives the first error. After that, the stream stays pending forever.
     refuses: Option<oneshot::Sender<S3Error>>,
 }
 
@@ -154,7 +156,7 @@ impl Stream for Cut {
                     Err(error) => error,
                 },
                 Some(Err(error)) => s3_error!(IncompleteBody, "the body ended early: {error}"),
-                // `s3s` would not see that a chunk is cut off which has become several.
+                // `s3s` could not detect the truncation of a chunk that was split into several.
                 None if !matches!(cut.cutter.next, Next::Line | Next::Trailers) => {
                     s3_error!(IncompleteBody, "the body ended in the middle of a chunk")
                 }
@@ -174,7 +176,7 @@ mod tests {
     const SIGNATURE: &str =
         ";chunk-signature=ad80c730a21e5b8d04586a2213dd63b9a0e99e0e2307b0ade35a65485a288648";
 
-    /// What becomes of a body that comes in pieces.
+    /// Returns the output for a body that arrives `pieces` bytes at a time.
     fn cut_in(pieces: usize, body: &[u8]) -> Result<Vec<u8>, String> {
         let (mut cutter, mut ready) = (Cutter::default(), VecDeque::new());
         for piece in body.chunks(pieces) {
@@ -184,7 +186,7 @@ mod tests {
         Ok(ready.into_iter().flatten().collect())
     }
 
-    /// The bytes of a body in chunks, the longest of these, and what comes after them.
+    /// Decodes a chunked body. Returns its data, the length of the longest chunk, and the trailers.
     fn read(mut body: &[u8]) -> (Vec<u8>, usize, Vec<u8>) {
         let (mut bytes, mut longest) = (Vec::new(), 0);
         loop {
@@ -220,7 +222,7 @@ mod tests {
                 assert!(bytes == content && longest <= pieces && after == trailers, "pieces of {pieces}");
             }
         }
-        // As long as an object can be, which is more than `s3s` can read.
+        // A chunk of the maximum object size, which is more than `s3s` can parse.
         assert_eq!(cut_in(99, b"140000000\r\nabc").as_deref(), Ok(&b"3\r\nabc\r\n"[..]));
     }
 

@@ -1,5 +1,6 @@
-//! Forms with a file, as pages in browsers send them. `s3s` would have the whole file in memory before it looks at who sends it. So it gets
-//! the form without the file, and checks signature and policy of that; the file is stored as it comes, like any other upload.
+//! Browser form uploads (`PostObject`). `s3s` would buffer the whole file before authenticating the sender.
+//! It therefore receives the form without the file's content, and checks the signature and policy on that.
+//! The file is streamed to the cluster like any other upload.
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,18 +20,19 @@ use super::unsupported::is_promise;
 use crate::answers::Encoding;
 use crate::ids::draw_name;
 
-/// What may come before the file: S3 allows 20 KB.
+/// The maximum size of the fields before the file. S3 allows 20 KB.
 const MOST_BEFORE: usize = 64 * 1024;
-/// Stands for a file of the least size that a policy allows.
+/// Padding for the placeholder file that `s3s` receives, which has the minimum size that the policy allows.
 static ZEROS: [u8; 1 << 20] = [0; 1 << 20];
 
-/// The file of a form that `s3s` has checked, for who stores it.
+/// Carries the file of a form, in the request's extensions, to the handler that stores it once `s3s` has
+/// checked the form.
 #[derive(Clone)]
 pub(crate) struct Form(Arc<Mutex<Option<Posted>>>);
 
 pub(crate) struct Posted {
     pub(crate) file: StreamingBlob,
-    /// As the header for tags has them.
+    /// In the format of the `x-amz-tagging` header.
     pub(crate) tagging: Option<String>,
     pub(crate) acl: Option<String>,
 }
@@ -41,7 +43,7 @@ impl Form {
     }
 }
 
-/// Whatever `s3s` might take for a form.
+/// Whether `s3s` might treat the request as a form upload.
 pub(crate) fn is_form(head: &Parts) -> bool {
     let kind = head.headers.get(CONTENT_TYPE).map(|kind| kind.as_bytes().to_ascii_lowercase());
     let kind = kind.map(|kind| String::from_utf8_lossy(&kind).into_owned()).unwrap_or_default();
@@ -52,12 +54,13 @@ fn malformed() -> S3Error {
     s3_error!(MalformedPOSTRequest, "this is no form with a file at its end")
 }
 
-/// Reads a form up to its file. What comes back is the form for `s3s`; the file waits in the extensions of the request.
+/// Reads a form up to its file. Returns the form to pass to `s3s`, and puts the file's stream into the
+/// request's extensions.
 pub(crate) async fn take(head: &mut Parts, body: Body) -> S3Result<Body> {
     let kind = head.headers.get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or_default();
     let boundary = kind.split(';').find_map(|part| part.trim().strip_prefix("boundary="));
     let end = format!("\r\n--{}", boundary.ok_or_else(malformed)?.trim_matches('"')).into_bytes();
-    // The first line has no line before it that it ends: with one, all parts begin in the same way.
+    // Prepend a CRLF, so that the first boundary looks like all the others.
     let (mut body, mut read, mut start) =
         (StreamingBlob::from(body), BytesMut::from(&b"\r\n"[..]), Start::default());
     let file_name = loop {
@@ -77,7 +80,7 @@ pub(crate) async fn take(head: &mut Parts, body: Body) -> S3Result<Body> {
         read.extend_from_slice(&more.ok_or_else(|| s3_error!(IncompleteBody, "the form ended early"))?);
     };
     let Start { mut fields, at, .. } = start;
-    // What is looked at here is what `s3s` gets.
+    // Substitute first, so that the checks below see the same values as `s3s`.
     fields.iter_mut().for_each(|(_, value)| *value = value.replace("${filename}", &file_name));
     let field = |wanted: &str| fields.iter().find(|(name, _)| name == wanted).map(|(_, value)| &**value);
     if field("signature").is_some() {
@@ -99,7 +102,7 @@ pub(crate) async fn take(head: &mut Parts, body: Body) -> S3Result<Body> {
         }
         (one, other) => one.or(other).map(str::to_owned),
     };
-    // A policy that can't be read is refused with the form.
+    // If the policy is invalid, `s3s` rejects the form later.
     let conditions = PostPolicy::from_base64(policy).map(|policy| policy.conditions).unwrap_or_default();
     let (least, most) = conditions.iter().fold((0, u64::MAX), |(least, most), condition| match condition {
         PostPolicyCondition::ContentLengthRange { min, max } => (least.max(*min), most.min(*max)),
@@ -119,17 +122,18 @@ pub(crate) async fn take(head: &mut Parts, body: Body) -> S3Result<Body> {
     Ok(StreamingBlob::wrap(stream::iter(parts.map(Ok::<_, std::convert::Infallible>))).into())
 }
 
-/// A form as `s3s` reads it, which takes other texts for the end of a field than this module, and one field of several with the same name.
+/// The form, serialized again for `s3s`. The original cannot be passed on, because `s3s` recognizes other
+/// field terminators than this module, and uses only one of several fields with the same name.
 struct Written {
     kind: HeaderValue,
-    /// All before the bytes of the file.
+    /// Everything before the file's content.
     start: Bytes,
     end: Bytes,
 }
 
 impl Written {
     fn new(fields: &[(String, String)]) -> S3Result<Written> {
-        // Nobody can have it in a field.
+        // A random boundary, which no client can have put into a field.
         let boundary = draw_name()?.to_ascii_lowercase();
         let begin =
             |name: &str| format!("--{boundary}\r\nContent-Disposition: form-data; name=\"{name}\"\r\n\r\n");
@@ -143,7 +147,7 @@ impl Written {
     }
 }
 
-/// Forms have tags as XML.
+/// Converts the XML tags of a form to the format of the tagging header.
 fn tags_of_form(xml: &str) -> S3Result<String> {
     let xml = super::xml::normalize(xml.as_bytes())?;
     let mut document = Deserializer::new(xml.as_bytes());
@@ -166,22 +170,23 @@ fn find(bytes: &[u8], wanted: &[u8]) -> Option<usize> {
     None
 }
 
-/// What comes before the bytes of the file, as far as it has come. However small the pieces are, each byte is looked at about once.
+/// An incremental parser for everything before the file's content. It examines each byte about once, however
+/// small the pieces that arrive.
 #[derive(Default)]
 struct Start {
-    /// By names in lower case, each of which is there once.
+    /// The fields so far. Names are lower case and unique.
     fields: Vec<(String, String)>,
     next: Next,
-    /// Where that begins; in the end, where the file does.
+    /// The offset at which `next` starts; once parsing is done, that of the file's content.
     at: usize,
-    /// Where its end is looked for.
+    /// The offset at which the search for the end of `next` resumes.
     looked: usize,
 }
 
-/// What is being read.
+/// The element being parsed.
 #[derive(Default)]
 enum Next {
-    /// The line before a part.
+    /// The boundary line before a part.
     #[default]
     Line,
     Headers,
@@ -194,18 +199,18 @@ impl Start {
         (self.next, self.at, self.looked) = (next, at, at);
     }
 
-    /// Where the next `wanted` is.
+    /// Returns the offset of the next occurrence of `wanted`.
     fn find(&mut self, bytes: &[u8], wanted: &[u8]) -> Option<usize> {
         let found = find(&bytes[self.looked..], wanted).map(|at| self.looked + at);
         if found.is_none() {
-            // The last bytes may be the beginning of it.
+            // The last bytes may be a prefix of `wanted`.
             self.looked = self.looked.max((bytes.len() + 1).saturating_sub(wanted.len()));
         }
         found
     }
 
-    /// Goes on with all that has come. Returns the name of the file once its bytes begin; nothing, if there must come more. `end` is what ends a
-    /// field, and begins the next one.
+    /// Resumes parsing; `bytes` is everything received so far, and `end` the delimiter between fields.
+    /// Returns the file name once the file's content starts, or `None` if more input is needed.
     fn read_on(&mut self, bytes: &[u8], end: &[u8]) -> S3Result<Option<String>> {
         loop {
             match &self.next {
@@ -244,7 +249,7 @@ impl Start {
     }
 }
 
-/// The name of a part, in lower case, and that of the file that it is, from its headers.
+/// Parses a part's headers. Returns its field name in lower case, and its file name without directories.
 fn named(headers: &[u8]) -> S3Result<(String, String)> {
     let text = std::str::from_utf8(headers).map_err(|_| malformed())?;
     let is_it = |line: &&str| line.to_ascii_lowercase().starts_with("content-disposition:");
@@ -262,13 +267,13 @@ fn named(headers: &[u8]) -> S3Result<(String, String)> {
     Ok((name, path.rsplit(['/', '\\']).next().unwrap_or_default().to_owned()))
 }
 
-/// The bytes of the file, up to what ends it.
+/// Streams the file's content, up to the closing delimiter.
 struct File {
     body: StreamingBlob,
     held: BytesMut,
     end: Vec<u8>,
     length: u64,
-    /// What the policy allows.
+    /// The size range that the policy allows.
     least: u64,
     most: u64,
     is_over: bool,
@@ -282,7 +287,7 @@ impl Stream for File {
         while !file.is_over {
             let end = find(&file.held, &file.end);
             file.is_over = end.is_some();
-            // The last bytes may be the beginning of the end.
+            // Hold back the last bytes, which may be a prefix of the delimiter.
             let given = end.unwrap_or((file.held.len() + 1).saturating_sub(file.end.len()));
             file.length += given as u64;
             if file.length > file.most {
@@ -330,7 +335,7 @@ mod tests {
         form.into_bytes()
     }
 
-    /// What `s3s` gets and what is stored, of a form that comes in pieces.
+    /// Feeds a form in pieces. Returns what `s3s` receives and the file to be stored.
     async fn taken(form: &[u8], piece: usize) -> S3Result<(String, Result<Vec<u8>, String>)> {
         let kind = ("content-type", "multipart/form-data; boundary=xyz");
         let mut head = crate::tests::request("POST", "/b", &[kind]);
@@ -409,7 +414,7 @@ mod tests {
         };
         let invalid = Some("InvalidArgument".to_owned());
         assert_eq!(refusal(&[("acl", "private"), ("x-amz-acl", "private")], "").await, None);
-        // Of two, the policy may be held against one, and the other be done.
+        // With duplicate fields, the policy could be checked against one while the other takes effect.
         assert_eq!(refusal(&[("acl", "private"), ("ACL", "authenticated-read")], "").await, invalid);
         assert_eq!(refusal(&[("acl", "private"), ("x-amz-acl", "authenticated-read")], "").await, invalid);
         assert_eq!(refusal(&[("Policy", "c")], "").await, invalid);
@@ -419,7 +424,7 @@ mod tests {
             Some("NotImplemented")
         );
 
-        // A name of a file does not end a field, whatever is before it.
+        // A substituted file name cannot complete a boundary and end a field.
         let text = form(&[&signed[..], &[("key", "a\r\n--${filename}")]].concat(), "\r\n--xyz--");
         let text = String::from_utf8(text).unwrap().replace("a;b.jpg", "xyz");
         let (left, _) = taken(text.as_bytes(), 7).await.unwrap();

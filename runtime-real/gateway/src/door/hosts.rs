@@ -1,5 +1,5 @@
-//! Which bucket a host name stands for. Only names below a domain that the gateway was given stand for any: all others, and addresses, are
-//! places where buckets come first in the path.
+//! Virtual-hosted-style addressing: maps host names to buckets. Only subdomains of a configured domain name a
+//! bucket. For all other host names and for IP addresses, the bucket is the first segment of the path.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -10,15 +10,15 @@ use axum::http::{HeaderMap, Uri};
 use s3s::host::{S3Host, VirtualHost};
 use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
 
-/// What helps a client that has the bucket in a host name which stands for none.
+/// Advice for a client that uses virtual-hosted-style addressing with a domain that is not configured.
 pub(super) const BY_PATH: &str =
     "have your client use path-style addresses, or the gateway started with `--domain`";
 
-/// Domains, each of which has a host name for every bucket.
+/// The domains under which each bucket has a subdomain.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Hosts(Arc<Vec<String>>);
 
-/// A host name without its port, in lower case; `None` for an address.
+/// Returns a host name in lower case and without its port, or `None` for an IP address.
 fn name_of(host: &str) -> Option<String> {
     let is_address = |text: &str| text.parse::<IpAddr>().is_ok();
     let is_port = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
@@ -28,14 +28,14 @@ fn name_of(host: &str) -> Option<String> {
     (!is_address(host) && !is_address(address) && !name.is_empty()).then_some(name)
 }
 
-/// Whom a request was sent to, as its sender has it.
+/// Returns the host that the client addressed.
 pub(crate) fn host_of<'a>(headers: &'a HeaderMap, uri: &'a Uri) -> Option<&'a str> {
     let header = headers.get(HOST).and_then(|host| host.to_str().ok());
     header.or_else(|| uri.authority().map(|authority| authority.as_str()))
 }
 
 impl Hosts {
-    /// `None` if one of them is no name that hosts can have.
+    /// Returns `None` if any of the domains is not a valid host name.
     pub(crate) fn new(domains: &[String]) -> Option<Hosts> {
         let is_word = |word: &str| {
             !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
@@ -44,7 +44,7 @@ impl Hosts {
         let names =
             domains.iter().map(|domain| name_of(domain).filter(is_name).filter(|_| !domain.contains(':')));
         let mut names: Vec<String> = names.collect::<Option<_>>()?;
-        // The longest that fits is the one that is meant.
+        // The longest matching domain wins.
         names.sort_by_key(|name| std::cmp::Reverse(name.len()));
         Some(Hosts(Arc::new(names)))
     }
@@ -53,7 +53,7 @@ impl Hosts {
         self.0.is_empty()
     }
 
-    /// The bucket that a host name begins with.
+    /// Returns the bucket that a host name denotes, if any.
     fn bucket(&self, host: &str) -> Option<String> {
         let name = name_of(host)?;
         if self.0.contains(&name) {
@@ -63,7 +63,7 @@ impl Hosts {
         self.0.iter().find_map(below).filter(|bucket| !bucket.is_empty())
     }
 
-    /// The path of a request with its bucket, wherever it was named.
+    /// Returns the request's path in path style, starting with the bucket.
     pub(crate) fn path(&self, request: &Parts) -> String {
         let path = request.uri.path();
         match host_of(&request.headers, &request.uri).and_then(|host| self.bucket(host)) {
@@ -72,7 +72,8 @@ impl Hosts {
         }
     }
 
-    /// Refuses a new bucket whose host name would be one of the domains, and so not lead to it.
+    /// Rejects a new bucket whose host name would equal a configured domain, and so could not reach the
+    /// bucket.
     pub(crate) fn check_new(&self, bucket: &str) -> S3Result<()> {
         match self.0.iter().map(|domain| format!("{bucket}.{domain}")).find(|host| self.0.contains(host)) {
             Some(host) => {
@@ -82,8 +83,8 @@ impl Hosts {
         }
     }
 
-    /// Many clients put the bucket's name before the host's unless told otherwise. That can't be known from a request, but it is worth a word
-    /// where the path has no bucket.
+    /// Adds a hint to `NoSuchBucket` if the host name might contain the bucket. Many clients use
+    /// virtual-hosted-style addressing by default, and the gateway cannot tell that from the request.
     pub(crate) fn explain(&self, error: S3Error, host: &str) -> S3Error {
         let is_unknown =
             |name: &String| name.contains('.') && !self.0.contains(name) && self.bucket(name).is_none();

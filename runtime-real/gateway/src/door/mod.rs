@@ -1,4 +1,5 @@
-//! What happens to each request before `s3s` looks at it, and to each answer: what is not done is refused, and operators are told.
+//! The HTTP front end. It screens each request before `s3s` sees it, rejects unsupported features, and
+//! records each response in the access log and the metrics.
 
 pub(crate) mod access_log;
 mod admission;
@@ -38,14 +39,15 @@ use hosts::Hosts;
 use plain::Plain;
 use received::Received;
 
-/// Whoever waits for masters hears so long after that they don't answer. Clients give up after a minute.
+/// How long a request waits for an unresponsive master before it fails. Clients time out after a minute.
 const MASTERS_ANSWER_WITHIN: Duration = Duration::from_secs(20);
-/// How often it is looked whether they do, after that.
+/// How often the master's responsiveness is checked after that time.
 const LOOKS_EVERY: Duration = Duration::from_secs(1);
-/// What a request may have as XML, all of which is in memory. 10,000 parts with their checksums have half of it.
+/// The maximum size of an XML body, which is buffered in memory. A list of 10,000 parts with checksums takes
+/// half of it.
 const MOST_XML: usize = 8 * 1024 * 1024;
 
-/// What went through a gateway.
+/// Request counters for the metrics.
 #[derive(Debug, Default)]
 pub(crate) struct Counts {
     pub(crate) requests: AtomicU64,
@@ -53,21 +55,23 @@ pub(crate) struct Counts {
     pub(crate) failed: AtomicU64,
 }
 
-/// The way into a gateway.
+/// The entry point for all requests to a gateway.
 pub(crate) struct Door {
-    /// Finds out whose a request is, and has `calls` answer it.
+    /// Authenticates a request and passes it on to `calls`.
     signatures: S3Service,
-    /// Answers requests that are without their signatures by now, and forms, which have theirs in their bodies.
+    /// Serves requests whose signature has been verified and removed, and forms, which carry their signature
+    /// in the body.
     calls: S3Service,
     store: Store,
     hosts: Hosts,
     origins: Origins,
     counts: Arc<Counts>,
-    /// For HEAD and lists, where answers of some age will do. It remembers keys for itself: what it believes of one lets nobody write.
+    /// Serves HEAD and listings if stale reads are enabled. It has its own cache of access keys, so that a
+    /// stale key never authorizes a write.
     pub(crate) lagging: Option<Box<Door>>,
 }
 
-/// What is behind the `s3s` that looks at signatures.
+/// The empty backend of the `s3s` service that only verifies signatures.
 struct NoCalls;
 
 impl S3 for NoCalls {}
@@ -75,7 +79,7 @@ impl S3 for NoCalls {}
 impl Door {
     pub(crate) fn new(store: Store, hosts: Hosts, origins: Vec<String>, counts: Arc<Counts>) -> Door {
         let build = |mut service: S3ServiceBuilder, mut config: S3Config| {
-            // Without this `s3s` would not ask who may do what either.
+            // Without an authenticator, `s3s` would also skip the access check.
             service.set_auth(Verifier(store.keys.clone()));
             if !hosts.are_none() {
                 service.set_host(hosts.clone());
@@ -87,7 +91,7 @@ impl Door {
         };
         let (mut calls, mut of_forms) = (S3ServiceBuilder::new(store.clone()), S3Config::default());
         calls.set_access(Admission::new(store.clone(), hosts.clone()));
-        // The signature of a form is good for as long as its policy says.
+        // The signature of a form is valid until its policy expires.
         of_forms.presigned_url_max_skew_time_secs = u32::MAX;
         let calls = build(calls, of_forms);
         let mut signatures = S3ServiceBuilder::new(NoCalls);
@@ -96,8 +100,8 @@ impl Door {
         Door { signatures, calls, store, hosts, origins: Origins(origins), counts, lagging: None }
     }
 
-    /// Answers a request, and says so: the access log is at the level INFO of the target `s3`. An answer to somebody without a key is one of
-    /// few that are taken at once.
+    /// Serves a request and writes the access log (level INFO, target `s3`). A successful response to an
+    /// anonymous client takes one of a limited number of slots, which is returned with it.
     pub(crate) async fn answer(
         &self,
         (peer, place): (SocketAddr, Arc<Place>),
@@ -134,7 +138,8 @@ impl Door {
             400.. => _ = self.counts.refused.fetch_add(1, Ordering::Relaxed),
             _ => {}
         }
-        // Names and reasons are users' own: they are written so that they can't break a line. Who reads it must not be able to use a presigned link.
+        // Clients control the names and reasons, so they are escaped to keep each entry on one line.
+        // Signatures are removed, so that readers of the log cannot reuse a presigned URL.
         tracing::info!(
             target: "s3", %peer, id = %told.id, user = ?told.user(), %method, path = ?uri.path(),
             query = ?unsupported::without_signature(uri.query().unwrap_or_default()), status, ?reason,
@@ -143,7 +148,7 @@ impl Door {
         Ok((answer, taken))
     }
 
-    /// Has a request answered that asks for what is done, and whose signature covers it.
+    /// Serves a request if it uses only supported features and its signature covers it.
     async fn serve(
         &self,
         request: HttpRequest<Received>,
@@ -168,15 +173,16 @@ impl Door {
         }
     }
 
-    /// Whether it is a HEAD, or a GET that names no object.
+    /// Whether the request is a HEAD, or a GET that names no object.
     fn only_looks(&self, head: &Parts) -> bool {
         let path = self.hosts.path(head);
-        // A slash that is written as an escape begins a key, too.
+        // A percent-encoded slash also starts a key.
         let has_key = path.contains('%') || path.splitn(3, '/').nth(2).is_some_and(|key| !key.is_empty());
         head.method == Method::HEAD || head.method == Method::GET && !has_key
     }
 
-    /// Returns the body for `s3s`. What turns out to be wrong with that later goes to `refuses`.
+    /// Validates a request and returns the body for `s3s`. Errors found later, while the body streams, go to
+    /// `refuses`.
     async fn examine(
         &self,
         head: &mut Parts,
@@ -199,7 +205,8 @@ impl Door {
         }
     }
 
-    /// Ends when no master has answered for too long, while nothing came of the request either.
+    /// Completes once no master has responded, and no bytes of the request have arrived, for
+    /// `MASTERS_ANSWER_WITHIN`.
     async fn no_master(&self, told: &LoggedRequest) -> S3Error {
         tokio::time::sleep(MASTERS_ANSWER_WITHIN).await;
         loop {

@@ -1,5 +1,6 @@
-//! Requests without their signatures. `s3s` refuses headers that HTTP permits, and these can't be taken away before it has looked at the
-//! signature, which may cover them. So one `s3s` finds out whose a request is, and does nothing else; another one answers what is left of it.
+//! Connects the two `s3s` services. `s3s` rejects some headers that HTTP permits, but they cannot be removed
+//! before the signature is verified, because it may cover them. So the first service only authenticates. This
+//! module then removes the signature and those headers, and passes the request to the second service.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -23,40 +24,42 @@ use crate::{conditions, expires};
 #[derive(Clone)]
 pub(super) struct Signer(pub(super) String);
 
-/// Hands requests whose signatures are right, or that have none, to what answers them.
+/// Forwards correctly signed and anonymous requests to the service that executes them.
 pub(super) struct Plain(pub(super) S3Service);
 
-/// The one range of bytes that is asked for. Of other units, malformed ones, or several at once, RFC 9110 and S3 give the whole object.
+/// Returns the `Range` header if it is a single valid byte range. For other units, malformed ranges or
+/// multiple ranges, RFC 9110 and S3 return the whole object.
 fn range(headers: &HeaderMap) -> Option<HeaderValue> {
     let mut lines = headers.get_all(RANGE).iter();
     let text = lines.next().filter(|_| lines.next().is_none())?.to_str().ok()?.to_ascii_lowercase();
     Range::parse(&text).ok().and_then(|_| text.parse().ok())
 }
 
-/// An address without what a presigned link has in it.
+/// Builds the URI without the signature parameters of a presigned URL.
 fn unsigned(path: &str, query: &str) -> S3Result<Uri> {
     let address = format!("{path}?{}", without_signature(query));
     address.parse().map_err(|_| s3_error!(InvalidURI, "the address can't be read"))
 }
 
-/// What a request says of its body, if that is a document, which `s3s` reads. Objects and parts are checked where they are stored.
+/// Returns the declared checksums of a body that is an XML document for `s3s`. Objects and parts are verified
+/// where they are stored.
 fn of_document(request: &S3Request<Body>) -> S3Result<Option<Claim>> {
     let query = pairs(request.uri.query().unwrap_or_default());
     let has = |wanted: &str| query.iter().any(|(name, _)| name == wanted);
     Ok(if has("delete") || has("tagging") {
         Some(Claim::of(&request.headers)?)
     } else if request.method == Method::POST {
-        // The checksums of who completes an upload are those of the object.
+        // In `CompleteMultipartUpload`, the checksum headers describe the object, not the body.
         Some(Claim { md5: Claim::of(&request.headers)?.md5, ..Claim::default() })
     } else {
         None
     })
 }
 
-/// What is wrong with a body: `s3s` would take it for its own fault.
+/// Holds an error in the request body, which `s3s` would report as an internal error.
 type Fault = Arc<Mutex<Option<S3Error>>>;
 
-/// The same bytes, which end with an error unless they are those that were hashed and signed.
+/// Wraps a body so that it ends with an error unless it matches its checksums and signature.
 fn checked(body: Body, hashing: Option<Hashing>, trailers: Option<TrailingHeaders>, fault: Fault) -> Body {
     let (mut body, mut hashing) = (StreamingBlob::from(body), hashing);
     let bytes = stream::poll_fn(move |cx| {
@@ -98,7 +101,7 @@ impl S3Route for Plain {
         true
     }
 
-    /// That is done once it is known which call it is.
+    /// Access is checked later, once the call is known.
     async fn check_access(&self, _: &mut S3Request<Body>) -> S3Result<()> {
         Ok(())
     }
@@ -139,7 +142,7 @@ impl S3Route for Plain {
             return Err(error);
         }
         let (head, body) = answer.into_parts();
-        // `s3s` says so of GET alone.
+        // `s3s` sets status 206 only for GET.
         let is_partial = head.status == StatusCode::OK && head.headers.contains_key(CONTENT_RANGE);
         let status = Some(if is_partial { StatusCode::PARTIAL_CONTENT } else { head.status });
         Ok(S3Response { output: body, status, headers: head.headers, extensions: head.extensions })

@@ -1,4 +1,5 @@
-//! Bodies of requests: their senders may not fall silent, and after an answer both sides must agree on where the next request begins.
+//! Request bodies: enforces a read timeout, and drains the body after the response so that both sides agree
+//! on where the next request starts.
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,14 +13,15 @@ use tokio::time::{Instant, Sleep, sleep, timeout_at};
 
 use super::access_log::LoggedRequest;
 
-/// So long the next bytes of a request may take. Objects have a limit of their own, which comes first.
+/// The timeout for the next bytes of a request body. Object uploads have their own, shorter timeout.
 const COMES_WITHIN: Duration = Duration::from_secs(70);
-/// So much is read of the body of a request that has its answer: many clients look for that only after they have sent all.
+/// The maximum number of body bytes to drain once the response is ready. Many clients read the response only
+/// after sending the whole body.
 const HEARD_OUT: u64 = 16 * 1024 * 1024;
-/// So long the next bytes of such a body may take; without a key, all of them.
+/// The timeout for the next bytes while draining. For an anonymous client, it covers the whole body.
 const HEARD_WITHIN: Duration = Duration::from_secs(3);
 
-/// The body of a request. Each clone reads on where another one stopped.
+/// A request body. Clones share the read position.
 #[derive(Clone)]
 pub(crate) struct Received(Arc<Mutex<Reading>>, Arc<LoggedRequest>);
 
@@ -27,12 +29,13 @@ struct Reading {
     body: Incoming,
     patience: Pin<Box<Sleep>>,
     waits: bool,
-    /// Whether its sender waits for `100 Continue`, for all that is known. `hyper` says that when the body is asked for, unless it is empty.
+    /// Whether the client may still be waiting for `100 Continue`. `hyper` sends it when the body is first
+    /// polled, unless the body is empty.
     is_held_back: bool,
 }
 
 impl Received {
-    /// `is_held_back` if the request has the header `Expect`.
+    /// Set `is_held_back` if the request has an `Expect` header.
     pub(crate) fn new(body: Incoming, is_held_back: bool, told: Arc<LoggedRequest>) -> Received {
         let reading = Reading { body, patience: Box::pin(sleep(COMES_WITHIN)), waits: false, is_held_back };
         Received(Arc::new(Mutex::new(reading)), told)
@@ -42,8 +45,9 @@ impl Received {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Reads what is left once there is an answer. Returns whether the connection is good for another request then. It is not if the sender
-    /// was never told to go on: they may send the body yet, and boto3 takes the next answer for this one's.
+    /// Drains the rest of the body once the response is ready. Returns whether the connection can be reused.
+    /// It cannot if the client never got `100 Continue`: the client may still send the body, and boto3 would
+    /// mistake the next response for this one.
     pub(crate) async fn hear_out(mut self) -> bool {
         if self.lock().is_held_back {
             return false;

@@ -1,5 +1,5 @@
-//! What a signature must cover. `s3s` sees to it that one is right, but takes it for the whole request whatever it leaves out, and for as
-//! long as its maker likes.
+//! Checks what a signature covers. `s3s` verifies that it is correct, but accepts any set of signed headers
+//! and any expiry time.
 
 use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
@@ -7,10 +7,11 @@ use s3s::{S3Result, s3_error};
 
 use super::unsupported::Query;
 
-/// So long a presigned link is good at the most, in seconds: a week, as S3 has it.
+/// The maximum lifetime of a presigned URL in seconds: one week, as in S3.
 const LONGEST: u64 = 7 * 24 * 3600;
 
-/// Headers that say how a request is sent, not what it does, and checksums, which can only have it refused. Proxies add some.
+/// Headers that may be unsigned, because they affect only how a request is sent, or are checksums that can
+/// only cause a rejection. Proxies add some of them.
 const HARMLESS: [&str; 10] = [
     "x-amz-cf-id",
     "x-amz-content-sha256",
@@ -24,8 +25,8 @@ const HARMLESS: [&str; 10] = [
     "x-amz-user-agent",
 ];
 
-/// Refuses what is signed in an old way, for too long, or without the headers that change what it means. Whose signature it is, and whether
-/// it is right, is found out later.
+/// Rejects a signature that uses version 2, is valid for too long, or omits a header that changes the meaning
+/// of the request. The signature itself is verified later.
 pub(super) fn check(request: &Parts, query: &Query) -> S3Result<()> {
     let value = |wanted: &str| query.iter().find(|(name, _)| name == wanted).map(|(_, value)| &**value);
     let authorization = request.headers.get(AUTHORIZATION).map(|value| value.to_str().unwrap_or_default());
@@ -48,7 +49,7 @@ pub(super) fn check(request: &Parts, query: &Query) -> S3Result<()> {
         let after = text.split_once("SignedHeaders=").map(|(_, after)| after);
         after.map(|after| after.split([',', ' ']).next().unwrap_or_default())
     } else if let Some((name, _)) = query.iter().find(|(name, _)| name.starts_with("response-")) {
-        // Anybody could have a page, or a program, come from a public bucket that has none.
+        // Otherwise any client could make an object in a public bucket be served as a web page or a program.
         return Err(s3_error!(InvalidRequest, "{name:?} in the query needs a signed request"));
     } else {
         return Ok(());
@@ -57,7 +58,7 @@ pub(super) fn check(request: &Parts, query: &Query) -> S3Result<()> {
     let matters = |name: &&str| {
         name.starts_with("x-amz-") && !name.starts_with("x-amz-checksum-") && !HARMLESS.contains(name)
     };
-    // The host may name the bucket, and says which store is meant.
+    // `Host` must be signed: it identifies the store and may name the bucket.
     let sent = request.headers.keys().map(|name| name.as_str()).filter(matters);
     match sent.chain(["host"]).find(|name| !is_signed(name)) {
         Some(name) => Err(s3_error!(AccessDenied, "the header {name} was not signed")),

@@ -1,4 +1,4 @@
-//! Connections on which nothing is asked end after a while.
+//! Detects idle connections, so that the server can close them.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -11,14 +11,14 @@ use s3s::StdError;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// So long a connection may be without a request.
+/// How long a connection may stay open without a request.
 const ASKS_WITHIN: Duration = Duration::from_secs(60);
 
-/// The requests under way on a connection.
+/// Counts the requests in flight on a connection.
 #[derive(Clone, Debug)]
 pub(crate) struct Requests(watch::Sender<usize>);
 
-/// One of them, until its answer is taken.
+/// Counts a request as in flight until its response has been sent.
 #[derive(Debug)]
 pub(crate) struct UnderWay(Requests);
 
@@ -32,10 +32,10 @@ impl Requests {
         UnderWay(self.clone())
     }
 
-    /// Ends when there has been none for too long.
+    /// Completes once the connection has been idle for `ASKS_WITHIN`.
     pub(crate) async fn silence(&self) {
         let mut count = self.0.subscribe();
-        // It can't be closed while this has it.
+        // The channel cannot close while `self` holds the sender.
         while count.wait_for(|count| *count == 0).await.is_ok() {
             if timeout(ASKS_WITHIN, count.wait_for(|count| *count > 0)).await.is_err() {
                 return;
@@ -50,11 +50,11 @@ impl Drop for UnderWay {
     }
 }
 
-/// The body of an answer: its request is under way until it is sent.
+/// A response body that keeps its request in flight until it has been sent.
 pub(crate) struct Sent {
     pub(crate) body: Pin<Box<s3s::Body>>,
     pub(crate) _request: UnderWay,
-    /// If it is given without a key.
+    /// The limiter slot of a response to an anonymous client.
     pub(crate) _taken: Option<Taken>,
 }
 

@@ -1,5 +1,5 @@
-//! What a request may ask for. `s3s` runs an operation that it does not know as the plain reading, storing or deleting of an object, and
-//! passes over headers that it does not know; here both are refused before anything happens.
+//! Rejects requests for unsupported features before they have any effect. `s3s` would run an unknown
+//! operation as a plain GET, PUT or DELETE of the object, and would ignore unknown headers.
 
 use axum::http::header::{CONTENT_RANGE, HOST};
 use axum::http::request::Parts;
@@ -11,10 +11,10 @@ use crate::answers::ONLY_VERSION;
 use crate::checks::{decoded, pairs};
 use crate::sums::is_of_nothing;
 
-/// Names and values of a query.
+/// The decoded names and values of a query string.
 pub(super) type Query = Vec<(String, String)>;
 
-/// What a path names.
+/// The kind of resource that a path names.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Level {
     Root,
@@ -33,7 +33,7 @@ impl Level {
     }
 }
 
-/// What a presigned link has in its query, in lower case.
+/// The query parameters of a presigned URL, in lower case.
 const OF_SIGNATURES: [&str; 8] = [
     "x-amz-algorithm",
     "x-amz-credential",
@@ -45,7 +45,7 @@ const OF_SIGNATURES: [&str; 8] = [
     "x-amz-content-sha256",
 ];
 
-/// What a bucket has that can be read, set and deleted, and what can only be read and set.
+/// Bucket subresources that support GET, PUT and DELETE. Those in `SETTABLE` support only GET and PUT.
 const DELETABLE: &[&str] = &[
     "analytics",
     "cors",
@@ -64,7 +64,7 @@ const DELETABLE: &[&str] = &[
 ];
 const SETTABLE: &[&str] =
     &["accelerate", "acl", "logging", "notification", "object-lock", "requestPayment", "versioning"];
-/// What lists of a bucket are given.
+/// The query parameters of bucket listings.
 const OF_LISTS: &[&str] = &[
     "continuation-token",
     "delimiter",
@@ -81,8 +81,8 @@ const OF_LISTS: &[&str] = &[
     "version-id-marker",
 ];
 
-/// The names that the operations of a method have in their queries: those that choose the operation, which are answered each in its own way
-/// if only by a refusal, and those that it is given.
+/// Returns the known query parameters for a method and level: those that select an operation, which is then
+/// handled or rejected individually, and the arguments of those operations.
 fn known(method: &Method, level: Level) -> &'static [&'static [&'static str]] {
     match (method.as_str(), level) {
         ("GET", Level::Root) => &[&["prefix", "max-buckets", "continuation-token", "bucket-region"]],
@@ -125,19 +125,19 @@ fn known(method: &Method, level: Level) -> &'static [&'static [&'static str]] {
     }
 }
 
-/// Whether S3 would do something on a header, or a field of a form, that this store does not do. What it does anyhow, such as the storage
-/// class that all clients name, may be asked for.
+/// Whether a header or form field requests an S3 feature that the gateway lacks. Values that match the
+/// gateway's behavior, such as the `STANDARD` storage class that all clients send, are accepted.
 pub(super) fn is_promise(name: &str, value: &str) -> bool {
     let is_none_of = |kept: &[&str]| !value.is_empty() && !kept.contains(&value);
     match name {
-        // The others can be kept by the files' permissions.
+        // These canned ACLs can be expressed as permission bits.
         "acl" | "x-amz-acl" => {
             is_none_of(&["private", "authenticated-read", "bucket-owner-read", "bucket-owner-full-control"])
         }
         "x-amz-storage-class" => is_none_of(&["STANDARD"]),
         "x-amz-object-ownership" => is_none_of(&["ObjectWriter"]),
         "x-amz-bucket-namespace" => is_none_of(&["global"]),
-        // The headers that come after the body.
+        // Lists the headers that follow the body.
         "x-amz-trailer" => value.split(',').any(|name| is_promise(&name.trim().to_ascii_lowercase(), "")),
         "x-amz-checksum-sha512"
         | "x-amz-checksum-md5"
@@ -163,18 +163,19 @@ pub(super) fn is_promise(name: &str, value: &str) -> bool {
     }
 }
 
-/// Whether a name in a query, in lower case, is of the signature in a presigned link.
+/// Whether a lower-case query parameter is part of the signature of a presigned URL.
 fn is_of_signature(name: &str) -> bool {
     OF_SIGNATURES.contains(&name)
 }
 
-/// A query without what a presigned link has in it.
+/// Removes the signature parameters of a presigned URL from a query.
 pub(super) fn without_signature(query: &str) -> String {
     let name = |pair: &str| decoded(pair.split('=').next().unwrap_or_default()).to_ascii_lowercase();
     query.split('&').filter(|pair| !is_of_signature(&name(pair))).collect::<Vec<_>>().join("&")
 }
 
-/// The query of a request that asks for nothing but what is done. `path` begins with the bucket.
+/// Rejects a request for an unsupported feature, and otherwise returns its parsed query. `path` starts with
+/// the bucket.
 pub(super) fn check(request: &Parts, path: &str) -> S3Result<Query> {
     let query = pairs(request.uri.query().unwrap_or_default());
     let (level, method) = (Level::of(path), &request.method);
@@ -184,10 +185,10 @@ pub(super) fn check(request: &Parts, path: &str) -> S3Result<Query> {
         let lower = name.to_ascii_lowercase();
         let is_known = known.iter().any(|names| names.contains(&&**name))
             || is_of_signature(&lower)
-            // S3 passes over these: they are for its log, and `x-id` names the operation again.
+            // S3 ignores these: they are meant for its access log, and `x-id` repeats the operation's name.
             || lower.starts_with("x-")
-            // So it does over others when it reads, such as the `v=2` of a page that wants the newest picture. Those that choose an
-            // operation have no value.
+            // On reads, S3 also ignores other parameters, such as a cache-busting `v=2`. Parameters that
+            // select an operation have no value.
             || reads && !value.is_empty();
         if !is_known || is_promise(&lower, value) {
             return Err(s3_error!(
@@ -195,7 +196,7 @@ pub(super) fn check(request: &Parts, path: &str) -> S3Result<Query> {
                 "{name:?} in the query asks for what this store does not do"
             ));
         }
-        // Taken as it stands, it would make, list or delete the bucket that is called like the key.
+        // Taken literally, this would create, list or delete a bucket named like the key.
         let is_of_object = ["CopyObject", "DeleteObject", "GetObject", "PutObject"].contains(&&**value);
         if name == "x-id" && is_of_object && level != Level::Object {
             return Err(s3_error!(
@@ -203,7 +204,7 @@ pub(super) fn check(request: &Parts, path: &str) -> S3Result<Query> {
                 "the path of this {value} has no bucket and key: {BY_PATH}"
             ));
         }
-        // The list of buckets would be read as that of an empty bucket.
+        // The client would misread the list of buckets as the listing of an empty bucket.
         if name == "list-type" && level == Level::Root {
             return Err(s3_error!(InvalidRequest, "the path of this list has no bucket: {BY_PATH}"));
         }
@@ -236,25 +237,25 @@ pub(super) fn check(request: &Parts, path: &str) -> S3Result<Query> {
     Ok(query)
 }
 
-/// Whether a `Content-Range` is of all bytes.
+/// Whether a `Content-Range` covers the whole object.
 fn is_whole(range: &HeaderValue) -> bool {
     let numbers = range.to_str().ok().and_then(|range| range.strip_prefix("bytes 0-")?.split_once('/'));
     let numbers = numbers.and_then(|(last, length)| last.parse::<u64>().ok().zip(length.parse().ok()));
     numbers.is_some_and(|(last, length)| last.checked_add(1) == Some(length))
 }
 
-/// Headers that a presigned link has in its query are headers: some clients put them there.
+/// Turns the `x-amz-*` query parameters of a presigned URL into headers. Some clients pass headers that way.
 pub(super) fn take_headers(request: &mut Parts, query: &Query) -> S3Result<()> {
     for (name, value) in query {
         let lower = name.to_ascii_lowercase();
-        // SDKs put the checksum of no bytes there when the link is made before they are known.
+        // SDKs add the checksum of an empty body if they presign the URL before the content is known.
         if !lower.starts_with("x-amz-") || is_of_signature(&lower) || is_of_nothing(&lower, value) {
             continue;
         }
         let invalid = || s3_error!(InvalidArgument, "{name:?} in the query can't be a header");
         let header = HeaderName::from_bytes(lower.as_bytes()).map_err(|_| invalid())?;
         let value = HeaderValue::from_bytes(value.as_bytes()).map_err(|_| invalid())?;
-        // What the link says was signed.
+        // The query is signed, so it overrides a header of the same name.
         request.headers.insert(header, value);
     }
     Ok(())

@@ -1,8 +1,10 @@
-//! How keys are kept: each is an empty file whose notes have it, since notes are nowhere but in the masters' directories, while bytes of files
-//! are on every chunkserver. Only root can read notes there.
+//! Storage of access keys. Each key is an empty file whose object metadata holds the secret, because metadata
+//! stays on the masters, whereas file data is spread over the chunkservers. Only root can read the metadata
+//! in that directory.
 //!
-//! Whoever can write where they are can make one that is root's, so nothing is believed there unless all of it is root's alone. Whoever
-//! can rename a directory above them can disable them all. Deployments with such a root exist, so that is only a warning.
+//! A user who can write to the key directory could create a key for root, so keys are trusted only if root
+//! alone owns and can write the directory and its files. A user who can rename an ancestor directory can
+//! disable all keys. Such deployments exist, so that causes only a warning.
 
 use cairn_client::{ClientError, FileStatus, MasterError, Replaces};
 use serde::{Deserialize, Serialize};
@@ -12,14 +14,14 @@ use crate::errors::{if_there, is_missing};
 use crate::rights::STICKY;
 use crate::store::purge;
 
-/// How often a key is read again that is being written anew.
+/// The maximum number of attempts to read a key that is being rewritten.
 const ATTEMPTS: usize = 8;
-/// The most that a key takes which an earlier release wrote.
+/// The maximum size of a key file written by an earlier release.
 const MOST_BYTES: usize = 64 * 1024;
-/// What the names end with of a key that is being written, and of what it replaces.
+/// The file name suffixes of a key that is being rewritten, and of the file that it replaces.
 const PASSING: [&str; 2] = [".new", ".old"];
 
-/// What is noted with a key of an earlier release, which has the rest in its bytes.
+/// The object metadata of a key from an earlier release, which stores the other fields in the file's content.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 struct Bound {
@@ -30,7 +32,7 @@ fn text(of: &impl Serialize) -> String {
     serde_json::to_string(of).unwrap_or_default()
 }
 
-/// Refuses what somebody else than root made, or can write to.
+/// Rejects a file or directory that a user other than root owns or can write.
 fn check_roots_alone(path: &str, status: &FileStatus) -> cairn_client::Result<()> {
     let FileStatus { owner, mode, .. } = status;
     if owner == "root" && mode & 0o022 == 0 {
@@ -65,7 +67,7 @@ fn check_directory(path: &str, status: &FileStatus) -> cairn_client::Result<()> 
     if status.directory { Ok(()) } else { Err(MasterError::NotADirectory(path.to_owned()).into()) }
 }
 
-/// Refuses a directory that is not as it must be.
+/// Validates the owner, mode or type of a directory.
 type Check = fn(&str, &FileStatus) -> cairn_client::Result<()>;
 
 impl Keys {
@@ -75,10 +77,11 @@ impl Keys {
         own.match_indices('/').map(|(at, _)| own[..at.max(1)].to_owned()).collect()
     }
 
-    /// The directories from `/` to that of the keys, each with the mode of a new one.
+    /// Returns the directories from `/` to the key directory, each with the mode to create it with and its
+    /// check.
     fn way(&self) -> Vec<(String, u16, Check)> {
         let above = self.ancestors().into_iter().map(|path| (path, 0o755, check_directory as Check));
-        // Users need what is beside the keys.
+        // Users need access to the siblings of the key directory.
         above
             .chain([
                 (self.own(), 0o755, check_roots_alone as Check),
@@ -107,7 +110,7 @@ impl Keys {
         Ok(())
     }
 
-    /// What has everything of the gateways.
+    /// Returns the path of the gateways' internal directory.
     fn own(&self) -> String {
         self.root.own("").trim_end_matches('/').to_owned()
     }
@@ -120,7 +123,8 @@ impl Keys {
         format!("{}/{id}", self.directory())
     }
 
-    /// Makes the directories that have the keys, unless they are there, and refuses them if anything in them may be somebody else's.
+    /// Creates the key directory and its ancestors if necessary. Fails if a user other than root could have
+    /// written a key.
     pub(crate) async fn prepare(&self) -> cairn_client::Result<()> {
         for (path, mode, check) in self.way() {
             let is_new = match self.cluster.stat(&path).await {
@@ -132,7 +136,7 @@ impl Keys {
             };
             let status = self.cluster.stat(&path).await?;
             if is_new && check_roots_alone(&path, &status).is_err() {
-                // Left there, it would be in the way of every gateway.
+                // If left in place, it would stop every gateway from starting.
                 self.cluster.delete(&path, false).await?;
                 return Err(invalid(
                     "only root can make access keys: `cairn --user root admin s3-key`".into(),
@@ -160,7 +164,7 @@ impl Keys {
         self.cluster.publish(path, path, Replaces::Anything, text(key)).await.map(drop)
     }
 
-    /// A key, and the file that has it.
+    /// Reads a key and the status of its file.
     pub(super) async fn read(&self, id: &str) -> cairn_client::Result<Option<(AccessKey, FileStatus)>> {
         let path = self.path(id);
         for _ in 0..ATTEMPTS {
@@ -185,7 +189,7 @@ impl Keys {
         Err(ClientError::Master(MasterError::Changed(path)))
     }
 
-    /// Writes down since when the user of a key is a member.
+    /// Binds a key to its user's current principal, by recording when that principal joined.
     pub(super) async fn bind(
         &self,
         key: &AccessKey,
@@ -198,14 +202,14 @@ impl Keys {
         };
         let path = self.path(&key.id);
         match self.cluster.publish(&path, &path, Replaces::File(status.id), notes).await {
-            // Somebody else wrote it anew, or ended it.
+            // Another client rewrote or revoked the key.
             Err(ClientError::Master(MasterError::Changed(_) | MasterError::NotFound(_))) => Ok(()),
             bound => bound.map(drop),
         }
     }
 
-    /// Writes keys of earlier releases as this one does, and has their secrets removed from the chunkservers. Gateways of earlier releases don't
-    /// know them any more after that.
+    /// Migrates keys from earlier releases to the current format, and purges their secrets from the
+    /// chunkservers. Gateways of earlier releases cannot use the keys afterwards.
     pub async fn rewrite(&self) -> cairn_client::Result<()> {
         let mut listing = self.cluster.list(self.directory());
         while let Some(page) = listing.next_page().await? {
@@ -229,7 +233,7 @@ impl Keys {
         let [new, was] = PASSING.map(|end| format!("{path}{end}"));
         self.write(&new, key).await?;
         self.cluster.publish(&new, &path, Replaces::File(old.id), text(key)).await?;
-        // What was replaced is the latest that was deleted from there, unless somebody ended the key at this moment.
+        // The replaced file is the newest trash entry for this path, unless the key was revoked concurrently.
         while if_there(self.cluster.restore(&path, None, Some(was.clone())).await)?.is_some() {
             let is_it = self.cluster.stat(&was).await?.id == old.id;
             purge(&self.cluster, &was, false).await?;

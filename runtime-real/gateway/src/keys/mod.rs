@@ -1,7 +1,8 @@
-//! Access keys: each belongs to a user, whose permissions are those of the files.
+//! S3 access keys. Each key belongs to a user, and requests signed with it get that user's file permissions.
 //!
-//! On a closed cluster a key is as good as its user's membership, and has the groups of this moment. It is written down since when that user
-//! is a member, so that whoever is invited under the name of somebody who was revoked does not get their keys.
+//! In a secure cluster, a key is valid only while its user is a principal, and it uses the principal's
+//! current groups. The key records when the principal joined, so that a new principal with the name of a
+//! revoked one does not inherit its keys.
 
 mod kept;
 
@@ -22,25 +23,26 @@ use crate::names::Root;
 use crate::store::{entries, purge};
 use crate::ttl_cache::Fresh;
 
-/// As whom the gateways read for those without a key.
+/// The user that anonymous reads run as.
 pub(crate) const NOBODY: &str = "nobody";
 
 /// An access key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessKey {
-    /// What requests name.
+    /// The access key id, which requests contain.
     #[serde(skip)]
     pub id: String,
-    /// What they are signed with.
+    /// The secret with which requests are signed.
     pub secret: String,
-    /// Whose it is.
+    /// The user that the key belongs to.
     pub user: String,
-    /// The user's groups; the first owns what is stored.
+    /// The user's groups. The first one owns new objects.
     pub groups: Vec<String>,
-    /// Since when the user is a member, as [`MemberStatus::since`](cairn_client::MemberStatus::since) has it; 0 as long as they are none.
+    /// When the user became a principal, as in [`MemberStatus::since`](cairn_client::MemberStatus::since), or
+    /// 0 if the user has not joined.
     #[serde(default, skip_serializing_if = "is_none")]
     pub member: u64,
-    /// Whether requests with it are refused, since its user is no member any more.
+    /// Whether requests with this key are rejected, because its user is no longer a principal.
     #[serde(skip)]
     pub is_void: bool,
 }
@@ -49,13 +51,13 @@ fn is_none(member: &u64) -> bool {
     *member == 0
 }
 
-/// The keys of a cluster.
+/// The access keys of a cluster.
 pub struct Keys {
     cluster: Cluster,
     root: Root,
     known: Fresh<Option<AccessKey>>,
     closed: Fresh<bool>,
-    /// What a leader said last, where that will do while there is none.
+    /// With stale reads: the leader's last response, which is used while there is no leader.
     was_closed: Option<AtomicBool>,
 }
 
@@ -65,7 +67,7 @@ impl std::fmt::Debug for Keys {
     }
 }
 
-/// Who can do without a leader waits so long for one.
+/// How long a stale read waits for the leader before it uses the last known value.
 const LEADER_WITHIN: Duration = Duration::from_millis(1_500);
 
 fn invalid(text: String) -> ClientError {
@@ -77,7 +79,7 @@ fn is_id(id: &str) -> bool {
 }
 
 impl Keys {
-    /// Those of the gateways whose buckets are below `root`. `cluster` must be root's.
+    /// Opens the keys of the gateways whose buckets are under `root`. `cluster` must act as root.
     pub fn new(cluster: Cluster, root: &str) -> Keys {
         Keys {
             cluster,
@@ -88,18 +90,20 @@ impl Keys {
         }
     }
 
-    /// The same by a client that takes answers of some age. Only a master that leads says whether the cluster is closed.
+    /// Like `new`, for a client that allows stale reads. Only the leader reports whether the cluster is
+    /// secure, so the caller passes the initial value.
     pub(crate) fn lagging(cluster: Cluster, root: &str, is_closed: bool) -> Keys {
         Keys { was_closed: Some(AtomicBool::new(is_closed)), ..Keys::new(cluster, root) }
     }
 
-    /// Makes a key for a user. On a closed cluster they must be a member, and `groups` are not asked for: it has the member's.
+    /// Creates a key for a user. In a secure cluster, the user must be a principal, and the principal's
+    /// groups replace `groups`.
     pub async fn create(&self, user: &str, groups: &[String]) -> cairn_client::Result<AccessKey> {
         if user.is_empty() || groups.iter().any(String::is_empty) {
             return Err(invalid("a key belongs to a user with a name, and so do groups have one".into()));
         }
         if user == NOBODY {
-            // What it stored would be everybody's.
+            // All anonymous clients would own the objects that this key stores.
             return Err(invalid(format!(
                 "{NOBODY} is who reads public buckets without a key: make the key for another name"
             )));
@@ -124,9 +128,9 @@ impl Keys {
         Ok(key)
     }
 
-    /// All keys, each with the groups that its user has now.
+    /// Lists all keys, each with its user's current groups.
     pub fn list(&self) -> BoxFuture<'_, cairn_client::Result<Vec<AccessKey>>> {
-        // Boxed, so that the reading of keys is compiled with this package alone.
+        // Boxed, so that this future is compiled only in this crate.
         Box::pin(async move {
             let mut keys = Vec::new();
             for status in entries(&self.cluster, &self.directory()).await? {
@@ -140,7 +144,7 @@ impl Keys {
         })
     }
 
-    /// Ends a key. Gateways may know it for a few seconds more.
+    /// Revokes a key. Gateways may accept it from their caches for a few more seconds.
     pub async fn revoke(&self, id: &str) -> cairn_client::Result<()> {
         if is_id(id) && purge(&self.cluster, &self.path(id), false).await? {
             return Ok(());
@@ -148,7 +152,7 @@ impl Keys {
         Err(invalid(format!("there is no access key {id:?}; `cairn admin s3-key list` has them all")))
     }
 
-    /// Who belongs to the cluster under a user's name.
+    /// Returns the user principal with this name, if there is one.
     async fn member(&self, user: &str) -> cairn_client::Result<Option<MemberStatus>> {
         Ok(self.cluster.member(user).await?.filter(|member| member.role == Role::User))
     }
@@ -170,14 +174,14 @@ impl Keys {
         Ok(is_closed)
     }
 
-    /// A key with its user's present groups, or void.
+    /// Updates a key with its user's current groups, and marks it void if the user was revoked.
     async fn judged(&self, (key, status): (AccessKey, FileStatus)) -> cairn_client::Result<AccessKey> {
         let (member, is_closed) = (self.member(&key.user).await?, self.is_closed().await?);
         let Some(MemberStatus { since, groups, .. }) = member else {
-            // An open cluster serves whoever is named. Who was revoked stays out even so.
+            // An insecure cluster accepts any user name, but the keys of a revoked principal stay void.
             return Ok(AccessKey { is_void: is_closed || key.member != 0, ..key });
         };
-        // Masters of earlier releases say 0.
+        // Masters of earlier releases report 0.
         let (knows, was) = (since != 0, key.member);
         if knows && was == 0 {
             self.bind(&key, &status, since).await?;
@@ -186,7 +190,7 @@ impl Keys {
         Ok(AccessKey { groups, is_void: knows && was != 0 && was != since, ..key })
     }
 
-    /// A key, as it was a few seconds ago at the most.
+    /// Looks up a valid key. The result may be a few seconds out of date.
     pub(crate) async fn find(&self, id: &str) -> S3Result<AccessKey> {
         let unknown =
             || s3_error!(InvalidAccessKeyId, "there is no such access key, or its user was revoked");
@@ -213,7 +217,7 @@ impl AccessKey {
     }
 }
 
-/// What requests are verified with.
+/// Provides `s3s` with the secrets for verifying signatures.
 pub(crate) struct Verifier(pub(crate) Arc<Keys>);
 
 #[async_trait]

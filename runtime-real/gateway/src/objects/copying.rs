@@ -1,4 +1,4 @@
-//! Objects made of others. No data moves.
+//! `CopyObject`. A copy shares the chunks of its source, so no data is moved.
 
 use cairn_client::{FileStatus, Replaces};
 use cairn_core::message::PackKey;
@@ -17,7 +17,7 @@ use crate::store::{ATTEMPTS, Content, DIRECTORY_MODE, Store};
 use crate::sums::tell;
 
 impl Store {
-    /// What a copy is made of.
+    /// Resolves the source of a copy.
     pub(crate) fn source(&self, source: &CopySource) -> S3Result<Place> {
         match source {
             CopySource::Bucket { bucket, key, version_id } => {
@@ -30,14 +30,14 @@ impl Store {
 }
 
 impl User {
-    /// Notes something else with an object.
+    /// Replaces an object's metadata.
     pub(crate) async fn put_notes(
         &self,
         place: &Place,
         notes: &Notes,
         is: &FileStatus,
     ) -> S3Result<FileStatus> {
-        // Another object that is there meanwhile keeps its own.
+        // Conditional on the file id, so that an object stored here concurrently keeps its own metadata.
         let done = self
             .cluster
             .publish(&place.path, &place.path, Replaces::File(is.id), notes.checked_text()?)
@@ -46,7 +46,7 @@ impl User {
     }
 }
 
-/// Whether a copy gets what the request has in place of what its source has.
+/// Parses a directive: whether the copy takes its metadata or tags from the request instead of the source.
 fn replaces(directive: Option<&str>) -> S3Result<bool> {
     match directive {
         None | Some("COPY") => Ok(false),
@@ -93,10 +93,10 @@ pub(crate) async fn copy(store: &Store, req: S3Request<CopyObjectInput>) -> Answ
         }
         if let Some(algorithm) = algorithm.filter(|asked| *asked != notes.sums.algorithm && !status.directory)
         {
-            // If this is another object's by now, that is found out below.
+            // If the source has been replaced in the meantime, that is detected below.
             (notes.sums, notes.length) = (user.sum_of(&from.path, algorithm).await?, status.length);
         }
-        // Nobody else gets to read a copy who may not read what it is of.
+        // By default, the copy gets the source's mode, so that it is no more widely readable.
         let mode = asked_mode.unwrap_or(status.mode & 0o777);
         let copied = if to.is_directory {
             let is_usual = asked_mode.is_none() && of_marker(mode) == DIRECTORY_MODE;
@@ -113,7 +113,7 @@ pub(crate) async fn copy(store: &Store, req: S3Request<CopyObjectInput>) -> Answ
             let path = user.own_path()?;
             let copy = || user.cluster.concat([&*from.path], &*path, true, mode);
             let copied = user.at_home(copy).await.map_err(|error| refused(error, &from.bucket))?;
-            // Another object may have come there since it was looked at, which has other hashes.
+            // The source may have been replaced since it was read, in which case the hashes do not match.
             if !status.growing && (copied.length, copied.crc) != (status.length, status.crc) {
                 user.discard(&path, false).await;
                 continue;

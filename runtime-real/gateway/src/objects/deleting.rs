@@ -1,4 +1,5 @@
-//! Objects are deleted in the step in which the master sees that they are the ones that are meant.
+//! Deletion of objects and buckets. For a conditional delete, the master checks the file id and deletes in
+//! one atomic step.
 
 use std::collections::BTreeSet;
 
@@ -16,27 +17,27 @@ use crate::names::Place;
 use crate::notes::Notes;
 use crate::store::{ATTEMPTS, DIRECTORY_MODE, Store, parent};
 
-/// So much is asked at once for a request that deletes many.
+/// The number of concurrent requests to the master for one `DeleteObjects` call.
 const AT_ONCE: usize = 16;
-/// So many directories without objects go with their bucket.
+/// The maximum number of empty directories that `DeleteBucket` removes with the bucket.
 const MOST_DIRECTORIES: usize = 1_000;
 
-/// What is left to do of an object that is one of many.
+/// The remaining work for one object in a `DeleteObjects` call.
 enum Left {
-    /// All is done, or it can't be.
+    /// Already done, or failed.
     Nothing(S3Result<()>),
-    /// To delete this file; with a number only if it is still that one.
+    /// Delete this path. With an id, only if it is still that file.
     File(String, Option<FileId>),
 }
 
-/// Whether a directory is there for the objects in it alone, and there are none. If somebody gave it other permissions, these are for the next ones,
-/// too.
+/// Whether a directory is empty and existed only to contain objects. A directory with customized permissions
+/// is kept, because they also apply to future objects.
 fn is_superfluous(directory: &FileStatus) -> bool {
     let notes = Notes::of(directory);
     directory.length == 0 && !notes.marker && directory.mode == notes.asked.unwrap_or(DIRECTORY_MODE)
 }
 
-/// A refusal as the answer for many has it.
+/// Returns the code and message of an error, for a `DeleteObjects` response.
 fn told(error: &S3Error) -> (String, Option<String>) {
     (error.code().as_str().to_owned(), error.message().map(str::to_owned))
 }
@@ -63,7 +64,7 @@ pub(crate) async fn many(store: &Store, req: S3Request<DeleteObjectsInput>) -> A
     let looks = objects.clone().into_iter().map(|object| async move {
         match store.root.place(bucket_name, &object.key) {
             Ok(place) => asker.look(&place, &object).await,
-            // It can't be there.
+            // No object can have an invalid key.
             Err(_) => Left::Nothing(Ok(())),
         }
     });
@@ -86,7 +87,7 @@ pub(crate) async fn many(store: &Store, req: S3Request<DeleteObjectsInput>) -> A
                     emptied.insert(parent(path).to_owned());
                     Ok(())
                 }
-                // There was no such object.
+                // The object did not exist.
                 Some(Err(
                     MasterError::NotFound(_) | MasterError::IsADirectory(_) | MasterError::NotADirectory(_),
                 ))
@@ -110,7 +111,8 @@ pub(crate) async fn many(store: &Store, req: S3Request<DeleteObjectsInput>) -> A
 }
 
 impl User {
-    /// What to delete of many, if that is the object that is meant.
+    /// Checks the conditions on one entry of `DeleteObjects`, and returns the remaining work. Directory
+    /// markers are deleted here.
     async fn look(&self, place: &Place, meant: &ObjectIdentifier) -> Left {
         let looked = async {
             check_version(meant.version_id.as_deref())?;
@@ -138,7 +140,7 @@ impl User {
         looked.unwrap_or_else(|error| Left::Nothing(Err(error)))
     }
 
-    /// Deletes an object. What is not there is deleted already.
+    /// Deletes an object. Succeeds if it does not exist.
     pub(crate) async fn delete(&self, place: &Place) -> S3Result<()> {
         if place.is_directory {
             return match self.find(place).await {
@@ -160,7 +162,7 @@ impl User {
         Ok(())
     }
 
-    /// Deletes an object if it is the one that is meant.
+    /// Deletes an object if it satisfies the preconditions.
     async fn delete_if(&self, place: &Place, conditions: &Conditions) -> S3Result<()> {
         for _ in 0..ATTEMPTS {
             let (status, notes) = match self.find(place).await {
@@ -174,7 +176,7 @@ impl User {
                 return self.unmark(place, &status).await;
             }
             match self.cluster.delete_if(&place.path, status.id).await {
-                // What is there now may be meant as well.
+                // Retry: the new object may also satisfy the preconditions.
                 Err(ClientError::Master(MasterError::Changed(_) | MasterError::NotFound(_))) => {}
                 deleted => {
                     deleted.map_err(|error| refused(error, &place.bucket))?;
@@ -186,7 +188,7 @@ impl User {
         Err(s3_error!(SlowDown, "the object is replaced as fast as it is looked for"))
     }
 
-    /// Ends that a directory stands for a key with a slash: other keys may begin with it.
+    /// Deletes a directory marker. The directory stays if it contains other objects.
     async fn unmark(&self, place: &Place, directory: &FileStatus) -> S3Result<()> {
         let asked = Notes::of(directory).asked;
         let left = asked.map(|_| Notes { asked, ..Notes::default() }.text()).unwrap_or_default();
@@ -196,7 +198,7 @@ impl User {
         Ok(())
     }
 
-    /// Deletes a bucket without objects.
+    /// Deletes a bucket that contains no objects.
     pub(crate) async fn delete_bucket(&self, bucket: &str) -> S3Result<()> {
         let of_cairn = |error| refused(error, bucket);
         let has_objects = || s3_error!(BucketNotEmpty, "there are objects in the bucket");
@@ -204,11 +206,11 @@ impl User {
             Err(ClientError::Master(MasterError::NotEmpty(_))) => {}
             deleted => return deleted.map(drop).map_err(of_cairn),
         }
-        // What is left may be directories alone.
+        // The bucket may contain only empty directories.
         let (mut directories, mut at) = (vec![bucket.to_owned()], 0);
         while let Some(directory) = directories.get(at).cloned() {
             let mut listing = self.cluster.list(&*directory);
-            // Who can't look into one can't say that it has none.
+            // A directory that the user cannot list must be assumed to contain objects.
             let hidden = |error| if is_denied(&error) { has_objects() } else { of_cairn(error) };
             while let Some(page) = listing.next_page().await.map_err(hidden)? {
                 let has_none = |status: &FileStatus| status.directory && !Notes::of(status).marker;
@@ -221,7 +223,7 @@ impl User {
         }
         for directory in directories.iter().rev() {
             match self.cluster.delete(&**directory, false).await {
-                // Somebody stored something there meanwhile.
+                // Another client stored an object there in the meantime.
                 Err(ClientError::Master(MasterError::NotEmpty(_))) => return Err(has_objects()),
                 Err(error) if is_missing(&error) => {}
                 deleted => drop(deleted.map_err(of_cairn)?),
@@ -230,14 +232,15 @@ impl User {
         Ok(())
     }
 
-    /// Removes a directory of a bucket, and those above it, as far as nothing is in them.
+    /// Removes a directory and then its ancestors within the bucket, as long as they are empty and not
+    /// needed.
     async fn tidy(&self, bucket: &str, mut path: &str) {
         while path.len() > bucket.len() {
             let Ok(above) = self.cluster.stat(path).await else { break };
             if !is_superfluous(&above) {
                 break;
             }
-            // Whoever put something there meanwhile keeps it.
+            // This fails, as it should, if another client has just stored an object there.
             let Ok(entry) = self.cluster.delete(path, false).await else { break };
             let _ = self.cluster.purge_trash(&[entry]).await;
             path = parent(path);
@@ -260,7 +263,7 @@ mod tests {
         assert!(is_superfluous(&directory(0o755, Notes::default())));
         assert!(!is_superfluous(&directory(0o700, Notes::default())));
         assert!(!is_superfluous(&FileStatus { length: 1, ..directory(0o755, Notes::default()) }));
-        // What an object asked for goes with it.
+        // Permissions that a directory marker requested do not outlive it.
         let asked = Notes { asked: Some(0o700), ..Notes::default() };
         assert!(!is_superfluous(&directory(0o700, Notes { marker: true, ..asked.clone() })));
         assert!(is_superfluous(&directory(0o700, asked.clone())));

@@ -1,7 +1,7 @@
-//! Keys in the order in which S3 lists them, from directories that are read a page at a time.
+//! Lists keys in S3 order, reading directories one page at a time.
 //!
-//! A directory `a` has the keys that begin with `a/`, which come after `a-b` and `a.txt` although the name `a` comes before these. So a
-//! directory that was read waits until no name can come that is before its keys.
+//! The keys in a directory `a` start with `a/`, which sorts after `a-b` and `a.txt`, although the name `a`
+//! sorts before them. A directory entry is therefore held back until no unread name can sort before its keys.
 
 use std::collections::BTreeMap;
 
@@ -12,36 +12,37 @@ use s3s::S3Result;
 use crate::names::can_begin_keys;
 use crate::notes::Notes;
 
-/// So many keys are looked at for one page. Where many have the same common prefix, it may have few entries then.
+/// The maximum number of keys scanned for one page. If many share a common prefix, the page may have few
+/// entries.
 pub(crate) const MOST_LOOKED_AT: usize = 50_000;
 
-/// Where directories are read.
+/// The directory reads that a listing needs.
 #[async_trait]
 pub(crate) trait Directories: Sync {
-    /// Entries of a directory after a name, in the order of their names, and whether there are more. None of one that is not there; a
-    /// file has itself.
+    /// Returns the entries that follow `after` in name order, and whether there are more. A missing directory
+    /// has no entries, and a file lists itself.
     async fn page(&self, directory: &str, after: Option<&str>) -> S3Result<(Vec<FileStatus>, bool)>;
 
-    /// What is at a path, if anything.
+    /// Returns the status of a path, or `None` if it does not exist.
     async fn stat(&self, path: &str) -> S3Result<Option<FileStatus>>;
 }
 
-/// Which keys are wanted.
+/// The parameters of a listing.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Wanted {
     pub(crate) prefix: String,
-    /// Keys that have it after the prefix are one entry, up to it.
+    /// Keys that contain the delimiter after the prefix are rolled up into one common prefix.
     pub(crate) delimiter: Option<String>,
-    /// Only after this key, or after all keys with it if it was such an entry.
+    /// Start after this key or, if it is a common prefix, after all the keys that it covers.
     pub(crate) after: String,
     pub(crate) limit: usize,
 }
 
-/// What is listed.
+/// An entry of a listing.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Listed {
     Object(String, Box<FileStatus>),
-    /// Several keys, up to the delimiter.
+    /// A common prefix, including the delimiter.
     Common(String),
 }
 
@@ -55,16 +56,17 @@ impl Listed {
 
 /// A directory that is being read. Keys are relative to the bucket.
 struct Level {
-    /// What its keys begin with.
+    /// The prefix of all keys in the directory.
     key: String,
-    /// What was read and is not due yet, by key.
+    /// Entries that have been read but not yet returned, by key.
     due: BTreeMap<String, FileStatus>,
     /// The last name that was read.
     last: Option<String>,
     is_read: bool,
 }
 
-/// Lists a bucket, whose directory is `top`, and looks at `most` keys for it. Returns after which key to go on, if there may be more.
+/// Lists the bucket whose directory is `top`, scanning about `most` keys at most. Also returns the key after
+/// which to continue, if there may be more.
 pub(crate) async fn list(
     directories: &dyn Directories,
     top: &str,
@@ -78,7 +80,7 @@ pub(crate) async fn list(
     let mut walk = Walk { directories, top, wanted, levels: Vec::new() };
     let start = wanted.prefix.rfind('/').map_or("", |at| &wanted.prefix[..=at]);
     if !start.is_empty() {
-        // A path with such names may lead somewhere all the same.
+        // Such a prefix matches no key, although as a path it might resolve.
         if !can_begin_keys(start) {
             return Ok((found, None));
         }
@@ -99,7 +101,7 @@ pub(crate) async fn list(
         let is_listed =
             |common: &str| common <= &*wanted.after || found.last().is_some_and(|last| last.key() == common);
         if common.is_some_and(is_listed) {
-            // After this key its common prefix is taken for listed again.
+            // When the listing resumes after this key, its common prefix again counts as already listed.
             if looked_at >= most && key > wanted.after {
                 return Ok((found, Some(key)));
             }
@@ -118,7 +120,7 @@ pub(crate) async fn list(
 }
 
 impl Wanted {
-    /// As a request has it.
+    /// Builds the parameters from the fields of a request.
     pub(crate) fn new(
         prefix: &Option<String>,
         delimiter: &Option<String>,
@@ -129,14 +131,14 @@ impl Wanted {
         Wanted { prefix, delimiter: delimiter.clone(), after, limit: limit as usize }
     }
 
-    /// What a key is listed as, if it is one of several.
+    /// Returns the common prefix that a key is rolled up into, if any.
     pub(crate) fn common<'a>(&self, key: &'a str) -> Option<&'a str> {
         let delimiter = self.delimiter.as_deref().filter(|delimiter| !delimiter.is_empty())?;
         let at = key.get(self.prefix.len()..)?.find(delimiter)?;
         Some(&key[..self.prefix.len() + at + delimiter.len()])
     }
 
-    /// Whether what is in a directory is listed one by one.
+    /// Whether the listing descends into a directory.
     fn looks_into(&self, key: &str) -> bool {
         self.delimiter.as_deref() != Some("/") || key.len() <= self.prefix.len()
     }
@@ -146,7 +148,7 @@ struct Walk<'a> {
     directories: &'a dyn Directories,
     top: &'a str,
     wanted: &'a Wanted,
-    /// The directories on the way to where the walk is.
+    /// The stack of directories that leads to the current position.
     levels: Vec<Level>,
 }
 
@@ -155,7 +157,7 @@ impl Walk<'_> {
         format!("{}/{}", self.top, key).trim_end_matches('/').to_owned()
     }
 
-    /// Begins to read the directory whose keys begin with `key`.
+    /// Starts reading the directory whose keys start with `key`.
     async fn enter(&mut self, key: String) -> S3Result<()> {
         let mut level = Level { key, due: BTreeMap::new(), last: None, is_read: false };
         let first = |text: &str| {
@@ -164,7 +166,7 @@ impl Walk<'_> {
         let begins = first(&self.wanted.after).filter(|name| !name.is_empty());
         let begins = begins.max(first(&self.wanted.prefix)).filter(|name| !name.is_empty());
         if let Some(name) = begins {
-            // Directories with a shorter name may have keys that come later.
+            // A directory whose name is a prefix of `name` may have keys that sort after it.
             for (at, _) in name.char_indices().filter(|(at, c)| *at > 0 && *c < '/') {
                 let key = format!("{}{}/", level.key, &name[..at]);
                 if !can_begin_keys(&key) {
@@ -182,7 +184,8 @@ impl Walk<'_> {
         Ok(())
     }
 
-    /// The next key, with what is there. A directory is one if it is not looked into, or has a marker.
+    /// Returns the next key and its status. A directory is returned only if the walk does not descend into
+    /// it, or if it is a directory marker.
     async fn next(&mut self) -> S3Result<Option<(String, FileStatus)>> {
         while let Some(level) = self.levels.last_mut() {
             let is_due = |key: &str| {
@@ -203,7 +206,7 @@ impl Walk<'_> {
                     let slash = if entry.directory { "/" } else { "" };
                     level.due.insert(format!("{directory}{}{slash}", entry.path), entry);
                 }
-                // Names are in order: what comes later does not begin so either.
+                // Names are sorted, so no later name can match the prefix either.
                 let wanted = self.wanted.prefix.strip_prefix(&*directory).unwrap_or_default();
                 let is_past = |last: &String| !last.starts_with(wanted) && &**last > wanted;
                 level.is_read |= !wanted.contains('/') && level.last.as_ref().is_some_and(is_past);
@@ -215,7 +218,7 @@ impl Walk<'_> {
                 continue;
             }
             if status.kind != FileKind::Regular {
-                // A device, or a link that leads nowhere.
+                // A special file, or a symbolic link that does not resolve to an object.
                 continue;
             }
             if !status.directory {
@@ -227,7 +230,7 @@ impl Walk<'_> {
             if !self.wanted.looks_into(&key) {
                 return Ok(Some((key, status)));
             }
-            // All keys in it come before.
+            // All keys in this directory sort before `after`.
             if &*key < after && !after.starts_with(&*key) {
                 continue;
             }
@@ -240,7 +243,7 @@ impl Walk<'_> {
     }
 }
 
-/// A name after which `name` comes, and hardly anything between.
+/// Returns a string that sorts just before `name`, with almost no possible names between them.
 fn before(name: &str) -> Option<String> {
     let mut rest = name.chars();
     let last = rest.next_back()?;
@@ -257,7 +260,7 @@ mod tests {
 
     use super::*;
 
-    /// Keys, and directories that nobody put there by key.
+    /// An in-memory bucket of files and implicit directories.
     struct Bucket {
         files: BTreeSet<String>,
         directories: BTreeSet<String>,
@@ -293,7 +296,7 @@ mod tests {
         }
     }
 
-    /// What S3 says: all keys in order, those that have the delimiter after the prefix as one.
+    /// The reference model of an S3 listing: all keys in order, rolled up by the delimiter.
     fn expected(keys: &BTreeSet<String>, wanted: &Wanted) -> (Vec<String>, bool) {
         let mut found: Vec<String> = Vec::new();
         for key in keys.iter().filter(|key| key.starts_with(&wanted.prefix)) {
@@ -328,7 +331,7 @@ mod tests {
             let mut wanted = Wanted { prefix, delimiter, after: String::new(), limit };
             let (whole, _) = expected(&keys, &Wanted { limit: usize::MAX, ..wanted.clone() });
             let mut all = Vec::new();
-            // Page after page, to the end.
+            // Read all pages.
             loop {
                 let (found, next) = list(&bucket, "/b", &wanted, most).now_or_never().unwrap().unwrap();
                 let names: Vec<String> = found.iter().map(|listed| listed.key().to_owned()).collect();

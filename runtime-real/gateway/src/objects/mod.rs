@@ -1,4 +1,4 @@
-//! S3's calls for objects.
+//! The S3 operations on objects.
 
 pub(crate) mod copying;
 pub(crate) mod deleting;

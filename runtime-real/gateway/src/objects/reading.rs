@@ -1,4 +1,5 @@
-//! Objects are read whole, by a range, or by one of the parts that they were made of, each as it was at one moment.
+//! `GetObject` and `HeadObject`: reads a whole object, a byte range or one part. Each response describes a
+//! single version of the object.
 
 use std::ops;
 use std::pin::Pin;
@@ -23,12 +24,12 @@ use crate::store::Store;
 use crate::sums::{Claim, Hashing, Sums, tell};
 use crate::uploads::parts::check_number;
 
-/// How often an object is looked for again that is replaced at this moment.
+/// The maximum number of attempts to open an object that is being replaced concurrently.
 const ATTEMPTS: usize = 100;
 
 impl User {
-    /// An object to read: what is noted with it, and its bytes, unless it is a directory. Of one that is replaced meanwhile it is the old one or
-    /// the new one.
+    /// Opens an object. Returns its status, its metadata and, unless it is a directory, a reader. If the
+    /// object is replaced concurrently, all three belong to the same version.
     pub(crate) async fn open(&self, place: &Place) -> S3Result<(FileStatus, Notes, Option<FileReader>)> {
         for _ in 0..ATTEMPTS {
             let (status, notes) = self.readable(place).await?;
@@ -44,7 +45,7 @@ impl User {
         Err(s3_error!(SlowDown, "the object is replaced as fast as it is looked for"))
     }
 
-    /// A checksum of a file that was not made when it was stored. All its bytes are read.
+    /// Reads a whole file to compute a checksum that was not computed when it was stored.
     pub(crate) async fn sum_of(&self, path: &str, algorithm: &str) -> S3Result<Sums> {
         let of_cairn = |error| refused(error, "");
         let mut hashing = Hashing::new(Claim::default().or(Some(algorithm)))?;
@@ -56,12 +57,12 @@ impl User {
     }
 }
 
-/// What is asked for of an object.
+/// The requested byte range of an object.
 #[derive(Debug, PartialEq)]
 struct Span {
     bytes: ops::Range<u64>,
     is_whole: bool,
-    /// How many parts there are, if one of several is asked for.
+    /// The total number of parts, if one part of a multipart object was requested.
     parts: Option<i32>,
 }
 
@@ -78,7 +79,7 @@ impl Span {
                 Err(s3_error!(InvalidRequest, "a request has either the header Range or a partNumber"))
             }
             (None, Some(number)) => Span::of_part(number, length, notes),
-            // The last bytes of nothing are all that there is.
+            // A suffix range of an empty object is the whole object.
             (Some(Range::Suffix { length: 1.. }), _) if length == 0 => Ok(whole),
             (Some(range), _) if has_same(headers, status, notes) => {
                 let bytes = range.check(length).map_err(|error| beyond(error.into(), length))?;
@@ -107,7 +108,7 @@ impl Span {
             let count = u64::from(*count);
             if before < count {
                 let start = start + before * length;
-                // An answer can't say that it has no bytes of some.
+                // `Content-Range` cannot express an empty range.
                 return Ok(Span { bytes: start..start + length, is_whole: *length == 0, parts });
             }
             (start, before) = (start + count * length, before - count);
@@ -121,14 +122,14 @@ impl Span {
         self.bytes.end - self.bytes.start
     }
 
-    /// As the answer has it.
+    /// Returns the value of the `Content-Range` header.
     fn header(&self, status: &FileStatus) -> Option<String> {
         let ops::Range { start, end } = self.bytes;
         (!self.is_whole).then(|| format!("bytes {start}-{}/{}", end.saturating_sub(1), bytes(status)))
     }
 }
 
-/// Tells whoever asked for bytes beyond the end where that is.
+/// Adds the object's length to the error for an unsatisfiable range.
 fn beyond(mut error: S3Error, length: u64) -> S3Error {
     if let Ok(range) = HeaderValue::from_str(&format!("bytes */{length}")) {
         error.set_headers(HeaderMap::from_iter([(CONTENT_RANGE, range)]));
@@ -136,7 +137,7 @@ fn beyond(mut error: S3Error, length: u64) -> S3Error {
     error
 }
 
-/// Whether an object is the one of which somebody has a part already, if they say which that is.
+/// Evaluates `If-Range`. Returns true if the header is absent.
 fn has_same(headers: &HeaderMap, status: &FileStatus, notes: &Notes) -> bool {
     let Some(named) = headers.get(IF_RANGE) else { return true };
     match ETag::parse_http_header(named.as_bytes()) {
@@ -164,7 +165,7 @@ pub(crate) async fn get(store: &Store, req: S3Request<GetObjectInput>) -> Answer
     let mut output = GetObjectOutput::default();
     describe!(output, input, &status, &notes, span);
     output.tag_count = (!notes.tags.is_empty()).then_some(notes.tags.len() as i32);
-    // Its bytes may be more by now than its ETag is of.
+    // Limit the length: the file may have grown beyond what its ETag describes.
     output.body =
         reader.map(|reader| StreamingBlob::wrap(Body::new(reader, span.bytes.start, span.length())));
     Ok(with_expires(output, &req.extensions, &notes))
@@ -186,7 +187,7 @@ pub(crate) async fn head(store: &Store, req: S3Request<HeadObjectInput>) -> Answ
     Ok(answer)
 }
 
-/// A part of a file as the body of an answer. Nothing is read that its receiver has no room for.
+/// Streams a range of a file as a response body, reading only as fast as the client receives.
 pub(crate) struct Body {
     reader: FileReader,
     left: u64,

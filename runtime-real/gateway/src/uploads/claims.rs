@@ -1,5 +1,5 @@
-//! What is said again of the parts, and of the whole, when an upload is completed. Nothing of it is passed over: a checksum that was not
-//! made when a part came is made now.
+//! Verifies the checksums and size that `CompleteMultipartUpload` declares for the parts and the whole
+//! object. None is ignored: a checksum that was not computed when a part was uploaded is computed now.
 
 use s3s::dto::{ChecksumType, CompletedPart};
 use s3s::{S3Error, S3Result, s3_error};
@@ -8,7 +8,7 @@ use crate::door::User;
 use crate::notes::{Notes, Upload, checksum_type};
 use crate::sums::{Part, Values, fields, joined_sums, named};
 
-/// What is said of the whole.
+/// The declared size and checksums of the whole object.
 pub(crate) struct Whole {
     pub(crate) length: Option<i64>,
     pub(crate) sums: Values,
@@ -19,13 +19,14 @@ fn of_other_parts(algorithm: &str) -> S3Error {
     s3_error!(BadDigest, "the {algorithm} checksum of the whole is of other parts")
 }
 
-/// A checksum of checksums may come without the number of parts at its end.
+/// Compares two checksums. The client may omit the part count at the end of a composite one.
 fn is_same(claimed: &str, made: &str) -> bool {
     claimed == made || made.rsplit_once('-').is_some_and(|(sum, _)| sum == claimed)
 }
 
 impl Whole {
-    /// Refuses what differs from what is noted with the object. That is all there is once the parts are gone.
+    /// Checks the declared values against the object's metadata. Nothing else can be checked once the parts
+    /// are deleted.
     pub(crate) fn check_noted(&self, notes: &Notes) -> S3Result<()> {
         if self.length.is_some_and(|length| u64::try_from(length) != Ok(notes.length)) {
             return Err(s3_error!(InvalidRequest, "the parts have {} bytes together", notes.length));
@@ -44,7 +45,7 @@ impl Whole {
 }
 
 impl User {
-    /// The part at `path`, with a checksum of a certain kind.
+    /// Returns the part at `path` with a checksum of the given algorithm, reading it if necessary.
     async fn summed(&self, part: &Part, path: &str, algorithm: &str) -> S3Result<Part> {
         let sums = match part.sums.algorithm == algorithm {
             true => part.sums.clone(),
@@ -53,7 +54,8 @@ impl User {
         Ok(Part { length: part.length, etag: part.etag.clone(), sums })
     }
 
-    /// Refuses checksums that are of other bytes than `parts`, which are at `paths`, and make an object with `notes`.
+    /// Verifies the declared checksums against `parts`, which are stored at `paths`, and against the
+    /// resulting object's `notes`.
     pub(super) async fn check_claims(
         &self,
         (of_parts, whole): (&[CompletedPart], &Whole),
@@ -79,7 +81,7 @@ impl User {
             for (part, path) in parts.iter().zip(paths) {
                 summed.push(self.summed(part, path, algorithm).await?);
             }
-            // Where nobody said of what it is made, it may be either.
+            // If no checksum type was specified, accept either.
             let may_be = |is_full: &bool| kind.as_ref().is_none_or(|kind| *kind == checksum_type(*is_full));
             let made = |is_full| joined_sums(&summed, Some(algorithm), is_full);
             if ![true, false]

@@ -1,4 +1,4 @@
-//! S3's calls for uploads of several parts.
+//! The S3 operations for multipart uploads.
 
 mod claims;
 pub(crate) mod parts;
@@ -20,7 +20,7 @@ use crate::store::{Content, Store};
 use crate::sums::{Claim, check_joinable, fields, tell};
 use claims::Whole;
 
-/// What an address begins with by which a request came. A proxy says whether it was sent encrypted.
+/// Returns the scheme and host that the client used. A proxy reports HTTPS in `x-forwarded-proto`.
 pub(crate) fn origin(headers: &HeaderMap, uri: &Uri) -> String {
     let is_secure = headers.get("x-forwarded-proto").is_some_and(|scheme| scheme == "https");
     let scheme = if is_secure { "https" } else { "http" };
@@ -77,7 +77,8 @@ pub(crate) async fn put_part(req: S3Request<UploadPartInput>) -> Answer<UploadPa
     let input = req.input;
     let user = User::of(&req.extensions)?;
     let under = user.upload_for(&input.upload_id, &input.bucket, &input.key, input.part_number).await?;
-    // The checksum of the whole is made of those that the upload was begun with.
+    // The object's checksum is computed from part checksums of the algorithm that the upload was created
+    // with.
     let claim = Claim { algorithm: under.upload.algorithm.clone(), ..Claim::of(&req.headers)? };
     let claim = claim.or(input.checksum_algorithm.as_ref().map(ChecksumAlgorithm::as_str));
     let mut values = claim.values.clone();
@@ -99,7 +100,8 @@ pub(crate) async fn put_part(req: S3Request<UploadPartInput>) -> Answer<UploadPa
     answer(output)
 }
 
-/// Which bytes of a source a part is made of: of a part that is shorter than its sender believes, the whole would lack some.
+/// Parses the source range of a part copy. A range that exceeds the source is rejected, because a short part
+/// would leave bytes missing from the object.
 fn copied(range: &str, length: u64) -> S3Result<std::ops::Range<u64>> {
     let invalid = |_| s3_error!(InvalidArgument, "{range:?} is no range of bytes");
     let asked = Range::parse(range).map_err(invalid)?;
@@ -123,7 +125,7 @@ pub(crate) async fn copy_part(
         Some(range) => copied(&range, bytes(&status))?,
         None => 0..bytes(&status),
     };
-    // The hash of a part is that of its bytes, so they are read.
+    // The part's hash must be computed from its content, so the data is read and written again.
     let length = range.end - range.start;
     let body = reader.map(|reader| StreamingBlob::wrap(Body::new(reader, range.start, length)));
     let claim = Claim { algorithm: under.upload.algorithm.clone(), ..Claim::default() };
@@ -212,7 +214,7 @@ pub(crate) async fn list(req: S3Request<ListMultipartUploadsInput>) -> Answer<Li
     let all = user.uploads(&input.bucket).await?;
     let wanted = Wanted { prefix: prefix.clone(), delimiter: input.delimiter.clone(), ..Wanted::default() };
     let (mut page, mut common) = (Vec::new(), Vec::new());
-    // The last key or common prefix, and the id of the upload if it is one.
+    // The last key or common prefix returned, with the upload id if it was a key.
     let (mut last, mut is_truncated) = (None::<(String, Option<String>)>, false);
     for (id, upload, status) in all {
         let shared = wanted.common(&upload.key).map(str::to_owned);

@@ -1,9 +1,10 @@
-//! Uploads of several parts, in any order. Each is a directory of its user's own, with a file for each part; they become an object without
-//! moving their data.
+//! Storage of multipart uploads. Each upload is a directory private to its user, with one file per part.
+//! Parts may arrive in any order, and are concatenated without moving data.
 //!
-//! The whole is made beside the parts, its file is written down in the notes of the directory, and then moved to its place. Nothing else takes it
-//! from there, so once it is written down and gone the object was stored: whoever asks again hears so, and nothing is stored twice, whoever dies
-//! in between.
+//! Completion creates the concatenated file next to the parts, records its id in the directory's metadata,
+//! and then moves it to the object's key. Nothing else removes that file, so if it is recorded and gone, the
+//! object was stored. A retry therefore reports success, and the object is never stored twice, even if a
+//! gateway or client crashes in between.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -21,20 +22,20 @@ use crate::notes::{Joined, Notes, Upload};
 use crate::store::{ATTEMPTS, Content, OBJECT_MODE, Stored, purge};
 use crate::sums::{Part, joined_etag, joined_sums};
 
-/// The highest number of a part.
+/// The highest valid part number.
 const MOST_PARTS: i32 = 10_000;
-/// All parts but the last have so many bytes at least.
+/// The minimum size of every part but the last.
 const LEAST_BYTES: u64 = 5 * 1024 * 1024;
-/// So many files are joined in one step.
+/// The maximum number of files concatenated in one request.
 const JOINED: usize = 1_000;
-/// Parts are noted with their object if so many numbers say how long they are.
+/// The part sizes are stored with the object only if their run-length encoding has at most this many runs.
 const MOST_RUNS: usize = 200;
-/// Parts are nobody else's business, whoever may read the whole.
+/// Parts are private, whatever the mode of the final object.
 const PART_MODE: u16 = 0o600;
-/// The directory in that of an upload which has the parts.
+/// The subdirectory of an upload that contains its parts.
 pub(crate) const PARTS: &str = "parts";
 
-/// Asked before a part is stored: it may have gigabytes.
+/// Validates a part number. Called before the part, which may have gigabytes, is stored.
 pub(crate) fn check_number(number: i32) -> S3Result<()> {
     match number {
         1..=MOST_PARTS => Ok(()),
@@ -42,17 +43,17 @@ pub(crate) fn check_number(number: i32) -> S3Result<()> {
     }
 }
 
-/// An upload under way, or the memory of one.
+/// A multipart upload that is in progress or was recently completed.
 pub(crate) struct Under {
-    /// Its directory.
+    /// The upload's directory.
     path: String,
-    /// Whether an earlier release began it: then the parts are in the directory itself.
+    /// Whether an earlier release created the upload. Its parts are then directly in `path`.
     is_old: bool,
     notes: Notes,
     pub(crate) upload: Upload,
-    /// Whether its object was stored.
+    /// Whether the upload has completed.
     is_over: bool,
-    /// Of the object's place; known once a part is to be stored.
+    /// The pack key of the object's location. Set only when a part is about to be stored.
     pack_key: PackKey,
 }
 
@@ -60,7 +61,8 @@ fn gone() -> S3Error {
     s3_error!(NoSuchUpload, "there is no such upload: it was completed or given up")
 }
 
-/// Where the whole with an ETag is until it gets its place: what is there is made of these parts.
+/// Returns the path of the concatenated file before it is published. The name contains the ETag, so an
+/// existing file there consists of the same parts.
 fn whole(path: &str, etag: &str) -> String {
     format!("{path}/whole-{etag}")
 }
@@ -71,7 +73,7 @@ impl Under {
     }
 }
 
-/// How many parts of which length come after one another.
+/// Run-length encodes the part sizes.
 fn runs(parts: &[Part]) -> Vec<(u32, u64)> {
     let mut runs: Vec<(u32, u64)> = Vec::new();
     for part in parts {
@@ -84,8 +86,8 @@ fn runs(parts: &[Part]) -> Vec<(u32, u64)> {
 }
 
 impl User {
-    /// The directory of an upload. Ids are the gateway's own, and can't lead elsewhere. Whose an upload is can be seen from its id, so others are
-    /// refused by the permissions of the directory.
+    /// Returns the directory of an upload. The id is validated, so it cannot point elsewhere. It also
+    /// identifies the owner, and the permissions of that directory keep other users out.
     fn upload_path(&self, id: &str) -> S3Result<String> {
         match id.split_at_checked(LENGTH) {
             Some((user, name)) if is_name(user) && is_name(name) => {
@@ -100,7 +102,7 @@ impl User {
         let id = format!("{}{}", ids::of_user(&self.name), ids::draw_name()?);
         let (path, of_cairn) = (self.upload_path(&id)?, |error| refused(error, ""));
         let text = notes.checked_text()?;
-        // Both directories in one step.
+        // Create both directories in one request.
         let parts = format!("{path}/{PARTS}");
         self.at_home(|| self.cluster.mkdir(&*parts, true, 0o700)).await.map_err(of_cairn)?;
         self.cluster.publish(&path, &path, Replaces::Anything, text).await.map_err(of_cairn)?;
@@ -117,7 +119,7 @@ impl User {
         Ok(Under { path, is_old: is_name(id), notes, upload, is_over, pack_key: PackKey::default() })
     }
 
-    /// Whether the object of an upload was stored: see the module.
+    /// Whether the upload's object has been stored; see the module documentation.
     async fn is_over(&self, path: &str, notes: &Notes, upload: &Upload) -> S3Result<bool> {
         let Some(joined) = &upload.joined else { return Ok(false) };
         Ok(self.file_at(&whole(path, &notes.etag)).await? != Some(FileId(joined.file)))
@@ -131,14 +133,14 @@ impl User {
         Ok(self.status_at(path).await?.map(|status| status.id))
     }
 
-    /// An upload to a key, as long as it is under way.
+    /// Looks up a multipart upload that is still in progress.
     pub(crate) async fn upload(&self, id: &str, bucket: &str, key: &str) -> S3Result<Under> {
         self.under(id, bucket, key)
             .await
             .and_then(|under| if under.is_over { Err(gone()) } else { Ok(under) })
     }
 
-    /// Uploads of this user under way to a bucket, in the order of their keys; root sees everybody's.
+    /// Lists this user's uploads in progress to a bucket, sorted by key. Root sees those of all users.
     pub(crate) async fn uploads(&self, bucket: &str) -> S3Result<Vec<(String, Upload, FileStatus)>> {
         let mut homes = vec![ids::of_user(&self.name)];
         if self.name == "root" {
@@ -147,7 +149,7 @@ impl User {
         }
         let mut found = Vec::new();
         for home in homes.iter().map(String::as_str).chain([""]) {
-            // Those that an earlier release began are in one directory.
+            // Uploads created by an earlier release share one directory.
             let path = if home.is_empty() { "uploads".into() } else { format!("users/{home}") };
             self.each_of(&self.root.own(&path), |status| {
                 let upload = Notes::of(&status).upload.filter(|upload| upload.bucket == bucket);
@@ -170,7 +172,7 @@ impl User {
         Ok(uploads)
     }
 
-    /// Entries of a directory, if it is there and may be read.
+    /// Calls `take` for each entry of a directory. A missing or unreadable directory counts as empty.
     async fn each_of(&self, directory: &str, mut take: impl FnMut(FileStatus)) -> S3Result<()> {
         let mut listing = self.cluster.list(directory);
         loop {
@@ -185,20 +187,20 @@ impl User {
         }
     }
 
-    /// The parts that an upload has, by number.
+    /// Lists the parts of an upload, sorted by number.
     pub(crate) async fn parts(&self, under: &Under) -> S3Result<Vec<(i32, FileStatus, Notes)>> {
         let mut found = Vec::new();
         self.each_of(&under.parts(), |status| {
             let number = status.path.strip_prefix("part-").and_then(|number| number.parse().ok());
             let notes = Notes::of(&status);
-            // One that is just being stored has no notes yet.
+            // A part that is still being stored has no metadata yet.
             found.extend(number.filter(|_| !notes.etag.is_empty()).map(|number| (number, status, notes)));
         })
         .await?;
         Ok(found)
     }
 
-    /// The upload that a part with this number is for, if that could be stored.
+    /// Looks up an upload, and checks that a part with this number can be stored for it.
     pub(crate) async fn upload_for(&self, id: &str, bucket: &str, key: &str, number: i32) -> S3Result<Under> {
         let under = self.upload(id, bucket, key).await?;
         check_number(number)?;
@@ -206,7 +208,7 @@ impl User {
         Ok(Under { pack_key, ..under })
     }
 
-    /// Stores a part, and returns what is noted with it. A part that is sent again takes the place of the one before.
+    /// Stores a part and returns its metadata. It replaces any earlier part with the same number.
     pub(crate) async fn add_part(&self, under: &Under, number: i32, content: Content) -> S3Result<Notes> {
         let Stored { path, length, etag, sums } = self.store(content, PART_MODE, under.pack_key).await?;
         let notes = Notes { length, etag, sums, ..Notes::default() };
@@ -224,14 +226,15 @@ impl User {
         }
     }
 
-    /// Gives an upload up.
+    /// Aborts an upload and deletes its parts.
     pub(crate) async fn abort(&self, id: &str, bucket: &str, key: &str) -> S3Result<()> {
         let under = self.upload(id, bucket, key).await?;
         let was_there = purge(&self.cluster, &under.path, true).await.map_err(|error| refused(error, ""))?;
         if was_there { Ok(()) } else { Err(gone()) }
     }
 
-    /// Makes the object of the parts that are named, if it has the length and checksum that are claimed. Returns what is noted with it.
+    /// Completes an upload from the listed parts, if they match the declared size and checksums. Returns the
+    /// object's metadata.
     pub(crate) async fn complete(
         &self,
         (id, bucket, key): (&str, &str, &str),
@@ -249,14 +252,14 @@ impl User {
             }
             let made = self.whole_of(&under, &named, claimed).await;
             if made.is_err() && self.under(id, bucket, key).await?.is_over {
-                // Parts go once the object is stored.
+                // A concurrent request completed the upload and deleted the parts.
                 continue;
             }
             let (notes, sources) = made?;
             let whole = whole(&under.path, &notes.etag);
             let file = match self.join(&under, sources, &whole).await {
                 Ok(status) => status.id,
-                // It was made before, and did not get its place yet.
+                // An earlier attempt concatenated the parts, but has not published the result.
                 Err(ClientError::Master(MasterError::AlreadyExists(_))) => {
                     match self.file_at(&whole).await? {
                         Some(file) => file,
@@ -268,7 +271,7 @@ impl User {
             };
             let now = self.under(id, bucket, key).await?;
             if now.is_over {
-                // Somebody was there first, and this one is superfluous.
+                // A concurrent request completed the upload first, so this file is not needed.
                 self.discard(&whole, false).await;
                 continue;
             }
@@ -281,18 +284,20 @@ impl User {
             let place = self.root.place(bucket, key)?;
             let published = self.try_publish(&whole, &place, conditions, &notes).await;
             if published.is_err() && self.file_at(&whole).await? != Some(file) {
-                // It got its place by somebody who asked for the same.
+                // A concurrent request for the same completion published it.
                 continue;
             }
             published?;
-            // What stays says that it is done. An earlier release would take it for an upload under way.
+            // Keep the directory as a record of the completion, unless an earlier release would mistake it
+            // for an upload in progress.
             self.discard(&if under.is_old { under.path } else { under.parts() }, true).await;
             return Ok(notes);
         }
         Err(s3_error!(SlowDown, "others complete this upload at the same time"))
     }
 
-    /// What is noted with an object of certain parts, and where these are, if all is as claimed.
+    /// Validates the listed parts and the declared values. Returns the object's metadata and the paths of the
+    /// parts.
     async fn whole_of(
         &self,
         under: &Under,
@@ -334,7 +339,8 @@ impl User {
         Ok((notes, sources))
     }
 
-    /// One file of many, in as many steps as it takes. It must be new: of two who make it, one does.
+    /// Concatenates files, in several rounds if there are many. `to` must not exist, so only one of two
+    /// concurrent callers succeeds.
     async fn join(
         &self,
         under: &Under,
@@ -357,7 +363,7 @@ impl User {
     }
 }
 
-/// Whether an object was made of these parts, as far as whoever names them says which they are.
+/// Whether an object consists of the listed parts. Assumes so if the list omits an ETag.
 fn is_made_of(notes: &Notes, named: &[CompletedPart]) -> bool {
     let part = |named: &CompletedPart| {
         let etag = named.e_tag.as_ref()?.value().to_owned();
