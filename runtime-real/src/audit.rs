@@ -53,7 +53,7 @@ fn write(path: &Path, lines: &Receiver<(u64, String)>) {
         if let Err(error) = &done
             && !failed
         {
-            tracing::error!(alarm = true, "{}: {error}; the audit trail is in this log only", path.display());
+            tracing::error!(alarm = true, "{}: {error}; audit events are recorded only in this log", path.display());
         }
         failed = done.is_err();
     }
@@ -95,7 +95,7 @@ mod tests {
         drop(tell);
         write(&path, &written);
         let text = std::fs::read_to_string(&path).unwrap();
-        assert_eq!(text.lines().count(), WAITING, "a line is a line whatever is in it");
+        assert_eq!(text.lines().count(), WAITING, "each entry is one line, whatever it contains");
         assert!(text.lines().last().unwrap().contains("after (3 lines before this one were lost"), "{text}");
 
         std::fs::write(&path, vec![b'x'; MAX_BYTES as usize + 1]).unwrap();

@@ -31,7 +31,7 @@ pub(crate) async fn accept(
     loop {
         if places.available_permits() == 0 && crowded.is_news() {
             tracing::warn!(
-                "{most} connections are open, which is all that `connections` permits: others wait"
+                "{most} connections are open, the limit set by `connections`; new ones must wait"
             );
         }
         let Ok(place) = places.clone().acquire_owned().await else { return };
@@ -65,7 +65,7 @@ pub(crate) async fn accept(
                 Ok(()) | Err(Broken::Closed) => tracing::debug!("{peer} from {from} ended"),
                 // Exiting programs send no TLS close_notify. The framing detects a truncated message.
                 Err(Broken::Io(error)) if error.kind() == std::io::ErrorKind::UnexpectedEof => {
-                    tracing::debug!("{peer} from {from} ended without a word");
+                    tracing::debug!("{peer} from {from} ended without a TLS shutdown");
                 }
                 // Rate-limit the warning: any peer can send garbage at will.
                 Err(broken) if !speaks.load(Ordering::Relaxed) && !nonsense.is_news() => {

@@ -65,7 +65,7 @@ pub(crate) fn limit() -> usize {
         if current < most {
             let wanted = Rlimit { current: Some(most), maximum: now.maximum };
             if let Err(error) = setrlimit(Resource::Nofile, wanted) {
-                tracing::warn!("{current} open files are permitted, and no more: {error}");
+                tracing::warn!("cannot raise the limit of {current} open files: {error}");
                 return current as usize;
             }
         }

@@ -73,7 +73,7 @@ fn check_kind(path: &Path, kind: Kind) -> Result<(), String> {
         }
     }
     match stranger {
-        Some(name) => Err(format!("has {name:?} in it, which is not Cairn's; name an empty directory")),
+        Some(name) => Err(format!("contains {name:?}, which is not Cairn's; use an empty directory")),
         None => Ok(()),
     }
 }
@@ -120,8 +120,8 @@ impl DataDir {
         let identity = self.kind.identity();
         self.look_for_identity().map_err(|error| {
             let what = format!(
-                "has no {identity} in it ({error}), and require_formatted is set; mount what belongs there, or start once \
-                 without require_formatted to make it {}",
+                "has no {identity} in it ({error}), and require_formatted is set; mount the correct \
+            disk, or start once without require_formatted to make it {}",
                 self.kind.name()
             );
             StartError::Directory { path: self.path.clone(), what }
@@ -142,7 +142,7 @@ impl DataDir {
     fn gone(&self, what: &str) -> io::Error {
         let path = self.path.display();
         io::Error::other(format!(
-            "{path} was unmounted or replaced ({what}); bring back the directory that was there"
+            "{path} was unmounted or replaced ({what}); restore the original directory"
         ))
     }
 }

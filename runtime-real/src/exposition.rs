@@ -69,10 +69,10 @@ fn own(ready: bool) -> Vec<Metric> {
     let descriptors = std::fs::read_dir("/proc/self/fd").ok().map(|open| open.count() as u64);
     let most = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
     [
-        gauge("cairn_ready", "1 while requests are served.", Some(u64::from(ready))),
-        gauge("process_resident_memory_bytes", "Memory of this process.", resident_bytes()),
-        gauge("process_open_fds", "Files and connections that this process has open.", descriptors),
-        gauge("process_max_fds", "Files and connections that it may have open.", most),
+        gauge("cairn_ready", "1 if the daemon is serving requests, otherwise 0.", Some(u64::from(ready))),
+        gauge("process_resident_memory_bytes", "Resident memory size in bytes.", resident_bytes()),
+        gauge("process_open_fds", "Number of open file descriptors.", descriptors),
+        gauge("process_max_fds", "Maximum number of open file descriptors.", most),
     ]
     .into_iter()
     .flatten()
@@ -110,7 +110,7 @@ mod tests {
                     Some('n') => '\n',
                     Some('\\') => '\\',
                     Some('"') if quotes => '"',
-                    other => panic!("\\{other:?} is no escape, in {text:?}"),
+                    other => panic!("invalid escape \\{other:?} in {text:?}"),
                 },
                 c => c,
             });

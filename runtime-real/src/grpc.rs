@@ -197,7 +197,7 @@ impl Service<axum::extract::Request> for Services {
             }
             (_, SESSION_PATH) => Box::pin(async move { Ok(long.streaming(services, request).await) }),
             (_, LETTERS_PATH) => Box::pin(async move { Ok(long.client_streaming(services, request).await) }),
-            _ => Box::pin(std::future::ready(Ok(Status::unimplemented("there is no such call").into_http()))),
+            _ => Box::pin(std::future::ready(Ok(Status::unimplemented("unknown gRPC method").into_http()))),
         }
     }
 }
@@ -244,7 +244,7 @@ impl Calls {
     /// Sends a request to the state machine on behalf of `by`, and waits for the reply.
     pub(crate) async fn ask(&self, by: &Caller, message: Message) -> Result<MasterReply, MasterError> {
         let Ok(_place) = self.free.try_acquire() else {
-            return Err(MasterError::Busy("too many requests are under way".into()));
+            return Err(MasterError::Busy("too many requests in flight".into()));
         };
         let (reply, answer) = oneshot::channel();
         let mut reply = Some(reply);
@@ -392,7 +392,7 @@ async fn receive(mut incoming: Streaming<Bytes>, conn: Conn, over: CancellationT
                     }
                 }
                 Err(error) => {
-                    tracing::warn!("chunkserver's message is refused, its session closed: {error}");
+                    tracing::warn!("closing a chunkserver's session after a malformed message: {error}");
                     return;
                 }
             },

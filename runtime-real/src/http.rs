@@ -88,7 +88,7 @@ async fn ask(hosted: &Arc<dyn Hosted>) -> Result<Health, String> {
     match timeout(PATIENCE, hosted.health()).await {
         Ok(Some(health)) => Ok(health),
         Ok(None) => Err("stopped".into()),
-        Err(_) => Err("no answer from the machine".into()),
+        Err(_) => Err("the state machine does not respond".into()),
     }
 }
 
@@ -104,7 +104,7 @@ async fn health(State(hosted): State<Arc<dyn Hosted>>) -> (StatusCode, String) {
 fn has_space(figures: &Metrics) -> Result<(), String> {
     let is_full = figures.iter().any(|figure| figure.name == LOG_FULL && figure.value > 0.0);
     let reason =
-        "no space for the operation log, so that this master can change nothing; free some on its disk";
+        "no space for the operation log, so this master is read-only; free some on its disk";
     if is_full { Err(reason.to_owned()) } else { Ok(()) }
 }
 

@@ -40,7 +40,8 @@ fn parse(key: &'static str, filter: &str) -> Result<EnvFilter, ConfigError> {
     EnvFilter::builder().parse(all.join(",")).map_err(|error| ConfigError::Value {
         key,
         what: format!(
-            "{filter:?} is no filter ({error}); give a level such as info, or warn,runtime_real=debug"
+            "{filter:?} is not a valid filter ({error}); use a level such as info, \
+            or warn,runtime_real=debug"
         ),
     })
 }

@@ -106,8 +106,8 @@ impl PageCache {
         }
         let Some(error) = failed else { return PageCache { boot: BootId(id), marked } };
         tracing::warn!(
-            "the next start can't know whether the page cache was lost, and will take it for lost: {error}; what is written with \
-             durability async is then at risk when all chunkservers end at once"
+            "cannot mark the page cache, so the next start will assume that it was lost: {error}; \
+            async writes are then at risk if all chunkservers stop at once"
         );
         // Avoid the kernel's boot id: without a marker, the next start would choose it again.
         let id = if unmarked { random_u64() } else { id };
@@ -139,7 +139,7 @@ impl PageCache {
             while let Some(written) = hears.recv().await {
                 if let Err(error) = written {
                     tracing::warn!(
-                        "not everything could be written to a disk: {error}; what was written with durability async is at risk"
+                        "cannot flush a disk: {error}; data written with durability async is at risk"
                     );
                 }
             }

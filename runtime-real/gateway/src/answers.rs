@@ -81,7 +81,7 @@ impl Encoding {
     pub(crate) fn asked(kind: &Option<EncodingType>) -> S3Result<Encoding> {
         match kind.as_ref().map(EncodingType::as_str) {
             None | Some("" | EncodingType::URL) => Ok(Encoding(kind.clone())),
-            Some(other) => Err(s3_error!(InvalidArgument, "the encoding-type is url, and not {other:?}")),
+            Some(other) => Err(s3_error!(InvalidArgument, "encoding-type must be url, not {other:?}")),
         }
     }
 
@@ -129,7 +129,7 @@ impl Directories for User {
                 | MasterError::NotADirectory(_)
                 | MasterError::PermissionDenied { .. },
             )) => Ok((Vec::new(), false)),
-            Ok(other) => Err(s3_error!(InternalError, "{other:?} in answer to List")),
+            Ok(other) => Err(s3_error!(InternalError, "unexpected reply to List: {other:?}")),
             Err(error) => Err(refused(error, "")),
         }
     }
@@ -246,7 +246,7 @@ pub(crate) fn grants(bucket: &FileStatus, object: Option<&FileStatus>) -> Vec<Gr
 /// Decodes a continuation token: the key after which a listing continues, hex-encoded so that clients treat
 /// it as opaque.
 pub(crate) fn read_token(token: &str) -> S3Result<String> {
-    let invalid = || s3_error!(InvalidArgument, "the continuation token is none of this store");
+    let invalid = || s3_error!(InvalidArgument, "invalid continuation token");
     let digits = token.as_bytes().chunks(2).map(|pair| std::str::from_utf8(pair).ok());
     let bytes: Option<Vec<u8>> = digits.map(|pair| u8::from_str_radix(pair?, 16).ok()).collect();
     String::from_utf8(bytes.ok_or_else(invalid)?).map_err(|_| invalid())

@@ -20,7 +20,7 @@ macro_rules! refuse_promises {
         let encrypts = encrypts || $input.server_side_encryption.is_some();
         let locks = $input.object_lock_mode.is_some() || $input.object_lock_legal_hold_status.is_some();
         if encrypts || locks {
-            return Err(s3_error!(NotImplemented, "objects can't be encrypted or locked by this store"));
+            return Err(s3_error!(NotImplemented, "server-side encryption and object locking are not supported"));
         }
     };
 }
@@ -29,7 +29,7 @@ pub(crate) use refuse_promises;
 pub(crate) fn metadata(given: Option<Metadata>) -> S3Result<BTreeMap<String, String>> {
     let metadata: BTreeMap<String, String> = given.into_iter().flatten().collect();
     if metadata.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>() > MOST_METADATA {
-        return Err(s3_error!(MetadataTooLarge, "user metadata has {MOST_METADATA} bytes at the most"));
+        return Err(s3_error!(MetadataTooLarge, "user metadata must not exceed {MOST_METADATA} bytes"));
     }
     Ok(metadata)
 }
@@ -42,7 +42,8 @@ pub(crate) fn check_tags(tags: Vec<(String, String)>) -> S3Result<Vec<(String, S
     if tags.len() > MOST_TAGS || !tags.iter().all(is_valid) || (0..tags.len()).any(is_double) {
         return Err(s3_error!(
             InvalidTag,
-            "an object has up to {MOST_TAGS} tags, each with a key of its own"
+            "an object can have at most {MOST_TAGS} tags, with unique keys of 1 to 128 characters \
+            and values of at most 256"
         ));
     }
     Ok(tags)
@@ -78,7 +79,7 @@ pub(crate) fn tags_of(header: Option<&str>) -> S3Result<Vec<(String, String)>> {
 
 pub(crate) fn limit(asked: Option<i32>) -> S3Result<i32> {
     match asked {
-        Some(..0) => Err(s3_error!(InvalidArgument, "a page can't have fewer than 0 entries")),
+        Some(..0) => Err(s3_error!(InvalidArgument, "the page size must not be negative")),
         asked => Ok(asked.unwrap_or(MOST_KEYS).min(MOST_KEYS)),
     }
 }
@@ -87,6 +88,6 @@ pub(crate) fn limit(asked: Option<i32>) -> S3Result<i32> {
 pub(crate) fn check_version(asked: Option<&str>) -> S3Result<()> {
     match asked {
         None | Some(ONLY_VERSION) => Ok(()),
-        Some(_) => Err(s3_error!(NoSuchVersion, "there are no versions")),
+        Some(_) => Err(s3_error!(NoSuchVersion, "no such version: versioning is not supported")),
     }
 }

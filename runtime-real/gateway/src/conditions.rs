@@ -52,7 +52,7 @@ fn has(list: &[ETagCondition], etag: &ETag, is_same: fn(&ETag, &ETag) -> bool) -
 }
 
 fn failed() -> S3Error {
-    s3_error!(PreconditionFailed, "the object is another one, or is there")
+    s3_error!(PreconditionFailed, "precondition failed: the object has changed or already exists")
 }
 
 impl Conditions {
@@ -76,7 +76,7 @@ impl Conditions {
             list
         };
         let mut list = |name: &str| {
-            etags(&take(name)).ok_or_else(|| s3_error!(InvalidArgument, "{prefix}{name} is no list of ETags"))
+            etags(&take(name)).ok_or_else(|| s3_error!(InvalidArgument, "{prefix}{name} is not a valid list of ETags"))
         };
         Ok(Conditions {
             if_match: list("if-match")?,
@@ -111,7 +111,7 @@ impl Conditions {
     /// Checks the preconditions of a read.
     pub(crate) fn check_reading(&self, status: &FileStatus, notes: &Notes) -> S3Result<()> {
         if !self.is_meant(status, notes) {
-            return Err(s3_error!(PreconditionFailed, "the object is another one"));
+            return Err(s3_error!(PreconditionFailed, "precondition failed: the object has changed"));
         }
         if self.is_known(status, notes) {
             let mut error = S3Error::new(S3ErrorCode::NotModified);
@@ -125,7 +125,7 @@ impl Conditions {
     pub(crate) fn check_copying(&self, status: &FileStatus, notes: &Notes) -> S3Result<()> {
         match self.is_meant(status, notes) && !self.is_known(status, notes) {
             true => Ok(()),
-            false => Err(s3_error!(PreconditionFailed, "the source is not as believed")),
+            false => Err(s3_error!(PreconditionFailed, "precondition failed for the copy source")),
         }
     }
 

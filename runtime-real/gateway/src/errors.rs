@@ -9,19 +9,19 @@ pub(crate) fn refused(error: ClientError, bucket: &str) -> S3Error {
     let text = error.to_string();
     match &error {
         ClientError::Master(MasterError::NotFound(path)) if path == bucket => {
-            s3_error!(NoSuchBucket, "there is no such bucket")
+            s3_error!(NoSuchBucket, "no such bucket")
         }
-        ClientError::Master(MasterError::NotFound(_)) => s3_error!(NoSuchKey, "there is no such object"),
+        ClientError::Master(MasterError::NotFound(_)) => s3_error!(NoSuchKey, "no such object"),
         // Omit the path, which the caller may not be allowed to know.
         ClientError::Master(MasterError::PermissionDenied { needs, .. }) => {
             s3_error!(AccessDenied, "permission denied (needs {needs})")
         }
         ClientError::Master(MasterError::NotAdmitted(_)) => s3_error!(AccessDenied, "{text}"),
         ClientError::Master(MasterError::AlreadyExists(_) | MasterError::Changed(_)) => {
-            s3_error!(PreconditionFailed, "the object is another one, or is there")
+            s3_error!(PreconditionFailed, "precondition failed: the object has changed or already exists")
         }
         ClientError::Master(MasterError::IsADirectory(_) | MasterError::NotADirectory(_)) => {
-            let why = "an object and objects below it can't both be: one of the two is there already";
+            let why = "key conflict: a name cannot be both an object and a directory of other objects";
             s3_error!(InvalidRequest, "{why}")
         }
         ClientError::Master(MasterError::InvalidPath { .. } | MasterError::InvalidArgument(_)) => {
@@ -54,10 +54,10 @@ pub(crate) fn broken_body(error: StdError) -> S3Error {
         Err(_) if text.contains("Sha256Mismatch") => custom(
             "XAmzContentSHA256Mismatch",
             StatusCode::BAD_REQUEST,
-            "x-amz-content-sha256 is of other bytes",
+            "x-amz-content-sha256 does not match the body",
         ),
         Err(_) if text.contains("SignatureMismatch") => {
-            s3_error!(SignatureDoesNotMatch, "the signature of a chunk is of other bytes")
+            s3_error!(SignatureDoesNotMatch, "the signature of a chunk does not match its data")
         }
         Err(_) => s3_error!(IncompleteBody, "the body ended early: {text}"),
     }

@@ -84,21 +84,21 @@ pub(crate) fn can_begin_keys(directories: &str) -> bool {
 
 fn check(key: &str) -> S3Result<()> {
     let refuse =
-        |why: &str| -> S3Result<()> { Err(s3_error!(InvalidArgument, "this key can't be stored: {why}")) };
+        |why: &str| -> S3Result<()> { Err(s3_error!(InvalidArgument, "invalid key: {why}")) };
     let names = key.strip_suffix('/').unwrap_or(key);
     if names.is_empty() || names.split('/').any(str::is_empty) {
-        return refuse("a name before or between its slashes is empty");
+        return refuse("it starts with a slash or has an empty path component");
     }
     if names.split('/').any(|name| name == "." || name == "..") {
-        return refuse("a name in it is . or ..");
+        return refuse("it has . or .. as a path component");
     }
     if names.contains(char::is_control) {
-        return refuse("it has a control character");
+        return refuse("it contains a control character");
     }
     if key.len() > MAX_KEY || names.split('/').any(|name| name.len() > MAX_NAME) {
         let error: S3Error = s3_error!(
             KeyTooLongError,
-            "a key has {MAX_KEY} bytes at the most, and {MAX_NAME} between two slashes"
+            "a key can have at most {MAX_KEY} bytes, and at most {MAX_NAME} between two slashes"
         );
         return Err(error);
     }

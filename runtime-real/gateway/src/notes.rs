@@ -147,13 +147,13 @@ impl Notes {
             .find(|value| is_no_value(value))
             .or(self.metadata.keys().find(|name| is_no_name(name)))
         {
-            return Err(s3_error!(InvalidArgument, "{wrong:?} can't be in a header"));
+            return Err(s3_error!(InvalidArgument, "{wrong:?} is not valid in an HTTP header"));
         }
         let text = self.text();
         if text.len() > MAX_NOTES_BYTES {
             return Err(s3_error!(
                 MetadataTooLarge,
-                "headers, metadata and tags have {MAX_NOTES_BYTES} bytes together at the most"
+                "headers, metadata and tags must not exceed {MAX_NOTES_BYTES} bytes in total"
             ));
         }
         Ok(text)

@@ -63,7 +63,7 @@ impl User {
         let path = self.root.bucket(bucket);
         let status = self.cluster.stat(&path).await.map_err(|error| refused(error, &path))?;
         if !status.directory {
-            return Err(s3_error!(NoSuchBucket, "there is no such bucket"));
+            return Err(s3_error!(NoSuchBucket, "no such bucket"));
         }
         Ok(status)
     }
@@ -76,7 +76,7 @@ impl User {
             Some(ObjectCannedACL::PRIVATE) => Ok(Some(0o600)),
             Some(ObjectCannedACL::AUTHENTICATED_READ) => {
                 if self.bucket(bucket).await?.mode & SEARCH == 0 {
-                    let why = "nobody can read an object in a bucket that is not open to them: store it without authenticated-read";
+                    let why = "other users cannot access this bucket: store the object without authenticated-read";
                     return Err(s3_error!(NotImplemented, "{why}"));
                 }
                 Ok(Some(0o644))
@@ -98,7 +98,7 @@ pub async fn set_public(
     let status = cluster.stat(&path).await?;
     if public && !(is_bucket(bucket) && status.directory) {
         let text = format!(
-            "{path} is no bucket: that is a directory in {}, with a name that S3 permits",
+            "{path} is not a bucket: a bucket is a directory in {} with a valid S3 name",
             Root::new(root).path()
         );
         return Err(ClientError::Master(MasterError::InvalidArgument(text)));

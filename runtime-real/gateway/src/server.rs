@@ -72,10 +72,10 @@ impl Default for Serving {
 #[derive(Debug, thiserror::Error)]
 pub enum GatewayError {
     /// A request to the cluster failed.
-    #[error("the gateway can't have the directories that it needs: {0}")]
+    #[error("the gateway cannot set up its directories: {0}")]
     Cluster(#[from] cairn_client::ClientError),
     /// A domain is not a valid host name.
-    #[error("{0:?} is no domain: name it as in s3.example.com, without a port")]
+    #[error("{0:?} is not a valid domain: use a name such as s3.example.com, without a port")]
     Domain(String),
     /// An operating system call failed.
     #[error(transparent)]
@@ -174,11 +174,11 @@ impl Gateway {
             format!("# HELP {name} {help}\n# TYPE {name} counter\n{name} {value}\n")
         };
         [
-            figure("cairn_gateway_requests_total", "Requests that were answered.", requests),
-            figure("cairn_gateway_refused_total", "Those among them that were refused.", refused),
+            figure("cairn_gateway_requests_total", "S3 requests served.", requests),
+            figure("cairn_gateway_refused_total", "S3 requests rejected with a client error (4xx).", refused),
             figure(
                 "cairn_gateway_failed_total",
-                "Those among them that failed for no fault of their sender.",
+                "S3 requests that failed with a server error (5xx).",
                 failed,
             ),
         ]
@@ -217,7 +217,7 @@ async fn serve(listener: TcpListener, door: Arc<Door>, stop: CancellationToken) 
             Ok(accepted) => accepted,
             Err(error) => {
                 // Probably out of file descriptors. Wait for other connections to close.
-                tracing::warn!("S3: no connection can be accepted: {error}");
+                tracing::warn!("S3: cannot accept a connection: {error}");
                 tokio::time::sleep(Duration::from_millis(100)).await;
                 continue;
             }

@@ -33,21 +33,21 @@ impl S3 for Store {
     async fn create_bucket(&self, req: S3Request<CreateBucketInput>) -> Answer<CreateBucketOutput> {
         let user = User::of(&req.extensions)?;
         if req.input.object_lock_enabled_for_bucket == Some(true) {
-            return Err(s3_error!(NotImplemented, "objects can't be locked by this store"));
+            return Err(s3_error!(NotImplemented, "object locking is not supported"));
         }
         let bucket = self.root.bucket(&req.input.bucket);
         // Such a name is not a valid host name. Existing buckets with one are still served.
         let is_odd = req.input.bucket.contains(".-") || req.input.bucket.contains("-.");
         if is_odd && user.bucket(&req.input.bucket).await.is_err() {
-            return Err(s3_error!(InvalidBucketName, "a bucket's name has no hyphen beside a dot"));
+            return Err(s3_error!(InvalidBucketName, "a bucket name must not have a hyphen next to a dot"));
         }
         let mode = of_bucket(req.input.acl.as_ref().map(BucketCannedACL::as_str)).unwrap_or(self.bucket_mode);
         match user.cluster.mkdir(&bucket, false, mode).await {
             Err(ClientError::Master(MasterError::AlreadyExists(_))) => {
                 let status = user.cluster.stat(&bucket).await.map_err(|error| refused(error, &bucket))?;
                 return Err(match status.owner == user.name {
-                    true => s3_error!(BucketAlreadyOwnedByYou, "the bucket is there, and yours"),
-                    false => s3_error!(BucketAlreadyExists, "the bucket is there"),
+                    true => s3_error!(BucketAlreadyOwnedByYou, "the bucket already exists, and you own it"),
+                    false => s3_error!(BucketAlreadyExists, "the bucket already exists"),
                 });
             }
             made => made.map_err(|error| refused(error, &bucket))?,
@@ -70,7 +70,7 @@ impl S3 for Store {
             None => usize::MAX,
             Some(most @ 1..=MOST_BUCKETS) => most as usize,
             Some(_) => {
-                return Err(s3_error!(InvalidArgument, "a page has 1 to {MOST_BUCKETS} buckets"));
+                return Err(s3_error!(InvalidArgument, "max-buckets must be between 1 and {MOST_BUCKETS}"));
             }
         };
         let prefix = input.prefix.as_deref().unwrap_or_default();
@@ -150,7 +150,7 @@ impl S3 for Store {
         if place.is_directory && !conditions.are_none() {
             return Err(s3_error!(
                 NotImplemented,
-                "a key that ends with a slash is stored without conditions"
+                "preconditions are not supported for a key that ends with a slash"
             ));
         }
         let mode = user.of_object(input.acl.as_ref().map(ObjectCannedACL::as_str), &input.bucket).await?;
@@ -174,7 +174,7 @@ impl S3 for Store {
             if stored.length > 0 {
                 return Err(s3_error!(
                     InvalidArgument,
-                    "an object whose key ends with a slash can't have bytes"
+                    "an object whose key ends with a slash must be empty"
                 ));
             }
             user.mark(&place, notes.clone(), mode).await?

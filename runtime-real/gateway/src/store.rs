@@ -67,7 +67,7 @@ impl Store {
 impl User {
     /// Returns an object's status and metadata.
     pub(crate) async fn find(&self, place: &Place) -> S3Result<(FileStatus, Notes)> {
-        let missing = || s3_error!(NoSuchKey, "there is no such object");
+        let missing = || s3_error!(NoSuchKey, "no such object");
         let status = match self.cluster.stat(&place.path).await {
             // A component of the path is a file, so the object cannot exist.
             Err(ClientError::Master(MasterError::NotADirectory(_))) => return Err(missing()),
@@ -98,15 +98,15 @@ impl User {
         let found = self.find(place).await?;
         match self.may(&found.0, READ) {
             true => Ok(found),
-            false => Err(s3_error!(AccessDenied, "the object is not yours to read")),
+            false => Err(s3_error!(AccessDenied, "you do not have permission to read this object")),
         }
     }
 
     /// Returns the error for a missing path: `NoSuchBucket` or `NoSuchKey`.
     pub(crate) async fn absent(&self, place: &Place) -> S3Error {
         match self.cluster.stat(&place.bucket).await {
-            Err(error) if is_missing(&error) => s3_error!(NoSuchBucket, "there is no such bucket"),
-            _ => s3_error!(NoSuchKey, "there is no such object"),
+            Err(error) if is_missing(&error) => s3_error!(NoSuchBucket, "no such bucket"),
+            _ => s3_error!(NoSuchKey, "no such object"),
         }
     }
 
@@ -153,7 +153,7 @@ impl User {
         if !above.directory {
             return Err(of_cairn(ClientError::Master(MasterError::NotADirectory(above.path))));
         }
-        let denied = || s3_error!(AccessDenied, "you may not store anything there");
+        let denied = || s3_error!(AccessDenied, "you do not have permission to write to this key");
         if !self.may(&above, WRITE | SEARCH) {
             return Err(denied());
         }
@@ -176,7 +176,7 @@ impl User {
         let mut stored = 0;
         if let Some(mut body) = body {
             let stalled =
-                |_| s3_error!(RequestTimeout, "nothing of the body came for {} s", COMES_WITHIN.as_secs());
+                |_| s3_error!(RequestTimeout, "no request data received for {} s", COMES_WITHIN.as_secs());
             while let Some(bytes) = tokio::time::timeout(COMES_WITHIN, body.next()).await.map_err(stalled)? {
                 // On an error, dropping the writer abandons the file.
                 let bytes = bytes.map_err(broken_body)?;
@@ -186,7 +186,7 @@ impl User {
             }
         }
         if length.is_some_and(|length| length as u64 != stored) {
-            return Err(s3_error!(IncompleteBody, "the body has {stored} bytes"));
+            return Err(s3_error!(IncompleteBody, "the body has {stored} bytes, which is not the declared length"));
         }
         let (etag, sums) = hashing.finish(trailers.as_ref())?;
         file.close().await.map_err(of_cairn)?;
@@ -245,7 +245,7 @@ impl User {
         }
         Err(s3_error!(
             SlowDown,
-            "others change this object, or remove its directories, as fast as it is stored"
+            "other clients keep changing this object or removing its directories; retry later"
         ))
     }
 

@@ -93,7 +93,7 @@ impl Claim {
         };
         let md5 = text("content-md5");
         if md5.as_ref().is_some_and(|md5| STANDARD.decode(md5).ok().is_none_or(|bytes| bytes.len() != 16)) {
-            return Err(s3_error!(InvalidDigest, "a Content-MD5 is 16 bytes in base64"));
+            return Err(s3_error!(InvalidDigest, "Content-MD5 must be 16 bytes encoded in base64"));
         }
         let trailers = text("x-amz-trailer").unwrap_or_default().to_lowercase();
         let is_later = |algorithm: &&str| trailers.split(',').any(|name| name.trim() == header_of(algorithm));
@@ -144,7 +144,7 @@ fn hasher<'a>(algorithms: impl IntoIterator<Item = &'a str>) -> S3Result<Checksu
                 let known = ALGORITHMS.join(", ");
                 return Err(s3_error!(
                     InvalidArgument,
-                    "there is no checksum {other}, but there are {known}"
+                    "unsupported checksum algorithm {other}; use one of {known}"
                 ));
             }
         }
@@ -163,7 +163,7 @@ pub(crate) fn check_joinable(algorithm: Option<&str>, is_full: bool) -> S3Result
     match algorithm {
         Some(hash @ ("SHA1" | "SHA256")) if is_full => Err(s3_error!(
             InvalidRequest,
-            "{hash} of all bytes does not follow from the parts: ask for COMPOSITE"
+            "a full-object {hash} checksum cannot be computed from parts: use COMPOSITE"
         )),
         _ => Ok(()),
     }
@@ -189,14 +189,14 @@ impl Hashing {
     fn finish_with(self, after: &Values) -> S3Result<(String, Sums)> {
         let digest = self.md5.finalize();
         if self.claim.md5.as_ref().is_some_and(|claimed| *claimed != STANDARD.encode(digest)) {
-            return Err(s3_error!(BadDigest, "the Content-MD5 is of other bytes"));
+            return Err(s3_error!(BadDigest, "Content-MD5 does not match the body"));
         }
         let made = values_of(self.checksum);
         let value_of =
             |wanted: &str| named(&made).find(|(algorithm, _)| *algorithm == wanted).map(|(_, value)| value);
         let is_missing = |wanted: &&&str| named(after).all(|(algorithm, _)| algorithm != **wanted);
         if let Some(algorithm) = self.claim.later.iter().find(is_missing) {
-            return Err(s3_error!(InvalidRequest, "the {algorithm} checksum did not come after the body"));
+            return Err(s3_error!(InvalidRequest, "the {algorithm} checksum is missing from the trailers"));
         }
         for (algorithm, claimed) in named(&self.claim.values).chain(named(after)) {
             match value_of(algorithm) {
@@ -207,7 +207,7 @@ impl Hashing {
                     ));
                 }
                 Some(made) if made != claimed => {
-                    return Err(s3_error!(BadDigest, "the {algorithm} checksum is of other bytes"));
+                    return Err(s3_error!(BadDigest, "the {algorithm} checksum does not match the body"));
                 }
                 Some(_) => {}
             }

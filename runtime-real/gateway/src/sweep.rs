@@ -91,7 +91,7 @@ pub(crate) async fn sweep(store: Store, stop: CancellationToken) {
         };
         let done: cairn_client::Result<()> = done.await;
         if let Err(error) = done {
-            tracing::debug!("S3: what was left can't be looked through now: {error}");
+            tracing::debug!("S3: the sweep for abandoned uploads failed: {error}");
         }
         tokio::select! {
             biased;

@@ -99,7 +99,7 @@ async fn start(mut options: ChunkserverOptions) -> Result<Handle, StartError> {
     let medium = |(i, path): (usize, &PathBuf)| options.medium(i).or_else(|| directory::medium(path));
     let media: Vec<_> = options.data.iter().enumerate().map(medium).collect();
     if media.contains(&Some(Medium::Ram)) {
-        tracing::warn!("a data directory is in memory: what is there is gone after a reboot");
+        tracing::warn!("a data directory is in memory: its contents are lost on reboot");
     }
     let setup = ChunkserverSetup {
         config: options.tuning.clone(),
@@ -159,7 +159,7 @@ fn open_volumes(options: &ChunkserverOptions) -> Result<Vec<Result<Arc<DataDir>,
                 if !knows_itself {
                     directory.require_formatted()?;
                 }
-                DiskError::Gone(format!("{}: it is blank; is its disk mounted?", path.display()))
+                DiskError::Gone(format!("{}: the directory is blank; is its disk mounted?", path.display()))
             }
             Ok(_) => continue,
             // No volume is formatted, so this is a mistyped path rather than a lost disk.
@@ -186,7 +186,8 @@ fn advertised(options: &ChunkserverOptions, bound: SocketAddr) -> Result<String,
     }
     if bound.ip().is_unspecified() {
         let what = format!(
-            "needed, since others can't dial {bound}: the host:port under which they reach this server"
+            "required, because other nodes cannot connect to {bound}: \
+            set the host:port at which they reach this server"
         );
         return Err(ConfigError::Value { key: "advertise", what }.into());
     }

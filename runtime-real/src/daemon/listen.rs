@@ -34,7 +34,7 @@ pub(super) async fn bind(
         }
     }
     Err(refused.unwrap_or_else(|| {
-        let what = format!("{listen:?} has no address");
+        let what = format!("{listen:?} does not resolve to an address");
         StartError::Config(ConfigError::Value { key, what })
     }))
 }
@@ -73,7 +73,8 @@ async fn listen_addresses(
         && port.parse::<u16>().is_ok()
     {
         return Err(fault(format!(
-            "{listen:?} names no host; write 127.0.0.1:{port} for this machine alone, 0.0.0.0:{port} for all interfaces"
+            "{listen:?} has no host; use 127.0.0.1:{port} for this machine only, \
+            or 0.0.0.0:{port} for all interfaces"
         )));
     }
     check_address(listen, true).map_err(|why| fault(format!("{listen:?} is not host:port ({why})")))?;
@@ -82,12 +83,12 @@ async fn listen_addresses(
         Ok(Ok(found)) => found.collect(),
         Ok(Err(error)) => {
             return Err(fault(format!(
-                "{listen:?} has no address ({error}); give a number, or a name that this machine knows"
+                "cannot resolve {listen:?} ({error}); use an IP address or a known host name"
             )));
         }
         Err(_) => {
             return Err(fault(format!(
-                "no name server answered for {listen:?}; give the address as a number"
+                "the DNS lookup of {listen:?} timed out; use an IP address"
             )));
         }
     };
@@ -96,9 +97,10 @@ async fn listen_addresses(
         found.iter().copied().filter(|address| any || address.ip().is_loopback()).collect();
     if permitted.is_empty() {
         return Err(fault(format!(
-            "{listen} is not a loopback address, and this cluster is open: whoever reached it could read and write everything. \
-             Close it (`cairn-master secure`, then closed: true; chunkservers with --join), or allow that with \
-             insecure_any_interface: true (--insecure-any-interface)"
+            "{listen} is not a loopback address, and this cluster is insecure: any client that can \
+            reach it could read and write everything. Enable authentication (`cairn-master secure`, \
+            then secure: true; start chunkservers with --join), or accept the risk with \
+            insecure_any_interface: true (--insecure-any-interface)"
         )));
     }
     Ok(permitted)

@@ -106,7 +106,7 @@ async fn start(options: MasterOptions) -> Result<Handle, StartError> {
     };
     let node = with_disks(node, vec![Ok(directory.clone())], options.disk_threads)?;
     let auditor = audit::keep(directory.path())
-        .map_err(|error| StartError::System { what: "starting the audit trail", error })?;
+        .map_err(|error| StartError::System { what: "starting the audit log", error })?;
     let machine =
         environment::run(Master::new(setup), node.following(wall, MasterCall::Clock).audited(auditor));
     let hosted: Arc<dyn Hosted> = Arc::new(mailbox.clone());
@@ -152,9 +152,11 @@ fn check_authority(options: &MasterOptions, directory: &DataDir) -> Result<(), S
         return Ok(());
     }
     let what = format!(
-        "is set, and {0} is blank: it lacks the cluster's authority, which the other masters have. Let `cairn invite masters` print a line, as \
-         root of the cluster on any machine, and run `cairn-master --data {0} secure LINE` here. Then start this master again: the others fill it. \
-         (The first master of a new cluster needs `secure` without a line, and one start with --new-cluster)",
+        "is set, but {0} is blank and lacks the cluster's certificate authority. Run \
+            `cairn invite masters` as the cluster's root user on any machine, and pass the \
+            invitation to `cairn-master --data {0} secure LINE` here. Then restart this master, \
+            which copies the log from the others. (For the first master of a new cluster, run \
+            `secure` without an invitation, and start it once with --new-cluster)",
         options.data.display()
     );
     Err(ConfigError::Value { key: "closed", what }.into())
@@ -181,13 +183,13 @@ fn joins(options: &MasterOptions, advertised: &str, is_formatted: bool) -> bool 
         // Only warn, so that a flag left in a unit file does not prevent an unattended restart. The existing
         // data is kept.
         (true, true) => tracing::warn!(
-            "--new-cluster changes nothing: {} has a cluster already. Start this master without it from now on: on a replaced disk it \
-             would make another one",
+            "--new-cluster changes nothing: {} already contains a cluster. Remove the flag, \
+            because on a replaced disk it would create a second cluster",
             options.data.display()
         ),
         (false, false) if has_others => tracing::info!(
-            "{} is blank, and there are other masters: they fill it. If this is the first master of a new cluster, start it once with \
-             --new-cluster",
+            "{} is blank: waiting to copy the log from the other masters. If this is the first \
+            master of a new cluster, start it once with --new-cluster",
             options.data.display()
         ),
         (false, _) => {}
@@ -214,7 +216,7 @@ async fn while_there(machine: JoinHandle<End>, directory: Arc<DataDir>, hosted: 
     hosted.stop();
     machine.await;
     End::Halted {
-        reason: format!("the master's log is out of reach: {gone}; then start the master again"),
+        reason: format!("the master's log is inaccessible: {gone}; then start the master again"),
         failed: true,
     }
 }

@@ -45,8 +45,9 @@ pub(super) fn of_master(options: &MasterOptions) -> Result<Founder, StartError> 
     let Some(authority) = found else {
         if options.closed {
             let what = format!(
-                "is set, but this master has no authority yet; run `cairn-master --data {} secure` first, with a line of `cairn invite \
-                 masters` if other masters have one",
+                "is set, but this master has no certificate authority yet; run \
+            `cairn-master --data {} secure` first, with an invitation from `cairn invite masters` \
+            if other masters already have one",
                 options.data.display()
             );
             return Err(ConfigError::Value { key: "closed", what }.into());
@@ -114,7 +115,7 @@ pub(super) async fn of_chunkserver(
                 // The server already has an identity in this cluster that was not revoked; the invitation is
                 // just another one.
                 (Err(error), Some(known)) if known.authority_digest() == invitation.authority => {
-                    tracing::info!("this chunkserver keeps the identity that it has: {error}");
+                    tracing::info!("this chunkserver keeps its existing identity: {error}");
                     known
                 }
                 (Err(error), _) => return Err(refused(&error)),
@@ -150,7 +151,7 @@ async fn join_as(
             Err(error @ (ClientError::Timeout(_) | ClientError::Master(MasterError::Unavailable(_))))
                 if is_patient =>
             {
-                tracing::warn!("can't join the cluster yet: {error}; trying again");
+                tracing::warn!("cannot join the cluster yet: {error}; trying again");
             }
             ended => return ended,
         }

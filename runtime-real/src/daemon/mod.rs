@@ -36,7 +36,8 @@ fn warn_of_build(node: &str) {
     if SIMULATED {
         tracing::warn!(
             node,
-            "this program was built together with the simulator and has its small limits; use what `cargo build --release -p bins` makes"
+            "this program was built together with the simulator and has its small limits; \
+            rebuild it with `cargo build --release -p bins`"
         );
     }
 }
@@ -118,13 +119,13 @@ fn with_disks<M: Machine<Request: Send, Response: Send> + 'static>(
 
 /// Describes where `/health` and `/metrics` are served, for the log.
 fn serving(http: Option<SocketAddr>) -> String {
-    http.map_or("/health and /metrics nowhere".into(), |address| format!("/health and /metrics on {address}"))
+    http.map_or("/health and /metrics are disabled".into(), |address| format!("/health and /metrics on {address}"))
 }
 
 /// Waits for a state machine's task, and reports a panic as a failure.
 async fn ended(machine: JoinHandle<End>) -> End {
     machine.await.unwrap_or_else(|error| End::Halted {
-        reason: format!("the machine broke one of its invariants: {error}"),
+        reason: format!("the state machine violated one of its invariants: {error}"),
         failed: true,
     })
 }

@@ -113,7 +113,7 @@ impl Files {
 pub(crate) fn within(name: &str) -> io::Result<&Path> {
     let relative = Path::new(name);
     if name.contains('\0') || !relative.components().all(|part| matches!(part, Component::Normal(_))) {
-        let text = format!("{name:?} is no path within a data directory");
+        let text = format!("{name:?} is not a path within a data directory");
         return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
     }
     Ok(if name.is_empty() { Path::new(".") } else { relative })

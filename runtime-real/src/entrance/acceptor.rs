@@ -46,7 +46,7 @@ impl Acceptor {
                     let cure = lack(&error).unwrap_or("trying again");
                     if self.trouble.is_news() {
                         tracing::warn!(
-                            "{serves} can't accept connections: {error}: {cure}; those who ask wait meanwhile"
+                            "{serves} can't accept connections: {error}: {cure}; new connections must wait"
                         );
                     }
                     tokio::time::sleep(PAUSE).await;

@@ -108,7 +108,7 @@ pub(crate) fn open(listener: TcpListener, door: Option<Door>, serves: &'static s
             let Some(place) = crowd.try_enter(from.ip()) else {
                 if crowded.is_news() {
                     tracing::warn!(
-                        "{serves}: too many who have not said who they are; {from} is turned away"
+                        "{serves}: too many unauthenticated connections; rejected {from}"
                     );
                 }
                 continue;
@@ -144,7 +144,7 @@ async fn find_out(
         Ok(admitted) => admitted,
         Err(error) => {
             if unproven.is_news() {
-                tracing::warn!("{from} did not prove who it is: {error}; others are told of in a minute");
+                tracing::warn!("{from} failed to authenticate: {error}; similar warnings are suppressed for a minute");
             }
             return None;
         }

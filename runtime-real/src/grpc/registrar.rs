@@ -60,7 +60,7 @@ impl Registrar {
         answer: Result<MasterReply, MasterError>,
     ) -> Result<MasterReply, MasterError> {
         let MasterReply::Joined { proof, groups, .. } = answer? else {
-            return Err(MasterError::Protocol("no answer to Join".into()));
+            return Err(MasterError::Protocol("unexpected reply to Join".into()));
         };
         let certificate = self
             .authority

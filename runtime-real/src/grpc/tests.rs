@@ -82,7 +82,7 @@ async fn next_reply(
 ) -> (RequestId, Result<MasterReply, MasterError>) {
     match next(events).await {
         Event::Message(_, Message::MasterReply { request, result }) => (request, result),
-        other => panic!("{other:?} is no reply"),
+        other => panic!("{other:?} is not a reply"),
     }
 }
 

@@ -306,7 +306,7 @@ mod tests {
         let state = shown(&history, &late, 0);
         assert_eq!(state["history"]["written_bytes_per_second"].as_array().unwrap().len(), 180);
         history.take(&ClusterStatus { servers: Vec::new(), ..late });
-        assert!(history.servers.is_empty(), "nobody asks for it any more");
+        assert!(history.servers.is_empty(), "the history of a removed server is dropped");
     }
 
     #[test]

@@ -63,7 +63,7 @@ impl Observer {
         let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
         let age = seen.at.elapsed();
         if age > STALE_AFTER {
-            return Err(format!("the master's machine has not answered for {} s", age.as_secs()));
+            return Err(format!("the master's state machine has not responded for {} s", age.as_secs()));
         }
         let Look { status, at_ms } = seen.latest.as_ref().map_err(Clone::clone)?;
         let mut state = cluster_json(status);
@@ -101,7 +101,7 @@ async fn look(calls: &Calls) -> Result<ClusterStatus, MasterError> {
     let this = Caller { proof: Some(Arc::new(proof)), from: None };
     match calls.ask(&this, question).await? {
         MasterReply::Cluster(status) => Ok(status),
-        other => Err(MasterError::Protocol(format!("{other:?} in answer to ClusterStatus"))),
+        other => Err(MasterError::Protocol(format!("unexpected reply to ClusterStatus: {other:?}"))),
     }
 }
 

@@ -61,7 +61,7 @@ mod tests {
     #[test]
     fn the_policy_names_what_is_on_the_page() {
         let page = page(&[]);
-        assert!(!page.contains("{{"), "a place was left open");
+        assert!(!page.contains("{{"), "a placeholder was not filled in");
         for text in [inside(&page, "<style>", "</style>"), inside(&page, "<script>", "</script>")] {
             assert!(policy(true).contains(&STANDARD.encode(Sha256::digest(text))));
         }

@@ -26,7 +26,7 @@ pub enum RemoteError {
         reason: String,
     },
     /// The master is unreachable, or has no status at the moment.
-    #[error("the master at {master} does not tell how its cluster does: {reason}")]
+    #[error("the master at {master} cannot report the cluster status: {reason}")]
     Unavailable {
         /// The master's address.
         master: String,
@@ -35,7 +35,7 @@ pub enum RemoteError {
     },
     /// The master's release does not serve `/status.json`.
     #[error(
-        "the master at {master} is of a release that keeps no figures over time; `cairn status` shows how its cluster does"
+        "the master at {master} runs a release that keeps no history; use `cairn status`"
     )]
     Older {
         /// The master's address.
@@ -93,7 +93,7 @@ impl Remote {
         }
         Err(failed.unwrap_or_else(|| RemoteError::Address {
             master: String::new(),
-            reason: "no master is named".into(),
+            reason: "no master address was given".into(),
         }))
     }
 }
@@ -159,7 +159,7 @@ mod tests {
         assert!(matches!(older, RemoteError::Older { .. }), "{older}");
         let observer = Arc::new(Observer::new());
         let starting = said(document(observer.clone())).await.unwrap_err();
-        assert!(starting.to_string().ends_with("does not tell how its cluster does: starting"), "{starting}");
+        assert!(starting.to_string().ends_with("cannot report the cluster status: starting"), "{starting}");
 
         let machine = Scripted::new(Ok(cluster(vec![server(true, true, true)])));
         let looks = tokio::spawn(observe(Calls::new(machine), observer.clone()));

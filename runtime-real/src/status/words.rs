@@ -120,7 +120,8 @@ fn in_memory(status: &ClusterStatus) -> String {
     match names.is_empty() || is_in_memory(status) {
         true => String::new(),
         false => format!(
-            ". The directories of {} are in memory (tmpfs), which holds nothing that is to last; set `media: hdd` there if they are disks",
+            ". The directories of {} are in memory (tmpfs) and cannot hold durable data; \
+            set `media: hdd` there if they are disks",
             names.join(", ")
         ),
     }
@@ -183,12 +184,12 @@ fn slow(status: &ClusterStatus) -> impl Iterator<Item = &ServerStatus> {
 fn slowness(server: &ServerStatus) -> String {
     let pace = server.pace.unwrap_or_default();
     let (us, what) = match pace.sync_us > pace.answer_us {
-        true => (pace.sync_us, "a sync of its disk takes"),
-        false => (pace.answer_us, "its answers take"),
+        true => (pace.sync_us, "a disk sync takes"),
+        false => (pace.answer_us, "its responses take"),
     };
     // A slow server gets no writes, and so has no current measurements until it is tried again.
     match us / 1_000 {
-        0..=9 => format!("{} was slow a short time ago", server.address),
+        0..=9 => format!("{} was slow recently", server.address),
         ms => format!("{}, {what} {ms} ms", server.address),
     }
 }
@@ -224,7 +225,7 @@ pub fn headline(status: &ClusterStatus, health: Health) -> String {
         Health::LogFull => with_risk(
             concat!(
                 "LOG FULL: no space for the master's operation log; ",
-                "reads and repairs go on, nothing else changes until there is some on its disk"
+                "reads and repairs continue, but other changes fail until space is freed on its disk"
             )
             .to_owned(),
         ),
@@ -232,7 +233,7 @@ pub fn headline(status: &ClusterStatus, health: Health) -> String {
             let (takers, live) = (takers(status), usable(status));
             let are = |count: usize| if count == 1 { "is" } else { "are" };
             let why = match takers < live {
-                true => format!("{live} {} live, {takers} of them can take any", are(live)),
+                true => format!("{live} {} live, {takers} of them can accept writes", are(live)),
                 false => format!("{live} {} live", are(live)),
             };
             with_risk(format!("NO WRITES: new files need {} chunkservers, {why}", status.quorum))
@@ -248,7 +249,7 @@ pub fn headline(status: &ClusterStatus, health: Health) -> String {
             match away(status) {
                 away if !away.is_empty() => format!("bring back {}, or ", away.join(", ")),
                 _ if takers(status) < usable(status) =>
-                    "make room on the others, mend their disks, or ".to_owned(),
+                    "free space on the others, repair their disks, or ".to_owned(),
                 _ => String::new(),
             },
             in_memory(status),
@@ -276,7 +277,7 @@ pub fn headline(status: &ClusterStatus, health: Health) -> String {
         }
         Health::InMemory => {
             let what = "IN MEMORY ONLY: a reboot of the chunkservers deletes all files";
-            format!("{what}; give them directories on disks, or say `media: hdd` if these are")
+            format!("{what}; use directories on disks, or set `media: hdd` if these are disks")
         }
         Health::DiskOut => {
             let out: Vec<String> = disks_out(status).collect();
@@ -295,14 +296,14 @@ pub fn headline(status: &ClusterStatus, health: Health) -> String {
             let there =
                 status.masters.iter().filter(|master| master.votes && master.live && !master.full).count();
             let what = match (away.is_empty(), full.is_empty()) {
-                (false, true) => format!("MASTER AWAY: nothing is heard of {away}"),
+                (false, true) => format!("MASTER AWAY: no contact with {away}"),
                 (true, _) => format!("MASTER FULL: no space for the log on the disk of {full}"),
                 (false, false) => {
-                    format!("MASTER AWAY: nothing is heard of {away}, and the disk of {full} has no space")
+                    format!("MASTER AWAY: no contact with {away}, and the disk of {full} has no space")
                 }
             };
             format!(
-                "{what}; all files are fully replicated, and {} can be lost before nothing goes on",
+                "{what}; all files are fully replicated, and {} can be lost without an outage",
                 match there.saturating_sub(voters / 2 + 1) {
                     0 => "no other master".to_owned(),
                     1 => "one more master".to_owned(),
@@ -441,7 +442,7 @@ pub(super) mod tests {
         assert_eq!(words(&lonely).0, said);
         let full =
             ClusterStatus { quorum: 2, ..cluster(vec![server(true, true, false), server(true, true, true)]) };
-        let said = "NO WRITES: new files need 2 chunkservers, 2 are live, 1 of them can take any";
+        let said = "NO WRITES: new files need 2 chunkservers, 2 are live, 1 of them can accept writes";
         assert_eq!(words(&full).0, said);
 
         let mut broken = server(true, true, true);
@@ -461,7 +462,7 @@ pub(super) mod tests {
         assert_eq!(server_state(&tired), "live, slow");
         let status = cluster(vec![tired, server(true, true, true)]);
         let said =
-            "SLOW: a:1, its answers take 190 ms; new chunks go elsewhere, all files are fully replicated";
+            "SLOW: a:1, its responses take 190 ms; new chunks go elsewhere, all files are fully replicated";
         assert_eq!(words(&status), (said.into(), "replicated"));
     }
 

@@ -36,7 +36,7 @@ pub(crate) struct User {
 impl User {
     /// Returns the user that admission attached to a request.
     pub(crate) fn of(request: &Extensions) -> S3Result<User> {
-        request.get().cloned().ok_or_else(|| s3_error!(AccessDenied, "nobody was let in for this call"))
+        request.get().cloned().ok_or_else(|| s3_error!(AccessDenied, "the request has no authorized user"))
     }
 
     /// Creates the directory for this user's unfinished uploads, unless it exists.
@@ -138,9 +138,9 @@ impl Needs {
     fn check(self, user: &User, bucket: &FileStatus) -> S3Result<()> {
         let (has, why) = match self {
             Needs::Key => return Ok(()),
-            Needs::Entry | Needs::Passage => (user.may_enter(bucket), "the bucket is not open to you"),
-            Needs::Listing => (user.may(bucket, READ), "what is in the bucket is not yours to see"),
-            Needs::Ownership => (user.name == "root" || user.name == bucket.owner, "the bucket is not yours"),
+            Needs::Entry | Needs::Passage => (user.may_enter(bucket), "you do not have access to this bucket"),
+            Needs::Listing => (user.may(bucket, READ), "you do not have permission to list this bucket"),
+            Needs::Ownership => (user.name == "root" || user.name == bucket.owner, "you do not own this bucket"),
         };
         if has { Ok(()) } else { Err(s3_error!(AccessDenied, "{why}")) }
     }
@@ -154,7 +154,7 @@ pub(super) struct Admission {
 }
 
 fn needs_key() -> S3Error {
-    s3_error!(AccessDenied, "only public buckets can be read without a key")
+    s3_error!(AccessDenied, "an access key is required; anonymous clients can only read public buckets")
 }
 
 #[async_trait::async_trait]
@@ -180,8 +180,8 @@ impl S3Access for Admission {
         };
         match call {
             Call::Done(_) | Call::Public(_) => drop(request.extensions_mut().insert(user)),
-            Call::Without(code) => return Err(custom(code, StatusCode::NOT_FOUND, "the bucket has none")),
-            Call::Refused => return Err(s3_error!(NotImplemented, "this store does not do {name}")),
+            Call::Without(code) => return Err(custom(code, StatusCode::NOT_FOUND, "this configuration does not exist")),
+            Call::Refused => return Err(s3_error!(NotImplemented, "{name} is not supported")),
         }
         Ok(())
     }

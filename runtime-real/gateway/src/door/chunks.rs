@@ -35,7 +35,7 @@ pub(super) fn cut(body: Body, refuses: oneshot::Sender<S3Error>) -> Body {
 }
 
 fn malformed() -> S3Error {
-    s3_error!(InvalidRequest, "the body is not in chunks as x-amz-content-sha256 has it")
+    s3_error!(InvalidRequest, "the body is not valid aws-chunked data, as x-amz-content-sha256 declares")
 }
 
 /// What the parser expects next.
@@ -119,7 +119,7 @@ impl Cutter {
         if is_signed && left > MOST_SIGNED {
             return Err(s3_error!(
                 EntityTooLarge,
-                "a signed chunk has {MOST_SIGNED} bytes at the most, and this one {left}: send smaller ones"
+                "a signed chunk of {left} bytes exceeds the limit of {MOST_SIGNED}: send smaller chunks"
             ));
         }
         if is_signed || left == 0 {
@@ -190,7 +190,7 @@ mod tests {
     fn read(mut body: &[u8]) -> (Vec<u8>, usize, Vec<u8>) {
         let (mut bytes, mut longest) = (Vec::new(), 0);
         loop {
-            let end = body.windows(2).position(|two| two == b"\r\n").expect("a line");
+            let end = body.windows(2).position(|two| two == b"\r\n").expect("a chunk header line");
             let length = usize::from_str_radix(std::str::from_utf8(&body[..end]).unwrap(), 16).unwrap();
             body = &body[end + 2..];
             if length == 0 {
@@ -198,7 +198,7 @@ mod tests {
             }
             bytes.extend_from_slice(&body[..length]);
             longest = longest.max(length);
-            body = body[length..].strip_prefix(b"\r\n").expect("the end of a chunk");
+            body = body[length..].strip_prefix(b"\r\n").expect("a CRLF after the chunk");
         }
     }
 

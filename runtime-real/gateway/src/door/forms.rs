@@ -51,7 +51,7 @@ pub(crate) fn is_form(head: &Parts) -> bool {
 }
 
 fn malformed() -> S3Error {
-    s3_error!(MalformedPOSTRequest, "this is no form with a file at its end")
+    s3_error!(MalformedPOSTRequest, "the body must be a multipart form whose last field is the file")
 }
 
 /// Reads a form up to its file. Returns the form to pass to `s3s`, and puts the file's stream into the
@@ -73,7 +73,7 @@ pub(crate) async fn take(head: &mut Parts, body: Body) -> S3Result<Body> {
         if read.len() > MOST_BEFORE {
             return Err(s3_error!(
                 EntityTooLarge,
-                "the fields before the file have {MOST_BEFORE} bytes at the most"
+                "the fields before the file must not exceed {MOST_BEFORE} bytes"
             ));
         }
         let more = body.next().await.and_then(Result::ok);
@@ -84,16 +84,16 @@ pub(crate) async fn take(head: &mut Parts, body: Body) -> S3Result<Body> {
     fields.iter_mut().for_each(|(_, value)| *value = value.replace("${filename}", &file_name));
     let field = |wanted: &str| fields.iter().find(|(name, _)| name == wanted).map(|(_, value)| &**value);
     if field("signature").is_some() {
-        return Err(s3_error!(InvalidRequest, "forms are signed with AWS4-HMAC-SHA256, and not otherwise"));
+        return Err(s3_error!(InvalidRequest, "forms must be signed with AWS4-HMAC-SHA256"));
     }
     let (Some(_), Some(policy)) = (field("x-amz-signature"), field("policy")) else {
         return Err(s3_error!(
             AccessDenied,
-            "a form is stored only with a policy that was signed with a key"
+            "a form upload requires a policy that is signed with an access key"
         ));
     };
     if let Some((name, _)) = fields.iter().find(|(name, value)| is_promise(name, value)) {
-        return Err(s3_error!(NotImplemented, "the field {name} asks for what this store does not do"));
+        return Err(s3_error!(NotImplemented, "the form field {name} requests an unsupported feature"));
     }
     let tagging = field("tagging").map(tags_of_form).transpose()?;
     let acl = match (field("acl"), field("x-amz-acl")) {
@@ -152,7 +152,7 @@ fn tags_of_form(xml: &str) -> S3Result<String> {
     let xml = super::xml::normalize(xml.as_bytes())?;
     let mut document = Deserializer::new(xml.as_bytes());
     let tagging = Tagging::deserialize(&mut document).and_then(|tags| document.expect_eof().map(|()| tags));
-    let tagging = tagging.map_err(|_| s3_error!(MalformedXML, "the field tagging has no tags"))?;
+    let tagging = tagging.map_err(|_| s3_error!(MalformedXML, "the tagging field is not a valid Tagging document"))?;
     let url = Encoding(Some(EncodingType::from_static(EncodingType::URL)));
     let encoded = |text: Option<String>| url.of(&text.unwrap_or_default());
     let pair = |tag: Tag| format!("{}={}", encoded(tag.key), encoded(tag.value));
@@ -232,7 +232,7 @@ impl Start {
                         return Ok(Some(file_name));
                     }
                     if self.fields.iter().any(|(other, _)| *other == name) {
-                        return Err(s3_error!(InvalidArgument, "the field {name} is there more than once"));
+                        return Err(s3_error!(InvalidArgument, "the form field {name} appears more than once"));
                     }
                     self.go_on(Next::Value(name), found + 4);
                 }
@@ -262,7 +262,7 @@ fn named(headers: &[u8]) -> S3Result<(String, String)> {
     let name = parameter("name").filter(|name| !name.is_empty()).ok_or_else(malformed)?.to_ascii_lowercase();
     let path = parameter("filename").unwrap_or_default();
     if name.contains(char::is_control) || path.contains(char::is_control) {
-        return Err(s3_error!(InvalidArgument, "a name in the form has a control character"));
+        return Err(s3_error!(InvalidArgument, "a field name or file name in the form contains a control character"));
     }
     Ok((name, path.rsplit(['/', '\\']).next().unwrap_or_default().to_owned()))
 }
@@ -294,12 +294,12 @@ impl Stream for File {
                 file.is_over = true;
                 return Poll::Ready(Some(Err(s3_error!(
                     EntityTooLarge,
-                    "the policy allows {} bytes",
+                    "the policy allows at most {} bytes",
                     file.most
                 ))));
             }
             if file.is_over && file.length < file.least {
-                let error = s3_error!(EntityTooSmall, "the policy asks for {} bytes", file.least);
+                let error = s3_error!(EntityTooSmall, "the policy requires at least {} bytes", file.least);
                 return Poll::Ready(Some(Err(error)));
             }
             if given > 0 {
@@ -352,7 +352,7 @@ mod tests {
                 (file, Err(error)) => {
                     *file = Err(error.downcast::<S3Error>().unwrap().code().as_str().to_owned())
                 }
-                (Err(_), Ok(_)) => panic!("it goes on after an error"),
+                (Err(_), Ok(_)) => panic!("the stream continued after an error"),
             }
         }
         Ok((String::from_utf8_lossy(&left).into_owned(), file))

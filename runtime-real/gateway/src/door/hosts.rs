@@ -12,7 +12,7 @@ use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
 
 /// Advice for a client that uses virtual-hosted-style addressing with a domain that is not configured.
 pub(super) const BY_PATH: &str =
-    "have your client use path-style addresses, or the gateway started with `--domain`";
+    "configure the client for path-style addressing, or start the gateway with `--domain`";
 
 /// The domains under which each bucket has a subdomain.
 #[derive(Clone, Debug, Default)]
@@ -77,7 +77,7 @@ impl Hosts {
     pub(crate) fn check_new(&self, bucket: &str) -> S3Result<()> {
         match self.0.iter().map(|domain| format!("{bucket}.{domain}")).find(|host| self.0.contains(host)) {
             Some(host) => {
-                Err(s3_error!(InvalidBucketName, "{host} is a name of this gateway: choose another"))
+                Err(s3_error!(InvalidBucketName, "{host} is a domain of this gateway: choose another bucket name"))
             }
             None => Ok(()),
         }
@@ -91,7 +91,7 @@ impl Hosts {
         match name_of(host).filter(is_unknown) {
             Some(name) if *error.code() == S3ErrorCode::NoSuchBucket => s3_error!(
                 NoSuchBucket,
-                "there is no such bucket; if {name} begins with the one that you mean, {BY_PATH}"
+                "no such bucket; if the host name {name} starts with the bucket name, {BY_PATH}"
             ),
             _ => error,
         }

@@ -119,7 +119,7 @@ impl Door {
                 if !told.has_key() && answer.status().as_u16() < 400 {
                     taken = place.take();
                     if taken.is_none() {
-                        answer = refusal(s3_error!(SlowDown, "too many read without a key at this moment"))?;
+                        answer = refusal(s3_error!(SlowDown, "too many concurrent anonymous reads; retry later"))?;
                     }
                 }
                 answer.headers_mut().extend(headers);
@@ -212,8 +212,8 @@ impl Door {
         loop {
             let silent = self.store.cluster.silent_for(MASTERS_ANSWER_WITHIN);
             if let Some((master, why)) = silent.filter(|_| told.rests_for() >= MASTERS_ANSWER_WITHIN) {
-                tracing::warn!("S3: the master at {master} does not answer: {why}");
-                return s3_error!(ServiceUnavailable, "no master answers; try again");
+                tracing::warn!("S3: the master at {master} does not respond: {why}");
+                return s3_error!(ServiceUnavailable, "no master is responding; retry later");
             }
             tokio::time::sleep(LOOKS_EVERY).await;
         }

@@ -38,7 +38,7 @@ fn range(headers: &HeaderMap) -> Option<HeaderValue> {
 /// Builds the URI without the signature parameters of a presigned URL.
 fn unsigned(path: &str, query: &str) -> S3Result<Uri> {
     let address = format!("{path}?{}", without_signature(query));
-    address.parse().map_err(|_| s3_error!(InvalidURI, "the address can't be read"))
+    address.parse().map_err(|_| s3_error!(InvalidURI, "the request URI is invalid"))
 }
 
 /// Returns the declared checksums of a body that is an XML document for `s3s`. Objects and parts are verified

@@ -89,7 +89,7 @@ impl Body for Received {
             reading.waits = true;
             reading.patience.as_mut().reset(Instant::now() + COMES_WITHIN);
         }
-        let late = || Some(Err(StdError::from("nothing came for too long")));
+        let late = || Some(Err(StdError::from("timed out waiting for the request body")));
         reading.patience.as_mut().poll(cx).map(|()| late())
     }
 

@@ -33,7 +33,8 @@ pub(super) fn check(request: &Parts, query: &Query) -> S3Result<()> {
     if value("Signature").is_some() || authorization.is_some_and(|text| !text.starts_with("AWS4-")) {
         return Err(s3_error!(
             InvalidRequest,
-            "signatures of version 2 are refused: sign with AWS4-HMAC-SHA256, for which boto3 and aws-cli need `signature_version = s3v4`"
+            "signature version 2 is not supported: use AWS4-HMAC-SHA256 \
+            (in boto3 and aws-cli, set `signature_version = s3v4`)"
         ));
     }
     let signed = if value("X-Amz-Signature").is_some() {
@@ -41,7 +42,7 @@ pub(super) fn check(request: &Parts, query: &Query) -> S3Result<()> {
         if seconds.is_none_or(|seconds| seconds > LONGEST) {
             return Err(s3_error!(
                 AuthorizationQueryParametersError,
-                "X-Amz-Expires must be {LONGEST} seconds, which is a week, or less"
+                "X-Amz-Expires must be at most {LONGEST} seconds (one week)"
             ));
         }
         value("X-Amz-SignedHeaders")
@@ -111,7 +112,7 @@ mod tests {
         assert_eq!(
             refused("/b/k", &[copies]),
             None,
-            "nobody's requests are refused where it is known what they do"
+            "anonymous requests are rejected later, by admission"
         );
     }
 }

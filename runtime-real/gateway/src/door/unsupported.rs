@@ -193,7 +193,7 @@ pub(super) fn check(request: &Parts, path: &str) -> S3Result<Query> {
         if !is_known || is_promise(&lower, value) {
             return Err(s3_error!(
                 NotImplemented,
-                "{name:?} in the query asks for what this store does not do"
+                "the query parameter {name:?} requests an unsupported feature"
             ));
         }
         // Taken literally, this would create, list or delete a bucket named like the key.
@@ -201,37 +201,37 @@ pub(super) fn check(request: &Parts, path: &str) -> S3Result<Query> {
         if name == "x-id" && is_of_object && level != Level::Object {
             return Err(s3_error!(
                 InvalidRequest,
-                "the path of this {value} has no bucket and key: {BY_PATH}"
+                "the path of this {value} request must contain a bucket and a key: {BY_PATH}"
             ));
         }
         // The client would misread the list of buckets as the listing of an empty bucket.
         if name == "list-type" && level == Level::Root {
-            return Err(s3_error!(InvalidRequest, "the path of this list has no bucket: {BY_PATH}"));
+            return Err(s3_error!(InvalidRequest, "the path of this listing has no bucket: {BY_PATH}"));
         }
         if name == "versionId" && !value.is_empty() && value != ONLY_VERSION {
-            return Err(s3_error!(NoSuchVersion, "there are no versions"));
+            return Err(s3_error!(NoSuchVersion, "no such version: versioning is not supported"));
         }
     }
     let has = |wanted: &str| query.iter().any(|(name, _)| name == wanted);
     if method == Method::PUT && has("partNumber") != has("uploadId") {
-        return Err(s3_error!(InvalidRequest, "a part has a partNumber and an uploadId"));
+        return Err(s3_error!(InvalidRequest, "uploading a part requires both partNumber and uploadId"));
     }
     if !reads
         && has("id")
         && !["analytics", "intelligent-tiering", "inventory", "metrics"].into_iter().any(has)
     {
-        return Err(s3_error!(InvalidRequest, "the query has an id, and does not say of what"));
+        return Err(s3_error!(InvalidRequest, "the query parameter id requires a configuration subresource"));
     }
     if request.headers.get_all(HOST).iter().count() > 1 {
-        return Err(s3_error!(InvalidRequest, "a request names one host"));
+        return Err(s3_error!(InvalidRequest, "the request has more than one Host header"));
     }
     let is_piece = request.headers.get(CONTENT_RANGE).is_some_and(|range| !is_whole(range));
     if method == Method::PUT && is_piece && !has("uploadId") {
-        return Err(s3_error!(InvalidRequest, "an object is stored whole, and not by Content-Range"));
+        return Err(s3_error!(InvalidRequest, "partial uploads with Content-Range are not supported"));
     }
     for (name, value) in &request.headers {
         if is_promise(name.as_str(), &String::from_utf8_lossy(value.as_bytes())) {
-            return Err(s3_error!(NotImplemented, "the header {name} asks for what this store does not do"));
+            return Err(s3_error!(NotImplemented, "the header {name} requests an unsupported feature"));
         }
     }
     Ok(query)
@@ -252,7 +252,7 @@ pub(super) fn take_headers(request: &mut Parts, query: &Query) -> S3Result<()> {
         if !lower.starts_with("x-amz-") || is_of_signature(&lower) || is_of_nothing(&lower, value) {
             continue;
         }
-        let invalid = || s3_error!(InvalidArgument, "{name:?} in the query can't be a header");
+        let invalid = || s3_error!(InvalidArgument, "the query parameter {name:?} is not a valid header");
         let header = HeaderName::from_bytes(lower.as_bytes()).map_err(|_| invalid())?;
         let value = HeaderValue::from_bytes(value.as_bytes()).map_err(|_| invalid())?;
         // The query is signed, so it overrides a header of the same name.

@@ -40,12 +40,14 @@ fn check_roots_alone(path: &str, status: &FileStatus) -> cairn_client::Result<()
     }
     let mend = match status.directory {
         true => format!(
-            "see who made the keys there, then, as root, `cairn chown root {path}` and `cairn chmod go-w {path}`"
+            "check the keys in it, then run `cairn chown root {path}` and \
+            `cairn chmod go-w {path}` as root"
         ),
-        false => "remove it, and make a new key".to_owned(),
+        false => "remove it and create a new key".to_owned(),
     };
     Err(invalid(format!(
-        "{path} belongs to {owner} and has the mode {mode:o}, but whoever can write access keys can make one for root: {mend}"
+        "{path} belongs to {owner} and has the mode {mode:o}, but any user who can write \
+            access keys can create one for root: {mend}"
     )))
 }
 
@@ -139,7 +141,7 @@ impl Keys {
                 // If left in place, it would stop every gateway from starting.
                 self.cluster.delete(&path, false).await?;
                 return Err(invalid(
-                    "only root can make access keys: `cairn --user root admin s3-key`".into(),
+                    "only root can create access keys: use `cairn --user root admin s3-key`".into(),
                 ));
             }
             check(&path, &status)?;

@@ -100,12 +100,12 @@ impl Keys {
     /// groups replace `groups`.
     pub async fn create(&self, user: &str, groups: &[String]) -> cairn_client::Result<AccessKey> {
         if user.is_empty() || groups.iter().any(String::is_empty) {
-            return Err(invalid("a key belongs to a user with a name, and so do groups have one".into()));
+            return Err(invalid("the user name and group names must not be empty".into()));
         }
         if user == NOBODY {
             // All anonymous clients would own the objects that this key stores.
             return Err(invalid(format!(
-                "{NOBODY} is who reads public buckets without a key: make the key for another name"
+                "{NOBODY} is reserved for anonymous reads of public buckets: choose another user"
             )));
         }
         self.check_first_key().await?;
@@ -114,7 +114,8 @@ impl Keys {
         let groups = match &member {
             None if is_closed => {
                 return Err(invalid(format!(
-                    "{user} is no member, and a closed cluster serves members alone: `cairn invite {user}`, have them join, then make the key"
+                    "{user} has not joined this secure cluster: run `cairn invite {user}`, \
+            have the user join, then create the key"
                 )));
             }
             Some(member) if is_closed => member.groups.clone(),
@@ -149,7 +150,7 @@ impl Keys {
         if is_id(id) && purge(&self.cluster, &self.path(id), false).await? {
             return Ok(());
         }
-        Err(invalid(format!("there is no access key {id:?}; `cairn admin s3-key list` has them all")))
+        Err(invalid(format!("there is no access key {id:?}; list the keys with `cairn admin s3-key list`")))
     }
 
     /// Returns the user principal with this name, if there is one.
@@ -193,7 +194,7 @@ impl Keys {
     /// Looks up a valid key. The result may be a few seconds out of date.
     pub(crate) async fn find(&self, id: &str) -> S3Result<AccessKey> {
         let unknown =
-            || s3_error!(InvalidAccessKeyId, "there is no such access key, or its user was revoked");
+            || s3_error!(InvalidAccessKeyId, "the access key does not exist, or its user was revoked");
         if !is_id(id) {
             return Err(unknown());
         }

@@ -24,7 +24,7 @@ impl Store {
                 check_version(version_id.as_deref())?;
                 self.root.place(bucket, key)
             }
-            _ => Err(s3_error!(NotImplemented, "there are no access points")),
+            _ => Err(s3_error!(NotImplemented, "access points are not supported")),
         }
     }
 }
@@ -51,7 +51,7 @@ fn replaces(directive: Option<&str>) -> S3Result<bool> {
     match directive {
         None | Some("COPY") => Ok(false),
         Some("REPLACE") => Ok(true),
-        Some(other) => Err(s3_error!(InvalidArgument, "a directive is COPY or REPLACE, and not {other:?}")),
+        Some(other) => Err(s3_error!(InvalidArgument, "the directive must be COPY or REPLACE, not {other:?}")),
     }
 }
 
@@ -67,7 +67,7 @@ pub(crate) async fn copy(store: &Store, req: S3Request<CopyObjectInput>) -> Answ
     let new_notes = replaces(input.metadata_directive.as_ref().map(MetadataDirective::as_str))?;
     let new_tags = replaces(input.tagging_directive.as_ref().map(TaggingDirective::as_str))?;
     if from == to && !new_notes {
-        return Err(s3_error!(InvalidRequest, "a copy to itself changes nothing without other metadata"));
+        return Err(s3_error!(InvalidRequest, "copying an object onto itself requires new metadata"));
     }
     let given =
         (headers!(input, &req.extensions), metadata(input.metadata)?, tags_of(input.tagging.as_deref())?);
@@ -78,11 +78,11 @@ pub(crate) async fn copy(store: &Store, req: S3Request<CopyObjectInput>) -> Answ
         if !conditions.are_none() && (to.is_directory || from == to) {
             return Err(s3_error!(
                 NotImplemented,
-                "this copy is made without conditions on what it replaces"
+                "destination preconditions are not supported for a self-copy or a directory marker"
             ));
         }
         if to.is_directory && bytes(&status) > 0 {
-            return Err(s3_error!(InvalidArgument, "an object whose key ends with a slash can't have bytes"));
+            return Err(s3_error!(InvalidArgument, "an object whose key ends with a slash must be empty"));
         }
         let mut notes = Notes { public: false, marker: false, asked: None, ..old };
         if new_notes {
@@ -129,5 +129,5 @@ pub(crate) async fn copy(store: &Store, req: S3Request<CopyObjectInput>) -> Answ
         tell!(notes.sums, result);
         return answer(CopyObjectOutput { copy_object_result: Some(result), ..CopyObjectOutput::default() });
     }
-    Err(s3_error!(SlowDown, "the source is replaced as fast as it is copied"))
+    Err(s3_error!(SlowDown, "the source keeps being replaced during the copy; retry later"))
 }

@@ -57,7 +57,7 @@ pub(crate) async fn many(store: &Store, req: S3Request<DeleteObjectsInput>) -> A
     let user = User::of(&req.extensions)?;
     let Delete { objects, quiet } = req.input.delete;
     if objects.len() > MOST_KEYS as usize {
-        return Err(s3_error!(MalformedXML, "{MOST_KEYS} objects are deleted by one request at the most"));
+        return Err(s3_error!(MalformedXML, "one request can delete at most {MOST_KEYS} objects"));
     }
     let bucket = store.root.bucket(&req.input.bucket);
     let (asker, bucket_name) = (&user, &*req.input.bucket);
@@ -117,7 +117,7 @@ impl User {
         let looked = async {
             check_version(meant.version_id.as_deref())?;
             if meant.last_modified_time.is_some() || meant.size.is_some() {
-                return Err(s3_error!(NotImplemented, "objects are deleted by key and ETag"));
+                return Err(s3_error!(NotImplemented, "deletes conditional on size or modification time are not supported; use the ETag"));
             }
             let only = |etag: &ETag| Conditions {
                 if_match: vec![ETagCondition::ETag(etag.clone())],
@@ -185,7 +185,7 @@ impl User {
                 }
             }
         }
-        Err(s3_error!(SlowDown, "the object is replaced as fast as it is looked for"))
+        Err(s3_error!(SlowDown, "the object keeps being replaced; retry later"))
     }
 
     /// Deletes a directory marker. The directory stays if it contains other objects.
@@ -201,7 +201,7 @@ impl User {
     /// Deletes a bucket that contains no objects.
     pub(crate) async fn delete_bucket(&self, bucket: &str) -> S3Result<()> {
         let of_cairn = |error| refused(error, bucket);
-        let has_objects = || s3_error!(BucketNotEmpty, "there are objects in the bucket");
+        let has_objects = || s3_error!(BucketNotEmpty, "the bucket is not empty");
         match self.cluster.delete(bucket, false).await {
             Err(ClientError::Master(MasterError::NotEmpty(_))) => {}
             deleted => return deleted.map(drop).map_err(of_cairn),

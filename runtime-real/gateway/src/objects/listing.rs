@@ -342,7 +342,7 @@ mod tests {
                 prop_assert!(names.len() <= limit);
                 all.extend(names);
                 let Some(next) = next else { break };
-                prop_assert!(next > wanted.after, "{:?} goes on after {:?}", wanted, next);
+                prop_assert!(next > wanted.after, "{:?} continues after {:?}", wanted, next);
                 wanted.after = next;
             }
             prop_assert_eq!(all, whole, "{:?} of {:?}", wanted, keys);

@@ -42,7 +42,7 @@ impl User {
                 _ => {}
             }
         }
-        Err(s3_error!(SlowDown, "the object is replaced as fast as it is looked for"))
+        Err(s3_error!(SlowDown, "the object keeps being replaced; retry later"))
     }
 
     /// Reads a whole file to compute a checksum that was not computed when it was stored.
@@ -76,7 +76,7 @@ impl Span {
         let whole = Span { bytes: 0..length, is_whole: true, parts: None };
         match (range, part) {
             (Some(_), Some(_)) => {
-                Err(s3_error!(InvalidRequest, "a request has either the header Range or a partNumber"))
+                Err(s3_error!(InvalidRequest, "a request cannot have both a Range header and a partNumber"))
             }
             (None, Some(number)) => Span::of_part(number, length, notes),
             // A suffix range of an empty object is the whole object.
@@ -100,7 +100,7 @@ impl Span {
         if parts.is_none() && made_of.is_some_and(|count| count > 1) {
             return Err(s3_error!(
                 NotImplemented,
-                "how long the parts of this object were is not known: read it by ranges"
+                "the part sizes of this object are unknown: read it with Range requests"
             ));
         }
         let (mut start, mut before) = (0, u64::from(number.unsigned_abs()) - 1);
@@ -114,7 +114,7 @@ impl Span {
             (start, before) = (start + count * length, before - count);
         }
         let error =
-            custom("InvalidPartNumber", StatusCode::RANGE_NOT_SATISFIABLE, "the object has fewer parts");
+            custom("InvalidPartNumber", StatusCode::RANGE_NOT_SATISFIABLE, "the part number exceeds the object's number of parts");
         Err(beyond(error, length))
     }
 

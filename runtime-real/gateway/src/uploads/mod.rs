@@ -36,7 +36,7 @@ pub(crate) async fn create(
     let user = User::of(&req.extensions)?;
     let place = store.root.place(&input.bucket, &input.key)?;
     if place.is_directory {
-        return Err(s3_error!(InvalidArgument, "an object whose key ends with a slash can't have bytes"));
+        return Err(s3_error!(InvalidArgument, "an object whose key ends with a slash must be empty"));
     }
     user.check_place(&place, &Conditions::default()).await?;
     let mode = user.of_object(input.acl.as_ref().map(ObjectCannedACL::as_str), &input.bucket).await?;
@@ -103,10 +103,10 @@ pub(crate) async fn put_part(req: S3Request<UploadPartInput>) -> Answer<UploadPa
 /// Parses the source range of a part copy. A range that exceeds the source is rejected, because a short part
 /// would leave bytes missing from the object.
 fn copied(range: &str, length: u64) -> S3Result<std::ops::Range<u64>> {
-    let invalid = |_| s3_error!(InvalidArgument, "{range:?} is no range of bytes");
+    let invalid = |_| s3_error!(InvalidArgument, "{range:?} is not a valid byte range");
     let asked = Range::parse(range).map_err(invalid)?;
     if matches!(asked, Range::Int { last: Some(last), .. } if last >= length) {
-        return Err(s3_error!(InvalidRange, "{range} goes beyond the source, which has {length} bytes"));
+        return Err(s3_error!(InvalidRange, "{range} exceeds the source, which has {length} bytes"));
     }
     Ok(asked.check(length)?)
 }

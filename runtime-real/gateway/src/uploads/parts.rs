@@ -39,7 +39,7 @@ pub(crate) const PARTS: &str = "parts";
 pub(crate) fn check_number(number: i32) -> S3Result<()> {
     match number {
         1..=MOST_PARTS => Ok(()),
-        _ => Err(s3_error!(InvalidArgument, "parts have numbers from 1 to {MOST_PARTS}")),
+        _ => Err(s3_error!(InvalidArgument, "the part number must be between 1 and {MOST_PARTS}")),
     }
 }
 
@@ -58,7 +58,7 @@ pub(crate) struct Under {
 }
 
 fn gone() -> S3Error {
-    s3_error!(NoSuchUpload, "there is no such upload: it was completed or given up")
+    s3_error!(NoSuchUpload, "no such upload: it may have been completed or aborted")
 }
 
 /// Returns the path of the concatenated file before it is published. The name contains the ETag, so an
@@ -114,7 +114,7 @@ impl User {
         let status = self.status_at(&path).await?.ok_or_else(gone)?;
         let notes = Notes::of(&status);
         let upload = notes.upload.clone().filter(|upload| (&*upload.bucket, &*upload.key) == (bucket, key));
-        let upload = upload.ok_or_else(|| s3_error!(NoSuchUpload, "the upload is to another object"))?;
+        let upload = upload.ok_or_else(|| s3_error!(NoSuchUpload, "the upload belongs to a different bucket or key"))?;
         let is_over = self.is_over(&path, &notes, &upload).await?;
         Ok(Under { path, is_old: is_name(id), notes, upload, is_over, pack_key: PackKey::default() })
     }
@@ -218,7 +218,7 @@ impl User {
             Err(error) => {
                 self.discard(&path, false).await;
                 Err(if is_missing(&error) {
-                    s3_error!(NoSuchUpload, "the upload was completed or given up meanwhile")
+                    s3_error!(NoSuchUpload, "the upload was completed or aborted during this request")
                 } else {
                     refused(error, "")
                 })
@@ -293,7 +293,7 @@ impl User {
             self.discard(&if under.is_old { under.path } else { under.parts() }, true).await;
             return Ok(notes);
         }
-        Err(s3_error!(SlowDown, "others complete this upload at the same time"))
+        Err(s3_error!(SlowDown, "other requests are completing this upload concurrently; retry later"))
     }
 
     /// Validates the listed parts and the declared values. Returns the object's metadata and the paths of the
@@ -305,10 +305,10 @@ impl User {
         claimed: &Whole,
     ) -> S3Result<(Notes, Vec<String>)> {
         if named.is_empty() {
-            return Err(s3_error!(MalformedXML, "no part is named"));
+            return Err(s3_error!(MalformedXML, "the request lists no parts"));
         }
         if !named.is_sorted_by(|a, b| a.part_number < b.part_number) {
-            return Err(s3_error!(InvalidPartOrder, "parts are named in the order of their numbers"));
+            return Err(s3_error!(InvalidPartOrder, "parts must be listed in ascending order of part number"));
         }
         let (there, directory) = (self.parts(under).await?, under.parts());
         let (mut sources, mut parts) = (Vec::new(), Vec::new());
@@ -317,14 +317,14 @@ impl User {
             let found = there.binary_search_by_key(&number, |(other, ..)| *other).ok().map(|at| &there[at]);
             let is_it = |notes: &Notes| wanted.e_tag.as_ref().is_none_or(|etag| etag.value() == notes.etag);
             let Some((_, status, notes)) = found.filter(|(.., notes)| is_it(notes)) else {
-                return Err(s3_error!(InvalidPart, "part {number} is not there, or has another ETag"));
+                return Err(s3_error!(InvalidPart, "part {number} does not exist or has a different ETag"));
             };
             sources.push(format!("{directory}/{}", status.path));
             let (etag, sums) = (notes.etag.clone(), notes.sums.clone());
             parts.push(Part { length: status.length, etag, sums });
         }
         if parts.iter().rev().skip(1).any(|part| part.length < LEAST_BYTES) {
-            return Err(s3_error!(EntityTooSmall, "all parts but the last have 5 MiB at least"));
+            return Err(s3_error!(EntityTooSmall, "every part but the last must be at least 5 MiB"));
         }
         let sums = joined_sums(&parts, under.upload.algorithm.as_deref(), under.upload.is_full);
         let notes = Notes {
