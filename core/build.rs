@@ -1,4 +1,5 @@
-//! Lists the names of all marks (`src/mark.rs`), so that each stands only where it is reached.
+//! Collects the names of all coverage marks (`src/mark.rs`) from the source, so that each name is written
+//! only where it is reached.
 
 #![allow(
     clippy::disallowed_methods,

@@ -1,5 +1,6 @@
-//! The erasure code of cold data: parity chunk j of a group is the sum of (2^j)^i · data chunk i, byte by byte in GF(2⁸) modulo x⁸+x⁴+x³+x²+1. With up
-//! to three parity chunks any k members give each of the others. Design: `docs/internals/erasure-coding.md`.
+//! The Reed-Solomon code for cold data. Parity chunk j of a stripe is the bytewise sum of (2^j)^i · data
+//! chunk i in GF(2⁸) modulo x⁸+x⁴+x³+x²+1. With up to three parity chunks, any k shards can reconstruct each
+//! of the others. Design: `docs/internals/erasure-coding.md`.
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -8,37 +9,38 @@ use serde::{Deserialize, Serialize};
 use crate::id::ChunkId;
 use crate::message::SealedChunk;
 
-/// Bytes of a sum that are finished before the next ones are begun: they stay in the processor's first cache meanwhile.
+/// The number of output bytes computed at a time, small enough to stay in the L1 cache.
 pub const STRIDE: usize = 8 * 1024;
 
-/// What a parity chunk's trailer begins with.
+/// The magic bytes at the start of a parity chunk's trailer.
 const MAGIC: &[u8; 8] = b"CAIRNSUM";
 const TRAILER_VERSION: u8 = 1;
 
-/// How many data and parity chunks a group has. Its members are numbered from 0, the data first.
+/// The number of data and parity shards in a stripe. Shards are numbered from 0, data shards first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Code {
-    /// k.
+    /// The number of data shards (k).
     pub data: u8,
-    /// m: so many members may be lost.
+    /// The number of parity shards (m), which is the number of shards that may be lost.
     pub parity: u8,
 }
 
 impl Code {
-    /// The widest one.
+    /// The widest supported code.
     pub const MOST: Code = Code { data: 6, parity: 3 };
 
-    /// Whether groups may have it. With fewer data than parity chunks no trial could use all of the parity.
+    /// Returns whether stripes may use this code. With fewer data shards than parity shards, parity
+    /// verification could not use all of the parity.
     pub fn is_valid(&self) -> bool {
         (2..=Code::MOST.parity).contains(&self.parity) && (self.parity..=Code::MOST.data).contains(&self.data)
     }
 
-    /// k + m.
+    /// Returns the total number of shards, k + m.
     pub fn width(self) -> usize {
         usize::from(self.data) + usize::from(self.parity)
     }
 
-    /// How often a member has a data chunk in it.
+    /// Returns the generator matrix coefficient of data shard `data` in shard `member`.
     fn weight(self, member: usize, data: usize) -> u8 {
         match member.checked_sub(self.data.into()) {
             Some(parity) => (0..parity * data).fold(1, |power, _| times(power, 2)),
@@ -46,13 +48,14 @@ impl Code {
         }
     }
 
-    /// With what each of k different members is multiplied so that their sum is the member `wanted`.
+    /// Returns the coefficients that combine the shards `from` into shard `wanted`, or `None` unless `from`
+    /// names k distinct shards.
     pub fn factors(self, wanted: usize, from: &[usize]) -> Option<Vec<u8>> {
         let k = usize::from(self.data);
         if from.len() != k {
             return None;
         }
-        // An equation for each data chunk, solved by elimination.
+        // One equation per data shard, solved by Gauss-Jordan elimination.
         let equation = |data| from.iter().chain([&wanted]).map(|member| self.weight(*member, data)).collect();
         let mut rows: Vec<Vec<u8>> = (0..k).map(equation).collect();
         for column in 0..k {
@@ -69,7 +72,9 @@ impl Code {
         Some(rows.iter().map(|row| row[k]).collect())
     }
 
-    /// What stands behind the sum in parity chunk number `parity` of a group: all that it takes to use it without a master (`docs/internals/on-disk-format.md#parity-chunks`).
+    /// Builds the trailer that follows the parity bytes in parity chunk number `parity` of a stripe. It
+    /// contains everything needed to use the chunk without a master
+    /// (`docs/internals/on-disk-format.md#parity-chunks`).
     pub fn trailer(self, group: ChunkId, parity: u8, data: &[SealedChunk]) -> Vec<u8> {
         let mut bytes = Vec::from(*MAGIC);
         bytes.extend([TRAILER_VERSION, self.data, self.parity, parity]);
@@ -92,7 +97,7 @@ impl fmt::Display for Code {
     }
 }
 
-/// The product of two bytes.
+/// Multiplies two elements of GF(2⁸).
 pub const fn times(mut a: u8, mut b: u8) -> u8 {
     let mut product = 0;
     while b != 0 {
@@ -103,23 +108,24 @@ pub const fn times(mut a: u8, mut b: u8) -> u8 {
     product
 }
 
-/// a^254, since a^255 is 1.
+/// Returns the multiplicative inverse, a^254, since a^255 is 1.
 fn inverse(a: u8) -> u8 {
     (0..7).fold((1, a), |(product, power), _| (times(product, times(power, power)), times(power, power))).0
 }
 
-/// How bytes are added up. A runtime may know a quicker way than the plain one; all give the same bytes.
+/// The GF(2⁸) multiply-accumulate routine. A runtime may supply a faster one; all produce the same bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct Adder {
-    /// Adds `bytes`, each multiplied by `factor`, to as many of `sum`.
+    /// Multiplies each of `bytes` by `factor` and adds it to the corresponding byte of `sum`.
     pub add: fn(sum: &mut [u8], bytes: &[u8], factor: u8),
 }
 
 impl Adder {
-    /// For any processor.
+    /// The portable implementation.
     pub const PLAIN: Adder = Adder { add: add_plainly };
 
-    /// The sum of `length` bytes of each term, multiplied by its factor. A shorter one counts as if zeros followed.
+    /// Returns the linear combination of the first `length` bytes of the terms. Shorter terms are padded with
+    /// zeros.
     pub fn sum(self, terms: &[(u8, &[u8])], length: usize) -> Vec<u8> {
         let mut sum = Vec::with_capacity(length);
         for from in (0..length).step_by(STRIDE) {

@@ -1,4 +1,5 @@
-//! bincode behind one door: the frozen, documented 1.x layout, always with a limit, the whole input consumed or refused.
+//! The only entry point to bincode. It uses the frozen 1.x layout, always decodes with a size limit, and
+//! rejects trailing bytes.
 
 use alloc::vec::Vec;
 use bincode::config;
@@ -7,33 +8,33 @@ use bincode::error::{DecodeError as Inner, EncodeError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Why bytes are not a record.
+/// An error from decoding a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// More bytes would be needed than there are.
+    /// The input ends before the record does.
     #[error("record is cut short")]
     Short,
-    /// The record ends before the bytes do.
+    /// The input continues after the end of the record.
     #[error("{0} bytes after the record's end")]
     Trailing(usize),
-    /// A length inside the record is larger than this kind of record may be.
+    /// The record, or a length inside it, exceeds the limit for its type.
     #[error("record is larger than allowed")]
     TooLarge,
-    /// The bytes can't be a value of the type.
+    /// The bytes are not a valid value of the type.
     #[error("record is malformed")]
     Malformed,
 }
 
 /// Encodes a record: little-endian, fixed-width integers, lengths as u64 (bincode 1.x).
 pub fn encode<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
-    // Most records are short: grown from nothing, they would be moved several times.
+    // Most records are short. Preallocating avoids several reallocations.
     let mut record = Record(Vec::with_capacity(USUAL_BYTES));
     bincode::serde::encode_into_writer(value, &mut record, config::legacy())
         .expect("records contain only encodable types");
     record.0
 }
 
-/// Room for most records.
+/// An initial capacity that fits most records.
 const USUAL_BYTES: usize = 128;
 
 /// A record being written.

@@ -1,8 +1,9 @@
-//! Which records the operation log has, and from when on they count.
+//! The interface that orders the records of the operation log and determines when they are committed.
 //!
-//! The masters of a cluster agree on that. How they do is behind [`Consensus`], so that this crate needs no library that needs the standard
-//! one: for several masters it is the package `cairn-consensus`, for a master without others it is [`Alone`]. What is decided has to be made
-//! durable by the master, which says so when it is: the log's group commit stays where it was.
+//! The algorithm is behind the [`Consensus`] trait, so that this crate needs no dependency that requires
+//! `std`. Several masters use the Raft implementation in `cairn-consensus`, and a single master uses
+//! [`Alone`]. The implementation does no I/O: the master persists the records through its own group commit
+//! and reports when they are durable.
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -14,194 +15,203 @@ use core::hash::{Hash, Hasher};
 /// A record of the operation log.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Entry {
-    /// Its place in the log; the first is 1.
+    /// The log index, starting at 1.
     pub index: u64,
-    /// The term of the leader that decided on it; 0 where nobody is elected.
+    /// The term of the leader that proposed the record, or 0 if there are no elections.
     pub term: u64,
-    /// What kind of record it is. The first one of each term is none of the master's, and has the op 0.
+    /// The record type. The first record of each term comes from Raft, not from the master, and has op 0.
     pub op: u8,
-    /// Its content.
+    /// The encoded command.
     pub payload: Bytes,
 }
 
-/// In which term a master is, and for whom it votes in it.
+/// The election state that a master must persist: its current term and its vote in that term.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Ballot {
-    /// The term.
+    /// The current term.
     pub term: u64,
     /// The master voted for; 0 for none.
     pub vote: u64,
 }
 
-/// Bytes for another master.
+/// An encoded Raft message for another master.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct RaftMessage {
-    /// Which one.
+    /// The id of the recipient.
     pub to: u64,
-    /// What [`Consensus::hear`] takes there.
+    /// The bytes to pass to the recipient's [`Consensus::hear`].
     pub body: Bytes,
 }
 
-/// What a master is to do for its group.
+/// The writes and sends that the master must perform for its Raft group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Work {
-    /// To be told to [`Consensus::done`] when all of it is durable. Numbers are done in their order.
+    /// Pass this to [`Consensus::done`] when all of the work is durable. Work must be completed in order.
     pub number: u64,
-    /// To be made durable, if it changed.
+    /// The term and vote to persist, if they changed.
     pub ballot: Option<Ballot>,
-    /// To be made durable. From the first one on they take the place of whatever the log has.
+    /// The records to persist. They replace any existing records from the first one's index on.
     pub entries: Vec<Entry>,
-    /// To be sent at once.
+    /// Messages to send immediately.
     pub letters: Vec<RaftMessage>,
-    /// To be sent when all of the above is durable: they promise that it is.
+    /// Messages to send only when the ballot and entries are durable, because they acknowledge them.
     pub promises: Vec<RaftMessage>,
-    /// Masters that lack more than the log still has: each needs a checkpoint.
+    /// Masters that need records which the log no longer has. Each must be sent a checkpoint.
     pub lacking: Vec<u64>,
 }
 
-/// What a record changes among those who agree on the log.
+/// A change to the membership of the Raft group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Seating {
-    /// A master hears of all records, and has a vote or none.
+    /// A master becomes a voter or a learner.
     Seated {
-        /// Which one.
+        /// The id of the master.
         master: u64,
-        /// Whether it has a vote.
+        /// Whether it is a voter.
         votes: bool,
     },
-    /// A master is none of them any more.
+    /// A master is removed from the Raft group.
     Gone {
-        /// Which one.
+        /// The id of the master.
         master: u64,
     },
 }
 
-/// What a master knows of its group when its log was read.
+/// The Raft state that a master recovers from its log at startup.
 #[derive(Clone, Debug, Default)]
 pub struct Start {
-    /// Which master this is.
+    /// The id of this master.
     pub me: u64,
-    /// Who agrees on the log as of the last record that was applied, and whether each has a vote. Nobody if this master is alone.
+    /// The Raft group as of the last applied record, and whether each master is a voter. Empty for a single
+    /// master.
     pub members: Vec<(u64, bool)>,
-    /// What was made durable last.
+    /// The last persisted term and vote.
     pub ballot: Ballot,
     /// Index and term of the last record that was applied.
     pub applied: (u64, u64),
-    /// The log after it.
+    /// The records after the last applied one.
     pub entries: Vec<Entry>,
-    /// The last record that is known to be decided; 0 if nothing says so.
+    /// The highest index known to be committed, or 0 if none is known.
     pub decided: u64,
-    /// Whether this master answers for what it remembers. A disk can be older than the promises that were made on it: who has just started
-    /// votes for nobody, unless [`Trust`] allows it, until it has all that counts for a leader that it hears of.
+    /// Whether this master's persisted state is confirmed to be current. A disk may be older than the votes
+    /// and acknowledgements that the master gave. A master that has just started therefore does not vote,
+    /// unless [`Trust`] allows it, until it holds everything that a leader reports as committed.
     pub vouched: bool,
 }
 
-/// What a master may do that nobody has vouched for yet.
+/// What a master may do before its persisted state is confirmed to be current.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Trust {
-    /// Whether it may want to lead. This also binds a master that was vouched for.
+    /// Whether it may campaign for leadership. This also applies to a confirmed master.
     pub stands: bool,
-    /// Whom it may vote for.
+    /// The candidates that it may vote for.
     pub votes_for: Vec<u64>,
-    /// Who can vouch for it by leading: masters that have answered since it started. A letter can be older.
+    /// The leaders that can confirm its state: masters that have responded since it started. A message from
+    /// any other master may predate the start.
     pub heeds: Vec<u64>,
 }
 
-/// Who decides on records.
+/// This master's view of the leadership and of its own log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Standing {
-    /// Since which term.
+    /// The current term.
     pub term: u64,
-    /// Who, as far as is known; 0 for nobody.
+    /// The id of the leader, or 0 if none is known.
     pub leader: u64,
-    /// Whether it is this master.
+    /// Whether this master is the leader.
     pub leads: bool,
-    /// Whether this master has promised a record that it does not have: its log was damaged where that can't be told from a crash.
+    /// Whether this master lacks a record that it acknowledged. Its log was damaged in a place where damage
+    /// is indistinguishable from a crash.
     pub forgot: bool,
-    /// Another master leads whose log differs in what this one knows to be decided. It is not followed.
+    /// A leader whose log differs in records that this master knows to be committed. This master does not
+    /// follow it.
     pub parted: Option<Parted>,
-    /// Whether this master answers for what it remembers: see [`Start::vouched`].
+    /// Whether this master's persisted state is confirmed to be current: see [`Start::vouched`].
     pub vouched: bool,
     /// Term and index of the last record in the log.
     pub end: (u64, u64),
 }
 
-/// A leader with another log.
+/// A leader whose log has diverged from this master's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Parted {
-    /// Who leads,
+    /// The id of the leader.
     pub leader: u64,
-    /// in which term.
+    /// The term in which it leads.
     pub term: u64,
-    /// Up to this record both logs are the same.
+    /// The last index at which both logs agree.
     pub same: u64,
 }
 
-/// Decides on records. Everything is handed over in calls that return at once; nothing here waits, or reads a clock.
+/// Orders and commits log records. No method blocks or reads a clock.
 pub trait Consensus: Debug + Send + Sync {
-    /// The log was read. Whatever was before is forgotten.
+    /// Resets all state to what was recovered from the log.
     fn begin(&mut self, start: Start);
 
-    /// A moment has passed, the same for all masters.
+    /// Advances the logical clock by one tick. All masters use the same tick length.
     fn tick(&mut self);
 
-    /// Takes a letter of another master. What none writes is ignored.
+    /// Processes a Raft message from another master. Malformed messages are ignored.
     fn hear(&mut self, letter: &[u8]);
 
-    /// Takes a letter of somebody who says that he is a master, from where that one is not known to be: it may be a copy of its disk. He can be
-    /// told of records, and followed, but has no vote, and nothing that he says he has counts.
+    /// Processes a Raft message from a peer that claims to be a master but is not at that master's known
+    /// address. It may run on a copy of that master's disk. It can receive records and be followed as the
+    /// leader, but its votes and acknowledgements are ignored.
     fn hear_stranger(&mut self, letter: &[u8]);
 
-    /// Who decides on records now.
+    /// Returns the current view of the leadership.
     fn standing(&self) -> Standing;
 
-    /// Takes a record for the log, and says which index it gets. `None` if another master decides on records, or is about to, and while
-    /// another change of the members does not count yet.
+    /// Proposes a record and returns its index. Returns `None` if this master is not the leader or is
+    /// transferring leadership, and for a membership change while another one is uncommitted.
     fn propose(&mut self, op: u8, payload: Bytes) -> Option<u64>;
 
-    /// The next thing to do, if there is any.
+    /// Returns the next pending writes and sends, if there are any.
     fn work(&mut self) -> Option<Work>;
 
-    /// Work up to this number is durable.
+    /// Reports that all work up to `number` is durable.
     fn done(&mut self, number: u64);
 
-    /// Records that count now, in their order, since it was last asked. They are to be applied.
+    /// Returns the records committed since the last call, in order. The caller must apply them.
     fn decided(&mut self) -> Vec<Entry>;
 
-    /// A checkpoint has everything up to this record.
+    /// Discards the records up to `index`, which a checkpoint covers.
     fn forget(&mut self, index: u64);
 
-    /// Has the majority say whether this master still leads. Each call has a higher number.
+    /// Asks a majority to confirm that this master is still the leader. `number` must increase with each
+    /// call.
     fn confirm(&mut self, number: u64);
 
     /// The highest number that was confirmed.
     fn confirmed(&self) -> u64;
 
-    /// Has another master lead, if one can that is not among these.
+    /// Transfers leadership to a voter that is not in `unable`, if there is one.
     fn hand_over(&mut self, unable: &[u64]);
 
-    /// Says what this master may do from now on.
+    /// Sets what this master may do in elections from now on.
     fn trust(&mut self, trust: Trust);
 
-    /// Goes ahead to a term in which nobody can have voted before, unless it is past that one.
+    /// Advances to `term`, in which no master can have voted yet. Does nothing if the current term is already
+    /// later.
     fn go_ahead(&mut self, term: u64);
 
-    /// Wants to lead now, without waiting for its turn.
+    /// Starts an election now, without waiting for the election timeout.
     fn stand(&mut self);
 
-    /// A master that lacked more than the log has was given a checkpoint, or could not be.
+    /// Reports whether sending a checkpoint to a lagging master succeeded.
     fn supplied(&mut self, master: u64, done: bool);
 
-    /// Whether the log has this record, decided on in this term.
+    /// Returns whether the log has a record with this index and term.
     fn has(&self, index: u64, term: u64) -> bool;
 
-    /// Up to which record each member is known to have the log. Only who leads knows of others.
+    /// Returns the highest index that each master is known to hold. Only the leader knows this for other
+    /// masters.
     fn progress(&self) -> Vec<(u64, u64)>;
 
-    /// A copy, for whoever tries several futures.
+    /// Returns a clone, for the model checker.
     fn copied(&self) -> Box<dyn Consensus>;
 
-    /// Adds to `state` whatever of it decides how it goes on.
+    /// Hashes all state that affects future behavior into `state`.
     fn fingerprint(&self, state: &mut dyn Hasher);
 }
 
@@ -217,14 +227,14 @@ impl Hash for dyn Consensus {
     }
 }
 
-/// A master without others: whatever is durable here counts.
+/// Consensus for a single master: a record is committed as soon as it is durable.
 #[derive(Clone, Debug, Default, Hash)]
 pub struct Alone {
     last: u64,
-    /// Those that were handed out as work come first.
+    /// Records not yet returned as committed. The first `handed_out` of them were already returned as work.
     entries: VecDeque<Entry>,
     handed_out: usize,
-    /// The last that is durable.
+    /// The index of the last durable record.
     durable: u64,
 }
 
@@ -253,7 +263,7 @@ impl Consensus for Alone {
     fn work(&mut self) -> Option<Work> {
         let entries: Vec<Entry> = self.entries.iter().skip(self.handed_out).cloned().collect();
         self.handed_out = self.entries.len();
-        // An index is as good a number as any.
+        // The last index serves as the work number.
         entries.last().map(|last| last.index).map(|number| Work { number, entries, ..Work::default() })
     }
 

@@ -1,8 +1,13 @@
-//! Disk operations as values. A runtime carries them out; the simulator's disk tears, loses and flips them.
+//! Disk operations as values. A runtime executes them; the simulated disk can also tear, lose and corrupt
+//! writes.
 //!
-//! Semantics that both disks keep: a completed write is visible to every later read of the same process; it is durable
-//! only once a [`DiskRequest::Sync`] *issued after its completion* succeeded. Creation, rename and removal of a name are
-//! durable only after [`DiskRequest::SyncDir`] of the parent. [`DiskRequest::SyncAll`] does both for a whole volume. Operations under way at once may be carried out in any order.
+//! Both the real and the simulated disk provide these semantics:
+//!
+//! - A completed write is visible to every later read by the same process.
+//! - A write is durable only once a [`DiskRequest::Sync`] *issued after its completion* has succeeded.
+//! - Creating, renaming or removing a name is durable only after a [`DiskRequest::SyncDir`] of the parent.
+//! - [`DiskRequest::SyncAll`] does both for a whole volume.
+//! - Concurrent operations may execute in any order.
 
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -16,9 +21,10 @@ use crate::payload::Payload;
 /// A file or directory below one of the node's data directories.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct DiskPath {
-    /// Which data directory, in the order of the configuration. The master has one, number 0.
+    /// The index of the data directory in the configuration. The master has only one, number 0.
     pub volume: u16,
-    /// Relative to it, `/`-separated, without `.` or `..`; empty for the directory itself.
+    /// The path relative to the data directory, `/`-separated, without `.` or `..`. Empty for the directory
+    /// itself.
     pub name: Arc<str>,
 }
 
@@ -35,50 +41,50 @@ impl fmt::Display for DiskPath {
     }
 }
 
-/// An operation.
+/// A disk operation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum DiskRequest {
-    /// Makes a directory and its missing parents; succeeds if it is there. → [`DiskOk::Done`]
+    /// Creates a directory and any missing parents; succeeds if it exists. → [`DiskOk::Done`]
     MakeDir(DiskPath),
     /// Lists a directory's entries, in no particular order. → [`DiskOk::Entries`]
     List(DiskPath),
-    /// Tells when names in a directory changed last. → [`DiskOk::Stamp`]
+    /// Returns a stamp of the last change to a directory's entries. → [`DiskOk::Stamp`]
     Stamp(DiskPath),
     /// Reads up to `length` bytes at `offset`, fewer at the end of the file. → [`DiskOk::Data`], whose payload has CRCs
     /// computed by the runtime for each 64 KiB block.
     Read {
-        /// The file.
+        /// The file to read.
         path: DiskPath,
-        /// First byte.
+        /// The offset of the first byte.
         offset: u64,
-        /// How many at the most; bounded by [`crate::payload::MAX_PAYLOAD`].
+        /// The maximum number of bytes, bounded by [`crate::payload::MAX_PAYLOAD`].
         length: u32,
     },
     /// Writes at `offset`; a gap before it reads as zeros. → [`DiskOk::Done`]; all bytes are written, or an error.
     Write {
-        /// The file.
+        /// The file to write.
         path: DiskPath,
-        /// Where the first byte goes.
+        /// The offset of the first byte.
         offset: u64,
         /// The bytes, written one buffer after the other.
         data: Vec<Bytes>,
         /// Create the file if missing; without it a missing file is [`DiskError::NotFound`].
         create: bool,
     },
-    /// fdatasync. → [`DiskOk::Done`]
+    /// Makes a file's data durable (`fdatasync`). → [`DiskOk::Done`]
     Sync(DiskPath),
-    /// Cuts or extends to `length`. → [`DiskOk::Done`]
+    /// Truncates or extends a file to `length`. → [`DiskOk::Done`]
     Truncate {
-        /// The file.
+        /// The file to resize.
         path: DiskPath,
         /// The new length in bytes.
         length: u64,
     },
     /// Renames within one volume, replacing the target atomically. → [`DiskOk::Done`]
     Rename {
-        /// From this name,
+        /// The old name.
         from: DiskPath,
-        /// to this one.
+        /// The new name.
         to: DiskPath,
     },
     /// Removes a file. → [`DiskOk::Done`]; a missing file is [`DiskError::NotFound`].
@@ -87,18 +93,18 @@ pub enum DiskRequest {
     SyncDir(DiskPath),
     /// syncfs: makes all names and all bytes of the volume durable. → [`DiskOk::Done`]
     SyncAll {
-        /// Which data directory.
+        /// The index of the data directory.
         volume: u16,
     },
     /// Capacity of the volume's file system. → [`DiskOk::Space`]
     Space {
-        /// Which data directory.
+        /// The index of the data directory.
         volume: u16,
     },
 }
 
 impl DiskRequest {
-    /// The file or directory that it is about; of a rename, the new name.
+    /// Returns the file or directory that the operation affects. For a rename, this is the new name.
     pub fn path(&self) -> Option<&DiskPath> {
         match self {
             DiskRequest::MakeDir(path)
@@ -127,25 +133,25 @@ pub struct Entry {
     pub directory: bool,
 }
 
-/// What an operation yields.
+/// The result of a successful operation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum DiskOk {
-    /// Nothing but success.
+    /// The operation returns no value.
     Done,
     /// A directory's entries.
     Entries(Vec<Entry>),
-    /// The same number as long as no name was made, moved away or removed in the directory. `None` while another one could still get that
-    /// number: shortly after a change.
+    /// A number that stays the same until an entry of the directory is created, renamed or removed. `None`
+    /// shortly after a change, while a further change could still get the same number.
     Stamp(Option<u64>),
-    /// Bytes read.
+    /// The bytes that were read.
     Data(Payload),
-    /// Bytes of the file system.
+    /// The capacity of the file system.
     Space {
-        /// In all.
+        /// The total size in bytes.
         total: u64,
-        /// Free to an ordinary user.
+        /// The bytes available to an unprivileged user.
         free: u64,
-        /// How many more files it can take; `u64::MAX` where only bytes are a limit.
+        /// The number of free inodes, or `u64::MAX` if the file system does not limit them.
         files: u64,
     },
 }
@@ -162,13 +168,13 @@ pub enum DiskError {
     /// The file system is mounted read-only, or permission is missing.
     #[error("not writable: {0}")]
     ReadOnly(String),
-    /// The data directory is not there: its disk is not mounted, or was taken away.
+    /// The data directory is missing: its disk is not mounted, or was removed.
     #[error("{0}")]
     Gone(String),
-    /// Anything else, in the operating system's words.
+    /// Any other error, with the operating system's message.
     #[error("I/O error: {0}")]
     Io(String),
 }
 
-/// An operation's end.
+/// The outcome of a disk operation.
 pub type DiskResult = Result<DiskOk, DiskError>;

@@ -1,34 +1,34 @@
-//! The one loop that feeds a machine, used by both runtimes, so that simulation covers it too.
+//! The event loop that drives a state machine. Both runtimes use it, so the simulation covers it too.
 
 use core::future::Future;
 
 use crate::machine::{Effects, Input, Machine};
 use crate::time::Time;
 
-/// What a runtime gives to the loop: one mailbox, a clock, and hands.
+/// What a runtime provides to the event loop: a mailbox, a clock, and a way to execute effects.
 pub trait Environment<M: Machine> {
     /// The node's monotonic clock.
     fn now(&self) -> Time;
 
-    /// The next thing from the mailbox, or [`Next::Due`] once the clock reaches `wake`. An input that is there already goes
-    /// before a wake that is due, unless the runtime decides otherwise to be fair.
+    /// Waits for the next input, or returns [`Next::Due`] once the clock reaches `wake`. A queued input takes
+    /// priority over a due timer, unless the runtime deviates from that for fairness.
     fn next(&mut self, wake: Option<Time>) -> impl Future<Output = Next<M::Request>> + Send;
 
-    /// Called before the machine sees an input: tracing.
+    /// Called for tracing, before the state machine handles an input.
     fn observe(&mut self, now: Time, input: &Input<M::Request>);
 
-    /// Carries out what the input led to, or starts to, and takes it all. Must not block.
+    /// Drains `effects` and executes or starts each of them. Must not block.
     fn perform(&mut self, effects: &mut Effects<M::Response>, machine: &M);
 }
 
 /// What the mailbox yields.
 #[derive(Debug)]
 pub enum Next<Q> {
-    /// An input.
+    /// An input arrived.
     Input(Input<Q>),
-    /// The time has come.
+    /// The wake-up time was reached.
     Due,
-    /// The process ends.
+    /// The process is shutting down.
     Stop,
 }
 

@@ -1,41 +1,42 @@
-//! Errors: one enum for each failure domain. Expected failures are typed and say what to do; they cross the wire as they are.
+//! Error types, one enum per failure domain. Expected failures are typed, tell the user what to do, and keep
+//! their type on the wire.
 
 use alloc::string::String;
 use serde::{Deserialize, Serialize};
 
 use crate::id::{ChunkId, ChunkVersion, ServerId, UploadId};
 
-/// Why the master refused a request.
+/// An error with which the master rejects a request.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum MasterError {
     /// No such file or directory.
     #[error("{0}: no such file or directory")]
     NotFound(String),
-    /// The name is taken.
+    /// The name already exists.
     #[error("{0}: already exists")]
     AlreadyExists(String),
-    /// A directory was needed.
+    /// The operation requires a directory.
     #[error("{0}: not a directory")]
     NotADirectory(String),
-    /// A file was needed.
+    /// The operation requires a file.
     #[error("{0}: is a directory")]
     IsADirectory(String),
-    /// The directory has entries.
+    /// The directory is not empty.
     #[error("{0}: directory not empty (use -r to delete it with its contents)")]
     NotEmpty(String),
-    /// The asserted identity may not do this.
+    /// The caller lacks permission for the operation.
     #[error("{path}: permission denied (needs {needs})")]
     PermissionDenied {
-        /// Where.
+        /// The path to which access was denied.
         path: String,
-        /// Which right is missing.
+        /// The missing permission.
         needs: String,
     },
-    /// The path is not one.
+    /// The path is invalid.
     #[error("{path:?} is not a valid path: {reason}")]
     InvalidPath {
-        /// The path as given, cut to a printable length.
+        /// The path as given, truncated to a printable length.
         path: String,
         /// What is wrong with it.
         reason: String,
@@ -48,62 +49,66 @@ pub enum MasterError {
         "not enough chunkservers: {needed} needed, {live} can take the chunk; start more or free space, then retry"
     )]
     NotEnoughServers {
-        /// How many the quorum needs.
+        /// The number of chunkservers that the write quorum requires.
         needed: u8,
-        /// How many can be used.
+        /// The number of usable chunkservers.
         live: u8,
     },
-    /// Too few replicas can be reached to settle a chunk's length.
+    /// Too few replicas are reachable to determine a chunk's final length.
     #[error(
         "{chunk} can't be sealed safely: {needed} of its replicas must answer, {answered} did; bring its chunkservers back (see `cairn fsck`)"
     )]
     QuorumLost {
-        /// The chunk.
+        /// The affected chunk.
         chunk: ChunkId,
-        /// Votes needed.
+        /// The number of votes required.
         needed: u8,
-        /// Votes that count.
+        /// The number of valid votes received.
         answered: u8,
     },
-    /// The chunk is not what the request says.
+    /// The chunk is not open in the upload that the request names.
     #[error("{0} is not open in this upload")]
     ChunkNotOpen(ChunkId),
     /// The upload is unknown: completed, aborted or expired.
     #[error("{0} is gone: it was completed, aborted or expired; start the upload again")]
     UploadGone(UploadId),
-    /// The master can't answer now (starting, shutting down, lost connection); the request may or may not have happened.
+    /// The master is starting, shutting down or disconnected. The request may or may not have taken effect.
     #[error("master unavailable: {0}")]
     Unavailable(String),
-    /// The master did not get the request, or refused it before acting: a retry is safe.
+    /// The master did not receive the request, or rejected it without executing it. A retry is safe.
     #[error("master busy: {0}; retry")]
     Busy(String),
-    /// The master's log is an older copy: it serves nobody.
+    /// The master's log is an outdated copy, so the master serves no requests.
     #[error("{0}")]
     Outdated(String),
-    /// One writer alone may append to the file, and it is another one. With the number 0: a lock or a loan has ended, or is somebody else's.
+    /// Another exclusive writer holds the file. With `term` 0: a lock or delegation has expired or is held by
+    /// another client.
     #[error("{path} {}", taken(*.term))]
     Taken {
-        /// The file.
+        /// The path of the file.
         path: String,
-        /// Its exclusive writer's number.
+        /// The number of the file's exclusive writer.
         term: u64,
     },
     /// The request could not be understood.
     #[error("protocol error: {0}")]
     Protocol(String),
-    /// It is another file than whoever asked believes.
+    /// The file is no longer the one that the caller expected.
     #[error("{0}: changed meanwhile; look at it again")]
     Changed(String),
-    /// Whoever asks is not let in, or not as whom they say: why, and what to do. Releases before there were members can't read it, so they
-    /// are told [`MasterError::PermissionDenied`].
+    /// The caller is not admitted to the cluster, or not as the user it claims to be. The text says why and
+    /// what to do. Releases that predate authentication can't decode this variant and receive
+    /// [`MasterError::PermissionDenied`] instead.
     #[error("{0}")]
     NotAdmitted(String),
-    /// No master serves, and this one knows how things were so many milliseconds ago: longer than whoever asks permits. Clients ask again.
+    /// There is no leader, and this master's metadata is older than the caller allows. Contains the age in
+    /// milliseconds. Clients retry.
     #[error("no master leads, and this one knows how things were {0} ms ago")]
     Behind(u64),
 }
 
-/// What is said of a file that was in memory alone. It has no variant of its own, which earlier releases could not read.
+/// The error text for a `scratch` file whose data was lost. It has no variant of its own because earlier
+/// releases could not decode one.
 pub(crate) const GONE_WITH_MEMORY: &str = "was in memory alone (class `scratch`), and is gone";
 
 fn taken(term: u64) -> String {
@@ -116,13 +121,13 @@ fn taken(term: u64) -> String {
 }
 
 impl MasterError {
-    /// Whether it says that a file's bytes were lost with the memory that they were in.
+    /// Returns whether the error reports that the data of a `scratch` file, held only in memory, was lost.
     pub fn is_lost_scratch(&self) -> bool {
         matches!(self, MasterError::InvalidArgument(text) if text.contains(GONE_WITH_MEMORY))
     }
 }
 
-/// Why a chunkserver refused a request.
+/// An error with which a chunkserver rejects a request.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 pub enum ChunkError {
     /// The server has no such chunk.
@@ -131,9 +136,9 @@ pub enum ChunkError {
     /// The replica has another version.
     #[error("{chunk} is at {have}, not {asked}")]
     WrongVersion {
-        /// The chunk.
+        /// The affected chunk.
         chunk: ChunkId,
-        /// The version asked for.
+        /// The requested version.
         asked: ChunkVersion,
         /// The replica's version.
         have: ChunkVersion,
@@ -141,7 +146,7 @@ pub enum ChunkError {
     /// The version was fenced: no more appends.
     #[error("{chunk} {version} is fenced")]
     Fenced {
-        /// The chunk.
+        /// The affected chunk.
         chunk: ChunkId,
         /// The fenced version.
         version: ChunkVersion,
@@ -152,29 +157,30 @@ pub enum ChunkError {
     /// Records are missing before this one.
     #[error("record {expected} of {chunk} must come first")]
     Gap {
-        /// The chunk.
+        /// The affected chunk.
         chunk: ChunkId,
         /// The next record number.
         expected: u64,
     },
-    /// The append does not fit in the chunk, or is not at its end.
+    /// The append exceeds the chunk's capacity, or does not start at its end.
     #[error("append to {0} does not fit")]
     OutOfBounds(ChunkId),
-    /// The primary's lease ran out.
+    /// The primary's lease has expired.
     #[error("lease of {0} ran out")]
     LeaseExpired(ChunkId),
-    /// A replica downstream was lost or fell behind: seal and continue elsewhere.
+    /// A downstream replica was lost or fell behind. The writer must seal the chunk and continue in a new
+    /// one.
     #[error("replica on {server} of {chunk} was lost")]
     ReplicaLost {
-        /// The chunk.
+        /// The affected chunk.
         chunk: ChunkId,
         /// The lost server.
         server: ServerId,
     },
-    /// Stored bytes don't match their checksum; the master was told.
+    /// Stored bytes don't match their checksum. The chunkserver has reported this to the master.
     #[error("DataCorrupt: {chunk} at offset {offset}")]
     DataCorrupt {
-        /// The chunk.
+        /// The affected chunk.
         chunk: ChunkId,
         /// Offset of the first bad block in bytes.
         offset: u64,
@@ -182,9 +188,9 @@ pub enum ChunkError {
     /// The disk failed.
     #[error("disk of {chunk}: {error}")]
     Disk {
-        /// The chunk.
+        /// The affected chunk.
         chunk: ChunkId,
-        /// The error.
+        /// The disk's error message.
         error: String,
     },
     /// The volume has only its reserve left.
@@ -193,40 +199,40 @@ pub enum ChunkError {
     /// The read goes beyond the end.
     #[error("read of {chunk} beyond its {length} bytes")]
     BeyondEnd {
-        /// The chunk.
+        /// The affected chunk.
         chunk: ChunkId,
         /// Its length in bytes.
         length: u64,
     },
-    /// Too much is under way on this connection or server.
+    /// The connection or the chunkserver has too many requests in flight.
     #[error("server busy: {0}; retry")]
     Busy(String),
     /// The server is starting or stopping.
     #[error("server not ready: {0}")]
     NotReady(String),
-    /// A batch was to be taken only if the chunk ended somewhere else.
+    /// A conditional append was rejected because the chunk does not end at the expected offset.
     #[error("{chunk} ends at {end}")]
     EndsElsewhere {
-        /// The chunk.
+        /// The affected chunk.
         chunk: ChunkId,
         /// Its committed length in bytes.
         end: u64,
     },
 }
 
-/// What a client operation failed with, after all its retries.
+/// The error of a client operation, after all retries.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClientError {
-    /// The master said no.
+    /// The master rejected the request.
     #[error(transparent)]
     Master(#[from] MasterError),
     /// No replica could serve the bytes.
     #[error("{chunk}: none of {tried} replicas could be read, last error: {last}")]
     Unreadable {
-        /// The chunk.
+        /// The affected chunk.
         chunk: ChunkId,
-        /// Replicas tried.
+        /// The number of replicas tried.
         tried: u32,
         /// The last failure.
         last: String,
@@ -234,19 +240,19 @@ pub enum ClientError {
     /// The chunk has no live replica at all.
     #[error("{0} has no live replica; bring its chunkservers back (see `cairn fsck`)")]
     NoReplica(ChunkId),
-    /// A deadline passed. For a change, its fate is unknown.
+    /// A deadline passed. A change may or may not have taken effect.
     #[error("timed out: {0}")]
     Timeout(String),
-    /// A write could not be made safe and was refused: it was never acknowledged, and the file does not appear.
+    /// The write could not be stored safely. It was never acknowledged, and the file does not appear.
     #[error("write refused: {0}")]
     WriteRefused(String),
-    /// The file that was opened is not there any more, not even in the trash.
+    /// The open file no longer exists, not even in the trash.
     #[error("{0} was replaced or removed since it was opened, and is gone for good; open it again")]
     Stale(String),
-    /// The file ends elsewhere than was expected: nothing was appended.
+    /// The file's length is not the expected one, so nothing was appended.
     #[error("{path} has {length} bytes, not as many as expected; nothing was appended")]
     LengthDiffers {
-        /// The file.
+        /// The path of the file.
         path: String,
         /// Its length in bytes.
         length: u64,

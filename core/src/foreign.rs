@@ -1,5 +1,5 @@
-//! Conversions to types of the standard library, for programs that use the client. Only the package that implements a type can give it these;
-//! the machines are built without them.
+//! Conversions to standard library types, for users of the client library. The orphan rule requires them to
+//! be in this crate. The state machines do not use them.
 
 use std::io;
 use std::time::{Duration, SystemTime};
@@ -8,7 +8,7 @@ use crate::error::{ClientError, MasterError};
 use crate::time::UnixMs;
 
 impl ClientError {
-    /// What kind of error it is, in the words of the standard library.
+    /// Returns the corresponding [`io::ErrorKind`].
     pub fn kind(&self) -> io::ErrorKind {
         match self {
             ClientError::Master(error) => error.kind(),
@@ -22,7 +22,7 @@ impl ClientError {
 }
 
 impl MasterError {
-    /// What kind of error it is, in the words of the standard library.
+    /// Returns the corresponding [`io::ErrorKind`].
     pub fn kind(&self) -> io::ErrorKind {
         match self {
             MasterError::NotFound(_) => io::ErrorKind::NotFound,
@@ -51,7 +51,7 @@ impl From<UnixMs> for SystemTime {
 }
 
 impl From<SystemTime> for UnixMs {
-    /// What was before 1970 becomes its beginning.
+    /// Times before 1970 are clamped to the Unix epoch.
     fn from(time: SystemTime) -> UnixMs {
         let since = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         UnixMs(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))

@@ -1,9 +1,9 @@
-//! Hostile bytes: one entry for each decoder, with what must hold whatever the bytes are.
+//! Fuzz targets: one entry point per decoder, with the invariants that must hold for any input.
 //!
-//! The coverage-guided fuzzer in `fuzz/` calls these, and so does an ordinary test with the corpus that it found. An
-//! entry panics if a decoder panics, or if what it accepted doesn't come back the same when it is written again.
-//! Checksums would keep a fuzzer out of everything behind them, so the first byte of an input also chooses whether the
-//! right checksum is put in first.
+//! The coverage-guided fuzzer in `fuzz/` calls these, and an ordinary test replays its corpus. A target
+//! panics if the decoder panics or if an accepted value does not round-trip. Checksums would stop the fuzzer
+//! from reaching the code behind them, so the first byte of an input also selects whether the correct
+//! checksum is filled in first.
 
 use alloc::vec::Vec;
 
@@ -12,7 +12,7 @@ use crate::log::{FileHeader, GroupWriter, HEADER_BYTES, LogDamage, Scan, ScanEnd
 use crate::master::{command::Command, identity};
 use crate::wire::{control, frame};
 
-/// A decoder's name and entry.
+/// The name and entry point of a fuzz target.
 pub type Target = (&'static str, fn(&[u8]));
 
 /// Every decoder of bytes that come from a network or a disk.
@@ -34,7 +34,7 @@ pub use crate::chunkserver::fuzz::{journal, volume_files};
 pub use crate::master::letters::fuzz as master_letter;
 pub use crate::tree::fuzz::checkpoint;
 
-/// A frame of the data plane.
+/// Fuzzes the decoder of data-plane frames.
 pub fn frame(input: &[u8]) {
     let Some((&mode, bytes)) = input.split_first() else { return };
     let mut bytes = bytes.to_vec();
@@ -54,7 +54,7 @@ pub fn frame(input: &[u8]) {
     }
 }
 
-/// Chunk tokens, as they come in both planes.
+/// Fuzzes the decoder of access tokens, which both planes use.
 pub fn tokens(input: &[u8]) {
     if let Some(tokens) = Tokens::from_bytes(input) {
         let bytes = tokens.to_bytes();
@@ -63,7 +63,7 @@ pub fn tokens(input: &[u8]) {
     }
 }
 
-/// A message of the control plane.
+/// Fuzzes the decoder of control-plane messages.
 pub fn control(input: &[u8]) {
     if let Ok(message) = control::decode_control(input) {
         let bytes = control::encode_control(&message).expect("a message that was read can be written");
@@ -71,7 +71,7 @@ pub fn control(input: &[u8]) {
     }
 }
 
-/// The bytes of a log file, after its header: read at once and in pieces, which must make no difference.
+/// Fuzzes the log scanner. Feeding the bytes after the header at once or in pieces must give the same result.
 pub fn log_scan(input: &[u8]) {
     let _ = FileHeader::decode(input).map(|header| assert_eq!(header.encode()[..], input[..36]));
     let Some((&piece, bytes)) = input.split_first() else { return };
@@ -95,7 +95,8 @@ fn scanned<'a>(pieces: impl Iterator<Item = &'a [u8]>) -> (Records, Result<ScanE
     (records, end)
 }
 
-/// Reads `input` as records without checksums, and puts them in, until something is no record.
+/// Interprets `input` as records without checksums and inserts the checksums. The unparsable remainder is
+/// copied unchanged.
 fn with_checksums(mut input: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::new();
     while let Some(head) = input.get(..5) {
@@ -104,7 +105,7 @@ fn with_checksums(mut input: &[u8]) -> Vec<u8> {
         let offset = HEADER_BYTES + bytes.len() as u64;
         bytes.extend_from_slice(&[head[0], head[1], 0, 0, 0]);
         bytes.extend_from_slice(payload);
-        // Every fifth checksum or so is wrong.
+        // Corrupt about one checksum in five.
         let wrong = u32::from(head[2] % 5 == 1);
         bytes.extend_from_slice(&(crate::log::record_crc(offset, head[0], payload) ^ wrong).to_le_bytes());
         input = &input[5 + length..];
@@ -113,8 +114,9 @@ fn with_checksums(mut input: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// A log that was written as the machines write it, then cut or damaged in one place: no record may be invented or
-/// changed, damage below a durable end must be told from a tear, and a hole from what a process leaves that dies.
+/// Writes a valid log, then truncates it or corrupts one byte. The scan must not invent or alter a record. It
+/// must distinguish corruption of durable data from a torn tail, and a hole from the truncation that a
+/// process crash leaves.
 pub fn log_damage(input: &[u8]) {
     let Some((how, script)) = input.split_first_chunk::<4>() else { return };
     let log = Written::new(script);
@@ -145,18 +147,19 @@ pub fn log_damage(input: &[u8]) {
         Ok(end) => {
             assert!(cut || !witnessed, "damage at {bad} was taken for a torn tail: {end:?}");
             assert_eq!(end.valid_end, bad);
-            // A process that dies cuts a log. A length that grew beyond its end looks the same.
+            // A process crash truncates the log. A corrupt length field that points past the end of the file
+            // looks the same.
             let grew = (1..5).contains(&(HEADER_BYTES + at as u64 - bad));
             assert!(if cut { !end.holed } else { end.holed || grew }, "byte {at}, cut: {cut}: {end:?}");
         }
     }
 }
 
-/// A log of a few groups.
+/// A generated log of a few batches.
 struct Written {
     bytes: Vec<u8>,
     records: Records,
-    /// Where each record ends, and what it says is durable if it is a group header.
+    /// The end offset of each record and, for a batch header, its `durable_end`.
     ends: Vec<(usize, Option<u64>)>,
 }
 
@@ -166,7 +169,7 @@ impl Written {
         let mut durable = HEADER_BYTES;
         for group in script.chunks(7).take(20) {
             let start = HEADER_BYTES + log.bytes.len() as u64;
-            // The group before this one was synced, or not yet.
+            // The input selects whether the previous batch was already synced.
             durable = if group[0] & 1 == 1 { start } else { durable };
             let mut writer = GroupWriter::new(start, durable, log.records.len() as u64);
             log.ends.push((log.bytes.len() + writer.len(), Some(durable)));
@@ -187,7 +190,7 @@ impl Written {
     }
 }
 
-/// A master's identity: as it is, or with its checksum put right.
+/// Fuzzes the decoder of the master's identity file, optionally with a corrected checksum.
 pub fn master_identity(input: &[u8]) {
     let Some((&mode, bytes)) = input.split_first() else { return };
     let mut bytes = bytes.to_vec();
@@ -200,7 +203,7 @@ pub fn master_identity(input: &[u8]) {
     }
 }
 
-/// A record of the master's log.
+/// Fuzzes the decoder of operation log records.
 pub fn command(input: &[u8]) {
     let Some((&op, payload)) = input.split_first() else { return };
     let op = if op & 0x80 == 0 { op } else { Command::OPS[usize::from(op) % Command::OPS.len()] };

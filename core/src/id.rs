@@ -1,4 +1,4 @@
-//! Identifiers: one newtype for each kind, so that none can stand for another.
+//! Identifiers. Each kind has its own newtype, so that they cannot be confused.
 
 use alloc::sync::Arc;
 use core::fmt;
@@ -19,37 +19,40 @@ macro_rules! ids {
 }
 
 ids! {
-    /// One Cairn cluster: 58 random bits, drawn when the master's directory is first formatted.
+    /// Identifies a cluster: 58 random bits, generated when the master's directory is first formatted.
     ClusterId(u64) "cluster-";
-    /// A chunk. Allotted by the log, upwards from 1, never reused.
+    /// Identifies a chunk. Assigned through the log, counting up from 1, and never reused.
     ChunkId(u64) "chunk-";
     /// A chunk's version: bumped and logged before every grant and by every seal.
     ChunkVersion(u32) "v";
-    /// A file or directory. Allotted by the log, never reused; 1 is the root directory.
+    /// Identifies a file or directory. Assigned through the log and never reused. 1 is the root directory.
     FileId(u64) "file-";
-    /// An upload: a file being written, invisible until it is completed. Allotted by the log, never reused.
+    /// Identifies an upload: a file that is being written and is invisible until it is completed. Assigned
+    /// through the log and never reused.
     UploadId(u64) "upload-";
-    /// An entry of the trash. Allotted by the log, never reused.
+    /// Identifies a trash entry. Assigned through the log and never reused.
     TrashId(u64) "trash-";
-    /// A chunkserver: random, drawn at its first start, kept on each of its volumes.
+    /// Identifies a chunkserver. Generated randomly at its first start and stored on each of its volumes.
     ServerId(u64) "server-";
-    /// One formatting of one volume: random, kept on it. A blank, replaced or re-made volume has another one.
+    /// Identifies a volume. Generated randomly when the volume is formatted, so a blank, replaced or
+    /// reformatted volume has a new id.
     VolumeId(u64) "volume-";
-    /// One boot of a machine: what was only in the page cache is gone under another one.
+    /// Identifies one boot of a machine. When it changes, data that was only in the page cache is lost.
     BootId(u64) "boot-";
-    /// One process of a chunkserver: what was only in memory is gone under another one.
+    /// Identifies one chunkserver process. When it changes, data that was only in process memory is lost.
     ProcessId(u64) "process-";
     /// One registration of a chunkserver with a master, never reused: `(master's start << 32) | count`.
     SessionId(u64) "session-";
-    /// One running client, random.
+    /// A random id of one running client.
     ClientId(u64) "client-";
-    /// A writer of chunk records, random: the identity of one upload's stream.
+    /// A random id of a writer of chunk records. It identifies the stream of one upload.
     WriterId(u64) "writer-";
-    /// Who has a file's end to itself: counts upwards for each file. 0 is nobody, and everybody may append.
+    /// The number of a file's exclusive writer, counting up per file. 0 means that there is none and any
+    /// writer may append.
     ExclusiveWriter(u64) "exclusive-writer-";
     /// A client's request to the master: numbered upwards from 1 by the client.
     RequestId(u64) "request-";
-    /// A disk operation, numbered by the machine that asked for it.
+    /// Identifies a disk operation. Assigned by the state machine that requests it.
     OpId(u64) "op-";
     /// A user's call into a machine, numbered by the caller.
     CallId(u64) "call-";
@@ -60,12 +63,13 @@ ids! {
 }
 
 impl WriterId {
-    /// Stands for all who write to a file's tail: its primary puts them into one stream.
+    /// Stands for all writers of a file's tail, whose batches the primary merges into one stream.
     pub const MANY: WriterId = WriterId(0);
 }
 
 impl FileId {
-    /// A file of a snapshot has that one's number from this bit on: numbers of files are far below it.
+    /// The id of a file in a snapshot has the snapshot's number from this bit upwards. Ordinary file ids stay
+    /// far below it.
     pub const SNAPSHOT_BIT: u32 = 52;
 
     /// The id without its snapshot number. It equals the id that the file has outside the snapshot only until snapshot numbers are first reused.
@@ -75,23 +79,23 @@ impl FileId {
 }
 
 impl ExclusiveWriter {
-    /// Nobody: all who may write append side by side.
+    /// No exclusive writer: all clients with write permission may append concurrently.
     pub const NONE: ExclusiveWriter = ExclusiveWriter(0);
 }
 
 impl ChunkVersion {
-    /// The version that a seal of this one leads to.
+    /// Returns the version that results from sealing this one.
     pub fn next(self) -> ChunkVersion {
         ChunkVersion(self.0.saturating_add(1))
     }
 }
 
-/// Where a node can be dialled: `host:port` in production, a node's name in simulation.
+/// The address of a node: `host:port` in production, or the node's name in simulation.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Address(pub Arc<str>);
 
 impl Address {
-    /// An address from its text.
+    /// Creates an address from a string.
     pub fn new(text: &str) -> Address {
         Address(Arc::from(text))
     }
@@ -103,12 +107,12 @@ impl fmt::Display for Address {
     }
 }
 
-/// The other end of a conversation.
+/// The other end of a connection.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Peer {
-    /// A node that this one dials; the runtime connects on demand and keeps one connection.
+    /// An outbound connection. The runtime connects on demand and maintains one connection per address.
     Dial(Address),
-    /// Whoever opened this inbound connection; answers go back on it.
+    /// An inbound connection. Responses are sent back on it.
     Conn(ConnId),
 }
 
@@ -121,19 +125,21 @@ impl fmt::Display for Peer {
     }
 }
 
-/// What a replica's promises hang on. Which parts matter depends on the durability promised (chunk protocol, rules 1 and 2).
+/// The volume, boot and process on which a replica's acknowledgements depend. The durability mode determines
+/// which of them matter (chunk protocol, rules 1 and 2).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Incarnation {
     /// The volume that holds the replica.
     pub volume: VolumeId,
-    /// The boot under which it was granted.
+    /// The boot at the time of the grant.
     pub boot: BootId,
-    /// The process under which it was granted.
+    /// The process at the time of the grant.
     pub process: ProcessId,
 }
 
 impl Incarnation {
-    /// Whether what was promised under `self` with `durability` still stands on a server that is now `now`.
+    /// Returns whether data acknowledged under `self` with `durability` is still guaranteed on a server whose
+    /// incarnation is `now`.
     pub fn stands(self, durability: Durability, now: Incarnation) -> bool {
         self.volume == now.volume
             && match durability {
@@ -143,14 +149,14 @@ impl Incarnation {
     }
 }
 
-/// What READY promises.
+/// The durability mode: where a replica holds data when it acknowledges it as READY.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Durability {
     /// On stable storage (fdatasync): survives power loss.
     #[default]
     #[serde(alias = "sync")]
     Sync,
-    /// In the page cache: survives the death of every process, and power loss of fewer than W machines.
+    /// In the page cache: survives a crash of all processes, and power loss on fewer than W machines.
     #[serde(alias = "async")]
     Async,
 }
@@ -164,10 +170,11 @@ impl fmt::Display for Durability {
     }
 }
 
-/// The UUID (version 8, RFC 9562) that names a chunk's file: made of cluster and chunk, so the master keeps 8 bytes.
+/// The UUID (version 8, RFC 9562) that names a chunk's file. It is derived from the cluster id and the chunk
+/// id, so the master stores only 8 bytes per chunk.
 ///
-/// Layout: 48 high bits of the cluster id, version 8, 10 low bits of the cluster id, 2 zero bits, variant, then 62 bits
-/// of the chunk id. Cluster ids have 58 bits, chunk ids fewer than 62.
+/// Layout: 48 high bits of the cluster id, version 8, 10 low bits of the cluster id, 2 zero bits, variant,
+/// then 62 bits of the chunk id. Cluster ids have 58 bits, chunk ids fewer than 62.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ChunkUuid(pub u128);
 
@@ -179,14 +186,14 @@ impl ChunkUuid {
         ChunkUuid(high | 8 << 76 | low_cluster | 0b10 << 62 | u128::from(chunk.0 & (u64::MAX >> 2)))
     }
 
-    /// The cluster and chunk that the UUID was made of; `None` if it was not made by [`ChunkUuid::new`].
+    /// Returns the cluster id and chunk id, or `None` if the UUID was not created by [`ChunkUuid::new`].
     pub fn parts(self) -> Option<(ClusterId, ChunkId)> {
         let cluster = ((self.0 >> 80) as u64) << 10 | (self.0 >> 66) as u64 & 0x3ff;
         let chunk = ChunkId(self.0 as u64 & (u64::MAX >> 2));
         (ChunkUuid::new(ClusterId(cluster), chunk) == self).then_some((ClusterId(cluster), chunk))
     }
 
-    /// Reads the hyphenated form.
+    /// Parses the hyphenated form.
     pub fn parse(text: &str) -> Option<ChunkUuid> {
         let text: &[u8; 36] = text.as_bytes().try_into().ok()?;
         let mut halves = [0_u64; 2];
@@ -202,7 +209,7 @@ impl ChunkUuid {
         is_one.then_some(ChunkUuid(u128::from(halves[0]) << 64 | u128::from(halves[1])))
     }
 
-    /// Its hyphenated form, written into `text`.
+    /// Writes the hyphenated form into `text` and returns it.
     pub fn encode(self, text: &mut [u8; 36]) -> &str {
         for (half, places) in [(self.0 >> 64) as u64, self.0 as u64].into_iter().zip(&DIGITS) {
             for (place, at) in places.iter().enumerate() {
@@ -214,18 +221,18 @@ impl ChunkUuid {
     }
 }
 
-// Every path on a chunkserver's disks has a UUID, and every report reads all of them: hence tables instead of a way that is
-// easier to read.
+// Every chunk file name contains a UUID, and each block report parses all of them, so this uses lookup tables
+// for speed.
 
-/// Where the digits of a UUID's halves stand in its text.
+/// The positions of the hex digits of each half of a UUID in its text form.
 const DIGITS: [[u8; 16]; 2] = [
     [0, 1, 2, 3, 4, 5, 6, 7, 9, 10, 11, 12, 14, 15, 16, 17],
     [19, 20, 21, 22, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35],
 ];
 const HYPHENS: [usize; 4] = [8, 13, 18, 23];
-/// All bits, so that one such value among others shows.
+/// Marks an invalid digit. All bits are set, so it survives being ORed with valid digits.
 const NO_DIGIT: u8 = 0xff;
-/// What each character is worth as a digit.
+/// The value of each character as a hex digit.
 const VALUES: [u8; 256] = {
     let mut values = [NO_DIGIT; 256];
     let mut value = 0;

@@ -1,7 +1,8 @@
 //! Cairn's master, chunkserver and client as pure, deterministic state machines.
 //!
-//! Nothing here opens a file, reads a clock, starts a thread or draws a random number of its own: time is an argument,
-//! randomness a seed, I/O a value returned. The crate has no `std`, so the compiler proves it. Start with [`machine`].
+//! This crate never opens a file, reads a clock, starts a thread or uses system randomness. Time is an
+//! argument, randomness comes from a seed, and I/O is returned as values. The crate is `no_std`, so the
+//! compiler enforces this. Start reading at [`machine`].
 #![no_std]
 #![forbid(unsafe_code)]
 

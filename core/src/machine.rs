@@ -1,15 +1,18 @@
-//! The shape of every node: one way in, one way out.
+//! The interface of every state machine: inputs go in through one method, and effects come out.
 //!
-//! Laws, relied on by both runtimes:
-//! 1. Sends to one peer keep their order. All other effects are unordered: what must follow a sync is emitted while
-//!    handling that sync's [`Input::DiskDone`].
+//! Both runtimes rely on these rules:
+//! 1. Sends to one peer keep their order. All other effects are unordered, so an effect that must follow a
+//!    sync is emitted
+//!    while handling that sync's [`Input::DiskDone`].
 //! 2. Completions carry an [`OpId`] and arrive in any order; the simulator shuffles them.
-//! 3. Work for one input is bounded; long work is cut into steps driven by [`Input::Wake`].
-//! 4. Restart is a constructor followed by reads of the disk, never an input. No completion of an earlier process arrives.
-//! 5. Sub-machines return values; only methods of the three roots touch [`Effects`], and the writer of the master's checkpoints.
+//! 3. The work for one input is bounded. Long work is split into steps driven by [`Input::Wake`].
+//! 4. A restart is a constructor call followed by disk reads, never an input. No completion from an earlier
+//!    process arrives.
+//! 5. Components return values. Only the three top-level state machines and the master's checkpoint writer
+//!    use [`Effects`].
 //! 6. Every node has its own, skewed, monotonic clock.
 //!
-//! A run is therefore a list of `(node, time, input)`; every input can be serialised.
+//! A run is therefore fully described by a list of `(node, time, input)`, and every input can be serialized.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -25,93 +28,98 @@ use crate::time::Time;
 pub trait Machine {
     /// A request from the process that hosts the machine (a user's call, a metrics scrape, a shutdown).
     type Request;
-    /// Its answer.
+    /// The response to such a request.
     type Response;
 
-    /// The only way in. Never blocks, never fails: bad input is answered, broken invariants panic with their numbers.
+    /// Handles one input. Never blocks or fails: invalid input gets an error response, and a violated
+    /// invariant panics with the values involved.
     fn handle(&mut self, now: Time, input: Input<Self::Request>, effects: &mut Effects<Self::Response>);
 
-    /// When to be called with [`Input::Wake`], and why. A time in the past means at once.
+    /// Returns when the state machine next needs [`Input::Wake`], and why. A time in the past means
+    /// immediately.
     fn next_wake(&self) -> Option<(Time, WakeReason)>;
 }
 
-/// What can happen to a machine.
+/// An event that a state machine handles.
 #[derive(Clone, Debug, PartialEq, Hash, Serialize, Deserialize)]
 pub enum Input<Q> {
     /// The time named by [`Machine::next_wake`] has come. May come early or late.
     Wake,
     /// A message arrived.
     Message {
-        /// Where it came from.
+        /// The sending peer.
         from: Peer,
-        /// What it says.
+        /// The received message.
         message: Message,
     },
-    /// A disk operation ended.
+    /// A disk operation completed.
     DiskDone {
         /// The operation, as named in [`Effect::Disk`].
         op: OpId,
-        /// How it ended.
+        /// The outcome of the operation.
         result: DiskResult,
     },
-    /// The hosting process asks something.
+    /// The hosting process makes a request.
     Call {
         /// To be repeated in the [`Effect::Reply`].
         call: CallId,
-        /// What it asks.
+        /// The request to handle.
         request: Q,
     },
-    /// Whoever dialled has proven who they are. Comes before their first message; without it they are nobody in particular.
+    /// The peer of an inbound connection has authenticated. This precedes its first message; without it the
+    /// peer is unauthenticated.
     Proven {
-        /// Whose connection.
+        /// The peer of the connection.
         peer: Peer,
-        /// Who.
+        /// The authenticated identity.
         by: Proof,
     },
-    /// A connection ended. Messages under way in either direction may be lost; a `Dial` peer may be dialled again.
+    /// A connection closed. Messages in flight in either direction may be lost. A `Dial` peer can be dialled
+    /// again.
     PeerLost {
-        /// Whose connection.
+        /// The peer of the connection.
         peer: Peer,
     },
 }
 
-/// What a machine wants done.
+/// An action that a state machine asks the runtime to perform.
 #[derive(Clone, Debug, PartialEq, Hash, Serialize, Deserialize)]
 pub enum Effect<R> {
     /// Send a message. Lost silently if the connection breaks; the machine then gets [`Input::PeerLost`].
     Send {
-        /// To whom.
+        /// The receiving peer.
         to: Peer,
-        /// What.
+        /// The message to send.
         message: Message,
     },
     /// Close a connection: the peer broke the protocol, or is no longer needed.
     Close {
-        /// Whose connection.
+        /// The peer to disconnect.
         peer: Peer,
     },
-    /// Carry out a disk operation and answer with [`Input::DiskDone`].
+    /// Execute a disk operation and report its result with [`Input::DiskDone`].
     Disk {
-        /// Names the operation.
+        /// Identifies the operation in its completion.
         op: OpId,
-        /// What to do.
+        /// The operation to execute.
         request: DiskRequest,
     },
-    /// Answer an [`Input::Call`].
+    /// Respond to an [`Input::Call`].
     Reply {
-        /// The call.
+        /// The id of the call.
         call: CallId,
-        /// The answer.
+        /// The response to the call.
         response: R,
     },
-    /// Tell the operator: one structured log line, no decision hangs on it.
+    /// Emit a log message for the operator. No behavior depends on it.
     Note {
-        /// How bad it is.
+        /// The severity of the message.
         level: Level,
-        /// One sentence.
+        /// The message, as one sentence.
         text: String,
     },
-    /// The machine can't go on (a damaged log, a foreign directory): the process must end and say why.
+    /// The state machine cannot continue, for example because its log is damaged. The process must report the
+    /// reason and exit.
     Halt {
         /// What is wrong, where, and what to do about it.
         reason: String,
@@ -120,18 +128,18 @@ pub enum Effect<R> {
     },
 }
 
-/// How important a note is.
+/// The severity of a log message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Level {
-    /// For developers.
+    /// Detail for developers.
     Debug,
-    /// Part of normal life.
+    /// A normal event.
     Info,
     /// Something failed and is being handled.
     Warn,
     /// Data or availability is in danger: an operator should look.
     Alarm,
-    /// Somebody was let in or refused: for the audit trail.
+    /// An access decision, for the audit log.
     Audit,
 }
 
@@ -163,12 +171,12 @@ impl<R> Effects<R> {
         self.push(Effect::Disk { op, request });
     }
 
-    /// Answers a call.
+    /// Responds to a call.
     pub fn reply(&mut self, call: CallId, response: R) {
         self.push(Effect::Reply { call, response });
     }
 
-    /// Tells the operator.
+    /// Emits a log message.
     pub fn note(&mut self, level: Level, text: impl Into<String>) {
         self.push(Effect::Note { level, text: text.into() });
     }
@@ -178,7 +186,7 @@ impl<R> Effects<R> {
         self.queue.is_empty()
     }
 
-    /// Takes all of `more`, in order.
+    /// Moves all effects from `more` to the end of the queue.
     pub(crate) fn append(&mut self, more: &mut Vec<Effect<R>>) {
         if self.queue.is_empty() {
             core::mem::swap(&mut self.queue, more);
@@ -187,7 +195,7 @@ impl<R> Effects<R> {
         }
     }
 
-    /// Takes all halts out, and returns the last: its reason, and whether it is a failure.
+    /// Removes all `Halt` effects, and returns the last one's reason and whether it is a failure.
     pub(crate) fn take_halt(&mut self) -> Option<(String, bool)> {
         let mut halt = None;
         if self.queue.iter().any(|effect| matches!(effect, Effect::Halt { .. })) {
@@ -212,5 +220,5 @@ impl<R> Effects<R> {
     }
 }
 
-/// Why a machine wants to be woken, so that a trace explains itself.
+/// The reason for a timer, shown in traces.
 pub type WakeReason = &'static str;

@@ -1,13 +1,14 @@
-//! Marks: rare branches by name, so that a sweep can show that it reached them. See `docs/internals/testing/invariants.md#coverage-marks`.
+//! Coverage marks: named rare branches, so that a simulation sweep can show that it reached them. See
+//! `docs/internals/testing/invariants.md#coverage-marks`.
 
 use core::sync::atomic::{AtomicU64, Ordering};
 
-/// Every mark, sorted by mechanism; `build.rs` finds them.
+/// All coverage marks, sorted by name. `build.rs` collects them.
 pub const MARKS: &[&str] = &include!(concat!(env!("OUT_DIR"), "/marks.rs"));
 
-/// Marks that no sweep can reach, because what leads there breaks a promise that storms keep (a peer that lies, a damaged
-/// log, a master that lost what it had logged, a copied data directory) or a protocol that writers do not speak yet. Each is
-/// reached by a directed story.
+/// Marks that no random sweep can reach. They need either a fault outside the simulation's fault model (a
+/// lying peer, a damaged log, a master that lost logged records, a copied data directory) or a protocol
+/// feature that writers do not use yet. A directed test reaches each of them.
 pub const DIRECTED: &[&str] = &[
     "append.gap",
     "catalog.retry_applied",
@@ -38,10 +39,10 @@ pub const DIRECTED: &[&str] = &[
 /// How often each mark was reached in this process; all zero without the feature `marks`.
 pub static COUNTS: [AtomicU64; MARKS.len()] = [const { AtomicU64::new(0) }; MARKS.len()];
 
-/// The place of `name` in [`MARKS`].
+/// Returns the index of `name` in [`MARKS`].
 ///
 /// # Panics
-/// No `reached!` has this name.
+/// If no `reached!` has this name.
 pub const fn index(name: &str) -> usize {
     let mut i = 0;
     while i < MARKS.len() {
@@ -67,7 +68,7 @@ const fn same(a: &[u8], b: &[u8]) -> bool {
     true
 }
 
-/// Counts one passage. Called by `reached!`.
+/// Counts one hit of a mark. Called by `reached!`.
 #[inline]
 pub fn count(index: usize) {
     if cfg!(feature = "marks") {
@@ -75,7 +76,8 @@ pub fn count(index: usize) {
     }
 }
 
-/// Marks a rare branch as reached; its name is that of the mechanism, a dot, and what happened. Costs nothing without the feature `marks`.
+/// Records that a rare branch was reached. Names have the form `mechanism.event`. Costs nothing without the
+/// feature `marks`.
 #[macro_export]
 macro_rules! reached {
     ($name:literal) => {{

@@ -4,7 +4,8 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// Bytes under one checksum. A format constant: changing it changes every sidecar.
+/// The number of bytes that one checksum covers. This is a format constant: changing it changes every
+/// sidecar.
 pub const BLOCK_BYTES: u64 = 64 * 1024;
 
 /// The largest payload of one frame, one disk read and one disk write, in bytes.
@@ -13,22 +14,22 @@ pub const MAX_PAYLOAD: u32 = 1024 * 1024;
 /// The longest record that can be appended to a file, and the longest batch of records, in bytes.
 pub const MAX_BATCH: u64 = 16 * 1024 * 1024;
 
-/// Bytes at a place in a chunk (or file), and the CRC32 of each piece.
+/// Bytes at an offset in a chunk (or file), with the CRC32 of each piece.
 ///
-/// The bytes are cut into pieces where the chunk's 64 KiB blocks begin, so inner pieces are whole blocks and the CRCs of
-/// neighbouring payloads can be joined with [`combine`].
+/// The bytes are split at the chunk's 64 KiB block boundaries. Inner pieces are therefore whole blocks, and
+/// the CRCs of adjacent payloads can be joined with [`combine`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Payload {
-    /// Where the first byte lies in the chunk.
+    /// The offset of the first byte in the chunk.
     pub offset: u64,
-    /// The bytes.
+    /// The data itself.
     pub bytes: Bytes,
     /// CRC32 (IEEE) of each piece, in order; one for each of [`pieces`].
     pub crcs: Vec<u32>,
 }
 
 impl Payload {
-    /// Computes the checksums. The one place where bytes are summed; both runtimes and the client call it.
+    /// Creates a payload and computes its checksums. Both runtimes and the client checksum data only here.
     pub fn new(offset: u64, bytes: Bytes) -> Payload {
         let crcs = pieces(offset, bytes.len() as u64)
             .map(|(start, length)| crc32fast::hash(&bytes[start as usize..(start + length) as usize]))
@@ -46,17 +47,18 @@ impl Payload {
         self.bytes.is_empty()
     }
 
-    /// Where the first byte after it lies in the chunk.
+    /// Returns the chunk offset just past the last byte.
     pub fn end(&self) -> u64 {
         self.offset + self.len()
     }
 
-    /// Whether the checksums are those of the bytes.
+    /// Returns whether the checksums match the bytes.
     pub fn is_intact(&self) -> bool {
         *self == Payload::new(self.offset, self.bytes.clone())
     }
 
-    /// The part at `offset..offset + length` of the chunk, which must lie within. Only edge pieces are summed again.
+    /// Returns the chunk range `offset..offset + length`, which must lie within the payload. Only the
+    /// checksums of cut pieces are recomputed.
     pub fn slice(&self, offset: u64, length: u64) -> Payload {
         assert!(offset >= self.offset && offset + length <= self.end(), "slice outside of the payload");
         let start = (offset - self.offset) as usize;
@@ -104,7 +106,7 @@ pub fn pieces(offset: u64, length: u64) -> impl Iterator<Item = (u64, u64)> {
 
 /// CRC32 of two byte strings joined, from their CRCs and the second one's length.
 pub fn combine(first: u32, second: u32, second_length: u64) -> u32 {
-    // Most files have one block: nothing comes before it, and the general way takes hundreds of steps.
+    // Most files have one block, so `first` is usually 0. The general algorithm takes hundreds of steps.
     if first == 0 {
         return second;
     }

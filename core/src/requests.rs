@@ -1,6 +1,8 @@
-//! One list of requests: all that is decided by the kind of a [`MasterRequest`]. What the master does with each is in `master/requests.rs`.
+//! The table of properties of each [`MasterRequest`] type, such as authorization, retry handling and stale
+//! reads. The master executes requests in `master/requests.rs`.
 //!
-//! There is no `_` in it: a new request does not compile until each question has its answer.
+//! The match in `rules` has no wildcard arm, so a new request type does not compile until its properties are
+//! defined.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -8,89 +10,93 @@ use alloc::vec::Vec;
 use crate::id::{FileId, UploadId};
 use crate::message::{Edit, MasterRequest};
 
-/// What holds for a request, whatever it is asked about.
+/// The properties of a request that follow from its type.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Rules<'a> {
-    /// Whether it changes something, so that a retry must be recognised.
+    /// Whether the request changes the catalog, so that the master must deduplicate retries.
     pub changes: bool,
-    /// Whether the master's tables of chunks and masters have the answer to a retry: no outcome needs to be remembered, and none is too old.
+    /// Whether the master can answer a retry from its chunk and master tables. It then stores no outcome, and
+    /// no retry is too old.
     pub repeatable: bool,
-    /// Who may ask, in a cluster that has members.
+    /// The callers that may send the request, in a cluster that has principals.
     pub who: Who,
-    /// Whether it is answered before a chunkserver has confirmed that the master's log is the right one.
+    /// Whether the master serves the request before a chunkserver has confirmed that its log is current.
     pub early: Early,
-    /// What a master that does not lead can say to it.
+    /// Whether a follower may serve the request.
     pub stale: Stale,
-    /// What its answer tells of: who has that on loan has to give it back first.
+    /// The path or file that the response describes. Any delegation that covers it must be recalled first.
     pub tells: Tells<'a>,
-    /// The pack that it names, which lives on by that.
+    /// The pack that the request names, and thereby renews.
     pub pack: Option<FileId>,
-    /// The same of an upload.
+    /// The upload that the request names, and thereby renews.
     pub upload: Option<UploadId>,
-    /// Whose bytes become a file's.
+    /// The source of the data that the request puts into a file.
     pub source: Source<'a>,
 }
 
-/// Who may ask.
+/// The callers that may send a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Who {
-    /// Whoever is let in. What they may do is up to the catalog.
+    /// Any admitted caller. The catalog checks file permissions.
     All,
-    /// Members, even while everybody is believed: what comes of it would outlive that time.
+    /// Only authenticated principals, even in an insecure cluster, because the effect would outlast enabling
+    /// authentication.
     Members,
-    /// Root, once the cluster is closed: the answer has paths of all users.
+    /// Only root in a secure cluster, because the response contains the paths of all users.
     Root,
 }
 
-/// When a request is answered while the log may still turn out to be an older copy.
+/// Whether a request is served while the master's log could still turn out to be an outdated copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Early {
-    /// Never: what it would change, or tell, could be wrong.
+    /// Never, because its effect or its response could be wrong.
     No,
-    /// Always: who asks how things are must be told, even of an older copy.
+    /// Always, because operators need diagnostics even from an outdated master.
     Yes,
-    /// Unless chunkservers have said that it is one. Those of a closed cluster may need an invitation before they can confirm anything.
+    /// Unless chunkservers have shown that the log is outdated. In a secure cluster they may need an
+    /// invitation before they can confirm the log.
     UnlessOutdated,
-    /// Until the first chunkserver has come: whoever sets a cluster up may do so in any order.
+    /// Only until the first chunkserver has registered, so that a cluster can be set up in any order.
     WithoutServers,
 }
 
-/// What a master that does not lead can say to somebody who takes an answer of some age.
+/// How a follower handles a request that allows a stale read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stale {
-    /// Who leads.
+    /// It redirects the client to the leader.
     No,
-    /// All of it: the log has the answer.
+    /// It serves the request, because the catalog has the whole answer.
     Yes,
-    /// Where bytes may be, while no master leads that knows where they are.
+    /// It serves possible chunk locations, but only while there is no leader that knows the actual ones.
     WithoutLeader,
 }
 
-/// What of the names and files a question is about.
+/// The part of the namespace that a response describes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tells<'a> {
-    /// Nothing that can be lent.
+    /// Nothing that a delegation can cover.
     Nothing,
-    /// What has this path.
+    /// The entry at this path.
     Path(&'a str),
-    /// Where it leads, also through a link at its end.
+    /// The target of this path, following a final symbolic link.
     Target(&'a str),
-    /// All that is below it.
+    /// The whole tree below this path.
     Tree(&'a str),
-    /// This file.
+    /// The file with this id.
     File(FileId),
 }
 
-/// Whose bytes become a file's. They have to be there, and their end has to be known.
+/// The source of the data that a request puts into a file. That data must be stored, and its length must be
+/// known.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Source<'a> {
-    /// Nobody's.
+    /// The request adds no data.
     Nothing,
-    /// Those of the files at these paths.
+    /// The files at these paths.
     Files(&'a [String]),
-    /// Those of the files that are changed.
+    /// The files that these edits change.
     Edits(&'a [Edit]),
-    /// Those of an upload.
+    /// The chunks of this upload.
     Upload(UploadId),
 }
 
@@ -109,7 +115,7 @@ const CHANGE: Rules<'static> = Rules { changes: true, ..READ };
 const REPEATABLE: Rules<'static> = Rules { repeatable: true, ..CHANGE };
 
 impl MasterRequest {
-    /// All that is decided by its kind.
+    /// Returns the properties of this request.
     pub fn rules(&self) -> Rules<'_> {
         match self {
             Self::List { path, .. } | Self::Stat { path } => {
@@ -144,7 +150,7 @@ impl MasterRequest {
             }
             Self::ListMembers { .. } => Rules { early: Early::UnlessOutdated, stale: Stale::Yes, ..READ },
             Self::TestLock { holder: pack, .. } => Rules { pack: Some(*pack), ..READ },
-            // A pack's writer whose bytes take long says so in the same way as an upload's.
+            // The writer of a pack also uses this request to renew the pack during a slow write.
             Self::KeepUpload { upload } => {
                 Rules { pack: Some(FileId(upload.0)), upload: Some(*upload), ..READ }
             }

@@ -1,4 +1,4 @@
-//! Pseudo-random numbers from a named, pinned generator, so that a seed means the same run for ever.
+//! Pseudo-random numbers from a fixed algorithm, so that a seed always reproduces the same run.
 
 use rand_core::{Rng as _, SeedableRng as _};
 use rand_xoshiro::Xoshiro256PlusPlus;
@@ -13,7 +13,8 @@ impl Rng {
         Rng(Xoshiro256PlusPlus::seed_from_u64(seed))
     }
 
-    /// An independent stream for the part of the program called `name`: adding draws to one stream moves no other.
+    /// Returns an independent stream for the component `name`. Adding draws to one stream does not affect the
+    /// others.
     pub fn stream(seed: u64, name: &str) -> Rng {
         let salt = name
             .bytes()
@@ -41,12 +42,12 @@ impl Rng {
         self.below(of) < n
     }
 
-    /// A random element; `None` of an empty slice.
+    /// Returns a random element, or `None` if the slice is empty.
     pub fn pick<'a, T>(&mut self, from: &'a [T]) -> Option<&'a T> {
         from.get(self.below(from.len() as u64) as usize)
     }
 
-    /// Fisher–Yates.
+    /// Shuffles `items` with the Fisher–Yates algorithm.
     pub fn shuffle<T>(&mut self, items: &mut [T]) {
         for i in (1..items.len()).rev() {
             items.swap(i, self.below(i as u64 + 1) as usize);

@@ -1,10 +1,11 @@
-//! Measurements that a machine gives out: a flat list, for metrics endpoints and for the simulator's bounds.
+//! The metrics that a state machine exports: a flat list, used by the metrics endpoints and by the
+//! simulator's resource checks.
 
 use alloc::string::String;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-/// How a figure behaves over time.
+/// The Prometheus type of a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MetricKind {
     /// Only grows while the process lives.
@@ -13,25 +14,25 @@ pub enum MetricKind {
     Gauge,
 }
 
-/// One figure.
+/// One sample of a metric.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Metric {
     /// Prometheus name, with its unit at the end (`cairn_master_log_bytes`).
     pub name: String,
-    /// Label, if the figure is one of several (`("volume", "0")`).
+    /// The label name and value, if the metric has several series (`("volume", "0")`).
     pub label: Option<(String, String)>,
-    /// How it behaves.
+    /// The type of the metric.
     pub kind: MetricKind,
-    /// One sentence.
+    /// The description, as one sentence.
     pub help: String,
-    /// The value.
+    /// The current value.
     pub value: f64,
 }
 
-/// A snapshot of a machine's figures.
+/// The current values of all metrics of a state machine.
 pub type Metrics = Vec<Metric>;
 
-/// Adds one unlabelled figure.
+/// Adds a metric without a label.
 pub fn put(into: &mut Metrics, kind: MetricKind, name: &str, help: &str, value: u64) {
     into.push(Metric { name: name.into(), label: None, kind, help: help.into(), value: value as f64 });
 }

@@ -14,7 +14,8 @@ pub struct Time(pub u64);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Span(pub u64);
 
-/// Milliseconds since the Unix epoch, for what users see (modification times, the undelete window). Never for safety.
+/// Milliseconds since the Unix epoch, for user-visible times such as modification times and trash expiry.
+/// Safety never depends on it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct UnixMs(pub u64);
 
@@ -70,7 +71,7 @@ impl fmt::Display for Time {
     }
 }
 
-/// As a date and a time of day in UTC, to the minute.
+/// Formats the time as a UTC date and time, to the minute.
 impl fmt::Display for UnixMs {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let minutes = self.0 / 60_000;
@@ -78,7 +79,7 @@ impl fmt::Display for UnixMs {
         let mut year = 1970;
         let is_leap =
             |year: u64| year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400));
-        // Whole cycles of the calendar first.
+        // Skip whole 400-year cycles first.
         year += day / 146_097 * 400;
         day %= 146_097;
         while day >= 365 + u64::from(is_leap(year)) {

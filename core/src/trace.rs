@@ -1,4 +1,5 @@
-//! One trace line for each input, effect and disk operation. Calls and their answers are shown by their type's `Debug`.
+//! Formats each input, effect and disk operation as one trace line. Calls and their responses use their
+//! type's `Debug`.
 
 use core::fmt::{self, Debug, Display, Formatter};
 

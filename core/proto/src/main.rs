@@ -1,5 +1,6 @@
-//! Compiles the control plane's schemas into what stands beside them: Rust types for prost, and the descriptors for gRPC
-//! reflection. Whoever builds Cairn need not build a compiler of schemas first, which everything else would wait for.
+//! Compiles the control plane's Protobuf schema into the checked-in files next to it: Rust types for prost,
+//! and descriptors for gRPC reflection. This keeps the schema compiler off the critical path of a normal
+//! build.
 
 use std::error::Error;
 use std::fs;
@@ -14,7 +15,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// A file's name and bytes.
+/// The name and contents of a generated file.
 type Compiled = (&'static str, Vec<u8>);
 
 fn compiled() -> Result<[Compiled; 2], Box<dyn Error>> {

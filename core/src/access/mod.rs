@@ -1,4 +1,5 @@
-//! Who is let in: what a connection's other end has proven, and what a master is told of a cluster with members.
+//! Authentication types: the verified identity of a peer, the master's security settings, and access tokens
+//! for chunks.
 
 mod ticket;
 mod token;
@@ -13,58 +14,60 @@ pub use ticket::{MAX_TICKET_BYTES, ShardSource, Ticket, TicketShard};
 pub use token::{Right, TOKEN_BYTES, Token, TokenKey, Tokens, part_of_key};
 pub(crate) use token::{SigningKey, part_of, whole_key};
 
-/// What a member does in its cluster.
+/// The role of a principal in the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Role {
-    /// Uses files.
+    /// A user that accesses files.
     User,
-    /// Holds chunks.
+    /// A chunkserver, which stores chunks.
     Server,
-    /// Decides, and certifies who everybody is.
+    /// A master, which holds the metadata and issues certificates.
     Master,
 }
 
-/// Who is at the other end of a connection, as the authority's signature proves.
+/// The authenticated identity of a peer, taken from a certificate that the cluster's certificate authority
+/// signed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Proof {
-    /// As what.
+    /// The role of the peer.
     pub role: Role,
-    /// A user's name, or a chunkserver's id as [`crate::id::ServerId`] displays it; of a master, `master`.
+    /// A user name, a chunkserver's id as [`crate::id::ServerId`] displays it, or `master` for a master.
     pub name: String,
-    /// The log record by which this key joined. Whoever was revoked later is out.
+    /// The index of the log record with which this key joined. A later revocation of the principal
+    /// invalidates the key.
     pub joined: u64,
 }
 
-/// The upper half of the numbers under which the log has clients that act for others.
+/// The upper 32 bits of the client ids that the log records for impersonated requests.
 const FOR_OTHERS: u64 = 0x7468_7275 << 32;
 
-/// The number of a client of root's, as the log has it for what the client does in somebody else's name.
+/// Returns the client id that the log records when a client of root acts as another user.
 pub fn for_others(client: ClientId) -> ClientId {
     ClientId(FOR_OTHERS | client.0 & 0xffff_ffff)
 }
 
-/// Through whom a change was made, if not by the user that the log names for it: only root acts for others.
+/// Returns the real author of a change that was made by impersonation. Only root can act as another user.
 pub fn through(origin: Option<(ClientId, RequestId)>) -> Option<&'static str> {
     origin.filter(|(client, _)| client.0 & !0xffff_ffff == FOR_OTHERS).map(|_| "root")
 }
 
-/// What a master of a cluster with members knows from its start.
+/// The security settings with which a master starts in a cluster that has principals.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Access {
-    /// Members alone are served. Else those who prove nothing are, too, as in a cluster without members.
+    /// Whether only authenticated principals are served. If false, unauthenticated peers are served too.
     pub closed: bool,
-    /// Chunks travel encrypted.
+    /// Whether chunk data is encrypted in transit.
     pub private: bool,
-    /// Fresh random bytes, for the keys of chunk tokens.
+    /// Fresh random bytes from which the token keys are derived.
     pub secret: Secret,
 }
 
-/// A SHA-256 sum, which people read as hexadecimal digits.
+/// A SHA-256 digest, displayed in hexadecimal.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Sum(pub [u8; 32]);
 
 impl Access {
-    /// What a master with these settings proves to be.
+    /// Returns the identity that a master with these settings presents.
     pub fn master(&self) -> Proof {
         let name = match (self.closed, self.private) {
             (false, _) => "master",
@@ -75,7 +78,7 @@ impl Access {
     }
 }
 
-/// Bytes that must not be printed.
+/// Secret bytes, which `Debug` does not print.
 #[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Secret(pub [u8; 32]);
 
@@ -106,7 +109,7 @@ impl Serialize for Sum {
     }
 }
 
-/// Only records are read back, which have the bytes.
+/// Only the binary form is deserialized, from log records.
 impl<'de> Deserialize<'de> for Sum {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Sum, D::Error> {
         <[u8; 32]>::deserialize(deserializer).map(Sum)

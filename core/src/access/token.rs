@@ -1,16 +1,18 @@
-//! Chunk tokens: what opens one chunk on one chunkserver, until its key runs out.
+//! Access tokens: a token grants access to one chunk on one chunkserver until its signing key expires.
 //!
 //! ```text
-//! 0      1 flags: bit 0, only over an encrypted connection whose dialler is proven; bit 1, for a window
-//! 1      8 number of the key (little-endian, as all numbers); or the window: its first byte (4), and the one behind its last (4)
+//! 0      1 flags: bit 0, valid only over an encrypted, authenticated connection; bit 1, limited to a byte range
+//! 1      8 key number (little-endian, like all numbers); or the byte range: start (4) and exclusive end (4)
 //! 9      8 chunkserver
-//! 17    16 HMAC-SHA256, its first half
+//! 17    16 first half of the HMAC-SHA256
 //! ```
-//! The master alone signs. Its key number `n` is HMAC(secret, n); a chunkserver is given HMAC(that key, its own id), and so can forge
-//! tokens for nobody but itself. To read, the MAC covers chunk and version; to write, the whole grant.
+//! Only the master signs tokens. Its key number `n` is HMAC(secret, n). A chunkserver receives HMAC(that key,
+//! its own id), so it can forge tokens only for itself. The MAC of a read token covers the chunk and its
+//! version; that of a write token covers the whole grant.
 //!
-//! Files share chunks, so readers get a token for a *window* of one, which the MAC covers too. It stands in the place of the key's number, and the
-//! chunkserver tries the few keys that it has: so all tokens are of one length, and clients of every release pass them on.
+//! Files share chunks, so a reader gets a token for a byte range (`window`), which the MAC also covers. The
+//! range replaces the key number, and the chunkserver tries each of its few keys. All tokens therefore have
+//! the same length, and clients of every release can pass them on.
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -27,12 +29,12 @@ use crate::message::Grant;
 /// Length of a token in bytes.
 pub const TOKEN_BYTES: usize = 33;
 
-/// The flag of tokens that must not travel in the clear.
+/// Flag: the token must only be sent over an encrypted connection.
 const PRIVATE: u8 = 1;
-/// The flag of those that open a window of their chunk.
+/// Flag: the token is limited to a byte range of its chunk.
 const WINDOW: u8 = 2;
 
-/// Opens one chunk on one chunkserver. Whoever has it may use it, so it is not printed.
+/// A bearer token for one chunk on one chunkserver. `Debug` does not print its MAC.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Token {
     flags: u8,
@@ -41,7 +43,7 @@ pub struct Token {
     mac: [u8; 16],
 }
 
-/// What a token allows, as its MAC covers it.
+/// The permission that a token grants, in the form that its MAC covers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Right {
     purpose: u8,
@@ -50,12 +52,12 @@ pub struct Right {
 }
 
 impl Right {
-    /// To read a chunk as it is known by this version.
+    /// Permission to read this version of a chunk.
     pub fn read(chunk: ChunkId, version: ChunkVersion) -> Right {
         Right { purpose: 1, covered: codec::encode(&(chunk, version)), window: None }
     }
 
-    /// To read these bytes of it, and no others.
+    /// Permission to read only the given byte range of a chunk.
     pub fn read_within(chunk: ChunkId, version: ChunkVersion, window: Range<u32>) -> Right {
         Right {
             purpose: 3,
@@ -73,14 +75,14 @@ impl Right {
         }
     }
 
-    /// To write a chunk as granted, and in no other way.
+    /// Permission to write a chunk under exactly this grant.
     pub fn write(grant: &Grant) -> Right {
         Right { purpose: 2, covered: codec::encode(grant), window: None }
     }
 }
 
 impl Token {
-    /// A token of the key `number`, of which `secret` is the chunkserver's part.
+    /// Signs a token with key `number`. `secret` is the chunkserver's key derived from it.
     pub fn sign(secret: &Secret, number: u64, server: ServerId, is_private: bool, right: &Right) -> Token {
         let flags = if is_private { PRIVATE } else { 0 };
         let (flags, number) = match &right.window {
@@ -93,7 +95,7 @@ impl Token {
         Token { flags, key: number, server, mac }
     }
 
-    /// Whether it was signed with this secret for this purpose. Takes as long whichever byte differs.
+    /// Returns whether the token was signed with `secret` for `right`. The comparison takes constant time.
     pub fn allows(&self, secret: &Secret, right: &Right) -> bool {
         let expected = mac(secret, &[&[self.flags, right.purpose], &right.covered]);
         expected.verify_truncated_left(&self.mac).is_ok()
@@ -104,27 +106,27 @@ impl Token {
         self.mac.iter_mut().zip(pad).for_each(|(byte, pad)| *byte ^= pad);
     }
 
-    /// The number of its key, if it says that.
+    /// Returns the key number, unless the token carries a byte range instead.
     pub fn key(&self) -> Option<u64> {
         (self.flags & WINDOW == 0).then_some(self.key)
     }
 
-    /// The bytes that it claims to open, if not all.
+    /// Returns the byte range that the token claims to allow, or `None` for the whole chunk.
     pub fn window(&self) -> Option<Range<u32>> {
         (self.flags & WINDOW != 0).then_some(self.key as u32..(self.key >> 32) as u32)
     }
 
-    /// Where it is good.
+    /// Returns the chunkserver on which the token is valid.
     pub fn server(&self) -> ServerId {
         self.server
     }
 
-    /// Whether it must travel encrypted, to and from somebody proven.
+    /// Returns whether the token may only be sent over an encrypted, mutually authenticated connection.
     pub fn is_private(&self) -> bool {
         self.flags & PRIVATE != 0
     }
 
-    /// Its form on the wire.
+    /// Returns the wire encoding.
     pub fn to_bytes(&self) -> [u8; TOKEN_BYTES] {
         let mut bytes = [0; TOKEN_BYTES];
         bytes[0] = self.flags;
@@ -154,33 +156,33 @@ impl fmt::Debug for Token {
     }
 }
 
-/// Tokens for several chunkservers, in these servers' order; empty where nobody needs any.
+/// One optional token per chunkserver, parallel to a list of servers. Empty if no server needs a token.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Tokens(Vec<Option<Token>>);
 
 impl Tokens {
-    /// The one for the server at `place`.
+    /// Returns the token for the server at index `place`.
     pub fn at(&self, place: usize) -> Option<Token> {
         self.0.get(place).copied().flatten()
     }
 
-    /// Whether there is none.
+    /// Returns whether there are no tokens.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// For how many servers there is a place.
+    /// Returns the number of slots, including empty ones.
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// One behind the other.
+    /// Returns the concatenated wire encodings. An empty slot is all zeros.
     pub fn to_bytes(&self) -> Vec<u8> {
         let none = [0; TOKEN_BYTES];
         self.0.iter().flat_map(|token| token.as_ref().map_or(none, Token::to_bytes)).collect()
     }
 
-    /// See [`Tokens::to_bytes`]; `None` if these bytes are no tokens.
+    /// The inverse of [`Tokens::to_bytes`]. Returns `None` if the length is not a multiple of the token size.
     pub fn from_bytes(bytes: &[u8]) -> Option<Tokens> {
         let (each, rest) = bytes.as_chunks::<TOKEN_BYTES>();
         rest.is_empty().then(|| each.iter().map(Token::from_bytes).collect())
@@ -196,36 +198,36 @@ impl From<Option<Token>> for Tokens {
 impl FromIterator<Option<Token>> for Tokens {
     fn from_iter<I: IntoIterator<Item = Option<Token>>>(tokens: I) -> Tokens {
         let tokens: Vec<Option<Token>> = tokens.into_iter().collect();
-        // Without a single one nothing is said of tokens at all.
+        // A list without any token is normalized to the empty list.
         if tokens.iter().any(Option::is_some) { Tokens(tokens) } else { Tokens::default() }
     }
 }
 
-/// A key as one chunkserver is given it.
+/// A token key, as issued to one chunkserver.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct TokenKey {
-    /// Its number, as tokens name it. No two masters ever use the same.
+    /// The key number that tokens refer to. No two masters ever use the same number.
     pub number: u64,
-    /// This chunkserver's part of it.
+    /// The key derived for this chunkserver.
     pub secret: Secret,
-    /// How long it is still good.
+    /// The remaining lifetime in milliseconds.
     pub left_ms: u64,
 }
 
-/// A chunkserver's part of the key `number`.
+/// Derives a chunkserver's key for key `number` from the master's secret.
 pub fn part_of_key(master: &Secret, number: u64, server: ServerId) -> Secret {
     part_of(&whole_key(master, number), server)
 }
 
-/// A key's number, and it.
+/// A key number and its signing key.
 pub(crate) type SigningKey = (u64, Secret);
 
-/// The key `number`, from which the parts of all chunkservers follow.
+/// Derives signing key `number`, from which the keys of all chunkservers are derived.
 pub(crate) fn whole_key(master: &Secret, number: u64) -> Secret {
     Secret(mac(master, &[&number.to_le_bytes()]).finalize().into_bytes().into())
 }
 
-/// A chunkserver's part of a key.
+/// Derives a chunkserver's key from a signing key.
 pub(crate) fn part_of(key: &Secret, server: ServerId) -> Secret {
     Secret(mac(key, &[&server.0.to_le_bytes()]).finalize().into_bytes().into())
 }
@@ -285,7 +287,7 @@ mod tests {
             bytes[bit / 8] ^= 1 << (bit % 8);
             let flipped = Token::from_bytes(&bytes).unwrap();
             let right = Right::read(ChunkId(1), ChunkVersion(2));
-            // Number and server choose the secret.
+            // The key number and the server select the secret, so flipping them selects another one.
             let same_key = (flipped.key, flipped.server) == (token.key, token.server);
             prop_assert!(!same_key || !flipped.allows(&secret, &right));
         }

@@ -1,4 +1,5 @@
-//! What can be set in each machine, with defaults for production. Times are in milliseconds, sizes in bytes.
+//! The settings of the master, the chunkserver and the client, with production defaults. Times are in
+//! milliseconds and sizes in bytes.
 
 mod validate;
 
@@ -9,9 +10,9 @@ use crate::time::Span;
 
 pub use validate::{CHUNK_UNIT, SettingError, is_chunk_size};
 
-/// Chunk size unless a file asks otherwise: 64 MiB.
+/// The default chunk size: 64 MiB.
 pub const DEFAULT_CHUNK_BYTES: u64 = 64 * 1024 * 1024;
-/// The largest chunk size that can be asked for: 1 GiB.
+/// The maximum chunk size: 1 GiB.
 pub const MAX_CHUNK_BYTES: u64 = 1024 * 1024 * 1024;
 /// The highest replication factor.
 pub const MAX_REPLICATION: u8 = 8;
@@ -19,9 +20,10 @@ pub const MAX_REPLICATION: u8 = 8;
 pub const MAX_NAME_BYTES: usize = 255;
 /// The longest path in bytes.
 pub const MAX_PATH_BYTES: usize = 4096;
-/// The parts that a file which is changed may have however short it is: a record of the log may have to go through all of them.
+/// The number of extents that an edited file may have regardless of its length. It is bounded because
+/// applying one log record may visit all of them.
 pub const MAX_PARTS: u64 = 1_000_000;
-/// The most that a program can note with a file, in bytes.
+/// The maximum size of a file's object metadata, in bytes.
 pub const MAX_NOTES_BYTES: usize = 8 * 1024;
 
 /// The master's settings.
@@ -30,51 +32,56 @@ pub const MAX_NOTES_BYTES: usize = 8 * 1024;
 pub struct MasterConfig {
     /// How often chunkservers send heartbeats.
     pub heartbeat_ms: u64,
-    /// A server silent for so long is dead.
+    /// A chunkserver counts as dead after this time without a heartbeat.
     pub dead_after_ms: u64,
-    /// How often chunkservers scan their disks and report.
+    /// The interval between block reports, for which a chunkserver scans its disks.
     pub block_report_ms: u64,
-    /// How long a primary may commit after a heartbeat was sent.
+    /// How long a primary may commit writes after sending a heartbeat.
     pub lease_ms: u64,
-    /// The longest that a seal waits for votes beyond the needed ones.
+    /// The longest time that a seal waits for further votes once it has the required ones.
     pub seal_grace_ms: u64,
-    /// When a seal without enough votes is answered with an error.
+    /// A seal fails if too few replicas vote within this time.
     pub seal_timeout_ms: u64,
-    /// An upload whose client is silent for so long is given up.
+    /// The master aborts an upload whose client has been silent for this long.
     pub upload_expiry_ms: u64,
     /// How long a deleted file can be restored.
     pub undelete_ms: u64,
-    /// Whether the oldest of the trash is given up when writes would otherwise be refused for lack of space.
+    /// Whether the oldest trash entries are purged early if writes would otherwise fail for lack of space.
     pub trash_yields: bool,
-    /// Whether the oldest snapshots that were made by themselves are given up after the trash.
+    /// Whether the oldest scheduled snapshots are deleted too if purging the trash is not enough.
     pub snapshots_yield: bool,
-    /// After a start, how long the master waits for reports before it repairs or collects anything.
+    /// How long a master waits for block reports after it starts, before any repair or garbage collection.
     pub startup_grace_ms: u64,
-    /// How long a chunk may miss a replica of a server that is not yet dead before repair.
+    /// The delay before repairing a chunk that lacks a replica on a chunkserver that does not count as dead
+    /// yet.
     pub repair_delay_ms: u64,
-    /// Copies under way at once, in all.
+    /// The maximum number of concurrent repair copies in the cluster.
     pub repair_streams: u32,
-    /// Copies under way at once to or from one server.
+    /// The maximum number of concurrent repair copies to or from one chunkserver.
     pub repair_streams_per_server: u32,
-    /// A copy without an answer for so long is given up.
+    /// The master abandons a copy after this time without a response.
     pub repair_timeout_ms: u64,
-    /// How many bytes a second each chunkserver reads or writes so that data moves to other disks; 0: none moves.
+    /// The bandwidth limit per chunkserver for rebalancing, storage class changes and erasure coding. 0 stops
+    /// this work.
     pub background_bytes_per_second: u64,
-    /// How old chunks of the class `cold` are when they are coded, unless something else is said.
+    /// The default age at which chunks of the class `cold` are erasure-coded.
     pub cold_after_ms: u64,
-    /// Shorter chunks keep their replicas.
+    /// Chunks smaller than this stay replicated and are never erasure-coded.
     pub cold_least_bytes: u64,
-    /// How long a group keeps a chunk that was deleted, if less than a third of it is.
+    /// How long a stripe retains a deleted chunk while less than a third of the stripe is deleted.
     pub cold_dead_ms: u64,
-    /// How long a group that survives two more losses waits for a chunkserver that is away.
+    /// How long a stripe that can still lose two more shards waits for an absent chunkserver before it is
+    /// repaired.
     pub cold_repair_delay_ms: u64,
-    /// A log segment is closed beyond this size.
+    /// The size at which the master starts a new log segment.
     pub log_segment_bytes: u64,
-    /// The whole catalog is written to a checkpoint after so many bytes of the operation log, and the log before it removed. 0: never.
+    /// The amount of log after which the master writes a checkpoint and removes the older log. 0 disables
+    /// checkpoints.
     pub checkpoint_bytes: u64,
-    /// Of so many clients the outcomes of the last requests are remembered, so that one that comes again gets its first answer.
+    /// The number of clients whose recent responses the master retains, so that a retry gets the original
+    /// response.
     pub remembered_clients: u32,
-    /// Of a cluster with members: how long a key signs chunk tokens. Each token is good for one to two times as long.
+    /// The rotation interval of the keys that sign access tokens. A token is valid for one to two intervals.
     pub token_key_ms: u64,
     /// Default replication factor (N).
     pub replication: u8,
@@ -82,9 +89,9 @@ pub struct MasterConfig {
     pub quorum: u8,
     /// Default chunk size.
     pub chunk_bytes: u64,
-    /// Free space below which a volume is given no new chunks.
+    /// A volume with less free space than this receives no new chunks.
     pub min_free_bytes: u64,
-    /// Namespace entries or chunks looked at in one background step.
+    /// The number of namespace entries or chunks examined in one background step.
     pub step_budget: u32,
     /// How long after `--accept-backup` on one of several masters no replica of an older chunk is deleted: the other masters may still need it.
     pub accept_backup_hold_ms: u64,
@@ -131,36 +138,38 @@ impl Default for MasterConfig {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ChunkserverConfig {
-    /// Free space on each volume that is never used.
+    /// Space that the chunkserver always leaves free on each volume.
     pub reserve_bytes: u64,
     /// How long dropped replicas are kept in quarantine.
     pub quarantine_ms: u64,
-    /// Scrubbing speed of each volume in bytes a second; 0 switches scrubbing off.
+    /// The scrub rate per volume. 0 disables scrubbing.
     pub scrub_bytes_per_second: u64,
     /// A volume's journal is rewritten beyond this size.
     pub journal_bytes: u64,
-    /// Reads under way at once for one connection; more are answered `Busy`.
+    /// The maximum number of concurrent reads per connection. Further reads are rejected with `Busy`.
     pub reads_per_connection: u32,
-    /// Bytes staged but not yet READY, for one open chunk. Writers are paced to fill no more than half of it beyond their
-    /// own window's size: at least twice [`ClientConfig::write_window_bytes`].
+    /// The limit on bytes that are staged but not yet READY, per open chunk. Flow control lets a writer fill
+    /// at most half of it, plus the writer's own window, so keep it at least twice
+    /// [`ClientConfig::write_window_bytes`].
     pub append_window_bytes: u64,
-    /// How long to wait before dialling the master again.
+    /// The delay before reconnecting to a master.
     pub reconnect_ms: u64,
-    /// Bytes of one read while copying or scrubbing.
+    /// The size of one read when copying or scrubbing a replica.
     pub copy_read_bytes: u32,
-    /// Reads under way at once for one copy.
+    /// The number of concurrent reads when copying a replica.
     pub copy_reads: u32,
-    /// A copy read without an answer for so long is tried at another source.
+    /// A copy switches to another source after this time without a response.
     pub copy_timeout_ms: u64,
-    /// A chunk of an `async` file is synced so long after it was sealed; 0 syncs it as it is sealed.
+    /// The delay between sealing a chunk of an `async` file and syncing it. 0 syncs the chunk as it is
+    /// sealed.
     pub lazy_sync_ms: u64,
-    /// Sealed bytes of each volume that may wait to be synced: after a power cut so much is read before the volume is used.
-    /// More are synced as they are sealed.
+    /// The limit on sealed but unsynced bytes per volume. After a power loss, this data is verified before
+    /// the volume is used. Beyond the limit, chunks are synced as they are sealed.
     pub lazy_sync_bytes: u64,
-    /// Writes of up to so many bytes are durable as soon as the journal has them; the chunk file is synced after
+    /// Writes up to this size are made durable in the journal, and the chunk file is synced after
     /// `lazy_sync_ms`. 0 syncs the chunk file for every write.
     pub small_write_bytes: u64,
-    /// The last chunk of a file that is appended to is sealed when nobody has written to it for so long.
+    /// A file's tail chunk is sealed after this time without an append.
     pub tail_idle_ms: u64,
 }
 
@@ -180,7 +189,8 @@ impl Default for ChunkserverConfig {
             lazy_sync_ms: 5_000,
             lazy_sync_bytes: 2 * 1024 * 1024 * 1024,
             small_write_bytes: 64 * 1024,
-            // Every seal begins a chunk, and who appends a line an hour would leave thousands of them.
+            // The append after a seal starts a new chunk. With a short timeout, appending one line an hour
+            // would create thousands of chunks.
             tail_idle_ms: 24 * 60 * 60 * 1000,
         }
     }
@@ -190,39 +200,42 @@ impl Default for ChunkserverConfig {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ClientConfig {
-    /// A request to the master without an answer for so long is sent again.
+    /// The client resends a request to the master after this time without a response.
     pub request_timeout_ms: u64,
-    /// An operation that did not succeed for so long fails.
+    /// An operation fails after this time without success.
     pub operation_deadline_ms: u64,
-    /// First pause before a retry; doubles up to sixteen times as long, with jitter.
+    /// The delay before the first retry. It doubles with each retry, with jitter, up to 16 times this value.
     pub retry_ms: u64,
-    /// Names and attributes may be so old, and then masters answer that don't lead; while none leads they may be older. 0: always the newest.
+    /// Allows stale reads of names and attributes from any master, up to this far out of date. While there is
+    /// no leader, results may be older. 0 disables stale reads.
     pub stale_ms: u64,
-    /// A read of one replica without an answer for so long is tried at another.
+    /// The client tries another replica after this time without a response to a read.
     pub read_timeout_ms: u64,
-    /// A writer whose oldest record is unacknowledged for so long seals the chunk and goes on in a new one.
+    /// A writer seals its chunk and continues in a new one when its oldest record has been unacknowledged for
+    /// this long.
     pub append_timeout_ms: u64,
-    /// An upload that no request named for so long is kept alive by one; well below the master's `upload_expiry_ms`.
+    /// The client renews an upload after this time without a request for it. Keep it well below the master's
+    /// `upload_expiry_ms`.
     pub keep_upload_ms: u64,
-    /// How long a chunk that is written waits for its slowest replica before it is sealed without it.
+    /// How long a writer waits for the slowest replica before sealing a chunk without it.
     pub settle_ms: u64,
-    /// Bytes sent and not yet acknowledged, for one open file.
+    /// The limit on unacknowledged bytes per open file.
     pub write_window_bytes: u64,
-    /// Bytes in one append frame.
+    /// The payload size of one append frame.
     pub frame_bytes: u32,
-    /// Bytes asked for in one read of a replica.
+    /// The size of one read from a replica.
     pub read_bytes: u32,
-    /// Reads of replicas under way at once, for one call.
+    /// The number of concurrent replica reads per call.
     pub parallel_reads: u32,
-    /// Locations kept, in chunks.
+    /// The capacity of the location cache, in chunks.
     pub cache_entries: u32,
-    /// Replication factor of new files; 0 takes the master's.
+    /// The replication factor of new files. 0 uses the master's default.
     pub replication: u8,
-    /// Quorum of new files; 0 takes the master's.
+    /// The write quorum of new files. 0 uses the master's default.
     pub quorum: u8,
-    /// Chunk size of new files; 0 takes the master's.
+    /// The chunk size of new files. 0 uses the master's default.
     pub chunk_bytes: u64,
-    /// Durability of new files whose creator does not choose: the library passes it with each creation.
+    /// The default durability mode of new files. The library sends it with each request that creates a file.
     pub durability: Durability,
 }
 
@@ -250,7 +263,7 @@ impl Default for ClientConfig {
     }
 }
 
-/// A configured time as a span.
+/// Converts a setting in milliseconds to a [`Span`].
 pub const fn ms(value: u64) -> Span {
     Span::from_ms(value)
 }

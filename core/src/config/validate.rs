@@ -1,4 +1,5 @@
-//! What each setting may be. A machine relies on it; runtimes ask before they start one.
+//! Validates settings. The state machines rely on these ranges, so a runtime must validate the settings
+//! before it starts one.
 
 use core::fmt;
 use core::ops::RangeInclusive;
@@ -8,46 +9,46 @@ use crate::payload::MAX_PAYLOAD;
 
 /// Chunk sizes are multiples of this.
 pub const CHUNK_UNIT: u64 = 4096;
-/// The longest time that has a limit at all: a day.
+/// One day, the upper limit of most time settings.
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
-/// Smaller logs would be changed for the next one after every group.
+/// The minimum size of a log file. A smaller one would be rotated after every batch.
 const LEAST_LOG_BYTES: u64 = 1024;
 
-/// A setting that a machine can't work with.
+/// An invalid setting.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SettingError {
-    /// Out of its range.
+    /// The value is out of range.
     #[error("{setting} is {value}; it must be {}", Permitted(*least, *most))]
     Range {
-        /// The setting.
+        /// The name of the setting.
         setting: &'static str,
-        /// What it was set to.
+        /// The configured value.
         value: u64,
-        /// The least that is permitted.
+        /// The minimum allowed value.
         least: u64,
-        /// The most; `u64::MAX` if there is no limit.
+        /// The maximum allowed value, or `u64::MAX` if there is no limit.
         most: u64,
     },
-    /// No chunk size.
+    /// The value is not a valid chunk size.
     #[error("{setting} is {value}; it must be a multiple of {CHUNK_UNIT} up to {MAX_CHUNK_BYTES}")]
     ChunkBytes {
-        /// The setting.
+        /// The name of the setting.
         setting: &'static str,
-        /// What it was set to.
+        /// The configured value.
         value: u64,
     },
-    /// Does not fit another setting.
+    /// The value conflicts with another setting.
     #[error("{setting} is {value}; it must be {relation} {other}, which is {limit}")]
     Relation {
-        /// The setting.
+        /// The name of the setting.
         setting: &'static str,
-        /// What it was set to.
+        /// The configured value.
         value: u64,
-        /// How it must relate to the other one, in words.
+        /// The required relation, such as "at least twice".
         relation: &'static str,
-        /// The other setting.
+        /// The name of the other setting.
         other: &'static str,
-        /// What that is.
+        /// The value of the other setting.
         limit: u64,
     },
 }
@@ -86,7 +87,7 @@ fn chunk_size(setting: &'static str, value: u64) -> Checked {
     if is_chunk_size(value) { Ok(()) } else { Err(SettingError::ChunkBytes { setting, value }) }
 }
 
-/// Whether chunks may be so large.
+/// Returns whether `bytes` is a valid chunk size.
 pub fn is_chunk_size(bytes: u64) -> bool {
     (1..=MAX_CHUNK_BYTES).contains(&bytes) && bytes.is_multiple_of(CHUNK_UNIT)
 }
@@ -97,10 +98,10 @@ fn at_most_replication(quorum: u8, replication: u8) -> Checked {
 }
 
 impl MasterConfig {
-    /// Refuses settings that a master can't work with.
+    /// Validates the master's settings.
     ///
     /// # Errors
-    /// Names the first such setting.
+    /// Returns the first invalid setting.
     pub fn validate(&self) -> Result<(), SettingError> {
         within("heartbeat_ms", self.heartbeat_ms, 1..=DAY_MS)?;
         within("dead_after_ms", self.dead_after_ms, 1..=DAY_MS)?;
@@ -109,9 +110,10 @@ impl MasterConfig {
         let dead_after = ("dead_after_ms", self.dead_after_ms);
         let lease = ("lease_ms", self.lease_ms);
         related(dead_after, "more than", heartbeat, dead_after.1 > heartbeat.1)?;
-        // A tenth of a lease is taken off for drift, and it must outlast the next heartbeat.
+        // A tenth of the lease is deducted for clock drift, and the rest must outlast the next heartbeat.
         related(lease, "at least twice", heartbeat, lease.1 >= heartbeat.1 * 2)?;
-        // No promise depends on it, but a primary that is taken for dead should not go on for long.
+        // Safety does not depend on this, but a primary that counts as dead should not keep committing for
+        // long.
         related(lease, "at most twice", dead_after, lease.1 <= dead_after.1 * 2)?;
         within("block_report_ms", self.block_report_ms, 1..=DAY_MS)?;
         within("seal_timeout_ms", self.seal_timeout_ms, 1..=DAY_MS)?;
@@ -132,14 +134,15 @@ impl MasterConfig {
 }
 
 impl ChunkserverConfig {
-    /// Refuses settings that a chunkserver can't work with whose clients send frames of up to `frame_bytes`.
+    /// Validates the settings of a chunkserver whose clients send frames of up to `frame_bytes`.
     ///
     /// # Errors
-    /// Names the first such setting.
+    /// Returns the first invalid setting.
     pub fn validate(&self, frame_bytes: u32) -> Result<(), SettingError> {
         within("journal_bytes", self.journal_bytes, LEAST_LOG_BYTES..=u64::MAX)?;
         within("reads_per_connection", self.reads_per_connection, 1..=u64::from(u32::MAX))?;
-        // Half of the window is left to the writer when a member lags behind, and a frame must fit into it.
+        // When a replica lags, the writer may use only half of the window, and a frame must fit into that
+        // half.
         let window = ("append_window_bytes", self.append_window_bytes);
         let frame = ("the largest frame of a client", u64::from(frame_bytes));
         related(window, "at least twice", frame, window.1 / 2 >= frame.1)?;
@@ -151,10 +154,10 @@ impl ChunkserverConfig {
 }
 
 impl ClientConfig {
-    /// Refuses settings that a client can't work with.
+    /// Validates the client's settings.
     ///
     /// # Errors
-    /// Names the first such setting.
+    /// Returns the first invalid setting.
     pub fn validate(&self) -> Result<(), SettingError> {
         within("request_timeout_ms", self.request_timeout_ms, 1..=DAY_MS)?;
         within("operation_deadline_ms", self.operation_deadline_ms, 1..=u64::MAX)?;
@@ -185,7 +188,7 @@ mod tests {
 
     use super::*;
 
-    /// Refused, and named with its value.
+    /// Asserts that the settings are rejected with the expected message.
     macro_rules! refused {
         ($config:ident, $asked:expr, $($setting:ident: $value:expr),+ => $expected:literal) => {
             let config = $config { $($setting: $value,)+ ..$config::default() };

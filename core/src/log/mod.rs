@@ -1,5 +1,5 @@
-//! The append-only log that the master's operation log and every volume's journal are made of: records, groups, and a
-//! scan that tells a torn tail from damage. Format: `docs/internals/on-disk-format.md`.
+//! The append-only log format shared by the master's operation log and the volume journals: records, batches,
+//! and a scan that distinguishes a torn tail from corruption. Format: `docs/internals/on-disk-format.md`.
 
 mod scan;
 mod write;
@@ -14,20 +14,21 @@ use crate::codec;
 
 /// First bytes of every log file.
 pub const MAGIC: [u8; 8] = *b"CAIRNLOG";
-/// Format version of journals, and of operation logs until all masters of a cluster know the next one.
+/// The format version of journals, and of operation logs until all masters support the next version.
 pub const VERSION: u32 = 1;
-/// Format version of operation logs whose groups say which records were decided.
+/// The format version of operation logs whose batch headers carry the commit index.
 pub const DECIDES: u32 = 2;
 /// Length of the file header in bytes.
 pub const HEADER_BYTES: u64 = 36;
 /// The longest payload of one record.
 pub const MAX_RECORD: usize = 4 * 1024 * 1024;
-/// Bytes around a record's payload.
+/// The bytes that a record adds to its payload: op, length and checksum.
 pub const RECORD_OVERHEAD: usize = 9;
-/// The op code of group headers; other op codes belong to the log's owner.
+/// The op code of batch headers. The log's owner defines all other op codes.
 pub const OP_GROUP: u8 = 0;
 
-/// The number in a file's name, between `prefix` and `suffix`: always 20 digits, so that names sort by it.
+/// Parses the number between `prefix` and `suffix` in a file name. It always has 20 digits, so that names
+/// sort numerically.
 pub fn number_in(name: &str, prefix: &str, suffix: &str) -> Option<u64> {
     let digits = name.strip_prefix(prefix)?.strip_suffix(suffix)?;
     (digits.len() == 20).then(|| digits.parse().ok()).flatten()
@@ -53,16 +54,16 @@ pub struct FileHeader {
     pub first_index: u64,
 }
 
-/// Why a file is not a log file.
+/// An error from decoding a log file's header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HeaderError {
-    /// Fewer bytes than a header has.
+    /// The file is shorter than a header.
     #[error("file is shorter than a log header")]
     Short,
-    /// Other first bytes.
+    /// The magic bytes are wrong.
     #[error("not a Cairn log (wrong magic)")]
     Magic,
-    /// Another format version.
+    /// The format version is not supported.
     #[error("log format version {0} is not known to this release")]
     Version(u32),
     /// Checksum mismatch or malformed.
@@ -76,7 +77,7 @@ impl FileHeader {
         self.encode_as(VERSION)
     }
 
-    /// The header of a file of this format version.
+    /// Encodes the header with the given format version.
     pub fn encode_as(&self, version: u32) -> [u8; HEADER_BYTES as usize] {
         let mut bytes = [0; HEADER_BYTES as usize];
         bytes[..8].copy_from_slice(&MAGIC);
@@ -108,26 +109,26 @@ impl FileHeader {
         }
     }
 
-    /// The format version that a file's first bytes name; 0 if there are too few.
+    /// Returns the format version in a file's first bytes, or 0 if there are too few bytes.
     pub fn version(bytes: &[u8]) -> u32 {
         bytes.get(8..12).and_then(<[u8]>::first_chunk).map_or(0, |version| u32::from_le_bytes(*version))
     }
 }
 
-/// Starts every group commit. It says where the durable part ended when the group was written, so that damage below is
-/// never mistaken for a torn tail.
+/// The first record of every batch. It records how much of the file was durable when the batch was written,
+/// so that corruption below that offset is never mistaken for a torn tail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GroupHeader {
-    /// Everything below this offset of the file was on stable storage before this group was written.
+    /// Everything below this file offset was on stable storage before this batch was written.
     pub durable_end: u64,
-    /// Index of the group's first record.
+    /// The index of the batch's first record.
     pub first_index: u64,
-    /// In operation logs from version [`DECIDES`] on, the last record that was known to be decided when this group was written: nobody may
-    /// let go of it any more.
+    /// The commit index when this batch was written, in operation logs from version [`DECIDES`] on. Records
+    /// up to it must never be discarded.
     pub decided: Option<u64>,
 }
 
-/// Lengths of a group header without and with [`GroupHeader::decided`].
+/// The lengths of a batch header without and with [`GroupHeader::decided`].
 const GROUP_BYTES: [usize; 2] = [16, 24];
 
 impl GroupHeader {

@@ -1,47 +1,50 @@
-//! Reading a log back: valid records in order, then a verdict on what follows them.
+//! Scans a log file: yields the valid records in order, then classifies whatever follows them.
 //!
-//! The verdict: if no valid group header follows the first invalid record, or those that do were written before the
-//! invalid place was durable, the tail is torn and is cut. If a later group says that the place had been durable, it is
-//! damage. Damage inside the very last group can't be told from a tear: the documented limit, kept small by the empty
-//! group that an idle log adds. Some tears are *holed*: more than the beginning of a write, which is all that a process leaves
-//! that dies. Only a loss of power, or damage, makes a hole.
+//! If a later batch header shows that the first invalid record had been durable, the log is *damaged*.
+//! Otherwise the tail is *torn* and can be truncated. Corruption inside the last batch is indistinguishable
+//! from a torn write. An idle log appends an empty batch to keep that documented window small.
+//!
+//! A process crash leaves only a prefix of a write. A torn tail that contains more than that is *holed*,
+//! which only power loss or corruption can cause.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use super::{GROUP_BYTES, GroupHeader, HEADER_BYTES, MAX_RECORD, OP_GROUP, RECORD_OVERHEAD, record_crc};
 
-/// A log file is damaged below what had been durable.
+/// Corruption in a part of a log file that had been durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 #[error("damaged at byte {offset}: a later group, at byte {witness}, shows that this was durable")]
 pub struct LogDamage {
     /// The first byte of the first invalid record.
     pub offset: u64,
-    /// Where the later group begins.
+    /// The offset of the later batch that proves it.
     pub witness: u64,
 }
 
-/// How the scanned part ended.
+/// The result of scanning a log that is not damaged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ScanEnd {
     /// Where the valid records end.
     pub valid_end: u64,
-    /// Where the last group header says that the durable part ended when it was written.
+    /// The `durable_end` of the last batch header.
     pub durable_end: u64,
     /// Index after the last valid record.
     pub next_index: u64,
-    /// Bytes after `valid_end` that are no valid records: a torn tail to cut.
+    /// The number of invalid bytes after `valid_end`: a torn tail, which the caller must truncate.
     pub torn: u64,
-    /// Whether what is torn is more than the beginning of a write: a record is all there and wrong, or a group follows.
+    /// Whether the torn tail is more than a prefix of a write: it has a complete but invalid record, or a
+    /// later batch.
     pub holed: bool,
-    /// The last record that a group calls decided; 0 if none does.
+    /// The highest commit index in any batch header, or 0 if there is none.
     pub decided: u64,
-    /// Whether the last valid record is a group header: nothing that matters follows the previous group.
+    /// Whether the last valid record is a batch header, so that the log ends with an empty batch (the end
+    /// marker).
     pub ends_with_mark: bool,
 }
 
-/// An incremental scan. Feed it the file's bytes after the header, in order; take the records out in between. Memory is
-/// bounded by one record and one feed.
+/// An incremental log scanner. Feed it the bytes after the file header in order, and take the records out
+/// between feeds. It buffers at most one record and one feed.
 #[derive(Clone, Debug, Hash)]
 pub struct Scan {
     buffer: Vec<u8>,
@@ -54,7 +57,7 @@ pub struct Scan {
 }
 
 impl Scan {
-    /// A scan of a file whose header says `first_index`.
+    /// Starts a scan of a file whose header has this `first_index`.
     pub fn new(first_index: u64) -> Scan {
         Scan {
             buffer: Vec::new(),
@@ -85,7 +88,8 @@ impl Scan {
         self.records.pop_front()
     }
 
-    /// The verdict, once the whole file was fed. Records not yet taken are still there.
+    /// Ends the scan after the whole file was fed, and classifies its tail. Remaining records can still be
+    /// taken.
     pub fn finish(&mut self) -> Result<ScanEnd, LogDamage> {
         self.advance(true);
         match self.damage {
@@ -134,7 +138,7 @@ impl Scan {
             if let Some(header) = GroupHeader::decode(&payload) {
                 self.end.durable_end = header.durable_end;
                 self.end.decided = self.end.decided.max(header.decided.unwrap_or(0));
-                // Where several masters agree on a log, records can take the place of earlier ones.
+                // With Raft, a batch can replace earlier records, so the index may go back.
                 self.end.next_index = header.first_index;
             }
         } else {
@@ -144,7 +148,7 @@ impl Scan {
     }
 }
 
-/// The header of the group that `bytes`, from `offset` of a log on, begin with, if they do.
+/// Returns the batch header at the start of `bytes`, if there is one. `offset` is the file offset of `bytes`.
 pub fn group_header(bytes: &[u8], offset: u64) -> Option<GroupHeader> {
     match parse(bytes, offset) {
         Parsed::Record { op: OP_GROUP, payload } => GroupHeader::decode(payload),
@@ -158,7 +162,8 @@ enum Parsed<'a> {
     Invalid,
 }
 
-/// Group headers have one of two lengths, which makes the search after an invalid record cheap.
+/// Returns whether `bytes` could start a batch header. Headers have only two possible lengths, which makes
+/// the search after an invalid record cheap.
 fn maybe_group(bytes: &[u8]) -> bool {
     let begins_with =
         |length: &usize| bytes.iter().skip(1).zip((*length as u32).to_le_bytes()).all(|(a, b)| *a == b);

@@ -1,4 +1,5 @@
-//! The log's two promises: what was durable comes back or is reported as damage; a torn tail is cut.
+//! Tests the log's two guarantees: durable records are either recovered or reported as damaged, and a torn
+//! tail is truncated.
 
 use super::*;
 use alloc::vec::Vec;
@@ -9,7 +10,7 @@ fn log(groups: &[Vec<Vec<u8>>]) -> (Vec<u8>, Vec<u64>) {
     let mut starts = Vec::new();
     let (mut index, mut end) = (7, HEADER_BYTES);
     for (at, records) in groups.iter().enumerate() {
-        // A reader takes both kinds of groups, whichever come.
+        // The scanner accepts both kinds of batch header in any order.
         let mut group = match at % 2 {
             0 => GroupWriter::new(end, end, index),
             _ => GroupWriter::deciding(end, end, index, index - 1),
@@ -78,7 +79,7 @@ proptest! {
         } else {
             let end = end.unwrap();
             prop_assert!(end.torn > 0);
-            // A record that seems to go on after the end of the file is what a process leaves that dies.
+            // A record that appears to extend past the end of the file looks like a process crash.
             let length = end.valid_end + 1..end.valid_end + 5;
             prop_assert!(end.holed || length.contains(&(HEADER_BYTES + at as u64)));
         }
@@ -94,7 +95,7 @@ proptest! {
 
 #[test]
 fn an_unsynced_hole_below_an_unsynced_group_is_a_torn_tail() {
-    // Two groups were written after byte `durable`, neither synced; the disk kept only the second.
+    // Two batches were written and neither was synced. Only the second reached the disk.
     let mut first = GroupWriter::new(HEADER_BYTES, HEADER_BYTES, 7);
     first.push(1, b"lost");
     let mut file = first.finish();
@@ -115,7 +116,7 @@ fn the_header_is_the_documented_bytes() {
     let hex: alloc::string::String = header.encode().iter().map(|b| alloc::format!("{b:02x}")).collect();
     assert_eq!(hex, "434149524e4c4f470100000001000000080706050403020109000000000000001169f7a9");
     assert_eq!(FileHeader::decode(&header.encode()), Ok(header));
-    // Journals have one version; operation logs two.
+    // Journals have only version 1. Operation logs also have version 2.
     assert_eq!(FileHeader::decode(&header.encode_as(DECIDES)), Err(HeaderError::Version(DECIDES)));
     let header = FileHeader { kind: LogKind::Master, ..header };
     assert_eq!(FileHeader::decode(&header.encode_as(DECIDES)), Ok(header));

@@ -1,10 +1,10 @@
-//! Building one group commit.
+//! Builds one batch of log records for a group commit.
 
 use alloc::vec::Vec;
 
 use super::{GroupHeader, MAX_RECORD, OP_GROUP, RECORD_OVERHEAD, record_crc};
 
-/// Collects the records of one group; they are written with one write and made durable with one sync.
+/// Collects the records of one batch, which the caller stores with one write and one sync.
 #[derive(Clone, Debug, Hash)]
 pub struct GroupWriter {
     start: u64,
@@ -14,13 +14,13 @@ pub struct GroupWriter {
 }
 
 impl GroupWriter {
-    /// A group that begins at file offset `start`, whose first record has `first_index`; everything below `durable_end`
-    /// is on stable storage.
+    /// Starts a batch at file offset `start` whose first record has `first_index`. Everything below
+    /// `durable_end` must be on stable storage.
     pub fn new(start: u64, durable_end: u64, first_index: u64) -> GroupWriter {
         Self::begin(start, GroupHeader { durable_end, first_index, decided: None })
     }
 
-    /// The same in a file of version [`DECIDES`](super::DECIDES), which also says up to which record was decided.
+    /// Starts a batch that also records the commit index, for a file of version [`DECIDES`](super::DECIDES).
     pub fn deciding(start: u64, durable_end: u64, first_index: u64, decided: u64) -> GroupWriter {
         Self::begin(start, GroupHeader { durable_end, first_index, decided: Some(decided) })
     }
@@ -45,12 +45,12 @@ impl GroupWriter {
         self.first_index + self.records - 1
     }
 
-    /// Records so far.
+    /// Returns the number of records in the batch.
     pub fn records(&self) -> u64 {
         self.records
     }
 
-    /// Bytes so far.
+    /// Returns the size of the batch in bytes.
     pub fn len(&self) -> usize {
         self.bytes.len()
     }
@@ -60,7 +60,7 @@ impl GroupWriter {
         self.records == 0
     }
 
-    /// Where the group begins in the file.
+    /// Returns the file offset of the batch.
     pub fn start(&self) -> u64 {
         self.start
     }

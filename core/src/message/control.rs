@@ -1,4 +1,4 @@
-//! Client ↔ master: the namespace, uploads, locations, and what operators ask.
+//! Types of the client-master protocol: replies, file attributes, grants and chunk locations.
 
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -17,44 +17,45 @@ use crate::message::{
 };
 use crate::time::UnixMs;
 
-/// As whom a request is made. `root` may do everything.
+/// The user and groups as which a request is made. `root` bypasses all permission checks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Identity {
-    /// User name.
+    /// The name of the user.
     pub user: String,
-    /// Names of the user's groups; the first owns what the user creates.
+    /// The names of the user's groups. The first one is the group of new files.
     pub groups: Vec<String>,
 }
 
-/// How a file's bytes are stored; zeros take the master's defaults.
+/// How a file's data is stored. A zero field selects the master's default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct StorageOptions {
-    /// Replicas (N).
+    /// The number of replicas (N).
     pub replication: u8,
     /// Replicas that must hold a record before it is acknowledged (W).
     pub quorum: u8,
-    /// Chunk size.
+    /// The chunk size in bytes.
     pub chunk_bytes: u64,
-    /// What READY promises.
+    /// The durability that a replica guarantees when it acknowledges a write.
     pub durability: Durability,
 }
 
-/// What the replicas of files are on. Of several that share bytes, the greatest counts.
+/// A policy for the medium and redundancy of files. If files of several classes share a chunk, the greatest
+/// class by `Ord` applies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum StorageClass {
-    /// Memory alone: they last until all machines that have them are without power.
+    /// Memory only. The data is lost if all machines that hold it lose power.
     Scratch,
-    /// Disks, whichever.
+    /// Replicas on any kind of disk.
     #[default]
     Standard,
-    /// SSDs, as far as there is room; else other disks.
+    /// Replicas on SSDs while they have space, otherwise on other disks.
     Hot,
-    /// Disks; once it is old enough one replica, and parity that is computed together with other chunks.
+    /// Replicas on disks at first. Chunks are erasure-coded once they are old enough.
     Cold,
 }
 
-/// By what they demand; records have them in the order of their coming.
+/// Orders classes by how demanding they are. The declaration order differs, because log records depend on it.
 impl Ord for StorageClass {
     fn cmp(&self, other: &Self) -> core::cmp::Ordering {
         use StorageClass::{Cold, Hot, Scratch, Standard};
@@ -70,12 +71,12 @@ impl PartialOrd for StorageClass {
 }
 
 impl StorageClass {
-    /// How chunks of this class are kept that are not old yet.
+    /// Returns the class that applies to chunks that are not yet old enough for erasure coding.
     pub(crate) fn while_young(self) -> StorageClass {
         if self == StorageClass::Cold { StorageClass::Standard } else { self }
     }
 
-    /// Its name.
+    /// Returns the lowercase name that commands and output use.
     pub fn name(self) -> &'static str {
         match self {
             StorageClass::Scratch => "scratch",
@@ -86,143 +87,144 @@ impl StorageClass {
     }
 }
 
-/// How files are kept.
+/// A storage class together with a number of replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Keeping {
-    /// Where.
+    /// The storage class.
     pub class: StorageClass,
-    /// How many replicas there are.
+    /// The number of replicas.
     pub replicas: u8,
 }
 
-/// How many snapshots of a directory the master keeps that it makes by itself.
+/// A snapshot retention schedule: how many automatic snapshots of a directory the master retains.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Schedule {
-    /// One for each hour.
+    /// The number of hourly snapshots.
     pub hourly: u8,
-    /// One for each day.
+    /// The number of daily snapshots.
     pub daily: u8,
-    /// One for each week.
+    /// The number of weekly snapshots.
     pub weekly: u8,
 }
 
-/// A directory with its schedule.
+/// A directory and its snapshot retention schedule.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(not(feature = "building"), non_exhaustive)]
 pub struct ScheduleStatus {
-    /// The directory.
+    /// The path of the directory.
     pub path: String,
-    /// What is kept.
+    /// The retention schedule.
     pub schedule: Schedule,
 }
 
-/// How a directory was.
+/// Describes a snapshot of a directory.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(not(feature = "building"), non_exhaustive)]
 pub struct SnapshotStatus {
-    /// The directory: what it had is below `.snapshot/NAME` in it.
+    /// The path of the directory. The snapshot's contents are under `.snapshot/NAME` in it.
     pub path: String,
-    /// What the snapshot is called.
+    /// The name of the snapshot.
     pub name: String,
-    /// When it was made.
+    /// When the snapshot was created.
     pub at: UnixMs,
-    /// Whether a schedule made it, and removes it.
+    /// Whether a schedule created the snapshot and will delete it.
     pub by_schedule: bool,
-    /// Bytes on disks that would be free without it, as far as was counted.
+    /// An estimate of the disk space that deleting the snapshot would free, in bytes.
     pub frees: u64,
-    /// For which a schedule made it.
+    /// The period for which a schedule created the snapshot.
     pub period: Option<Period>,
 }
 
-/// What was said of a file or directory.
+/// The storage class setting that applies to a file or directory.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(not(feature = "building"), non_exhaustive)]
 pub struct ClassStatus {
-    /// Of which one; empty if nothing was said, and files are kept as they were stored.
+    /// The path on which the class was set. Empty if no class is set, in which case files stay as they were
+    /// written.
     pub from: String,
-    /// How it and what is below it are kept.
+    /// The class and replica count of that path and everything below it.
     pub keeping: Keeping,
-    /// Of [`StorageClass::Cold`]: how old chunks are when they are coded.
+    /// For [`StorageClass::Cold`], the age at which chunks are erasure-coded.
     #[serde(skip)]
     pub cold_after_ms: Option<u64>,
 }
 
-/// What the master answers.
+/// The master's response to a successful request.
 #[derive(Clone, Debug, PartialEq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum MasterReply {
-    /// Done, nothing to tell.
+    /// Success without a value.
     Done,
     /// A page of a directory.
     Entries {
-        /// In name order.
+        /// The entries, in name order.
         entries: Vec<FileStatus>,
-        /// Whether there are more after the last.
+        /// Whether another page follows.
         more: bool,
     },
-    /// Attributes.
+    /// The attributes of a file or directory.
     Status(FileStatus),
-    /// Deleted into this entry.
+    /// The trash entry that the deletion created.
     Trashed(TrashId),
-    /// What became of files that were to be deleted.
+    /// The results of a batch deletion.
     Deleted {
-        /// One for each, in their order.
+        /// One result per file, in request order.
         files: Vec<Deletion>,
     },
     /// A page of the trash.
     Trash {
-        /// Oldest first.
+        /// The entries, oldest first.
         entries: Vec<TrashEntry>,
-        /// Whether there are more after the last.
+        /// Whether another page follows.
         more: bool,
     },
     /// Restored to this path.
     Restored(String),
-    /// An upload began.
+    /// An upload was started.
     Upload {
-        /// Its id.
+        /// The id of the upload.
         upload: UploadId,
-        /// How it is stored, defaults filled in.
+        /// The storage options, with defaults filled in.
         options: StorageOptions,
     },
-    /// A chunk may be written.
+    /// The grant to write a chunk.
     Grant(Grant),
     /// A chunk's final length.
     Sealed(SealedChunk),
-    /// A file plan.
+    /// The locations of a range of a file.
     Located(FilePlan),
-    /// A file's tail may be appended to.
+    /// A file's tail is open for appends.
     Tail {
-        /// Who may do what.
+        /// The grant to write the tail chunk.
         grant: Grant,
-        /// Where the tail begins in the file.
+        /// The file offset at which the tail begins.
         offset: u64,
     },
-    /// A file's tail has its final length.
+    /// A file's tail was sealed.
     TailEnd {
-        /// What it is now.
+        /// The sealed chunk.
         sealed: SealedChunk,
-        /// Where it begins in the file.
+        /// The file offset at which the tail begins.
         offset: u64,
-        /// The last batch of the asker that is in it.
+        /// The caller's last batch that the chunk contains.
         mark: Option<WriterMark>,
     },
-    /// A file was taken; the number of its exclusive writer.
+    /// The caller is now the file's exclusive writer, with this number.
     Taken(ExclusiveWriter),
     /// The cluster's state.
     Cluster(ClusterStatus),
-    /// Chunks that are not as they should be.
+    /// A page of problems found by `fsck`.
     Findings {
         /// In order of chunk ids.
         findings: Vec<Finding>,
         /// Continue after this chunk; `None` at the end.
         next: Option<ChunkId>,
     },
-    /// Who needs a chunk.
+    /// The files and snapshots that reference a chunk.
     Users(ChunkUsers),
-    /// What would be given back, on disks.
+    /// An estimate of reclaimable disk space.
     Weight {
-        /// All replicas counted.
+        /// The size in bytes, counting all replicas.
         bytes: u64,
     },
     /// Replicas of unknown chunks.
@@ -232,78 +234,79 @@ pub enum MasterReply {
         /// Continue after this chunk; `None` at the end.
         next: Option<ChunkId>,
     },
-    /// A key belongs to a member now.
+    /// A key was registered for a principal.
     Joined {
-        /// What a certificate for it says.
+        /// The identity that the key's certificate states.
         proof: Proof,
-        /// The member's groups.
+        /// The principal's groups.
         groups: Vec<String>,
-        /// The certificate: DER. Who has the authority's key fills it in; machines leave it empty.
+        /// The certificate in DER form. The state machine leaves it empty, and the runtime, which holds the
+        /// certificate authority's key, fills it in.
         certificate: Vec<u8>,
-        /// The authority's own certificate, likewise.
+        /// The certificate authority's own certificate, filled in the same way.
         authority: Vec<u8>,
     },
-    /// A page of the members.
+    /// A page of principals.
     Members {
-        /// In order of their names.
+        /// The principals, in name order.
         members: Vec<MemberStatus>,
-        /// Whether there are more after the last.
+        /// Whether another page follows.
         more: bool,
-        /// With the first page, what nobody has used up yet.
+        /// The invitations that are still valid. Only in the first page.
         invitations: Vec<Invitation>,
     },
-    /// Where to dial the masters.
+    /// The addresses of the masters.
     Masters {
-        /// All of them; none where there never were several.
+        /// All masters. Empty if the cluster never had more than one.
         masters: Vec<Address>,
     },
-    /// A pack may be appended to.
+    /// A new pack, open for appends.
     Pack(Pack),
     /// Extended attributes, by name.
     Xattrs {
-        /// They.
+        /// The attributes and their values.
         attributes: Vec<Xattr>,
     },
-    /// Snapshots.
+    /// A list of snapshots and schedules.
     Snapshots {
         /// The oldest first.
         snapshots: Vec<SnapshotStatus>,
-        /// What is kept by itself.
+        /// The retention schedules.
         schedules: Vec<ScheduleStatus>,
     },
-    /// How files are kept.
+    /// Storage class settings.
     Classes {
-        /// What was said, by the numbers of files and directories.
+        /// The settings, ordered by the id of the file or directory.
         classes: Vec<ClassStatus>,
     },
-    /// A lock that somebody has, or nobody.
+    /// A lock, which has the kind `Free` if no client holds it.
     Lock(Lock),
-    /// What files have of chunks that are mostly dead.
+    /// A page of extents for compaction or defragmentation.
     Parts {
-        /// By file and place in it.
+        /// The extents, ordered by file and offset.
         parts: Vec<LivePart>,
         /// Continue after this one; `None` at the end.
         next: Option<PartPlace>,
     },
-    /// What became of edits.
+    /// The results of edits.
     Edited {
-        /// One for each, in their order.
+        /// One result per edit, in request order.
         edits: Vec<Edited>,
     },
-    /// A page of a comparison. It is empty while the master compares.
+    /// A page of a snapshot diff. It is empty while the master is still comparing.
     Differences {
-        /// What was there, by its old path; then what was made.
+        /// Entries that existed before, ordered by their old path, followed by new entries.
         differences: Vec<Difference>,
         /// Continue here; `None` at the end.
         next: Option<DiffPlace>,
     },
-    /// How far some files are from their class.
+    /// The progress of moving files to their storage class.
     ClassProgress(ClassProgress),
-    /// How far a holder's steps have come.
+    /// The result of a delegation holder's batch of changes.
     Changed(alloc::boxed::Box<super::Changed>),
-    /// A holder lives.
+    /// A holder's delegations were renewed.
     Renewed {
-        /// It is to answer no more from memory, and to give its loans back.
+        /// Whether the delegations are recalled: the holder must stop serving from memory and return them.
         back: bool,
         /// The master's clock.
         clock: UnixMs,
@@ -316,46 +319,51 @@ pub enum MasterReply {
 pub struct FileStatus {
     /// Absolute path from `Stat`; the bare name from `List`.
     pub path: String,
-    /// Identity, never reused. A file whose bytes were changed has a new one: contents under one id never change, they only grow.
+    /// Identifies the file's contents, and is never reused. Changing existing bytes gives the file a new id,
+    /// so the contents under one id can only grow.
     pub id: FileId,
     /// Whether it is a directory.
     pub directory: bool,
-    /// Length in bytes; of a directory, its number of entries.
+    /// The length of a file in bytes, or the number of entries of a directory.
     pub length: u64,
-    /// Permission bits.
+    /// The POSIX permission bits.
     pub mode: u16,
-    /// Owner.
+    /// The name of the owning user.
     pub owner: String,
-    /// Group.
+    /// The name of the owning group.
     pub group: String,
-    /// Last change of contents.
+    /// The modification time of the contents.
     pub modified: UnixMs,
-    /// Replication factor of a file; 0 of a directory.
+    /// The replication factor of a file, or 0 for a directory.
     pub replication: u8,
-    /// Chunk size of a file; 0 of a directory.
+    /// The chunk size of a file, or 0 for a directory.
     pub chunk_bytes: u64,
-    /// Extents of a file.
+    /// The number of extents of a file.
     pub extents: u32,
-    /// CRC32 of a file's contents, joined from its chunks'; 0 of a directory, and of a file that grows or is unsummed.
+    /// The CRC32 of a file's contents, combined from those of its chunks. 0 for a directory, and if `growing`
+    /// or `unsummed` is set.
     pub crc: u32,
-    /// Whether it is open for appends, and `length` is what was committed at this moment.
+    /// Whether the file is open for appends. If so, `length` is the currently committed length.
     pub growing: bool,
-    /// Whether it does not grow, and was changed in place, so that nobody knows its CRC32.
+    /// Whether the file's CRC32 is unknown because it was modified in place. Never set together with
+    /// `growing`.
     #[serde(skip)]
     pub unsummed: bool,
-    /// What a program has noted with it: see [`MasterRequest::Publish`].
+    /// Object metadata that an application stored with the file: see [`MasterRequest::Publish`].
     #[serde(skip)]
     pub notes: String,
-    /// The file or directory, whatever becomes of its name and content. 0 from masters of earlier releases.
+    /// A stable id, like an inode number, that survives renames and changes of contents. 0 from masters of
+    /// earlier releases.
     #[serde(skip)]
     pub node: FileId,
-    /// What kind of file it is. Of those that are not [`FileKind::Regular`] `notes` has the target.
+    /// The file type. For types other than [`FileKind::Regular`], `notes` holds the link target or device
+    /// number.
     #[serde(skip)]
     pub kind: FileKind,
-    /// When anything about it was last changed, if that is later than its contents; else 0.
+    /// The time of the last change of any kind (ctime) if it is later than `modified`, otherwise 0.
     #[serde(skip)]
     pub changed: UnixMs,
-    /// How many names lead to it: none if it was deleted while somebody had it open. 0 also from masters of earlier releases.
+    /// The number of hard links. 0 if the file was deleted while open, and from masters of earlier releases.
     #[serde(skip)]
     pub names: u32,
     /// Selects the pack for data that is written to this file, or to a new file in this directory.
@@ -365,62 +373,63 @@ pub struct FileStatus {
 }
 
 impl FileStatus {
-    /// The CRC32 of a file's contents, if it is known and was told: only who may read a file is.
+    /// Returns the CRC32 of a file's contents if it is known. The master reports it only to callers that may
+    /// read the file.
     pub fn known_crc(&self) -> Option<u32> {
         let is_known = !(self.directory || self.growing || self.unsummed) && self.kind == FileKind::Regular;
         (is_known && (self.crc != 0 || self.length == 0)).then_some(self.crc)
     }
 
-    /// Somebody appends to it, if so.
+    /// Marks the file as growing if `is_open`.
     pub(crate) fn grows_if(&mut self, is_open: bool) {
         self.growing |= is_open;
         self.unsummed &= !is_open;
     }
 }
 
-/// What a file is. Only mounts make others than regular ones.
+/// The type of a file. Only mounts create types other than regular files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum FileKind {
-    /// It has bytes.
+    /// A regular file.
     #[default]
     Regular,
-    /// A symbolic link. Its target is a path as whoever made it wrote it.
+    /// A symbolic link. Its target is stored exactly as given.
     Link,
-    /// A named pipe, whose two ends are on one machine.
+    /// A named pipe. Both ends must be on the same machine.
     Fifo,
-    /// A socket, likewise.
+    /// A Unix socket. Both ends must be on the same machine.
     Socket,
-    /// A device with characters; its target is `major:minor`.
+    /// A character device. Its target is `major:minor`.
     CharDevice,
-    /// A device with blocks.
+    /// A block device.
     BlockDevice,
 }
 
-/// A file that is to go to the trash.
+/// A file to move to the trash.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct FileToDelete {
-    /// Where it is.
+    /// The path of the file.
     pub path: String,
-    /// Only if it is still this one.
+    /// If set, delete the file only if it still has this id.
     pub only: Option<FileId>,
 }
 
-/// What became of one of many files that were to be deleted. Whoever asked knows the path, so it is in none of them: the master remembers
-/// answers, and paths are long.
+/// The result for one file of a batch deletion. It omits the path, which the caller knows, because the master
+/// retains responses for retries and paths are long.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Deletion {
-    /// It is in the trash, as this entry.
+    /// The file was moved to this trash entry.
     Trashed(TrashId),
-    /// There was none.
+    /// The file does not exist.
     NotThere,
-    /// Another file was there, and stays.
+    /// The path names a different file, which was not deleted.
     Changed,
-    /// It stays, for this reason.
+    /// The deletion failed with this error.
     Refused(MasterError),
 }
 
 impl Deletion {
-    /// Without the path.
+    /// Converts a result, removing the path from its error.
     pub fn of(result: Result<TrashId, MasterError>) -> Deletion {
         match result {
             Ok(entry) => Deletion::Trashed(entry),
@@ -437,7 +446,7 @@ impl Deletion {
         }
     }
 
-    /// For whoever asked to delete what is at `path`.
+    /// Converts back to a result, restoring `path` in the error.
     pub fn at(self, path: &str) -> Result<TrashId, MasterError> {
         Err(match self {
             Deletion::Trashed(entry) => return Ok(entry),
@@ -455,49 +464,49 @@ impl Deletion {
     }
 }
 
-/// What may be at a place that is to be taken.
+/// The precondition on the destination of a publish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Replaces {
-    /// Nothing, or a file, which goes to the trash.
+    /// The destination is absent or any file, which is moved to the trash.
     Anything,
-    /// Nothing.
+    /// The destination must not exist.
     Nothing,
-    /// This file, which goes to the trash.
+    /// The destination must be this file, which is moved to the trash.
     File(FileId),
 }
 
-/// Something deleted.
+/// A deleted file or directory that can still be restored.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(not(feature = "building"), non_exhaustive)]
 pub struct TrashEntry {
-    /// Its id.
+    /// The id of the entry.
     pub id: TrashId,
-    /// Where it was.
+    /// The original path.
     pub path: String,
     /// When it was deleted.
     pub deleted: UnixMs,
-    /// When it will be gone for good.
+    /// When it will be deleted permanently.
     pub expires: UnixMs,
     /// Whether it is a directory.
     pub directory: bool,
-    /// Who deleted it.
+    /// The user that deleted it.
     pub by: String,
-    /// What it takes on disks, all replicas counted.
+    /// The disk space that it uses, counting all replicas.
     pub bytes: u64,
 }
 
 /// One replica of an open chunk, as logged with its grant (chunk protocol, rule 1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Member {
-    /// The server.
+    /// The id of the chunkserver.
     pub server: ServerId,
     /// The registration to which the grant is bound (rule 3).
     pub session: SessionId,
-    /// The volume, boot and process that promise.
+    /// The volume that holds the replica: see [`Incarnation::volume`].
     pub volume: VolumeId,
-    /// See [`Incarnation::boot`].
+    /// The boot at the time of the grant: see [`Incarnation::boot`].
     pub boot: BootId,
-    /// See [`Incarnation::process`].
+    /// The process at the time of the grant: see [`Incarnation::process`].
     pub process: ProcessId,
 }
 
@@ -508,28 +517,29 @@ impl Member {
     }
 }
 
-/// Leave to write one chunk. The same object goes from the master to the writer and down the pipeline.
+/// Permission to write one chunk. The same value goes from the master to the writer and down the pipeline.
 #[derive(Clone, Debug, PartialEq, Hash, Serialize, Deserialize)]
 pub struct Grant {
     /// Names the chunk's files together with the chunk id.
     pub cluster: ClusterId,
-    /// The chunk.
+    /// The id of the chunk.
     pub chunk: ChunkId,
     /// The version under which it is open.
     pub version: ChunkVersion,
     /// Its replicas in pipeline order; the first is primary. Votes are counted over exactly these.
     pub members: Vec<Member>,
-    /// Where each member can be dialled.
+    /// The address of each replica.
     pub addresses: Vec<Address>,
-    /// Replication factor wanted (N); `members` may be fewer.
+    /// The replication target (N). `members` may have fewer entries.
     pub replication: u8,
-    /// Members that must be READY before a commit (W).
+    /// The number of replicas that must be READY before a commit (W).
     pub quorum: u8,
-    /// What READY promises.
+    /// The durability that a replica guarantees when it acknowledges a write.
     pub durability: Durability,
     /// The chunk's capacity in bytes.
     pub capacity: u64,
-    /// What opens it at each member. It goes beside the grant, never into its record: that is what the tokens sign.
+    /// The access token for each replica. The tokens sign the serialized grant, so they are sent separately
+    /// from it.
     #[serde(skip)]
     pub tokens: Tokens,
 }
@@ -537,7 +547,7 @@ pub struct Grant {
 /// A sealed chunk's identity: length and content never change again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct SealedChunk {
-    /// The chunk.
+    /// The id of the chunk.
     pub chunk: ChunkId,
     /// Its version since the seal.
     pub version: ChunkVersion,
@@ -547,21 +557,21 @@ pub struct SealedChunk {
     pub crc: u32,
 }
 
-/// Where a part of a file is.
+/// The locations of a range of a file.
 #[derive(Clone, Debug, PartialEq, Hash, Serialize, Deserialize)]
 pub struct FilePlan {
-    /// The file.
+    /// The id of the file.
     pub file: FileId,
     /// Length of the whole file in bytes.
     pub length: u64,
-    /// Extents that cover the range asked for, in order.
+    /// The extents that cover the requested range, in order.
     pub extents: Vec<ExtentPlan>,
-    /// The last extent of a file that is open for appends, whatever range was asked for: what is committed of it, under the version that
-    /// grows, its primary first.
+    /// The open tail of a file that is being appended to, regardless of the requested range. It has the
+    /// committed length and the open version, and lists the primary first.
     pub tail: Option<ExtentPlan>,
 }
 
-/// One extent of a file and who can serve it.
+/// One extent of a file and the replicas that can serve it.
 #[derive(Clone, Debug, PartialEq, Hash, Serialize, Deserialize)]
 pub struct ExtentPlan {
     /// Its index in the file's extent list.
@@ -576,9 +586,10 @@ pub struct ExtentPlan {
     pub chunk: SealedChunk,
     /// Live replicas, best first.
     pub replicas: Vec<ReplicaPlace>,
-    /// Of a chunk that is coded.
+    /// The chunk's stripe, if it is erasure-coded.
     pub group: Option<Box<GroupPlan>>,
-    /// Of an erasure-coded chunk, if the reader is not given the other shards of its stripe.
+    /// How to request a degraded read of an erasure-coded chunk, if the reader is not given the other shards
+    /// of its stripe.
     pub decode: Option<Box<super::DecodePlan>>,
     /// If `replicas` is empty: how many replicas on live chunkservers are corrupt.
     pub corrupt: u8,
@@ -600,16 +611,16 @@ impl ExtentPlan {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(not(feature = "building"), non_exhaustive)]
 pub struct ReplicaPlace {
-    /// The server.
+    /// The id of the chunkserver.
     pub server: ServerId,
-    /// Where it can be dialled.
+    /// The address of the chunkserver.
     pub address: Address,
-    /// Its rack.
+    /// The rack of the chunkserver.
     pub rack: String,
-    /// What opens the chunk there, if that server asks for it.
+    /// The access token, if the chunkserver requires one.
     pub token: Option<Token>,
-    /// Whether it is much slower than others are: a last resort.
+    /// Whether the chunkserver is much slower than the others, and should be tried last.
     pub slow: bool,
-    /// What the replica is on; `None` if its server does not tell.
+    /// The replica's storage medium, or `None` if the chunkserver does not report it.
     pub medium: Option<Medium>,
 }

@@ -1,4 +1,4 @@
-//! The data plane: frames over TCP, header in bincode, payload raw.
+//! Data-plane messages. They travel over TCP in frames with a bincode header and a raw payload.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -10,112 +10,115 @@ use crate::error::ChunkError;
 use crate::id::{ChunkId, ChunkVersion, ServerId, WriterId};
 use crate::payload::Payload;
 
-/// The last batch of a writer that a file's tail has taken in (chunk protocol, rule 15): what a retry is recognised by.
+/// The last batch of one writer that a file's tail has accepted. It is used to deduplicate retries (chunk
+/// protocol, rule 15).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct WriterMark {
-    /// Who wrote it.
+    /// The id of the writer.
     pub writer: WriterId,
-    /// The writer's number for it.
+    /// The writer's sequence number of the batch.
     pub number: u64,
-    /// Where it ends in the chunk.
+    /// The chunk offset at which the batch ends.
     pub end: u64,
 }
 
-/// Writing a chunk: down the pipeline and back up.
+/// The messages of the write pipeline.
 #[derive(Clone, Debug, PartialEq, Hash, Serialize, Deserialize)]
 pub enum AppendMessage {
-    /// Downstream, once for each chunk: each member stores the grant and passes it on.
+    /// Downstream, once per chunk: each replica stores the grant and forwards it.
     Open {
-        /// Who may do what.
+        /// The grant for the chunk.
         grant: Grant,
-        /// The receiver's place in `grant.members`.
+        /// The receiver's index in `grant.members`.
         position: u8,
-        /// Who writes.
+        /// The id of the writer.
         writer: WriterId,
     },
     /// Downstream: one record. Never larger than [`crate::payload::MAX_PAYLOAD`].
     Data {
-        /// The chunk.
+        /// The chunk being written.
         chunk: ChunkId,
         /// The version granted.
         version: ChunkVersion,
-        /// Who writes.
+        /// The id of the writer.
         writer: WriterId,
         /// The writer's record number within the chunk: 1, 2, 3, …
         record: u64,
         /// Everything below this offset is committed.
         committed: u64,
-        /// The bytes, at the offset where they belong (`payload.offset`).
+        /// The data. `payload.offset` is its offset in the chunk.
         payload: Payload,
     },
-    /// Upstream: how far each member is READY, the sender first, then those behind it.
+    /// Upstream: the READY length of each replica, starting with the sender and continuing downstream.
     Ready {
-        /// The chunk.
+        /// The chunk being written.
         chunk: ChunkId,
-        /// The version.
+        /// The granted version.
         version: ChunkVersion,
-        /// Ends of the READY prefixes in bytes; members not heard of yet have 0.
+        /// The READY lengths in bytes. 0 for replicas that have not reported yet.
         ends: Vec<u64>,
     },
     /// Primary to writer: everything up to `end` is committed.
     Committed {
-        /// The chunk.
+        /// The chunk being written.
         chunk: ChunkId,
-        /// The version.
+        /// The granted version.
         version: ChunkVersion,
         /// Committed length in bytes.
         end: u64,
         /// The last committed record.
         record: u64,
-        /// Length in bytes that every member is READY for.
+        /// The length in bytes that every replica has acknowledged as READY.
         everywhere: u64,
     },
-    /// Upstream: the stream is in trouble. Seal the chunk and go on in another.
+    /// Upstream: the pipeline failed. The writer must seal the chunk and continue in a new one.
     Failed {
-        /// The chunk.
+        /// The chunk being written.
         chunk: ChunkId,
-        /// The version.
+        /// The granted version.
         version: ChunkVersion,
         /// The server where it failed.
         server: ServerId,
-        /// What happened.
+        /// The cause of the failure.
         error: ChunkError,
     },
-    /// Writer to the primary of a file's tail, once on each connection: has the chunk opened if it is not, and says where
-    /// answers go.
+    /// Writer to the primary of a file's tail, once per connection: opens the chunk if necessary, and
+    /// registers the connection for responses.
     Join {
-        /// Who may do what.
+        /// The grant for the chunk.
         grant: Grant,
-        /// Who writes.
+        /// The id of the writer.
         writer: WriterId,
     },
-    /// Downstream, once for each file's tail: as `Open`, for a chunk that many write to.
+    /// Downstream, once per tail chunk: like `Open`, for a chunk with many writers.
     OpenTail {
-        /// Who may do what.
+        /// The grant for the chunk.
         grant: Grant,
-        /// The receiver's place in `grant.members`.
+        /// The receiver's index in `grant.members`.
         position: u8,
     },
-    /// Writer to primary: a part of a batch of records, which the chunk takes in whole and in one place, or not at all.
+    /// Writer to primary: a fragment of a batch of records. The batch is appended atomically and
+    /// contiguously.
     Batch {
-        /// The chunk.
+        /// The chunk being written.
         chunk: ChunkId,
         /// The version granted.
         version: ChunkVersion,
-        /// Who writes.
+        /// The id of the writer.
         writer: WriterId,
-        /// The writer's number for the batch. A writer has one under way at a time, and never uses a number again.
+        /// The writer's sequence number of the batch. A writer has one batch in flight at a time and never
+        /// reuses a number.
         number: u64,
         /// Length of the whole batch in bytes.
         length: u32,
-        /// Where the chunk must end for the batch to be taken, if that matters.
+        /// If set, the batch is accepted only if the chunk ends at this offset.
         expected: Option<u64>,
-        /// The bytes; `payload.offset` is their place in the batch.
+        /// The data. `payload.offset` is its offset in the batch.
         payload: Payload,
     },
-    /// Primary to the next member: bytes of a file's tail, from many writers.
+    /// Primary to the next replica: the merged data of all writers of a file's tail.
     Merged {
-        /// The chunk.
+        /// The chunk being written.
         chunk: ChunkId,
         /// The version granted.
         version: ChunkVersion,
@@ -123,37 +126,37 @@ pub enum AppendMessage {
         record: u64,
         /// Everything below this offset is committed.
         committed: u64,
-        /// The batches that end here; without any, the next message goes on with the same batch.
+        /// The batches that end in this message. If empty, the next message continues the same batch.
         marks: Vec<WriterMark>,
-        /// The bytes, at the offset where they belong.
+        /// The data. `payload.offset` is its offset in the chunk.
         payload: Payload,
     },
     /// Primary to writer: a batch is committed.
     Placed {
-        /// The chunk.
+        /// The chunk being written.
         chunk: ChunkId,
-        /// The version.
+        /// The granted version.
         version: ChunkVersion,
-        /// The batch's place.
+        /// The batch and its end offset.
         mark: WriterMark,
     },
-    /// Primary to writer: a batch was not taken, and never will be under this version.
+    /// Primary to writer: a batch was rejected, and will never be accepted under this version.
     Declined {
-        /// The chunk.
+        /// The chunk being written.
         chunk: ChunkId,
-        /// The version.
+        /// The granted version.
         version: ChunkVersion,
-        /// Who asked.
+        /// The id of the writer.
         writer: WriterId,
-        /// For what.
+        /// The sequence number of the batch.
         number: u64,
-        /// Why not.
+        /// The reason for the rejection.
         error: ChunkError,
     },
 }
 
 impl AppendMessage {
-    /// What allows it, if it opens a chunk.
+    /// Returns the access token of a message that opens a chunk.
     pub fn token(&self) -> Option<Token> {
         match self {
             AppendMessage::Open { grant, position, .. } | AppendMessage::OpenTail { grant, position } => {
@@ -164,7 +167,7 @@ impl AppendMessage {
         }
     }
 
-    /// The chunk concerned.
+    /// Returns the chunk that the message refers to.
     pub fn chunk(&self) -> ChunkId {
         match self {
             AppendMessage::Open { grant, .. }
@@ -182,46 +185,47 @@ impl AppendMessage {
     }
 }
 
-/// Reading a chunk.
+/// The messages for reading a chunk.
 #[derive(Clone, Debug, PartialEq, Hash, Serialize, Deserialize)]
 pub enum ReadMessage {
-    /// Asks for a range.
+    /// Requests a byte range.
     Request {
-        /// Numbered by the asker, unique on its connection; repeated in the answer.
+        /// An id chosen by the reader, unique on its connection and repeated in the response.
         read: u64,
-        /// The chunk.
+        /// The chunk to read.
         chunk: ChunkId,
-        /// The version that the asker knows. A sealed replica must have exactly this one, or be the seal of it; one still open or
-        /// fenced at the version before it serves too, since replicas of one version are prefixes of one sequence.
+        /// The version that the reader knows. A sealed replica must have this version or be the seal of it. A
+        /// replica that is still open or fenced at the preceding version can also serve the read, because all
+        /// replicas of one version are prefixes of the same byte sequence.
         version: ChunkVersion,
         /// First byte in the chunk.
         offset: u64,
         /// Bytes wanted, at most [`crate::payload::MAX_PAYLOAD`].
         length: u32,
-        /// What allows it.
+        /// The access token.
         token: Option<Token>,
     },
-    /// Asks the primary of a file's tail for what comes next: answered as soon as something beyond `offset` is committed, with as
-    /// much of it as there is, or with an error when the chunk grows no more.
+    /// A long poll at the primary of a file's tail. The primary responds as soon as data beyond `offset` is
+    /// committed, or with an error once the chunk can no longer grow.
     Next {
         /// As in `Request`.
         read: u64,
-        /// The chunk.
+        /// The chunk to read.
         chunk: ChunkId,
-        /// The version that the asker knows.
+        /// The version that the reader knows.
         version: ChunkVersion,
         /// First byte wanted.
         offset: u64,
-        /// At the most so many bytes, and no more than [`crate::payload::MAX_PAYLOAD`].
+        /// The maximum number of bytes, at most [`crate::payload::MAX_PAYLOAD`].
         length: u32,
-        /// What allows it.
+        /// The access token.
         token: Option<Token>,
     },
-    /// Answers with exactly the bytes asked for, verified against their stored checksums, or an error.
+    /// Returns exactly the requested bytes, verified against their stored checksums, or an error.
     Reply {
-        /// The request answered.
+        /// The id of the request.
         read: u64,
-        /// The bytes.
+        /// The data or the error.
         result: Result<Payload, ChunkError>,
     },
     /// Asks a chunkserver to decode a range of a shard from the other shards of its stripe. The response is a `Reply`.

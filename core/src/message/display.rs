@@ -1,4 +1,5 @@
-//! One trace line for each message: its name, then what tells it from others. Nothing is allocated, payloads are lengths.
+//! Formats each message as one trace line: its name, then its distinguishing fields. Payloads are shown as
+//! lengths, and nothing is allocated.
 
 mod request;
 
@@ -38,7 +39,7 @@ impl Display for At {
     }
 }
 
-/// `writer:number@end` of each mark.
+/// Formats each `WriterMark` as `writer:number@end`.
 struct Ends<'a>(&'a [WriterMark]);
 
 impl Display for Ends<'_> {

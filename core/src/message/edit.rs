@@ -1,4 +1,5 @@
-//! Files that are changed: what is written anywhere in a file is appended to a pack of the writer's, and then made a part of the file.
+//! Messages for editing files in place. A writer appends the new bytes to its pack, and the master then
+//! splices them into the file as an extent. Also defines locks and extended attributes.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -9,106 +10,111 @@ use crate::id::{ChunkId, FileId};
 use crate::message::FileStatus;
 use crate::time::{Span, UnixMs};
 
-/// A pack ends when the master has not heard of its writer for so long.
+/// The master closes a pack after this time without a request from its writer.
 pub(crate) const PACK_SILENCE: Span = Span::from_ms(30_000);
 
-/// A writer's time that is further from the master's is not believed: whoever may write could hide a change behind it.
+/// The master distrusts a writer's timestamp that differs from its own clock by more than this. Otherwise a
+/// writer could hide a change by backdating it.
 pub(crate) const SKEW_MS: u64 = 3_600_000;
 
 /// Bytes that a writer has appended to its pack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Piece {
-    /// Where they begin in the pack.
+    /// The offset in the pack.
     pub at: u64,
-    /// How many.
+    /// The length in bytes.
     pub length: u32,
-    /// Their CRC32.
+    /// The CRC32 of the bytes.
     pub crc: u32,
 }
 
-/// One change of a file, which [`FileStatus::node`] names. Its bytes are in the pack that the request names.
+/// One change to a file, identified by [`FileStatus::node`]. The data is in the pack that the request names.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Edit {
-    /// From `offset` on the file has these bytes, whatever was there. It gets longer if need be, but must not end before.
+    /// Overwrites the file from `offset` on, extending it if necessary. `offset` must not be beyond the end
+    /// of the file.
     Write {
-        /// The file.
+        /// The file to change.
         file: FileId,
-        /// Where.
+        /// The offset in the file.
         offset: u64,
-        /// What.
+        /// The data in the pack.
         piece: Piece,
     },
-    /// These bytes follow the last one.
+    /// Appends to the end of the file.
     Append {
-        /// The file.
+        /// The file to change.
         file: FileId,
-        /// What.
+        /// The data in the pack.
         piece: Piece,
     },
-    /// The file is at least so long: what it lacks is the piece, again and again.
+    /// Extends the file to at least `length` by repeating the piece.
     Fill {
-        /// The file.
+        /// The file to change.
         file: FileId,
-        /// Its length.
+        /// The minimum length in bytes.
         length: u64,
-        /// What.
+        /// The data to repeat.
         piece: Piece,
     },
-    /// The file is at most so long.
+    /// Truncates the file to at most `length`.
     Cut {
-        /// The file.
+        /// The file to change.
         file: FileId,
-        /// Its length.
+        /// The maximum length in bytes.
         length: u64,
     },
-    /// What a file has of a chunk at this place is the same in the pack: it refers to that from now on, and is not changed (root only).
+    /// Points an extent at an identical copy in the pack, without changing the file's contents (root only).
     Move {
-        /// The file.
+        /// The file to change.
         file: FileId,
-        /// Where the part begins in it.
+        /// The file offset of the extent.
         offset: u64,
-        /// Which chunk it is of,
+        /// The chunk that currently holds the extent.
         chunk: ChunkId,
-        /// and where it begins there.
+        /// The extent's offset in that chunk.
         from: u32,
-        /// All of it.
+        /// The copy of the whole extent.
         piece: Piece,
-        /// Whether the old place stays for as long as something deleted, so that a backup of the master still finds it.
+        /// Whether to retain the old location for as long as the trash, so that a backup of the master can
+        /// still find the data.
         keep: bool,
     },
-    /// A new file that has these bytes.
+    /// Creates a file with the given contents.
     Make {
-        /// Where.
+        /// The path of the new file.
         path: String,
         /// Replace an existing file, which goes to the trash.
         replace: bool,
-        /// Permission bits.
+        /// The POSIX permission bits.
         mode: u16,
-        /// When it was last changed; `None`: now.
+        /// The modification time, or `None` for the current time.
         modified: Option<UnixMs>,
-        /// All of it; `None`: it is empty.
+        /// The whole contents, or `None` for an empty file.
         piece: Option<Piece>,
     },
-    /// Changes nothing. Later edits of the file in the same request are refused with it, unless this pack lives: whoever had locks that end with it
-    /// must not write over what others have written since.
+    /// Fences the writes of a lock holder. If the pack `holder` has expired, this edit and all later edits of
+    /// the file in the request are rejected. A client that has lost its locks must not overwrite what others
+    /// have written since.
     Guard {
-        /// The file.
+        /// The locked file.
         file: FileId,
-        /// See [`MasterRequest::SetLock`](crate::message::MasterRequest::SetLock).
+        /// The pack that holds the locks: see
+        /// [`MasterRequest::SetLock`](crate::message::MasterRequest::SetLock).
         holder: FileId,
     },
-    /// The edits of the file before this one were made at that time, however long they were on their way. From
-    /// [`levels::JOINED`](crate::master::levels::JOINED) on.
+    /// Sets the time at which the preceding edits of the file were made, however long they took to arrive.
+    /// Requires feature level [`levels::JOINED`](crate::master::levels::JOINED).
     Stamp {
-        /// The file.
+        /// The file to change.
         file: FileId,
-        /// When, by the writer's clock.
+        /// The modification time, by the writer's clock.
         modified: UnixMs,
     },
 }
 
 impl Edit {
-    /// The file that it changes, if it is there already.
+    /// Returns the file that the edit changes, or `None` if it creates one.
     pub fn file(&self) -> Option<FileId> {
         match self {
             Edit::Write { file, .. }
@@ -122,7 +128,7 @@ impl Edit {
         }
     }
 
-    /// Its bytes.
+    /// Returns the edit's data in the pack, if it has any.
     pub fn piece(&self) -> Option<&Piece> {
         match self {
             Edit::Write { piece, .. }
@@ -134,7 +140,7 @@ impl Edit {
         }
     }
 
-    /// The same, to be changed.
+    /// Returns the edit's data in the pack, mutably.
     pub fn piece_mut(&mut self) -> Option<&mut Piece> {
         match self {
             Edit::Write { piece, .. }
@@ -147,84 +153,86 @@ impl Edit {
     }
 }
 
-/// What came of an [`Edit`].
+/// The result of an [`Edit`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Edited {
-    /// It is done.
+    /// The edit was applied.
     Done {
-        /// Where the bytes are in the file, or where it ends now.
+        /// The file offset of the written bytes, or else the new end of the file.
         offset: u64,
         /// The file's length now.
         length: u64,
-        /// The file's [`FileStatus::id`] now: its content has another number than before, unless it only grew.
+        /// The file's current [`FileStatus::id`]. It changes unless the file only grew.
         content: FileId,
     },
     /// The new file.
     Made(FileStatus),
-    /// Nothing was changed, nor by later edits of the same file in the same request.
+    /// The edit was rejected, and so are later edits of the same file in the request.
     Refused(MasterError),
 }
 
 /// An extended attribute of a file or directory: what `setfattr` sets.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Xattr {
-    /// Its name, with `user.`.
+    /// The name, including the prefix `user.`.
     pub name: String,
-    /// What it says.
+    /// The value of the attribute.
     pub value: Vec<u8>,
 }
 
 impl Xattr {
-    /// Bytes of a value.
+    /// The maximum size of one value, in bytes.
     pub const MAX_VALUE: usize = 16 << 10;
-    /// Bytes of all names and values of a file.
+    /// The maximum total size of a file's attribute names and values, in bytes.
     pub const MAX_ALL: usize = 64 << 10;
 }
 
-/// A lock of a file, or of some of its bytes.
+/// An advisory lock on a file or a byte range.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Lock {
-    /// Who has it, among all programs of one holder.
+    /// Identifies the lock's owner among the programs of one holder.
     pub owner: u64,
-    /// The process that asked for it, for others to see.
+    /// The id of the requesting process, reported to other clients.
     pub process: u32,
-    /// Whether others may have it too.
+    /// Whether the lock is shared or exclusive.
     pub kind: LockKind,
-    /// What is locked.
+    /// The locked range.
     pub place: LockPlace,
 }
 
-/// Who may have a lock at the same time.
+/// The mode of a lock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum LockKind {
-    /// Nobody has it.
+    /// No lock is held.
     #[default]
     Free,
-    /// Others may have the same.
+    /// Other owners may hold shared locks too.
     Shared,
-    /// Nobody else may have any.
+    /// No other owner may hold a lock.
     Exclusive,
 }
 
-/// What a lock is of. Those of whole files, as `flock` takes them, and those of bytes, as `fcntl` does, know nothing of each other.
+/// The range of a lock. Whole-file locks (`flock`) and byte-range locks (`fcntl`) never conflict with each
+/// other.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LockPlace {
-    /// Whether it is of the whole file.
+    /// Whether this is a whole-file lock.
     pub whole: bool,
-    /// Its first byte,
+    /// The first locked byte.
     pub from: u64,
-    /// and its last one.
+    /// The last locked byte, inclusive.
     pub to: u64,
 }
 
-/// Where a writer may append the bytes of its edits.
+/// An unnamed file to which a writer appends the data of its edits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Pack {
-    /// For [`MasterRequest::OpenTail`](crate::message::MasterRequest::OpenTail).
+    /// The id to pass to [`MasterRequest::OpenTail`](crate::message::MasterRequest::OpenTail).
     pub file: FileId,
-    /// No record may be longer.
+    /// The chunk size, which limits the length of a record.
     pub chunk_bytes: u64,
-    /// Only one file may get parts of it: who may read one file of a closed cluster must not read the others.
+    /// Whether only one file may use the pack. In a secure cluster, access to one file must not expose the
+    /// data of others.
     pub alone: bool,
 }
 
@@ -258,29 +266,29 @@ impl PackKey {
     }
 }
 
-/// A place in a file.
+/// A position in a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct PartPlace {
-    /// The file.
+    /// The id of the file.
     pub file: FileId,
-    /// Where in it.
+    /// The offset in the file.
     pub offset: u64,
 }
 
-/// What a file has of a chunk that is mostly dead.
+/// A live extent in a chunk that is mostly dead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LivePart {
-    /// Where it is.
+    /// The file and offset of the extent.
     pub place: PartPlace,
     /// The file's [`FileStatus::id`].
     pub content: FileId,
-    /// The chunk.
+    /// The chunk that holds the extent.
     pub chunk: ChunkId,
-    /// Where it begins there.
+    /// The extent's offset in the chunk.
     pub at: u32,
-    /// How long it is.
+    /// The length in bytes.
     pub length: u32,
-    /// How many replicas the file has.
+    /// The file's replication factor.
     pub replication: u8,
     /// The pack that the extent is to be moved into.
     pub pack_key: PackKey,

@@ -1,4 +1,4 @@
-//! What is said of groups: chunks of cold data, and their parity.
+//! Messages about erasure-coded stripes: their layout, reconstruction inputs and status.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -9,68 +9,71 @@ use crate::access::Tokens;
 use crate::code::Code;
 use crate::id::Address;
 
-/// One of the chunks that a chunkserver adds up.
+/// One input shard of an encoding or reconstruction.
 #[derive(Clone, Debug, PartialEq, Hash, Serialize, Deserialize)]
 pub struct Term {
-    /// With what each byte is multiplied.
+    /// The GF(2⁸) coefficient by which each byte is multiplied.
     pub factor: u8,
-    /// The chunk.
+    /// The shard's chunk.
     pub chunk: SealedChunk,
-    /// Who has it, best first.
+    /// The chunkservers that hold the chunk, best first.
     pub sources: Vec<Address>,
-    /// What opens it there.
+    /// The access token for each source.
     pub tokens: Tokens,
 }
 
-/// The group of a chunk that is to be read.
+/// The stripe that a chunk belongs to, for degraded reads.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct GroupPlan {
-    /// Its code.
+    /// The stripe's erasure code.
     pub code: Code,
-    /// Which member the chunk is.
+    /// The chunk's shard index in the stripe.
     pub place: u8,
-    /// How many members are on chunkservers that can be reached.
+    /// The number of shards on reachable chunkservers.
     pub there: u8,
-    /// All members in their order: the same range of any k others gives the chunk's. None for who may not read the files of others.
+    /// All shards in order. A range of the chunk can be decoded from the same range of any k other shards.
+    /// Empty if the reader may not read other users' files.
     pub members: Vec<GroupMember>,
 }
 
-/// A member of a group, and who can serve it.
+/// A shard of a stripe and the replicas that can serve it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct GroupMember {
-    /// The chunk.
+    /// The shard's chunk.
     pub chunk: SealedChunk,
     /// Replicas that can be reached.
     pub replicas: Vec<ReplicaPlace>,
 }
 
-/// Cold data, in figures.
+/// Statistics about erasure-coded data.
 #[derive(Clone, Debug, Default, PartialEq, Hash, Serialize, Deserialize)]
 #[cfg_attr(not(feature = "building"), non_exhaustive)]
 pub struct ColdStatus {
-    /// The code that new groups get.
+    /// The code used for new stripes.
     pub code: Option<Code>,
-    /// Why there is none.
+    /// The reason why `code` is `None`.
     pub why_not: String,
-    /// Groups.
+    /// The number of stripes.
     pub groups: u64,
-    /// Those that lack a member, or have two on one chunkserver. Such members count among the chunks below their goal.
+    /// The number of degraded stripes, which lack a shard or have two on one chunkserver. Such shards also
+    /// count as under-replicated chunks.
     pub hurt: u64,
-    /// Those that the loss of a rack would break, and that the racks have too few chunkservers to spread.
+    /// The number of stripes that would not survive the loss of a rack, and can't be spread further because
+    /// the racks have too few chunkservers.
     pub too_wide: u64,
-    /// Those that are being made.
+    /// The number of stripes being encoded.
     pub making: u64,
-    /// Lost members that were made again since this master leads.
+    /// The number of lost shards reconstructed since this master became the leader.
     pub derived: u64,
-    /// The members of the widest one: it takes as many chunkservers.
+    /// The number of shards of the widest stripe, which is the number of chunkservers that it needs.
     pub widest: u8,
-    /// The lengths of the chunks that have one replica, and parity.
+    /// The total length of the erasure-coded data chunks.
     pub coded_bytes: u64,
-    /// What their other replicas would take.
+    /// The space that additional replicas of those chunks would use.
     pub saved_bytes: u64,
-    /// What parity takes.
+    /// The space used by parity chunks.
     pub parity_bytes: u64,
-    /// What chunks take that nobody needs but their groups.
+    /// The space used by deleted chunks that only their stripes still need.
     pub dead_bytes: u64,
     /// The failures that every stripe survives now. `None` without stripes, while `assessing`, and from older masters.
     pub tolerance: Option<FaultTolerance>,
@@ -116,12 +119,12 @@ pub struct StripeRisk {
     pub obstacle: Option<String>,
 }
 
-/// What is wrong with a chunk as a member of its group.
+/// A problem with a shard of a stripe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum GroupProblem {
-    /// Nobody has it. No file has lost anything by that.
+    /// No chunkserver has the shard. This alone loses no file data.
     Lost,
-    /// It is on the chunkserver of another member.
+    /// The shard is on the same chunkserver as another shard of the stripe.
     SharedServer,
 }

@@ -1,5 +1,6 @@
-//! Directories on loan. Nobody else gets into one before it was given back, so its holder answers programs from memory and sends what they did
-//! afterwards: see [`crate::mount::Lent`].
+//! Messages for directory delegations. No other client can access a delegated directory until it is returned,
+//! so its holder serves applications from memory and sends their changes to the master afterwards: see
+//! [`crate::mount::Lent`].
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -10,97 +11,100 @@ use crate::id::FileId;
 use crate::message::{Edit, FileKind, FileStatus, StorageOptions};
 use crate::time::{Span, UnixMs};
 
-/// Loans end for who waits when the master has not heard of their holder for so long.
+/// The master revokes a delegation that another client is waiting for after this time without a request from
+/// its holder.
 pub(crate) const LOAN_SILENCE: Span = Span::from_ms(10_000);
 
 /// The most file data that a holder acknowledges before it is stored.
 pub(crate) const MAX_QUEUED_BYTES: usize = 64 << 20;
 
-/// The most steps of one request, and the most that they may [weigh](Step::weight).
+/// The maximum number of steps in one request, and their maximum total [size](Step::weight).
 pub(crate) const MAX_STEPS: usize = 1_000;
 pub(crate) const MAX_WEIGHT: usize = 512 << 10;
 
-/// One call of a program.
+/// One file system call that a holder has applied in memory.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Step {
-    /// From this one on it takes the numbers of new files and contents.
+    /// The first of the ids that this step assigns to new files and contents.
     pub number: FileId,
-    /// When it was made, by the master's clock.
+    /// When the call was made, by the master's clock.
     pub at: UnixMs,
-    /// What it does.
+    /// The change to apply.
     pub change: LentChange,
 }
 
-/// A change in a directory on loan. Paths are a [directory's number](crate::mount::numbered) and one name.
+/// A change in a delegated directory. Each path consists of a [directory id](crate::mount::numbered) and one
+/// name.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum LentChange {
-    /// Makes a directory anywhere, and asks to have it on loan. It is the only step of its request, and does not count as one.
+    /// Creates a directory anywhere and requests a delegation on it. It must be the only step in its request,
+    /// and is not included in the holder's step count.
     Borrow {
         /// As for [`MasterRequest::MakeNode`](super::MasterRequest::MakeNode).
         path: String,
-        /// Permission bits.
+        /// The POSIX permission bits.
         mode: u16,
-        /// What operators are told that the holder is.
+        /// The holder's host name, shown to operators.
         host: String,
     },
-    /// See [`MasterRequest::MakeNode`](super::MasterRequest::MakeNode).
+    /// Creates a file or directory: see [`MasterRequest::MakeNode`](super::MasterRequest::MakeNode).
     Make {
-        /// Where.
+        /// The path of the new file.
         path: String,
-        /// Permission bits.
+        /// The POSIX permission bits.
         mode: u16,
-        /// What it is.
+        /// The type of the file.
         kind: FileKind,
-        /// Where a link leads, or which device it is.
+        /// The link target or device number.
         target: String,
     },
-    /// See [`MasterRequest::Unlink`](super::MasterRequest::Unlink).
+    /// Removes a name: see [`MasterRequest::Unlink`](super::MasterRequest::Unlink).
     Unlink {
-        /// The name.
+        /// The path to remove.
         path: String,
-        /// Whether it is that of a directory.
+        /// Whether the path names a directory.
         directory: bool,
-        /// Nobody can restore it, and it stays for so long.
+        /// If set, the file can't be restored, and is retained only for this long.
         keep_ms: Option<u64>,
     },
-    /// See [`MasterRequest::Move`](super::MasterRequest::Move). What is there is replaced.
+    /// Renames an entry, replacing the destination: see [`MasterRequest::Move`](super::MasterRequest::Move).
     Move {
-        /// From this path,
+        /// The source path.
         from: String,
-        /// to this one.
+        /// The destination path.
         to: String,
-        /// As above.
+        /// Applies to a replaced file, as in `Unlink`.
         keep_ms: Option<u64>,
     },
-    /// See [`MasterRequest::SetAttributes`](super::MasterRequest::SetAttributes).
+    /// Changes attributes: see [`MasterRequest::SetAttributes`](super::MasterRequest::SetAttributes).
     Attributes {
-        /// Of what.
+        /// The file or directory to change.
         file: FileId,
         /// New permission bits.
         mode: Option<u16>,
-        /// New owner.
+        /// The new owner.
         owner: Option<String>,
-        /// New group.
+        /// The new group.
         group: Option<String>,
-        /// When it was last changed.
+        /// The new modification time.
         modified: Option<UnixMs>,
     },
-    /// See [`MasterRequest::Edit`](super::MasterRequest::Edit).
+    /// Edits a file: see [`MasterRequest::Edit`](super::MasterRequest::Edit).
     Edits {
-        /// Of one file, which they write, append to, cut or stamp.
+        /// Edits of a single file: `Write`, `Append`, `Cut` or `Stamp`.
         edits: Vec<Edit>,
     },
-    /// Asks to have a directory on loan that is there, with all below it. It is the only step of its request, too.
+    /// Requests a delegation on an existing directory tree. It must be the only step in its request.
     BorrowTree {
-        /// Which.
+        /// The root of the tree.
         directory: FileId,
-        /// As above.
+        /// The holder's host name, shown to operators.
         host: String,
     },
 }
 
 impl Step {
-    /// No fewer bytes than it takes in a request or a record.
+    /// Returns an upper bound on the step's size in a request or log record, in bytes.
     pub(crate) fn weight(&self) -> usize {
         let texts = match &self.change {
             LentChange::Borrow { path, host: other, .. }
@@ -115,7 +119,7 @@ impl Step {
 }
 
 impl LentChange {
-    /// So many numbers it takes at the most.
+    /// Returns the maximum number of ids that the change consumes.
     pub(crate) fn numbers(&self) -> u64 {
         match self {
             LentChange::Make { .. } => 1,
@@ -125,63 +129,63 @@ impl LentChange {
     }
 }
 
-/// Numbers that nobody else gives to files or contents.
+/// A range of file and content ids that is reserved for one holder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Numbers {
-    /// The first.
+    /// The first id.
     pub from: u64,
-    /// Behind the last.
+    /// The end of the range, exclusive.
     pub to: u64,
 }
 
-/// How far a holder's steps have come.
+/// The master's response to a holder's batch of steps.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Changed {
-    /// So many of all its steps are in the log.
+    /// The total number of the holder's steps that are in the log.
     pub done: u64,
-    /// Why the next one was not carried out.
+    /// The error with which the next step was rejected.
     pub refusal: Option<MasterError>,
-    /// What is left for further ones, in rising order.
+    /// The ids that remain for further steps, in ascending order.
     pub numbers: Vec<Numbers>,
     /// The master's clock.
     pub clock: UnixMs,
-    /// What came of [`LentChange::Borrow`] or [`LentChange::BorrowTree`].
+    /// The delegation granted for [`LentChange::Borrow`] or [`LentChange::BorrowTree`].
     pub loan: Option<Loan>,
 }
 
-/// A directory on loan.
+/// A delegation on a directory.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Loan {
-    /// The pack with which it ends.
+    /// The pack whose lifetime bounds the delegation.
     pub holder: FileId,
-    /// The directory.
+    /// The attributes of the directory.
     pub status: FileStatus,
-    /// Whose the holder's files are, unless a directory hands its group down.
+    /// The group of new files, unless they inherit one from their directory.
     pub group: String,
-    /// How files are stored there.
+    /// The storage options of new files in the directory.
     pub options: StorageOptions,
-    /// By so many bytes paths below it may be longer than its own.
+    /// How many bytes a path below the directory may add to the directory's own path.
     pub room: u32,
-    /// Whose new files are.
+    /// The owner of new files.
     pub user: String,
-    /// The directory that it is in,
+    /// The parent directory.
     pub parent: FileId,
-    /// and its name there.
+    /// The directory's name in its parent.
     pub name: String,
-    /// Its entries, then those of each directory among them, and so on: a directory's length says how many are its. An answer that is given a second time
-    /// lacks them.
+    /// The directory's entries, then the entries of each directory among them, and so on. A directory's
+    /// `length` gives its number of entries. Omitted in the response to a retry.
     pub below: Vec<FileStatus>,
 }
 
-/// Somebody waits for directories on loan.
+/// A pending recall: a client is waiting for delegated directories.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Recall {
-    /// The machine that has them,
+    /// The host that holds the delegations.
     pub host: String,
-    /// as this user.
+    /// The user that holds the delegations.
     pub user: String,
-    /// Who asked last.
+    /// The most recent waiter.
     pub waiter: String,
-    /// For so long they have been wanted.
+    /// How long the recall has been pending, in milliseconds.
     pub waited_ms: u64,
 }

@@ -1,4 +1,4 @@
-//! Everything that machines say to each other, by conversation.
+//! All messages that the state machines exchange, grouped by protocol.
 
 mod control;
 mod data;
@@ -30,37 +30,39 @@ use crate::access::Token;
 use crate::error::MasterError;
 use crate::id::{ClientId, RequestId, ServerId};
 
-/// The `stale_ms` of somebody who has found no master that leads, and takes what another one has.
+/// The `stale_ms` of a client that has found no leader and accepts metadata of any age.
 pub const ANY_AGE: u64 = u64::MAX;
 
-/// A message of any conversation. The first five travel by gRPC, the last two by data frames.
+/// A message of any protocol. The first five variants travel over gRPC, the last two in data frames.
 #[derive(Clone, Debug, PartialEq, Hash, Serialize, Deserialize)]
 pub enum Message {
     /// Client to master.
     MasterRequest {
-        /// Who asks; with `request` it makes retries of changes harmless.
+        /// The id of the client. Together with `request`, it lets the master deduplicate retries.
         client: ClientId,
         /// Numbered by the client; a retry repeats it.
         request: RequestId,
-        /// As whom. Asserted by the client: what the master makes of it depends on who has proven to be there.
+        /// The identity that the client asserts. The master checks it against the connection's authenticated
+        /// identity.
         identity: Identity,
-        /// A master that does not lead may answer a read by what the cluster had so long ago, or at [`ANY_AGE`]; 0: only the leader.
+        /// Allows a follower to serve a read from metadata up to this old, or of any age with [`ANY_AGE`].
+        /// With 0, only the leader may respond.
         stale_ms: u64,
-        /// What.
+        /// The request itself.
         body: MasterRequest,
     },
     /// Master to client.
     MasterReply {
-        /// The request answered.
+        /// The id of the request.
         request: RequestId,
-        /// The answer.
+        /// The response or the error.
         result: Result<MasterReply, MasterError>,
     },
     /// Chunkserver to master, on the session stream.
     FromServer(FromServer),
     /// Master to chunkserver, on the session stream.
     ToServer(ToServer),
-    /// Master to master: what they agree on. See [`crate::consensus`].
+    /// Master to master: a peer message. See [`crate::consensus`].
     Masters(Bytes),
     /// Client or chunkserver to chunkserver: writing a chunk.
     Append(AppendMessage),
@@ -69,12 +71,13 @@ pub enum Message {
 }
 
 impl Message {
-    /// The chunkserver that must prove itself before this message is said to it, as the message's token asks for.
+    /// Returns the chunkserver that must be authenticated before this message is sent to it, if the message's
+    /// token requires that.
     pub fn private_to(&self) -> Option<ServerId> {
         self.token().filter(Token::is_private).map(|token| token.server())
     }
 
-    /// The chunk token that came with it.
+    /// Returns the message's access token.
     pub fn token(&self) -> Option<Token> {
         match self {
             Message::Append(message) => message.token(),

@@ -1,4 +1,4 @@
-//! What a client asks of the master. All that holds for a request by its kind is in `requests.rs`.
+//! The requests that a client sends to the master. The properties of each request type are in `requests.rs`.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -14,589 +14,617 @@ use crate::id::{
 };
 use crate::time::UnixMs;
 
-/// What a client asks of the master. Paths are absolute.
+/// A request from a client to the master. Paths are absolute.
 #[derive(Clone, Debug, PartialEq, Hash, Serialize, Deserialize)]
 pub enum MasterRequest {
-    /// Makes a directory. → [`MasterReply::Done`]
+    /// Creates a directory. → [`MasterReply::Done`]
     Mkdir {
-        /// The directory.
+        /// The path of the directory.
         path: String,
-        /// Also make missing parents, and succeed if it exists.
+        /// Also create missing parents, and succeed if the directory exists.
         parents: bool,
-        /// Permission bits.
+        /// The POSIX permission bits.
         mode: u16,
     },
-    /// One page of a directory, in name order; of a file, the file itself. → [`MasterReply::Entries`]
+    /// Lists one page of a directory in name order. For a file, returns the file itself. →
+    /// [`MasterReply::Entries`]
     List {
-        /// The directory.
+        /// The path of the directory.
         path: String,
         /// Only names after this one.
         after: Option<String>,
-        /// At most so many; capped at 1,000.
+        /// The maximum number of results, capped at 1,000.
         limit: u32,
     },
-    /// A file's or directory's attributes. → [`MasterReply::Status`]
+    /// Returns the attributes of a file or directory. → [`MasterReply::Status`]
     Stat {
-        /// The path.
+        /// The path of the file or directory.
         path: String,
     },
     /// Changes permission bits (owner only). → [`MasterReply::Done`]
     Chmod {
-        /// The path.
+        /// The path of the file or directory.
         path: String,
         /// The new bits.
         mode: u16,
     },
-    /// Changes owner (root only) or group (owner, to a group of theirs). → [`MasterReply::Done`]
+    /// Changes the owner (root only) or the group (the owner, to one of their groups). →
+    /// [`MasterReply::Done`]
     Chown {
-        /// The path.
+        /// The path of the file or directory.
         path: String,
-        /// New owner.
+        /// The new owner.
         owner: Option<String>,
-        /// New group.
+        /// The new group.
         group: Option<String>,
     },
-    /// Sets the time of the last change (owner only). → [`MasterReply::Done`]
+    /// Sets the modification time (owner only). → [`MasterReply::Done`]
     SetModified {
-        /// The path.
+        /// The path of the file or directory.
         path: String,
-        /// The new time.
+        /// The new modification time.
         modified: UnixMs,
     },
     /// Renames a file or tree. → [`MasterReply::Done`]
     Rename {
-        /// From this path,
+        /// The source path.
         from: String,
-        /// to this one.
+        /// The destination path.
         to: String,
         /// Replace an existing file (never a directory).
         replace: bool,
     },
-    /// Makes a file of what others have, in their order; no data moves. → [`MasterReply::Status`]
+    /// Creates a file by concatenating others, without copying data. → [`MasterReply::Status`]
     Concat {
-        /// Files, at most 1,000, all with the same number of replicas. They stay as they are.
+        /// At most 1,000 files, all with the same replication factor. They are not modified.
         sources: Vec<String>,
-        /// The new file.
+        /// The path of the new file.
         to: String,
-        /// Replace an existing one, even one of `sources`.
+        /// Replace an existing file, even one of `sources`.
         replace: bool,
-        /// Permission bits.
+        /// The POSIX permission bits.
         mode: u16,
     },
     /// Moves a file or tree to the trash. → [`MasterReply::Trashed`]
     Delete {
-        /// The path.
+        /// The path of the file or directory.
         path: String,
-        /// Also directories that are not empty.
+        /// Also delete a directory that is not empty.
         recursive: bool,
     },
-    /// Moves files to the trash in one step, in this order, each only if it is the one that is meant. → [`MasterReply::Deleted`]
+    /// Moves files to the trash in one step and in order, each optionally conditional on its id. →
+    /// [`MasterReply::Deleted`]
     DeleteFiles {
-        /// At most 1,000.
+        /// At most 1,000 files.
         files: Vec<FileToDelete>,
     },
-    /// One page of the trash, oldest first. → [`MasterReply::Trash`]
+    /// Lists one page of the trash, oldest first. → [`MasterReply::Trash`]
     ListTrash {
         /// Only entries after this one.
         after: Option<TrashId>,
-        /// At most so many; capped at 1,000.
+        /// The maximum number of results, capped at 1,000.
         limit: u32,
     },
-    /// Gives entries of the trash up for good, and their space back at once; those that are gone already are passed over.
-    /// → [`MasterReply::Done`]
+    /// Permanently deletes trash entries and frees their space immediately. Entries that no longer exist are
+    /// skipped. → [`MasterReply::Done`]
     PurgeTrash {
-        /// At most 1,000.
+        /// At most 1,000 entries.
         entries: Vec<TrashId>,
     },
-    /// Brings back what was deleted. → [`MasterReply::Restored`]
+    /// Restores a trash entry. → [`MasterReply::Restored`]
     Restore {
-        /// Which entry; `None`: the latest that was deleted from `path`.
+        /// The entry to restore, or `None` for the most recent one deleted from `path`.
         entry: Option<TrashId>,
         /// The original path, when `entry` is `None`.
         path: String,
-        /// Where to; `None`: where it was.
+        /// The destination, or `None` for the original path.
         to: Option<String>,
     },
     /// Starts an upload; the file appears at [`MasterRequest::CompleteUpload`]. → [`MasterReply::Upload`]
     BeginUpload {
-        /// The file to be.
+        /// The path of the new file.
         path: String,
         /// Replace an existing file at completion.
         replace: bool,
-        /// Permission bits.
+        /// The POSIX permission bits.
         mode: u16,
-        /// How it is stored.
+        /// The storage options for the data.
         options: StorageOptions,
     },
-    /// Opens the upload's chunk number `ordinal` for writing; the same grant again while it is open.
-    /// → [`MasterReply::Grant`], or [`MasterReply::Sealed`] if that chunk is sealed already
+    /// Opens the upload's chunk number `ordinal` for writing. Returns the same grant while the chunk is open.
+    /// → [`MasterReply::Grant`], or [`MasterReply::Sealed`] if the chunk is already sealed
     OpenChunk {
-        /// The upload.
+        /// The id of the upload.
         upload: UploadId,
         /// 0, 1, 2, … without gaps, in the file's order.
         ordinal: u32,
         /// Servers the client had trouble with; avoided while others can serve.
         avoid: Vec<ServerId>,
     },
-    /// Fences the chunk and settles its length: it contains everything committed. → [`MasterReply::Sealed`]
+    /// Fences and seals a chunk. The sealed chunk contains every committed byte. → [`MasterReply::Sealed`]
     SealChunk {
-        /// The upload.
+        /// The id of the upload.
         upload: UploadId,
-        /// The chunk.
+        /// The chunk to seal.
         chunk: ChunkId,
         /// The version that was granted.
         version: ChunkVersion,
-        /// Its length, if all that was written into it is committed.
+        /// The chunk's length, if everything written to it is committed.
         length: Option<u64>,
     },
-    /// Tells that the client is alive. → [`MasterReply::Done`]
+    /// Renews an upload, so that it does not expire. → [`MasterReply::Done`]
     KeepUpload {
-        /// The upload.
+        /// The id of the upload.
         upload: UploadId,
     },
     /// Makes the file visible: its chunks in order, all sealed. → [`MasterReply::Status`]
     CompleteUpload {
-        /// The upload.
+        /// The id of the upload.
         upload: UploadId,
         /// The file's length in bytes, which must be the sum of its chunks'.
         length: u64,
     },
-    /// Gives up. → [`MasterReply::Done`]
+    /// Aborts an upload. → [`MasterReply::Done`]
     AbortUpload {
-        /// The upload.
+        /// The id of the upload.
         upload: UploadId,
     },
-    /// Where bytes of a file are. → [`MasterReply::Located`]
+    /// Returns the locations of a byte range of a file. → [`MasterReply::Located`]
     Locate {
-        /// The file.
+        /// The path of the file.
         path: String,
         /// First byte of interest.
         offset: u64,
-        /// Bytes of interest; the answer may cover fewer, at the most 1,000 extents.
+        /// The length of the range. The response may cover less, because it has at most 1,000 extents.
         length: u64,
     },
-    /// The same for a file that was located before, wherever it is now: moved, replaced or in the trash.
-    /// → [`MasterReply::Located`]
+    /// Like `Locate`, but by id, so that it also finds a file that was moved, replaced or put in the trash. →
+    /// [`MasterReply::Located`]
     LocateFile {
-        /// The file.
+        /// The id of the file.
         file: FileId,
         /// First byte of interest.
         offset: u64,
-        /// Bytes of interest, as above.
+        /// The length of the range, as in `Locate`.
         length: u64,
     },
-    /// Makes an empty file, unless there is one already. → [`MasterReply::Status`]
+    /// Creates an empty file unless the file already exists. → [`MasterReply::Status`]
     CreateFile {
-        /// The file.
+        /// The path of the new file.
         path: String,
-        /// Permission bits.
+        /// The POSIX permission bits.
         mode: u16,
-        /// How it is stored.
+        /// The storage options for the data.
         options: StorageOptions,
     },
-    /// Opens a file's tail for appends; the same grant again while it is open. → [`MasterReply::Tail`]
+    /// Opens a file's tail for appends. Returns the same grant while the tail is open. →
+    /// [`MasterReply::Tail`]
     OpenTail {
-        /// The file, wherever it is now.
+        /// The id of the file.
         file: FileId,
-        /// As which exclusive writer ([`MasterRequest::TakeTail`]); 0: as one of many.
+        /// The exclusive writer number from [`MasterRequest::TakeTail`], or 0 for a shared append.
         term: ExclusiveWriter,
         /// Servers the client had trouble with; avoided while others can serve.
         avoid: Vec<ServerId>,
     },
-    /// Settles the length of a file's tail. → [`MasterReply::TailEnd`]
+    /// Seals a file's tail. → [`MasterReply::TailEnd`]
     SealTail {
-        /// The file.
+        /// The id of the file.
         file: FileId,
-        /// The tail.
+        /// The tail chunk.
         chunk: ChunkId,
         /// The version under which it was open.
         version: ChunkVersion,
-        /// Who asks what became of its last batch.
+        /// The writer whose last batch the response should report.
         writer: WriterId,
     },
-    /// Takes a file for one writer: whoever appended to it before is shut out, and so is everybody else until it is released or taken
-    /// again. → [`MasterReply::Taken`]
+    /// Makes the caller the file's exclusive writer. All other writers, including current ones, are fenced
+    /// until the file is released or taken over. → [`MasterReply::Taken`]
     TakeTail {
-        /// The file.
+        /// The id of the file.
         file: FileId,
     },
-    /// Lets everybody append again. Does nothing if somebody else has taken the file since. → [`MasterReply::Done`]
+    /// Ends exclusive writing, so that all writers may append again. Does nothing if another writer has taken
+    /// over the file. → [`MasterReply::Done`]
     ReleaseTail {
-        /// The file.
+        /// The id of the file.
         file: FileId,
         /// The number that the writer was given.
         term: ExclusiveWriter,
     },
-    /// A replica could not be read as it should: the master has it checked and repaired. → [`MasterReply::Done`]
+    /// Reports a failed read of a replica. The master has the replica verified and repaired. →
+    /// [`MasterReply::Done`]
     ReportBadReplica {
-        /// The chunk.
+        /// The id of the chunk.
         chunk: ChunkId,
-        /// Its version.
+        /// The version that was read.
         version: ChunkVersion,
-        /// Whose replica.
+        /// The chunkserver that holds the replica.
         server: ServerId,
     },
-    /// Has a chunkserver emptied so that it can be taken away, or keeps it after all (root only): it gets no new replicas, and
-    /// copies elsewhere take the place of those that it has, which stay. → [`MasterReply::Done`]
+    /// Starts or cancels draining a chunkserver (root only). A draining server gets no new replicas. Its
+    /// existing replicas are copied elsewhere, but not deleted. → [`MasterReply::Done`]
     Drain {
-        /// The server.
+        /// The id of the chunkserver.
         server: ServerId,
-        /// Whether it is to go.
+        /// True to start draining, false to cancel.
         draining: bool,
     },
-    /// The cluster's state. → [`MasterReply::Cluster`]
+    /// Returns the state of the cluster. → [`MasterReply::Cluster`]
     ClusterStatus,
-    /// One page of all chunks that are not as they should be, and then of files that lack bytes of a chunk which they share.
-    /// → [`MasterReply::Findings`]
+    /// Lists one page of unhealthy chunks, followed by the files that are missing data of a shared chunk. →
+    /// [`MasterReply::Findings`]
     Fsck {
         /// Where the last page ended.
         after: Option<ChunkId>,
-        /// Chunks to look at; capped at 500.
+        /// The number of chunks to examine, capped at 500.
         limit: u32,
     },
-    /// One page of what chunkservers have and this log does not know: it was stored after the backup from which the log goes on.
-    /// → [`MasterReply::Strays`]
+    /// Lists one page of replicas that the log does not know, because they were written after the backup from
+    /// which the master was restored. → [`MasterReply::Strays`]
     ListStrays {
         /// Only chunks after this one.
         after: Option<ChunkId>,
-        /// Chunks to look at; capped at 500.
+        /// The number of chunks to examine, capped at 500.
         limit: u32,
     },
-    /// Gives a finished file its place, and notes with it that Cairn does not read, in one step. With the same path twice only the notes
-    /// change. → [`MasterReply::Status`]
+    /// Atomically renames a finished file and sets its object metadata, which Cairn does not interpret. If
+    /// both paths are equal, only the metadata changes. → [`MasterReply::Status`]
     Publish {
-        /// Where it is,
+        /// The source path.
         from: String,
-        /// and where it is to be.
+        /// The destination path.
         to: String,
-        /// What may be there.
+        /// The precondition on the destination.
         replaces: Replaces,
-        /// At most 8 KiB.
+        /// The object metadata, at most 8 KiB.
         notes: String,
     },
-    /// A master is to belong to the cluster (root only). It waits there with a blank directory. → [`MasterReply::Done`]
+    /// Adds a master to the cluster (root only). The new master must be running with an empty directory. →
+    /// [`MasterReply::Done`]
     AddMaster {
-        /// Where it is dialled.
+        /// The address of the new master.
         address: Address,
-        /// Whether it gets a vote once it has everything; else it only has a copy.
+        /// Whether it becomes a voter once it has caught up. Otherwise it stays a learner.
         votes: bool,
     },
-    /// A master is to belong to the cluster no more (root only). → [`MasterReply::Done`]
+    /// Removes a master from the cluster (root only). → [`MasterReply::Done`]
     RemoveMaster {
         /// Its address, as the cluster's status shows it.
         address: Address,
     },
-    /// Whoever shows a secret may join (root only): as a user once, as a chunkserver or master any number of times.
-    /// → [`MasterReply::Done`]
+    /// Creates an invitation (root only). A user's invitation can be used once; one for chunkservers or
+    /// masters any number of times. → [`MasterReply::Done`]
     Invite {
-        /// SHA-256 of the secret, which the master is not told before somebody joins.
+        /// The SHA-256 of the secret. The master does not learn the secret until the invitation is used.
         hash: [u8; 32],
-        /// As what.
+        /// The role of the invited principal.
         role: Role,
-        /// The name of a user; empty for chunkservers and masters, which bring theirs.
+        /// The user name. Empty for chunkservers and masters, which supply their own.
         name: String,
-        /// The user's groups; the first owns what the user creates.
+        /// The user's groups. The first one is the group of new files.
         groups: Vec<String>,
-        /// For so long, at most 30 days.
+        /// How long the invitation is valid, at most 30 days.
         valid_ms: u64,
     },
-    /// Whoever was invited joins, with a key of their own. Strangers may ask this. → [`MasterReply::Joined`]
+    /// Redeems an invitation and registers the caller's key. Unauthenticated peers may send this. →
+    /// [`MasterReply::Joined`]
     Join {
-        /// The invitation's.
+        /// The secret of the invitation.
         secret: Secret,
-        /// SHA-256 of the joiner's public key: asked again with the same one, the answer is the same.
+        /// The SHA-256 of the caller's public key. A retry with the same key gets the same response.
         key: [u8; 32],
-        /// Of a chunkserver its id.
+        /// The caller's id, if it is a chunkserver.
         server: Option<ServerId>,
         /// The public key, if the master is to certify it: a point on the curve P-256, uncompressed (65 bytes).
         public_key: Vec<u8>,
     },
-    /// A member is one no more, from its next request on, and all its keys are void (root only). → [`MasterReply::Done`]
+    /// Revokes a principal and all its keys, effective from its next request (root only). →
+    /// [`MasterReply::Done`]
     Revoke {
-        /// Its name, as [`MasterRequest::ListMembers`] has it.
+        /// The principal's name, as listed by [`MasterRequest::ListMembers`].
         name: String,
     },
-    /// One page of the members, by name, and with the first one the invitations that still hold: root sees all, others themselves.
-    /// → [`MasterReply::Members`]
+    /// Lists one page of principals in name order. The first page includes the valid invitations. Root sees
+    /// all principals, and other users only themselves. → [`MasterReply::Members`]
     ListMembers {
         /// Only names after this one.
         after: Option<String>,
-        /// At most so many; capped at 1,000.
+        /// The maximum number of results, capped at 1,000.
         limit: u32,
     },
-    /// Where the masters are. → [`MasterReply::Masters`]
+    /// Returns the addresses of the masters. → [`MasterReply::Masters`]
     Masters,
-    /// Begins a pack, to which only the asker may append. → [`MasterReply::Pack`]
+    /// Creates a pack to which only the caller may append. → [`MasterReply::Pack`]
     BeginPack {
-        /// How it is stored: files get parts of it that have no more replicas.
+        /// The pack's storage options. A file can use the pack only if it needs no more replicas than the
+        /// pack has.
         options: StorageOptions,
     },
-    /// Changes files, each edit whole or not at all. → [`MasterReply::Edited`]
+    /// Applies edits to files. Each edit is atomic. → [`MasterReply::Edited`]
     Edit {
-        /// Where the bytes are; 0 if there are none.
+        /// The pack that holds the data, or 0 if there is no data.
         pack: FileId,
-        /// At most 1,000.
+        /// At most 1,000 edits.
         edits: Vec<Edit>,
     },
-    /// No more edits come from a pack. What files have of it stays. → [`MasterReply::Done`]
+    /// Closes a pack to further edits. Data that files reference is retained. → [`MasterReply::Done`]
     EndPack {
-        /// The pack.
+        /// The id of the pack.
         pack: FileId,
     },
-    /// Whether the asker could create a file now. → [`MasterReply::Done`]
+    /// Checks whether the caller could create a file now. → [`MasterReply::Done`]
     CheckCreate {
-        /// The file.
+        /// The path of the file.
         path: String,
-        /// Whether one that is there may be replaced.
+        /// Whether an existing file may be replaced.
         replace: bool,
-        /// Permission bits.
+        /// The POSIX permission bits.
         mode: u16,
     },
-    /// One page of what files have of chunks that are mostly dead (root only). → [`MasterReply::Parts`]
+    /// Lists one page of the live extents in mostly dead chunks, for compaction (root only). →
+    /// [`MasterReply::Parts`]
     ListParts {
-        /// Only what comes after this place.
+        /// Only extents after this position.
         after: Option<PartPlace>,
-        /// At most so many; capped at 1,000.
+        /// The maximum number of results, capped at 1,000.
         limit: u32,
-        /// Only of chunks of which so much is dead.
+        /// Only chunks of which at least this percentage is dead.
         dead_percent: u8,
     },
-    /// Has the master clean soon, as root would. → [`MasterReply::Done`]
+    /// Requests that compaction run soon, for callers that may not run it themselves. → [`MasterReply::Done`]
     AskCleaning,
-    /// The next stretches of files that consist of many small parts (root only). → [`MasterReply::Parts`], which has a stretch for a part
+    /// Lists the next fragmented file ranges, which consist of many small extents (root only). →
+    /// [`MasterReply::Parts`], with one entry per range
     ListScattered {
-        /// Where the last answer said to go on.
+        /// The continuation position from the previous response.
         from: Option<PartPlace>,
-        /// Of a file that was changed less than so long ago, only the worst.
+        /// For files modified more recently than this, list only the most fragmented ranges.
         rest_ms: u64,
     },
-    /// The attributes of a file that was looked at before, without a path. → [`MasterReply::Status`]
+    /// Returns the attributes of a file by id, without its path. → [`MasterReply::Status`]
     StatFile {
-        /// Its [`FileStatus::node`](super::FileStatus::node).
+        /// The file's [`FileStatus::node`](super::FileStatus::node) id.
         file: FileId,
     },
-    /// Makes an empty file where nothing is. → [`MasterReply::Status`]
+    /// Creates an empty file at a path that must not exist. → [`MasterReply::Status`]
     MakeNode {
-        /// Where.
+        /// The path of the new file.
         path: String,
-        /// Permission bits.
+        /// The POSIX permission bits.
         mode: u16,
-        /// What it is.
+        /// The type of the file.
         kind: FileKind,
-        /// Where a link leads, or which device it is; else empty.
+        /// The link target or device number. Empty for other types.
         target: String,
-        /// How the bytes of a regular file are stored.
+        /// The storage options for the data.
         options: StorageOptions,
     },
-    /// Takes a name away. → [`MasterReply::Trashed`]
+    /// Removes a name. → [`MasterReply::Trashed`]
     Unlink {
-        /// The name.
+        /// The path to remove.
         path: String,
-        /// Whether it is that of an empty directory, or of something else.
+        /// True to remove an empty directory, false to remove any other type.
         directory: bool,
-        /// `None`: it goes to the trash. Else nobody can restore it, but who has it open can use it for so long.
+        /// `None` moves the file to the trash. Otherwise it can't be restored, but clients that have it open
+        /// can use it for this long.
         keep_ms: Option<u64>,
     },
-    /// Gives something another name, as `rename` of file systems does: an empty directory can be replaced by another one.
-    /// → [`MasterReply::Trashed`], 0 if nothing was replaced
+    /// Renames with POSIX semantics, under which a directory can replace an empty directory. →
+    /// [`MasterReply::Trashed`], with 0 if nothing was replaced
     Move {
-        /// Where it is,
+        /// The source path.
         from: String,
-        /// and where it is to be.
+        /// The destination path.
         to: String,
-        /// Whether what is there may be replaced.
+        /// Whether an existing destination may be replaced.
         replace: bool,
-        /// What becomes of that: see [`MasterRequest::Unlink`].
+        /// Applies to the replaced file: see [`MasterRequest::Unlink`].
         keep_ms: Option<u64>,
     },
-    /// Changes attributes of a file or directory that was looked at before. → [`MasterReply::Status`]
+    /// Changes the attributes of a file or directory by id. → [`MasterReply::Status`]
     SetAttributes {
-        /// Its [`FileStatus::node`](super::FileStatus::node).
+        /// The file's [`FileStatus::node`](super::FileStatus::node) id.
         file: FileId,
         /// New permission bits.
         mode: Option<u16>,
-        /// New owner.
+        /// The new owner.
         owner: Option<String>,
-        /// New group.
+        /// The new group.
         group: Option<String>,
-        /// When it was last changed.
+        /// The new modification time.
         modified: Option<UnixMs>,
     },
-    /// Gives a file one more name, where nothing is. → [`MasterReply::Status`]
+    /// Creates a hard link at a path that must not exist. → [`MasterReply::Status`]
     Link {
-        /// Its [`FileStatus::node`](super::FileStatus::node).
+        /// The file's [`FileStatus::node`](super::FileStatus::node) id.
         file: FileId,
-        /// The name.
+        /// The path of the new link.
         to: String,
     },
-    /// Sets an extended attribute, or takes it away. → [`MasterReply::Done`]
+    /// Sets or removes an extended attribute. → [`MasterReply::Done`]
     SetXattr {
         /// The file's or directory's [`FileStatus::node`](super::FileStatus::node).
         file: FileId,
-        /// Which one.
+        /// The name of the attribute.
         name: String,
-        /// What it says; `None`: it goes.
+        /// The new value, or `None` to remove the attribute.
         value: Option<Vec<u8>>,
-        /// Whether it has to be there, or must not be; `None`: whatever was.
+        /// If set, requires the attribute to exist (`true`) or not to exist (`false`).
         exists: Option<bool>,
     },
-    /// All extended attributes. → [`MasterReply::Xattrs`]
+    /// Returns all extended attributes of a file or directory. → [`MasterReply::Xattrs`]
     Xattrs {
-        /// As above.
+        /// The file's or directory's [`FileStatus::node`](super::FileStatus::node).
         file: FileId,
     },
-    /// Says how a file, or a directory with all that is below it, is kept. → [`MasterReply::Done`]
+    /// Sets the storage class of a file or directory tree. → [`MasterReply::Done`]
     SetClass {
-        /// Which one.
+        /// The path of the file or directory.
         path: String,
-        /// On what; `None`: as what is above it.
+        /// The class, or `None` to inherit it from the parent.
         class: Option<StorageClass>,
-        /// How many replicas; 0: as many as the class has.
+        /// The number of replicas, or 0 for the default of the class.
         replicas: u8,
     },
-    /// What was said so. → [`MasterReply::Classes`]
+    /// Lists storage class settings. → [`MasterReply::Classes`]
     ListClasses {
-        /// What holds for this file or directory; `None`: all that was said.
+        /// Return only the setting that applies to this path. `None` returns all settings.
         path: Option<String>,
     },
-    /// Keeps how a directory is now, with all below it; it can be read at `.snapshot/NAME` there. → [`MasterReply::Done`]
+    /// Creates a snapshot of a directory tree, readable at `.snapshot/NAME` in the directory. →
+    /// [`MasterReply::Done`]
     CreateSnapshot {
-        /// The directory.
+        /// The path of the directory.
         path: String,
-        /// What the snapshot is called.
+        /// The name of the snapshot.
         name: String,
     },
-    /// Gives a snapshot up. → [`MasterReply::Done`]
+    /// Deletes a snapshot. → [`MasterReply::Done`]
     DeleteSnapshot {
-        /// The directory.
+        /// The path of the directory.
         path: String,
-        /// What the snapshot is called.
+        /// The name of the snapshot.
         name: String,
     },
-    /// Which ones there are. → [`MasterReply::Snapshots`]
+    /// Lists snapshots and their schedules. → [`MasterReply::Snapshots`]
     ListSnapshots {
-        /// Of this directory; `None`: of all that the asker may find.
+        /// The directory, or `None` for all directories that the caller can see.
         path: Option<String>,
     },
-    /// Has the master make snapshots of a directory by itself, and remove them. → [`MasterReply::Done`]
+    /// Sets the schedule by which the master creates and deletes snapshots of a directory. →
+    /// [`MasterReply::Done`]
     KeepSnapshots {
-        /// The directory.
+        /// The path of the directory.
         path: String,
-        /// How many are kept; none: no more are made, and those that were stay.
+        /// How many snapshots to retain. All zeros stop the schedule and leave the existing snapshots.
         schedule: Schedule,
     },
-    /// Locks a file for a program, or lets it go. → [`MasterReply::Lock`]
+    /// Acquires or releases an advisory lock. → [`MasterReply::Lock`]
     SetLock {
-        /// A pack of the asker's. It tells of itself with each request that names it, and with the pack its locks end.
+        /// A pack of the caller, which acts as the session for its locks. Each request that names the pack
+        /// renews it, and the locks are released when it ends.
         holder: FileId,
         /// The file's [`FileStatus::node`](super::FileStatus::node).
         file: FileId,
-        /// The lock. [`MasterError::Taken`](crate::error::MasterError::Taken) if somebody else's is in its way.
+        /// The lock to set. The request fails with [`MasterError::Taken`](crate::error::MasterError::Taken)
+        /// if another owner's lock conflicts.
         lock: Lock,
     },
-    /// Which lock is in the way of this one. → [`MasterReply::Lock`], with [`LockKind::Free`](super::LockKind::Free) if there is none
+    /// Returns a lock that conflicts with the given one. → [`MasterReply::Lock`], with
+    /// [`LockKind::Free`](super::LockKind::Free) if there is none
     TestLock {
-        /// As above.
+        /// A pack of the caller, as in `SetLock`.
         holder: FileId,
-        /// The file.
+        /// The id of the file.
         file: FileId,
-        /// The lock.
+        /// The lock to test.
         lock: Lock,
     },
-    /// Who needs a chunk, and for what. The answer takes a look at all files. → [`MasterReply::Users`]
+    /// Finds everything that references a chunk. This scans all files. → [`MasterReply::Users`]
     FindUsers {
-        /// The chunk.
+        /// The id of the chunk.
         chunk: ChunkId,
     },
-    /// What would be given back without some snapshots of a directory. The answer takes a look at all files. → [`MasterReply::Weight`]
+    /// Estimates the space that deleting some snapshots of a directory would free. This scans all files. →
+    /// [`MasterReply::Weight`]
     WeighSnapshots {
-        /// The directory.
+        /// The path of the directory.
         path: String,
-        /// They.
+        /// The names of the snapshots.
         names: Vec<String>,
     },
-    /// Makes a directory what it was, in one step. What is replaced or was not there goes to the trash. → [`MasterReply::Done`]
+    /// Atomically restores a directory from a snapshot. Entries that are replaced or absent from the snapshot
+    /// go to the trash. → [`MasterReply::Done`]
     RestoreSnapshot {
-        /// The directory.
+        /// The path of the directory.
         path: String,
-        /// The snapshot.
+        /// The name of the snapshot.
         name: String,
-        /// What the directory is now becomes a snapshot of this name.
+        /// The name of a new snapshot that preserves the directory's current state.
         keep_as: String,
     },
-    /// Gives a snapshot another name. No schedule removes it any more. → [`MasterReply::Done`]
+    /// Renames a snapshot. A schedule no longer deletes it afterwards. → [`MasterReply::Done`]
     RenameSnapshot {
-        /// The directory.
+        /// The path of the directory.
         path: String,
-        /// Its name,
+        /// The current name.
         from: String,
-        /// and the new one.
+        /// The new name.
         to: String,
     },
-    /// What became of a directory since a snapshot. → [`MasterReply::Differences`]
+    /// Lists one page of the changes to a directory since a snapshot. → [`MasterReply::Differences`]
     DiffSnapshots {
-        /// The directory.
+        /// The path of the directory.
         path: String,
         /// The older snapshot.
         from: String,
-        /// The newer one; `None`: how it is when the first page is asked for.
+        /// The newer snapshot, or `None` for the state at the time of the first page.
         to: Option<String>,
-        /// Where the last page ended. [`MasterError::Changed`](crate::error::MasterError::Changed) if the master knows that no more.
+        /// Where the last page ended. The request fails with
+        /// [`MasterError::Changed`](crate::error::MasterError::Changed) if the master has discarded that
+        /// diff.
         after: Option<DiffPlace>,
     },
-    /// As [`MasterRequest::Delete`], and the snapshots of the directory and below it go for good: all or nothing. → [`MasterReply::Trashed`]
+    /// Like [`MasterRequest::Delete`], but also permanently deletes all snapshots of and below the directory,
+    /// atomically. → [`MasterReply::Trashed`]
     DeleteWithSnapshots {
-        /// The directory.
+        /// The path of the directory.
         path: String,
-        /// Also one that is not empty.
+        /// Also delete a directory that is not empty.
         recursive: bool,
-        /// Change nothing, but refuse what would be refused.
+        /// Only check whether the request would succeed.
         dry_run: bool,
     },
-    /// Makes a snapshot to copy from, of which nothing is left if whoever copies dies. → [`MasterReply::Done`]
+    /// Creates a temporary snapshot to copy from, which is cleaned up if the copying client dies. →
+    /// [`MasterReply::Done`]
     BorrowSnapshot {
-        /// The directory.
+        /// The path of the directory.
         path: String,
-        /// What it is called.
+        /// The name of the snapshot.
         name: String,
-        /// A pack of the asker's. The snapshot goes when that ends.
+        /// A pack of the caller. The snapshot is deleted when the pack ends.
         pack: FileId,
-        /// So does what was made at this path meanwhile, and is still there.
+        /// The path of the partial copy. Anything created there in the meantime is deleted along with the
+        /// snapshot.
         copy: String,
     },
-    /// How far a file, or those below a directory, are from their class. → [`MasterReply::ClassProgress`]
+    /// Reports the progress of moving a file or directory tree to its storage class. →
+    /// [`MasterReply::ClassProgress`]
     CheckClass {
-        /// The file or directory.
+        /// The path of the file or directory.
         path: String,
         /// Where the last page ended.
         after: Option<FileId>,
     },
-    /// As `SetClass` with [`StorageClass::Cold`], for data of another age than the cluster's. → [`MasterReply::Done`]
+    /// Like `SetClass` with [`StorageClass::Cold`], but overrides the cluster's age threshold. →
+    /// [`MasterReply::Done`]
     SetColdAfter {
-        /// Which file or directory.
+        /// The path of the file or directory.
         path: String,
-        /// How many replicas there are until then; 0: the cluster's default.
+        /// The number of replicas before erasure coding, or 0 for the cluster's default.
         replicas: u8,
-        /// How old chunks are when they are coded.
+        /// The age at which chunks are erasure-coded.
         after_ms: u64,
     },
-    /// What programs have done in directories on loan, in order, up to the first step that is refused. → [`MasterReply::Changed`], or
-    /// [`MasterReply::Status`] of a directory that was made and not lent
+    /// Applies a holder's changes in delegated directories in order, stopping at the first rejected step. →
+    /// [`MasterReply::Changed`], or [`MasterReply::Status`] if a directory was created but not delegated
     Changes {
-        /// The pack with which the loans end; 0 for the first one. [`MasterRequest::EndPack`] gives all of them back.
+        /// The pack whose lifetime bounds the delegations, or 0 when requesting the first one.
+        /// [`MasterRequest::EndPack`] returns all of them.
         holder: FileId,
-        /// The pack that has the bytes, if there are any.
+        /// The pack that holds the data, or 0 if there is no data.
         pack: FileId,
-        /// How many steps of the holder's come before these. Those that were carried out are passed over.
+        /// The number of the holder's steps that precede these. Steps that were already applied are skipped.
         first: u64,
-        /// At most 1,000.
+        /// At most 1,000 steps.
         steps: Vec<super::Step>,
-        /// How new files are stored.
+        /// The storage options for the data.
         options: StorageOptions,
     },
-    /// Tells that a holder of loans lives, and asks whether somebody waits. → [`MasterReply::Renewed`]
+    /// Renews a holder's delegations and checks for a recall. → [`MasterReply::Renewed`]
     Renew {
-        /// As above.
+        /// The holder's pack, as in `Changes`.
         holder: FileId,
     },
 }

@@ -1,4 +1,4 @@
-//! Chunkserver ↔ master: one two-way stream that the chunkserver opens.
+//! The chunkserver-master protocol: one bidirectional stream per session, opened by the chunkserver.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -11,13 +11,13 @@ use crate::id::{
 };
 use crate::time::{Span, UnixMs};
 
-/// A place in the history of a cluster's operation log. Logs that parted, as a copy of the master's directory and the original do,
-/// have no run in common from there on.
+/// A position in the history of a cluster's operation log. A *run* is one master's period of service. Once
+/// two logs diverge, as a copy of the master's directory does from the original, they share no later run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LogPosition {
-    /// The record with which a run of a master began,
+    /// The index of the record that began the run.
     pub run: u64,
-    /// and when that was.
+    /// When the run began.
     pub began: UnixMs,
     /// The last record that was applied in that run.
     pub index: u64,
@@ -32,145 +32,157 @@ pub struct Lineage {
     pub changed: UnixMs,
 }
 
-/// A bit of `knows` in [`FromServer::Register`]: its heartbeats say which run of a master is written down as the one that it obeys.
+/// A capability bit of `knows` in [`FromServer::Register`]: the chunkserver's heartbeats report which run it
+/// has persisted as that of its last known leader.
 pub const CONFIRMS_RUNS: u32 = 1;
-/// Another one: it knows tokens for windows of chunks.
+/// A bit of `knows`: the chunkserver verifies tokens that are limited to a byte range.
 pub const CHECKS_WINDOWS: u32 = 4;
-/// Another one: it takes [`ToServer::Derive`], [`ToServer::Try`] and [`ToServer::Confirm`].
+/// A bit of `knows`: the chunkserver accepts [`ToServer::Derive`], [`ToServer::Try`] and
+/// [`ToServer::Confirm`].
 pub const DERIVES: u32 = 16;
-/// Another one: the message asks for no session. It only shows that the chunkserver reaches this master.
+/// A bit of `knows`: the message is a probe. It opens no session, and only shows that the chunkserver can
+/// reach this master.
 pub const PROBES: u32 = 128;
 /// A bit of `knows`: the chunkserver accepts [`super::ReadMessage::Decode`].
 pub const DECODES: u32 = 256;
 
-/// Heartbeats come at least so often: a silent master is noticed by them, and a slow chunkserver.
+/// The maximum interval between heartbeats, which also serve to detect a silent master and a slow
+/// chunkserver.
 pub(crate) const BEAT: Span = Span::from_ms(1_000);
-/// A sync that takes so many thousandths of a heartbeat's time is slow, if others are quicker.
+/// The minimum duration at which a sync can count as slow, in thousandths of the heartbeat interval. It
+/// counts as slow only if other chunkservers are faster.
 pub(crate) const LEAST_SYNC: u64 = 14;
 
-/// What a chunkserver tells the master.
+/// A message from a chunkserver to the master.
 #[derive(Clone, Debug, PartialEq, Hash, Serialize, Deserialize)]
 pub enum FromServer {
     /// The first message of a session.
     Register {
-        /// Who.
+        /// The id of the chunkserver.
         server: ServerId,
         /// The cluster that its volumes belong to; `None` while all are blank.
         cluster: Option<ClusterId>,
-        /// This boot.
+        /// The id of the current boot.
         boot: BootId,
-        /// This process.
+        /// The id of the current process.
         process: ProcessId,
-        /// Where clients and other servers can dial it.
+        /// The address at which clients and other chunkservers reach it.
         address: Address,
-        /// Its rack.
+        /// The rack of the chunkserver.
         rack: String,
-        /// Its volumes.
+        /// The state of each volume.
         volumes: Vec<VolumeStatus>,
-        /// How far the log was of the master that it obeyed last.
+        /// The log position of its last known leader.
         obeyed: Option<LogPosition>,
-        /// What it can do that not every release can: [`CONFIRMS_RUNS`], [`CHECKS_WINDOWS`], [`DERIVES`].
+        /// Capability bits for features that not every release has, such as [`CONFIRMS_RUNS`],
+        /// [`CHECKS_WINDOWS`] and [`DERIVES`].
         knows: u32,
-        /// Where its volumes are, for people; none from one that does not tell.
+        /// The directory of each volume, for display. Empty if the chunkserver does not report them.
         paths: Vec<String>,
         /// The history that `obeyed` belongs to, if its master reported that.
         lineage: Option<Lineage>,
     },
-    /// I live.
+    /// A periodic liveness and load report.
     Heartbeat {
         /// Counts upwards within the session.
         sequence: u64,
-        /// The latest one whose answer has arrived, 0 before the first: it was said after that answer.
+        /// The latest heartbeat whose response has arrived, or 0 if none has. It proves that this heartbeat
+        /// was sent after that response.
         acked: u64,
-        /// The volumes' space.
+        /// The state and free space of each volume.
         volumes: Vec<VolumeStatus>,
-        /// Chunks open for writing and reads under way: the load.
+        /// The number of open chunks plus the number of reads in flight.
         load: u32,
-        /// What went through it; `None` from a chunkserver that does not tell.
+        /// Traffic counters, or `None` if the chunkserver does not report them.
         traffic: Option<Traffic>,
-        /// The run, as [`LogPosition::run`], of which a disk durably says that this server obeyed it last. `None` while none does.
+        /// The [`LogPosition::run`] that the chunkserver has persisted as that of its last known leader, or
+        /// `None` if no volume records one yet.
         written: Option<u64>,
-        /// How quick it finds itself; `None` from a chunkserver that does not tell.
+        /// The latencies that the chunkserver measured, or `None` if it does not report them.
         pace: Option<Pace>,
     },
-    /// A part of a scan of the disks.
+    /// One page of a block report.
     BlockReport {
-        /// Counts upwards within the session; all parts of one report have the same number.
+        /// Counts upwards within the session. All pages of one report have the same number.
         report: u64,
-        /// Replicas, in order of chunk ids across the parts.
+        /// The replicas, ordered by chunk id across all pages.
         replicas: Vec<ReplicaReport>,
-        /// Whether this is the last part: what was not in the report is not there.
+        /// Whether this is the last page. A replica that no page lists is absent.
         last: bool,
     },
     /// A replica changed between reports (sealed, copied, dropped, found damaged): its state now.
     ReplicaChanged(ReplicaReport),
-    /// Answer to [`ToServer::Fence`] and [`ToServer::Complete`].
+    /// The response to [`ToServer::Fence`] and [`ToServer::Complete`].
     Vote {
-        /// The chunk.
+        /// The id of the chunk.
         chunk: ChunkId,
         /// The version that is now fenced here.
         version: ChunkVersion,
-        /// Under which incarnation.
+        /// The chunkserver's incarnation.
         incarnation: Incarnation,
-        /// What this replica has.
+        /// The state of the fenced replica.
         vote: Vote,
-        /// Of a file's tail: the last batches of those who wrote to it, as far as they are in that prefix.
+        /// For a file's tail, the last batch of each writer within that prefix.
         marks: Vec<WriterMark>,
     },
-    /// Answer to [`ToServer::Measure`].
+    /// The response to [`ToServer::Measure`].
     Measured {
-        /// The chunk.
+        /// The id of the chunk.
         chunk: ChunkId,
-        /// The version asked about.
+        /// The version from the request.
         version: ChunkVersion,
-        /// As asked.
+        /// The id from the request.
         question: u64,
-        /// What is committed; `None` if this server is not its primary any more.
+        /// The committed length, or `None` if this chunkserver is no longer the primary.
         committed: Option<u64>,
-        /// Since when nothing was added.
+        /// The time since the last append, in milliseconds.
         idle_ms: u64,
     },
-    /// The primary of a file's tail wants it sealed: a member is lost or behind, or nobody has written for long.
+    /// The primary of a file's tail requests a seal, because a replica is lost or lagging, or the tail is
+    /// idle.
     Retire {
-        /// The chunk.
+        /// The tail chunk.
         chunk: ChunkId,
-        /// The version.
+        /// The version under which the tail is open.
         version: ChunkVersion,
     },
-    /// Answer to [`ToServer::Copy`] and [`ToServer::Derive`]. What the copy became was told before, as [`FromServer::ReplicaChanged`].
+    /// The response to [`ToServer::Copy`] and [`ToServer::Derive`]. A [`FromServer::ReplicaChanged`] with the
+    /// new replica's state precedes it.
     CopyDone {
-        /// The chunk as asked for; new parity with the checksum that it turned out to have.
+        /// The chunk from the order. For new parity, it carries the computed checksum.
         target: SealedChunk,
-        /// Why not, if it failed. A success was synced, read back and compared with the checksum.
+        /// The error, if the order failed. On success, the replica was synced, read back and verified.
         error: Option<String>,
     },
-    /// Answer to [`ToServer::Drop`].
+    /// The response to [`ToServer::Drop`].
     DropDone {
-        /// The chunk.
+        /// The id of the chunk.
         chunk: ChunkId,
         /// The version named in the order.
         version: ChunkVersion,
-        /// Whether the replica is now in quarantine or was not there; false: refused, it has advanced.
+        /// True if the replica is now in quarantine or did not exist. False if the order was rejected because
+        /// the replica has a newer version.
         dropped: bool,
     },
-    /// Somebody was turned away who had no right to a chunk. Only masters that sent [`ToServer::Keys`] are told.
+    /// Reports that the chunkserver denied access to a chunk. Sent only to masters that have sent
+    /// [`ToServer::Keys`].
     TurnedAway {
-        /// Whose connection.
+        /// The rejected peer.
         peer: String,
-        /// Which chunk was wanted.
+        /// The requested chunk.
         chunk: ChunkId,
-        /// What was wrong.
+        /// The reason for the denial.
         reason: String,
-        /// How many others were turned away since this was told last.
+        /// The number of other denials since the last report.
         others: u64,
     },
-    /// Answer to [`ToServer::Try`] and [`ToServer::Confirm`].
+    /// The response to [`ToServer::Try`] and [`ToServer::Confirm`].
     Checked {
-        /// As asked.
+        /// The stripe from the order.
         group: ChunkId,
-        /// The chunk.
+        /// The id of the chunk.
         chunk: ChunkId,
-        /// Why it is not so, if it is not.
+        /// The error, if the check failed.
         error: Option<String>,
     },
 }
@@ -178,17 +190,17 @@ pub enum FromServer {
 /// A replica as found on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ReplicaReport {
-    /// The chunk.
+    /// The id of the chunk.
     pub chunk: ChunkId,
     /// The volume that holds it.
     pub volume: VolumeId,
     /// The replica's version.
     pub version: ChunkVersion,
-    /// Length in bytes: of sealed replicas exact, of others what is staged.
+    /// The length in bytes: exact for a sealed replica, otherwise the staged length.
     pub length: u64,
     /// CRC32 of the whole content of a sealed replica, else 0.
     pub crc: u32,
-    /// Its state.
+    /// The state of the replica.
     pub state: ReplicaState,
 }
 
@@ -217,25 +229,25 @@ pub enum Vote {
         /// CRC32 of the prefix.
         crc: u32,
     },
-    /// It never had the chunk; a tombstone now refuses it. Counts as an empty prefix.
+    /// The chunkserver never had the chunk, and a tombstone now blocks it. Counts as an empty prefix.
     Absent,
-    /// It is shorter than it promised, or unreadable: does not count.
+    /// The replica is unreadable or shorter than its acknowledged length. The vote does not count.
     Damaged,
-    /// It is sealed at or fenced beyond a higher version: the question is out of date.
+    /// The replica is sealed or fenced at a higher version, so the request is outdated.
     Superseded {
         /// The higher version.
         version: ChunkVersion,
     },
-    /// The incarnation that was asked for is gone: does not count.
+    /// The granted incarnation no longer exists. The vote does not count.
     OtherIncarnation,
 }
 
-/// What the master tells a chunkserver.
+/// A message from the master to a chunkserver.
 #[derive(Clone, Debug, PartialEq, Hash, Serialize, Deserialize)]
 pub enum ToServer {
-    /// Answer to `Register`.
+    /// The response to `Register`.
     Registered {
-        /// The cluster; blank volumes take it on.
+        /// The cluster id, which blank volumes adopt.
         cluster: ClusterId,
         /// Names this registration.
         session: SessionId,
@@ -244,32 +256,38 @@ pub enum ToServer {
         /// How often to scan and report.
         block_report_ms: u64,
     },
-    /// Keys of chunk tokens, after `Registered` and whenever there is a new one: only for a chunkserver that has proven who it is.
+    /// The token keys, sent after `Registered` and on each key rotation. Only authenticated chunkservers
+    /// receive them.
     Keys {
-        /// Those that are good now, and the one that signs next.
+        /// The currently valid keys and the next signing key.
         keys: Vec<TokenKey>,
-        /// Whether nobody is to be served without a token.
+        /// Whether every chunk access requires a token.
         closed: bool,
     },
-    /// The registration is refused (another cluster's volumes, the same server twice): the daemon ends with this reason.
+    /// The registration is permanently rejected, for example for another cluster's volumes or a duplicate
+    /// server id. The daemon exits with this reason.
     Refused {
         /// One sentence that says what to do.
         reason: String,
     },
-    /// The registration is declined for now: ask again later, or another master.
+    /// The registration is rejected for now. The chunkserver should retry later or try another master.
     Declined {
         /// One sentence that says what to do.
         reason: String,
     },
-    /// Answer to `Heartbeat`: primaries may commit until so long after they *sent* that heartbeat.
+    /// The response to `Heartbeat`. It renews the lease: primaries may commit for `lease_ms` from the time
+    /// the heartbeat was *sent*.
     HeartbeatAck {
-        /// The heartbeat answered.
+        /// The sequence number of the heartbeat.
         sequence: u64,
-        /// The lease's length from the sending of the heartbeat, drift margin taken off by the receiver.
+        /// The lease duration, measured from sending the heartbeat. The receiver deducts a margin for clock
+        /// drift.
         lease_ms: u64,
-        /// How far the log is: to be remembered. Not told before the master knows all that the chunkserver has.
+        /// The log position, for the chunkserver to persist. Omitted until the master knows all of the
+        /// chunkserver's replicas.
         position: Option<LogPosition>,
-        /// Where all masters of the cluster are: to be remembered. None where there never were several.
+        /// The addresses of all masters, for the chunkserver to persist. Empty if the cluster never had more
+        /// than one.
         masters: Vec<Address>,
         /// The history that `position` belongs to.
         lineage: Option<Lineage>,
@@ -280,7 +298,7 @@ pub enum ToServer {
     RequestReport,
     /// Accept no more appends to this version, persist that, then vote.
     Fence {
-        /// The chunk.
+        /// The id of the chunk.
         chunk: ChunkId,
         /// Fence this version and all below.
         version: ChunkVersion,
@@ -288,12 +306,14 @@ pub enum ToServer {
         incarnation: Incarnation,
         /// The durability that was granted.
         durability: crate::id::Durability,
-        /// So much is committed, as its writer knows: a member that lacks some of it takes what still comes before it votes. 0 if nobody says so.
+        /// The committed length according to the writer, or 0 if unknown. A replica that is shorter accepts
+        /// data still in flight before it votes.
         awaits: u64,
     },
-    /// A fenced, shorter member: take the missing bytes from a longer one, verify, persist, then vote again.
+    /// Orders a fenced replica that is too short to copy the missing bytes from a longer one, verify and
+    /// persist them, and vote again.
     Complete {
-        /// The chunk.
+        /// The id of the chunk.
         chunk: ChunkId,
         /// The fenced version; ignored by a replica with a higher one (rule 9).
         version: ChunkVersion,
@@ -303,28 +323,29 @@ pub enum ToServer {
         length: u64,
         /// CRC32 of that prefix.
         crc: u32,
-        /// Who has it.
+        /// The chunkservers that hold the prefix.
         sources: Vec<Address>,
-        /// What opens it there.
+        /// The access token for each source.
         tokens: Tokens,
         /// As in [`FromServer::Vote`], of the prefix to reach.
         marks: Vec<WriterMark>,
     },
-    /// Tell how much of a file's tail is committed.
+    /// Requests the committed length of a file's tail.
     Measure {
-        /// The chunk.
+        /// The id of the chunk.
         chunk: ChunkId,
-        /// The version under which it grows.
+        /// The version under which the tail is open.
         version: ChunkVersion,
-        /// Repeated in the answer.
+        /// An id that the response repeats.
         question: u64,
     },
-    /// The chunk was sealed in the log: a member that was fenced at `base` becomes a sealed replica, cut to its length if
-    /// longer, its checksum compared. Answered by `ReplicaChanged`. Shorter or different ones report `Damaged`.
+    /// Announces a logged seal. A replica that was fenced at `base` is truncated to the sealed length,
+    /// verified against the checksum, and sealed. The response is `ReplicaChanged`, with `Damaged` if the
+    /// replica is shorter or differs.
     Seal {
         /// The version that was open; ignored by a replica with a higher one (rule 9).
         base: ChunkVersion,
-        /// What it is now.
+        /// The sealed version, length and checksum.
         sealed: SealedChunk,
     },
     /// Make a replica of a sealed chunk from another server's: stage, sync, read back, adopt. Replaces a damaged, stale or
@@ -332,62 +353,65 @@ pub enum ToServer {
     Copy {
         /// What to copy; adopted only on a match of version, length and checksum (rule 16).
         sealed: SealedChunk,
-        /// Who has it, best first.
+        /// The chunkservers that hold the chunk, best first.
         sources: Vec<Address>,
-        /// What opens it there.
+        /// The access token for each source.
         tokens: Tokens,
         /// The volume to put it on; any if it is gone.
         volume: VolumeId,
-        /// Put it there, and nowhere else, though the server has it on another volume, which loses it then.
+        /// Move the chunkserver's existing replica to exactly this volume, and remove it from the old one.
         moves: bool,
     },
-    /// Space is needed: remove at once what waits in the quarantine for its time.
+    /// Space is needed: delete all quarantined replicas immediately.
     EmptyQuarantine,
-    /// Re-read the replica and compare its checksums; answered by `ReplicaChanged`.
+    /// Re-read the replica and verify its checksums. The response is `ReplicaChanged`.
     Verify {
-        /// The chunk.
+        /// The id of the chunk.
         chunk: ChunkId,
-        /// The version that is meant.
+        /// The version to verify.
         version: ChunkVersion,
     },
-    /// Put a replica into quarantine. Logged by the master with its reason; refused if the replica has advanced (rule 14).
+    /// Move a replica to quarantine. The master logs the order with its reason. It is rejected if the replica
+    /// has a newer version (rule 14).
     Drop {
-        /// The chunk.
+        /// The id of the chunk.
         chunk: ChunkId,
         /// The highest version that may be dropped.
         version: ChunkVersion,
-        /// The volume that is meant.
+        /// The volume that holds the replica.
         volume: VolumeId,
         /// Why, for the server's log.
         reason: DropReason,
     },
-    /// As `Copy`, but the bytes are the sum of other chunks: new parity, or a member of a group that is lost.
+    /// Like `Copy`, but computes the bytes from other shards: encodes new parity or reconstructs a lost
+    /// shard.
     Derive {
-        /// What to make.
+        /// The chunk to produce.
         sealed: SealedChunk,
-        /// Nobody knows its checksum yet.
+        /// Whether this is new parity, whose checksum is not known yet.
         is_new: bool,
-        /// What to add up.
+        /// The input shards and their coefficients.
         terms: Vec<Term>,
-        /// Its last bytes, which are no part of the sum.
+        /// The trailer to append after the computed bytes.
         trailer: Vec<u8>,
         /// The volume to put it on; any if it is gone.
         volume: VolumeId,
     },
-    /// Add chunks up, store nothing, and tell whether the sum has this one's checksum.
+    /// Parity verification: decode a chunk from other shards without storing it, and report whether its
+    /// checksum matches.
     Try {
-        /// For which group; repeated in the answer.
+        /// The stripe, repeated in the response.
         group: ChunkId,
-        /// What is to come out.
+        /// The expected result.
         sealed: SealedChunk,
-        /// What to add up.
+        /// The input shards and their coefficients.
         terms: Vec<Term>,
     },
-    /// Tell whether the replica would outlast a power cut: it may soon be the only one.
+    /// Confirm that the replica would survive a power loss, because it may soon be the only one.
     Confirm {
-        /// For which group; repeated in the answer.
+        /// The stripe, repeated in the response.
         group: ChunkId,
-        /// The chunk.
+        /// The chunk to confirm.
         sealed: SealedChunk,
     },
 }
@@ -397,12 +421,13 @@ pub enum ToServer {
 pub enum DropReason {
     /// Its chunk was reclaimed: no file refers to it any more.
     Reclaimed,
-    /// Its version, length or checksum is not the logged one, and the chunk is at its goal without it.
+    /// Its version, length or checksum differs from the logged one, and the chunk meets its replication
+    /// target without it.
     Stale,
-    /// The chunk has more replicas than its goal.
+    /// The chunk has more replicas than its replication target.
     Excess,
-    /// The chunk id is not one that this cluster's log has given out. Only masters of earlier releases say so.
+    /// This cluster's log never assigned the chunk id. Only masters of earlier releases send this.
     Unknown,
-    /// Its chunk was reclaimed, and the space is needed: it is not kept in the quarantine.
+    /// Its chunk was reclaimed and the space is needed, so the replica bypasses the quarantine.
     SpaceNeeded,
 }

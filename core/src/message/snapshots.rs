@@ -1,4 +1,4 @@
-//! What is told of snapshots, and of how far files are from their class.
+//! Message types for snapshot schedules, snapshot diffs, and the progress of storage class changes.
 
 use alloc::string::String;
 use serde::{Deserialize, Serialize};
@@ -8,20 +8,20 @@ use crate::time::UnixMs;
 
 const HOUR_MS: u64 = 3_600_000;
 
-/// How often a schedule makes a snapshot.
+/// How often a schedule creates a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum PeriodKind {
-    /// Each hour.
+    /// Once per hour.
     Hourly,
-    /// Each day, which begins at midnight of UTC.
+    /// Once per day. Days begin at midnight UTC.
     Daily,
-    /// Each week, which begins on Monday.
+    /// Once per week. Weeks begin on Monday.
     Weekly,
 }
 
 impl PeriodKind {
-    /// Its name.
+    /// Returns the lowercase name that commands and output use.
     pub fn name(self) -> &'static str {
         match self {
             PeriodKind::Hourly => "hourly",
@@ -30,7 +30,7 @@ impl PeriodKind {
         }
     }
 
-    /// How long one lasts.
+    /// Returns the length of one period in milliseconds.
     pub(crate) fn ms(self) -> u64 {
         match self {
             PeriodKind::Hourly => HOUR_MS,
@@ -39,7 +39,8 @@ impl PeriodKind {
         }
     }
 
-    /// How long before 1970 the first one began: that year began on a Thursday.
+    /// Returns how long before the Unix epoch period 0 began. The epoch was a Thursday, and weeks begin on
+    /// Monday.
     fn shift(self) -> u64 {
         if self == PeriodKind::Weekly { 72 * HOUR_MS } else { 0 }
     }
@@ -48,46 +49,46 @@ impl PeriodKind {
 /// One hour, day or week.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Period {
-    /// Which of these.
+    /// Whether this is an hour, a day or a week.
     pub kind: PeriodKind,
-    /// Counted from 1970 on.
+    /// The number of the period, counted from the Unix epoch.
     pub number: u64,
 }
 
 impl Period {
-    /// The one that a time is in.
+    /// Returns the period that contains `at`.
     pub fn of(kind: PeriodKind, at: UnixMs) -> Period {
         Period { kind, number: at.0.saturating_add(kind.shift()) / kind.ms() }
     }
 
-    /// When it begins.
+    /// Returns the start of the period.
     pub fn begins(self) -> UnixMs {
         UnixMs(self.number.saturating_mul(self.kind.ms()).saturating_sub(self.kind.shift()))
     }
 }
 
-/// What became of a file or directory.
+/// How a file or directory changed between two states.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum DifferenceKind {
-    /// It has another name or place.
+    /// It was renamed or moved.
     Moved,
-    /// It has other bytes or attributes.
+    /// Its contents or attributes changed.
     Changed,
-    /// It is gone, with all that was below it.
+    /// It was deleted, including everything below it.
     Deleted,
-    /// It is new, with all that is below it.
+    /// It was created, including everything below it.
     Made,
 }
 
-/// One thing in which two states of a directory differ.
+/// One difference between two states of a directory.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Difference {
-    /// What happened.
+    /// The kind of change.
     pub kind: DifferenceKind,
-    /// Where it is, from the directory on; of what was deleted, where it was.
+    /// The path relative to the compared directory. For a deleted entry, its former path.
     pub path: String,
-    /// Where it was, if it was moved.
+    /// The former path of an entry that was moved.
     pub from: Option<String>,
 }
 
@@ -98,30 +99,31 @@ impl Difference {
     }
 }
 
-/// How far somebody has read a comparison.
+/// A continuation position in a snapshot diff.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct DiffPlace {
-    /// Which comparison.
+    /// The id of the diff.
     pub diff: u64,
-    /// How many differences were told.
+    /// The number of differences already returned.
     pub line: u64,
 }
 
-/// The chunks of some files, by how they stand against their class. One that several of them have counts several times.
+/// Counts how far the chunks of some files match their storage class. A chunk that several files share is
+/// counted once per file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ClassProgress {
-    /// Replicas of these are still to be made, moved or dropped.
+    /// Chunks whose replicas still have to be created, moved or dropped.
     pub pending: u64,
-    /// Those of them that are to last, and that a power cut would take.
+    /// Pending chunks that should be on disk but would currently be lost in a power failure.
     pub in_memory: u64,
-    /// Nobody who is there has these.
+    /// Chunks that no live chunkserver holds.
     pub missing: u64,
-    /// These stay better kept than their class says, since snapshots have them.
+    /// Chunks that stay in a more demanding class because snapshots reference them.
     pub held: u64,
-    /// What the files have of all chunks, in bytes.
+    /// The total bytes that the files reference.
     pub bytes: u64,
-    /// The same of those that are coded.
+    /// The bytes that the files reference in erasure-coded chunks.
     pub coded_bytes: u64,
     /// Bytes that are not erasure-coded because their files have another class.
     pub other_class_bytes: u64,

@@ -1,4 +1,4 @@
-//! What operators are told of a cluster.
+//! The cluster status and `fsck` results that the master reports to operators.
 
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -11,97 +11,102 @@ use crate::id::{Address, ChunkId, ClusterId, ServerId, VolumeId};
 use crate::message::{ColdStatus, FaultTolerance, GroupPlan, GroupProblem, StorageClass};
 use crate::time::UnixMs;
 
-/// The cluster's state, in figures.
+/// A summary of the cluster's state.
 #[derive(Clone, Debug, Default, PartialEq, Hash, Serialize, Deserialize)]
 #[cfg_attr(not(feature = "building"), non_exhaustive)]
 pub struct ClusterStatus {
-    /// The cluster.
+    /// The id of the cluster.
     pub cluster: ClusterId,
-    /// Every server heard of since the master's start.
+    /// Every chunkserver that has contacted the master since it started.
     pub servers: Vec<ServerStatus>,
-    /// Files, the trash not counted.
+    /// The number of files, excluding the trash.
     pub files: u64,
-    /// Directories, the trash not counted.
+    /// The number of directories, excluding the trash.
     pub directories: u64,
-    /// Entries of the trash.
+    /// The number of trash entries.
     pub trash: u64,
-    /// Chunks in the table.
+    /// The number of chunks in the catalog.
     pub chunks: u64,
-    /// Open ones among them.
+    /// The number of open chunks.
     pub open_chunks: u64,
-    /// Sealed chunks with fewer good replicas than their goal.
+    /// Sealed chunks with fewer good replicas than their replication target.
     pub under_replicated: u64,
     /// Sealed chunks with no good replica.
     pub missing: u64,
-    /// Sealed chunks with more good replicas than their goal.
+    /// Sealed chunks with more good replicas than their replication target.
     pub over_replicated: u64,
-    /// Copies under way.
+    /// The number of copies in flight.
     pub repairs: u64,
-    /// Uploads under way.
+    /// The number of uploads in progress.
     pub uploads: u64,
     /// Index of the last applied log record.
     pub log_index: u64,
     /// Bytes of the log on disk.
     pub log_bytes: u64,
-    /// Whether the operation log found no space: nothing changes until there is some.
+    /// Whether the operation log is out of disk space. No metadata can change until space is freed.
     pub log_full: bool,
     /// Whether the master still waits for reports after its start.
     pub starting: bool,
     /// Milliseconds since the master's start.
     pub uptime_ms: u64,
-    /// After so many milliseconds of silence a server counts as dead, and its chunks are copied.
+    /// The time without a heartbeat after which a chunkserver counts as dead and its chunks are
+    /// re-replicated.
     pub dead_after_ms: u64,
-    /// What files take on disks, all replicas counted, the trash not.
+    /// The disk space used by files, counting all replicas and excluding the trash.
     pub file_bytes: u64,
-    /// What the trash takes.
+    /// The disk space used by the trash.
     pub trash_bytes: u64,
-    /// When the last of the trash will be gone for good, if nobody deletes more.
+    /// When the newest trash entry expires.
     pub trash_until: Option<UnixMs>,
-    /// What sealed chunks of uploads under way take.
+    /// The disk space used by the sealed chunks of uploads in progress.
     pub upload_bytes: u64,
-    /// How much of that counts more than once although it is on disks once: copies share their chunks.
+    /// The bytes that the totals above count more than once, because copies of a file share their chunks.
     pub shared_bytes: u64,
-    /// What chunks have that no file refers to any more, all replicas counted. It is given back when they are cleaned.
+    /// The bytes in chunks that no file references any more, counting all replicas. Compaction reclaims them.
     pub dead_bytes: u64,
-    /// Why this master serves nobody: its log is an older copy.
+    /// If set, the master serves no requests because its log is an outdated copy. The text gives the details.
     pub outdated: Option<Box<str>>,
-    /// How many chunkservers it takes for the most endangered chunks, while none of those below their goal is being copied.
+    /// The number of chunkservers needed to repair the most endangered chunks. Set only while no
+    /// under-replicated chunk is being copied.
     pub wanted: Option<u8>,
-    /// The masters; none from one that does not tell.
+    /// The state of each master. Empty if the master does not report it.
     pub masters: Vec<MasterStatus>,
-    /// Who is let in; `None` where nobody is a member, so that everybody is.
+    /// The authentication status, or `None` if the cluster has no principals and admits all peers.
     pub access: Option<Box<AccessStatus>>,
-    /// How many chunkservers a new file takes at least, if it asks for nothing else; 0 from a master that does not tell.
+    /// The minimum number of chunkservers that a new file needs by default. 0 if the master does not report
+    /// it.
     pub quorum: u8,
-    /// What is left to do in the background, the most urgent first.
+    /// The pending background work, most urgent first.
     pub backlog: Vec<Backlog>,
-    /// How often this master was asked to clean by members who may not do it themselves.
+    /// The number of compaction requests that this master received from principals that may not run
+    /// compaction themselves.
     pub cleanings_asked: u64,
     /// Chunks that hold files of different storage classes and wait for compaction to separate them.
     pub mixed_chunks: u64,
-    /// Chunks that are on their way to disks where they are kept better.
+    /// The number of chunks being moved to more suitable disks.
     pub moves: u64,
-    /// Bytes that are still to move from disks that are much fuller than others.
+    /// The bytes that rebalancing still has to move off the fullest disks.
     pub bytes_to_move: u64,
-    /// At how many bytes a second each chunkserver does so at the most.
+    /// The bandwidth limit per chunkserver for these moves, in bytes per second.
     pub move_rate: u64,
-    /// Chunks that were in memory alone, and are gone with it. They are not among those that are missing.
+    /// Chunks of the class `scratch` that were lost with the memory that held them. They are not counted in
+    /// `missing`.
     pub lost_scratch: u64,
-    /// Whether files are still looked for that are not kept as their class says.
+    /// Whether the master is still scanning for files that do not match their storage class.
     pub classes_pending: bool,
-    /// Snapshots of directories.
+    /// The number of snapshots.
     pub snapshots: u64,
-    /// Bytes on disks that only they may need.
+    /// The disk space that may be needed only by snapshots.
     pub snapshot_bytes: u64,
-    /// Why one that is due by itself can't be made.
+    /// Why a scheduled snapshot that is due can't be created.
     pub snapshot_trouble: Option<String>,
-    /// Since when.
+    /// When that problem began.
     pub snapshot_trouble_since: Option<UnixMs>,
-    /// Chunks that were found to have all their replicas, in fewer racks than they could.
+    /// Fully replicated chunks that were found to span fewer racks than they could.
     pub few_racks: u64,
-    /// Cold data; `None` from a master that knows of none.
+    /// Erasure coding statistics, or `None` if the master reports none.
     pub cold: Option<Box<ColdStatus>>,
-    /// Who waits for directories that mounts have on loan.
+    /// The pending recalls of directory delegations.
     pub recalls: Vec<super::Recall>,
     /// Missing chunks that have a corrupt replica on a live chunkserver. A lower bound if there are very many.
     pub corrupt: u64,
@@ -119,41 +124,42 @@ impl ClusterStatus {
     }
 }
 
-/// Work in the background that is not done yet.
+/// Pending background work of one kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Backlog {
-    /// Which.
+    /// The kind of work.
     pub chore: Chore,
-    /// How much, in the unit that [`Chore`] names.
+    /// The remaining amount, in the unit of the [`Chore`].
     pub left: u64,
-    /// How much was done in a minute lately.
+    /// The recent rate of progress, per minute.
     pub per_minute: u64,
 }
 
 impl Backlog {
-    /// How long it takes if it goes on like that. `None`: it has not got on yet.
+    /// Returns the estimated time to completion at the current rate, or `None` if there has been no progress
+    /// yet.
     pub fn seconds(&self) -> Option<u64> {
         (self.per_minute > 0).then(|| self.left.saturating_mul(60).div_ceil(self.per_minute))
     }
 }
 
-/// A kind of work in the background.
+/// A kind of background work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Chore {
-    /// Chunks to copy: they lack a replica, or have one on a server that is to go.
+    /// Chunks to copy because they lack a replica or have one on a draining chunkserver.
     Repairs,
     /// Replicas to drop.
     Drops,
-    /// Bytes to move out of chunks that are mostly dead.
+    /// Bytes that compaction has to move out of mostly dead chunks.
     Cleaning,
     /// Bytes to move to emptier disks.
     Balance,
 }
 
 impl Chore {
-    /// What people call it, and what is counted of it.
+    /// Returns the name of the work and the unit in which it is counted.
     pub fn words(self) -> (&'static str, &'static str) {
         match self {
             Chore::Repairs => ("repairs", "chunks"),
@@ -164,71 +170,73 @@ impl Chore {
     }
 }
 
-/// Who is let into a cluster with members.
+/// The authentication status of a cluster that has principals.
 #[derive(Clone, Debug, Default, PartialEq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct AccessStatus {
-    /// Members alone.
+    /// Whether the cluster is secure, and admits only principals.
     pub closed: bool,
-    /// Who came without a certificate since the master's start, the latest first: they must join before the cluster is closed.
+    /// The peers that connected without a certificate since the master started, most recent first. They must
+    /// join before authentication is enforced.
     pub strangers: Vec<Stranger>,
 }
 
-/// Somebody who proved nothing.
+/// An unauthenticated peer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Stranger {
-    /// As what they came.
+    /// The role in which the peer connected.
     pub role: Role,
     /// The name that a user asserted, or a chunkserver's address.
     pub name: String,
-    /// When they came last.
+    /// When the peer last connected.
     pub at: UnixMs,
 }
 
-/// Somebody who belongs to the cluster.
+/// A principal: a user or server that has joined the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct MemberStatus {
     /// A user's name, a chunkserver's id, or `master`.
     pub name: String,
-    /// As what.
+    /// The principal's role.
     pub role: Role,
     /// A user's groups.
     pub groups: Vec<String>,
-    /// When it joined last.
+    /// When the principal last joined.
     pub joined: UnixMs,
-    /// The same for as long as it is a member, and another number after it was revoked and invited anew. 0 from masters of earlier releases.
+    /// Identifies this membership. It changes only if the principal is revoked and invited again. 0 from
+    /// masters of earlier releases.
     pub since: u64,
 }
 
-/// Leave to join.
+/// An invitation to join the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Invitation {
-    /// As what.
+    /// The role of the invited principal.
     pub role: Role,
-    /// Of a user.
+    /// The user name, if the invitation is for a user.
     pub name: String,
     /// The user's groups.
     pub groups: Vec<String>,
-    /// Who invited.
+    /// The user that created the invitation.
     pub by: String,
-    /// When it ends.
+    /// When the invitation expires.
     pub until: UnixMs,
 }
 
-/// One master's state, as the one that leads knows it.
+/// The state of one master, as seen by the leader.
 #[derive(Clone, Debug, PartialEq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct MasterStatus {
-    /// Where it is dialled.
+    /// The address of the master.
     pub address: Address,
-    /// Whether it leads.
+    /// Whether it is the leader.
     pub leads: bool,
-    /// Whether it has a vote; else it has a copy, or is still getting one.
+    /// Whether it is a voter. Otherwise it is a learner, possibly still catching up.
     pub votes: bool,
-    /// Whether it was heard of lately.
+    /// Whether it has responded recently.
     pub live: bool,
     /// The last record that it is known to have.
     pub log_index: u64,
@@ -240,13 +248,13 @@ pub struct MasterStatus {
 #[derive(Clone, Debug, PartialEq, Hash, Serialize, Deserialize)]
 #[cfg_attr(not(feature = "building"), non_exhaustive)]
 pub struct ServerStatus {
-    /// The server.
+    /// The id of the chunkserver.
     pub server: ServerId,
-    /// Where it can be dialled.
+    /// The address of the chunkserver.
     pub address: Address,
-    /// Its rack.
+    /// The rack of the chunkserver.
     pub rack: String,
-    /// Whether it was heard of within the time after which a server is dead.
+    /// Whether its last heartbeat is recent enough for it not to count as dead.
     pub live: bool,
     /// Milliseconds since its last heartbeat.
     pub last_heartbeat_ms: u64,
@@ -256,38 +264,40 @@ pub struct ServerStatus {
     pub total_bytes: u64,
     /// Free bytes on its volumes.
     pub free_bytes: u64,
-    /// Its volumes.
+    /// The state of each volume.
     pub volumes: Vec<VolumeStatus>,
-    /// Whether its session with the master stands. A live server without one is silent: it is on its way back, or dying.
+    /// Whether it has a session with the master. A live chunkserver without one is either reconnecting or
+    /// about to count as dead.
     pub connected: bool,
-    /// Whether it is being emptied: see [`MasterRequest::Drain`].
+    /// Whether it is being drained: see [`MasterRequest::Drain`].
     pub draining: bool,
-    /// Chunks for which a server that is being emptied is still needed; with 0 it can be taken away. While chunks are
-    /// missing they count, since they may be on a disk that it can't read. `None` while that can't be known: every live server must
-    /// have told what it has.
+    /// The number of chunks for which a draining chunkserver is still needed. At 0 it can be removed. Missing
+    /// chunks are included, because they may be on a disk that it can't read. `None` until every live
+    /// chunkserver has sent a block report.
     pub needed_for: Option<u64>,
-    /// What went through it; `None` from a chunkserver that does not tell, or has not told yet.
+    /// Traffic counters, or `None` if the chunkserver has not reported any.
     pub traffic: Option<Traffic>,
-    /// Where its volumes are, in their order; none from one that does not tell.
+    /// The directory of each volume, in the order of `volumes`. Empty if the chunkserver does not report
+    /// them.
     pub paths: Vec<String>,
-    /// How quick it finds itself; `None` from one that does not tell.
+    /// The latencies that the chunkserver measured, or `None` if it does not report them.
     pub pace: Option<Pace>,
-    /// Whether it is so much slower than the others that new chunks go elsewhere.
+    /// Whether it is slow enough, compared with the others, that new chunks are placed elsewhere.
     pub slow: bool,
 }
 
-/// How quick a chunkserver finds itself, in microseconds: the median of its last heartbeats.
+/// The latencies that a chunkserver measures, in microseconds, as medians over its recent heartbeats.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(not(feature = "building"), non_exhaustive)]
 pub struct Pace {
-    /// From when a heartbeat is due until its answer is there.
+    /// The time from when a heartbeat is due until its response arrives.
     pub answer_us: u64,
-    /// How long a sync of a journal takes; 0 if there were none lately.
+    /// The duration of a journal sync, or 0 if there were none recently.
     pub sync_us: u64,
 }
 
 impl Hash for Pace {
-    /// Whoever explores all orders of events knows no speeds.
+    /// Hashes nothing, because the model checker does not model latencies.
     fn hash<H: Hasher>(&self, _: &mut H) {}
 }
 
@@ -295,54 +305,55 @@ impl Hash for Pace {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(not(feature = "building"), non_exhaustive)]
 pub struct Traffic {
-    /// Sent to readers: clients, and chunkservers that make copies.
+    /// Bytes sent to clients and to chunkservers that copy replicas.
     pub read_bytes: u64,
-    /// Taken from writers; every replica of a chunk counts.
+    /// Bytes received from writers. Each replica of a chunk counts them.
     pub written_bytes: u64,
     /// Fetched from other chunkservers for replicas that were missing or too short.
     pub copied_bytes: u64,
 }
 
 impl Hash for Traffic {
-    /// Nothing is decided by these figures: machines and messages that differ in nothing else are one to whoever explores.
+    /// Hashes nothing. No behavior depends on these counters, so the model checker treats states that differ
+    /// only in them as equal.
     fn hash<H: Hasher>(&self, _: &mut H) {}
 }
 
-/// One volume's space.
+/// The state and free space of one volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(not(feature = "building"), non_exhaustive)]
 pub struct VolumeStatus {
-    /// The volume.
+    /// The id of the volume.
     pub volume: VolumeId,
     /// Capacity in bytes.
     pub total_bytes: u64,
-    /// Free bytes, the server's reserve taken off.
+    /// The free bytes, minus the chunkserver's reserve.
     pub free_bytes: u64,
-    /// Whether it takes new chunks: writable, sound, above its reserve.
+    /// Whether the volume accepts new chunks: it is writable, healthy and above its reserve.
     pub writable: bool,
-    /// Why it does or does not; `None` from a chunkserver that does not tell.
+    /// The reason for `writable`, or `None` if the chunkserver does not report it.
     pub condition: Option<VolumeCondition>,
-    /// What lies in its quarantine, to be removed later.
+    /// The bytes in quarantine, which will be deleted later.
     pub quarantine_bytes: u64,
-    /// What it is made of; `None` from a chunkserver that does not tell.
+    /// The storage medium, or `None` if the chunkserver does not report it.
     pub medium: Option<Medium>,
 }
 
-/// What keeps the bytes of a volume.
+/// The storage medium of a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum Medium {
-    /// Memory: a power cut or a reboot empties it.
+    /// Memory, which a power loss or a reboot erases.
     Ram,
-    /// A disk without moving parts.
+    /// A solid-state drive.
     Ssd,
-    /// A spinning disk, or whatever is none of the others.
+    /// A spinning disk, or any medium that is not one of the others.
     Hdd,
 }
 
 impl Medium {
-    /// Its name.
+    /// Returns the lowercase name that commands and output use.
     pub fn name(self) -> &'static str {
         match self {
             Medium::Ram => "ram",
@@ -352,46 +363,46 @@ impl Medium {
     }
 }
 
-/// What a volume is good for at the moment.
+/// The current condition of a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum VolumeCondition {
-    /// Serves and takes new chunks.
+    /// Serves reads and accepts new chunks.
     Good,
-    /// Its files are being read after a start.
+    /// Is being scanned after startup.
     Starting,
-    /// Serves; only its reserve of space is left.
+    /// Serves reads, but only its reserve of space is left.
     Full,
-    /// Serves; its file system can't take another file, though it has space.
+    /// Serves reads, but its file system has no free inodes.
     NoInodes,
-    /// Serves; its file system takes no writes.
+    /// Serves reads, but its file system is read-only.
     ReadOnly,
-    /// Its directory is not there, or not the one that was there: its disk is not mounted.
+    /// Its directory is missing or was replaced, typically because the disk is not mounted.
     Missing,
     /// Out of use after an error.
     Failed,
 }
 
-/// A chunk that is not as it should be.
+/// A problem that `fsck` found with a chunk.
 #[derive(Clone, Debug, PartialEq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Finding {
-    /// The chunk.
+    /// The id of the chunk.
     pub chunk: ChunkId,
     /// The file that it belongs to, if any.
     pub path: Option<String>,
     /// What is wrong.
     pub problem: Problem,
-    /// Good replicas.
+    /// The number of good replicas.
     pub good: u8,
-    /// Replicas wanted.
+    /// The replication target.
     pub goal: u8,
-    /// Where they are to be; `None` from a master that does not tell.
+    /// The chunk's storage class, or `None` if the master does not report it.
     pub class: Option<StorageClass>,
-    /// In how many more racks it could be, if nothing else is lacking. To earlier releases that is [`Problem::UnderReplicated`]: they can't read
-    /// another problem.
+    /// The number of additional racks that the chunk could span, if that is its only problem. `problem` is
+    /// then [`Problem::UnderReplicated`], because earlier releases can't decode a new variant.
     pub lacks_racks: u8,
-    /// What is wrong with it as a member of a group: [`Problem::UnderReplicated`], too.
+    /// The chunk's problem as a shard of a stripe. `problem` is then [`Problem::UnderReplicated`] too.
     pub in_group: Option<GroupProblem>,
     /// Whether a live chunkserver has a corrupt replica of it.
     pub corrupt: bool,
@@ -405,57 +416,58 @@ pub struct Finding {
 pub enum Problem {
     /// No good replica is live.
     Missing,
-    /// Fewer good replicas than the goal.
+    /// Fewer good replicas than the replication target.
     UnderReplicated,
-    /// More than the goal.
+    /// More good replicas than the replication target.
     OverReplicated,
-    /// Open, and its upload is gone or silent.
+    /// The chunk is open, but its upload is gone or inactive.
     Unsettled,
 }
 
-/// Why somebody needs bytes of a chunk.
+/// The kind of reference that keeps bytes of a chunk alive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum UserKind {
-    /// They are a file's.
+    /// A file contains the bytes.
     File,
-    /// The same of one that was deleted, and can be restored.
+    /// A file in the trash contains the bytes.
     Trash,
-    /// A snapshot has the file.
+    /// A file in a snapshot contains the bytes.
     Snapshot,
-    /// An upload is under way.
+    /// An upload in progress contains the bytes.
     Upload,
-    /// A client puts many files into one chunk, and has not ended that.
+    /// A pack that is still open contains the bytes.
     Pack,
-    /// They were moved. A backup of the master's directory may still look for them here.
+    /// The bytes were moved elsewhere, but a backup of the master's directory may still refer to this chunk.
     Backup,
 }
 
-/// Who needs bytes of a chunk.
+/// One reference to bytes of a chunk.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ChunkUser {
-    /// Why.
+    /// The kind of reference.
     pub kind: UserKind,
-    /// What has them, if it has a name.
+    /// The path that holds the reference, if it has one.
     pub path: String,
-    /// How many.
+    /// The number of bytes referenced.
     pub bytes: u64,
 }
 
-/// Who needs a chunk.
+/// The references to a chunk.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ChunkUsers {
     /// Its length; 0 if nothing refers to it.
     pub length: u64,
-    /// Replicas wanted.
+    /// The replication target.
     pub replicas: u8,
-    /// How much of it anybody needs.
+    /// The number of bytes that are still referenced.
     pub needed: u64,
-    /// The first of them.
+    /// The first references. The list may be truncated.
     pub users: Vec<ChunkUser>,
-    /// How many there are.
+    /// The total number of references.
     pub count: u64,
-    /// Of which it is a member; its parity if it comes behind the data.
+    /// The stripe that the chunk belongs to. The chunk is parity if its index follows those of the data
+    /// shards.
     pub group: Option<Box<GroupPlan>>,
 }
 
@@ -463,12 +475,12 @@ pub struct ChunkUsers {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Stray {
-    /// The chunk.
+    /// The id of the chunk.
     pub chunk: ChunkId,
-    /// Who has it.
+    /// The chunkserver that holds the replica.
     pub server: ServerId,
-    /// On which volume.
+    /// The volume that holds the replica.
     pub volume: VolumeId,
-    /// Its length in bytes.
+    /// The length in bytes.
     pub length: u64,
 }

@@ -1,5 +1,5 @@
-//! A disk in memory. What was not synced is lost in a crash: bytes of a file since its last sync, names since the last
-//! sync of their directory.
+//! An in-memory disk for unit tests. A crash loses everything that is not synced: a file's data since its
+//! last sync, and names since the last sync of their directory.
 
 use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
@@ -14,9 +14,9 @@ use crate::payload::Payload;
 struct File {
     now: Vec<u8>,
     durable: Vec<u8>,
-    /// Ranges that a failed sync marked clean: no later sync saves them.
+    /// Ranges that a failed sync marked clean. No later sync persists them.
     lost: Vec<(usize, usize)>,
-    /// One that failed told nobody: the next one does.
+    /// Whether a sync failure has not been reported yet. The next sync reports it.
     untold: bool,
 }
 
@@ -45,12 +45,12 @@ pub(crate) struct MemoryDisk {
     next: u64,
     /// Operations on paths that contain this fail.
     pub(crate) failing: Option<(&'static str, DiskError)>,
-    /// Whether nothing may become longer.
+    /// Whether writes that extend a file fail with `NoSpace`.
     pub(crate) full: bool,
     pub(crate) free: u64,
     /// Names that contain this are left out of lists.
     pub(crate) unlisted: Option<&'static str>,
-    /// More files that fit.
+    /// The number of free inodes to report.
     pub(crate) more_files: u64,
     pub(crate) syncs: u64,
 }
@@ -112,7 +112,7 @@ impl MemoryDisk {
                     self.files.insert(self.next, File::default());
                 }
                 let file = self.file(path)?;
-                // What is written is dirty again.
+                // Rewritten bytes are dirty again.
                 let start = *offset as usize;
                 let left = |(from, to): &(usize, usize)| [(*from, start.min(*to)), (end.max(*from), *to)];
                 file.lost = file.lost.iter().flat_map(left).filter(|(from, to)| from < to).collect();
@@ -179,7 +179,7 @@ impl MemoryDisk {
         entries.into_values().collect()
     }
 
-    /// Power fails: only what was synced is left.
+    /// Simulates a power loss that leaves only synced data.
     pub(crate) fn crash(&mut self) {
         self.names = self.durable_names.clone();
         for file in self.files.values_mut() {
@@ -187,7 +187,7 @@ impl MemoryDisk {
         }
     }
 
-    /// Power fails, and spares all names: of what was not synced, `kept` bytes of each file remain.
+    /// Simulates a power loss that preserves all names and the first `kept` unsynced bytes of each file.
     pub(crate) fn tear(&mut self, kept: usize) {
         for file in self.files.values_mut() {
             file.now.truncate(file.durable.len() + kept);
@@ -198,12 +198,12 @@ impl MemoryDisk {
         }
     }
 
-    /// A sync fails: what it should have saved is taken for saved from now on.
+    /// Simulates a failed sync, which marks the unsynced data of all files clean without persisting it.
     pub(crate) fn fail_sync(&mut self) {
         self.files.values_mut().for_each(File::fail_sync);
     }
 
-    /// Of what was never synced, the power cut to come spares these files and their names.
+    /// Makes the matching files and their names survive the next power loss, although they were not synced.
     pub(crate) fn keep(&mut self, spared: impl Fn(&str) -> bool) {
         for (key, id) in self.names.iter().filter(|(key, _)| spared(&key.1)) {
             self.durable_names.insert(key.clone(), *id);
@@ -213,13 +213,14 @@ impl MemoryDisk {
         }
     }
 
-    /// Of names that were taken away and not synced, the power cut to come takes these.
+    /// Makes the unsynced removal of the matching names survive the next power loss.
     pub(crate) fn lose(&mut self, gone: impl Fn(&str) -> bool) {
         let names = &self.names;
         self.durable_names.retain(|key, _| names.contains_key(key) || !gone(&key.1));
     }
 
-    /// A sync of the volume failed, and its process is dead: the kernel calls clean what these files lack on the disk.
+    /// Simulates a failed volume sync whose process died before it saw the error. The kernel treats the
+    /// unwritten data of the matching files as clean.
     pub(crate) fn call_clean(&mut self, part: &str) {
         for path in self.find(part) {
             let file = self.file(&path).unwrap();
@@ -228,7 +229,7 @@ impl MemoryDisk {
         }
     }
 
-    /// Bytes that never reached the disk.
+    /// Zeroes a range of a file, as if it had never reached the disk.
     pub(crate) fn zero(&mut self, path: &DiskPath, range: core::ops::Range<usize>) {
         let file = self.file(path).unwrap();
         file.durable[range.clone()].fill(0);
@@ -241,7 +242,7 @@ impl MemoryDisk {
         fits.map(|(volume, name)| DiskPath { volume: *volume, name: Arc::from(name.as_str()) }).collect()
     }
 
-    /// A bit flips at rest.
+    /// Flips a bit of the stored byte at `at`.
     pub(crate) fn flip(&mut self, path: &DiskPath, at: usize) {
         let file = self.file(path).unwrap();
         file.now[at] ^= 1;
@@ -250,7 +251,7 @@ impl MemoryDisk {
         }
     }
 
-    /// Somebody deletes a file.
+    /// Deletes a file without the state machine's knowledge.
     pub(crate) fn delete(&mut self, path: &DiskPath) {
         self.names.remove(&key(path));
         self.durable_names.remove(&key(path));
@@ -260,17 +261,18 @@ impl MemoryDisk {
         self.files[&self.names[&key(path)]].now.clone()
     }
 
-    /// The first file whose name contains `part`; of a chunk's two, the one with its bytes.
+    /// Returns the first file whose name contains `part`. For a chunk, this is the data file, not the
+    /// sidecar.
     pub(crate) fn first(&self, part: &str) -> DiskPath {
         self.find(part).remove(0)
     }
 
-    /// The bytes of that file, for a test to change them.
+    /// Returns the contents of the first file whose name contains `part`, for modification.
     pub(crate) fn edit(&mut self, part: &str) -> &mut Vec<u8> {
         &mut self.file(&self.first(part)).unwrap().now
     }
 
-    /// Writes to a file, which is made if it is missing, and syncs nothing.
+    /// Writes to a file, creating it if necessary, without syncing.
     pub(crate) fn write(&mut self, path: &DiskPath, offset: u64, bytes: &[u8]) {
         let data = Vec::from([Bytes::copy_from_slice(bytes)]);
         self.perform(&DiskRequest::Write { path: path.clone(), offset, data, create: true }).unwrap();

@@ -1,4 +1,4 @@
-//! What the rigs of master, chunkserver and client have in common.
+//! Helpers shared by the unit tests of the master, the chunkserver and the client.
 
 mod disk;
 
@@ -10,7 +10,7 @@ use crate::time::Time;
 
 pub(crate) use disk::MemoryDisk;
 
-/// What a machine does about an input.
+/// Feeds one input to a state machine and returns its effects.
 pub(crate) fn effects_of<M: Machine>(
     machine: &mut M,
     now: Time,
@@ -21,7 +21,7 @@ pub(crate) fn effects_of<M: Machine>(
     effects.drain().collect()
 }
 
-/// Whether a machine wants to be woken.
+/// Returns whether the state machine's timer is due.
 pub(crate) fn is_due(machine: &impl Machine, now: Time) -> bool {
     machine.next_wake().is_some_and(|(at, _)| at <= now)
 }

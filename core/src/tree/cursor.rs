@@ -1,4 +1,4 @@
-//! Walking over a tree in the order of keys.
+//! Iterates over a tree in key order, and compares trees that share pages.
 
 use alloc::vec::Vec;
 use core::cmp::Ordering;
@@ -7,14 +7,14 @@ use core::ptr;
 use super::leaf::Leaf;
 use super::{Inner, Page, Tree};
 
-/// A place in a tree.
+/// A position in a tree.
 #[derive(Clone, Debug)]
 pub struct Cursor<'a> {
-    /// The pages that lead to the leaf, each with its next page.
+    /// The ancestors of the leaf, each with the index of its next child.
     above: Vec<(&'a Inner, usize)>,
     leaf: Option<&'a Leaf>,
     at: usize,
-    /// The key of the entry before.
+    /// The key of the previous entry, which prefix decompression needs.
     key: Vec<u8>,
 }
 
@@ -28,7 +28,8 @@ impl<'a> Cursor<'a> {
             page = inner.children.get(at).map(|page| &**page);
         }
         if let Some(Page::Leaf(leaf)) = page {
-            // What the entry there shares with the one before is the beginning of `from`, too.
+            // The prefix that this entry shares with its predecessor is also a prefix of `from`, so `from`
+            // can serve as the previous key.
             (cursor.leaf, cursor.at) = (Some(leaf), leaf.seek(from).at);
         }
         cursor
@@ -46,7 +47,7 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// Both are at the same key: goes past the rest of the pages that they have in common.
+    /// Advances two cursors that are at the same key past the rest of the pages that they share.
     fn skip_with(&mut self, other: &mut Cursor<'_>) {
         let Some((leaf, _)) = self.leaf.zip(other.leaf).filter(|(a, b)| ptr::eq(*a, *b)) else { return };
         (self.at, other.at) = (leaf.len(), leaf.len());
@@ -73,8 +74,8 @@ impl<'a> Cursor<'a> {
 }
 
 impl Tree {
-    /// Shows `each` key from `from` on that only one of two trees has, or whose values differ. Pages that they have in common are not looked at.
-    /// After `budget` looks it returns from which key to go on.
+    /// Calls `each` for every key, starting at `from`, that is in only one of the trees or has different
+    /// values. Shared pages are skipped. After `budget` comparisons, returns the key at which to resume.
     pub fn differences(
         &self,
         other: &Tree,

@@ -1,4 +1,4 @@
-//! Hostile bytes for [`image`](super::image): see [`crate::fuzz`].
+//! The fuzz target for [`image`](super::image): see [`crate::fuzz`].
 
 use alloc::vec::Vec;
 
@@ -19,7 +19,8 @@ fn keys(tree: &Tree) -> Vec<Vec<u8>> {
     keys
 }
 
-/// Pages with the right checksums: what is taken for an image can be written again, and its trees can be used.
+/// Fuzzes the image reader with correctly checksummed pages. An accepted image must round-trip, and its trees
+/// must be usable.
 pub fn checkpoint(input: &[u8]) {
     let Some((&piece, mut rest)) = input.split_first() else { return };
     let mut file = Vec::new();

@@ -1,14 +1,15 @@
-//! Trees in a file: pages with checksums, each after those that it leads to, and at the end one that leads to all.
+//! Serializes trees to a file of checksummed pages. Children precede their parents, and a final page lists
+//! the roots.
 //!
 //! ```text
 //! page     length of the body (4) | crc32 (4) | kind (1): 0 leaf, 1 inner, 2 end | body
 //! leaf     entries
-//! inner    entries: from which key on, and where the page is
-//!          kinds 4 and 5 are these two of pages that several may lead to
-//! end      how many trees; of each its number of entries and where its root is; then whatever else there is to keep
+//! inner    entries: each child's lower key bound and file offset
+//!          kinds 4 and 5 are leaf and inner pages that may have several parents
+//! end      number of trees; each tree's entry count and root offset; then opaque bytes of the owner
 //! ```
 //!
-//! The checksum is of the page's place in the file, its kind and its body, so that a page counts only where it was written.
+//! The checksum covers the page's file offset, kind and body, so a page is valid only where it was written.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -23,21 +24,21 @@ const HEAD: usize = 9;
 const LEAF: u8 = 0;
 const INNER: u8 = 1;
 const END: u8 = 2;
-/// Several may lead to the page.
+/// Flag: the page may have several parents.
 const SHARED: u8 = 4;
 
-/// What a file has: trees, and bytes that only its owner understands.
+/// The contents of an image file: trees, and opaque bytes.
 #[derive(Clone, Debug, Default, Hash)]
 pub struct Image {
-    /// In the owner's order.
+    /// The trees, in an order that the caller defines.
     pub trees: Vec<Tree>,
-    /// Trees are copies of others, of some time ago: pages that they have in common are written once.
+    /// Whether some trees are snapshots of others. Shared pages are then written only once.
     pub shares: bool,
-    /// Everything else.
+    /// Opaque bytes that only the caller interprets.
     pub rest: Vec<u8>,
 }
 
-/// Why a file can't be used.
+/// An error from reading an image.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{what} at byte {offset}")]
 pub struct ImageError {
@@ -47,19 +48,19 @@ pub struct ImageError {
     pub what: &'static str,
 }
 
-/// Makes the bytes of an image, piece by piece, while the trees that it was made of go on.
+/// Serializes an image incrementally. The original trees can be modified in the meantime.
 #[derive(Clone, Debug, Hash)]
 pub struct ImageWriter {
     offset: u64,
     image: Image,
-    /// The way down to the page that is next.
+    /// The path from the root to the next page.
     way: Vec<Step>,
     roots: Vec<u64>,
     written: Written,
     is_done: bool,
 }
 
-/// A page on the way, and the places of the pages that were written below it.
+/// A page on the path, and the file offsets of its children written so far.
 #[derive(Clone, Debug, Hash)]
 struct Step {
     page: Arc<Page>,
@@ -67,11 +68,12 @@ struct Step {
     is_shared: bool,
 }
 
-/// Where shared pages were written, by where they are in memory. The image keeps them there.
+/// Maps the memory address of each written shared page to its file offset. The image keeps the pages alive,
+/// so addresses are not reused.
 #[derive(Clone, Debug, Default)]
 struct Written(BTreeMap<usize, u64>);
 
-/// Places in memory decide nothing.
+/// Memory addresses are not deterministic, so only their number is hashed.
 impl Hash for Written {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.0.len().hash(state);
@@ -90,7 +92,7 @@ fn checksum(offset: u64, kind: u8, body: &[u8]) -> u32 {
     crc.finalize()
 }
 
-/// Writes a page that is to be at `at`.
+/// Appends a page to `out`, checksummed for file offset `at`.
 pub(super) fn put_page(out: &mut Vec<u8>, at: u64, kind: u8, body: &[u8]) {
     out.extend_from_slice(&(body.len() as u32).to_le_bytes());
     out.extend_from_slice(&checksum(at, kind, body).to_le_bytes());
@@ -99,7 +101,7 @@ pub(super) fn put_page(out: &mut Vec<u8>, at: u64, kind: u8, body: &[u8]) {
 }
 
 impl ImageWriter {
-    /// For a file in which the image begins at `offset`.
+    /// Creates a writer for an image that starts at file offset `offset`.
     pub fn new(offset: u64, image: Image) -> ImageWriter {
         let (way, roots, written) = (Vec::new(), Vec::new(), Written::default());
         ImageWriter { offset, image, way, roots, written, is_done: false }
@@ -110,7 +112,8 @@ impl ImageWriter {
         self.offset
     }
 
-    /// The next bytes: at least `enough`, but at the end. `None` when all were given.
+    /// Returns the next piece, which has at least `enough` bytes unless it is the last. Returns `None` at the
+    /// end.
     pub fn next_piece(&mut self, enough: usize) -> Option<Vec<u8>> {
         let mut out = Vec::with_capacity(enough + 8 * 1024);
         while out.len() < enough && !self.is_done {
@@ -145,7 +148,7 @@ impl ImageWriter {
         self.came_up(at);
     }
 
-    /// To a page that is next, unless it was written.
+    /// Descends into `page`, unless it is shared and already written.
     fn go_down(&mut self, page: Arc<Page>, is_shared: bool) {
         match self.written.0.get(&place_of(&page)) {
             Some(at) if is_shared => self.came_up(*at),
@@ -193,7 +196,7 @@ impl Inner {
     }
 }
 
-/// A page that was read, and nobody has led to yet.
+/// A page that was read, with the entry count and height of its subtree.
 #[derive(Clone, Debug, Hash)]
 struct Loose {
     page: Arc<Page>,
@@ -201,19 +204,19 @@ struct Loose {
     height: u32,
 }
 
-/// Reads an image back, whatever pieces its bytes come in.
+/// Reads an image incrementally, from pieces of any size.
 #[derive(Clone, Debug, Hash)]
 pub struct ImageReader {
     offset: u64,
     bytes: Vec<u8>,
     loose: BTreeMap<u64, Loose>,
-    /// Pages that others may still lead to, besides those that do.
+    /// Shared pages, which further parents may still reference.
     shared: BTreeMap<u64, Loose>,
     image: Option<Image>,
 }
 
 impl ImageReader {
-    /// For a file in which the image begins at `offset`.
+    /// Creates a reader for an image that starts at file offset `offset`.
     pub fn new(offset: u64) -> ImageReader {
         let (loose, shared) = Default::default();
         ImageReader { offset, bytes: Vec::new(), loose, shared, image: None }
@@ -275,7 +278,7 @@ impl ImageReader {
         Ok(())
     }
 
-    /// Somebody leads to the page at this place.
+    /// Resolves a reference to the page at file offset `at`, and marks the page as referenced.
     fn led_to(&mut self, at: u64) -> Option<Loose> {
         let loose = self.loose.remove(&at);
         loose.or_else(|| self.shared.get(&at).cloned())
@@ -312,7 +315,7 @@ impl ImageReader {
         Some(Image { trees, shares, rest: body.to_vec() })
     }
 
-    /// The file has no more bytes.
+    /// Returns the image after the whole file was fed.
     pub fn finish(self) -> Result<Image, ImageError> {
         match self.image {
             Some(image) => Ok(image),

@@ -1,4 +1,4 @@
-//! Changing the same entries of several trees: pages that they had in common are changed once, and stay common.
+//! Applies the same update to several trees. A page that they share is updated once and stays shared.
 
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
@@ -6,13 +6,14 @@ use alloc::vec::Vec;
 
 use super::{Page, Tree};
 
-/// What became of pages, by where they were. They stay until the end, so that no other page gets the address of one.
+/// Maps the address of each visited page to its old and new version. It keeps the old pages alive, so that
+/// their addresses are not reused.
 #[derive(Debug, Default)]
 pub struct Changed(BTreeMap<usize, (Arc<Page>, Arc<Page>)>);
 
 impl Tree {
-    /// Gives some of the entries with these keys, which are in order, another value: what `change` returns for the present one. For all trees that share
-    /// `changed` it has to be the same.
+    /// Replaces the value of each of the sorted `keys` for which `change` returns a new one. All trees that
+    /// share `changed` must use the same `keys` and `change`.
     pub fn change_with(
         &mut self,
         keys: &[Vec<u8>],
@@ -44,7 +45,7 @@ fn change_page(
             for key in keys {
                 let found = leaf.seek(key).found;
                 let Some(value) = found.and_then(|entry| change(key, leaf.value(&entry))) else { continue };
-                // It may become longer than a page should be, by a few bytes for each entry.
+                // The page is not split, so it may exceed the usual size by a few bytes per entry.
                 let leaf = new.get_or_insert_with(|| leaf.clone());
                 leaf.put(&leaf.seek(key), key, &value);
             }
@@ -82,14 +83,14 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Pages of entries that trees have, each once.
+    /// Counts the distinct leaf pages of the trees.
     fn pages(trees: &[&Tree]) -> usize {
         let mut walk = Walk::through(trees.iter().map(|tree| (*tree).clone()));
         core::iter::from_fn(|| walk.next_page(|_, _, _| ()).then_some(())).count()
     }
 
     proptest! {
-        /// Beside trees that are changed one by one.
+        /// Compares the result with updating each tree separately.
         #[test]
         fn trees_change_as_if_each_were_alone(
             first in proptest::collection::btree_map(any::<u8>(), 0_u8..4, 0..80),

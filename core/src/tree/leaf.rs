@@ -1,10 +1,12 @@
-//! A page of entries in the order of their keys. Each entry leaves out what its key shares with the one before:
+//! A leaf page: entries in key order, prefix-compressed. Each entry omits the prefix that its key shares with
+//! the previous key:
 //!
 //! ```text
-//! shared | length of the rest | length of the value | rest of the key | value
+//! shared prefix length | suffix length | value length | key suffix | value
 //! ```
 //!
-//! Entries are found by walking: what is shared tells, without looking at a key, on which side of the wanted one most of them are.
+//! Lookup is a linear scan. For most entries, the shared prefix length alone shows whether they sort before
+//! or after the search key.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -13,16 +15,16 @@ use core::ops::Range;
 
 use super::number;
 
-/// Memory is taken in steps: doubling would leave a third of it unused.
+/// Capacity grows in steps of this many bytes. Doubling would leave a third of the memory unused.
 const STEP: usize = 64;
 
-/// The page.
+/// A leaf page in its encoded form.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Leaf {
     bytes: Vec<u8>,
 }
 
-/// Where the parts of an entry are.
+/// The byte ranges of one entry's fields.
 #[derive(Clone, Debug)]
 pub(super) struct Entry {
     shared: usize,
@@ -30,15 +32,15 @@ pub(super) struct Entry {
     value: Range<usize>,
 }
 
-/// Where a key is, or would be.
+/// The position of a key, or where it would be inserted.
 pub(super) struct Place {
     pub(super) at: usize,
-    /// How much the key shares with the entry before.
+    /// The length of the prefix that the key shares with the previous entry.
     shared: usize,
     pub(super) found: Option<Entry>,
 }
 
-/// How long the beginning is that both have.
+/// Returns the length of the common prefix.
 fn common(a: &[u8], b: &[u8]) -> usize {
     a.iter().zip(b).take_while(|(a, b)| a == b).count()
 }
@@ -52,14 +54,14 @@ impl Leaf {
         &self.bytes
     }
 
-    /// A page with these bytes, if they are one, and how many entries it has.
+    /// Validates `bytes` as a leaf, and returns it with its number of entries.
     pub(super) fn parse(bytes: &[u8]) -> Option<(Leaf, u64)> {
         let leaf = Leaf { bytes: Vec::from(bytes) };
         let (mut at, mut entries, mut key) = (0, 0, Vec::new());
         while at < bytes.len() {
             let entry = leaf.entry(at)?;
             let rest = &leaf.bytes[entry.rest];
-            // Each is beyond the one before, and leaves out all that both have.
+            // Each key must sort after the previous one and omit their entire common prefix.
             let is_next = entry.shared <= key.len() && key.get(entry.shared) < rest.first();
             if !is_next && entries > 0 || entries == 0 && entry.shared > 0 {
                 return None;
@@ -78,7 +80,7 @@ impl Leaf {
     #[inline]
     fn entry(&self, mut at: usize) -> Option<Entry> {
         let (shared, rest, value) = match *self.bytes.get(at..)?.first_chunk()? {
-            // Nearly always each takes one byte.
+            // Fast path: all three lengths fit in one byte each.
             [shared, rest, value] if (shared | rest | value) < 0x80 => {
                 at += 3;
                 (shared.into(), rest.into(), value.into())
@@ -98,7 +100,8 @@ impl Leaf {
         &self.bytes[entry.value.clone()]
     }
 
-    /// Reads the entry at `at` after the one whose key is in `key`. Returns its value and where the next one is.
+    /// Reads the entry at `at`, and updates `key` from the previous key to this one. Returns the value and
+    /// the offset of the next entry.
     pub(super) fn step(&self, at: usize, key: &mut Vec<u8>) -> Option<(&[u8], usize)> {
         let entry = self.entry(at)?;
         key.truncate(entry.shared);
@@ -110,9 +113,11 @@ impl Leaf {
         let (mut at, mut shared) = (0, 0);
         while let Some(entry) = self.entry(at) {
             match entry.shared.cmp(&shared) {
-                // It differs from the key where the one before does, and in the same way.
+                // The entry differs from the search key at the same byte as its predecessor, so it also sorts
+                // before the key.
                 Ordering::Greater => {}
-                // It is beyond the one before in a place where that one is equal to the key.
+                // The entry exceeds its predecessor at a byte where that one matches the search key, so it
+                // sorts after the key.
                 Ordering::Less => break,
                 Ordering::Equal => {
                     let (rest, wanted) = (&self.bytes[entry.rest.clone()], &key[shared..]);
@@ -129,7 +134,7 @@ impl Leaf {
         Place { at, shared, found: None }
     }
 
-    /// Puts a value at the place of its key, in place of the one that is there.
+    /// Inserts or replaces the entry for `key` at `place`.
     pub(super) fn put(&mut self, place: &Place, key: &[u8], value: &[u8]) {
         let mut new = Vec::with_capacity(key.len() + value.len() + 64);
         let rest = &key[place.shared..];
@@ -138,7 +143,7 @@ impl Leaf {
         new.extend_from_slice(value);
         let end = match (&place.found, self.entry(place.at)) {
             (Some(old), _) => old.value.end,
-            // The next one may share more with the new key than with the one before.
+            // The next entry may share a longer prefix with the new key than with its old predecessor.
             (None, Some(next)) if next.shared == place.shared => {
                 let old = &self.bytes[next.rest.clone()];
                 let more = common(old, rest);
@@ -151,12 +156,12 @@ impl Leaf {
         self.splice(place.at..end, &new);
     }
 
-    /// Takes out the entry at `at`.
+    /// Removes the entry at `at`.
     pub(super) fn remove(&mut self, at: usize, entry: &Entry) {
         let mut new = Vec::new();
         let mut end = entry.value.end;
         if let Some(next) = self.entry(end).filter(|next| next.shared > entry.shared) {
-            // What it had from the key that goes it needs itself.
+            // The next entry must now store the prefix bytes that it shared with the removed key.
             let lost = next.shared - entry.shared;
             put_head(&mut new, entry.shared, lost + next.rest.len(), next.value.len());
             new.extend_from_slice(&self.bytes[entry.rest.start..entry.rest.start + lost]);
@@ -183,8 +188,8 @@ impl Leaf {
         }
     }
 
-    /// Cuts the page in two, and says from which key on entries are in the second half: in the middle, or before the last entry. `None` if
-    /// it has one entry only.
+    /// Splits the page in the middle, or before the last entry. Returns the separator key and the right half,
+    /// or `None` if there is only one entry.
     pub(super) fn split(&mut self, before_last: bool) -> Option<(Box<[u8]>, Leaf)> {
         let wanted = if before_last { self.len() } else { self.len() / 2 };
         let (mut at, mut key) = (0, Vec::new());
@@ -200,7 +205,7 @@ impl Leaf {
                 right.extend_from_slice(&self.bytes[entry.value.start..]);
                 self.bytes.truncate(at);
                 self.bytes.shrink_to_fit();
-                // So much tells it from the one before.
+                // The shortest prefix that separates this key from the previous one.
                 key.truncate(entry.shared + 1);
                 return Some((key.into(), Leaf { bytes: right }));
             }

@@ -1,7 +1,7 @@
-//! An ordered map from bytes to bytes that takes little more than they do, and of which a copy costs nothing.
+//! A compact ordered map from bytes to bytes, with constant-time clones.
 //!
-//! It is a B+ tree of prefix-compressed pages. A copy shares all pages; whoever changes one that is shared makes it their own first. So a
-//! copy stays what it was while the original goes on.
+//! It is a copy-on-write B+ tree with prefix-compressed leaves. A clone shares all pages, and a shared page
+//! is copied before it is modified. A clone is therefore unaffected by later changes to the original.
 
 mod cursor;
 #[cfg(any(test, feature = "fuzz"))]
@@ -24,12 +24,12 @@ pub use self::joint::Changed;
 use self::leaf::Leaf;
 pub use self::walk::Walk;
 
-/// A page that is longer is split, if it has more than one entry. Entries are found by walking: pages four times as long took an eighth
-/// less memory, and nearly twice the time for each change.
+/// A leaf above this size is split, unless it has only one entry. Lookup within a leaf is linear: leaves four
+/// times as large save an eighth of the memory, but nearly double the time per update.
 const LEAF_BYTES: usize = if cfg!(test) { 128 } else { 1_024 };
-/// An entry can be longer than a page should be, but no page is longer than this.
+/// The hard limit on a page's size. A single large entry can make a leaf exceed `LEAF_BYTES`.
 const MOST_BYTES: usize = 64 * 1024 * 1024;
-/// So many pages one page can lead to.
+/// The maximum number of children of an inner page.
 const CHILDREN: usize = if cfg!(test) { 4 } else { 128 };
 
 #[derive(Clone, Debug, Hash)]
@@ -38,17 +38,17 @@ enum Page {
     Inner(Inner),
 }
 
-/// A page that leads to others: the one after key `i` has the keys from it on.
+/// An inner page. Child `i + 1` holds the keys from `keys[i]` on.
 #[derive(Clone, Debug, Default, Hash)]
 struct Inner {
     keys: Vec<Box<[u8]>>,
     children: Vec<Arc<Page>>,
 }
 
-/// What was split off a page, and from which key on entries are there.
+/// The separator key and the new right sibling, if a page was split.
 type Split = Option<(Box<[u8]>, Page)>;
 
-/// The map.
+/// A copy-on-write B+ tree.
 #[derive(Clone, Debug)]
 pub struct Tree {
     root: Arc<Page>,
@@ -67,7 +67,7 @@ impl Tree {
         self.len
     }
 
-    /// Whether there is none.
+    /// Returns whether the tree has no entries.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
@@ -83,7 +83,7 @@ impl Tree {
         }
     }
 
-    /// Gives a key its value. Whether it had none.
+    /// Inserts or replaces an entry. Returns whether the key is new.
     pub fn insert(&mut self, key: &[u8], value: &[u8]) -> bool {
         let (is_new, split) = Arc::make_mut(&mut self.root).insert(key, value);
         if let Some((from, right)) = split {
@@ -95,7 +95,7 @@ impl Tree {
         is_new
     }
 
-    /// Takes a key out. Whether it was there.
+    /// Removes a key. Returns whether it was present.
     pub fn remove(&mut self, key: &[u8]) -> bool {
         if self.get(key).is_none() {
             return false;
@@ -145,7 +145,7 @@ impl Page {
         match self {
             Page::Leaf(leaf) => {
                 let place = leaf.seek(key);
-                // Who inserts in order leaves full pages behind.
+                // Splitting before the last entry keeps pages full under sequential inserts.
                 let is_last = place.at == leaf.len();
                 leaf.put(&place, key, value);
                 let split = if leaf.len() > LEAF_BYTES { leaf.split(is_last) } else { None };
@@ -163,7 +163,7 @@ impl Page {
         }
     }
 
-    /// Takes out a key that is there.
+    /// Removes a key that is known to be present.
     fn remove(&mut self, key: &[u8]) {
         match self {
             Page::Leaf(leaf) => {
@@ -197,7 +197,7 @@ impl Page {
         }
     }
 
-    /// How full it is, of 100.
+    /// Returns the fill level in percent.
     fn fullness(&self) -> usize {
         match self {
             Page::Leaf(leaf) => leaf.len() * 100 / LEAF_BYTES,
@@ -214,7 +214,7 @@ impl Page {
 }
 
 impl Inner {
-    /// The page that a key belongs to.
+    /// Returns the index of the child that covers `key`.
     fn place(&self, key: &[u8]) -> usize {
         self.keys.partition_point(|from| **from <= *key)
     }
@@ -231,7 +231,8 @@ impl Inner {
         Some((from, Page::Inner(Inner { keys, children })))
     }
 
-    /// Something was taken out of a page: joins it with a neighbour if they fill one together.
+    /// Rebalances after a removal from child `at`: drops the child if it is empty, or merges it with a
+    /// sibling if both are small.
     fn tidy(&mut self, at: usize) {
         if self.children[at].is_empty() {
             self.children.remove(at);
@@ -255,7 +256,7 @@ impl Inner {
                 left.keys.extend_from_slice(&right.keys);
                 left.children.extend_from_slice(&right.children);
             }
-            // All ways to the bottom are equally long.
+            // Unreachable: all leaves are at the same depth.
             _ => {}
         }
     }

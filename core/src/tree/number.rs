@@ -1,4 +1,4 @@
-//! Numbers in as few bytes as they need.
+//! Variable-length integer encodings: LEB128 for values, and an order-preserving one for keys.
 
 use alloc::vec::Vec;
 
@@ -11,12 +11,12 @@ pub fn put(out: &mut Vec<u8>, mut number: u64) {
     out.push(number as u8);
 }
 
-/// Writes several.
+/// Writes each of `numbers` with [`put`].
 pub fn put_each(out: &mut Vec<u8>, numbers: impl IntoIterator<Item = u64>) {
     numbers.into_iter().for_each(|number| put(out, number));
 }
 
-/// Reads the number at `at`, and moves behind it.
+/// Reads the number at `at`, and advances `at` past it.
 pub fn read(bytes: &[u8], at: &mut usize) -> Option<u64> {
     let mut number = 0;
     for shift in (0..64).step_by(7) {
@@ -30,7 +30,7 @@ pub fn read(bytes: &[u8], at: &mut usize) -> Option<u64> {
     None
 }
 
-/// Takes a number off the beginning.
+/// Reads a number from the front of `bytes`, and advances the slice.
 pub fn take(bytes: &mut &[u8]) -> Option<u64> {
     let mut at = 0;
     let number = read(bytes, &mut at)?;
@@ -38,7 +38,8 @@ pub fn take(bytes: &mut &[u8]) -> Option<u64> {
     Some(number)
 }
 
-/// Writes a number so that keys are in the order of their numbers: how many bytes it has, then these, highest first.
+/// Writes a number so that byte order equals numeric order: a length byte, then the significant bytes in
+/// big-endian order.
 pub fn put_key(out: &mut Vec<u8>, number: u64) {
     let bytes = number.to_be_bytes();
     let zeros = number.leading_zeros() as usize / 8;
@@ -46,14 +47,14 @@ pub fn put_key(out: &mut Vec<u8>, number: u64) {
     out.extend_from_slice(&bytes[zeros..]);
 }
 
-/// The key that is one such number.
+/// Returns a key that consists of one number.
 pub fn key(number: u64) -> Vec<u8> {
     let mut key = Vec::with_capacity(9);
     put_key(&mut key, number);
     key
 }
 
-/// Takes such a number off the beginning.
+/// Reads a number written by [`put_key`] from the front of `bytes`, and advances the slice.
 pub fn take_key(bytes: &mut &[u8]) -> Option<u64> {
     let (length, rest) = bytes.split_first()?;
     let (number, rest) = rest.split_at_checked(usize::from(*length))?;

@@ -1,3 +1,5 @@
+//! Property tests of the tree against a `BTreeMap`, and of images and walks.
+
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::ops::Bound;
@@ -9,7 +11,7 @@ use proptest::prelude::*;
 type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 
 fn key() -> impl Strategy<Value = Vec<u8>> {
-    // Few letters, so that keys share much and meet often.
+    // A small alphabet, so that keys often share prefixes and collide.
     proptest::collection::vec(prop_oneof![Just(0), Just(b'a'), Just(b'b'), Just(255)], 0..7)
 }
 

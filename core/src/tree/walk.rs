@@ -1,4 +1,4 @@
-//! Going through several trees that share pages: what one has in common with another is gone through once.
+//! Iterates over several trees that share pages, visiting each shared page only once.
 
 use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
@@ -6,26 +6,27 @@ use alloc::vec::Vec;
 
 use super::{Page, Tree};
 
-/// A way through trees.
+/// An incremental traversal of several trees.
 #[derive(Clone, Debug, Default)]
 pub struct Walk {
-    /// All of them. They stay until the end, so that no page gets the address of one that was seen.
+    /// The trees. They are held until the end, so that the address of a visited page is not reused.
     trees: Vec<Tree>,
-    /// How many were begun.
+    /// The number of trees started so far.
     begun: usize,
-    /// The pages that lead to the next one, each with its next page.
+    /// The ancestors of the next page, each with the index of its next child.
     above: Vec<(Arc<Page>, usize)>,
-    /// Where pages are that were seen.
+    /// The addresses of the visited pages.
     seen: BTreeSet<usize>,
 }
 
 impl Walk {
-    /// A way through these trees.
+    /// Starts a traversal of `trees`.
     pub fn through(trees: impl Iterator<Item = Tree>) -> Walk {
         Walk { trees: trees.collect(), ..Walk::default() }
     }
 
-    /// Shows `each` entry of the next page of entries that was not seen yet, with the number of the tree that has it. Whether there was one.
+    /// Calls `each` with the tree index, key and value of every entry in the next unvisited leaf. Returns
+    /// false if no leaf is left.
     pub fn next_page(&mut self, mut each: impl FnMut(usize, &[u8], &[u8])) -> bool {
         while let Some(page) = self.next() {
             if !self.seen.insert(Arc::as_ptr(&page).addr()) {

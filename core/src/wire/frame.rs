@@ -1,20 +1,19 @@
-//! Data-plane frames: messages about chunk bytes, over TCP.
+//! The frame format of the data plane, which carries chunk reads and writes over TCP.
 //!
 //! ```text
 //! 0      4 magic "CRN1"
 //! 4      1 format version
 //! 5      1 kind
 //! 6      2 reserved, zero
-//! 8      4 header length   (little-endian, as all numbers)
+//! 8      4 header length   (little-endian, like all numbers)
 //! 12     4 payload length
 //! 16     4 CRC32 of bytes 0..16 and the header
 //! 20       header, bincode
 //! …        payload, raw
 //! ```
-//! The header holds everything but the payload's bytes: its offset and the CRC32 of each of its pieces too, so that
-//! every bit of a frame is under a checksum. Both lengths are bounded before anything is allocated for them.
-//!
-//! A header is the chunk tokens of what opens a chunk, then what the kind says, then the place and checksums of a payload.
+//! The header consists of the access tokens, the fields of the message, and the payload's offset and
+//! per-piece CRC32s. Every bit of a frame is therefore covered by a checksum. Both lengths are checked
+//! against their limits before any memory is allocated.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -37,16 +36,16 @@ const MAGIC: [u8; 4] = *b"CRN1";
 const VERSION: u8 = 1;
 const CRC_AT: usize = 16;
 
-/// Why bytes are not a frame, or a message can't be one.
+/// An error from encoding or decoding a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    /// The peer does not speak this protocol, or lost its place.
+    /// The peer does not speak this protocol, or the stream is out of sync.
     #[error("not a Cairn frame")]
     Magic,
-    /// The peer is newer or older.
+    /// The peer uses another format version.
     #[error("frame of format version {0}, only version 1 is understood")]
     Version(u8),
-    /// The kind is not one of this version.
+    /// The frame kind is not defined in this version.
     #[error("unknown frame kind {0}")]
     UnknownKind(u8),
     /// The header is larger than [`MAX_HEADER`].
@@ -61,7 +60,7 @@ pub enum FrameError {
     /// The payload was damaged.
     #[error("frame payload does not match its checksums")]
     PayloadCrc,
-    /// The bytes are whole and make no sense.
+    /// The frame is structurally invalid.
     #[error("frame is malformed")]
     Malformed,
     /// The message belongs to the control plane.
@@ -69,7 +68,7 @@ pub enum FrameError {
     WrongPlane,
 }
 
-/// A frame's kind: one for each message, its number fixed for ever.
+/// The frame kind, one per message type. The numbers must never change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 enum Kind {
@@ -165,7 +164,8 @@ impl Prefix {
     }
 }
 
-/// A message as `(prefix and header, payload)`. The payload is not copied, its checksums are taken as they are.
+/// Encodes a message as `(prefix and header, payload)`. The payload is not copied, and its checksums are not
+/// recomputed.
 pub fn encode(message: &Message) -> Result<(Bytes, Bytes), FrameError> {
     match message {
         Message::Append(message) => encode_append(message),
@@ -264,7 +264,7 @@ fn checksum(start: u32, header: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// The message of a frame whose parts have arrived. Sums the payload, once.
+/// Decodes a frame from its received parts. Verifies the payload's checksums in one pass.
 pub fn finish(prefix: Prefix, header: &[u8], payload: Bytes) -> Result<Message, FrameError> {
     if header.len() != prefix.header_length() || payload.len() != prefix.payload_length() {
         return Err(FrameError::Malformed);
@@ -353,12 +353,12 @@ fn read_token(tokens: &Tokens, offset: u64, length: u32) -> Result<Option<Token>
     Ok(tokens.at(0))
 }
 
-/// What the kind says, of messages that need no token.
+/// Decodes the header of a message that needs no token.
 fn body<B: DeserializeOwned>(header: &[u8]) -> Result<B, FrameError> {
     Ok(parts(header)?.1)
 }
 
-/// The same with the tokens, of messages that open a chunk. The chunkserver judges them.
+/// Decodes the header and tokens of a message that opens a chunk. The chunkserver verifies the tokens.
 fn opening<B: DeserializeOwned>(header: &[u8]) -> Result<(Tokens, B), FrameError> {
     let (tokens, body) = parts(header)?;
     Ok((Tokens::from_bytes(&tokens).ok_or(FrameError::Malformed)?, body))
@@ -368,7 +368,8 @@ fn parts<B: DeserializeOwned>(header: &[u8]) -> Result<(Vec<u8>, B), FrameError>
     codec::decode::<_, MAX_HEADER>(header).map_err(|_| FrameError::Malformed)
 }
 
-/// What the kind says, and the payload, which the header says the place and the checksums of.
+/// Decodes the header of a message with a payload, and verifies the payload against the checksums in the
+/// header.
 fn carrying<B: DeserializeOwned>(header: &[u8], bytes: Bytes) -> Result<(B, Payload), FrameError> {
     let (body, offset, crcs): (B, u64, Vec<u32>) = body(header)?;
     if offset.checked_add(bytes.len() as u64 + 1).is_none() {
@@ -378,20 +379,20 @@ fn carrying<B: DeserializeOwned>(header: &[u8], bytes: Bytes) -> Result<(B, Payl
     if payload.crcs == crcs { Ok((body, payload)) } else { Err(FrameError::PayloadCrc) }
 }
 
-/// The grant with its tokens, if its parts fit each other and it has a member at `position`.
+/// Attaches the tokens to a grant, and checks that the grant is consistent and has a replica at `position`.
 fn granted(grant: Grant, tokens: Tokens, position: u8) -> Result<Grant, FrameError> {
     let grant = Grant { tokens, ..grant };
     let fits = shape::grant(&grant) && usize::from(position) < grant.members.len();
     fits.then_some(grant).ok_or(FrameError::Malformed)
 }
 
-/// The message of a frame as [`encode`] gives it out. The payload is not copied.
+/// Decodes a frame in the form that [`encode`] returns. The payload is not copied.
 pub fn decode_parts(head: &[u8], payload: Bytes) -> Result<Message, FrameError> {
     let (prefix, header) = head.split_first_chunk().ok_or(FrameError::Malformed)?;
     finish(Prefix::parse(prefix)?, header, payload)
 }
 
-/// The message of one whole frame, its payload copied.
+/// Decodes one contiguous frame, copying its payload.
 pub fn decode(frame: &[u8]) -> Result<Message, FrameError> {
     let (prefix, rest) = frame.split_first_chunk().ok_or(FrameError::Malformed)?;
     let prefix = Prefix::parse(prefix)?;

@@ -1,7 +1,9 @@
-//! Messages as bytes: Protobuf for the control plane, frames for the data plane. The only place where either is converted.
+//! The wire formats: Protobuf for the control plane and frames for the data plane. All encoding and decoding
+//! of messages happens here.
 //!
-//! Decoders take hostile bytes: they bound every length before they allocate for it, never panic, and hand out only
-//! messages whose parts fit each other (a grant's addresses to its members, a payload's checksums to its bytes).
+//! The decoders accept untrusted input. They bound every length before allocating, never panic, and return
+//! only consistent messages. For example, a grant has one address per replica, and a payload matches its
+//! checksums.
 
 pub mod control;
 pub mod frame;
@@ -11,7 +13,8 @@ mod strategy;
 #[cfg(test)]
 mod tests;
 
-/// The Protobuf types of `proto/cairn.proto`, which `cargo run -p cairn-schemas` compiles. The services themselves are the runtime's.
+/// The Protobuf types generated from `proto/cairn.proto` by `cargo run -p cairn-schemas`. The runtime
+/// implements the services.
 #[allow(missing_docs, unreachable_pub, clippy::all)]
 pub mod proto {
     include!("../../proto/cairn.v1.rs");

@@ -1,7 +1,7 @@
-//! Every message that can travel, as proptest strategies.
+//! Proptest strategies that generate every valid message.
 //!
-//! Messages are made up from their types, so a new variant or field needs no line here. Only what has rules does: parts that must fit
-//! each other (`shape.rs`), and fields that serde skips.
+//! Messages are generated from their `Deserialize` implementations, so a new variant or field needs no change
+//! here. The exceptions are fields with consistency rules (`shape.rs`) and fields that serde skips.
 
 mod invent;
 
@@ -43,7 +43,7 @@ pub(super) fn data(longest: u64) -> impl Strategy<Value = Message> {
 }
 
 fn invented(invent: impl Fn(&mut Inventor) -> Message) -> impl Strategy<Value = Message> {
-    // A smaller seed does not make a smaller message.
+    // Shrinking the seed would not shrink the message.
     any::<u64>().no_shrink().prop_map(move |seed| invent(&mut Inventor(Rng::new(seed))))
 }
 
@@ -141,7 +141,7 @@ impl Inventor {
     }
 
     fn fit_extent(&mut self, extent: &mut ExtentPlan) {
-        // Halves can be added.
+        // Halve the values so that their sums cannot overflow.
         extent.file_offset /= 2;
         extent.chunk_offset /= 2;
         extent.length /= 2;
@@ -174,7 +174,7 @@ impl Inventor {
     }
 }
 
-/// Tokens that are collected have no places at all unless one of them is filled.
+/// Normalizes token lists: a list without any token must be empty.
 fn fit_order(order: &mut ToServer) {
     let collect = |tokens: &mut Tokens| *tokens = (0..tokens.len()).map(|place| tokens.at(place)).collect();
     match order {

@@ -1,4 +1,4 @@
-//! Round trips of every message, hostile bytes, and the formats' golden bytes.
+//! Tests of the wire formats: round trips of every message, malformed input, and golden bytes.
 
 use alloc::format;
 use alloc::string::String;
@@ -28,7 +28,7 @@ fn whole(message: &Message) -> Vec<u8> {
 }
 
 proptest! {
-    // Enough for each kind of request and reply to be drawn some twenty times.
+    // Enough cases to generate each kind of request and reply about twenty times.
     #![proptest_config(ProptestConfig::with_cases(8_000))]
     #[test]
     fn every_control_message_comes_back(message in strategy::control()) {
@@ -69,7 +69,7 @@ proptest! {
         let crc = crc32fast::hash(&[bytes.as_slice(), header.as_slice()].concat());
         bytes.extend_from_slice(&crc.to_le_bytes());
         bytes.extend_from_slice(&header);
-        // The checksum is right: what is in the header itself is refused or understood.
+        // The checksum is correct, so the header itself must be parsed or rejected.
         prop_assert!(!matches!(frame::decode(&bytes), Err(frame::FrameError::HeaderCrc)));
     }
 
@@ -183,7 +183,7 @@ fn reply(result: Result<MasterReply, MasterError>) -> Message {
     Message::MasterReply { request: RequestId(2), result }
 }
 
-/// A few control messages, one of each conversation.
+/// A few control messages, covering each protocol.
 fn controls() -> Vec<(&'static str, Message)> {
     let sealed = SealedChunk { chunk: ChunkId(7), version: ChunkVersion(2), length: 5, crc: 0x1234_5678 };
     let incarnation = Incarnation { volume: VolumeId(1), boot: BootId(2), process: ProcessId(3) };
@@ -272,7 +272,7 @@ fn the_control_format_has_not_changed() {
     insta::assert_snapshot!(text);
 }
 
-/// What only clusters with members send.
+/// Covers the messages that only clusters with principals send.
 #[test]
 fn the_format_of_tokens_has_not_changed() {
     let (chunk, version) = (ChunkId(7), ChunkVersion(1));
@@ -295,7 +295,7 @@ fn the_format_of_tokens_has_not_changed() {
     insta::assert_snapshot!([&frames[..], &controls[..]].concat().join("\n"));
 }
 
-/// Every variant's number in the bincode header: a reordered enum would make old peers misread it.
+/// Pins the bincode number of every variant. Reordering the enum would make older peers misread it.
 #[test]
 fn chunk_errors_keep_their_numbers() {
     let chunk = ChunkId(0);
@@ -322,7 +322,7 @@ fn chunk_errors_keep_their_numbers() {
     }
 }
 
-/// Encodes `message`, changes its header with `change`, and makes its checksum right again.
+/// Encodes `message`, modifies the bytes with `change`, and recomputes the header checksum.
 fn forged(message: &Message, change: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
     let mut bytes = whole(message);
     change(&mut bytes);
@@ -429,7 +429,7 @@ fn a_control_message_is_refused_for_what_is_wrong_with_it() {
     assert_eq!(control::encode_control(&frames()[0].1), Err(ConvertError::WrongPlane));
 }
 
-/// A heartbeat as releases know it that count no traffic.
+/// A heartbeat as defined by releases that predate traffic counters.
 #[derive(Clone, PartialEq, prost::Message)]
 struct OlderHeartbeat {
     #[prost(uint64, tag = "1")]

@@ -1,18 +1,19 @@
-//! The line of each request, in traces and in the audit trail.
+//! Formats each request as one line, for traces and the audit log.
 
 use core::fmt::{self, Debug, Display, Formatter};
 
 use super::At;
 use crate::message::MasterRequest;
 
-/// The impl of [`Display`] from a line for each request: its name in it, and after the line the values that have no name.
+/// Implements [`Display`] from one entry per request: the variant, its format string, and any positional
+/// arguments.
 macro_rules! lines {
     ($($name:ident { $($field:ident),* } $line:literal $(, $value:expr)*;)*) => {
         impl MasterRequest {
-            /// Every kind of request.
+            /// The names of all request variants.
             pub const NAMES: &'static [&'static str] = &[$(stringify!($name)),*];
 
-            /// Its kind.
+            /// Returns the name of the request's variant.
             pub fn name(&self) -> &'static str {
                 match self {
                     $(MasterRequest::$name { .. } => stringify!($name),)*
@@ -30,7 +31,7 @@ macro_rules! lines {
     };
 }
 
-// Traces have these lines, and the audit trail, which people keep.
+// These lines also appear in the audit log, which operators archive.
 lines! {
     Mkdir { path, parents, mode } "Mkdir path={path:?} parents={parents} mode={mode:o}";
     List { path, after, limit } "List path={path:?} after={after:?} limit={limit}";
@@ -113,7 +114,7 @@ lines! {
     Renew { holder } "Renew holder={}", holder.0;
 }
 
-/// The first of a list that has any.
+/// Formats the first element of a list, if there is one.
 struct First<T>(Option<T>);
 
 impl<T: Debug> Display for First<T> {

@@ -1,4 +1,4 @@
-//! Scalars, strings, ids, options and lists.
+//! Protobuf conversions of scalars, strings, ids, options and lists.
 
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -63,7 +63,7 @@ newtypes!(u64: PackKey);
 newtypes!(u64: BootId, ChunkId, ClientId, ClusterId, ExclusiveWriter, FileId, ProcessId, RequestId, ServerId, SessionId, TrashId,
     UnixMs, UploadId, VolumeId, WriterId);
 
-/// What `bytes` fields are made of.
+/// The element type of `bytes` fields.
 impl Wire<u8> for u8 {
     const LIST_MAX: usize = 16 * 1024;
 

@@ -1,7 +1,8 @@
-//! Core messages ↔ the Protobuf types, in both directions for every message of the control plane.
+//! Converts every control-plane message to and from its Protobuf type.
 //!
-//! Towards Protobuf the conversion is total. Back it validates: what is missing, unknown, out of range or too long is a
-//! typed [`ConvertError`], never a default. Proto fields have the core fields' names; the macros below rely on it.
+//! Conversion to Protobuf cannot fail. Conversion from Protobuf validates: a value that is missing, unknown,
+//! out of range or too long yields a [`ConvertError`], never a default. The macros below rely on Protobuf
+//! fields having the same names as the core fields.
 
 mod field;
 mod part;
@@ -21,43 +22,43 @@ pub const MAX_CONTROL_BYTES: usize = 16 * 1024 * 1024;
 /// The longest string in bytes: twice the longest path.
 pub const MAX_STRING_BYTES: usize = 8 * 1024;
 
-/// Why a Protobuf message is not one of ours.
+/// An error from converting or decoding a control-plane message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConvertError {
-    /// A required part is not there, or of a newer version.
+    /// A required field is missing, or has a variant from a newer release.
     #[error("{0} is missing or unknown")]
     Missing(&'static str),
     /// A number does not fit.
     #[error("{field} is out of range: {value}")]
     OutOfRange {
-        /// Which field.
+        /// The name of the field.
         field: &'static str,
-        /// Its value.
+        /// The invalid value.
         value: u64,
     },
-    /// The value is none of the enum's.
+    /// The value is not a known variant of the enum.
     #[error("{field} has the unknown value {value}")]
     UnknownEnum {
-        /// Which field.
+        /// The name of the field.
         field: &'static str,
-        /// Its value.
+        /// The invalid value.
         value: i32,
     },
     /// A string or list is longer than allowed.
     #[error("{field} has {length} items or bytes, more than allowed")]
     TooLong {
-        /// Which field.
+        /// The name of the field.
         field: &'static str,
-        /// Its length.
+        /// The actual length.
         length: usize,
     },
-    /// The parts don't fit each other.
+    /// The fields of a value are inconsistent with each other.
     #[error("{0} contradicts itself")]
     Inconsistent(&'static str),
-    /// The reply is not one that this request can have.
+    /// The reply type does not match the request.
     #[error("reply does not belong to a {0} request")]
     WrongReply(&'static str),
-    /// Not Protobuf of this schema.
+    /// The bytes are not a Protobuf message of this schema.
     #[error("message is malformed")]
     Malformed,
     /// The message as a whole is larger than [`MAX_CONTROL_BYTES`].
@@ -68,17 +69,18 @@ pub enum ConvertError {
     WrongPlane,
 }
 
-/// A core type's form `P` in Protobuf.
+/// Converts a core type to and from its Protobuf form `P`.
 trait Wire<P>: Sized {
-    /// The longest list of these.
+    /// The maximum length of a list of this type.
     const LIST_MAX: usize = 1_024;
 
     fn put(&self) -> P;
     fn take(proto: P, field: &'static str) -> Result<Self, ConvertError>;
 }
 
-/// A struct whose proto fields have the same names. With `if check`, only if `check` holds. With `as out, back`, a field means something else on
-/// the wire: these functions change it on its way out and back.
+/// Implements `Wire` for a struct whose Protobuf fields have the same names. `if check` rejects decoded
+/// values that fail `check`. `as out, back` names functions that adjust the Protobuf value after encoding and
+/// before decoding, for fields that have a different meaning on the wire.
 macro_rules! record {
     ($core:ident = $proto:path { $($field:ident),* } $(max $max:literal)? $(if $check:path)? $(as $out:ident, $back:ident)?) => {
         impl Wire<$proto> for $core {
@@ -105,7 +107,7 @@ macro_rules! record {
     };
 }
 
-/// A message-typed field that has to be there.
+/// Implements `Wire` for a required field of a message type.
 macro_rules! required {
     ($core:ident = $proto:path) => {
         impl Wire<Option<$proto>> for $core {
@@ -120,7 +122,7 @@ macro_rules! required {
     };
 }
 
-/// An enum without data: an open Protobuf enum whose zero means nothing.
+/// Implements `Wire` for an enum without data. The Protobuf enum is open, and its zero value is rejected.
 macro_rules! plain_enum {
     ($core:ident = $proto:path { $($variant:ident),* }) => {
         impl Wire<i32> for $core {
@@ -140,8 +142,9 @@ macro_rules! plain_enum {
     };
 }
 
-/// An enum with data: a message with one oneof named `body`, whose cases have the variants' names. Variants are units
-/// (`unit A, B;`), hold one value (`value C, D;`), or have fields, which a message of their own repeats (`E(path) { … }`).
+/// Implements `Wire` for an enum with data, as a message with one oneof named `body` whose cases are named
+/// after the variants. A variant is a unit (`unit A, B;`), holds one value (`value C, D;`), or has fields
+/// that map to a message of its own (`E(path) { … }`).
 macro_rules! variants {
     (
         $core:ident = $proto:path, $body:path;
@@ -182,27 +185,27 @@ macro_rules! variants {
 
 use {plain_enum, record, required, variants};
 
-/// A message of the session stream, towards the master.
+/// Converts a chunkserver's session message to Protobuf.
 pub fn from_server_to_proto(message: &FromServer) -> proto::FromServer {
     Wire::put(message)
 }
 
-/// See [`from_server_to_proto`].
+/// The inverse of [`from_server_to_proto`].
 pub fn from_server_from_proto(message: proto::FromServer) -> Result<FromServer, ConvertError> {
     Wire::take(message, "FromServer")
 }
 
-/// A message of the session stream, towards the chunkserver.
+/// Converts a master's session message to Protobuf.
 pub fn to_server_to_proto(message: &ToServer) -> proto::ToServer {
     Wire::put(message)
 }
 
-/// See [`to_server_to_proto`].
+/// The inverse of [`to_server_to_proto`].
 pub fn to_server_from_proto(message: proto::ToServer) -> Result<ToServer, ConvertError> {
     Wire::take(message, "ToServer")
 }
 
-/// Any message of the control plane in an envelope, for where there is no gRPC to tell what the bytes are.
+/// Encodes any control-plane message in a self-describing envelope, for transports other than gRPC.
 pub fn encode_control(message: &Message) -> Result<Vec<u8>, ConvertError> {
     use proto::envelope::{Body, Reply, reply::Outcome};
     let body = match message {
@@ -224,7 +227,7 @@ pub fn encode_control(message: &Message) -> Result<Vec<u8>, ConvertError> {
     Ok(proto::Envelope { body: Some(body) }.encode_to_vec())
 }
 
-/// See [`encode_control`].
+/// The inverse of [`encode_control`].
 pub fn decode_control(bytes: &[u8]) -> Result<Message, ConvertError> {
     use proto::envelope::{Body, reply::Outcome};
     if bytes.len() > MAX_CONTROL_BYTES {

@@ -1,4 +1,4 @@
-//! What requests, replies and session messages are made of.
+//! Protobuf conversions of the types that requests, replies and session messages contain.
 
 use super::{ConvertError, Wire, plain_enum, record, required, variants};
 use crate::access::{Proof, Role, TokenKey};
@@ -44,7 +44,8 @@ record!(FileStatus = proto::FileStatus {
     growing, unsummed, notes, node, kind, changed, names, pack_key
 } max 10_000 as grows_if_unsummed, grows_unless_unsummed);
 
-/// Earlier releases take every checksum for known unless the file grows.
+/// Earlier releases assume that the checksum is known unless the file is growing, so a file without a
+/// checksum is sent as growing.
 fn grows_if_unsummed(status: proto::FileStatus) -> proto::FileStatus {
     proto::FileStatus { growing: status.growing || status.unsummed, ..status }
 }
@@ -61,7 +62,7 @@ record!(
 );
 record!(Piece = proto::Piece { at, length, crc });
 record!(Pack = proto::Pack { file, chunk_bytes, alone });
-// As many as there are of the shortest names in `Xattr::MAX_ALL`, and some more.
+// Slightly more than the number of shortest names that fit in `Xattr::MAX_ALL`.
 record!(Xattr = proto::Xattr { name, value } max 16_384);
 record!(Schedule = proto::Schedule { hourly, daily, weekly });
 record!(ScheduleStatus = proto::ScheduleStatus { path, schedule } max 100_000);
@@ -88,7 +89,7 @@ record!(
 record!(Keeping = proto::Keeping { class, replicas });
 record!(ClassStatus = proto::ClassStatus { from, keeping, cold_after_ms } max 100_000 as without_cold, with_cold);
 
-/// Earlier releases can't read a list that has a class which they don't know.
+/// Sends `Cold` as `Standard`, because earlier releases can't decode a list that contains an unknown class.
 fn without_cold(status: proto::ClassStatus) -> proto::ClassStatus {
     class_if_cold(status, proto::StorageClass::Standard)
 }

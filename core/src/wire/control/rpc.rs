@@ -1,4 +1,5 @@
-//! Requests and replies between client and master: one rpc for each kind of request.
+//! Protobuf conversions of the requests and replies between client and master. Each request type has its own
+//! RPC.
 
 use alloc::string::ToString;
 
@@ -15,11 +16,11 @@ pub trait Rpc: prost::Message + Default + 'static {
     /// The rpc's path in HTTP/2.
     const PATH: &'static str;
 
-    /// The [`Message::MasterRequest`].
+    /// Converts the request to a [`Message::MasterRequest`].
     fn into_message(self) -> Result<Message, ConvertError>;
-    /// The reply's form in Protobuf. A reply that this rpc can't have becomes a protocol error.
+    /// Converts a reply to Protobuf. A reply of the wrong type for this RPC becomes a protocol error.
     fn reply_to_proto(result: &Result<MasterReply, MasterError>) -> Self::Reply;
-    /// The reply.
+    /// Converts a reply from Protobuf.
     fn reply_from_proto(reply: Self::Reply) -> Result<Result<MasterReply, MasterError>, ConvertError>;
 }
 
@@ -47,17 +48,17 @@ fn message(header: Option<proto::RequestHeader>, body: MasterRequest) -> Result<
     })
 }
 
-/// `Rpc name, core variant { fields }, request and reply types, module of the reply, variants of the answer`. The `$` before them is for the
-/// macro that this one makes.
+/// Defines the RPCs. Each entry has the form `RpcName = CoreVariant { fields }, Request -> Reply:
+/// reply_module { reply variants };`. The leading `$` is needed to define the nested macro.
 macro_rules! rpcs {
     ($d:tt $($rpc:ident = $core:ident { $($field:ident),* }, $request:ident -> $reply:ident: $module:ident { $($answer:ident),* };)*) => {
-        /// Calls a macro with every rpc of the service `Master`: its name, and its request's in [`proto`].
+        /// Invokes a macro with the name and the [`proto`] request type of every RPC of the service `Master`.
         #[macro_export]
         macro_rules! each_rpc {
             ($d then:ident) => { $d then! { $($rpc($request)),* } };
         }
 
-        /// The request in Protobuf.
+        /// Converts a request to Protobuf.
         pub fn request_to_proto(
             client: ClientId,
             request: RequestId,
@@ -75,7 +76,7 @@ macro_rules! rpcs {
             proto::MasterRequest { body: Some(body) }
         }
 
-        /// The [`Message::MasterRequest`].
+        /// Converts a Protobuf request to a [`Message::MasterRequest`].
         pub fn request_from_proto(request: proto::MasterRequest) -> Result<Message, ConvertError> {
             use proto::master_request::Body;
             match request.body.ok_or(ConvertError::Missing("request"))? {

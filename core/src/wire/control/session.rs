@@ -1,4 +1,4 @@
-//! The session stream between chunkserver and master.
+//! Protobuf conversions of the session messages between chunkserver and master.
 
 use super::{ConvertError, Wire, required, variants};
 use crate::message::{FromServer, ToServer};

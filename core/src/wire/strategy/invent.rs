@@ -1,4 +1,5 @@
-//! Makes up a value of any type that serde can read: a deserializer whose input is chance.
+//! Generates a random value of any deserializable type, using a deserializer that reads from a random number
+//! generator.
 
 use alloc::string::String;
 use serde::de::value::{Error, StrDeserializer};
@@ -9,17 +10,17 @@ use crate::rng::Rng;
 /// Lists are shorter than this.
 const ITEMS: u64 = 5;
 
-/// Gives each number any value, each enum any variant, and each list a few items.
+/// A deserializer that yields random numbers, random enum variants and short lists.
 pub(super) struct Inventor(pub(super) Rng);
 
 impl Inventor {
-    /// Any value. Fields that serde skips have their defaults.
+    /// Generates a random value. Fields that serde skips get their defaults.
     pub(super) fn any<T: DeserializeOwned>(&mut self) -> T {
         T::deserialize(self).expect("a type that is made of what can be invented")
     }
 }
 
-/// The methods for numbers: each is a draw, cut to its width.
+/// Implements the integer methods by truncating a random `u64`.
 macro_rules! numbers {
     ($($method:ident $visit:ident;)*) => {$(
         fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
@@ -84,7 +85,7 @@ impl<'de> Deserializer<'de> for &mut Inventor {
         names: &[&str],
         visitor: V,
     ) -> Result<V::Value, Error> {
-        // By name, not by number: aliases are in the list, too.
+        // Select the variant by name rather than by index, because the list includes aliases.
         let name = *self.0.pick(names).expect("an enum with variants");
         visitor.visit_enum(Variant { inventor: self, name })
     }
@@ -114,7 +115,7 @@ impl<'de> de::SeqAccess<'de> for Items<'_> {
     }
 }
 
-/// The variant that was drawn.
+/// The randomly selected variant.
 struct Variant<'a> {
     inventor: &'a mut Inventor,
     name: &'a str,
