@@ -5,7 +5,7 @@
     clippy::disallowed_methods,
     clippy::disallowed_types,
     clippy::print_stdout,
-    reason = "no machine runs here"
+    reason = "a build script is not a state machine"
 )]
 
 use std::collections::BTreeSet;

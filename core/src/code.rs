@@ -192,10 +192,10 @@ mod tests {
                         "{code} {from:?}"
                     );
                     let factors = code.factors(wanted, &from).unwrap();
-                    assert!(!factors.contains(&0), "a trial would not see all of its sources");
+                    assert!(!factors.contains(&0), "parity verification would ignore one of its sources");
                 }
             }
-            assert_eq!(code.factors(0, &alloc::vec![1; k]), None, "one member twice");
+            assert_eq!(code.factors(0, &alloc::vec![1; k]), None, "a shard is given twice");
         }
     }
 

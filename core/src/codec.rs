@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// The input ends before the record does.
-    #[error("record is cut short")]
+    #[error("record is truncated")]
     Short,
     /// The input continues after the end of the record.
     #[error("{0} bytes after the record's end")]

@@ -56,7 +56,8 @@ pub enum MasterError {
     },
     /// Too few replicas are reachable to determine a chunk's final length.
     #[error(
-        "{chunk} can't be sealed safely: {needed} of its replicas must answer, {answered} did; bring its chunkservers back (see `cairn fsck`)"
+        "{chunk} can't be sealed safely: {needed} of its replicas must respond, but {answered} did; \
+            bring its chunkservers back (see `cairn fsck`)"
     )]
     QuorumLost {
         /// The affected chunk.
@@ -94,7 +95,7 @@ pub enum MasterError {
     #[error("protocol error: {0}")]
     Protocol(String),
     /// The file is no longer the one that the caller expected.
-    #[error("{0}: changed meanwhile; look at it again")]
+    #[error("{0}: changed concurrently; check it and try again")]
     Changed(String),
     /// The caller is not admitted to the cluster, or not as the user it claims to be. The text says why and
     /// what to do. Releases that predate authentication can't decode this variant and receive
@@ -103,7 +104,7 @@ pub enum MasterError {
     NotAdmitted(String),
     /// There is no leader, and this master's metadata is older than the caller allows. Contains the age in
     /// milliseconds. Clients retry.
-    #[error("no master leads, and this one knows how things were {0} ms ago")]
+    #[error("no leader: this master's metadata is {0} ms old, which exceeds the allowed staleness")]
     Behind(u64),
 }
 
@@ -113,7 +114,7 @@ pub(crate) const GONE_WITH_MEMORY: &str = "was in memory alone (class `scratch`)
 
 fn taken(term: u64) -> String {
     match term {
-        0 => "has ended, or is somebody else's".into(),
+        0 => "has expired or is held by another client".into(),
         _ => alloc::format!(
             "is taken by exclusive writer number {term}; only another `--exclusive` can take it over"
         ),
@@ -131,7 +132,7 @@ impl MasterError {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 pub enum ChunkError {
     /// The server has no such chunk.
-    #[error("{0} is not here")]
+    #[error("{0} is not on this chunkserver")]
     UnknownChunk(ChunkId),
     /// The replica has another version.
     #[error("{chunk} is at {have}, not {asked}")]
@@ -166,7 +167,7 @@ pub enum ChunkError {
     #[error("append to {0} does not fit")]
     OutOfBounds(ChunkId),
     /// The primary's lease has expired.
-    #[error("lease of {0} ran out")]
+    #[error("lease of {0} expired")]
     LeaseExpired(ChunkId),
     /// A downstream replica was lost or fell behind. The writer must seal the chunk and continue in a new
     /// one.
@@ -247,10 +248,10 @@ pub enum ClientError {
     #[error("write refused: {0}")]
     WriteRefused(String),
     /// The open file no longer exists, not even in the trash.
-    #[error("{0} was replaced or removed since it was opened, and is gone for good; open it again")]
+    #[error("{0} was replaced or removed since it was opened, and no longer exists; open it again")]
     Stale(String),
     /// The file's length is not the expected one, so nothing was appended.
-    #[error("{path} has {length} bytes, not as many as expected; nothing was appended")]
+    #[error("{path} has {length} bytes, which is not the expected length; nothing was appended")]
     LengthDiffers {
         /// The path of the file.
         path: String,

@@ -49,7 +49,7 @@ pub fn frame(input: &[u8]) {
         bytes[16..20].copy_from_slice(&crc.finalize().to_le_bytes());
     }
     if let Ok(message) = frame::decode(&bytes) {
-        let (head, payload) = frame::encode(&message).expect("a frame that was read can be written");
+        let (head, payload) = frame::encode(&message).expect("a decoded frame can be encoded");
         assert_eq!(frame::decode_parts(&head, payload), Ok(message));
     }
 }
@@ -58,7 +58,7 @@ pub fn frame(input: &[u8]) {
 pub fn tokens(input: &[u8]) {
     if let Some(tokens) = Tokens::from_bytes(input) {
         let bytes = tokens.to_bytes();
-        assert!(bytes == input || tokens.is_empty(), "tokens have one form");
+        assert!(bytes == input || tokens.is_empty(), "tokens have a unique encoding");
         assert_eq!(Tokens::from_bytes(&bytes), Some(tokens));
     }
 }
@@ -66,7 +66,7 @@ pub fn tokens(input: &[u8]) {
 /// Fuzzes the decoder of control-plane messages.
 pub fn control(input: &[u8]) {
     if let Ok(message) = control::decode_control(input) {
-        let bytes = control::encode_control(&message).expect("a message that was read can be written");
+        let bytes = control::encode_control(&message).expect("a decoded message can be encoded");
         assert_eq!(control::decode_control(&bytes), Ok(message));
     }
 }
@@ -121,8 +121,8 @@ pub fn log_damage(input: &[u8]) {
     let Some((how, script)) = input.split_first_chunk::<4>() else { return };
     let log = Written::new(script);
     let whole = scanned([log.bytes.as_slice()].into_iter());
-    assert_eq!(whole.0, log.records, "a sound log is read whole");
-    assert!(whole.1.is_ok_and(|end| end.torn == 0), "a sound log is not torn: {:?}", whole.1);
+    assert_eq!(whole.0, log.records, "an intact log is read completely");
+    assert!(whole.1.is_ok_and(|end| end.torn == 0), "an intact log is not torn: {:?}", whole.1);
 
     let at = usize::from(u16::from_le_bytes([how[1], how[2]])) % log.bytes.len();
     let mut bytes = log.bytes.clone();
@@ -136,7 +136,7 @@ pub fn log_damage(input: &[u8]) {
     let sound = log.ends.iter().take_while(|(end, _)| *end <= at).count();
     let bad = HEADER_BYTES + sound.checked_sub(1).map_or(0, |last| log.ends[last].0) as u64;
     let kept = log.ends[..sound].iter().filter(|(_, group)| group.is_none()).count();
-    assert_eq!(records[..], log.records[..kept], "exactly what lies before byte {at} is read");
+    assert_eq!(records[..], log.records[..kept], "exactly the records before byte {at} are read");
     let later = &log.ends[sound + 1..];
     let witnessed = later.iter().any(|(_, group)| group.is_some_and(|durable| durable > bad));
     match end {
@@ -145,7 +145,7 @@ pub fn log_damage(input: &[u8]) {
             assert_eq!(damage.offset, bad);
         }
         Ok(end) => {
-            assert!(cut || !witnessed, "damage at {bad} was taken for a torn tail: {end:?}");
+            assert!(cut || !witnessed, "damage at {bad} was mistaken for a torn tail: {end:?}");
             assert_eq!(end.valid_end, bad);
             // A process crash truncates the log. A corrupt length field that points past the end of the file
             // looks the same.

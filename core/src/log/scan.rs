@@ -14,7 +14,7 @@ use super::{GROUP_BYTES, GroupHeader, HEADER_BYTES, MAX_RECORD, OP_GROUP, RECORD
 
 /// Corruption in a part of a log file that had been durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
-#[error("damaged at byte {offset}: a later group, at byte {witness}, shows that this was durable")]
+#[error("damaged at byte {offset}: a later batch, at byte {witness}, shows that this was durable")]
 pub struct LogDamage {
     /// The first byte of the first invalid record.
     pub offset: u64,

@@ -63,7 +63,7 @@ proptest! {
         let end = end.unwrap();
         prop_assert!(groups.concat().starts_with(&records));
         prop_assert_eq!(end.valid_end + end.torn, HEADER_BYTES + kept.len() as u64);
-        prop_assert!(!end.holed, "a process that dies leaves this");
+        prop_assert!(!end.holed, "a truncated log is not holed");
     }
 
     #[test]

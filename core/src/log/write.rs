@@ -27,7 +27,7 @@ impl GroupWriter {
 
     fn begin(start: u64, header: GroupHeader) -> GroupWriter {
         let GroupHeader { durable_end, first_index, .. } = header;
-        assert!(durable_end <= start, "durable end {durable_end} beyond the group's start {start}");
+        assert!(durable_end <= start, "durable end {durable_end} is beyond the batch's start {start}");
         let mut group = GroupWriter { start, first_index, records: 0, bytes: Vec::new() };
         group.put(OP_GROUP, &header.encode());
         group
@@ -38,7 +38,7 @@ impl GroupWriter {
     /// # Panics
     /// If `op` is [`OP_GROUP`] or the payload is longer than [`MAX_RECORD`]: callers bound their records.
     pub fn push(&mut self, op: u8, payload: &[u8]) -> u64 {
-        assert!(op != OP_GROUP, "op 0 is the group header's");
+        assert!(op != OP_GROUP, "op 0 is reserved for batch headers");
         assert!(payload.len() <= MAX_RECORD, "record of {} bytes", payload.len());
         self.put(op, payload);
         self.records += 1;

@@ -33,7 +33,7 @@ pub fn checkpoint(input: &[u8]) {
     let Some(image) = read(&file, usize::from(piece) + 1) else { return };
     let mut writer = ImageWriter::new(0, image.clone());
     let again: Vec<u8> = core::iter::from_fn(|| writer.next_piece(1)).flatten().collect();
-    let again = read(&again, 7).expect("an image that was read can be written");
+    let again = read(&again, 7).expect("a decoded image round-trips");
     assert_eq!(again.rest, image.rest);
     for (mut tree, same) in image.trees.into_iter().zip(again.trees) {
         let all = keys(&tree);

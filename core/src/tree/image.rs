@@ -235,11 +235,11 @@ impl ImageReader {
             let [l0, l1, l2, l3, c0, c1, c2, c3, kind] = *head;
             let length = u32::from_le_bytes([l0, l1, l2, l3]) as usize;
             if self.image.is_some() {
-                return self.fail("there is something behind the end");
+                return self.fail("unexpected data after the last page");
             }
             let is_known = matches!(kind & !SHARED, LEAF | INNER) || kind == END;
             if !is_known || (kind != END && length > super::MOST_BYTES) {
-                return self.fail("there is no page");
+                return self.fail("invalid page header");
             }
             let Some((body, after)) = after.split_at_checked(length) else { break };
             if checksum(self.offset, kind, body) != u32::from_le_bytes([c0, c1, c2, c3]) {
@@ -261,14 +261,14 @@ impl ImageReader {
             },
             INNER => match self.inner(body) {
                 Some(loose) => loose,
-                None => return self.fail("a page leads to none"),
+                None => return self.fail("an inner page has invalid child references"),
             },
             _ => match self.end(body) {
                 Some(image) if self.loose.is_empty() => {
                     self.image = Some(image);
                     return Ok(());
                 }
-                _ => return self.fail("the last page does not lead to all"),
+                _ => return self.fail("the last page does not reference all trees"),
             },
         };
         if kind & SHARED != 0 {
@@ -319,7 +319,7 @@ impl ImageReader {
     pub fn finish(self) -> Result<Image, ImageError> {
         match self.image {
             Some(image) => Ok(image),
-            None => self.fail("it is cut short"),
+            None => self.fail("the file is truncated"),
         }
     }
 }

@@ -126,7 +126,7 @@ mod tests {
             for (tree, expected) in [&one, &other].into_iter().zip(alone) {
                 prop_assert_eq!(entries(tree, &[]), expected);
             }
-            prop_assert_eq!((pages(&[&one]), pages(&[&one, &other])), before, "as many are in common");
+            prop_assert_eq!((pages(&[&one]), pages(&[&one, &other])), before, "the number of shared pages is unchanged");
         }
     }
 }

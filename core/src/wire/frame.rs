@@ -64,7 +64,7 @@ pub enum FrameError {
     #[error("frame is malformed")]
     Malformed,
     /// The message belongs to the control plane.
-    #[error("message does not travel in frames")]
+    #[error("not a data-plane message")]
     WrongPlane,
 }
 

@@ -53,7 +53,7 @@ pub enum ConvertError {
         length: usize,
     },
     /// The fields of a value are inconsistent with each other.
-    #[error("{0} contradicts itself")]
+    #[error("{0} has inconsistent fields")]
     Inconsistent(&'static str),
     /// The reply type does not match the request.
     #[error("reply does not belong to a {0} request")]
@@ -65,7 +65,7 @@ pub enum ConvertError {
     #[error("message of {0} bytes is too large")]
     TooLarge(usize),
     /// The message belongs to the data plane.
-    #[error("message does not travel by gRPC")]
+    #[error("not a control-plane message")]
     WrongPlane,
 }
 

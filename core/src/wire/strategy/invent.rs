@@ -16,7 +16,7 @@ pub(super) struct Inventor(pub(super) Rng);
 impl Inventor {
     /// Generates a random value. Fields that serde skips get their defaults.
     pub(super) fn any<T: DeserializeOwned>(&mut self) -> T {
-        T::deserialize(self).expect("a type that is made of what can be invented")
+        T::deserialize(self).expect("the type contains only supported field types")
     }
 }
 
@@ -91,7 +91,7 @@ impl<'de> Deserializer<'de> for &mut Inventor {
     }
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        Err(de::Error::invalid_type(de::Unexpected::Other("what no message had so far"), &visitor))
+        Err(de::Error::invalid_type(de::Unexpected::Other("a type that the generator does not support"), &visitor))
     }
 
     serde::forward_to_deserialize_any! {
