@@ -1,5 +1,6 @@
-//! From command to change: validate, plan, commit. Planning only reads, so that a refused command changes nothing, and
-//! [`Catalog::check`] is the same code.
+//! Applies log commands to the catalog in two phases. `prepare` validates a change and returns a plan, and
+//! `commit` executes the plan. The first phase only reads, so a rejected change has no effect, and
+//! [`Catalog::check`] can share its code.
 
 mod bounds;
 
@@ -32,9 +33,9 @@ use crate::master::levels;
 use crate::message::{Identity, Keeping, Lock, MasterReply, Period, Schedule, StorageOptions};
 use crate::time::UnixMs;
 
-/// A change that was found to be allowed, with all that the search for it has found.
+/// A validated change, with the results of the lookups that validation made.
 pub(super) enum Plan<'a> {
-    /// Nothing is to change; this is the answer.
+    /// Nothing has to change; this is the response.
     Answered(MasterReply),
     Format(ClusterId),
     Start,
@@ -154,7 +155,8 @@ impl Catalog {
         events: &mut Vec<Event>,
     ) -> Result<MasterReply, MasterError> {
         let plan = self.prepare(change)?;
-        // With this number of replicas the comparison also shows whether the default class has started or ceased to count.
+        // With this number of replicas, the comparison also shows whether the default class has started or
+        // ceased to apply.
         let class_of = |catalog: &Catalog, node| catalog.said_of(node, u8::MAX).0;
         let moved = self.moved_by(&plan).map(|node| (node, class_of(self, node)));
         let restricted = self.restricted_by(&plan);
@@ -172,7 +174,7 @@ impl Catalog {
         Ok(reply)
     }
 
-    /// What gets another place, if that may be one with another storage class.
+    /// Returns the node that `plan` relocates, if that may change its storage class.
     fn moved_by(&self, plan: &Plan<'_>) -> Option<FileId> {
         let node = match plan {
             _ if !self.has_classes() => None,
@@ -180,7 +182,7 @@ impl Catalog {
             Plan::Publish(publish) => publish.moved(),
             Plan::Restore(restore) => self.trash.entry(restore.entry).map(|deleted| deleted.node),
             Plan::Link(file, ..) => Some(*file),
-            // The file's other names decide from now on.
+            // The file's remaining names now determine its class.
             Plan::Delete(discard) | Plan::Unlink(discard) => {
                 Some(discard.node).filter(|name| self.namespace.file_at(*name) != *name)
             }
@@ -189,14 +191,15 @@ impl Catalog {
         node.map(|node| self.namespace.file_at(node))
     }
 
-    /// Whether `change` could be applied now: for refusing without a log entry what is bound to be refused.
+    /// Checks whether `change` could be applied now. This lets the master reject a change that is certain to
+    /// fail without logging it.
     pub fn check(&self, change: &Change) -> Result<(), MasterError> {
         self.prepare(change).map(drop)
     }
 
     fn prepare<'a>(&self, change: &'a Change) -> Result<Plan<'a>, MasterError> {
         let [path, other] = Self::checked(change)?.1;
-        // A link may lead into a snapshot.
+        // A symbolic link may point into a snapshot.
         let is_target = matches!(change, Change::MakeNode { .. }) && self.rules.level >= levels::JOINED;
         self.check_present([path, if is_target { "" } else { other }])?;
         match change {
@@ -404,7 +407,8 @@ impl Catalog {
             }
             Plan::SkipChunkIds(drawn) => self.chunks.skip(Leap::Drawn { at, drawn }),
             Plan::Adopt(drawn) => {
-                // The longer log gave out ids that this one does not know of: none of them may be given out again.
+                // The abandoned, longer log allocated ids that this log does not know. None of them may be
+                // reused.
                 let by_time = Leap::ByTime { at, level: self.rules.level };
                 let leap = drawn.map_or(by_time, |drawn| Leap::Drawn { at, drawn });
                 self.epoch = leap.epoch(self.epoch);
@@ -414,9 +418,9 @@ impl Catalog {
                 self.skip_generations(drawn.unwrap_or(at.0));
                 self.history.adopt(at);
                 self.newly_accepted = self.rules.level >= levels::JOINED;
-                // Whoever agreed on the longer log has no say any more.
+                // The voters of the abandoned log lose their membership.
                 self.masters.clear();
-                // Their writers go on in places that this log may know otherwise.
+                // The packs' writers may continue at offsets that this log records differently.
                 for pack in self.packs.clone() {
                     self.end_loan(pack, at);
                     self.commit_end_pack(pack, at, events);
@@ -510,8 +514,8 @@ impl Catalog {
         MasterReply::Done
     }
 
-    /// Frees an expired entry from the leaves up: at most `budget` nodes visited and extents released, and the rest at
-    /// the next step.
+    /// Frees an expired trash entry from the leaves up. One call visits at most `budget` nodes and extents;
+    /// the next call continues from there.
     fn commit_reclaim(&mut self, entry: TrashId, budget: u32, events: &mut Vec<Event>) {
         let Some(deleted) = self.trash.entry(entry) else { return };
         let at_once = deleted.is_purged;
@@ -545,7 +549,7 @@ impl Catalog {
             self.snapshots.erase(at);
             at = self.namespace.erase(at);
             if let Some(file) = file {
-                // That was its last name.
+                // That was the file's last name.
                 self.discard_hidden(file, self.latest, 0, self.namespace.known(file).weight().bytes);
             }
             if at == NOWHERE {
@@ -562,7 +566,8 @@ impl Catalog {
         self.release(doomed, at_once, events);
     }
 
-    /// Takes references to so many bytes of chunks away; those that have none left are gone, in this same command (chunk protocol, rule 19).
+    /// Releases chunk references, each given as chunk, owner and byte count. A chunk that loses its last
+    /// reference is removed by the same command (chunk protocol, rule 19).
     pub(super) fn release(
         &mut self,
         references: Vec<(ChunkId, Owner, u32)>,

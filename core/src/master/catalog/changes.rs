@@ -1,4 +1,4 @@
-//! Changes of the namespace: what each one requires, and what it does.
+//! Validates and applies namespace changes: mkdir, chmod, chown, rename, delete, purge and restore.
 
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
@@ -18,14 +18,14 @@ use crate::master::command::Change;
 use crate::message::{Identity, MasterReply};
 use crate::time::UnixMs;
 
-/// Nodes that are looked at to find out how long the paths in a tree really are.
+/// The maximum number of nodes visited to measure the longest path in a tree.
 pub(super) const REACH_STEPS: usize = 100_000;
 
 const SET_GROUP: u16 = 0o2000;
-/// What the owner of a directory needs to make further ones in it.
+/// The mode bits that a directory's owner needs to create subdirectories in it.
 const OWNER_WRITES: u16 = 0o300;
 
-/// Directories to make, each in the one before.
+/// A chain of directories to create, each inside the previous one.
 pub(super) struct Mkdir<'a> {
     identity: &'a Identity,
     parent: FileId,
@@ -43,37 +43,38 @@ pub(super) struct NewAttributes<'a> {
 }
 
 impl NewAttributes<'_> {
-    /// None yet.
+    /// Returns a plan for `node` that changes no attribute yet.
     pub(super) fn of(node: FileId) -> Self {
         NewAttributes { node, mode: None, owner: None, group: None, modified: None }
     }
 }
 
-/// A node to move to a place; the file there, if any, is discarded.
+/// A node to move. Any file at the destination goes to the trash.
 pub(super) struct Rename<'a> {
     pub(super) node: FileId,
     pub(super) to: Place,
     pub(super) replaced: Option<Discard<'a>>,
 }
 
-/// A node to put into the trash.
+/// A node to move to the trash.
 pub(super) struct Discard<'a> {
     pub(super) node: FileId,
     pub(super) path: String,
     pub(super) by: &'a Identity,
     pub(super) undelete_ms: u64,
-    /// Nobody can restore it: it is kept for so long for those who have it open.
+    /// The entry cannot be restored. It is retained for `undelete_ms` only for clients that have the file
+    /// open.
     pub(super) for_good: bool,
 }
 
 impl<'a> Discard<'a> {
-    /// Into the trash, from where it can be restored.
+    /// Returns a plan for a restorable trash entry.
     pub(super) fn new(node: FileId, path: &str, by: &'a Identity, undelete_ms: u64) -> Self {
         Discard { node, path: path.into(), by, undelete_ms, for_good: false }
     }
 }
 
-/// A node to bring back from the trash.
+/// A node to restore from the trash.
 pub(super) struct Restore {
     pub(super) entry: TrashId,
     to: Place,
@@ -118,7 +119,8 @@ impl Catalog {
         }
     }
 
-    /// What is made in a directory with the set-group-ID bit belongs to that one's group, and directories have the bit too.
+    /// Applies the set-group-ID rule: a node created in such a directory inherits its group, and a
+    /// subdirectory also inherits the bit.
     pub(super) fn inherited(&self, parent: FileId, attributes: Attributes, is_directory: bool) -> Attributes {
         let above =
             self.namespace.node(parent).filter(|above| above.mode & SET_GROUP != 0 && self.knows_mounts());
@@ -127,7 +129,7 @@ impl Catalog {
         Attributes { group: above.group, mode: attributes.mode | bit, ..attributes }
     }
 
-    /// The attributes of what `identity` creates.
+    /// Returns the attributes of a node that `identity` creates.
     pub(super) fn attributes(&mut self, identity: &Identity, mode: u16) -> Attributes {
         let names = &mut self.namespace.names;
         let group = names.intern(permission::first_group(identity));
@@ -167,7 +169,7 @@ impl Catalog {
         Ok(Plan::Attributes(NewAttributes { owner, group, ..NewAttributes::of(id) }))
     }
 
-    /// Whether `identity`, the owner of `node`, may give it to others.
+    /// Checks that `identity`, the owner of `node`, may assign the new owner and group.
     pub(super) fn check_new_owner(
         &self,
         identity: &Identity,
@@ -186,7 +188,7 @@ impl Catalog {
         Ok(())
     }
 
-    /// What is at `path`, for its owner and for root.
+    /// Looks up `path` and requires that `identity` is its owner or root.
     pub(super) fn find_own(&self, identity: &Identity, path: &str) -> Result<(FileId, Node), MasterError> {
         let (id, node) = self.namespace.find(identity, &Path::parse(path)?)?;
         self.require_owner(identity, &node, path)?;
@@ -252,8 +254,8 @@ impl Catalog {
         Ok(Plan::Rename(Rename { node, to: place, replaced }))
     }
 
-    /// Refuses a move after which something would have a path that nobody can name. The log does not decide this: what earlier releases
-    /// have moved stays where it is.
+    /// Rejects a move or restore that would make some path exceed the length limit. This runs before logging
+    /// and not when a record is applied, so that moves logged by earlier releases keep their effect.
     pub fn check_reach(&self, change: &Change) -> Result<(), MasterError> {
         let root = permission::as_root();
         let (node, to) = match change {
@@ -280,7 +282,7 @@ impl Catalog {
         )))
     }
 
-    /// Returns what becomes of what was replaced.
+    /// Returns the trash entry of the replaced file, if any.
     pub(super) fn commit_rename(&mut self, plan: Rename<'_>, at: UnixMs) -> Option<TrashId> {
         let replaced = plan.replaced.as_ref().map(|replaced| self.commit_discard(replaced, at));
         self.namespace.detach(plan.node, at);
@@ -291,7 +293,7 @@ impl Catalog {
         replaced
     }
 
-    /// The node at `path`, which `identity` may take out of its directory.
+    /// Returns the node at `path`, if `identity` may remove it from its directory.
     pub(super) fn removable(
         &self,
         identity: &Identity,
@@ -318,7 +320,8 @@ impl Catalog {
         self.discard_of(identity, (id, &node), &path, recursive, undelete_ms).map(Plan::Delete)
     }
 
-    /// How something goes that is [removable](Catalog::removable), if all below it may go too.
+    /// Plans the deletion of a [removable](Catalog::removable) node, checking that everything below it may be
+    /// deleted too.
     pub(super) fn discard_of<'a>(
         &self,
         identity: &'a Identity,
@@ -366,7 +369,7 @@ impl Catalog {
         entries: &'a [TrashId],
     ) -> Result<Plan<'a>, MasterError> {
         let there = entries.iter().filter_map(|id| Some((id, self.trash.entry(*id)?)));
-        // What is being freed is nobody's any more.
+        // An entry that is already being freed needs no permission.
         for (id, deleted) in there.filter(|(_, deleted)| deleted.reclaiming.is_none()) {
             if !self.may_restore(identity, deleted) {
                 return Err(permission::denied(&id.to_string(), "to be who deleted it, or its owner"));

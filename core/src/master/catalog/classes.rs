@@ -1,6 +1,9 @@
-//! Storage classes. A directory has one, or a single file; files inherit it when it is needed, not when they are made, so that one record is
-//! enough for any tree. What differs from its class is found by a slow walk of the leader ([`crate::master::chunks::class_scan`]), whose records name
-//! files, and chunks that several files share; what they are to be like follows from the catalog itself.
+//! Storage classes. A class is set on a directory or a single file. Files resolve their inherited class on
+//! each use, not at creation, so one log record covers a tree of any size.
+//!
+//! The leader's background scan ([`crate::master::chunks::class_scan`]) finds data that does not match its
+//! class. Its records name files and shared chunks; the catalog determines the files' replication targets
+//! when it applies them.
 
 mod floors;
 pub(super) mod packing;
@@ -32,13 +35,14 @@ use crate::time::UnixMs;
 use crate::tree::Tree;
 use crate::tree::number::key;
 
-/// What was said of directories and files.
+/// The storage classes that are set on directories and files.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Classes {
     said: BTreeMap<FileId, Keeping>,
-    /// Something was said once: what was kept so may not be as it should yet.
+    /// A class has been set at some time. Even if it was removed since, some data may still be stored
+    /// according to it.
     is_used: bool,
-    /// Of files to which a class has given another number of replicas: with how many they were stored, and with what quorum.
+    /// The original replica count and quorum of each file whose replica count a class has changed.
     #[serde(skip)]
     pub(super) stored: Tree,
     #[serde(skip)]
@@ -47,7 +51,7 @@ pub(super) struct Classes {
     pub(super) floors: Floors,
 }
 
-/// Logs of earlier levels have the digests that they had.
+/// Skips unused tables, so that logs of earlier feature levels keep their digests.
 impl Hash for Classes {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (&self.said, self.is_used).hash(state);
@@ -64,7 +68,7 @@ impl Hash for Classes {
 }
 
 impl Classes {
-    /// A file or directory is erased.
+    /// Removes all entries of an erased file or directory.
     pub(super) fn erase(&mut self, id: FileId) {
         self.said.remove(&id);
         self.ages.said.remove(&id);
@@ -77,7 +81,7 @@ impl Classes {
         !self.is_used || self.said.is_empty() && self.floors.is_empty()
     }
 
-    /// How a file was stored that has these options now.
+    /// Returns the options with which a file was originally stored, given its current `options`.
     fn as_stored(&self, id: FileId, options: StorageOptions) -> StorageOptions {
         match self.stored.get(&key(id.0)) {
             Some(&[replication, quorum]) => StorageOptions { replication, quorum, ..options },
@@ -85,7 +89,7 @@ impl Classes {
         }
     }
 
-    /// A file is made like another one.
+    /// Copies the original storage options of `from` to its recreation `to`.
     pub(super) fn inherit_stored(&mut self, from: FileId, to: FileId) {
         if let Some(row) = self.stored.get(&key(from.0)).map(<[u8]>::to_vec) {
             self.stored.insert(&key(to.0), &row);
@@ -101,19 +105,21 @@ impl Classes {
     }
 }
 
-/// What files want of their chunks: `None` of what is no file, `Some(None)` of what stays as it is.
+/// A cache of each file's requirements. `None` means that the id is not a file, and `Some(None)` that the
+/// file's chunks must stay as they are.
 type Demands = BTreeMap<FileId, Option<Option<Demand>>>;
 
-/// What a file wants of its chunks.
+/// What a file requires of its chunks.
 #[derive(Clone, Copy)]
 struct Demand {
     keeping: Keeping,
-    /// From this one on they are too young to be coded.
+    /// Chunks from this id on are too young for erasure coding.
     young: ChunkId,
 }
 
 impl Demand {
-    /// Of one of them. What has become cold stays so, whatever clocks say later.
+    /// Returns the requirement for one chunk. A chunk that has become cold stays cold, even if the clock is
+    /// set back.
     fn of(self, id: ChunkId, chunk: &Chunk) -> Keeping {
         let is_old = chunk.class == StorageClass::Cold || id < self.young && chunk.open().is_none();
         let class = if is_old { self.keeping.class } else { self.keeping.class.while_young() };
@@ -121,10 +127,11 @@ impl Demand {
     }
 }
 
-/// Every code survives as many losses as so many replicas do.
+/// Every erasure code tolerates at least as many losses as this number of replicas.
 const AS_SAFE_AS_CODED: u8 = 3;
 
-/// How a chunk is kept that a snapshot may have, if its files ask for something: no less well than it `is`.
+/// Returns the target for a chunk that a snapshot may contain, when its files require `asked`. The result is
+/// never less safe than the current target `is`.
 pub(in crate::master) fn if_held(asked: Keeping, is: Keeping) -> Keeping {
     let goal = best(asked, is);
     let is_as_safe = goal.class == StorageClass::Standard && goal.replicas <= AS_SAFE_AS_CODED;
@@ -135,22 +142,23 @@ pub(in crate::master) fn if_held(asked: Keeping, is: Keeping) -> Keeping {
     }
 }
 
-/// The better of two in each respect.
+/// Returns the higher class and the higher replica count of the two.
 fn best(a: Keeping, b: Keeping) -> Keeping {
     Keeping { class: a.class.max(b.class), replicas: a.replicas.max(b.replicas) }
 }
 
-/// A chunk of a file, and how it is to be kept.
+/// One chunk of a file, with the class and replica count that it should have.
 pub(in crate::master) struct Wish {
     pub(in crate::master) id: ChunkId,
     pub(in crate::master) chunk: Chunk,
-    /// As its files would have it; of one that is used in parts, as this file would.
+    /// What the chunk's files require. For a partially referenced chunk, what this file alone requires.
     pub(in crate::master) asked: Keeping,
-    /// What it can get without a look at all files or snapshots: others may need it as it is.
+    /// The target that can be set without scanning all files or snapshots, which may need the current one.
     pub(in crate::master) goal: Keeping,
 }
 
-/// How a file with these options is stored from now on. What is in memory alone may leave it, and has as many replicas then as were asked for.
+/// Returns a file's storage options under the class `keeping`. A `scratch` file keeps its options, so that it
+/// gets the requested number of replicas if it leaves that class.
 fn adapted(options: StorageOptions, keeping: Keeping) -> StorageOptions {
     if keeping.class == StorageClass::Scratch {
         return options;
@@ -158,7 +166,7 @@ fn adapted(options: StorageOptions, keeping: Keeping) -> StorageOptions {
     of_replicas(options, keeping)
 }
 
-/// The class of a new chunk of a file that is kept so, and with what options it is granted.
+/// Returns the class and grant options for a new chunk of a file whose class is `keeping`.
 fn granted(options: StorageOptions, keeping: Option<Keeping>) -> (StorageClass, StorageOptions) {
     let Some(keeping) = keeping else { return (StorageClass::Standard, options) };
     let options = match keeping.class {
@@ -177,24 +185,24 @@ fn of_replicas(options: StorageOptions, keeping: Keeping) -> StorageOptions {
 }
 
 impl Catalog {
-    /// Whether any file may have to be kept otherwise than it was stored.
+    /// Whether a class was ever set, so that some file may have to be stored differently than it was written.
     pub fn has_classes(&self) -> bool {
         self.classes.is_used
     }
 
-    /// Whether anything was ever to be cold.
+    /// Whether the class `cold` was ever set.
     pub fn has_cold(&self) -> bool {
         self.classes.ages.is_used()
     }
 
-    /// A record was applied, which may have allotted chunks.
+    /// Samples the next chunk id for age tracking. Called after each record, which may have allocated chunks.
     pub(super) fn note_age(&mut self, now: UnixMs) {
         if self.has_cold() {
             self.classes.ages.note(now, self.chunks.next());
         }
     }
 
-    /// The nearest existing directory above a path.
+    /// Returns the nearest existing directory above `path`.
     fn directory_for(&self, path: &str) -> Option<FileId> {
         let (path, root) = (Path::parse(path).ok()?, permission::as_root());
         let above = path.parts().len().saturating_sub(1);
@@ -202,7 +210,7 @@ impl Catalog {
         Some(id)
     }
 
-    /// The class of a new file at a path, whose writer asks for `replicas`.
+    /// Returns the class of a new file at `path` whose writer requests `replicas`.
     fn class_at(&self, path: &str, replicas: u8) -> Option<Keeping> {
         if self.classes.is_empty() {
             return None;
@@ -210,17 +218,17 @@ impl Catalog {
         self.said_of(self.directory_for(path)?, replicas).0.map(|(_, keeping)| keeping)
     }
 
-    /// How a new file is kept at a path, if that has a class.
+    /// Returns the class of a new file at `path`, if one applies.
     pub fn keeping_at(&self, path: &str) -> Option<Keeping> {
         self.class_at(path, 0)
     }
 
-    /// How a new file is stored at a path: what its class says counts more than what was asked for.
+    /// Returns the storage options of a new file at `path`. Its class overrides the requested `options`.
     pub fn options_at(&self, path: &str, options: StorageOptions) -> StorageOptions {
         self.class_at(path, options.replication).map_or(options, |keeping| adapted(options, keeping))
     }
 
-    /// The class of a file that is there.
+    /// Returns the class of an existing file.
     pub fn class_of(&self, id: FileId) -> StorageClass {
         self.keeping_for(id).map_or(StorageClass::Standard, |keeping| keeping.class)
     }
@@ -229,17 +237,17 @@ impl Catalog {
         if self.classes.is_empty() { None } else { self.said_of(id, 0).0.map(|(_, keeping)| keeping) }
     }
 
-    /// The class of a new chunk of a file, and with what options it is granted.
+    /// Returns the class and grant options for a new chunk of `file`.
     pub fn granted_to(&self, file: FileId, options: StorageOptions) -> (StorageClass, StorageOptions) {
         granted(options, self.keeping_for(file))
     }
 
-    /// The same for a file that will be at a path.
+    /// Returns the class and grant options for a new chunk of a file that will be created at `path`.
     pub fn granted_at(&self, path: &str, options: StorageOptions) -> (StorageClass, StorageOptions) {
         granted(options, self.keeping_at(path))
     }
 
-    /// A file took the place of another one: what was said of that holds for it.
+    /// Passes the class that was set on `from` to the file `to`, which has replaced it.
     pub(super) fn inherit_class(&mut self, from: FileId, to: FileId) {
         self.inherit_class_from(from, to, true);
     }
@@ -318,7 +326,7 @@ impl Catalog {
         events.push(Event::ClassSet(id));
     }
 
-    /// The class of what is at a path, and where that was said.
+    /// Returns the class that applies at `path`, and the path on which it was set.
     pub fn class_status(&self, identity: &Identity, path: &str) -> Result<ClassStatus, MasterError> {
         let (id, node) = self.namespace.find(identity, &Path::parse(path)?)?;
         let own = node.file().map_or(0, |file| self.classes.as_stored(id, file.options).replication);
@@ -333,7 +341,7 @@ impl Catalog {
         ClassStatus { from, keeping, cold_after_ms: self.classes.ages.said.get(&id).map(|age| age.after_ms) }
     }
 
-    /// All that was said, as far as `identity` may see what it was said of.
+    /// Lists all classes that are set on nodes that `identity` may reach.
     pub fn all_classes(&self, identity: &Identity) -> Vec<ClassStatus> {
         let visible = self.classes.said.iter().filter(|(id, _)| self.check_way(identity, **id) == Ok(false));
         let status =
@@ -341,7 +349,8 @@ impl Catalog {
         visible.filter_map(status).collect()
     }
 
-    /// How a file is to be kept. Of one that has no class, what it was stored with counts. `None`: it is as good as gone, and stays as it is.
+    /// Returns the class that a file should have; without one, its original replica count applies. Returns
+    /// `None` for a deleted file, whose chunks stay as they are.
     fn keeping_of(&self, id: FileId, file: &File) -> Option<Keeping> {
         let replicas = self.classes.as_stored(id, file.options).replication;
         let (said, is_there) = self.said_of(id, replicas);
@@ -349,7 +358,7 @@ impl Catalog {
         is_there.then(|| said.map_or(own, |(_, keeping)| keeping))
     }
 
-    /// What a file that is to be kept so wants of its chunks at a time.
+    /// Returns what a file of class `keeping` requires of its chunks at time `now`.
     fn demand_of(&self, id: FileId, keeping: Keeping, now: UnixMs) -> Demand {
         let young = || {
             let modified = self.namespace.node(id)?.modified;
@@ -360,8 +369,9 @@ impl Catalog {
         Demand { keeping, young: young.unwrap_or_default() }
     }
 
-    /// How a chunk is to be kept that belongs to whole files: as the most demanding of them. What is in the trash demands what it had. Copies share
-    /// all of their chunks, so what each file demands is kept in `known`.
+    /// Returns the target of a wholly referenced chunk: that of its most demanding file. A file in the trash
+    /// requires the current target. Copies share all their chunks, so each file's requirement is cached in
+    /// `known`.
     fn goal_of(&self, id: ChunkId, chunk: &Chunk, now: UnixMs, known: &mut Demands) -> Keeping {
         let Owner::File(owner) = chunk.owner else { return chunk.keeping() };
         let (mut class, mut replicas) = (StorageClass::Scratch, 0);
@@ -377,12 +387,13 @@ impl Catalog {
         if replicas == 0 { chunk.keeping() } else { Keeping { class, replicas } }
     }
 
-    /// Whether a snapshot may have a chunk. Then it is kept less well only by [`Change::LowerGoals`](crate::master::command::Change::LowerGoals).
+    /// Whether a snapshot may contain `chunk`. If so, only
+    /// [`Change::LowerGoals`](crate::master::command::Change::LowerGoals) can lower its target.
     pub(in crate::master) fn may_be_held(&self, chunk: ChunkId) -> bool {
         self.joins_parts() && !self.is_after_snapshots(chunk)
     }
 
-    /// The chunks of a file that is to be kept as `wanted`.
+    /// Returns the chunks of a file of class `wanted`, each with its target.
     fn wishes(&self, id: FileId, file: &File, wanted: Keeping, now: UnixMs) -> Vec<Wish> {
         let wanted = self.demand_of(id, wanted, now);
         let chunks: BTreeSet<ChunkId> =
@@ -405,14 +416,14 @@ impl Catalog {
         chunks.into_iter().filter_map(wish).collect()
     }
 
-    /// The same of any file that is there.
+    /// Returns the chunks of a file, each with its target. The list is empty if the file is deleted.
     pub(in crate::master) fn wishes_of(&self, id: FileId, now: UnixMs) -> Vec<Wish> {
         let node = self.namespace.node(id);
         let Some(file) = node.as_ref().and_then(Node::file) else { return Vec::new() };
         self.keeping_of(id, file).map_or_else(Vec::new, |wanted| self.wishes(id, file, wanted, now))
     }
 
-    /// How a file is stored from now on that is to be kept as `wanted`.
+    /// Returns the storage options that a file should have under the class `wanted`.
     fn options_for(&self, id: FileId, file: &File, wanted: Keeping) -> StorageOptions {
         let stored = self.classes.as_stored(id, file.options);
         if stored.replication == wanted.replicas && wanted.class != StorageClass::Scratch {
@@ -422,9 +433,11 @@ impl Catalog {
         }
     }
 
-    /// Whether a file and its chunks are kept as they should be, and how many parts of it were looked at. What each chunk is to be like that it
-    /// shares with others is noted in `shared`: only who has seen all files knows how few replicas are enough. `spare` is told of those that only
-    /// a snapshot could need as they are.
+    /// Returns whether a file and its chunks match their class, and the number of entries examined.
+    ///
+    /// Requirements for partially referenced chunks are accumulated in `shared`, because only a scan of all
+    /// files shows how few replicas suffice. `spare` receives the chunks whose target could be lowered unless
+    /// a snapshot contains them.
     pub(in crate::master) fn is_kept_right(
         &self,
         id: FileId,
@@ -435,7 +448,7 @@ impl Catalog {
         let node = self.namespace.node(id);
         let Some(file) = node.as_ref().and_then(Node::file) else { return (true, 1) };
         let Some(wanted) = self.keeping_of(id, file) else {
-            // Its chunks must not lose anything while it can be restored.
+            // The file's chunks must not lose redundancy while it can be restored.
             for (_, _, extent) in self.namespace.extents.from(id, file, 0) {
                 if let Some(chunk) = self.chunk(extent.chunk).filter(|chunk| chunk.in_parts) {
                     shared.entry(extent.chunk).or_default().hold(chunk.keeping());
@@ -458,7 +471,7 @@ impl Catalog {
         (is_right, 1 + file.extents as usize)
     }
 
-    /// The name that comes after one below `top`, what is in a directory right after it.
+    /// Returns the entry after `at` in a pre-order traversal of the tree below `top`.
     pub(in crate::master) fn next_below(&self, top: FileId, mut at: FileId) -> Option<FileId> {
         let mut next = self.entries_from(at, "").next();
         while next.is_none() && at != top {
@@ -468,12 +481,13 @@ impl Catalog {
         next.map(|(_, id)| id)
     }
 
-    /// What `identity` finds at a path.
+    /// Resolves `path` with the permissions of `identity`.
     pub(in crate::master) fn found_at(&self, identity: &Identity, path: &str) -> Result<FileId, MasterError> {
         Ok(self.namespace.find(identity, &Path::parse(path)?)?.0)
     }
 
-    /// A file of the class `scratch` as it is deleted, unless something else takes its place first.
+    /// Returns a conditional delete for a file of class `scratch`, which has no effect if the file is
+    /// replaced first.
     pub(in crate::master) fn scratch_to_delete(&self, id: FileId) -> Option<FileToDelete> {
         let is_scratch = !self.is_discarded(id) && self.class_of(id) == StorageClass::Scratch;
         Some(FileToDelete {
@@ -482,29 +496,28 @@ impl Catalog {
         })
     }
 
-    /// Whether a file has a chunk of this kind.
+    /// Whether any chunk of a file satisfies `is_it`.
     pub(in crate::master) fn has_chunk(&self, id: FileId, is_it: impl Fn(ChunkId) -> bool) -> bool {
         let node = self.namespace.node(id);
         let Some(file) = node.as_ref().and_then(Node::file) else { return false };
         self.namespace.extents.from(id, file, 0).any(|(_, _, extent)| is_it(extent.chunk))
     }
 
-    /// The first file or directory from a number on.
+    /// Returns the first file or directory with an id of at least `id`.
     pub(in crate::master) fn node_after(&self, id: FileId) -> Option<FileId> {
         self.namespace.node_from(id).map(|(id, _)| id)
     }
 
-    /// Whether this is a directory.
     pub(in crate::master) fn is_directory(&self, id: FileId) -> bool {
         self.namespace.node(id).is_some_and(|node| node.directory().is_some())
     }
 
-    /// The file that one of several names leads to; else the same.
+    /// Resolves a hard link to its file. Any other id is returned unchanged.
     pub(in crate::master) fn file_behind(&self, id: FileId) -> FileId {
         self.namespace.file_at(id)
     }
 
-    /// What is in a directory from a name on.
+    /// Iterates over a directory's entries, starting at the name `from`.
     pub(in crate::master) fn entries_from(
         &self,
         directory: FileId,
@@ -513,7 +526,8 @@ impl Catalog {
         self.namespace.named_entries(directory, from)
     }
 
-    /// A file has parts of these chunks now: it may want more of them than those that had them.
+    /// Raises the targets of chunks that `file` now refers to, since it may require more than their other
+    /// users.
     pub(super) fn raise_goals(&mut self, file: FileId, parts: &[Extent], events: &mut Vec<Event>) {
         if !self.has_classes() {
             return;
@@ -527,14 +541,14 @@ impl Catalog {
         tell(raised.collect(), events);
     }
 
-    /// Has a chunk kept at least so well. Whether it was not.
+    /// Raises a chunk's target to at least `least`. Returns whether it changed.
     pub(super) fn raise_goal(&mut self, id: ChunkId, least: Keeping) -> bool {
         let least = Demand { keeping: least, young: ChunkId(0) };
         self.chunk(id)
             .is_some_and(|chunk| self.chunks.set_goal(id, best(chunk.keeping(), least.of(id, &chunk))))
     }
 
-    /// [`Change::SetGoals`](crate::master::command::Change::SetGoals).
+    /// Applies [`Change::SetGoals`](crate::master::command::Change::SetGoals).
     pub(super) fn commit_set_goals(
         &mut self,
         files: &[FileId],
@@ -569,13 +583,14 @@ impl Catalog {
         tell(changed, events);
     }
 
-    /// Has a chunk that is used in parts kept less well, unless somebody else has a part of it by now. Whether it changes.
+    /// Lowers the target of a partially referenced chunk, unless its references have changed since the scan.
+    /// Returns whether the target changed.
     fn lower_shared(&mut self, ChunkGoal { chunk: id, refs, keeping }: &ChunkGoal) -> bool {
         let is_same = |chunk: Chunk| chunk.in_parts && chunk.open().is_none() && chunk.refs == *refs;
         self.chunk(*id).is_some_and(is_same) && self.chunks.set_goal(*id, *keeping)
     }
 
-    /// [`Change::LowerGoals`](crate::master::command::Change::LowerGoals).
+    /// Applies [`Change::LowerGoals`](crate::master::command::Change::LowerGoals).
     pub(super) fn commit_lower_goals(&mut self, chunks: &[ChunkGoal], since: u64, events: &mut Vec<Event>) {
         if self.has_snapshot_after(since) {
             return;

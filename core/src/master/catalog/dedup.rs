@@ -1,11 +1,13 @@
-//! Exactly once: the outcomes of recent requests, so that a retry gets the first answer and changes nothing.
+//! Request deduplication. The table holds the outcomes of recent requests, so that a retry gets the original
+//! response and changes nothing.
 //!
-//! Bounded: 64 outcomes for each of so many clients as the log says. The one that was quiet for the longest part of the log goes first.
-//! A request at or below the ones that a client's window has dropped is refused, since it may have been applied.
+//! It is bounded: 64 outcomes per client, for a number of clients that is recorded in the log. The client
+//! that has been idle for the most log records is evicted first. A request whose id is not above the client's
+//! last evicted one is rejected, because it may already have been applied.
 //!
-//! The catalog has one such table for what the log carried out. A refusal that never reached the log has its own, volatile
-//! one in the master: a connection ends with the process, so nothing that an earlier master refused comes to a later one
-//! but what its client still waits for.
+//! The catalog has one such table for logged requests. The master has a second, volatile one for rejections
+//! that never reached the log. That one need not survive a restart: connections end with the process, so a
+//! later master sees a rejected request again only if its client is still waiting for the response.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -19,12 +21,12 @@ use crate::wire::control::{decode_control, encode_control};
 
 const OUTCOMES: usize = 64;
 
-/// What a request led to.
+/// The result of a request.
 pub(in crate::master) type Outcome = Result<MasterReply, MasterError>;
 
 fn write(request: RequestId, mut result: Outcome) -> Box<[u8]> {
     if let Ok(MasterReply::Changed(changed)) = &mut result {
-        // The names of a tree on loan are too much to remember.
+        // The listing of a delegated tree is too large to store.
         changed.loan.iter_mut().for_each(|loan| loan.below.clear());
     }
     encode_control(&Message::MasterReply { request, result }).expect("answers can be written").into()
@@ -40,18 +42,18 @@ fn read(outcome: &[u8]) -> Outcome {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Window {
     last_used: u64,
-    /// The highest request that was dropped.
+    /// The highest request id that was evicted.
     floor: RequestId,
-    /// As they go to clients.
+    /// Responses in their wire encoding.
     outcomes: BTreeMap<RequestId, Box<[u8]>>,
 }
 
-/// The table of outcomes.
+/// The deduplication table.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(in crate::master) struct Dedup {
     clients: BTreeMap<ClientId, Window>,
     by_use: BTreeMap<u64, ClientId>,
-    /// So many clients are remembered.
+    /// The maximum number of clients in the table.
     most: u32,
 }
 
@@ -66,7 +68,7 @@ impl Dedup {
         Dedup { clients: BTreeMap::new(), by_use: BTreeMap::new(), most }
     }
 
-    /// Another number of clients is remembered from now on.
+    /// Sets the maximum number of clients, evicting any excess.
     pub(super) fn keep(&mut self, most: u32) {
         self.most = most;
         self.forget_quiet();
@@ -92,12 +94,12 @@ impl Dedup {
         }
     }
 
-    /// How many clients are remembered, and how many places the order of use has.
+    /// Returns the sizes of the client table and of its LRU index.
     pub(in crate::master) fn table_sizes(&self) -> [(&'static str, usize); 2] {
         [("clients", self.clients.len()), ("clients by use", self.by_use.len())]
     }
 
-    /// Remembers an outcome. `index` counts commands: the order of use.
+    /// Records an outcome. `index` increases with each command and determines the LRU order.
     pub(in crate::master) fn remember(
         &mut self,
         client: ClientId,

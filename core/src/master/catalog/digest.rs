@@ -1,11 +1,12 @@
-//! A hash that is the same on every machine and in every release, for comparing catalogs. Not for untrusted tables.
+//! A hasher for comparing catalogs, whose result is the same on every machine and in every release. Do not
+//! use it for hash tables with untrusted keys.
 
 use core::hash::Hasher;
 
 /// An odd multiplier with well mixed bits (2^64 divided by the golden ratio).
 const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
 
-/// Mixes a number, or eight bytes, at a time; the length of a string of bytes counts too.
+/// Mixes in one integer or eight bytes at a time. The length of a byte string is mixed in too.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Digest(u64);
 
@@ -27,7 +28,7 @@ impl Hasher for Digest {
         self.mix(bytes.len() as u64);
     }
 
-    // Numbers by their values, whatever a machine's order of bytes.
+    // Integers are hashed by value, so that the result does not depend on byte order.
     fn write_u8(&mut self, n: u8) {
         self.mix(n.into());
     }

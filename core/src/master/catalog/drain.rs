@@ -1,4 +1,4 @@
-//! Servers that operators empty in order to take them away.
+//! The set of chunkservers that are being drained for removal. No new grant may name one of them.
 
 use alloc::format;
 use alloc::string::ToString;
@@ -14,12 +14,12 @@ use crate::message::Identity;
 use crate::reached;
 
 impl Catalog {
-    /// Whether a server is to go.
+    /// Whether `server` is being drained.
     pub fn is_draining(&self, server: ServerId) -> bool {
         self.draining.contains(&server)
     }
 
-    /// How many open chunks have a replica on a server.
+    /// Counts the open chunks that have a replica on `server`.
     pub(in crate::master) fn open_on(&self, server: ServerId) -> u64 {
         let is_member = |open: &OpenChunk| open.members.iter().any(|member| member.server == server);
         let grants = self.chunks.open().filter_map(|chunk| self.chunks.granted(chunk));
@@ -45,8 +45,9 @@ impl Catalog {
         }
     }
 
-    /// A grant may have been on its way into the log when one of its members was told to go: once an operator is told that
-    /// nothing needs that server any more, nothing may begin to.
+    /// Rejects a grant that names a draining server. The grant may have been in flight when the drain began,
+    /// and once the operator has been told that the server is no longer needed, no new chunk may depend on
+    /// it.
     pub(super) fn check_members(&self, open: &OpenChunk) -> Result<(), MasterError> {
         let leaver = open.members.iter().map(|member| member.server).find(|server| self.is_draining(*server));
         match leaver {

@@ -1,5 +1,8 @@
-//! Which runs of masters wrote this log. A copy of the master's directory and the original share their runs up to the copy, and
-//! none after it: whoever obeyed a run that is not here obeyed another log.
+//! The history of the master starts, or *runs*, that wrote this log.
+//!
+//! A copy of the master's directory shares its runs with the original up to the time of the copy, and none
+//! after it. A chunkserver that followed a run that is not in this history has therefore followed a different
+//! log.
 
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
@@ -7,14 +10,14 @@ use serde::{Deserialize, Serialize};
 use crate::message::LogPosition;
 use crate::time::UnixMs;
 
-/// Runs that are remembered. Nobody comes back from before so many starts.
+/// The maximum number of runs retained. No chunkserver is expected to return after missing this many starts.
 const RUNS: usize = 4_096;
 
-/// The runs, in the log's order.
+/// The runs, in log order.
 #[derive(Clone, Debug, Default, Hash, Serialize, Deserialize)]
 pub(super) struct History {
     runs: Vec<Run>,
-    /// When an operator last had this log go on in place of a longer one.
+    /// When an operator last accepted this log in place of a longer one.
     adopted: Option<UnixMs>,
 }
 
@@ -25,7 +28,7 @@ struct Run {
 }
 
 impl History {
-    /// The record `first` begins a run.
+    /// Records a run that starts with record `first`.
     pub(super) fn begin(&mut self, first: u64, began: UnixMs) {
         if self.runs.len() == RUNS {
             self.runs.remove(0);
@@ -33,17 +36,17 @@ impl History {
         self.runs.push(Run { first, began });
     }
 
-    /// Whoever obeyed another log before `at` obeys this one from now on.
+    /// Records that this log supersedes all runs of other logs that began up to `at`.
     pub(super) fn adopt(&mut self, at: UnixMs) {
         self.adopted = Some(at);
     }
 
-    /// Where the log is, `applied` records long.
+    /// Returns the position of the log after `applied` records.
     pub(super) fn position(&self, applied: u64) -> Option<LogPosition> {
         self.runs.last().map(|run| LogPosition { run: run.first, began: run.began, index: applied })
     }
 
-    /// Whether the log, `applied` records long, has come by `position`, or goes on in place of one that has.
+    /// Whether the log, which has `applied` records, has passed `position` or supersedes a log that has.
     pub(super) fn contains(&self, position: LogPosition, applied: u64) -> bool {
         if self.adopted.is_some_and(|at| position.began <= at) {
             return true;
@@ -53,7 +56,7 @@ impl History {
                 let end = self.runs.get(at + 1).map_or(applied, |next| next.first - 1);
                 self.runs[at].began == position.began && position.index <= end
             }
-            // From before what is remembered.
+            // The position predates the retained runs.
             Err(0) => self.runs.len() == RUNS,
             Err(_) => false,
         }
@@ -61,19 +64,19 @@ impl History {
 }
 
 impl History {
-    /// When an operator last had this log go on in place of a longer one.
+    /// Returns when an operator last accepted this log in place of a longer one.
     pub(super) fn adopted(&self) -> Option<UnixMs> {
         self.adopted
     }
 
-    /// The last record before that, and when it was.
+    /// Returns the last record before this log was accepted, and the time of acceptance.
     pub(super) fn parted_at(&self) -> Option<(u64, UnixMs)> {
         let at = self.adopted?;
         let first = self.runs.iter().find(|run| run.began >= at).map(|run| run.first);
         first.map(|first| (first.saturating_sub(1), at))
     }
 
-    /// As [`History::contains`], when these runs have begun too, and the log ends with the record `last`.
+    /// Like [`History::contains`], for the log extended by the runs in `later` and ending with record `last`.
     pub(super) fn will_contain(
         &self,
         position: LogPosition,
@@ -98,7 +101,7 @@ mod tests {
         LogPosition { run, began: UnixMs(began), index }
     }
 
-    /// Runs that began with records 2 and 50; the log has 80.
+    /// Returns a history with runs that began at records 2 and 50, for a log of 80 records.
     fn history() -> History {
         let mut history = History::default();
         history.begin(2, UnixMs(1_000));

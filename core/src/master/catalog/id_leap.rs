@@ -1,36 +1,37 @@
-//! The numbers with which a log goes on in place of a longer one, which has given out some that this one does not know of: an operator has
-//! accepted a backup.
+//! Chooses the ids and epoch with which a log continues after an operator has accepted a backup. The
+//! abandoned, longer log allocated ids that the backup does not know, so the backup skips ahead.
 //!
-//! The same backup can be accepted more than once, and then no two of these logs may give out the same ids: a chunkserver that was away would
-//! be taken for one that has the new chunk. The clock alone does not keep them apart. It may have been set back, or start at the same time
-//! whenever the machine does. So a master draws how far its log leaps, and writes that into the record.
+//! The same backup can be accepted more than once, and the resulting logs must not allocate the same ids: an
+//! old replica on a returning chunkserver would be mistaken for the new chunk. The clock alone cannot
+//! separate them, since it may have been set back or may show the same time at every boot. The master
+//! therefore draws a random distance and writes it into the record.
 
 use crate::master::levels::GROUPS;
 use crate::time::UnixMs;
 
-/// More ids than a log gives out from one backup to the next.
+/// More ids than a log allocates between two backups.
 const SKIPPED: u64 = 1 << 40;
-/// No log gives out as many ids in a second.
+/// More ids than any log allocates in one second.
 const IDS_PER_SECOND: u64 = 1 << 20;
-/// Seconds' worth of ids among which is drawn. A log can be accepted hundreds of times before a program notices that reads numbers as floating
-/// point: up to 2^53 it reads them whole.
+/// The range of the random distance, in seconds' worth of ids. A log can be accepted hundreds of times before
+/// ids reach 2^53, beyond which programs that parse numbers as floating point lose precision.
 const DRAWN_IDS: u64 = 1 << 24;
-/// The same of epochs, which have 32 bits.
+/// The range of the random distance for epochs, which have 32 bits.
 const DRAWN_EPOCHS: u32 = 1 << 22;
-/// Clocks that show more seconds are wrong: ids and epochs would soon come to an end.
+/// A clock that shows more seconds than this is treated as wrong, because ids and epochs would soon run out.
 const LATEST: u64 = 1 << 31;
 
-/// How far a log leaps.
+/// How far a log skips ahead.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Leap {
-    /// A record of an earlier release: what it means stays.
+    /// A record of an earlier release, which must keep its meaning.
     ByTime { at: UnixMs, level: u32 },
-    /// What was drawn decides, whatever the clock says.
+    /// The random value `drawn` separates the logs, whatever the clock shows.
     Drawn { at: UnixMs, drawn: u64 },
 }
 
 impl Leap {
-    /// The id with which a log goes on whose next one would be `next`.
+    /// Returns the id with which the log continues instead of `next`.
     pub(super) fn id(self, next: u64) -> u64 {
         let by_time = |seconds: u64| seconds.saturating_mul(IDS_PER_SECOND);
         let skipped = next.saturating_add(SKIPPED);
@@ -45,7 +46,7 @@ impl Leap {
         }
     }
 
-    /// The same of epochs.
+    /// Returns the epoch with which the log continues instead of `epoch`.
     pub(super) fn epoch(self, epoch: u32) -> u32 {
         let skipped = epoch.saturating_add(1 << 16);
         match self {
@@ -60,7 +61,8 @@ impl Leap {
     }
 }
 
-/// What to draw so that a log whose next id would be `next` goes on behind `last`, which is of another log of the same backup.
+/// Returns a `drawn` value that makes a log whose next id is `next` skip past `last`, an id of another log
+/// from the same backup.
 pub(super) fn behind(next: u64, last: u64, random: u64) -> u64 {
     let few = random & 0xffff;
     let most = DRAWN_IDS - 1;

@@ -1,4 +1,5 @@
-//! The catalog in a checkpoint: its trees as they are, and the rest as one record.
+//! Converts the catalog to and from a checkpoint image, which holds the trees unchanged and all other state
+//! as one encoded record. Images of all earlier format versions remain readable.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -29,41 +30,49 @@ use crate::time::UnixMs;
 use crate::tree::Tree;
 use crate::tree::image::Image;
 
-/// What checkpoints of version 1 begin with. Those of version 2 have the term after it, later ones the masters too. Version 4
-/// has the members as well, and is only written if there are any. Version 5 has packs and the numbers of contents, and is written from
-/// level 4 of the log on, which earlier releases don't read either; version 6 has locks, classes, snapshots and the names of files that have several, from
-/// level 5 on. Version 7, from level 6 on, has [`Latest`] and a tree of how files were stored. Version 8 has ages, groups with a tree, and loans. It is only
-/// written once something was cold, or while something is lent. Version 9, from level 7 on, adds the generations of snapshots, revoked delegations and a tree
-/// of class floors, and is written only while one of them is in use.
+/// The start of a version 1 checkpoint. Later versions add:
+///
+/// - 2: the term.
+/// - 3: the masters.
+/// - 4: the principals. Written only if there are any.
+/// - 5: packs and content ids. Written from feature level 4, which earlier releases cannot read either.
+/// - 6: locks, classes, snapshots and hard links. Written from level 5.
+/// - 7: [`Latest`] and a tree of the files' original storage options. Written from level 6.
+/// - 8: chunk ages, stripes with their tree, and delegations. Written only if `cold` was ever set or a
+///   delegation exists.
+/// - 9: snapshot generations, revoked delegations and a tree of class floors. Written from level 7, while one
+///   of them is in use.
 type Head = (ClusterId, u32, u64, UnixMs, Rules);
 
-/// Everything but the trees, in this order.
+/// Everything except the trees, in encoding order.
 type Rest<H> = (H, Namespace, ChunkTable, Uploads, Trash, Tails, Dedup, BTreeSet<ServerId>, History, Places);
 
-/// What came to version 6 after the locks.
+/// The fields of version 6 that follow the locks.
 type Later = (Classes, u64, Snapshots, SnapshotOnly);
 
-/// What came with version 7: more about snapshots, whether there is nothing but memory, and whether tokens have windows.
+/// The fields added in version 7: the snapshot ledger, whether all storage is memory, and whether tokens have
+/// byte ranges.
 type Latest = (Ledger, bool, bool);
 
-/// What came with version 8, but for the loans.
+/// The fields added in version 8, except the delegations.
 type Cold = (Ages, Groups);
 
-/// All of version 8, but for the trees.
+/// All of version 8 except the trees.
 type Version8 = (Rest<(Head, u64, Masters, Members)>, (Packs, u64, Locks, Later), Latest, Cold, Loans);
 
-/// Trees of the present; those of snapshots follow.
+/// The number of trees of the live state. The trees of snapshots follow them.
 const TREES: usize = 10;
 
-/// More than any record is: what a file claims is bounded by its size.
+/// A decoding limit above the size of any record. The file's size already bounds the lengths that it can
+/// claim.
 const MOST_BYTES: usize = 1 << 40;
 
 impl Catalog {
-    /// All that there is now. It costs little, however many files there are.
+    /// Returns an image of the current state. This is cheap, however many files there are.
     pub(in crate::master) fn image(&self) -> Image {
         let head = (self.cluster, self.epoch, self.applied, self.latest, self.rules);
         let (term, masters) = (self.term, &self.masters);
-        // How tuples are nested makes no difference to what is written.
+        // The nesting of tuples does not affect the encoding.
         let others = (
             &self.namespace,
             &self.chunks,
@@ -140,31 +149,32 @@ impl Catalog {
         }
     }
 
-    /// The catalog that the image of a checkpoint of this format version was made of. `None` if this release can't read it.
+    /// Rebuilds the catalog from a checkpoint image of format `version`. Returns `None` if this release
+    /// cannot read it.
     pub(in crate::master) fn from_image(image: Image, version: u32) -> Option<Catalog> {
         let mut trees = image.trees;
         if version < 3 {
-            // Nothing was noted with files.
+            // No object metadata.
             trees.push(Tree::default());
         }
         if version < 5 {
-            // No content was changed.
+            // No content ids.
             trees.push(Tree::default());
         }
         if version < 6 {
-            // No file had several names.
+            // No hard links.
             trees.push(Tree::default());
         }
         if version < 7 {
-            // No file remembered how it was stored.
+            // No original storage options.
             trees.insert(trees.len().min(TREES - 3), Tree::default());
         }
         if version < 8 {
-            // Nothing was coded.
+            // No stripes.
             trees.insert(trees.len().min(TREES - 2), Tree::default());
         }
         if version < 9 {
-            // No node had a class floor.
+            // No class floors.
             trees.insert(trees.len().min(TREES - 1), Tree::default());
         }
         let of_snapshots = if trees.len() > TREES { trees.split_off(TREES) } else { Vec::new() };

@@ -1,5 +1,8 @@
-//! Directories on loan, and the changes of who has them. A holder is a pack, and its loans end with that. What it sends is carried out by the rules of
-//! the requests that it stands for, with the numbers and times that its programs were told.
+//! Directory delegations, and the changes that their holders send (`docs/internals/delegations.md`).
+//!
+//! A holder is a pack, and its delegations end with that pack. Each queued change, or *step*, is applied once
+//! and in order, by the rules of the equivalent ordinary request. It uses the ids and times that the mount
+//! has already reported to applications.
 
 mod door;
 mod revoked;
@@ -30,17 +33,17 @@ use crate::time::UnixMs;
 pub(super) use self::revoked::Revoked;
 pub use self::trees::not_lent;
 
-/// Who changes something above a loan looks at all of them.
+/// The maximum number of delegations. A change to an ancestor directory is checked against all of them.
 const MAX_LOANS: usize = 4_096;
 
-/// A holder has at least so many numbers, and enough for four requests like its last one.
+/// The minimum number of ids reserved for a holder. It also gets enough for four requests like its last one.
 const LEAST_NUMBERS: u64 = 128;
 
-/// All loans.
+/// All delegations and their holders.
 #[derive(Clone, Debug, Default, Hash, Serialize, Deserialize)]
 pub(super) struct Loans {
     holders: BTreeMap<FileId, Holder>,
-    /// Directories, and their holders.
+    /// The holder of each delegated directory.
     lent: BTreeMap<FileId, FileId>,
 }
 
@@ -48,7 +51,7 @@ pub(super) struct Loans {
 struct Holder {
     client: ClientId,
     host: String,
-    /// How many of its steps were carried out. A request that comes again goes on behind them.
+    /// The number of steps applied. A retried request continues after them.
     done: u64,
     numbers: Vec<Numbers>,
 }
@@ -58,7 +61,7 @@ impl Loans {
         self.holders.is_empty()
     }
 
-    /// A pack ends.
+    /// Removes the delegations of a pack that has ended.
     pub(super) fn end(&mut self, pack: FileId) {
         if self.holders.remove(&pack).is_some() {
             self.lent.retain(|_, holder| *holder != pack);
@@ -79,7 +82,7 @@ pub struct HolderStatus<'a> {
     pub is_revoked: bool,
 }
 
-/// A record of steps.
+/// A batch of steps from one holder.
 #[derive(Clone, Copy)]
 pub(super) struct Steps<'a> {
     pub(super) identity: &'a Identity,
@@ -93,7 +96,7 @@ pub(super) struct Steps<'a> {
 }
 
 impl Steps<'_> {
-    /// The change that a step stands for.
+    /// Converts a step to the equivalent ordinary change.
     fn change(&self, step: &LentChange) -> Result<Change, MasterError> {
         let (identity, options, undelete_ms) = (self.identity.clone(), self.options, self.undelete_ms);
         Ok(match step.clone() {
@@ -123,14 +126,15 @@ impl Steps<'_> {
     }
 }
 
-/// What is told to who has to wait for a loan. It is no outcome: the same request is carried out when it comes again later.
+/// Returns the error for a request that must wait for a recall. It is not stored as the request's outcome, so
+/// a later retry is executed.
 pub fn on_loan() -> MasterError {
     MasterError::Busy(
         "a write-back mount holds a delegation on that directory, which is being recalled; `cairn status` names the mount".into(),
     )
 }
 
-/// Refuses what is too much for a record.
+/// Rejects a batch of steps that would not fit in one record.
 pub(super) fn check_steps(steps: &[Step]) -> Result<(), MasterError> {
     if steps.len() > MAX_STEPS || steps.iter().map(Step::weight).sum::<usize>() > MAX_WEIGHT {
         let text = format!(
@@ -149,7 +153,7 @@ pub(super) fn check_steps(steps: &[Step]) -> Result<(), MasterError> {
 }
 
 impl Catalog {
-    /// Whether a pack has directories on loan.
+    /// Whether `pack` is a holder of delegations.
     pub fn is_holder(&self, pack: FileId) -> bool {
         self.loans.holders.contains_key(&pack)
     }
@@ -183,13 +187,13 @@ impl Catalog {
         })
     }
 
-    /// The machine and the user that a holder is.
+    /// Returns a holder's host name and user name.
     pub(in crate::master) fn holder_names(&self, holder: FileId) -> Option<(&str, &str)> {
         let user = self.namespace.names.text(self.namespace.node(holder)?.owner);
         Some((&self.loans.holders.get(&holder)?.host, user))
     }
 
-    /// Whether a holder lives, and is this client's.
+    /// Checks that a holder exists and belongs to this client.
     pub(in crate::master) fn check_holder(
         &self,
         (identity, client): (&Identity, ClientId),
@@ -231,7 +235,7 @@ impl Catalog {
                 MasterReply::Status(status) if self.may_hold(plan) => {
                     self.lend(plan, host, status, at, events)
                 }
-                // It stays, like any other.
+                // The directory stays as an ordinary, undelegated one.
                 made => made,
             };
         }
@@ -246,7 +250,7 @@ impl Catalog {
         MasterReply::Changed(Box::new(Changed { refusal, ..self.progress(plan.holder, used * 4, at) }))
     }
 
-    /// Whether who asks can have one more loan.
+    /// Whether the caller may get one more delegation.
     fn may_hold(&self, plan: Steps<'_>) -> bool {
         self.loans.lent.len() < MAX_LOANS
             && !self.is_revoked(plan.holder)
@@ -280,11 +284,11 @@ impl Catalog {
         MasterReply::Changed(Box::new(Changed { loan: Some(loan), ..self.progress(holder, 0, at) }))
     }
 
-    /// How far a holder is, which has so many numbers from now on.
+    /// Returns a holder's progress, after topping up its reserved ids to at least `wanted`.
     fn progress(&mut self, holder: FileId, wanted: u64, clock: UnixMs) -> Changed {
         let Some(holder) = self.loans.holders.get_mut(&holder) else { return Changed::default() };
         let wanted = wanted.clamp(LEAST_NUMBERS, 4 * MAX_STEPS as u64);
-        // One step takes numbers that follow each other, so only the last ones count.
+        // A step needs consecutive ids, so only the last range counts.
         if holder.numbers.last().is_none_or(|last| last.to - last.from < wanted) {
             let from = self.namespace.reserve(2 * wanted).0;
             holder.numbers.push(Numbers { from, to: from + 2 * wanted });
@@ -305,7 +309,7 @@ impl Catalog {
             return Err(MasterError::InvalidArgument(format!("the number {from} is not this holder's")));
         }
         if !self.is_lent_to(plan.holder, &step.change) {
-            // The catalog stores refusals, so the released text must not change.
+            // The catalog stores rejections, so the released text must not change.
             let why = match self.is_revoked(plan.holder) {
                 true => "another client changed the directory after the master revoked its delegation",
                 false => "this is no change of what the holder has on loan",
@@ -318,7 +322,7 @@ impl Catalog {
         let reached = self.namespace.number_from(next).0;
         let Some(holder) = self.loans.holders.get_mut(&plan.holder) else { return done.map(drop) };
         if reached > from {
-            // Also after a refusal, before which a part may have taken some.
+            // This also applies to a rejected step, which may have used some ids before it failed.
             holder.numbers.retain(|own| own.to > reached);
             holder.numbers.iter_mut().for_each(|own| own.from = own.from.max(reached));
         }
@@ -332,7 +336,8 @@ impl Catalog {
         Ok(())
     }
 
-    /// Whether all that a step names is in a holder's directories, and it takes none of those away.
+    /// Whether everything that a step names is inside the holder's directories, and the step removes none of
+    /// those directories.
     fn is_lent_to(&self, holder: FileId, step: &LentChange) -> bool {
         let is_own = |id: FileId| {
             self.holder_above(id).map_or_else(|| self.may_replay_at(holder, id), |its| its == holder)
@@ -351,7 +356,7 @@ impl Catalog {
             LentChange::Borrow { .. } | LentChange::BorrowTree { .. } => false,
             LentChange::Make { path, .. } => is_inside(path),
             LentChange::Unlink { path, .. } => is_inside(path) && may_remove(path),
-            // Nobody has looked how long the paths below a directory would be.
+            // Directories cannot be moved, because the path lengths below them have not been checked.
             LentChange::Move { from, to, .. } => {
                 is_inside(from) && is_inside(to) && is_file(from) && may_remove(to)
             }

@@ -1,5 +1,5 @@
-//! Locks of files for the programs of all machines: `flock` and `fcntl`. They are in the log, so no master forgets one. Who holds them has begun a pack
-//! and tells of itself; with the pack they end.
+//! Cluster-wide file locks, for `flock` and `fcntl`. Locks are logged, so they survive a restart or failover
+//! of the master. Each belongs to a pack that its client keeps renewing, and is released when that pack ends.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -13,10 +13,10 @@ use crate::id::FileId;
 use crate::master::levels;
 use crate::message::{Identity, Lock, LockKind, LockPlace, MasterReply};
 
-/// Locks of one file. One more can be the rest of one that is cut in two.
+/// The maximum number of locks on one file. Splitting a lock in two can add one more.
 const MAX_LOCKS: usize = 10_000;
 
-/// Of all files that have any.
+/// The locks of each locked file, each with the pack that holds it.
 #[derive(Clone, Debug, Default, Hash, Serialize, Deserialize)]
 pub(super) struct Locks(BTreeMap<FileId, Vec<(FileId, Lock)>>);
 
@@ -25,7 +25,7 @@ impl Locks {
         self.0.get(&file).map_or(&[], Vec::as_slice)
     }
 
-    /// What keeps `wanted` from being had.
+    /// Returns a lock that conflicts with `wanted`.
     fn conflict(&self, file: FileId, holder: FileId, wanted: &Lock) -> Option<Lock> {
         let others = |(by, lock): &&(FileId, Lock)| {
             (*by, lock.owner) != (holder, wanted.owner)
@@ -44,7 +44,7 @@ impl Locks {
         self.0.is_empty()
     }
 
-    /// Puts `new` in place of what its owner had there.
+    /// Sets `new`, replacing its owner's locks in that range.
     fn set(&mut self, file: FileId, holder: FileId, new: Lock) {
         let mut locks = Vec::new();
         for (by, lock) in self.of(file) {
@@ -61,7 +61,7 @@ impl Locks {
         }
     }
 
-    /// Who held them is gone.
+    /// Releases all locks of a holder.
     pub(super) fn end(&mut self, holder: FileId) {
         self.0.retain(|_, locks| {
             locks.retain(|(by, _)| *by != holder);
@@ -71,7 +71,7 @@ impl Locks {
 }
 
 impl Catalog {
-    /// What keeps `wanted` from being had, if anything does.
+    /// Returns a lock that conflicts with `wanted`, if any.
     pub fn lock_conflict(
         &self,
         identity: &Identity,
@@ -94,7 +94,7 @@ impl Catalog {
             return Err(MasterError::Taken { path: format!("a lock of {file}"), term: 0 });
         }
         if lock.kind != LockKind::Free {
-            // Databases lock what they only read, also in a snapshot.
+            // Databases also lock files that they only read, including files in a snapshot.
             let is_past = self.rules.level >= levels::JOINED && self.past_of(identity, file)?.is_some();
             if !is_past && self.check_way(identity, file)? && !self.is_unlinked(file) {
                 return Err(MasterError::NotFound(format!("{file}")));
@@ -114,12 +114,12 @@ impl Catalog {
 }
 
 impl LockPlace {
-    /// Whether a byte is in both, or both are of the whole file.
+    /// Whether two locks of the same family (`flock` or byte range) have a byte in common.
     fn overlaps(&self, other: &LockPlace) -> bool {
         self.whole == other.whole && self.from <= other.to && other.from <= self.to
     }
 
-    /// What is left of it when `other` is taken out.
+    /// Returns the ranges that remain when `other` is removed.
     fn without(&self, other: &LockPlace) -> Vec<LockPlace> {
         let before = other.from.checked_sub(1).map(|to| LockPlace { to, ..*self });
         let after = other.to.checked_add(1).map(|from| LockPlace { from, ..*self });

@@ -1,4 +1,5 @@
-//! The masters that agree on the log: none of them is named as long as there is only one.
+//! The membership of the masters' Raft group, and the lineage of its log. The membership is empty as long as
+//! the cluster has only ever had one master.
 
 use alloc::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
@@ -11,20 +12,20 @@ use crate::master::command::Role;
 use crate::message::{Identity, Lineage, LogPosition};
 use crate::time::UnixMs;
 
-/// A master that belongs to the cluster.
+/// The membership entry of one master.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Seat {
-    /// Where the others dial it.
+    /// The address at which the other masters connect to it.
     pub address: Address,
-    /// What it has a say in.
+    /// Its role in the Raft group.
     pub role: Role,
 }
 
-/// All masters, by their ids.
+/// All masters, by id.
 pub(super) type Masters = BTreeMap<u64, Seat>;
 
 impl Catalog {
-    /// When an operator last had this log go on without others that had more.
+    /// Returns when an operator last accepted this log in place of longer ones.
     pub fn adopted(&self) -> Option<UnixMs> {
         self.history.adopted()
     }
@@ -39,18 +40,20 @@ impl Catalog {
         self.adopted().filter(|_| self.term > 0)
     }
 
-    /// Whether an operator has accepted this log in place of others, and most chunkservers have not told since what they have: whatever others
-    /// gave out until now, his word counts more. It ends with the next record that says by which rules the log is meant.
+    /// Whether an operator has accepted this log in place of others, and a majority of the chunkservers have
+    /// not yet reported their replicas. During this time, the operator's decision overrides anything that
+    /// other logs have allocated. The next `Raise` record ends it.
     pub(in crate::master) fn is_newly_accepted(&self) -> bool {
         self.newly_accepted
     }
 
-    /// The last record before an operator had this log go on without others, and when that was.
+    /// Returns the last record before an operator accepted this log, and the time of acceptance.
     pub(in crate::master) fn parted_at(&self) -> Option<(u64, UnixMs)> {
         self.history.parted_at()
     }
 
-    /// Whether the log will have come by a position once all that it has counts: it ends with the record `last`, and `later` runs have begun.
+    /// Whether the log will have passed `position` once all its records are committed. It then ends with
+    /// record `last` and includes the runs in `later`.
     pub(in crate::master) fn will_have_come_by(
         &self,
         position: LogPosition,
@@ -60,27 +63,27 @@ impl Catalog {
         self.history.will_contain(position, later, last)
     }
 
-    /// The masters that agree on the log. None for a master that never had others.
+    /// Returns the members of the Raft group. Empty for a master that never had peers.
     pub fn masters(&self) -> &BTreeMap<u64, Seat> {
         &self.masters
     }
 
-    /// Whether the log is agreed on with others, or was.
+    /// Whether the log is or was replicated to other masters.
     pub(in crate::master) fn has_masters(&self) -> bool {
         !self.masters.is_empty()
     }
 
-    /// Masters that have a vote; none where there never were others.
+    /// Returns the number of voters, which is 0 for a master that never had peers.
     pub(in crate::master) fn voters(&self) -> usize {
         self.masters.values().filter(|seat| seat.role == Role::Votes).count()
     }
 
-    /// Whether a master has a vote.
+    /// Whether `master` is a voter.
     pub(in crate::master) fn has_vote(&self, master: u64) -> bool {
         self.masters.get(&master).is_some_and(|seat| seat.role == Role::Votes)
     }
 
-    /// Whether a user may change which masters there are.
+    /// Checks that `identity` may change the membership of the Raft group.
     pub(in crate::master) fn may_seat(identity: &Identity) -> Result<(), MasterError> {
         if permission::is_root(identity) {
             return Ok(());
@@ -88,7 +91,7 @@ impl Catalog {
         Err(permission::denied("the masters", "root, to change which there are"))
     }
 
-    /// Somebody must be there to vote.
+    /// Checks that a voter remains after `master` is removed.
     pub(super) fn check_unseat(&self, master: u64) -> Result<(), MasterError> {
         let votes = |(id, seat): (&u64, &Seat)| *id != master && seat.role == Role::Votes;
         if self.masters.iter().any(votes) {

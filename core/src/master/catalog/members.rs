@@ -1,7 +1,9 @@
-//! Who belongs to the cluster, and who may join it. Nobody is named in a cluster without members.
+//! The principals of a secure cluster, and the invitations to join it. Both tables are empty in an insecure
+//! cluster.
 //!
-//! A certificate has the log record by which its key joined, and counts for as long as the member's row says so: below `since` it is void.
-//! Of a revoked member there is no row, so a new one begins later than all its old keys.
+//! A certificate holds the index of the log record by which its key joined. It is valid as long as its
+//! principal has a row and that index is not below the row's `since`. Revocation removes the row, so a new
+//! row for the same name starts after all the old keys.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -19,41 +21,43 @@ use crate::master::levels;
 use crate::message::{Identity, Invitation, MasterReply, MemberStatus};
 use crate::time::UnixMs;
 
-/// The name of all masters: who has a key of one has the authority's too, so they are not told apart.
+/// The principal name that all masters share. Every master also holds the certificate authority's key, so
+/// distinguishing them would add no security.
 const MASTER: &str = "master";
-/// Members at the most.
+/// The maximum number of principals.
 pub const MAX_MEMBERS: usize = 100_000;
-/// Invitations at the most that hold, or are remembered as used.
+/// The maximum number of unexpired invitations, including used ones.
 pub const MAX_INVITATIONS: usize = 1_000;
-/// The longest that an invitation holds: 30 days.
+/// The maximum lifetime of an invitation: 30 days.
 pub const MAX_VALID_MS: u64 = 30 * 86_400_000;
-/// Keys of a member whose joining is remembered, so that asking again gives the same answer. Older ones count all the same.
+/// The number of keys remembered per principal, so that a repeated join gets the same response. Older keys
+/// remain valid.
 const KEYS: usize = 16;
 
-/// Somebody who belongs to the cluster.
+/// A principal: a user or server that has joined the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Account {
-    /// As what.
+    /// Whether it is a user, a chunkserver or a master.
     pub role: Role,
     /// A user's groups.
     pub groups: Vec<String>,
-    /// Keys that joined by an earlier record are void.
+    /// Keys that joined before this record index are invalid.
     pub since: u64,
-    /// When one joined last.
+    /// When a key last joined.
     pub joined: UnixMs,
-    /// The latest keys, the newest last.
+    /// The most recent keys, newest last.
     keys: Vec<Key>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 struct Key {
     hash: Sum,
-    /// By which record it joined.
+    /// The index of the record by which the key joined.
     joined: u64,
 }
 
 impl Account {
-    /// As its name is told.
+    /// Returns the status that is reported for this principal.
     pub(in crate::master) fn status(&self, name: &str) -> MemberStatus {
         let Account { role, groups, joined, since, .. } = self;
         let (name, groups) = (name.to_string(), groups.clone());
@@ -65,7 +69,7 @@ impl Account {
     }
 }
 
-/// Leave to join, under the hash of its secret.
+/// An invitation to join, stored under the hash of its secret.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) struct Invited {
     role: Role,
@@ -73,12 +77,12 @@ pub(super) struct Invited {
     groups: Vec<String>,
     by: String,
     until: UnixMs,
-    /// The key that joined by it, if it was good for one only.
+    /// The key that has used this invitation, if it is single-use.
     used: Option<Sum>,
 }
 
 impl Invited {
-    /// What lies in the master's directory.
+    /// Returns the invitation for root that is stored in the master's directory.
     fn root(until: UnixMs) -> Invited {
         let (name, by) = (ROOT_USER.to_string(), "the master's directory".to_string());
         Invited { role: Role::User, name, groups: Vec::new(), by, until, used: None }
@@ -89,7 +93,7 @@ impl Invited {
     }
 }
 
-/// The table.
+/// The tables of principals and invitations.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) struct Members {
     members: BTreeMap<String, Account>,
@@ -101,7 +105,8 @@ impl Members {
         self.members.is_empty() && self.invitations.is_empty()
     }
 
-    /// The invitation of a secret's hash, which whoever asks may be guessing: how long the search takes must not say how near they are.
+    /// Looks up an invitation by the hash of its secret. The caller may be guessing, so the lookup time must
+    /// not reveal how close a guess is.
     fn invitation(&self, hash: &Sum) -> Option<&Invited> {
         self.invitations.iter().fold(None, |found, (known, invited)| {
             if Catalog::is_same_hash(known, hash) { Some(invited) } else { found }
@@ -113,7 +118,7 @@ impl Members {
     }
 }
 
-/// A key that is to belong to a member.
+/// A key to add to a principal.
 pub(super) struct Joining {
     hash: Sum,
     key: Sum,
@@ -125,30 +130,31 @@ fn refused(text: impl Into<String>) -> MasterError {
     MasterError::NotAdmitted(text.into())
 }
 
-/// Whether only a chunkserver or a master can have this name.
+/// Whether `name` is reserved for chunkservers or masters.
 fn is_reserved(name: &str) -> bool {
     let is_number = |rest: &str| rest.bytes().all(|byte| byte.is_ascii_digit());
     name == MASTER || name.strip_prefix("server-").is_some_and(is_number)
 }
 
 impl Catalog {
-    /// Whether anybody was ever invited and is not forgotten since. Until then earlier releases can read the log and its checkpoints.
+    /// Whether any principal or invitation exists. Until then, earlier releases can read the log and its
+    /// checkpoints.
     pub fn has_members(&self) -> bool {
         !self.members.is_empty()
     }
 
-    /// Who belongs to the cluster under this name.
+    /// Returns the principal with this name.
     pub fn member(&self, name: &str) -> Option<&Account> {
         self.members.members.get(name)
     }
 
-    /// The member whom a proof is of, unless it is void.
+    /// Returns the principal that `proof` identifies, unless the proof was revoked.
     pub fn proven(&self, proof: &Proof) -> Option<&Account> {
         let member = self.member(&proof.name)?;
         (member.role == proof.role && member.since <= proof.joined).then_some(member)
     }
 
-    /// Members in the order of their names, from the first after `after` on.
+    /// Iterates over the principals in name order, starting after `after`.
     pub(in crate::master) fn members_after<'a>(
         &'a self,
         after: Option<&'a str>,
@@ -159,7 +165,7 @@ impl Catalog {
         rows.map(|(name, member)| member.status(name))
     }
 
-    /// Invitations that hold at a time.
+    /// Iterates over the invitations that are unused and valid at time `at`.
     pub(in crate::master) fn invitations(&self, at: UnixMs) -> impl Iterator<Item = Invitation> {
         let holds = move |invited: &&Invited| invited.used.is_none() && at < invited.until;
         self.members.invitations.values().filter(holds).map(|invited| Invitation {
@@ -199,7 +205,7 @@ impl Catalog {
             Role::Server | Role::Master => {}
         }
         if let Some(known) = self.members.invitations.get(hash) {
-            // Asked again.
+            // A retry of the same invitation.
             return match known.role == role && known.name == name && known.groups == groups {
                 true => Ok(Plan::Answered(MasterReply::Done)),
                 false => invalid("this secret invites somebody else already: draw another one".into()),
@@ -218,7 +224,7 @@ impl Catalog {
         self.members.forget_ended(at);
         let Members { members, invitations } = &mut self.members;
         if invited.role == Role::User && self.rules.level >= levels::GROUPS {
-            // The last word on somebody's groups counts, whichever invitation they join by.
+            // The latest invitation determines a user's groups, whichever invitation the user joins with.
             let earlier = invitations.values_mut().filter(|earlier| earlier.name == invited.name);
             let groups = earlier.map(|earlier| &mut earlier.groups);
             let present = members.get_mut(&invited.name).map(|member| &mut member.groups);
@@ -227,12 +233,13 @@ impl Catalog {
         invitations.insert(hash, invited);
     }
 
-    /// Compares hashes of secrets in a time that does not tell how much of them is the same.
+    /// Compares two hashes of secrets in constant time.
     pub(in crate::master) fn is_same_hash(one: &Sum, other: &Sum) -> bool {
         one.0.iter().zip(other.0).fold(0, |bits, (a, b)| bits | (a ^ b)) == 0
     }
 
-    /// The answer to whoever has the secret of this hash and joined with this key already. `None` if they may join.
+    /// Returns the original response if `key` has already joined with this invitation, or `None` if it may
+    /// join now.
     pub(in crate::master) fn joined_before(
         &self,
         hash: &Sum,
@@ -286,7 +293,7 @@ impl Catalog {
             (None, _) => {}
         }
         if invited.role == Role::Server && joined.is_some() {
-            // Else whoever has the line could answer in the place of any chunkserver.
+            // Otherwise any holder of the shared invitation could impersonate any chunkserver.
             return Err(refused(format!(
                 "{name} is a member already, with another key; if that is lost, `cairn revoke {name}` first"
             )));
@@ -349,14 +356,15 @@ impl Catalog {
     pub(super) fn commit_revoke(&mut self, name: &str, events: &mut Vec<Event>) {
         let Members { members, invitations } = &mut self.members;
         let role = members.get(name).map_or(Role::User, |member| member.role);
-        // Who is out must not come back by an invitation that they know: a chunkserver knows the one of all.
+        // A revoked principal must not rejoin with an invitation that it knows. A chunkserver knows the
+        // invitation that all chunkservers share.
         invitations.retain(|_, invited| {
             invited.used.is_some() || invited.role != role || role == Role::User && invited.name != name
         });
         if name == ROOT_USER
             && let Some(root) = members.get_mut(name)
         {
-            // Somebody has to stay, and it is whoever was let in last.
+            // Root must keep one key, so the newest stays.
             root.keys.drain(..root.keys.len().saturating_sub(1));
             root.since = root.keys.last().map_or(root.since, |newest| newest.joined);
         } else {

@@ -1,5 +1,6 @@
-//! The catalog: all that is logged, from names, files and chunks to snapshots, locks and members. Changed only by applying log commands, so that every
-//! master that applies the same log has the same catalog. Design: `docs/internals/catalog.md`.
+//! The catalog: the master's logged state, from the namespace, files and chunks to snapshots, locks and
+//! principals. It changes only by applying log commands, so all masters that apply the same log have
+//! identical catalogs. Design: `docs/internals/catalog.md`.
 
 mod apply;
 mod changes;
@@ -61,27 +62,27 @@ use crate::id::{ChunkId, ClientId, ClusterId, FileId, RequestId, ServerId, Uploa
 use crate::message::{LogPosition, MasterReply, SealedChunk};
 use crate::time::UnixMs;
 
-/// What applying a command brought.
+/// The result of applying a command.
 #[derive(Clone, Debug, PartialEq, Hash)]
 pub struct Applied {
-    /// The answer to whoever asked for it. A refused command changed nothing.
+    /// The response for the caller. A rejected command has changed nothing.
     pub reply: Result<MasterReply, MasterError>,
-    /// What the volatile side has to know.
+    /// The changes that the master's volatile state must follow.
     pub events: Vec<Event>,
 }
 
 /// A change that concerns the master's volatile state.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Event {
-    /// A chunk was allotted and is open.
+    /// A chunk was allocated and is open.
     ChunkGranted(ChunkId),
-    /// A chunk's length was settled.
+    /// A chunk was sealed.
     ChunkSealed(SealedChunk),
     /// Chunks are no longer in the table: their replicas are orphans.
     ChunksRemoved {
-        /// They.
+        /// The removed chunks.
         chunks: Vec<ChunkId>,
-        /// Their space is wanted at once.
+        /// Their space is needed immediately, so the replicas skip the quarantine.
         at_once: bool,
     },
     /// An upload began.
@@ -92,64 +93,64 @@ pub enum Event {
     PackBegun(FileId),
     /// A pack ended.
     PackGone(FileId),
-    /// A change was turned away, since these holders have directories on loan.
+    /// A change was rejected because it conflicts with the delegations of these holders.
     LoansWanted(BTreeSet<FileId>),
-    /// A file or directory has another storage class.
+    /// The storage class of a file or directory has changed.
     ClassSet(FileId),
     /// The mode, owner or group of a file with an open tail has changed, or that of a directory that may be above such a file.
     PermissionsChanged(FileId),
-    /// Chunks are to be kept in another way.
+    /// The class or replication target of these chunks has changed.
     GoalsSet(Vec<ChunkId>),
-    /// A group is no more.
+    /// A stripe has ended.
     GroupEnded(ChunkId),
-    /// A server is to go, or to stay after all.
+    /// A server's drain has started (`true`) or was cancelled (`false`).
     Drain(ServerId, bool),
-    /// A member is one no more; of root, all its keys but the newest are void.
+    /// A principal was revoked. For root, all keys except the newest were revoked.
     Revoked(String),
 }
 
-/// How much there is.
+/// The number of objects of each kind in the catalog.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Counts {
-    /// Files, the trash not counted.
+    /// Files, excluding the trash.
     pub files: u64,
-    /// Directories, root and trash not counted.
+    /// Directories, excluding the root and the trash.
     pub directories: u64,
-    /// Entries of the trash.
+    /// Entries in the trash.
     pub trash: u64,
     /// Chunks in the table.
     pub chunks: u64,
-    /// Open ones among them.
+    /// Chunks that are open.
     pub open_chunks: u64,
-    /// Sealed ones that are to be in memory alone.
+    /// Sealed chunks of class `scratch`.
     pub scratch_chunks: u64,
-    /// Uploads under way.
+    /// Uploads in progress.
     pub uploads: u64,
 }
 
-/// Bytes on disks, all replicas counted.
+/// Disk usage in bytes, counting all replicas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Space {
-    /// Of files, the trash not counted.
+    /// Used by files, excluding the trash.
     pub files: u64,
-    /// Of the trash.
+    /// Used by the trash.
     pub trash: u64,
-    /// Of sealed chunks of uploads under way.
+    /// Used by the sealed chunks of uploads in progress.
     pub uploads: u64,
-    /// How much of that counts more than once although it is on disks once.
+    /// Counted more than once above, but stored only once.
     pub shared: u64,
-    /// Of chunks that files have parts of, what none has any more.
+    /// Unreferenced bytes in partially referenced chunks.
     pub dead: u64,
-    /// Of chunks that no file has any more, and that snapshots may need.
+    /// Used by snapshot-only chunks.
     pub snapshots: u64,
 }
 
-/// By which rules records are applied.
+/// The logged settings that determine how records are applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
 pub struct Rules {
-    /// One of [`levels`](super::levels).
+    /// The feature level, one of [`levels`](super::levels).
     pub level: u32,
-    /// Of how many clients the outcomes of requests are remembered.
+    /// The number of clients in the deduplication table.
     pub clients: u32,
 }
 
@@ -159,16 +160,16 @@ impl Default for Rules {
     }
 }
 
-/// The replicated state of the master. The default one is empty: what a new log starts from.
+/// The replicated state of the master. A new log starts from the empty default.
 #[derive(Clone, Debug, Default, Hash)]
 pub struct Catalog {
     cluster: ClusterId,
     epoch: u32,
     applied: u64,
-    /// The latest time of a command.
+    /// The timestamp of the last applied command.
     latest: UnixMs,
     rules: Rules,
-    /// Of the leader that decided on the last record.
+    /// The term of the leader that proposed the last record.
     term: u64,
     namespace: Namespace,
     chunks: ChunkTable,
@@ -176,7 +177,7 @@ pub struct Catalog {
     trash: Trash,
     tails: Tails,
     dedup: Dedup,
-    /// Servers that are to go.
+    /// Servers that are being drained.
     draining: BTreeSet<ServerId>,
     history: History,
     places: Places,
@@ -190,17 +191,17 @@ pub struct Catalog {
     windows: bool,
     classes: Classes,
     snapshots: Snapshots,
-    /// Chunkservers have nothing but memory.
+    /// All chunkservers store data only in memory.
     memory_only: bool,
-    /// See [`Catalog::is_newly_accepted`]. A checkpoint does not have it.
+    /// See [`Catalog::is_newly_accepted`]. A checkpoint does not store it.
     newly_accepted: bool,
     /// See [`Catalog::lineage`]. A checkpoint does not store it: the time of the checkpoint's last record stands in for it.
     last_client_change: UnixMs,
 }
 
 impl Catalog {
-    /// The outcome of a request that was applied already. A request too old to be remembered is `Unavailable`: its
-    /// fate is not known. A grant comes without addresses.
+    /// Returns the outcome of a request that was already applied. A request that is too old for the table
+    /// yields `Unavailable`, because its outcome is unknown. A grant is returned without addresses.
     pub fn outcome_of(
         &self,
         client: ClientId,
@@ -209,52 +210,52 @@ impl Catalog {
         self.dedup.outcome_of(client, request)
     }
 
-    /// The table of outcomes.
+    /// Returns the deduplication table.
     pub(super) fn outcomes(&self) -> &Dedup {
         &self.dedup
     }
 
-    /// The cluster, as formatted.
+    /// Returns the cluster id that the log was formatted with.
     pub fn cluster(&self) -> ClusterId {
         self.cluster
     }
 
-    /// Starts of masters so far.
+    /// Returns the epoch, which increases with each start of a master.
     pub fn epoch(&self) -> u32 {
         self.epoch
     }
 
-    /// Where the log is; `None` before the first start of a master.
+    /// Returns the current log position, or `None` before the first start of a master.
     pub fn position(&self) -> Option<LogPosition> {
         self.history.position(self.applied)
     }
 
-    /// Whether this log has come by a position, or goes on in place of one that has.
+    /// Whether this log has passed `position`, or supersedes a log that has.
     pub fn has_come_by(&self, position: LogPosition) -> bool {
         self.history.contains(position, self.applied)
     }
 
-    /// What the wall clock showed when the last command was proposed.
+    /// Returns the wall-clock time at which the last command was proposed.
     pub fn latest(&self) -> UnixMs {
         self.latest
     }
 
-    /// By which rules the next record is applied.
+    /// Returns the settings under which the next record will be applied.
     pub fn rules(&self) -> Rules {
         self.rules
     }
 
-    /// The term of the leader that decided on the last record; 0 where nobody was ever elected.
+    /// Returns the term of the leader that proposed the last record, or 0 if there was never an election.
     pub(in crate::master) fn term(&self) -> u64 {
         self.term
     }
 
-    /// Commands applied so far.
+    /// Returns the number of commands applied.
     pub fn applied(&self) -> u64 {
         self.applied
     }
 
-    /// How much there is.
+    /// Returns the number of objects of each kind.
     pub fn counts(&self) -> Counts {
         let total = self.namespace.totals();
         Counts {
@@ -268,7 +269,7 @@ impl Catalog {
         }
     }
 
-    /// What files, the trash and uploads take on disks, all replicas counted.
+    /// Returns the disk usage by category, counting all replicas.
     pub fn space(&self) -> Space {
         let (files, trash, uploads) =
             (self.namespace.totals().bytes, self.trash.bytes(), self.chunks.upload_bytes());

@@ -1,4 +1,6 @@
-//! Random operations against a plain model: a map from path to what is there. And the law that a log has one outcome.
+//! Property test: applies random operations to the catalog and to a simple model, a map from paths to
+//! entries, and compares them. Also checks that replaying the log, or restoring a checkpoint, yields the same
+//! catalog.
 
 use super::tests::{DAY, OPTIONS, who};
 use super::*;
@@ -11,7 +13,7 @@ use alloc::format;
 use alloc::string::String;
 use proptest::prelude::*;
 
-/// What the model has at a path: a directory, or a file with the upload that made it.
+/// An entry of the model: a directory, or a file with the upload that created it.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Thing {
     Directory,
@@ -46,7 +48,7 @@ enum Op {
         path: String,
         recursive: bool,
     },
-    /// Each with whether the file that is there is meant.
+    /// Each path has an optional condition: whether it names the id of the file that is there.
     DeleteFiles {
         files: Vec<(String, Option<bool>)>,
     },
@@ -89,7 +91,7 @@ impl Model {
             .filter(move |(p, _)| p.strip_prefix(path).is_some_and(|r| r.is_empty() || r.starts_with('/')))
     }
 
-    /// Takes out what is at `path` and below, with relative paths.
+    /// Removes the subtree at `path`, and returns it with relative paths.
     fn cut(&mut self, path: &str) -> Tree {
         let inside: Vec<String> = self.within(path).map(|(p, _)| p.clone()).collect();
         inside.into_iter().map(|p| (p[path.len()..].into(), self.tree.remove(&p).unwrap())).collect()
@@ -135,7 +137,7 @@ impl Model {
     }
 }
 
-/// The catalog under test, and every command that it was given.
+/// The catalog under test, the commands that it has applied, and the model.
 struct Run {
     catalog: Catalog,
     log: Vec<Command>,
@@ -154,7 +156,7 @@ impl Run {
         reply
     }
 
-    /// The entry that the catalog must have made for what the model has just discarded.
+    /// Moves `path` to the model's trash, under the entry that the catalog has just created.
     fn discard(&mut self, path: &str) -> TrashId {
         let (entries, _) = self.catalog.list_trash(&who("u"), None, 1000, u64::MAX);
         let entry = entries.last().expect("something was discarded").id;
@@ -260,7 +262,7 @@ impl Run {
         }
     }
 
-    /// All paths of the catalog with whether each is a directory.
+    /// Collects all paths of the catalog, each with whether it is a directory.
     fn walk(&self, path: &str, found: &mut BTreeMap<String, bool>) {
         let listed = if path.is_empty() { "/" } else { path };
         let (entries, _) = self.catalog.list(&who("u"), listed, None, 1000).unwrap();
@@ -304,7 +306,7 @@ proptest! {
             replayed.apply(&Command::decode(op, &payload).unwrap());
         }
         prop_assert_eq!(replayed.digest(), run.catalog.digest());
-        // A checkpoint has all of it, and goes on as it would have.
+        // A checkpoint restores the whole state, and further commands have the same effect on it.
         let mut restored = Catalog::from_image(run.catalog.image(), 3).unwrap();
         prop_assert_eq!(restored.digest(), run.catalog.digest());
         for command in &run.log {

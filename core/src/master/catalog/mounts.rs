@@ -1,5 +1,5 @@
-//! What mounts ask for besides what every client does: files that are no regular ones, names that go while a file is open, and attributes of what has
-//! no name any more. The rules are those of POSIX, where the other requests have their own.
+//! Operations that only mounts use: special files, hard links, removing the name of an open file, and
+//! changing attributes by id. They follow POSIX where the equivalent requests of other clients do not.
 
 use alloc::format;
 use alloc::string::ToString;
@@ -23,17 +23,17 @@ use crate::message::{Edit, FileKind, FileStatus, Identity, MasterReply, StorageO
 use crate::mount::NOW;
 use crate::time::UnixMs;
 
-/// Names of one file.
+/// The maximum number of hard links to one file.
 const MAX_NAMES: usize = 1_000;
-/// The bits by which a program runs as its owner or group.
+/// The set-user-ID and set-group-ID bits.
 const SET_ID: u16 = 0o6000;
 const SET_USER: u16 = 0o4000;
 /// The set-group-ID bit together with the group's execute bit, without which it has no such effect.
 const RUNS_AS_GROUP: u16 = 0o2010;
-/// What replaces nothing.
+/// The trash id that is returned when a move replaces nothing.
 pub(super) const NO_ENTRY: TrashId = TrashId(0);
 
-/// An empty file to be.
+/// An empty node to create.
 pub(super) struct MakeNode<'a> {
     identity: &'a Identity,
     to: Place,
@@ -43,7 +43,7 @@ pub(super) struct MakeNode<'a> {
 }
 
 impl Catalog {
-    /// Whether records may change names as mounts do: all masters know how.
+    /// Whether the log's feature level supports the operations of mounts.
     pub fn knows_mounts(&self) -> bool {
         self.rules.level >= levels::MOUNTS
     }
@@ -63,7 +63,7 @@ impl Catalog {
         self.change_by_path(identity, directory.unwrap_or(path), |from_root| {
             let kind = match kind {
                 _ if directory.is_some() => Kind::Directory(Directory::default()),
-                // Whoever wrote the record could not tell which class the place has.
+                // The master that proposed the record could not resolve the location's class.
                 FileKind::Regular if is_numbered => {
                     Kind::File(File::new(self.options_at(from_root, options)))
                 }
@@ -78,7 +78,7 @@ impl Catalog {
         })
     }
 
-    /// A place where nothing is, and `identity` may put something.
+    /// Returns the directory entry for `path`, which must be free and writable by `identity`.
     fn free_place(&self, identity: &Identity, path: &str) -> Result<Place, MasterError> {
         let parsed = Path::parse(path)?;
         let place = self.namespace.place(identity, &parsed)?;
@@ -89,7 +89,8 @@ impl Catalog {
         Ok(place)
     }
 
-    /// Refuses what must not get into the log: what some master could not read, and a move after which something would have no path.
+    /// Rejects changes that must not be logged: those that some master could not read, and moves that would
+    /// make a path too long.
     pub(in crate::master) fn check_of_mount(&self, change: &Change) -> Result<(), MasterError> {
         match change {
             Change::Edit { edits, .. }
@@ -113,7 +114,7 @@ impl Catalog {
                 };
                 let checked =
                     self.by_path(identity, from, |from| self.by_path(identity, to, |to| check(from, to)));
-                // All else is for the log to decide.
+                // All other errors are decided when the record is applied.
                 checked.or_else(|error| match error {
                     MasterError::InvalidArgument(_) => Err(error),
                     _ => Ok(()),
@@ -191,7 +192,7 @@ impl Catalog {
         let place = self.namespace.place(identity, &to)?;
         self.namespace.require_writable(identity, &place, &to)?;
         if place.existing.is_some_and(|there| self.namespace.file_at(there) == self.namespace.file_at(node)) {
-            // Two names of one file stay.
+            // Renaming one hard link over another of the same file leaves both.
             return Ok(Plan::Answered(MasterReply::Trashed(NO_ENTRY)));
         }
         let there = place.existing.and_then(|id| Some((id, self.namespace.node(id)?)));
@@ -279,7 +280,8 @@ impl Catalog {
             return Err(missing());
         }
         let node = self.namespace.node(id).ok_or_else(missing)?;
-        // What a write would do anyway: it sets the time, and the kernel takes the set-ID bits away before it.
+        // A writer may make the changes that a write implies: setting the time to now, and clearing the
+        // set-ID bits, which the kernel does before a write.
         let is_as_written = self.rules.level >= levels::JOINED
             && (owner, group) == (None, None)
             && match (mode, modified) {
@@ -316,24 +318,25 @@ impl Catalog {
         MasterReply::Status(self.status_told(identity, plan.node, ""))
     }
 
-    /// What is told of something that was changed. How long a file is to which somebody appends is not known here: whoever needs it asks.
+    /// Returns the status for the response to a change. The length of a file with an open tail is unknown
+    /// here, so a client that needs it must query it.
     fn status_told(&self, identity: &Identity, id: FileId, path: &str) -> FileStatus {
         let node = self.namespace.known(id);
-        // Answers are remembered, and so the same on all masters.
+        // Responses are stored in the deduplication table, so they must be the same on all masters.
         if self.rules.level < levels::JOINED {
             return self.namespace.status(id, &node, path);
         }
         self.status_for(identity, id, &node, path)
     }
 
-    /// Whether a file has no name, and is kept for who has it open.
+    /// Whether a file was unlinked and is retained only for clients that have it open.
     pub(super) fn is_unlinked(&self, id: FileId) -> bool {
         let top = self.namespace.top_of(id).unwrap_or(id);
         self.trash.of_node(top).is_some_and(|(_, deleted)| deleted.is_unlinked())
     }
 
-    /// Whether `identity` may change a file's bytes. An owner may whatever its mode: programs make files that are read-only from the beginning,
-    /// and write them then.
+    /// Checks that `identity` may change a file's data. The owner may do so regardless of the mode, because
+    /// programs create read-only files and then write to them.
     pub(super) fn check_writable(
         &self,
         identity: &Identity,

@@ -1,4 +1,4 @@
-//! What can be asked of the catalog without changing it.
+//! Read-only queries of the catalog: file status, listings, read plans, the trash and the chunk table.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -20,14 +20,14 @@ use crate::message::{ExtentPlan, FilePlan, FileStatus, Grant, Identity, SealedCh
 use crate::mount::MAX_LINKS;
 use crate::time::UnixMs;
 
-/// Entries of one page at most.
+/// The maximum number of entries in one page.
 const PAGE: u32 = 1_000;
 
-/// For so long mounts keep what is deleted for programs on other machines.
+/// How long a mount has an unlinked file retained for programs on other hosts that may have it open.
 const ELSEWHERE_MS: u64 = 60_000;
 
 impl Catalog {
-    /// A file's or directory's attributes.
+    /// Returns the status of a file or directory.
     pub fn stat(&self, identity: &Identity, path: &str) -> Result<FileStatus, MasterError> {
         if let Some(past) = self.numbered_past(identity, path)? {
             return Ok(self.past_status(identity, &past, path));
@@ -52,8 +52,8 @@ impl Catalog {
         Ok(self.status_for(identity, id, &node, path.text()))
     }
 
-    /// One page of a directory after the name `after`, at most 1,000 entries, and whether there is more. Of a file,
-    /// the file itself.
+    /// Returns one page of a directory after the name `after`, with at most 1,000 entries, and whether there
+    /// are more. For a file, returns the file itself.
     pub fn list(
         &self,
         identity: &Identity,
@@ -101,9 +101,9 @@ impl Catalog {
         }
     }
 
-    /// One page of the trash after the entry `after`, at most 1,000 entries, oldest first, and whether there is more.
-    /// Users see what they deleted or own, root sees all. What was deleted under a longer `undelete_ms` than the present one has the
-    /// present one's time.
+    /// Returns one page of the trash after the entry `after`, with at most 1,000 entries, oldest first, and
+    /// whether there are more. Users see the entries that they deleted or own, and root sees all. Expiry
+    /// times are capped by the current `undelete_ms`.
     pub fn list_trash(
         &self,
         identity: &Identity,
@@ -132,13 +132,14 @@ impl Catalog {
         (page.into_iter().map(entry).collect(), more)
     }
 
-    /// At most `limit` entries of the trash whose time is over, for
-    /// [`Change::ReclaimTrash`](crate::master::command::Change::ReclaimTrash): the time that it was given when it was deleted, or the
-    /// present `undelete_ms` if that is shorter.
+    /// Returns up to `limit` expired trash entries, for
+    /// [`Change::ReclaimTrash`](crate::master::command::Change::ReclaimTrash). An entry expires after the
+    /// retention time that it got at deletion, or after the current `undelete_ms` if that is shorter.
     pub fn expired_trash(&self, now: UnixMs, undelete_ms: u64, limit: usize) -> Vec<TrashId> {
         let now = self.trash.time(now);
         let expired = self.trash.by_expiry().take_while(|(expires, _)| *expires <= now);
-        // What a pack's last chunk has is known once that is sealed.
+        // A pack cannot be freed until its last chunk is sealed, because that chunk's contents are unknown
+        // until then.
         let is_sealed = |id: &TrashId| {
             self.trash
                 .entry(*id)
@@ -152,7 +153,8 @@ impl Catalog {
         old.map(|(_, id)| id).filter(is_sealed).take(limit).collect()
     }
 
-    /// The oldest entries of the trash that can still be restored, until they take `bytes` on disks, at most `limit`.
+    /// Returns the oldest restorable trash entries that together take `bytes` of disk space, but at most
+    /// `limit` entries.
     pub fn oldest_trash(&self, bytes: u64, limit: usize) -> Vec<TrashId> {
         let mut sum = 0_u64;
         let (page, _) = self.trash.page(None, None, limit);
@@ -164,8 +166,8 @@ impl Catalog {
         enough.map(|(id, _)| *id).collect()
     }
 
-    /// What nobody can restore, and only programs on other machines may have open: mounts keep it for a minute. That many entries which were deleted
-    /// before `until`.
+    /// Returns up to `limit` unlinked files that were deleted by `until` and are retained, for a minute, only
+    /// because programs on other hosts may have them open.
     pub(in crate::master) fn open_elsewhere(&self, until: UnixMs, limit: usize) -> Vec<TrashId> {
         let until = self.trash.time(until);
         let soon = self.trash.by_expiry().take_while(|(at, _)| at.0 <= until.0.saturating_add(ELSEWHERE_MS));
@@ -179,23 +181,24 @@ impl Catalog {
         soon.map(|(_, id)| id).filter(is_it).take(limit).collect()
     }
 
-    /// Whether freeing an entry of the trash has begun.
+    /// Whether reclaiming of a trash entry has begun.
     pub fn is_being_freed(&self, entry: TrashId) -> bool {
         self.trash.entry(entry).is_some_and(|deleted| deleted.reclaiming.is_some())
     }
 
-    /// When the last entry of the trash expires.
+    /// Returns when the last trash entry expires.
     pub fn last_trash_expiry(&self, undelete_ms: u64) -> Option<UnixMs> {
         let (expires, since) = (self.trash.last_expiry()?, self.trash.youngest()?);
         Some(self.trash.wall(expires.min(UnixMs(since.0.saturating_add(undelete_ms)))))
     }
 
-    /// When the next entry of the trash expires.
+    /// Returns when the next trash entry expires.
     pub fn next_trash_expiry(&self) -> Option<UnixMs> {
         self.trash.by_expiry().next().map(|(expires, _)| self.trash.wall(expires))
     }
 
-    /// Which extents cover a part of a file, at most `max`; `replicas` are left empty for the caller.
+    /// Returns up to `max` extents that cover a byte range of a file. `replicas` are left empty for the
+    /// caller to fill in.
     pub fn plan(
         &self,
         identity: &Identity,
@@ -218,7 +221,8 @@ impl Catalog {
         Err(MasterError::InvalidArgument(format!("{path} is one of too many links that lead to each other")))
     }
 
-    /// The same for a file that is known by its number: also one that was moved since, or lies in the trash and can still be restored.
+    /// Like `plan`, for a file that is named by its content id. The file may have been moved since, or be in
+    /// the trash.
     pub fn plan_of(
         &self,
         identity: &Identity,
@@ -243,7 +247,7 @@ impl Catalog {
         Ok(self.plan_within((&self.namespace, id, 0), file, (offset, length), max))
     }
 
-    /// Of a file of a snapshot, or of the present with 0.
+    /// Builds the read plan for a file in `snapshot`, or for a live file if that is 0.
     fn plan_within(
         &self,
         (names, id, snapshot): (&Namespace, FileId, u16),
@@ -271,21 +275,22 @@ impl Catalog {
         FilePlan { file: number, length: file.length, extents: extents.collect(), tail: None }
     }
 
-    /// The chunk of an extent, if it was sealed with all that the extent has of it.
+    /// Returns an extent's chunk, if it is sealed and contains the whole extent.
     fn whole(&self, extent: &Extent) -> Option<SealedChunk> {
         let end = u64::from(extent.offset) + u64::from(extent.length);
         self.sealed(extent.chunk).filter(|chunk| chunk.length >= end)
     }
 
-    /// The chunk of an extent to which its pack is still appended: what the extent has of it is committed. Or one that was sealed without
-    /// it, since its disks are lost or a backup is older than what became of it: whoever reads it is told that nobody has it.
+    /// Describes an extent's chunk that is not sealed with the whole extent. Either its pack is still
+    /// appending to it, and the extent's data is committed. Or it was sealed too short, because disks were
+    /// lost or an older backup was accepted, and a reader will find that no replica has the data.
     fn unsealed(&self, extent: &Extent) -> Option<SealedChunk> {
         let version = self.chunk(extent.chunk).filter(|chunk| chunk.in_parts)?.version;
         let length = u64::from(extent.offset) + u64::from(extent.length);
         Some(SealedChunk { chunk: extent.chunk, version, length, crc: 0 })
     }
 
-    /// The attributes of a file that was looked at before.
+    /// Returns the status of a file by its id.
     pub fn stat_file(&self, identity: &Identity, id: FileId) -> Result<FileStatus, MasterError> {
         let missing = || MasterError::NotFound(id.to_string());
         if let Some(list) = self.list_of_snapshots(identity, id)? {
@@ -302,38 +307,40 @@ impl Catalog {
         Ok(self.status_for(identity, id, &node, &self.name_for(identity, id)))
     }
 
-    /// An entry of the chunk table.
+    /// Returns an entry of the chunk table.
     pub fn chunk(&self, chunk: ChunkId) -> Option<Chunk> {
         self.chunks.chunk(chunk)
     }
 
-    /// The chunk table from the chunk after `after` on, in order.
+    /// Iterates over the chunk table in id order, starting after `after`.
     pub fn chunks_after(&self, after: Option<ChunkId>) -> impl Iterator<Item = (ChunkId, Chunk)> + '_ {
         self.chunks.after(after)
     }
 
-    /// The grant of a chunk that is open.
+    /// Returns the logged grant of an open chunk.
     pub fn open_chunk(&self, chunk: ChunkId) -> Option<&OpenChunk> {
         self.chunks.granted(chunk)
     }
 
-    /// The id that the next chunk will get: no id from here on was ever given out.
+    /// Returns the id that the next chunk will get. No id from there on was ever allocated.
     pub fn next_chunk(&self) -> ChunkId {
         self.chunks.next()
     }
 
-    /// What to draw so that this log goes on behind a chunk of another one: see [`Change::Accept`].
+    /// Returns a `drawn` value that makes this log skip past `chunk`, an id of another log. See
+    /// [`Change::Accept`].
     pub(in crate::master) fn leap_behind(&self, chunk: ChunkId, random: u64) -> u64 {
         super::id_leap::behind(self.next_chunk().0, chunk.0, random)
     }
 
-    /// Whether this log gave a chunk's id out, and may have it removed. If not, it is above [`Catalog::next_chunk`], or from a longer log
-    /// in whose place this one goes on.
+    /// Whether this log allocated a chunk's id, and may therefore delete its replicas. If not, the id is at
+    /// or above [`Catalog::next_chunk`], or belongs to a longer log that this one superseded.
     pub fn gave_out(&self, chunk: ChunkId) -> bool {
         self.chunks.gave_out(chunk)
     }
 
-    /// Whether a chunk was there when an operator last accepted this log in place of a longer one, which may have gone on with it.
+    /// Whether a chunk existed when an operator last accepted this log in place of a longer one, which may
+    /// have continued to use it.
     pub fn is_of_backup(&self, chunk: ChunkId) -> bool {
         self.chunks.is_of_backup(chunk)
     }
@@ -356,12 +363,13 @@ impl Catalog {
         })
     }
 
-    /// A sealed chunk.
+    /// Returns a chunk's identity, if it is sealed.
     pub fn sealed(&self, chunk: ChunkId) -> Option<SealedChunk> {
         self.chunks.chunk(chunk)?.sealed(chunk)
     }
 
-    /// The path of the file that a chunk belongs to; what is in the trash or an upload says so.
+    /// Describes a chunk's owner for display. This is normally a file's path, with the id of its trash entry
+    /// or upload if it has one.
     pub fn chunk_path(&self, chunk: ChunkId) -> Option<String> {
         if self.is_kept(chunk) {
             return Some("only snapshots".into());
@@ -376,7 +384,7 @@ impl Catalog {
             Owner::File(file) if self.packs.contains(&file) => {
                 Some(format!("a pack of {}", self.owner_of(file)))
             }
-            // Its pack has ended, and which files have parts of it only they know.
+            // The chunk's pack has ended, and the table does not record which files refer to it.
             Owner::File(file) if self.is_shared_by_files(chunk, file) => Some("shared by files".into()),
             Owner::File(file) => self.path_of(file),
             Owner::Upload(id) => self.upload(id).map(|upload| format!("{} ({id})", upload.path)),
@@ -393,13 +401,14 @@ impl Catalog {
         self.namespace.node(file).map_or("", |node| self.namespace.names.text(node.owner))
     }
 
-    /// What is at a path, whoever may see it.
+    /// Resolves `path`, ignoring permissions.
     pub fn file_at(&self, path: &str) -> Option<FileId> {
         let root = permission::as_root();
         self.namespace.find(&root, &Path::parse(path).ok()?).ok().map(|(id, _)| id)
     }
 
-    /// The path of a file or directory; what is in the trash says so.
+    /// Returns the path of a file or directory. For a deleted one, this is its former path followed by its
+    /// trash id.
     pub fn path_of(&self, file: FileId) -> Option<String> {
         let (top, path) = self.namespace.path_from_top(file)?;
         if top == ROOT {

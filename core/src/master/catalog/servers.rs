@@ -1,4 +1,5 @@
-//! Where chunkservers were last. What they have the log never knows; but a master that starts can say who is missing.
+//! The last known address and rack of each chunkserver. The log does not record their replicas, but with this
+//! table a master that has just started can name the missing servers.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -7,35 +8,36 @@ use serde::{Deserialize, Serialize};
 use super::Catalog;
 use crate::id::{Address, ServerId};
 
-/// Where a chunkserver can be dialled, and its rack.
+/// The address and rack of a chunkserver.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Place {
-    /// Its address.
+    /// The address at which it accepts connections.
     pub address: Address,
-    /// Its rack.
+    /// The name of its rack.
     pub rack: String,
 }
 
-/// The places of all chunkservers that belong to the cluster.
+/// The locations of all chunkservers of the cluster.
 pub(super) type Places = BTreeMap<ServerId, Place>;
 
 impl Catalog {
-    /// Where a chunkserver was last.
+    /// Returns the last known location of a chunkserver.
     pub fn place(&self, server: ServerId) -> Option<&Place> {
         self.places.get(&server)
     }
 
-    /// All chunkservers that belong to the cluster, and where each was last.
+    /// Iterates over all chunkservers of the cluster, with their last known locations.
     pub fn places(&self) -> impl Iterator<Item = (ServerId, &Place)> {
         self.places.iter().map(|(server, place)| (*server, place))
     }
 
-    /// Whether all chunkservers had nothing but memory when a leader last knew them all.
+    /// Whether all chunkservers had only memory volumes when a leader last knew them all.
     pub(in crate::master) fn is_memory_only(&self) -> bool {
         self.memory_only
     }
 
-    /// Whoever was at the address before had its disks replaced.
+    /// Records a server's location. Any earlier server at the same address is forgotten, because its disks
+    /// must have been replaced.
     pub(super) fn commit_place(&mut self, server: ServerId, place: Place) {
         self.places.retain(|_, other| other.address != place.address);
         self.places.insert(server, place);

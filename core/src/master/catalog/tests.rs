@@ -1,4 +1,4 @@
-//! Directed tests: commands in, replies and events out.
+//! Directed tests of the catalog, which apply commands and check the responses and events.
 
 mod copies;
 mod deletes;
@@ -44,7 +44,7 @@ pub(super) fn member(n: u64) -> Member {
     }
 }
 
-/// A catalog with a clock that ticks at every command.
+/// The test fixture: a catalog, and a clock that advances with every command.
 struct Story {
     catalog: Catalog,
     now: u64,
@@ -80,7 +80,7 @@ impl Story {
         applied.reply.unwrap_err().to_string()
     }
 
-    /// The refusal has these words.
+    /// Asserts that `change` is rejected with an error that contains `reason`.
     #[track_caller]
     fn refused_for(&mut self, reason: &str, change: Change) {
         let refusal = self.refused(change);
@@ -95,12 +95,12 @@ impl Story {
         }
     }
 
-    /// Ann makes these.
+    /// Creates directories as the user `ann`.
     fn directories(&mut self, paths: &[&str]) {
         paths.iter().for_each(|path| drop(self.ok(mkdir("ann", path))));
     }
 
-    /// What a checkpoint brings back, which is the same.
+    /// Returns the catalog restored from a checkpoint, and asserts that it is identical.
     fn checkpointed(&self) -> Catalog {
         let again = Catalog::from_image(self.catalog.image(), self.catalog.image_version()).unwrap();
         assert_eq!(again.digest(), self.catalog.digest());
@@ -128,7 +128,7 @@ impl Story {
         }
     }
 
-    /// Writes a file of whole 4 KiB chunks and a rest, each filled with its number.
+    /// Writes a file in chunks of up to 4 KiB, each filled with its ordinal.
     fn put(&mut self, user: &str, path: &str, length: u64, replace: bool) -> Vec<ChunkId> {
         let upload = self.begin(user, path, replace);
         let (mut chunks, mut left) = (Vec::new(), length);
@@ -156,12 +156,12 @@ impl Story {
 }
 
 impl Catalog {
-    /// As if a master of an earlier release took part.
+    /// Lowers the feature level, as if the Raft group had a master of an earlier release.
     pub(in crate::master) fn lower_rules(&mut self) {
         self.rules.level = 2;
     }
 
-    /// The state without what counts commands.
+    /// Returns a digest that omits the command count and the deduplication table.
     fn namespace_digest(&self) -> u64 {
         let mut hasher = Digest::default();
         (&self.namespace, &self.chunks, &self.uploads, &self.trash).hash(&mut hasher);
@@ -339,7 +339,7 @@ fn a_seal_applies_only_to_the_open_version() {
     assert_eq!(story.catalog.counts().open_chunks, 1);
     let sealed = SealedChunk { chunk, version: ChunkVersion(2), length: 10, crc: 9 };
     assert_eq!(story.apply(seal(1, 10)).events, [Event::ChunkSealed(sealed)]);
-    // A second seal of the same version is told the first one's length (rule 8).
+    // A second seal of the same version returns the length of the first (rule 8).
     let again = story.apply(seal(1, 3));
     assert_eq!((again.reply, again.events), (Ok(MasterReply::Sealed(sealed)), vec![]));
     assert!(story.refused(seal(2, 3)).contains("not open"));
@@ -557,7 +557,8 @@ fn oversized_input_is_refused_before_it_is_logged() {
     assert!(story.refused(Change::DropReplicas { drops: vec![drop; MAX_DROPS + 1] }).contains("at most"));
 }
 
-/// The chunk, the upload, the file and the epoch with which a log goes on that an operator accepted at `now`.
+/// Returns the first chunk id, upload id and file id, and the epoch, of a log that an operator accepted at
+/// `now`.
 fn accepted(now: u64, level: u32, change: Change) -> [u64; 4] {
     let mut story = Story::new();
     if level > 2 {
@@ -587,7 +588,7 @@ fn logs_of_one_backup_give_out_different_ids_whatever_the_clock_says() {
     assert!(last[0] < 1 << 53, "programs that read numbers as floating point read it whole");
 }
 
-/// Records of earlier releases, from before a master drew anything.
+/// Records of earlier releases contain no random value.
 #[test]
 fn what_an_older_record_of_an_accepted_log_means_stays() {
     let (day, second) = (1_766_000_000_000, 1_000);

@@ -1,4 +1,4 @@
-//! Extended attributes, beside what programs note with objects: in the same table, by file and name.
+//! Extended attributes. They share the table of object metadata, keyed by file and attribute name.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -33,7 +33,7 @@ impl Catalog {
         core::iter::from_fn(next).collect()
     }
 
-    /// Whether `identity` may have a look at a file, or change it with `writes`.
+    /// Checks that `identity` may read a file's extended attributes, or change them if `writes` is set.
     fn check_xattrs(&self, identity: &Identity, file: FileId, writes: bool) -> Result<(), MasterError> {
         let missing = || MasterError::NotFound(file.to_string());
         if self.check_way(identity, file)? && !self.is_unlinked(file) || self.packs.contains(&file) {
@@ -47,7 +47,7 @@ impl Catalog {
         }
     }
 
-    /// All extended attributes of a file or directory.
+    /// Returns all extended attributes of a file or directory.
     pub fn xattrs(&self, identity: &Identity, file: FileId) -> Result<Vec<Xattr>, MasterError> {
         if self.list_of_snapshots(identity, file)?.is_some() {
             return Ok(Vec::new());
@@ -102,7 +102,7 @@ impl Catalog {
         self.namespace.touch(file, at);
     }
 
-    /// A file is erased.
+    /// Removes all extended attributes of a file.
     pub(super) fn erase_xattrs(&mut self, file: FileId) {
         for xattr in self.xattrs_of(file) {
             self.namespace.notes.remove(&row(file, &xattr.name));

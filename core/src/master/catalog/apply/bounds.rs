@@ -1,4 +1,5 @@
-//! What can be said of a change without the catalog: whether it is too large, who asks for it, and where.
+//! Checks that need no catalog state: the size limits of a change, which ensure that it fits in one log
+//! record. Also extracts the caller and the affected paths.
 
 use crate::code::Code;
 use crate::config::MAX_REPLICATION;
@@ -15,13 +16,13 @@ use alloc::format;
 use alloc::string::String;
 
 impl Catalog {
-    /// Whether every text and list of `change` is within its bounds. Only such changes may be logged, so that a record
-    /// is never longer than the log allows.
+    /// Checks that every string and list in `change` is within its limit. Only such changes may be logged, so
+    /// that no record exceeds the maximum record size.
     pub fn check_bounds(change: &Change) -> Result<(), MasterError> {
         Self::checked(change).map(drop)
     }
 
-    /// Who asks for a change.
+    /// Returns the name of the user that requested `change`.
     pub(in crate::master) fn user_of(change: &Change) -> &str {
         Self::checked(change)
             .ok()
@@ -29,7 +30,7 @@ impl Catalog {
             .map_or("the master", |identity| &identity.user)
     }
 
-    /// Checks its bounds. Returns who asks for it, and the paths of what is changed.
+    /// Checks the size limits of `change`. Returns the caller's identity and the affected paths.
     pub(super) fn checked(change: &Change) -> Result<(Option<&Identity>, [&str; 2]), MasterError> {
         let (identity, paths): (Option<&Identity>, [&str; 2]) = match change {
             Change::Mkdir { identity, path, .. }

@@ -1,4 +1,5 @@
-//! When chunks of the class `cold` are old enough to be coded. Ids count up, so a chunk's age follows from a few notes of which id came next at what time.
+//! Decides when chunks of class `cold` are old enough for erasure coding. Chunk ids are sequential, so a
+//! chunk's age follows from a few samples of the next id over time.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -7,24 +8,25 @@ use serde::{Deserialize, Serialize};
 use crate::id::{ChunkId, FileId};
 use crate::time::UnixMs;
 
-/// Notes are at least so far apart,
+/// The minimum spacing of samples.
 const LEAST_MS: u64 = 1_000;
-/// and the older ones so many times less than their age: a few hundred are enough for decades, and a chunk is coded late by a sixteenth at the most.
+/// Older samples are spaced by at most their age divided by this. A few hundred then cover decades, and
+/// encoding is late by at most a sixteenth of a chunk's age.
 const FINENESS: u64 = 16;
 
-/// What was said of a file or directory.
+/// The `cold` age setting of a file or directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(in crate::master::catalog) struct ColdAge {
     pub(in crate::master::catalog) after_ms: u64,
-    /// Chunks before this one count as so old.
+    /// Chunks below this id count as old enough already.
     pub(in crate::master::catalog) before: ChunkId,
 }
 
-/// All of it. Notes are made from the first time on that something is cold.
+/// All age settings, and the samples. Sampling starts when the class `cold` is first set.
 #[derive(Clone, Debug, Default, Hash, Serialize, Deserialize)]
 pub(in crate::master::catalog) struct Ages {
     pub(in crate::master::catalog) said: BTreeMap<FileId, ColdAge>,
-    /// At this time all chunks before that one were there.
+    /// Samples: at each time, all chunks below the given id existed.
     notes: Vec<(UnixMs, ChunkId)>,
 }
 
@@ -33,9 +35,9 @@ impl Ages {
         !self.notes.is_empty()
     }
 
-    /// No chunk from `next` on is there yet.
+    /// Records that `next` is the next chunk id at time `now`.
     pub(in crate::master::catalog) fn note(&mut self, now: UnixMs, next: ChunkId) {
-        // A clock that was ahead must not keep chunks young.
+        // Samples from a clock that was ahead must not keep chunks young.
         self.notes.iter_mut().rev().take_while(|(at, _)| *at > now).for_each(|(at, _)| *at = now);
         match self.notes.last_mut() {
             Some((_, last)) if *last == next => {}
@@ -47,7 +49,8 @@ impl Ages {
         }
     }
 
-    /// Without a note its chunks count as being of the next one's time.
+    /// Drops samples that are too close together. The chunks of a dropped sample get the time of the next
+    /// one.
     fn thin_out(&mut self, now: UnixMs) {
         let mut kept: Vec<(UnixMs, ChunkId)> = Vec::with_capacity(self.notes.len() + 1);
         for note in self.notes.drain(..) {
@@ -61,7 +64,8 @@ impl Ages {
         self.notes = kept;
     }
 
-    /// The first chunk that is too young of a file which was last changed at `modified`, and of whose directory `said` it was said.
+    /// Returns the first chunk id that is too young for encoding, for a file that was last written at
+    /// `modified` and gets its class from the node `said`.
     pub(in crate::master::catalog) fn first_young(
         &self,
         said: FileId,
@@ -93,7 +97,7 @@ mod tests {
     #[test]
     fn a_year_takes_few_notes_and_no_chunk_is_old_too_soon_or_much_too_late() {
         let mut ages = Ages::default();
-        // Chunk n comes in hour n.
+        // Chunk n is allocated in hour n.
         (1..=YEAR).for_each(|hour| ages.note(UnixMs(hour * HOUR), ChunkId(hour + 1)));
         assert!(ages.notes.len() < 300, "{}", ages.notes.len());
         for after in [1, 24, 30 * 24, 300 * 24] {

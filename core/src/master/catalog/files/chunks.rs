@@ -1,4 +1,9 @@
-//! The chunk table: version, state, goal and owner of every chunk (chunk protocol, rules 1, 8 and 19).
+//! The chunk table: the version, state, replication target and owner of every chunk (chunk protocol, rules 1,
+//! 8 and 19).
+//!
+//! A *wholly referenced* chunk counts references, and the table knows all its files. A *partially referenced*
+//! chunk, such as a chunk of a pack, counts referenced bytes instead. A chunk leaves the table with its last
+//! reference, unless a snapshot or its stripe may still need it.
 
 use alloc::collections::BTreeMap;
 use alloc::collections::btree_map::Entry;
@@ -19,19 +24,20 @@ use crate::tree::number::{key, put, put_each, take, take_key};
 pub struct Chunk {
     /// Open or sealed.
     pub state: ChunkState,
-    /// Who refers to it; of several, one.
+    /// The upload or file that refers to the chunk; one of them if there are several.
     pub owner: Owner,
-    /// The version under which it is open, or that its seal gave it.
+    /// The version under which the chunk is open, or the version that its seal assigned.
     pub version: ChunkVersion,
-    /// References from extents and uploads; of a chunk that is used in parts, the bytes that they refer to.
+    /// The number of references from extents and uploads. For a partially referenced chunk, the sum of the
+    /// referenced bytes.
     pub refs: u64,
-    /// Replicas wanted, unless it is coded.
+    /// The replication target, which applies unless the chunk is erasure-coded.
     pub goal: u8,
-    /// Whether files may have parts of it.
+    /// Whether the chunk is partially referenced: extents may cover any range of it.
     pub in_parts: bool,
-    /// Where the replicas are to be.
+    /// The storage class, which determines where the replicas are placed.
     pub class: StorageClass,
-    /// Of which group it is a member, and as what.
+    /// The stripe that the chunk is a shard of, and its role there.
     pub group: Option<(ChunkId, GroupRole)>,
 }
 
@@ -40,7 +46,7 @@ pub struct Chunk {
 pub enum ChunkState {
     /// Granted to a writer.
     Open(Arc<OpenChunk>),
-    /// Settled for good.
+    /// Permanently immutable.
     Sealed {
         /// Length in bytes.
         length: u64,
@@ -52,50 +58,51 @@ pub enum ChunkState {
 /// A grant as logged (chunk protocol, rule 1).
 #[derive(Clone, Debug, Default, PartialEq, Hash, Serialize, Deserialize)]
 pub struct OpenChunk {
-    /// Its replicas in pipeline order; only they vote.
+    /// The replicas in pipeline order. Only these count toward a quorum.
     pub members: Vec<Member>,
     /// Replicas that must be READY before a commit (W).
     pub quorum: u8,
-    /// What READY promises.
+    /// The durability that READY guarantees.
     pub durability: Durability,
     /// Capacity in bytes.
     pub capacity: u64,
-    /// Of a file's tail: the exclusive writer for whom it was opened, 0 for everybody.
+    /// For a file's tail: the exclusive writer for which it was opened, or 0 if any client may append.
     pub term: ExclusiveWriter,
 }
 
-/// Who refers to a chunk.
+/// The upload or file that refers to a chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Owner {
-    /// An upload under way.
+    /// An upload in progress.
     Upload(UploadId),
     /// A file, visible or in the trash.
     File(FileId),
 }
 
 impl Chunk {
-    /// How it is to be kept.
+    /// Returns the chunk's class and replication target.
     pub fn keeping(&self) -> Keeping {
         Keeping { class: self.class, replicas: self.goal }
     }
 
-    /// Whether it is a data chunk that has parity in place of its other replicas.
+    /// Whether this is a data chunk that is protected by parity instead of additional replicas.
     pub fn is_coded(&self) -> bool {
         self.class == StorageClass::Cold && matches!(self.group, Some((_, GroupRole::Data)))
     }
 
-    /// Whether it is more than a member of a group: files or snapshots may refer to it.
+    /// Whether files or snapshots may refer to the chunk. False for parity and for dead shards.
     pub fn is_living(&self) -> bool {
         self.group.is_none_or(|(_, role)| role.is_living())
     }
 
-    /// As much of this as it may be given: what other members rely on stays on disks.
+    /// Limits `keeping` to what this chunk allows. A shard must stay on disk, because the other shards depend
+    /// on it.
     pub(in crate::master::catalog) fn may_be(&self, keeping: Keeping) -> Keeping {
         let must_last = self.group.is_some() && keeping.class == StorageClass::Scratch;
         if must_last { Keeping { class: StorageClass::Standard, ..keeping } } else { keeping }
     }
 
-    /// Replicas wanted now.
+    /// Returns the number of replicas that the chunk should have now.
     pub fn replicas(&self) -> u8 {
         if self.is_coded() { 1 } else { self.goal }
     }
@@ -110,7 +117,7 @@ impl Chunk {
         }
     }
 
-    /// What it takes on disks if it is sealed.
+    /// Returns the disk space at the chunk's replication target, or 0 if it is open.
     pub(in crate::master) fn bytes(&self) -> u64 {
         match &self.state {
             ChunkState::Sealed { length, .. } => length * u64::from(self.goal),
@@ -118,17 +125,17 @@ impl Chunk {
         }
     }
 
-    /// The same if it belongs to an upload.
+    /// Returns the disk space if the chunk belongs to an upload, and otherwise 0.
     fn upload_bytes(&self) -> u64 {
         if matches!(self.owner, Owner::Upload(_)) { self.bytes() } else { 0 }
     }
 
-    /// 1 if it is sealed, and to be in memory alone.
+    /// Returns 1 for a sealed chunk of class `scratch`, and otherwise 0.
     fn scratch(&self) -> u64 {
         u64::from(self.open().is_none() && self.class == StorageClass::Scratch)
     }
 
-    /// What nobody refers to takes on disks.
+    /// Returns the disk space of the chunk's unreferenced bytes.
     fn dead_bytes(&self) -> u64 {
         match &self.state {
             ChunkState::Sealed { length, .. } if self.in_parts => {
@@ -147,19 +154,20 @@ impl Chunk {
     }
 }
 
-// What a row begins with.
+// Flags at the start of a row.
 const OPEN: u64 = 1;
 const OF_UPLOAD: u64 = 2;
 const IN_PARTS: u64 = 4;
 const HOT: u64 = 8;
 const SCRATCH: u64 = 16;
 const COLD: u64 = 32;
-/// From this bit on stands what it is to its group, if it has one; that is named at the row's end.
+/// The bits from this position up hold the chunk's role in its stripe, if any. The stripe id is at the end of
+/// the row.
 const ROLE: u32 = 6;
 
-/// What a table says of a sealed chunk that files may have parts of.
+/// The table entry of a sealed, partially referenced chunk.
 pub(in crate::master::catalog) struct Parts {
-    /// What all references add up to.
+    /// The sum of all referenced bytes.
     pub(in crate::master::catalog) refs: u64,
     pub(in crate::master::catalog) length: u64,
     pub(in crate::master::catalog) goal: u8,
@@ -176,27 +184,28 @@ impl Parts {
     }
 }
 
-/// Every chunk that something refers to, and the allocator of ids.
+/// All referenced chunks, and the chunk id allocator.
 #[derive(Clone, Debug, Hash, Serialize, Deserialize)]
 pub(in crate::master::catalog) struct ChunkTable {
     #[serde(skip)]
     pub(in crate::master::catalog) chunks: Tree,
     next: ChunkId,
-    /// Ranges of ids that this log knows nothing of, the end of each excluded, in their order. The last one was left out when an operator
-    /// accepted this log; of what lies before it single chunks are disowned.
+    /// Sorted, half-open ranges of ids that this log does not own. The last one was skipped when an operator
+    /// accepted this log as a backup. Earlier entries include single disowned chunks.
     gaps: Vec<(ChunkId, ChunkId)>,
-    /// The grants of those that are open.
+    /// The grants of the open chunks.
     open: BTreeMap<ChunkId, Arc<OpenChunk>>,
-    /// What sealed chunks of uploads take on disks.
+    /// Disk space of the sealed chunks of uploads.
     upload_bytes: u64,
-    /// Files that refer to a chunk besides its owner, and how often: only what copies share is here.
+    /// The files other than its owner that refer to a chunk, with their reference counts. Only chunks that
+    /// copies share have entries.
     sharers: BTreeMap<(ChunkId, FileId), u32>,
-    /// What the references of `sharers` would take on disks if they were chunks of their own.
+    /// The disk space that the references in `sharers` would take as separate chunks.
     shared_bytes: u64,
-    /// What nobody refers to takes on disks.
+    /// Disk space of unreferenced bytes.
     #[serde(skip)]
     pub(in crate::master::catalog) dead_bytes: u64,
-    /// Sealed chunks that are to be in memory alone.
+    /// The number of sealed chunks of class `scratch`.
     #[serde(skip)]
     pub(in crate::master::catalog) scratch: u64,
     #[serde(skip)]
@@ -306,25 +315,27 @@ impl ChunkTable {
         self.next
     }
 
-    /// Leaves ids out that another log may have given out. Nothing in that gap was ever in this catalog.
+    /// Skips ids that another log may have allocated. No chunk in the resulting gap was ever in this catalog.
     pub(in crate::master::catalog) fn skip(&mut self, leap: Leap) {
         let next = ChunkId(leap.id(self.next.0));
         self.gaps.push((self.next, next));
         self.next = next;
     }
 
-    /// Whether this log gave the id out, and knows what became of it.
+    /// Whether this log allocated the id and knows the chunk's fate.
     pub(in crate::master::catalog) fn gave_out(&self, chunk: ChunkId) -> bool {
         let before = self.gaps.partition_point(|(from, _)| *from <= chunk);
         chunk < self.next && self.gaps[..before].last().is_none_or(|(_, to)| chunk >= *to)
     }
 
-    /// Whether a chunk was there when an operator accepted this log: a longer one may have gone on with it.
+    /// Whether the chunk existed when an operator accepted this log. The abandoned, longer log may have
+    /// continued to use it.
     pub(in crate::master::catalog) fn is_of_backup(&self, chunk: ChunkId) -> bool {
         self.gaps.last().is_some_and(|(from, _)| chunk < *from)
     }
 
-    /// A chunk of a backup is gone that was not whole there. What a longer log made of it is not this log's to remove.
+    /// Gives up ownership of a removed chunk that was incomplete in the accepted backup. This log must not
+    /// delete data that the longer log stored under that id.
     pub(in crate::master::catalog) fn disown(&mut self, chunk: ChunkId) {
         if self.is_of_backup(chunk) && self.gave_out(chunk) && self.chunk(chunk).is_none() {
             let place = self.gaps.partition_point(|(from, _)| *from <= chunk);
@@ -344,17 +355,17 @@ impl ChunkTable {
         self.shared_bytes
     }
 
-    /// The grant of one that is open.
+    /// Returns the grant of an open chunk.
     pub(in crate::master::catalog) fn granted(&self, chunk: ChunkId) -> Option<&OpenChunk> {
         self.open.get(&chunk).map(|open| &**open)
     }
 
-    /// Those that are open.
+    /// Iterates over the open chunks.
     pub(in crate::master::catalog) fn open(&self) -> impl ExactSizeIterator<Item = ChunkId> {
         self.open.keys().copied()
     }
 
-    /// Allots the next id to a chunk that is open at version 1.
+    /// Allocates the next id to a chunk that is open at version 1.
     pub(in crate::master::catalog) fn grant(
         &mut self,
         open: OpenChunk,
@@ -372,14 +383,15 @@ impl ChunkTable {
         id
     }
 
-    /// The first of so many new ids.
+    /// Allocates `count` consecutive ids and returns the first.
     pub(super) fn allot(&mut self, count: u64) -> ChunkId {
         let id = self.next;
         self.next = ChunkId(id.0 + count);
         id
     }
 
-    /// Makes a chunk a member of a group, or of none. What was there for its group alone goes with that.
+    /// Sets or clears a chunk's stripe. A parity chunk or dead shard exists only for its stripe, and is
+    /// removed instead.
     pub(super) fn set_group(&mut self, id: ChunkId, group: Option<(ChunkId, GroupRole)>) {
         let Some(chunk) = self.chunk(id) else { return };
         if group.is_none() {
@@ -391,12 +403,12 @@ impl ChunkTable {
         }
     }
 
-    /// Files that refer to a chunk besides its owner, if it belongs to whole files.
+    /// Iterates over the files other than its owner that refer to a wholly referenced chunk.
     pub(in crate::master::catalog) fn sharers_of(&self, id: ChunkId) -> impl Iterator<Item = FileId> + '_ {
         self.sharers.range((id, FileId(0))..=(id, FileId(u64::MAX))).map(|((_, file), _)| *file)
     }
 
-    /// Has a chunk kept in another way. Returns whether it was kept in another one.
+    /// Sets a chunk's class and replication target. Returns whether they changed.
     pub(in crate::master::catalog) fn set_goal(&mut self, id: ChunkId, to: Keeping) -> bool {
         let Some(mut chunk) = self.chunk(id).filter(Chunk::is_living) else { return false };
         let to = chunk.may_be(to);
@@ -415,7 +427,7 @@ impl ChunkTable {
         true
     }
 
-    /// Settles an open chunk's length and bumps its version.
+    /// Fixes an open chunk's length and increments its version.
     pub(in crate::master::catalog) fn seal(&mut self, id: ChunkId, length: u64, crc: u32) -> SealedChunk {
         let mut chunk = self.chunk(id).expect("the seal was checked against the table");
         self.open.remove(&id);
@@ -425,14 +437,14 @@ impl ChunkTable {
         self.upload_bytes += chunk.upload_bytes();
         self.scratch += chunk.scratch();
         if chunk.in_parts {
-            // The pack has all of it.
+            // The pack refers to the whole chunk.
             chunk.refs += length;
         }
         self.put(id, &chunk);
         SealedChunk { chunk: id, version: chunk.version, length, crc }
     }
 
-    /// Hands a chunk over from its upload to its file.
+    /// Transfers a chunk from its upload to its file.
     pub(in crate::master::catalog) fn hand_over(&mut self, id: ChunkId, file: FileId) {
         if let Some(mut chunk) = self.chunk(id) {
             self.upload_bytes -= chunk.upload_bytes();
@@ -441,7 +453,7 @@ impl ChunkTable {
         }
     }
 
-    /// From now on files may have parts of a sealed chunk.
+    /// Converts a sealed chunk to a partially referenced one, which counts bytes instead of references.
     pub(in crate::master::catalog) fn use_in_parts(&mut self, id: ChunkId) {
         let Some(mut chunk) = self.chunk(id).filter(|chunk| !chunk.in_parts) else { return };
         let ChunkState::Sealed { length, .. } = chunk.state else { return };
@@ -455,7 +467,8 @@ impl ChunkTable {
         self.put(id, &chunk);
     }
 
-    /// Has another file refer to `length` bytes of a chunk: to all of them, unless it is used in parts.
+    /// Adds a reference from `file` to `length` bytes of a chunk. It covers the whole chunk unless that is
+    /// partially referenced.
     pub(in crate::master::catalog) fn share(&mut self, id: ChunkId, file: FileId, length: u32) {
         if let Some(mut chunk) = self.chunk(id) {
             let was_kept = self.keep_no_more(id, &chunk);
@@ -474,13 +487,14 @@ impl ChunkTable {
         }
     }
 
-    /// Takes one reference to `length` bytes away, which is `by`'s. Whether it was the last one, and the chunk is gone.
+    /// Releases the reference of `by` to `length` bytes. Returns whether it was the last one and the chunk
+    /// was removed.
     pub(in crate::master::catalog) fn release(&mut self, id: ChunkId, by: Owner, length: u32) -> bool {
         let Some(mut chunk) = self.chunk(id) else { return false };
         if chunk.in_parts {
             chunk.refs = chunk.refs.saturating_sub(length.into());
             self.put(id, &chunk);
-            // What a pack still appends to ends with its seal.
+            // A chunk that a pack is still appending to stays until it is sealed.
             if chunk.refs > 0 || chunk.open().is_some() || self.keep(id, &chunk) {
                 return false;
             }
@@ -494,7 +508,7 @@ impl ChunkTable {
                 Owner::File(file) if self.sharers.contains_key(&(id, file)) => Some(file),
                 _ => None,
             };
-            // The owner goes: the chunk belongs to one of the others.
+            // If the owner releases the chunk, one of the other files becomes its owner.
             let heir = || {
                 self.sharers
                     .range((id, FileId(0))..=(id, FileId(u64::MAX)))
@@ -525,7 +539,8 @@ impl ChunkTable {
         true
     }
 
-    /// Nothing refers to a chunk any more. The others of its group still need its bytes.
+    /// Removes an unreferenced chunk. A shard stays as a dead one, because the rest of its stripe needs its
+    /// data.
     fn forget(&mut self, id: ChunkId, chunk: &Chunk) {
         self.dead_bytes -= chunk.dead_bytes();
         self.scratch -= chunk.scratch();
@@ -536,7 +551,7 @@ impl ChunkTable {
         }
     }
 
-    /// Keeps a chunk without references if a snapshot may need it.
+    /// Retains an unreferenced chunk as snapshot-only if a snapshot may need it. Returns whether it did.
     fn keep(&mut self, id: ChunkId, chunk: &Chunk) -> bool {
         if id >= self.kept.before || chunk.open().is_some() {
             return false;
@@ -548,7 +563,8 @@ impl ChunkTable {
         true
     }
 
-    /// Something refers to a chunk again, or nobody needs it. Whether it was kept.
+    /// Clears a chunk's snapshot-only state, because it is referenced again or about to be freed. Returns
+    /// whether it was snapshot-only.
     fn keep_no_more(&mut self, id: ChunkId, chunk: &Chunk) -> bool {
         let was_kept = self.kept.chunks.remove(&id).is_some();
         if was_kept {
@@ -558,7 +574,8 @@ impl ChunkTable {
         was_kept
     }
 
-    /// Frees a chunk to which nothing has referred since record number `since`, and which no snapshot needs.
+    /// Frees a snapshot-only chunk that no snapshot needs, provided that it has been unreferenced since
+    /// record `since`.
     pub(in crate::master::catalog) fn free_kept(&mut self, id: ChunkId, since: u64) -> bool {
         let Some(chunk) = self.chunk(id).filter(|_| self.kept.chunks.get(&id).is_some_and(|at| *at <= since))
         else {

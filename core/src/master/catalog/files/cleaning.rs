@@ -1,4 +1,5 @@
-//! Moving what files have of chunks that are mostly dead into others.
+//! The catalog's side of compaction: repoints a file's extents from mostly dead chunks to copies in a pack.
+//! The file's content does not change.
 
 use alloc::string::ToString;
 use alloc::vec::Vec;
@@ -13,7 +14,7 @@ use crate::master::catalog::{Catalog, Event};
 use crate::message::{Edit, Edited, Piece};
 
 impl Catalog {
-    /// [`Edit::Move`]: only if the file still has that part there.
+    /// Applies [`Edit::Move`], provided that the file still has that extent at that offset.
     pub(in crate::master::catalog) fn move_part(
         &mut self,
         plan: &EditFiles<'_>,
@@ -28,7 +29,7 @@ impl Catalog {
             return Err(permission::denied(&id.to_string(), "root"));
         }
         let changed = || MasterError::Changed(id.to_string());
-        // What is being freed is freed as it is.
+        // A file that is being freed must not change.
         self.check_way(plan.identity, *id).map_err(|_| changed())?;
         let node = self.namespace.node(*id).filter(|_| !self.packs.contains(id)).ok_or_else(changed)?;
         let file = node.file().ok_or_else(changed)?.clone();
@@ -64,7 +65,7 @@ impl Catalog {
         Ok(Edited::Done { offset: *offset, length, content })
     }
 
-    /// Whether bytes in a pack may take the place of a part of a file.
+    /// Checks that `piece`, a range of a pack, may replace an extent of `file`.
     pub(in crate::master::catalog) fn check_moved(
         &self,
         plan: &EditFiles<'_>,
@@ -72,7 +73,7 @@ impl Catalog {
         piece: &Piece,
     ) -> Result<(), MasterError> {
         if file.length == u64::from(piece.length) && !file.is_unsummed && file.crc != piece.crc {
-            // Wherever it went wrong: the old bytes stay.
+            // The copy is corrupt or the original was misread. In either case, keep the old data.
             return Err(MasterError::InvalidArgument("these are other bytes".into()));
         }
         let pack = self.namespace.node(plan.pack);

@@ -1,5 +1,5 @@
-//! New files of chunks that exist: copies of files, and several joined. No data moves; a chunk lives for as long as anything
-//! refers to it (chunk protocol, rule 19).
+//! Creates files from existing chunks, for copies and concatenations. No data moves; a chunk lives as long as
+//! anything refers to it (chunk protocol, rule 19).
 
 use alloc::format;
 use alloc::string::String;
@@ -18,10 +18,11 @@ use crate::master::catalog::{Catalog, Event};
 use crate::message::{Identity, MasterReply, StorageOptions};
 use crate::time::UnixMs;
 
-/// The most chunks of a file that is made so: 12.8 TB in chunks of 64 MiB. All of them are taken in one step.
+/// The maximum number of extents in such a file, since one command references them all: 12.8 TB in chunks of
+/// 64 MiB.
 const MAX_EXTENTS: usize = 200_000;
 
-/// A file to make of others.
+/// A file to create from other files.
 pub(in crate::master::catalog) struct Concat<'a> {
     identity: &'a Identity,
     sources: Vec<FileId>,

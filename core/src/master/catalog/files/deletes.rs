@@ -1,4 +1,5 @@
-//! Many files go to the trash in one command, each on a condition of its own. One that stays hinders no other.
+//! Moves many files to the trash in one command, each on its own condition. A file that cannot be deleted
+//! does not affect the others.
 
 use alloc::vec::Vec;
 
@@ -10,7 +11,7 @@ use crate::master::catalog::names::path::Path;
 use crate::message::{Deletion, FileToDelete, Identity, MasterReply};
 use crate::time::UnixMs;
 
-/// Files to put into the trash, as far as they are there when their turn comes.
+/// Files to move to the trash. Each is validated when its turn comes.
 pub(in crate::master::catalog) struct DeleteFiles<'a> {
     pub(in crate::master::catalog) identity: &'a Identity,
     pub(in crate::master::catalog) files: &'a [FileToDelete],
@@ -26,7 +27,7 @@ impl Catalog {
     ) -> Result<Discard<'a>, MasterError> {
         let path = Path::parse(&file.path)?;
         if self.joins_parts() {
-            // Else it would be said not to be there, which passes for deleted.
+            // Otherwise a path in a snapshot would be reported as missing, which callers treat as deleted.
             self.check_present([&file.path, ""])?;
         }
         let (id, node) = self.removable(identity, &path)?;
@@ -52,7 +53,7 @@ impl Catalog {
         MasterReply::Deleted { files: files.iter().map(delete).collect() }
     }
 
-    /// Why each of these files would stay; `None` of those that would go.
+    /// Returns for each file why it would not be deleted, or `None` if it would be.
     pub(in crate::master) fn judge_deletes(
         &self,
         identity: &Identity,
@@ -62,8 +63,8 @@ impl Catalog {
         files.iter().map(|file| judge(file).map(|why| Deletion::of(Err(why)))).collect()
     }
 
-    /// What became of files that got a record each, without another one between them: the first is `first` in the trash, and the rest follow it
-    /// there in their order, as far as the records came into the log.
+    /// Reconstructs the response to a request that was executed as consecutive single deletes. The first file
+    /// has the trash entry `first`. The others follow it in order, as far as their records reached the log.
     pub(in crate::master) fn deleted_one_by_one(
         &self,
         identity: &Identity,

@@ -1,4 +1,4 @@
-//! Files: extent lists over sealed chunks.
+//! File contents, represented as lists of extents.
 
 use alloc::vec::Vec;
 
@@ -8,7 +8,7 @@ use crate::payload;
 use crate::tree::Tree;
 use crate::tree::number::{self, put_each, put_key, take, take_key};
 
-/// A part of a sealed chunk. Chunks have at most 1 GiB, so 32 bits do.
+/// A range of a chunk. Chunks hold at most 1 GiB, so 32 bits suffice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(in crate::master::catalog) struct Extent {
     pub(in crate::master::catalog) chunk: ChunkId,
@@ -22,48 +22,49 @@ pub(in crate::master::catalog) struct File {
     pub(in crate::master::catalog) length: u64,
     pub(in crate::master::catalog) crc: u32,
     pub(in crate::master::catalog) options: StorageOptions,
-    /// How many there are.
+    /// The number of extents.
     pub(in crate::master::catalog) extents: u32,
-    /// The chunk of a file that is just one extent, as most are, and where that begins. Other extents have rows of their own.
+    /// The chunk and offset of a file with a single extent, which is the common case. Other files have one
+    /// row per extent in [`Extents`].
     pub(in crate::master::catalog) only: Option<(ChunkId, u32)>,
-    /// The number of its content, if that was changed: else the file's own.
+    /// The content id, if the file was overwritten. Otherwise the file's own id serves as its content id.
     pub(in crate::master::catalog) content: Option<FileId>,
-    /// Nobody knows its checksum.
+    /// The file's checksum is unknown.
     pub(in crate::master::catalog) is_unsummed: bool,
 }
 
 impl File {
-    /// An empty one.
+    /// Returns an empty file.
     pub(in crate::master::catalog) fn new(options: StorageOptions) -> File {
         File { length: 0, crc: 0, options, extents: 0, only: None, content: None, is_unsummed: false }
     }
 
-    /// The extent of a file that is just one.
+    /// Returns the extent of a single-extent file.
     pub(in crate::master::catalog) fn whole(&self) -> Option<Extent> {
         self.only.map(|(chunk, offset)| Extent { chunk, offset, length: self.length as u32 })
     }
 
-    /// More bytes follow, with this checksum if it is known.
+    /// Extends the file's checksum by `length` appended bytes, whose checksum is `crc` if known.
     pub(in crate::master::catalog) fn sum_up(&mut self, crc: Option<u32>, length: u64) {
         self.is_unsummed |= crc.is_none();
         self.crc = if self.is_unsummed { 0 } else { payload::combine(self.crc, crc.unwrap_or(0), length) };
     }
 }
 
-/// The extents of files of more than one chunk, by file and offset.
+/// The extents of files that have more than one, keyed by file and offset.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::master::catalog) struct Extents {
     pub(in crate::master::catalog) rows: Tree,
 }
 
-/// Where a row of [`Extents`] is.
+/// Returns the key of a row of [`Extents`].
 pub(in crate::master::catalog) fn key(file: FileId, offset: u64) -> Vec<u8> {
     let mut key = number::key(file.0);
     put_key(&mut key, offset);
     key
 }
 
-/// File, offset in it, index and extent.
+/// Decodes a row into file, file offset, index and extent.
 fn read(mut key: &[u8], mut row: &[u8]) -> Option<(FileId, u64, u32, Extent)> {
     let (file, start) = (FileId(take_key(&mut key)?), take_key(&mut key)?);
     let (index, chunk) = (take(&mut row)? as u32, ChunkId(take(&mut row)?));
@@ -75,12 +76,12 @@ fn read(mut key: &[u8], mut row: &[u8]) -> Option<(FileId, u64, u32, Extent)> {
     ))
 }
 
-/// Which file has which extent from which offset on, if this is a row of [`Extents`].
+/// Decodes a row of [`Extents`] into file, file offset and extent.
 pub(in crate::master::catalog) fn place_of(key: &[u8], row: &[u8]) -> Option<(FileId, u64, Extent)> {
     read(key, row).map(|(file, start, _, extent)| (file, start, extent))
 }
 
-/// A row of [`Extents`] with `new` in place of `old`, if it has that.
+/// Returns a row of [`Extents`] with `old` replaced by `new`, or `None` if it does not hold `old`.
 pub(in crate::master::catalog) fn moved(key: &[u8], row: &[u8], old: Extent, new: Extent) -> Option<Vec<u8>> {
     let (_, _, index, extent) = read(key, row)?;
     (extent == old).then(|| write(index, new))
@@ -93,7 +94,7 @@ fn write(index: u32, Extent { chunk, offset, length }: Extent) -> Vec<u8> {
 }
 
 impl Extents {
-    /// The extent that has a row of its own and begins at an offset.
+    /// Returns the extent that starts exactly at `offset`, if it has a row.
     pub(in crate::master::catalog) fn at(&self, file: FileId, offset: u64) -> Option<Extent> {
         let key = key(file, offset);
         read(&key, self.rows.get(&key)?).map(|(.., extent)| extent)
@@ -112,14 +113,14 @@ impl Extents {
     }
 
     fn rows_from(&self, id: FileId, offset: u64) -> impl Iterator<Item = (u32, u64, Extent)> + '_ {
-        // The extent that holds the offset begins there or before.
+        // The extent that contains the offset starts at or before it.
         let start = self.rows.before(&key(id, offset.saturating_add(1)));
         let mut rows = self.rows.from(&start.map_or_else(|| key(id, 0), |(start, _)| start));
         let next = move || loop {
             let (key, row) = rows.next()?;
             let (file, start, index, extent) = read(key, row)?;
             match file.cmp(&id) {
-                // The one before the file's first.
+                // The row before this file's first.
                 core::cmp::Ordering::Less => {}
                 core::cmp::Ordering::Equal => return Some((index, start, extent)),
                 core::cmp::Ordering::Greater => return None,
@@ -129,7 +130,7 @@ impl Extents {
             .skip_while(move |(_, start, extent)| start + u64::from(extent.length) <= offset)
     }
 
-    /// The extents of all files that have rows, from those that begin at a place on: `(file, file offset, extent)`.
+    /// Iterates over the rows of all files, starting at `file` and `offset`: `(file, file offset, extent)`.
     pub(super) fn all_from(
         &self,
         file: FileId,
@@ -151,15 +152,16 @@ impl Extents {
         file.length += u64::from(extent.length);
     }
 
-    /// Gives the extent of a file that is just one a row of its own.
+    /// Moves the inline extent of a single-extent file into a row.
     fn spread(&mut self, id: FileId, file: &mut File) {
         if let Some((chunk, offset)) = file.only.take() {
             self.insert(id, 0, 0, Extent { chunk, offset, length: file.length as u32 });
         }
     }
 
-    /// Puts `new` in place of the bytes from `from` to `to`, which begin within the file or at its end. Returns the extents that were
-    /// there, as far as they are gone; each cuts its chunk into parts. `joins`: what goes on in its chunk where its neighbour ends is one with it.
+    /// Replaces the bytes `from..to` with `new`. `from` must be within the file or at its end. Returns the
+    /// removed ranges, whose chunks become partially referenced. With `joins`, adjacent extents that are
+    /// contiguous in their chunk are merged.
     pub(in crate::master::catalog) fn replace(
         &mut self,
         id: FileId,
@@ -206,7 +208,7 @@ impl Extents {
         gone
     }
 
-    /// Joins neighbours from the extent that ends at `from` to the one that begins at `to`.
+    /// Merges contiguous extents, from the one that ends at `from` to the one that starts at `to`.
     fn join(&mut self, id: FileId, file: &mut File, from: u64, to: u64) {
         let rows = self.rows_from(id, from.saturating_sub(1)).take_while(|(_, start, _)| *start <= to);
         let mut joined: Vec<(u64, Extent, u32)> = Vec::new();
@@ -232,7 +234,7 @@ impl Extents {
         }
     }
 
-    /// A file that is just one extent again needs no row for it.
+    /// Stores the extent inline again if the file has only one.
     fn gather(&mut self, id: FileId, file: &mut File) {
         let first = if file.extents == 1 { self.rows_from(id, 0).next() } else { None };
         if let Some((_, 0, extent)) = first
@@ -247,7 +249,7 @@ impl Extents {
         self.rows.insert(&key(id, start), &write(index, extent));
     }
 
-    /// Takes off the last extent of a file that is being freed: its length stays what it was.
+    /// Removes the last extent of a file that is being freed. The file's length is not updated.
     pub(in crate::master::catalog) fn pop(&mut self, id: FileId, file: &mut File) -> Option<Extent> {
         if file.extents == 0 {
             return None;
@@ -300,7 +302,7 @@ mod tests {
             prop_assert_eq!((extents.pop(id, &mut file), file.extents), (None, 0));
         }
 
-        /// Beside a file that is a list of bytes, each of them with its place in a chunk.
+        /// Compares with a model that stores the chunk position of every byte.
         #[test]
         fn whatever_is_replaced_the_rest_stays(
             steps in proptest::collection::vec((0_u64..40, 0_u64..30, 0_u32..20), 1..60),
@@ -314,7 +316,8 @@ mod tests {
             };
             for (from, covered, length) in steps {
                 let from = from.min(file.length);
-                // What is written over bytes is as long as they are; only at the end there may be more or less.
+                // An overwrite replaces as many bytes as it writes. Only at the end of the file may the
+                // lengths differ.
                 let to = if from + covered >= file.length { file.length } else { from + u64::from(length) };
                 let to = to.min(file.length);
                 let new = Extent { chunk: ChunkId(3), offset: next, length };

@@ -1,5 +1,9 @@
-//! Groups: k sealed chunks and m parity chunks, any k of which give the others (`docs/internals/erasure-coding.md`). A group is named by its first parity chunk; the
-//! others have the next ids. Each member has a row in the chunk table, which says of which group it is.
+//! Erasure-coded stripes: k sealed data chunks and m parity chunks, any k of which can reconstruct the others
+//! (`docs/internals/erasure-coding.md`).
+//!
+//! A stripe is identified by the id of its first parity chunk, and the other parity chunks have the following
+//! ids. Each shard has a row in the chunk table that names its stripe. A stripe cannot end while a data chunk
+//! depends on it for redundancy.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -18,51 +22,51 @@ use crate::time::UnixMs;
 use crate::tree::Tree;
 use crate::tree::number::{key, put_each, take, take_key};
 
-/// Parity has the version of a chunk that was sealed once.
+/// A parity chunk has the version of a chunk that was sealed once.
 const PARITY_VERSION: ChunkVersion = ChunkVersion(2);
 
-/// What a chunk is to its group.
+/// The role of a chunk in its stripe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum GroupRole {
-    /// A data chunk; it has one replica as long as its class is `cold`.
+    /// A data chunk. It has one replica as long as its class is `cold`.
     Data,
-    /// A data chunk that gets its replicas back, whatever its class.
+    /// A data chunk that is being replicated again, whatever its class.
     Leaving,
-    /// A data chunk that only the other members need.
+    /// An unreferenced data chunk that only the other shards need.
     Dead,
     /// A parity chunk.
     Parity,
 }
 
 impl GroupRole {
-    /// In the order of their numbers in rows, from 1.
+    /// All roles, in the order of their row encodings, which start at 1.
     pub(super) const ALL: [GroupRole; 4] =
         [GroupRole::Data, GroupRole::Leaving, GroupRole::Dead, GroupRole::Parity];
 
-    /// Whether files or snapshots may refer to it.
+    /// Whether files or snapshots may refer to a chunk in this role.
     pub fn is_living(self) -> bool {
         matches!(self, GroupRole::Data | GroupRole::Leaving)
     }
 }
 
-/// A group.
+/// An erasure-coded stripe.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Group {
-    /// Its data chunks, in the order of the code.
+    /// The data chunks, in shard order.
     pub data: Vec<ChunkId>,
-    /// How many parity chunks it has.
+    /// The number of parity chunks.
     pub parity: u8,
-    /// When the first data chunk died.
+    /// When a data chunk first became dead.
     pub dead_since: Option<UnixMs>,
 }
 
 impl Group {
-    /// Its code.
+    /// Returns the stripe's erasure code.
     pub fn code(&self) -> Code {
         Code { data: self.data.len() as u8, parity: self.parity }
     }
 
-    /// All members of the group with this name, the data first.
+    /// Iterates over all shards, data first. `name` is the stripe's id.
     pub fn members(&self, name: ChunkId) -> impl Iterator<Item = ChunkId> {
         self.data.iter().copied().chain(self.parity_chunks(name))
     }
@@ -88,21 +92,21 @@ impl Group {
     }
 }
 
-/// What the members of all groups take on disks, and save.
+/// The disk space that all stripes use and save.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct GroupBytes {
-    /// The lengths of the data chunks that have one replica.
+    /// The total length of the data chunks that have one replica.
     pub coded: u64,
-    /// What their other replicas would take.
+    /// The space that their other replicas would take.
     pub saved: u64,
-    /// Of parity.
+    /// The total length of the parity chunks.
     pub parity: u64,
-    /// Of dead members.
+    /// The total length of the dead shards.
     pub dead: u64,
 }
 
 impl GroupBytes {
-    /// Adds what a chunk counts for, or takes it away.
+    /// Adds or subtracts a chunk's contribution, using the operation `how`.
     pub(super) fn count(&mut self, chunk: &Chunk, how: fn(u64, u64) -> u64) {
         let (Some((_, role)), ChunkState::Sealed { length, .. }) = (chunk.group, &chunk.state) else {
             return;
@@ -119,19 +123,19 @@ impl GroupBytes {
     }
 }
 
-/// All of them.
+/// The table of stripes.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(in crate::master::catalog) struct Groups {
     #[serde(skip)]
     pub(in crate::master::catalog) rows: Tree,
-    /// Those whose parity is being made. Nothing depends on them.
+    /// Stripes whose parity is still being computed. Nothing depends on them yet.
     begun: BTreeMap<ChunkId, Group>,
-    /// How many sealed ones there are of each code.
+    /// The number of sealed stripes for each code.
     codes: BTreeMap<Code, u64>,
     pub(super) bytes: GroupBytes,
 }
 
-/// Logs without groups have the digests that they had.
+/// Skips an empty table, so that logs without stripes keep their digests.
 impl Hash for Groups {
     fn hash<H: Hasher>(&self, state: &mut H) {
         if !self.rows.is_empty() || !self.begun.is_empty() {
@@ -140,7 +144,7 @@ impl Hash for Groups {
     }
 }
 
-/// The row of a member that no file refers to.
+/// Returns the chunk table entry for a shard that no file refers to.
 pub(super) fn unowned(sealed: SealedChunk, group: (ChunkId, GroupRole)) -> Chunk {
     Chunk {
         state: ChunkState::Sealed { length: sealed.length, crc: sealed.crc },
@@ -154,7 +158,8 @@ pub(super) fn unowned(sealed: SealedChunk, group: (ChunkId, GroupRole)) -> Chunk
     }
 }
 
-/// Parity chunk number `place` of a group, but for its checksum, and its trailer.
+/// Returns the identity of a stripe's parity chunk number `place`, without its checksum, and the chunk's
+/// trailer.
 pub(in crate::master) fn parity_of(
     group: ChunkId,
     code: Code,
@@ -174,39 +179,40 @@ fn changed(chunk: ChunkId) -> MasterError {
 }
 
 impl Catalog {
-    /// A sealed group.
+    /// Returns a sealed stripe.
     pub fn group(&self, name: ChunkId) -> Option<Group> {
         Group::of_row(self.chunks.groups.rows.get(&key(name.0))?)
     }
 
-    /// The names of sealed groups after one, in their order.
+    /// Iterates over the ids of the sealed stripes after `after`, in order.
     pub fn groups_after(&self, after: ChunkId) -> impl Iterator<Item = ChunkId> + '_ {
         let mut rows = self.chunks.groups.rows.from(&key(after.0 + 1));
         core::iter::from_fn(move || take_key(&mut rows.next()?.0).map(ChunkId))
     }
 
-    /// Those that were begun, and are not sealed.
+    /// Returns the stripes that were begun and are not yet sealed.
     pub fn begun_groups(&self) -> &BTreeMap<ChunkId, Group> {
         &self.chunks.groups.begun
     }
 
-    /// How many sealed ones there are of each code.
+    /// Returns the number of sealed stripes for each code.
     pub fn group_codes(&self) -> &BTreeMap<Code, u64> {
         &self.chunks.groups.codes
     }
 
-    /// What they take and save.
+    /// Returns the disk space that stripes use and save.
     pub fn group_bytes(&self) -> GroupBytes {
         self.chunks.groups.bytes
     }
 
-    /// Whether a chunk is parity that is being made: it has no row yet, and is no orphan.
+    /// Whether `chunk` is parity that is still being computed. It has no row yet, but its replica is not an
+    /// orphan.
     pub fn is_begun_parity(&self, chunk: ChunkId) -> bool {
         let before = self.begun_groups().range(..=chunk).next_back();
         before.is_some_and(|(name, group)| chunk.0 - name.0 < u64::from(group.parity))
     }
 
-    /// How many bytes a file has in chunks, and how many of them are coded.
+    /// Returns a file's length and how many of its bytes are erasure-coded.
     pub(in crate::master) fn coded_share(&self, id: FileId) -> (u64, u64) {
         let node = self.namespace.node(id);
         let Some(file) = node.as_ref().and_then(|node| node.file()) else { return (0, 0) };
@@ -218,7 +224,7 @@ impl Catalog {
         (file.length, coded.map(|part| u64::from(part.length)).sum())
     }
 
-    /// A sealed chunk to which somebody may refer.
+    /// Returns a sealed chunk that files or snapshots may refer to.
     fn living(&self, id: ChunkId) -> Result<Chunk, MasterError> {
         let is_it = |chunk: &Chunk| chunk.open().is_none() && chunk.is_living();
         self.chunk(id).filter(is_it).ok_or_else(|| changed(id))
@@ -266,7 +272,7 @@ impl Catalog {
         Ok(Plan::SealGroup(name, crcs))
     }
 
-    /// Whether a group may end: no chunk but `taken` has one replica because of it.
+    /// Checks that a stripe may end: no chunk outside `taken` relies on it for redundancy.
     fn check_unneeded(&self, name: ChunkId, taken: &[ChunkId]) -> Result<(), MasterError> {
         let group = self.group(name).ok_or_else(|| changed(name))?;
         let depends =
@@ -307,7 +313,8 @@ impl Catalog {
         Ok(Plan::EndGroup(name))
     }
 
-    /// Parity and dead members leave the table; the others are in no group any more.
+    /// Ends a stripe. Its parity and dead shards leave the chunk table, and its other shards become ordinary
+    /// chunks.
     pub(in crate::master::catalog) fn end_group(
         &mut self,
         name: ChunkId,
@@ -333,7 +340,8 @@ impl Catalog {
         ]);
     }
 
-    /// Nobody goes on with the groups that an earlier leader began. Of a backup's a longer log may have sealed some, whose parity is not this one's to remove.
+    /// Abandons the stripes that an earlier leader began. After a backup was accepted, the longer log may
+    /// have sealed some of them, and this log must not delete their parity.
     pub(in crate::master::catalog) fn end_begun_groups(&mut self, events: &mut Vec<Event>) {
         for (name, group) in core::mem::take(&mut self.chunks.groups.begun) {
             group.parity_chunks(name).for_each(|chunk| self.chunks.disown(chunk));
@@ -353,7 +361,8 @@ impl Catalog {
         events.push(Event::GoalsSet(group.data));
     }
 
-    /// Nobody refers to these chunks any more. Members stay for the others of their groups, as long as one of these lives.
+    /// Handles chunks that have lost their last reference. A shard stays as long as its stripe has a live
+    /// data chunk.
     pub(in crate::master::catalog) fn bury(
         &mut self,
         mut chunks: Vec<ChunkId>,

@@ -1,4 +1,4 @@
-//! What files consist of: their extents, the chunks behind them, and how bytes become part of a file or leave it.
+//! File contents: extents, the chunks behind them, and the operations that add data to a file or remove it.
 
 pub(super) mod ages;
 mod appenders;

@@ -1,7 +1,9 @@
-//! Files that are changed. A writer appends what it writes anywhere to a *pack* of its own, a file without a name; then edits make parts of
-//! the pack's chunks parts of files. So chunks stay write-once, and one record changes many files.
+//! Packs and file edits. A client appends all its writes to its own *pack*, a nameless file. Edits then
+//! splice ranges of the pack's chunks into files. Chunks therefore stay write-once, and one log record can
+//! change many files.
 //!
-//! Only its pack can name bytes that no file has yet: when that has ended, nobody can. Its chunks live for as long as any file or snapshot has a part of them.
+//! Data that is not yet in any file can be addressed only through its pack, and becomes unreachable when the
+//! pack ends. A pack's chunks live as long as any file or snapshot refers to a range of them.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -28,17 +30,19 @@ use crate::master::levels;
 use crate::message::{Deletion, Edit, Edited, Identity, MasterReply, Pack, Piece, SKEW_MS, StorageOptions};
 use crate::time::UnixMs;
 
-/// Extents that one command adds at the most. Before [`levels::JOINED`] no changed file had more.
+/// The maximum number of extents that one command adds. Before [`levels::JOINED`], this was also the limit
+/// for an edited file.
 const MAX_EXTENTS: u64 = 200_000;
-/// A file that is changed may have [`MAX_PARTS`] extents, and one for each so many bytes. That is twice as many as gathering leaves.
+/// An edited file may have [`MAX_PARTS`] extents, plus one per this number of bytes. That is twice as many as
+/// defragmentation leaves.
 const BYTES_AN_EXTENT: u64 = 4_096;
-/// Who may append to a pack: its writer.
+/// Only a pack's owner may append to it.
 const MODE: u16 = 0o600;
 
 /// Packs that have not ended.
 pub(in crate::master::catalog) type Packs = BTreeSet<FileId>;
 
-/// Files to change.
+/// A batch of edits to apply.
 pub(in crate::master::catalog) struct EditFiles<'a> {
     pub(in crate::master::catalog) identity: &'a Identity,
     pub(in crate::master::catalog) pack: FileId,
@@ -46,37 +50,38 @@ pub(in crate::master::catalog) struct EditFiles<'a> {
     undelete_ms: u64,
 }
 
-/// Bytes to put into a file.
+/// A byte range of a file, and the extents that replace it.
 struct Splice {
     from: u64,
     to: u64,
     new: Vec<Extent>,
-    /// Their checksum, if it is known.
+    /// The checksum of the new data, if known.
     crc: Option<u32>,
 }
 
 impl Catalog {
-    /// Packs that have not ended.
+    /// Iterates over the packs that have not ended.
     pub fn packs(&self) -> impl Iterator<Item = FileId> + '_ {
         self.packs.iter().copied()
     }
 
-    /// Whether records may change files: all masters know how.
+    /// Whether the log's feature level supports packs and edits.
     pub fn knows_packs(&self) -> bool {
         self.rules.level >= levels::PACKS
     }
 
-    /// Whether readers are given windows of chunks, so that files of different members may share one.
+    /// Whether access tokens are limited to byte ranges, so that files of different principals may share a
+    /// chunk.
     pub fn has_windows(&self) -> bool {
         self.windows
     }
 
-    /// Whether parts of a file that follow each other are joined.
+    /// Whether the log has reached [`levels::JOINED`], from which contiguous extents are merged.
     pub(in crate::master::catalog) fn joins_parts(&self) -> bool {
         self.rules.level >= levels::JOINED
     }
 
-    /// The file that has this content, or has this number itself.
+    /// Resolves a content id to its file. Any other id is returned unchanged.
     pub fn file_of(&self, number: FileId) -> FileId {
         self.namespace.of_content(number).unwrap_or(number)
     }
@@ -122,7 +127,7 @@ impl Catalog {
         file
     }
 
-    /// A pack that `identity` may use.
+    /// Returns the node of a live pack that `identity` may use.
     pub(in crate::master::catalog) fn pack_of(
         &self,
         identity: &Identity,
@@ -147,7 +152,8 @@ impl Catalog {
         self.pack_of(identity, pack).map(|_| Plan::EndPack(pack))
     }
 
-    /// The pack is freed like something that was deleted and can't be restored, once its last chunk is sealed.
+    /// Ends a pack with its locks and delegations. It is freed like an unrestorable trash entry once its last
+    /// chunk is sealed.
     pub(in crate::master::catalog) fn commit_end_pack(
         &mut self,
         pack: FileId,
@@ -162,7 +168,7 @@ impl Catalog {
         events.push(Event::PackGone(pack));
     }
 
-    /// Whether a file was a pack whose last chunk takes more bytes.
+    /// Whether `file` is or was a pack whose last chunk is still open.
     pub(in crate::master::catalog) fn is_unsealed_pack(&self, file: FileId) -> bool {
         let tail = self.tails.chunk(file).and_then(|chunk| self.chunks.chunk(chunk));
         tail.is_some_and(|chunk| chunk.in_parts)
@@ -196,7 +202,7 @@ impl Catalog {
         };
         let changed: BTreeMap<FileId, UnixMs> = plan.edits.iter().filter_map(changed_before).collect();
         let edit = |edit: &Edit| {
-            // What only moves changes nothing that a later edit could rest on.
+            // A move does not change the content, so later edits do not depend on its success.
             let file = edit.file().filter(|_| !(joins && matches!(edit, Edit::Move { .. })));
             if file.is_some_and(|file| refused.contains(&file)) {
                 let why = "an earlier change of the same file was refused";
@@ -216,7 +222,7 @@ impl Catalog {
             };
             done.unwrap_or_else(|error| {
                 refused.extend(file);
-                // Whoever asked knows the path, and answers are remembered.
+                // Omit the path: the caller knows it, and the deduplication table has to store the response.
                 let error = Deletion::Refused(error).at("").err().map(|error| match error {
                     MasterError::AlreadyExists(_) if file.is_none() => {
                         MasterError::AlreadyExists(String::new())
@@ -233,7 +239,7 @@ impl Catalog {
         MasterReply::Edited { edits }
     }
 
-    /// Keeps the old places of what was moved for as long as something deleted.
+    /// Retains the old extents of moved data for as long as a deleted file.
     fn keep_moved(&mut self, plan: &EditFiles<'_>, moved: Vec<Extent>, at: UnixMs) {
         if moved.is_empty() {
             return;
@@ -249,7 +255,7 @@ impl Catalog {
         self.discard_hidden(id, at, plan.undelete_ms, bytes);
     }
 
-    /// Lists a file without a name in the trash, where nobody can restore it.
+    /// Adds a nameless file to the trash as an entry that cannot be restored.
     pub(in crate::master::catalog) fn discard_hidden(
         &mut self,
         node: FileId,
@@ -274,7 +280,8 @@ impl Catalog {
         self.trash.reclaim_at(entry, node);
     }
 
-    /// Where bytes of a pack are: always in one chunk, since each record that is appended is.
+    /// Maps a range of a pack to an extent. The range is always within one chunk, because each appended
+    /// record is.
     pub(in crate::master::catalog) fn extent_of(
         &self,
         pack: FileId,
@@ -303,7 +310,7 @@ impl Catalog {
         Ok(Extent { chunk: extent.chunk, offset: extent.offset + inside as u32, length: piece.length })
     }
 
-    /// A file that `identity` may change now.
+    /// Returns the node of a file that `identity` may edit now.
     fn changeable(&self, identity: &Identity, id: FileId) -> Result<Node, MasterError> {
         let missing = || MasterError::NotFound(self.name_for(identity, id));
         let in_trash = self.check_way(identity, id)? && !self.is_unlinked(id);
@@ -363,7 +370,7 @@ impl Catalog {
                 let extent = self.extent_of(plan.pack, piece)?;
                 let missing = wanted.saturating_sub(length);
                 let times = missing.div_ceil(piece.length.into());
-                // One record may not ask for more work than a file does.
+                // Limit the work of one record to that of one file.
                 self.check_fragments(plan.identity, id, &file, times)?;
                 *room = room.checked_sub(times).ok_or_else(|| {
                     MasterError::Busy("too much is to be filled with one request: the rest comes next".into())
@@ -395,7 +402,7 @@ impl Catalog {
         if !new.is_empty() {
             self.check_fragments(plan.identity, id, &file, new.len() as u64 + 1)?;
         }
-        // What only gets longer is the same content.
+        // A file that only grows keeps its content id.
         if from < to {
             let mut file = file;
             self.namespace.renew(id, &mut file);
@@ -424,7 +431,8 @@ impl Catalog {
         Ok(Edited::Done { offset: from, length: now.0, content: now.1 })
     }
 
-    /// A file was written at this time. `changed`: when anything about it was changed before this record, which may be later.
+    /// Sets a file's modification time to the time of a write. `changed` is its change time before this
+    /// record, which may be later.
     fn set_written(
         &mut self,
         identity: &Identity,
@@ -460,7 +468,7 @@ impl Catalog {
         )))
     }
 
-    /// A new file, all of which is in the pack.
+    /// Creates a file whose data is entirely in the pack.
     fn make_file(&mut self, plan: &EditFiles<'_>, edit: &Edit, at: UnixMs) -> Result<Edited, MasterError> {
         let Edit::Make { path, replace, mode, modified, piece } = edit else {
             return Err(MasterError::Protocol("this changes a file that is there".into()));
@@ -489,7 +497,7 @@ impl Catalog {
             self.namespace.put(id, &node);
         }
         let node = self.namespace.known(id);
-        // Whoever asked knows the path, and answers are remembered.
+        // Omit the path: the caller knows it, and the deduplication table has to store the response.
         let mut status = self.namespace.status(id, &node, "");
         conceal(plan.identity, &mut status);
         Ok(Edited::Made(status))

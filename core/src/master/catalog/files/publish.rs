@@ -1,5 +1,6 @@
-//! Programs note things with a file that Cairn does not read, such as a type or a hash. A finished file gets its place and its notes in one
-//! step, on the condition that the place is what the program believes.
+//! Publishes a finished file: gives it its final path and its object metadata in one step, provided that the
+//! destination is in the state that the caller expects. Object metadata, such as a content type or a hash, is
+//! opaque to Cairn.
 
 use alloc::boxed::Box;
 use alloc::format;
@@ -17,7 +18,7 @@ use crate::message::{Identity, MasterReply, Replaces};
 use crate::time::UnixMs;
 use crate::tree::number::key;
 
-/// A file to move, or to leave where it is, and what is noted with it.
+/// A file, the rename that moves it if any, and its new object metadata.
 pub(in crate::master::catalog) struct Publish<'a> {
     node: FileId,
     moved: Option<Box<Plan<'a>>>,
@@ -27,7 +28,7 @@ pub(in crate::master::catalog) struct Publish<'a> {
 }
 
 impl Publish<'_> {
-    /// The file, if it gets another place.
+    /// Returns the file, if it is moved.
     pub(in crate::master::catalog) fn moved(&self) -> Option<FileId> {
         self.moved.as_ref().map(|_| self.node)
     }

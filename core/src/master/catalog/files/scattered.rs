@@ -1,4 +1,5 @@
-//! Finding stretches of files that consist of so many small parts that it pays to write them together (docs/internals/packs-and-compaction.md#defragmentation).
+//! Finds runs of small extents that are worth rewriting as one
+//! (docs/internals/packs-and-compaction.md#defragmentation).
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -12,21 +13,23 @@ use crate::message::{LivePart, PackKey, PartPlace, StorageClass};
 use crate::reached;
 use crate::time::UnixMs;
 
-/// A stretch has so many bytes at the most, and as many parts as one record moves.
+/// The maximum length of a run. A run also has no more extents than one record can move.
 const MOST_BYTES: u64 = 8 << 20;
-/// Of a file that rests, so many parts are worth it; fewer to somebody who does not wait for any rest.
+/// The minimum number of extents in a run of an idle file. The lower limit applies if the caller does not
+/// wait for files to become idle.
 const LEAST_PARTS: usize = 16;
 const FEW_PARTS: usize = 4;
-/// They are so long on average at the most. A longer one begins no stretch, so that a log is not copied again and again; one of four times that length
-/// is in none.
+/// The maximum average extent length in a run. A longer extent starts no run, so that an append log is not
+/// copied repeatedly. An extent of more than four times this length is in no run.
 const SMALL: u64 = 64 << 10;
-/// The same where the new bytes come on top of the old ones, which snapshots keep; or where zeros take space that took none.
+/// The maximum average length if rewriting costs space: snapshots retain the old data, or the zeros of a hole
+/// become real data.
 const TINY: u64 = 8 << 10;
-/// An answer has so many stretches, and takes a look at so many parts: some milliseconds.
+/// The maximum number of runs returned, and of extents examined, per response. This takes a few milliseconds.
 const STRETCHES: usize = 4;
 const LOOKS: usize = 20_000;
 
-/// Parts that follow each other in a file.
+/// A run of consecutive extents of one file.
 struct Stretch {
     place: PartPlace,
     parts: Vec<Extent>,
@@ -34,8 +37,8 @@ struct Stretch {
 }
 
 impl Catalog {
-    /// The next stretches from a place on, and where to go on. Files that were changed within `rest_ms` are still being worked on. `chunk_bytes`: no
-    /// part gets longer.
+    /// Returns the next runs to defragment, starting at `from`, and the position at which to continue. Files
+    /// that were modified within `rest_ms` count as still in use. No extent can exceed `chunk_bytes`.
     pub(in crate::master) fn scattered(
         &self,
         from: Option<PartPlace>,
@@ -54,7 +57,7 @@ impl Catalog {
             self.namespace.extents.all_from(from.file, from.offset).enumerate()
         {
             let (place, length) = (PartPlace { file, offset }, u64::from(extent.length));
-            // A hole is the same zeros again and again, and takes no space as long as it stays so.
+            // A hole repeats the same extent of zeros, and takes no space as long as it is not rewritten.
             let is_hole = last.replace((file, extent)) == Some((file, extent));
             if is_hole && stretch.parts.pop_if(|part| *part == extent).is_some() {
                 stretch.bytes -= length;
@@ -87,14 +90,14 @@ impl Catalog {
         let Stretch { place, parts, bytes } = stretch;
         let first =
             parts.first().filter(|_| parts.len() >= if rest_ms == 0 { FEW_PARTS } else { LEAST_PARTS })?;
-        // What has no name is a pack, or an old place that is kept for a while.
+        // A nameless file is a pack, or holds the old extents of moved data.
         let node = self.namespace.node(place.file).filter(|node| !node.name.is_empty())?;
         let file = node.file()?;
-        // A clock that was ahead must not keep a file from resting.
+        // A modification time from a clock that was ahead must not keep a file from counting as idle.
         let rests = now.0.abs_diff(node.modified.0) >= rest_ms;
         let average = bytes / parts.len() as u64;
         let is_costly = || parts.iter().any(|part| !self.is_after_snapshots(part.chunk)) || repeats(parts);
-        // The new chunk would have replicas until it finds others of its length.
+        // The new chunk would stay replicated until there are others of similar length for a stripe.
         let is_encoded = || parts.iter().any(|part| self.chunk(part.chunk).is_some_and(|it| it.is_coded()));
         let is_worth_it = average <= small
             && (parts.len() == MAX_EDITS || rests && (average <= TINY || !is_costly()) && !is_encoded())
@@ -124,7 +127,7 @@ impl Catalog {
     }
 }
 
-/// Whether two parts have the same bytes, as what is left of a hole does.
+/// Whether any two extents overlap, as the remains of a hole do.
 fn repeats(parts: &[Extent]) -> bool {
     let sorted: BTreeSet<&Extent> = parts.iter().collect();
     let overlaps =

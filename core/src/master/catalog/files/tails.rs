@@ -1,7 +1,8 @@
-//! Files that grow: each has at most one open chunk at its end, its tail, to which many may append (chunk protocol, rules 12, 15 and 17).
+//! Appendable files. Each has at most one open chunk at its end, its *tail*, to which many clients may append
+//! (chunk protocol, rules 12, 15 and 17).
 //!
-//! A seal makes an extent of the tail and leaves a note of who wrote last into it: a writer whose last batch was not acknowledged finds out
-//! from it whether the batch is in.
+//! A seal turns the tail into an extent and records the last sequence number of each recent writer. A writer
+//! whose last batch was not acknowledged learns from this whether the batch was stored.
 
 use alloc::collections::BTreeMap;
 use alloc::string::ToString;
@@ -22,51 +23,52 @@ use crate::master::catalog::{Catalog, Event};
 use crate::message::{Identity, Keeping, MasterReply, Member, SealedChunk, StorageOptions, WriterMark};
 use crate::time::UnixMs;
 
-/// How long a writer may take to ask what became of its last batch. A client gives an operation up long before.
+/// How long a writer can still query the outcome of its last batch. A client's operation times out much
+/// sooner.
 const REMEMBERED_MS: u64 = 60 * 60 * 1_000;
-/// Seals that are remembered, however young they are.
+/// The maximum number of seals retained, even if they have not expired.
 const REMEMBERED: usize = 100_000;
 
-/// What a file that is appended to has besides its extents.
+/// The append state of a file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(in crate::master::catalog) struct Tail {
     chunk: Option<ChunkId>,
     /// The number of the latest exclusive writer.
     term: ExclusiveWriter,
-    /// That writer has not released it.
+    /// That writer has not released the file.
     is_taken: bool,
 }
 
-/// A tail that was sealed.
+/// A sealed tail.
 #[derive(Clone, Debug, Hash, Serialize, Deserialize)]
 struct Ended {
     sealed: SealedChunk,
-    /// Where it begins in its file.
+    /// The tail's offset in its file.
     offset: u64,
     marks: Vec<WriterMark>,
     at: UnixMs,
 }
 
-/// All of them.
+/// The append state of all files, and the recently sealed tails.
 #[derive(Clone, Debug, Default, Hash, Serialize, Deserialize)]
 pub(in crate::master::catalog) struct Tails {
     files: BTreeMap<FileId, Tail>,
-    /// By the version under which they were open.
+    /// Keyed by chunk and the version under which it was open.
     ended: BTreeMap<(ChunkId, ChunkVersion), Ended>,
 }
 
 impl Tails {
-    /// The open tail of a file.
+    /// Returns the open tail of a file.
     pub(in crate::master::catalog) fn chunk(&self, file: FileId) -> Option<ChunkId> {
         self.files.get(&file)?.chunk
     }
 
-    /// The exclusive writer that has a file.
+    /// Returns the exclusive writer that holds a file.
     pub(in crate::master::catalog) fn taken(&self, file: FileId) -> Option<ExclusiveWriter> {
         self.files.get(&file).filter(|tail| tail.is_taken).map(|tail| tail.term)
     }
 
-    /// A file is erased: its open tail goes with it.
+    /// Removes the state of an erased file, and returns its open tail.
     pub(in crate::master::catalog) fn erase(&mut self, file: FileId) -> Option<ChunkId> {
         self.files.remove(&file)?.chunk
     }
@@ -84,7 +86,7 @@ impl Tails {
     }
 }
 
-/// A file's tail to be.
+/// A new tail to grant.
 pub(in crate::master::catalog) struct GrantTail {
     file: FileId,
     open: OpenChunk,
@@ -101,7 +103,7 @@ pub(in crate::master::catalog) struct SealTail<'a> {
     modified: UnixMs,
 }
 
-/// An empty file to be.
+/// An empty file to create.
 pub(in crate::master::catalog) struct CreateFile<'a> {
     identity: &'a Identity,
     to: Place,
@@ -111,13 +113,13 @@ pub(in crate::master::catalog) struct CreateFile<'a> {
 }
 
 impl Catalog {
-    /// Files that are open for appends, after `after`, each with its tail.
+    /// Iterates over the files after `after` that have an open tail, each with that tail.
     pub fn tails_after(&self, after: FileId) -> impl Iterator<Item = (FileId, ChunkId)> + '_ {
         let rest = self.tails.files.range(FileId(after.0.saturating_add(1))..);
         rest.filter_map(|(file, tail)| Some((*file, tail.chunk?)))
     }
 
-    /// A file's open tail, its version, and where it begins in the file.
+    /// Returns a file's open tail, its version, and its offset in the file.
     pub fn tail(&self, file: FileId) -> Option<(ChunkId, ChunkVersion, u64)> {
         let file = self.file_of(file);
         let chunk = self.tails.chunk(file)?;
@@ -125,7 +127,7 @@ impl Catalog {
         Some((chunk, self.chunk(chunk)?.version, offset))
     }
 
-    /// How many extents a file has besides its tail.
+    /// Returns the number of a file's extents, excluding its tail.
     pub fn extents_of(&self, file: FileId) -> u32 {
         self.namespace
             .node(self.file_of(file))
@@ -133,17 +135,18 @@ impl Catalog {
             .unwrap_or_default()
     }
 
-    /// How long a file is without its tail.
+    /// Returns a file's length, excluding its tail.
     fn length_of(&self, file: FileId) -> u64 {
         self.namespace.node(file).and_then(|node| Some(node.file()?.length)).unwrap_or_default()
     }
 
-    /// Whether a file lies in the trash, or is gone.
+    /// Whether a file is in the trash or no longer exists.
     pub fn is_discarded(&self, file: FileId) -> bool {
         self.namespace.top_of(file) != Some(ROOT) && !self.packs.contains(&file)
     }
 
-    /// How a file that `identity` may append to is stored: as the exclusive writer number `term`, or with 0 as one of many.
+    /// Checks that `identity` may append to `file`, and returns its storage options. `term` is the exclusive
+    /// writer's number, or 0 for a shared append.
     pub fn appendable(
         &self,
         identity: &Identity,
@@ -154,7 +157,7 @@ impl Catalog {
         self.appendable_there(identity, file, term)
     }
 
-    /// The same without a look at the way to it.
+    /// Like `appendable`, but does not check search permission on the directories above the file.
     fn appendable_there(
         &self,
         identity: &Identity,
@@ -184,7 +187,7 @@ impl Catalog {
         Ok(found)
     }
 
-    /// Whether `identity` may have a file's tail sealed, wherever the file is now.
+    /// Checks that `identity` may request a seal of a file's tail, even if the file was moved or deleted.
     pub fn may_seal(&self, identity: &Identity, file: FileId) -> Result<(), MasterError> {
         self.check_way(identity, file)?;
         self.may_write(identity, file)
@@ -195,8 +198,8 @@ impl Catalog {
         self.writable_file(identity, file, &node).map(drop)
     }
 
-    /// What became of a tail that was open under `version`, and of the last batch of `writer` in it. Only who may read the file is told the
-    /// checksum of what all have written.
+    /// Returns the outcome of a tail that was open under `version`, with the last batch of `writer` in it.
+    /// The checksum covers all writers' data, so it is returned only if the caller may read the file.
     pub fn tail_end(
         &self,
         identity: &Identity,
@@ -251,7 +254,7 @@ impl Catalog {
         MasterReply::Status(self.status(id, &node, plan.path))
     }
 
-    /// A file has one tail: whoever asks for another one gets that (rule 17).
+    /// Plans a new tail. A file has only one, so an existing tail is returned instead (rule 17).
     pub(in crate::master::catalog) fn prepare_grant_tail<'a>(
         &self,
         identity: &Identity,
@@ -265,11 +268,12 @@ impl Catalog {
         if let Some(chunk) = self.tails.chunk(file) {
             return self.tail_reply(file, chunk).map(Plan::Answered);
         }
-        // With one holder, a single damaged replica could hide how long the file is, for good: its writers have no copy to start over with.
+        // With a quorum of one, a single corrupt replica could permanently hide the file's length. Appenders
+        // keep no copy from which to start again.
         let quorum = if members.len() > 1 { quorum.max(2) } else { quorum };
         let members = members.to_vec();
         let open = OpenChunk { members, quorum, durability, capacity: chunk_bytes, term };
-        // They were chosen before the file's class was changed.
+        // The replicas may have been chosen before the file's class changed.
         self.check_open(&open, replication.max(open.members.len() as u8))?;
         Ok(Plan::GrantTail(GrantTail { file, open, goal: Keeping { class, replicas: replication } }))
     }
@@ -292,7 +296,7 @@ impl Catalog {
         self.tail_reply(file, chunk).expect("the chunk was just granted")
     }
 
-    /// Rule 8, for a chunk that belongs to a file.
+    /// Validates the seal of a chunk that belongs to a file (rule 8).
     pub(in crate::master::catalog) fn prepare_seal_tail<'a>(
         &self,
         (id, version): (ChunkId, ChunkVersion),
@@ -332,10 +336,10 @@ impl Catalog {
         self.tails.end((chunk, version), Ended { sealed, offset, marks: marks.to_vec(), at });
         if length == 0 {
             self.release(Vec::from([(chunk, Owner::File(file), 0)]), false, events);
-            // Whoever has something of it after all may have it from a longer log.
+            // A replica that has data after all may have received it under an abandoned, longer log.
             self.chunks.disown(chunk);
         } else {
-            // Its attributes may have been changed later than its last record came.
+            // The file's attributes may have changed after its last record was appended.
             let changed = self.namespace.known(file).changed.filter(|_| self.joins_parts());
             let bytes =
                 self.namespace.grow(file, Extent { chunk, offset: 0, length: length as u32 }, crc, modified);
@@ -349,7 +353,7 @@ impl Catalog {
         MasterReply::Sealed(sealed)
     }
 
-    /// The number of a file's next exclusive writer.
+    /// Validates a request to become a file's next exclusive writer.
     pub(in crate::master::catalog) fn prepare_take_tail<'a>(
         &self,
         identity: &Identity,
@@ -387,7 +391,8 @@ impl Catalog {
         }
     }
 
-    /// A node's attributes, under `path`. How long a file is that grows only the primary of its tail knows.
+    /// Returns a node's status under `path`. A file with an open tail is flagged as growing, because only the
+    /// tail's primary knows its length.
     pub(in crate::master::catalog) fn status(
         &self,
         id: FileId,

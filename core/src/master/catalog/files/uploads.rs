@@ -1,4 +1,5 @@
-//! Uploads: files being written, invisible until one conditional command completes them (chunk protocol, rules 8, 17, 19).
+//! Uploads: files that are being written. An upload stays invisible until one conditional command completes
+//! it (chunk protocol, rules 8, 17, 19).
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -26,28 +27,28 @@ use crate::time::UnixMs;
 /// A file being written.
 #[derive(Clone, Debug, PartialEq, Hash, Serialize, Deserialize)]
 pub struct Upload {
-    /// The file to be.
+    /// The path that the file will have.
     pub path: String,
     /// Whether an existing file is replaced.
     pub replace: bool,
-    /// Permission bits of the file to be.
+    /// The permission bits that the file will have.
     pub mode: u16,
-    /// How it is stored.
+    /// The file's storage options.
     pub options: StorageOptions,
-    /// Who writes it.
+    /// The user that began the upload.
     pub identity: Identity,
     /// Its chunks by ordinal.
     pub chunks: Vec<ChunkId>,
 }
 
-/// All uploads under way.
+/// All uploads in progress.
 #[derive(Clone, Debug, Default, Hash, Serialize, Deserialize)]
 pub(in crate::master::catalog) struct Uploads {
     uploads: BTreeMap<UploadId, Upload>,
     last: UploadId,
 }
 
-/// An upload that may become a file.
+/// An upload that is ready to become a file.
 pub(in crate::master::catalog) struct Completion<'a> {
     upload: UploadId,
     to: Place,
@@ -55,7 +56,7 @@ pub(in crate::master::catalog) struct Completion<'a> {
 }
 
 impl Uploads {
-    /// Leaves ids out that another log may have given out.
+    /// Skips ids that another log may have allocated.
     pub(in crate::master::catalog) fn skip(&mut self, leap: Leap) {
         self.last.0 = leap.id(self.last.0);
     }
@@ -66,7 +67,7 @@ impl Uploads {
 }
 
 impl Catalog {
-    /// An upload.
+    /// Returns an upload in progress.
     pub fn upload(&self, upload: UploadId) -> Option<&Upload> {
         self.uploads.uploads.get(&upload)
     }
@@ -76,7 +77,7 @@ impl Catalog {
         self.uploads.uploads.iter().map(|(id, upload)| (*id, upload))
     }
 
-    /// The upload, if it is there and `identity` may write to it: who began it, or root.
+    /// Returns the upload, if it exists and `identity` began it or is root.
     pub fn writable_upload(&self, identity: &Identity, upload: UploadId) -> Result<&Upload, MasterError> {
         let found = self.upload(upload).ok_or(MasterError::UploadGone(upload))?;
         if found.identity.user != identity.user && !permission::is_root(identity) {
@@ -100,7 +101,7 @@ impl Catalog {
         Ok(Plan::Begin(Box::new(Upload { path, replace, mode, options, identity, chunks: Vec::new() })))
     }
 
-    /// Whether `identity` could create a file.
+    /// Checks that `identity` could create a file at `path`.
     pub fn check_create(
         &self,
         identity: &Identity,
@@ -112,7 +113,8 @@ impl Catalog {
         self.file_place(identity, &Path::parse(path)?, replace).map(drop)
     }
 
-    /// Where a file can be put: a free place, or with `replace` one with a file that may be removed.
+    /// Returns the directory entry for a new file. The name must be free or, with `replace`, belong to a file
+    /// that `identity` may remove.
     pub(in crate::master::catalog) fn file_place(
         &self,
         identity: &Identity,
@@ -171,7 +173,7 @@ impl Catalog {
         Ok(Plan::Grant(id, open, replication))
     }
 
-    /// Whether a grant makes sense, and none of its members is to go.
+    /// Checks that a grant is valid and names no draining server.
     pub(in crate::master::catalog) fn check_open(
         &self,
         open: &OpenChunk,
@@ -195,7 +197,7 @@ impl Catalog {
         self.check_members(open)
     }
 
-    /// What an opened chunk's writer is told: its grant, or its final length.
+    /// Returns the response for a chunk that was already granted: its grant, or its final length.
     fn reply_for(&self, chunk: ChunkId) -> Result<MasterReply, MasterError> {
         let grant = self.grant(chunk).map(MasterReply::Grant);
         grant.or_else(|| self.sealed(chunk).map(MasterReply::Sealed)).ok_or(MasterError::ChunkNotOpen(chunk))
@@ -219,7 +221,8 @@ impl Catalog {
         self.reply_for(chunk).expect("the chunk was just granted")
     }
 
-    /// Rule 8: only a chunk open at exactly this version. A seal of the same version that came before is the answer.
+    /// Validates a seal (rule 8). The chunk must be open at exactly `version`. If that version was already
+    /// sealed, the earlier result is returned.
     pub(in crate::master::catalog) fn prepare_seal<'a>(
         &self,
         id: ChunkId,
@@ -307,12 +310,12 @@ impl Catalog {
         MasterReply::Status(self.namespace.status(id, &node, &upload.path))
     }
 
-    /// Gives an upload up; its chunks go with it.
+    /// Abandons an upload and releases its chunks.
     pub(in crate::master::catalog) fn commit_abandon(&mut self, id: UploadId, events: &mut Vec<Event>) {
         if let Some(upload) = self.uploads.uploads.remove(&id) {
             let chunks = upload.chunks.iter().map(|chunk| (*chunk, Owner::Upload(id), 0));
             self.release(chunks.collect(), false, events);
-            // A longer log may have made a file of it.
+            // An abandoned, longer log may have completed this upload.
             upload.chunks.into_iter().for_each(|chunk| self.chunks.disown(chunk));
             events.push(Event::UploadGone(id));
         }
@@ -339,7 +342,7 @@ pub(in crate::master::catalog) fn check_options(options: StorageOptions) -> Resu
     Ok(())
 }
 
-/// Fills in the defaults of the cluster where `asked` leaves them open. The result is validated by
+/// Fills in the cluster's defaults for the options that `asked` leaves unset. The result is validated by
 /// [`Change::BeginUpload`](crate::master::command::Change::BeginUpload).
 pub fn resolve_options(asked: StorageOptions, config: &MasterConfig) -> StorageOptions {
     let replication = if asked.replication == 0 { config.replication } else { asked.replication };

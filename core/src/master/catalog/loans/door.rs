@@ -1,7 +1,10 @@
-//! Whose loans are in the way of a request: those that it would enter, and those below what it copies, moves, closes or takes away.
+//! The conflict check: finds the delegations that must be recalled before a request can run. A request
+//! conflicts with a delegated tree that it enters, or that lies below a directory that it copies, moves,
+//! restricts or deletes.
 //!
-//! A holder's own client reads there, and changes the bytes and attributes of files: it has sent all before, and forgotten what it knew of them. Names
-//! it changes by steps only.
+//! A holder's own client may read in its trees, and may change the data and attributes of files there,
+//! because it first sends its queue and drops its cached state of those files. It changes names only through
+//! steps.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -16,7 +19,7 @@ use crate::message::{Edit, LentChange, MasterRequest};
 use crate::mount::MAX_LINKS;
 use crate::requests::Tells;
 
-/// What is found at the door.
+/// Collects the delegated directories that a request touches.
 struct Door<'a> {
     catalog: &'a Catalog,
     client: Option<ClientId>,
@@ -34,7 +37,7 @@ impl Door<'_> {
         self.file(self.catalog.deepest_at(path).0);
     }
 
-    /// The same, and where the links lead that are at its end.
+    /// Like `path`, but also follows symbolic links at the end of the path.
     fn followed(&mut self, path: &str) {
         let Catalog { namespace, .. } = self.catalog;
         let target =
@@ -67,14 +70,14 @@ impl Door<'_> {
         self.touched.extend(self.lent.keys().filter(is_entry));
     }
 
-    /// All that was found so far is open to its holder's client.
+    /// Drops the conflicts found so far with delegations of the requesting client.
     fn let_own_pass(&mut self) {
         let holders = &self.catalog.loans.holders;
         let client_of = |directory: &FileId| Some(holders.get(self.lent.get(directory)?)?.client);
         self.touched.retain(|directory| client_of(directory) != self.client);
     }
 
-    /// Something about a node is changed that is not its place.
+    /// Checks a change of a node's attributes. A change of permissions affects the whole tree below it.
     fn attributes(&mut self, id: FileId, are_rights: bool) {
         if are_rights {
             self.tree(id)
@@ -87,7 +90,7 @@ impl Door<'_> {
     }
 
     fn edits(&mut self, edits: &[Edit]) {
-        // What the cleaner moves changes no file.
+        // Compaction moves do not change any file's content.
         let changes = edits.iter().filter(|edit| !matches!(edit, Edit::Move { .. }));
         changes.filter_map(Edit::file).for_each(|file| self.file(file));
         self.let_own_pass();
@@ -142,13 +145,13 @@ impl Door<'_> {
             }
             Change::SetXattr { file, .. } => self.attributes(*file, false),
             Change::Edit { edits, .. } => self.edits(edits),
-            // Other steps are carried out in their holder's directories only.
+            // Other steps are applied only inside their holder's directories.
             Change::Changes { steps, .. } => {
                 if let Some(LentChange::Borrow { path, .. }) = steps.first().map(|step| &step.change) {
                     self.path(path);
                 }
             }
-            // These change no name, attribute or byte that a holder knows.
+            // These change no name, attribute or data that a holder caches.
             Change::Format { .. }
             | Change::Start {}
             | Change::Adopt {}
@@ -214,7 +217,7 @@ impl Door<'_> {
 }
 
 impl Catalog {
-    /// The holders that have to give their loans back before a change can be made.
+    /// Returns the holders that must return their delegations before `change` can be applied.
     pub(in crate::master) fn lent_against(
         &self,
         client: Option<ClientId>,
@@ -223,7 +226,7 @@ impl Catalog {
         self.at_door(client, |door| door.change(change))
     }
 
-    /// The same before a question is answered.
+    /// Returns the holders that must return their delegations before a read request can be served.
     pub(in crate::master) fn lent_against_read(
         &self,
         client: ClientId,
@@ -232,7 +235,8 @@ impl Catalog {
         self.at_door(Some(client), |door| door.read(request))
     }
 
-    /// The refusal of a change, if no holder's steps could alter it: who has no right to something calls nothing back for it.
+    /// Returns the permission error of a change, if no holder's steps could alter it. This keeps an
+    /// unauthorized caller from triggering a recall.
     pub(in crate::master) fn denied_anyway(&self, change: &Change) -> Option<MasterError> {
         let is_outside =
             |path: &str| path.starts_with('/') && self.holder_above(self.deepest_at(path).0).is_none();
@@ -272,17 +276,19 @@ impl Catalog {
         door.touched
     }
 
-    /// Who has a node on loan, or a directory above it. Loans end before a file gets a second name, and none lies in another.
+    /// Returns the holder of the delegation that covers a node. There is at most one: delegations never nest,
+    /// and they end before a file gets a second name.
     pub(super) fn holder_above(&self, id: FileId) -> Option<FileId> {
         self.ancestry(id).find_map(|id| self.loans.lent.get(&id).copied())
     }
 
-    /// A node, then the directories above it.
+    /// Iterates over a node and then its ancestors.
     pub(super) fn ancestry(&self, id: FileId) -> impl Iterator<Item = FileId> + '_ {
         core::iter::successors(Some(id), |id| Some(self.namespace.node(*id)?.parent))
     }
 
-    /// How far a path leads, whoever asks, and whether that is its end.
+    /// Returns the deepest existing node on `path`, ignoring permissions, and whether it is the path's last
+    /// component.
     fn deepest_at(&self, path: &str) -> (FileId, bool) {
         let (mut at, rest) = self.start_of(path).unwrap_or((ROOT, path));
         for name in rest.split('/').filter(|name| !name.is_empty()) {
@@ -294,7 +300,7 @@ impl Catalog {
         (at, true)
     }
 
-    /// What is at a path.
+    /// Resolves `path`, ignoring permissions.
     pub(super) fn node_at(&self, path: &str) -> Option<FileId> {
         let (id, is_end) = self.deepest_at(path);
         is_end.then_some(id)

@@ -1,5 +1,6 @@
-//! Directories that are there already. One is lent with all that is below it, and only if none of that needs the master: then its holder knows as much
-//! as of one that it has made.
+//! Delegation of existing directories. A directory is delegated with its whole tree, and only if nothing in
+//! that tree needs the master. The holder gets a full listing, so its view is as complete as that of a
+//! directory that it created.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -14,27 +15,29 @@ use crate::master::catalog::names::permission::{EXECUTE, READ};
 use crate::message::{FileStatus, Identity};
 use crate::mount::numbered;
 
-/// A tree is listed in one step and one answer: so many names take the master some milliseconds, and so many bytes fit.
+/// A tree is listed in one step and one response. These limits keep that to a few milliseconds, and the
+/// listing within the message size.
 const MOST_NAMES: u64 = 10_000;
 const MOST_BYTES: usize = 2 << 20;
 
-/// No fewer bytes than the numbers of a [`FileStatus`] take in an answer.
+/// An upper bound on the encoded size of the numeric fields of a [`FileStatus`].
 const NUMBERS_BYTES: usize = 100;
 
-/// Its holder asks for each change there, as without loans.
+/// Returns the error that declines a delegation. The mount then sends each change in that directory to the
+/// master.
 pub fn not_lent() -> MasterError {
     MasterError::InvalidArgument("that directory is not lent".into())
 }
 
 impl Catalog {
-    /// Whether a directory can be lent. Nobody's loans are called back for that.
+    /// Checks that a directory can be delegated. No other delegation is recalled for this.
     pub(super) fn check_tree(&self, plan: Steps<'_>, top: FileId) -> Result<(), MasterError> {
         check_options(plan.options)?;
         self.stat(plan.identity, &numbered(top))?;
         let node = self.namespace.node(top).ok_or_else(not_lent)?;
         let is_small = node.directory().is_some_and(|it| it.below.files + it.below.directories <= MOST_NAMES);
         let may_be_lent = is_small
-            // Not the root, and nothing that was deleted.
+            // This excludes the root and deleted directories.
             && self.path_of(node.parent).is_some()
             && self.namespace.owns(plan.identity, &node)
             && self.may_hold(plan)
@@ -45,7 +48,8 @@ impl Catalog {
         may_be_lent.then_some(()).ok_or_else(not_lent)
     }
 
-    /// All that is below a directory, as [`Loan::below`](crate::message::Loan::below) has it, if it can be lent.
+    /// Lists a tree in the form of [`Loan::below`](crate::message::Loan::below). Returns `None` if it cannot
+    /// be delegated.
     pub(super) fn tree(&self, identity: &Identity, top: FileId) -> Option<Vec<FileStatus>> {
         let (mut below, mut due, mut bytes) = (Vec::new(), VecDeque::from([top]), 0);
         while let Some(directory) = due.pop_front() {
@@ -63,21 +67,22 @@ impl Catalog {
         Some(below)
     }
 
-    /// Whether somebody could list a directory, and look at what is in it.
+    /// Whether `identity` may list and search a directory.
     fn is_open_to(&self, identity: &Identity, directory: FileId) -> bool {
         let node = self.namespace.known(directory);
         self.namespace.require(identity, &node, READ | EXECUTE, "").is_ok()
     }
 
-    /// Whether the holder may do to a node what it may do to its own new ones, and nothing changes it without coming to the door.
+    /// Whether the holder has the same rights over a node as over one that it creates, and every change to
+    /// the node passes the conflict check.
     fn is_plain(&self, identity: &Identity, id: FileId, node: &Node) -> bool {
-        // Its other names may be anywhere.
+        // A hard link's other names may be anywhere.
         !matches!(node.kind, Kind::Name(_))
             && self.namespace.owns(identity, node)
             && !self.loans.lent.contains_key(&id)
             && !self.classes.is_said_of(id)
             && self.tails.chunk(id).is_none()
-            // Somebody is at work there, perhaps on another machine.
+            // A locked file is in use, possibly on another host.
             && !self.locks.is_locked(id)
     }
 }

@@ -1,15 +1,15 @@
-//! User and group names, each kept once: nodes carry numbers.
+//! Interns user and group names, so that nodes store small ids instead of strings.
 
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-/// A user's or group's name, numbered in the order of first use.
+/// An interned user or group name. Ids are assigned in order of first use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(in crate::master::catalog) struct NameId(pub(in crate::master::catalog) u32);
 
-/// All names in use so far.
+/// All interned names. Names are never removed.
 #[derive(Clone, Debug, Default, Hash, Serialize, Deserialize)]
 pub(in crate::master::catalog) struct Names {
     texts: Vec<Arc<str>>,
@@ -17,7 +17,7 @@ pub(in crate::master::catalog) struct Names {
 }
 
 impl Names {
-    /// The number of `text`, a new one if need be.
+    /// Returns the id of `text`, assigning a new one if necessary.
     pub(in crate::master::catalog) fn intern(&mut self, text: &str) -> NameId {
         if let Some(id) = self.ids.get(text) {
             return *id;
@@ -29,12 +29,12 @@ impl Names {
         id
     }
 
-    /// The number of `text`, if it was ever used.
+    /// Returns the id of `text`, if it has one.
     pub(in crate::master::catalog) fn find(&self, text: &str) -> Option<NameId> {
         self.ids.get(text).copied()
     }
 
-    /// The name with this number.
+    /// Returns the name with this id.
     pub(in crate::master::catalog) fn text(&self, id: NameId) -> &str {
         &self.texts[id.0 as usize]
     }

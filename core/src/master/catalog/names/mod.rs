@@ -1,4 +1,4 @@
-//! The tree of names: directories, who may do what in them, and the trash.
+//! The namespace: directories, paths, permissions and the trash.
 
 pub(super) mod intern;
 pub(super) mod namespace;

@@ -1,6 +1,8 @@
-//! The tree of names: directories and files with owner, group and mode, checked on every component of a path.
+//! The directory tree. Nodes have an owner, a group and a mode, and lookups check permissions on every
+//! component of a path.
 //!
-//! A node that is in no directory has the parent [`NOWHERE`]: the root, and what lies in the trash.
+//! A node that is in no directory has the parent [`NOWHERE`]. That applies to the root, the top node of a
+//! trash entry, a pack, and a file with hard links.
 
 mod changes;
 mod status;
@@ -25,10 +27,10 @@ use crate::tree::number::{key, put_key, take, take_key};
 
 /// The root directory.
 pub(in crate::master::catalog) const ROOT: FileId = FileId(1);
-/// The parent of what is in no directory.
+/// The parent of a node that is in no directory.
 pub(in crate::master::catalog) const NOWHERE: FileId = FileId(0);
 
-/// The attributes of a node to be.
+/// The attributes of a new node.
 #[derive(Clone, Copy, Debug, Hash)]
 pub(in crate::master::catalog) struct Attributes {
     pub(in crate::master::catalog) owner: NameId,
@@ -36,7 +38,7 @@ pub(in crate::master::catalog) struct Attributes {
     pub(in crate::master::catalog) mode: u16,
 }
 
-/// A place in a directory: taken, or free.
+/// A name in a directory, and the node that has it, if any.
 #[derive(Clone, Debug, Hash)]
 pub(in crate::master::catalog) struct Place {
     pub(in crate::master::catalog) parent: FileId,
@@ -44,24 +46,24 @@ pub(in crate::master::catalog) struct Place {
     pub(in crate::master::catalog) existing: Option<FileId>,
 }
 
-/// All nodes, those in the trash too.
+/// All nodes, including those in the trash.
 #[derive(Clone, Debug, Hash, Serialize, Deserialize)]
 pub(in crate::master::catalog) struct Namespace {
-    /// By number.
+    /// Nodes, keyed by id.
     #[serde(skip)]
     pub(in crate::master::catalog) nodes: Tree,
-    /// The numbers of what is in directories, by directory and name.
+    /// Node ids, keyed by directory and name.
     #[serde(skip)]
     pub(in crate::master::catalog) entries: Tree,
     #[serde(skip)]
     pub(in crate::master::catalog) extents: Extents,
-    /// What programs have noted with files, by their numbers.
+    /// Object metadata and extended attributes, keyed by file id.
     #[serde(skip)]
     pub(in crate::master::catalog) notes: Tree,
-    /// Files whose content was changed, by the number that it has now.
+    /// The ids of overwritten files, keyed by their current content id.
     #[serde(skip)]
     pub(in crate::master::catalog) contents: Tree,
-    /// Files with more than one name, by file and name: the names are nodes, which have places.
+    /// Hard links, keyed by file and link. Each link is a node of its own in a directory.
     #[serde(skip)]
     pub(in crate::master::catalog) links: Tree,
     pub(in crate::master::catalog) names: Names,
@@ -69,7 +71,8 @@ pub(in crate::master::catalog) struct Namespace {
 }
 
 impl Default for Namespace {
-    /// A root directory in which everyone may create, and remove what is their own.
+    /// Returns a namespace with only the root directory, in which all users may create entries and remove
+    /// their own.
     fn default() -> Namespace {
         let mut names = Names::default();
         let owner = names.intern(ROOT_USER);
@@ -92,24 +95,24 @@ impl Default for Namespace {
 }
 
 impl Namespace {
-    /// Without any node, and with the names of users and groups that `other` has.
+    /// Returns a namespace without nodes that has the user and group names of `other`.
     pub(in crate::master::catalog) fn of_names(other: &Namespace) -> Namespace {
         let (nodes, entries, extents, notes, contents, links) = Default::default();
         let (names, next) = (other.names.clone(), other.next);
         Namespace { nodes, entries, extents, notes, contents, links, names, next }
     }
 
-    /// Leaves ids out that another log may have given out.
+    /// Skips ids that another log may have allocated.
     pub(in crate::master::catalog) fn skip(&mut self, leap: Leap) {
         self.next.0 = leap.id(self.next.0);
     }
 
-    /// Leaves so many numbers out, and returns the first.
+    /// Reserves `count` consecutive ids and returns the first.
     pub(in crate::master::catalog) fn reserve(&mut self, count: u64) -> FileId {
         self.number_from(FileId(self.next.0 + count))
     }
 
-    /// Gives out numbers from this one on. Returns which one would have been next.
+    /// Sets the next id to allocate, and returns the previous value.
     pub(in crate::master::catalog) fn number_from(&mut self, next: FileId) -> FileId {
         core::mem::replace(&mut self.next, next)
     }
@@ -118,39 +121,39 @@ impl Namespace {
         Node::read(self.nodes.get(&key(id.0))?)
     }
 
-    /// The first node from a number on.
+    /// Returns the first node with an id of at least `id`.
     pub(in crate::master::catalog) fn node_from(&self, id: FileId) -> Option<(FileId, Node)> {
         let mut rows = self.nodes.from(&key(id.0));
         let (mut key, row) = rows.next()?;
         Some((FileId(take_key(&mut key)?), Node::read(row)?))
     }
 
-    /// A node that is known to exist, because a plan has found it in this state.
+    /// Returns a node that is known to exist, because a plan has found it in the current state.
     pub(in crate::master::catalog) fn known(&self, id: FileId) -> Node {
         self.node(id).expect("a plan names only nodes that exist")
     }
 
-    /// Keeps what a node is now.
+    /// Stores a node.
     pub(in crate::master::catalog) fn put(&mut self, id: FileId, node: &Node) {
         self.nodes.insert(&key(id.0), &node.write());
     }
 
-    /// What lies below the root.
+    /// Returns the totals of everything below the root.
     pub(in crate::master::catalog) fn totals(&self) -> Weight {
         self.node(ROOT).and_then(|root| Some(root.directory()?.below)).unwrap_or_default()
     }
 
-    /// What has a name in a directory.
+    /// Looks up a name in a directory.
     pub(in crate::master::catalog) fn entry(&self, directory: FileId, name: &str) -> Option<FileId> {
         take(&mut self.entries.get(&entry_key(directory, name))?).map(FileId)
     }
 
-    /// What is in a directory, in the order of names.
+    /// Iterates over a directory's nodes in name order.
     fn entries(&self, directory: FileId) -> impl Iterator<Item = FileId> + '_ {
         self.named_entries(directory, "").map(|(_, id)| id)
     }
 
-    /// The same from the name `from` on, with the names.
+    /// Iterates over a directory's names and nodes, starting at the name `from`.
     pub(in crate::master::catalog) fn named_entries(
         &self,
         directory: FileId,
@@ -165,21 +168,22 @@ impl Namespace {
         })
     }
 
-    /// What has the last name in a directory.
+    /// Returns the node with the last name in a directory.
     pub(in crate::master::catalog) fn last_entry(&self, directory: FileId) -> Option<FileId> {
         let (key, mut row) = self.entries.before(&key(directory.0 + 1))?;
         (take_key(&mut &key[..])? == directory.0).then(|| take(&mut row).map(FileId))?
     }
 
-    /// The longest path from a node's directory to it or to anything below it, in bytes. Beyond `enough` nodes it is not counted, and
-    /// may be less.
+    /// Returns the length in bytes of the longest path from a node's directory to the node or a descendant.
+    /// The stored upper bound is used if it is within `limit`. The search stops descending after `enough`
+    /// nodes, so the result can be too low.
     pub(in crate::master::catalog) fn reach(&self, id: FileId, limit: u32, enough: usize) -> u32 {
         let Some(node) = self.node(id) else { return 0 };
         let mut longest = node.reach();
         if longest <= limit {
             return longest;
         }
-        // What was taken away may have been what reached so far.
+        // The stored bound may stem from a node that has since been removed.
         longest = 0;
         let mut due = Vec::from([(0, id, node)]);
         let mut seen = 0;
@@ -195,7 +199,7 @@ impl Namespace {
         longest
     }
 
-    /// Whether `identity` has the `needs` bits on `node`, which is at `path`.
+    /// Checks that `identity` has the permission bits `needs` on `node`. `path` is used in the error.
     pub(in crate::master::catalog) fn require(
         &self,
         identity: &Identity,
@@ -215,7 +219,7 @@ impl Namespace {
         permission::is_root(identity) || self.names.text(node.owner) == identity.user
     }
 
-    /// Resolves the first `count` names of `path`; each directory on the way must grant search.
+    /// Resolves the first `count` components of `path`, requiring search permission on each directory.
     pub(in crate::master::catalog) fn descend(
         &self,
         identity: &Identity,
@@ -225,7 +229,7 @@ impl Namespace {
         self.descend_from(identity, ROOT, path, 0..count)
     }
 
-    /// The same with the names in `range` alone, from a directory on.
+    /// Resolves the components of `path` in `range`, starting at the directory `at`.
     fn descend_from(
         &self,
         identity: &Identity,
@@ -251,7 +255,7 @@ impl Namespace {
         }
     }
 
-    /// The node at `path`.
+    /// Resolves `path`. A hard link resolves to its file.
     pub(in crate::master::catalog) fn find(
         &self,
         identity: &Identity,
@@ -260,7 +264,7 @@ impl Namespace {
         self.find_below(identity, ROOT, path, 0)
     }
 
-    /// What the names of `path` from number `first` on lead to, from a directory on.
+    /// Resolves the components of `path` from index `first` on, starting at `directory`.
     pub(in crate::master::catalog) fn find_below(
         &self,
         identity: &Identity,
@@ -274,7 +278,7 @@ impl Namespace {
         Ok((id, node))
     }
 
-    /// Whether `identity` may search each directory from `top` down to what is called `name`.
+    /// Whether `name` is at or below `top`, and `identity` may search every directory from `top` down to it.
     pub(in crate::master::catalog) fn leads_up(
         &self,
         identity: &Identity,
@@ -293,7 +297,7 @@ impl Namespace {
         true
     }
 
-    /// Whether a file or directory is a directory or below it, by any of its names.
+    /// Whether a node is `directory` or lies below it, under any of its names.
     pub(in crate::master::catalog) fn is_below(&self, id: FileId, directory: FileId) -> bool {
         let leads_up = |mut at: FileId| {
             while at != directory && at != NOWHERE {
@@ -304,7 +308,7 @@ impl Namespace {
         leads_up(id) || self.names_of(id).any(leads_up)
     }
 
-    /// The file to which a node leads: itself, unless it is one of several names.
+    /// Resolves a hard link to its file. Any other id is returned unchanged.
     pub(in crate::master::catalog) fn file_at(&self, id: FileId) -> FileId {
         match self.node(id).map(|node| node.kind) {
             Some(Kind::Name(file)) => file,
@@ -312,7 +316,7 @@ impl Namespace {
         }
     }
 
-    /// The nodes that name a file which has several names.
+    /// Iterates over a file's hard links. A file that was never linked has none.
     pub(in crate::master::catalog) fn names_of(&self, file: FileId) -> impl Iterator<Item = FileId> + '_ {
         let mut rows = self.links.from(&key(file.0));
         core::iter::from_fn(move || {
@@ -321,13 +325,14 @@ impl Namespace {
         })
     }
 
-    /// The node that has a file's place: itself, or one of its names, if possible one that is not in the trash.
+    /// Returns the node that gives a file its location: the file itself, or one of its hard links, preferably
+    /// one outside the trash.
     pub(in crate::master::catalog) fn named(&self, file: FileId) -> FileId {
         let is_there = |name: &FileId| self.top_from(*name) == Some(ROOT);
         self.names_of(file).find(is_there).or_else(|| self.names_of(file).next()).unwrap_or(file)
     }
 
-    /// The place that `path` names, in a directory that exists.
+    /// Returns the directory entry that `path` names. The directory must exist, but the entry need not.
     pub(in crate::master::catalog) fn place(
         &self,
         identity: &Identity,
@@ -345,7 +350,7 @@ impl Namespace {
         Ok(Place { parent, name: Arc::from(*name), existing: self.entry(parent, name) })
     }
 
-    /// Whether `identity` may add and remove entries of the directory of `place`, which `path` names.
+    /// Checks that `identity` may add and remove entries in the directory of `place`, whose path is `path`.
     pub(in crate::master::catalog) fn require_writable(
         &self,
         identity: &Identity,
@@ -359,8 +364,8 @@ impl Namespace {
         }
     }
 
-    /// How much of `path` exists: the deepest node, and the number of names that lead to it. Fails on a file in the
-    /// way, or without the right to search.
+    /// Returns the deepest existing node on `path`, and the number of components that lead to it. Fails if an
+    /// intermediate component is not a directory or denies search permission.
     pub(in crate::master::catalog) fn deepest(
         &self,
         identity: &Identity,
@@ -378,8 +383,8 @@ impl Namespace {
         Ok((at, path.parts().len()))
     }
 
-    /// Whether the entry `id` at `path` may be removed from its directory, which grants writing already: where the
-    /// sticky bit is set, only by an owner of the entry or of the directory.
+    /// Applies the sticky bit to the removal of the entry `id`: if the bit is set, only the owner of the
+    /// entry or of the directory may remove it. The caller has already checked write permission.
     pub(in crate::master::catalog) fn require_unsticky(
         &self,
         identity: &Identity,
@@ -395,7 +400,8 @@ impl Namespace {
         Ok(())
     }
 
-    /// Whether `identity` may delete one by one all that is below the directory `top`, which is at `path`.
+    /// Checks that `identity` could delete every entry below the directory `top`, which is at `path`, one by
+    /// one.
     pub(in crate::master::catalog) fn require_emptiable(
         &self,
         identity: &Identity,
@@ -406,8 +412,8 @@ impl Namespace {
             return Ok(());
         }
         let mut path = String::from(path);
-        // Nodes to look at, each with the length of the path of its directory, and how much of the path may be told: nothing below a directory
-        // that can't be listed.
+        // Nodes to visit, each with the length of its directory's path and the length of the prefix that an
+        // error may reveal. No name below an unreadable directory is revealed.
         let mut due = Vec::from([(path.rfind('/').unwrap_or(0), usize::MAX, top)]);
         while let Some((above, told, id)) = due.pop() {
             let Some(node) = self.node(id) else { continue };
@@ -417,7 +423,7 @@ impl Namespace {
             self.require_unsticky(identity, id, name)?;
             let Some(directory) = node.directory().filter(|d| d.entries > 0) else { continue };
             self.require(identity, &node, WRITE | EXECUTE, name)?;
-            // Files alone need no look, unless the sticky bit may keep them.
+            // A directory with only files needs no further checks, unless it is sticky.
             if directory.below.directories > 0 || node.mode & STICKY != 0 {
                 let lists = self.require(identity, &node, READ, name).is_ok();
                 let told = if lists { told } else { told.min(path.len()) };
@@ -427,7 +433,7 @@ impl Namespace {
         Ok(())
     }
 
-    /// The file whose content has this number, if no other content has taken its place.
+    /// Returns the file whose current content id is `number`.
     pub(in crate::master::catalog) fn of_content(&self, number: FileId) -> Option<FileId> {
         if let Some(mut row) = self.contents.get(&key(number.0)) {
             return take(&mut row).map(FileId);
@@ -435,13 +441,14 @@ impl Namespace {
         self.node(number)?.file().is_none_or(|file| file.content.is_none()).then_some(number)
     }
 
-    /// The number of a file's content.
+    /// Returns a file's content id.
     pub(in crate::master::catalog) fn content_of(&self, id: FileId) -> FileId {
         let id = self.file_at(id);
         self.node(id).and_then(|node| node.file()?.content).unwrap_or(id)
     }
 
-    /// The topmost node above one, or itself: [`ROOT`] unless it lies in the trash.
+    /// Returns the topmost ancestor of a node, or the node itself. That is [`ROOT`] unless the node is
+    /// detached, as in the trash.
     pub(in crate::master::catalog) fn top_of(&self, id: FileId) -> Option<FileId> {
         self.top_from(self.named(id))
     }
@@ -454,7 +461,8 @@ impl Namespace {
         Some(top)
     }
 
-    /// The path of a node from the topmost directory that it is in; that is [`ROOT`] unless it lies in the trash.
+    /// Returns the topmost ancestor of a node, and the node's path relative to it. The ancestor is [`ROOT`]
+    /// unless the node is detached, as in the trash.
     pub(in crate::master::catalog) fn path_from_top(&self, id: FileId) -> Option<(FileId, String)> {
         let mut names = Vec::new();
         let id = self.named(id);

@@ -1,4 +1,4 @@
-//! Files and directories, and how the tree of the namespace writes them.
+//! The nodes of the namespace, and their encoding as rows of the node tree.
 
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -23,53 +23,54 @@ pub(in crate::master::catalog) struct Node {
     pub(in crate::master::catalog) group: NameId,
     pub(in crate::master::catalog) mode: u16,
     pub(in crate::master::catalog) kind: Kind,
-    /// When anything about it was last changed, if that is later than its contents.
+    /// The time of the last attribute change, if it came after the last write.
     pub(in crate::master::catalog) changed: Option<UnixMs>,
 }
 
-/// What a node is.
+/// The type of a node, with its type-specific data.
 #[derive(Clone, Debug, PartialEq, Hash)]
 pub(in crate::master::catalog) enum Kind {
     Directory(Directory),
     File(File),
-    /// A link or something else without bytes, and where it leads.
+    /// A symbolic link or another node without data, and its target.
     Special(FileKind, Arc<str>),
-    /// One of several names of a file, which is in no directory itself.
+    /// A hard link to a file, which is itself in no directory.
     Name(FileId),
 }
 
-/// How much a directory has, and how much lies below it in all.
+/// A directory's entry count, and the totals of its subtree.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Hash)]
 pub(in crate::master::catalog) struct Directory {
     pub(in crate::master::catalog) entries: u64,
     pub(in crate::master::catalog) below: Weight,
-    /// No path from here to anything below is longer, in bytes. It may be more than the longest: what goes leaves it as it is.
+    /// An upper bound on the length in bytes of any path below this directory. It is not lowered when nodes
+    /// are removed.
     pub(in crate::master::catalog) reach: u32,
 }
 
-/// How much something amounts to.
+/// The totals of a file or subtree.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(in crate::master::catalog) struct Weight {
     pub(in crate::master::catalog) files: u64,
     pub(in crate::master::catalog) directories: u64,
-    /// On disks, all replicas counted.
+    /// Disk space, counting all replicas.
     pub(in crate::master::catalog) bytes: u64,
 }
 
-// What a row begins with.
+// Flags at the start of a row.
 const DIRECTORY: u64 = 1;
 const ASYNC: u64 = 2;
-/// One extent, which begins with its chunk, is all that the file has.
+/// The file has one extent, which starts at the beginning of its chunk.
 const ONE_CHUNK: u64 = 4;
-/// One extent is all that it has, which begins anywhere in its chunk.
+/// The file has one extent, which starts at an offset in its chunk.
 const ONE_PART: u64 = 8;
-/// Its content was changed.
+/// The file has a content id, or its checksum is unknown.
 const CHANGED: u64 = 16;
-/// It has no bytes.
+/// The node is a special file without data.
 const SPECIAL: u64 = 32;
-/// It is one of several names of a file.
+/// The node is a hard link.
 const NAME: u64 = 64;
-/// Anything about it was changed later than its contents.
+/// The node has a separate change time.
 const TOUCHED: u64 = 128;
 
 impl Node {
@@ -87,7 +88,7 @@ impl Node {
         }
     }
 
-    /// The bytes of what is at `path`, if it can have any.
+    /// Returns the contents of a regular file, or an error that names `path` for any other node.
     pub(in crate::master::catalog) fn bytes_at(
         &self,
         path: impl FnOnce() -> String,
@@ -107,13 +108,13 @@ impl Node {
         }
     }
 
-    /// Where a symbolic link that is at `path` leads.
+    /// Returns the path that this node points to, if it is a symbolic link located at `path`.
     pub(in crate::master::catalog) fn leads_to(&self, path: &str) -> Option<String> {
         let Kind::Special(FileKind::Link, link) = &self.kind else { return None };
         target_of(path, link)
     }
 
-    /// What it stands for, itself included.
+    /// Returns the totals of this node and its subtree.
     pub(in crate::master::catalog) fn weight(&self) -> Weight {
         match &self.kind {
             Kind::Directory(directory) => {
@@ -127,12 +128,13 @@ impl Node {
         }
     }
 
-    /// No path from its directory to it, or to anything below it, is longer.
+    /// Returns an upper bound on the length of any path from the node's directory to the node or a
+    /// descendant.
     pub(in crate::master::catalog) fn reach(&self) -> u32 {
         self.name.len() as u32 + 1 + self.directory().map_or(0, |directory| directory.reach)
     }
 
-    /// Its row.
+    /// Encodes the node as a row.
     pub(in crate::master::catalog) fn write(&self) -> Vec<u8> {
         let mut row = Vec::with_capacity(64 + self.name.len());
         let flags = match &self.kind {
@@ -187,7 +189,7 @@ impl Node {
         row
     }
 
-    /// Reads a row.
+    /// Decodes a row.
     pub(in crate::master::catalog) fn read(mut row: &[u8]) -> Option<Node> {
         let row = &mut row;
         let flags = take(row)?;
@@ -248,7 +250,7 @@ fn kind_of_code(code: u64) -> Option<FileKind> {
     [Regular, Link, Fifo, Socket, CharDevice, BlockDevice].into_iter().find(|kind| kind_code(*kind) == code)
 }
 
-/// A power of two, as sizes of chunks nearly always are, has a small code.
+/// Encodes a chunk size. A power of two, which is the usual case, gets a small code.
 fn size_code(bytes: u64) -> u64 {
     if bytes.is_power_of_two() { bytes.trailing_zeros().into() } else { bytes.saturating_add(64) }
 }

@@ -1,5 +1,5 @@
-//! Paths that begin at a directory's number ([`crate::mount::numbered`]). The directory's present path takes the number's place when a request is
-//! carried out, so all rules are those of that path.
+//! Paths relative to a directory id ([`crate::mount::numbered`]). The catalog replaces the id with the
+//! directory's current path when it executes a request, so all rules for that path apply.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -15,12 +15,14 @@ use crate::message::{FileStatus, Identity};
 use crate::mount::split_numbered;
 
 impl Catalog {
-    /// The directory at which a path begins, and the rest. At earlier levels such a path is not valid, as for the releases that have them.
+    /// Splits a relative path into its directory id and the rest. Below [`levels::JOINED`] such a path is
+    /// invalid, as it is for the releases of those levels.
     pub(in crate::master::catalog) fn start_of<'a>(&self, path: &'a str) -> Option<(FileId, &'a str)> {
         split_numbered(path).filter(|_| self.rules.level >= levels::JOINED)
     }
 
-    /// Does `work` with the path from the root. Of a directory that is deleted, the error has the number alone.
+    /// Calls `work` with the absolute form of `path`. If the starting directory is deleted, the error
+    /// contains only its id.
     pub(in crate::master::catalog) fn by_path<T>(
         &self,
         identity: &Identity,
@@ -38,7 +40,7 @@ impl Catalog {
         let (_, above) = self.namespace.path_from_top(id).ok_or_else(missing)?;
         let path = format!("{above}{rest}");
         work(if path.is_empty() { "/" } else { &path }).map_err(|mut error| {
-            // Numbers can be guessed, and the names above may be none of the asker's business.
+            // Ids can be guessed, and the caller may not be allowed to see the names above the directory.
             let told = self.name_for(identity, id);
             if let Some(text) = text_of(&mut error).filter(|_| !above.is_empty() && told != above) {
                 *text = if text.ends_with('…') { told } else { text.replace(&above, &told) };
@@ -47,7 +49,7 @@ impl Catalog {
         })
     }
 
-    /// The same for a change.
+    /// Like `by_path`, but for a change: paths in snapshots are rejected.
     pub(in crate::master::catalog) fn change_by_path<T>(
         &self,
         identity: &Identity,
@@ -66,7 +68,7 @@ impl Catalog {
         }
     }
 
-    /// The list of a directory's snapshots, if that has this number.
+    /// Returns the `.snapshot` directory that `id` identifies, if it identifies one.
     pub(in crate::master::catalog) fn list_of_snapshots(
         &self,
         identity: &Identity,
@@ -85,7 +87,8 @@ impl Catalog {
         Ok(Some(list))
     }
 
-    /// Where a path leads that begins in a snapshot or in a list of them; `None` if it begins elsewhere.
+    /// Resolves a path that starts at a directory in a snapshot or at a `.snapshot` directory. Returns `None`
+    /// for any other path.
     pub(in crate::master::catalog) fn numbered_past(
         &self,
         identity: &Identity,
@@ -107,7 +110,7 @@ impl Catalog {
     }
 }
 
-/// What may have a path in it.
+/// Returns the text of an error that may contain a path.
 fn text_of(error: &mut MasterError) -> Option<&mut String> {
     match error {
         MasterError::NotFound(text)

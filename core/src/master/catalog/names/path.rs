@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use crate::config::{MAX_NAME_BYTES, MAX_PATH_BYTES};
 use crate::error::MasterError;
 
-/// Characters of an invalid path that its error repeats.
+/// The maximum number of characters of an invalid path that an error quotes.
 const SHOWN: usize = 80;
 
 /// A valid path.
@@ -18,7 +18,7 @@ pub(in crate::master::catalog) struct Path<'a> {
 }
 
 impl<'a> Path<'a> {
-    /// Checks and splits `text`.
+    /// Validates and splits `text`.
     pub(in crate::master::catalog) fn parse(text: &'a str) -> Result<Path<'a>, MasterError> {
         check_length(text)?;
         let Some(rest) = text.strip_prefix('/') else {
@@ -36,18 +36,18 @@ impl<'a> Path<'a> {
         Ok(Path { text, parts })
     }
 
-    /// Its names from the root down.
+    /// Returns the components, from the root down.
     pub(in crate::master::catalog) fn parts(&self) -> &[&'a str] {
         &self.parts
     }
 
-    /// The text of its first `count` names; `/` for none.
+    /// Returns the path of the first `count` components, or `/` for none.
     pub(in crate::master::catalog) fn prefix(&self, count: usize) -> &'a str {
         let end: usize = self.parts[..count].iter().map(|part| part.len() + 1).sum();
         &self.text[..end.max(1)]
     }
 
-    /// As it was given.
+    /// Returns the path as it was given.
     pub(in crate::master::catalog) fn text(&self) -> &'a str {
         self.text
     }
@@ -58,7 +58,7 @@ impl<'a> Path<'a> {
     }
 }
 
-/// Refuses what is longer than any path, before it is logged.
+/// Rejects a string that is longer than any valid path, before it is logged.
 pub(in crate::master::catalog) fn check_length(text: &str) -> Result<(), MasterError> {
     if text.len() > MAX_PATH_BYTES {
         return Err(invalid(text, &format!("it is longer than {MAX_PATH_BYTES} bytes")));

@@ -1,4 +1,5 @@
-//! Who may do what: POSIX permission bits, the sticky bit, and `root`.
+//! Permission checks: POSIX mode bits, the sticky bit, and the `root` user. Also limits the size of
+//! identities.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -17,10 +18,10 @@ pub(in crate::master::catalog) const STICKY: u16 = 0o1000;
 const MODE_BITS: u16 = 0o7777;
 const MAX_GROUPS: usize = 64;
 
-/// The user that may do everything.
+/// The user that bypasses all permission checks.
 pub(in crate::master) const ROOT_USER: &str = "root";
 
-/// As whom the master itself asks and acts.
+/// Returns the identity that the master uses for its own lookups and changes.
 pub(in crate::master) fn as_root() -> Identity {
     Identity { user: ROOT_USER.into(), groups: Vec::new() }
 }
@@ -29,12 +30,13 @@ pub(in crate::master::catalog) fn is_root(identity: &Identity) -> bool {
     identity.user == ROOT_USER
 }
 
-/// The group that owns what `identity` creates: its first, or one with the user's own name.
+/// Returns the group of the nodes that `identity` creates: its first group, or else one named after the user.
 pub(in crate::master::catalog) fn first_group(identity: &Identity) -> &str {
     identity.groups.first().unwrap_or(&identity.user)
 }
 
-/// Whether the bits of one class that applies to `identity` (owner, else group, else others) contain `needs`.
+/// Whether the mode bits of the one class that applies to `identity` (owner, else group, else others) contain
+/// `needs`. Always true for root.
 pub(in crate::master::catalog) fn allows(
     identity: &Identity,
     owner: &str,
@@ -52,7 +54,7 @@ pub(in crate::master::catalog) fn allows(
     is_root(identity) || class & needs == needs
 }
 
-/// The refusal for lack of `needs` bits on `path`.
+/// Returns the error for missing permission bits `needs` on `path`.
 pub(in crate::master::catalog) fn lacks(path: &str, needs: u16) -> MasterError {
     let right = match needs {
         READ => "read permission",
@@ -67,7 +69,7 @@ pub(in crate::master::catalog) fn denied(path: &str, needs: &str) -> MasterError
     MasterError::PermissionDenied { path: path.into(), needs: needs.into() }
 }
 
-/// Bounds what an identity puts into the log.
+/// Limits the size of an identity before it is logged.
 pub(in crate::master::catalog) fn check_identity(identity: &Identity) -> Result<(), MasterError> {
     if identity.groups.len() > MAX_GROUPS {
         return Err(MasterError::InvalidArgument(format!("more than {MAX_GROUPS} groups")));
@@ -79,7 +81,7 @@ pub(in crate::master::catalog) fn check_identity(identity: &Identity) -> Result<
     Ok(())
 }
 
-/// A user or group that something is given to.
+/// Validates a user or group name that is to be assigned.
 pub(in crate::master::catalog) fn check_principal(name: &str) -> Result<(), MasterError> {
     if name.is_empty() {
         return Err(MasterError::InvalidArgument("the name of a user or group is empty".into()));
@@ -127,7 +129,7 @@ mod tests {
         assert!(may(&owner, 0o400, READ) && !may(&owner, 0o400, WRITE));
         assert!(may(&member, 0o040, READ) && !may(&member, 0o400, READ));
         assert!(may(&other, 0o004, READ) && !may(&other, 0o440, READ));
-        // The first class that fits decides, even when a later one would allow more.
+        // The first matching class decides, even if a later one would allow more.
         assert!(!may(&owner, 0o077, READ) && !may(&member, 0o707, READ));
         assert!(!may(&other, 0o002, WRITE | EXECUTE) && may(&other, 0o003, WRITE | EXECUTE));
         assert!(may(&who("root", &[]), 0, READ | WRITE | EXECUTE));

@@ -1,5 +1,7 @@
-//! Files that requests name by their numbers. Those count up, so anybody can name any file: whoever does is asked for what the path would have
-//! asked for, and no error has a path that they could not have found by themselves.
+//! Permission checks for requests that name a file by id.
+//!
+//! Ids are sequential, so any client can guess them. A request by id therefore needs the same search
+//! permissions as the file's path, and no error reveals a path that the caller could not have listed.
 
 use alloc::string::{String, ToString};
 
@@ -14,7 +16,8 @@ use crate::master::levels;
 use crate::message::{FileKind, FileStatus, Identity};
 
 impl Catalog {
-    /// Whether `identity` may search each directory above a file, and could before it was deleted. Returns whether it was.
+    /// Checks that `identity` may search every directory above a file, or above its former location if it is
+    /// deleted. Returns whether the file is deleted.
     pub(in crate::master::catalog) fn check_way(
         &self,
         identity: &Identity,
@@ -24,7 +27,7 @@ impl Catalog {
         if names.peek().is_none() {
             return self.check_way_to(identity, id, id);
         }
-        // Any way will do, and best one to a name that is there.
+        // Any accessible name suffices, but one outside the trash is preferred.
         let mut answer = Err(MasterError::NotFound(id.to_string()));
         for name in names {
             match self.check_way_to(identity, id, name) {
@@ -37,7 +40,7 @@ impl Catalog {
         answer
     }
 
-    /// The same by one of its names, or itself.
+    /// Like `check_way`, for one `name`: a hard link to the file, or the file itself.
     fn check_way_to(&self, identity: &Identity, id: FileId, name: FileId) -> Result<bool, MasterError> {
         let missing = || MasterError::NotFound(id.to_string());
         let closed = || permission::lacks(&id.to_string(), EXECUTE);
@@ -65,7 +68,8 @@ impl Catalog {
         }
     }
 
-    /// The same for directories of a deleted file's path that were deleted after it: only the first `depth` are where they were.
+    /// Checks search permission on the ancestors of a deleted file that were deleted after it. Only the first
+    /// `depth` components of `path` still exist.
     fn check_deleted_way(
         &self,
         identity: &Identity,
@@ -89,7 +93,8 @@ impl Catalog {
         Ok(())
     }
 
-    /// The same for a record. Those of earlier levels were applied anyhow.
+    /// Like `check_way`, when applying a record. Records of earlier feature levels were applied without this
+    /// check.
     pub(in crate::master::catalog) fn check_logged_way(
         &self,
         identity: &Identity,
@@ -98,7 +103,7 @@ impl Catalog {
         if self.rules.level < levels::GROUPS { Ok(()) } else { self.check_way(identity, id).map(drop) }
     }
 
-    /// Whether `identity` has the `needs` bits on a file.
+    /// Checks that `identity` has the permission bits `needs` on a file that it named by id.
     pub(in crate::master::catalog) fn require_of(
         &self,
         identity: &Identity,
@@ -109,7 +114,8 @@ impl Catalog {
         allowed.map_err(|_| permission::lacks(&self.name_for(identity, id), needs))
     }
 
-    /// What a file is called in messages to `identity`: its path, if they could list each directory on the way or find it in their trash.
+    /// Returns the name of a file for use in messages to `identity`. That is its path if the caller could
+    /// list every directory on it and, for a deleted file, see the trash entry. Otherwise it is the id.
     pub(in crate::master::catalog) fn name_for(&self, identity: &Identity, id: FileId) -> String {
         let name = self.namespace.named(id);
         let (mut top, mut next) = (name, self.namespace.node(name).map(|node| node.parent));
@@ -127,8 +133,8 @@ impl Catalog {
     }
 }
 
-/// Takes out of a file's attributes what tells of its content, unless `identity` may read it: the checksum, and what programs have noted,
-/// which may be others.
+/// Removes information about a file's content from `status`, unless `identity` may read the file: the
+/// checksum, and the object metadata, which may hold other checksums.
 pub(in crate::master::catalog) fn conceal(identity: &Identity, status: &mut FileStatus) {
     let FileStatus { owner, group, mode, .. } = &status;
     if !status.directory

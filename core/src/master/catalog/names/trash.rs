@@ -1,7 +1,8 @@
-//! The trash: deleted files and trees, detached whole, until they are restored or reclaimed.
+//! The trash: deleted files and trees, each detached as a whole, until they are restored or reclaimed.
 //!
-//! Its time is the wall clock's, less every step of that clock and every long time without a master: nobody who sets a clock right, or
-//! starts a machine after a holiday, loses what could still be restored.
+//! Retention is measured on the *trash clock*, which is the wall clock without its adjustments and without
+//! long periods in which no master ran. Correcting the clock, or starting a cluster after weeks of downtime,
+//! therefore does not expire restorable entries.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
@@ -13,34 +14,35 @@ use super::intern::NameId;
 use crate::id::{FileId, TrashId};
 use crate::time::UnixMs;
 
-/// Something deleted.
+/// An entry of the trash.
 #[derive(Clone, Debug, Hash, Serialize, Deserialize)]
 pub(in crate::master::catalog) struct Deleted {
     pub(in crate::master::catalog) node: FileId,
-    /// Where it was.
+    /// The path from which it was deleted.
     pub(in crate::master::catalog) path: Arc<str>,
     pub(in crate::master::catalog) deleted: UnixMs,
-    /// When it was deleted, and when its time is over, in the trash's own time.
+    /// The times of deletion and expiry, on the trash clock.
     pub(in crate::master::catalog) since: UnixMs,
     pub(in crate::master::catalog) expires: UnixMs,
     pub(in crate::master::catalog) by: NameId,
     pub(in crate::master::catalog) owner: NameId,
-    /// What it takes on disks.
+    /// Disk space, counting all replicas.
     pub(in crate::master::catalog) bytes: u64,
-    /// Its space is wanted at once. Before reclaiming has begun: nobody can restore it, and who has it open can use it until it expires.
+    /// The entry's space is freed without quarantine. Until reclaiming begins, this marks an unlinked file:
+    /// it cannot be restored, but clients that have it open can use it until it expires.
     pub(in crate::master::catalog) is_purged: bool,
-    /// Set once reclaiming has begun: the node to go on with. From then on it can't be restored.
+    /// The node at which reclaiming continues, once it has begun. From then on the entry cannot be restored.
     pub(in crate::master::catalog) reclaiming: Option<FileId>,
 }
 
 impl Deleted {
-    /// Whether only who has it open can use it.
+    /// Whether the entry is retained only for clients that have it open.
     pub(in crate::master::catalog) fn is_unlinked(&self) -> bool {
         self.is_purged && self.reclaiming.is_none()
     }
 }
 
-/// All that was deleted, with an index for each way to ask.
+/// All trash entries, with an index for each kind of lookup.
 #[derive(Clone, Debug, Default, Hash, Serialize, Deserialize)]
 pub(in crate::master::catalog) struct Trash {
     entries: BTreeMap<TrashId, Deleted>,
@@ -50,7 +52,7 @@ pub(in crate::master::catalog) struct Trash {
     by_node: BTreeMap<FileId, TrashId>,
     last: TrashId,
     bytes: u64,
-    /// What is added to the wall clock to get the trash's time, in milliseconds.
+    /// The offset of the trash clock from the wall clock, in milliseconds.
     ahead: i64,
 }
 
@@ -63,17 +65,17 @@ impl Trash {
         self.bytes
     }
 
-    /// The trash's time when the wall clock shows `at`.
+    /// Converts a wall-clock time to the trash clock.
     pub(in crate::master::catalog) fn time(&self, at: UnixMs) -> UnixMs {
         UnixMs(at.0.saturating_add_signed(self.ahead))
     }
 
-    /// What the wall clock shows at a time of the trash.
+    /// Converts a time on the trash clock to the wall clock.
     pub(in crate::master::catalog) fn wall(&self, time: UnixMs) -> UnixMs {
         UnixMs(time.0.saturating_add_signed(self.ahead.saturating_neg()))
     }
 
-    /// The wall clock shows so much more (or less) than it would have: the trash's time goes on as before.
+    /// Compensates for a jump of the wall clock by `by_ms`, so that the trash clock continues smoothly.
     pub(in crate::master::catalog) fn step_clock(&mut self, forward: bool, by_ms: u64) {
         let by = i64::try_from(by_ms).unwrap_or(i64::MAX);
         self.ahead = if forward { self.ahead.saturating_sub(by) } else { self.ahead.saturating_add(by) };
@@ -93,12 +95,12 @@ impl Trash {
         id
     }
 
-    /// An entry, whether or not reclaiming has begun.
+    /// Returns an entry, whether or not reclaiming has begun.
     pub(in crate::master::catalog) fn entry(&self, id: TrashId) -> Option<&Deleted> {
         self.entries.get(&id)
     }
 
-    /// An entry that can still be restored.
+    /// Returns an entry that can still be restored.
     pub(in crate::master::catalog) fn restorable(&self, id: TrashId) -> Option<&Deleted> {
         self.entries.get(&id).filter(|deleted| deleted.reclaiming.is_none() && !deleted.is_purged)
     }
@@ -140,12 +142,13 @@ impl Trash {
         }
     }
 
-    /// The entries in the order in which they expire, and when.
+    /// Iterates over the entries in order of expiry, with their expiry times.
     pub(in crate::master::catalog) fn by_expiry(&self) -> impl Iterator<Item = (UnixMs, TrashId)> {
         self.by_expiry.iter().copied()
     }
 
-    /// The entries in the order in which they were deleted, and when; without those that are kept for who has them open.
+    /// Iterates over the entries in order of deletion, with their deletion times. Omits unlinked files that
+    /// clients may have open.
     pub(in crate::master::catalog) fn by_age(&self) -> impl Iterator<Item = (UnixMs, TrashId)> {
         let restorable = self.entries.iter().filter(|(_, deleted)| !deleted.is_unlinked());
         restorable.map(|(id, deleted)| (deleted.since, *id))
@@ -155,12 +158,12 @@ impl Trash {
         self.by_expiry.last().map(|(expires, _)| *expires)
     }
 
-    /// When the latest entry was deleted.
+    /// Returns when the newest entry was deleted.
     pub(in crate::master::catalog) fn youngest(&self) -> Option<UnixMs> {
         self.entries.last_key_value().map(|(_, deleted)| deleted.since)
     }
 
-    /// Gives an entry up: its time is over, and nobody can restore it.
+    /// Expires an entry immediately and makes it unrestorable.
     pub(in crate::master::catalog) fn purge(&mut self, id: TrashId) {
         let Some(deleted) = self.entries.get_mut(&id) else { return };
         let (node, expires) = (deleted.reclaiming.unwrap_or(deleted.node), deleted.expires);
@@ -170,13 +173,13 @@ impl Trash {
         self.reclaim_at(id, node);
     }
 
-    /// The entry whose topmost node is `node`.
+    /// Returns the entry whose top node is `node`.
     pub(in crate::master::catalog) fn of_node(&self, node: FileId) -> Option<(TrashId, &Deleted)> {
         let id = *self.by_node.get(&node)?;
         Some((id, self.entries.get(&id)?))
     }
 
-    /// Something below the topmost node `top` has become longer.
+    /// Adds `bytes` to the entry whose top node is `top`, because a file in it has grown.
     pub(in crate::master::catalog) fn grow(&mut self, top: FileId, bytes: u64) {
         if let Some(deleted) = self.by_node.get(&top).and_then(|id| self.entries.get_mut(id)) {
             deleted.bytes = deleted.bytes.saturating_add(bytes);
@@ -184,7 +187,7 @@ impl Trash {
         }
     }
 
-    /// From now on only reclaiming touches the entry; it goes on at `node`.
+    /// Marks an entry as being reclaimed, continuing at `node`. Nothing else may use it from now on.
     pub(in crate::master::catalog) fn reclaim_at(&mut self, id: TrashId, node: FileId) {
         if let Some(deleted) = self.entries.get_mut(&id)
             && deleted.reclaiming.replace(node).is_none()
@@ -194,7 +197,7 @@ impl Trash {
         }
     }
 
-    /// Takes an entry out.
+    /// Removes an entry.
     pub(in crate::master::catalog) fn remove(&mut self, id: TrashId) -> Option<Deleted> {
         let deleted = self.entries.remove(&id)?;
         self.by_expiry.remove(&(deleted.expires, id));

@@ -1,4 +1,5 @@
-//! In what two states of all names differ. Pages that they have in common are not looked at, so it takes as long as there were changes.
+//! Compares two versions of the namespace. Shared pages are skipped, so the cost is proportional to the
+//! number of changes.
 
 use alloc::vec::Vec;
 
@@ -7,16 +8,18 @@ use crate::master::catalog::names::namespace::Namespace;
 use crate::master::catalog::names::node::{Kind, Node};
 use crate::tree::number::{key, take_key};
 
-/// A way through the files and directories of which anything is written otherwise.
+/// A resumable scan for the nodes whose rows differ between two namespaces.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Touched {
-    /// How many tables were gone through.
+    /// The number of tables that are finished.
     tables: usize,
     from: Vec<u8>,
 }
 
 impl Touched {
-    /// Shows `each` one in about `budget` looks, some more than once. Whether it is over. Entries and extents change with their nodes.
+    /// Examines about `budget` rows, and calls `each` for every differing node, possibly more than once.
+    /// Returns whether the scan is finished. Directory entries and extents need no scan, because they change
+    /// together with their nodes.
     pub(super) fn step(
         &mut self,
         both: [&Namespace; 2],
@@ -35,7 +38,7 @@ impl Touched {
     }
 }
 
-/// A file or directory in one state of all names, whatever it is called.
+/// A file or directory in one version of the namespace, independent of its names.
 pub(super) struct Seen<'a> {
     names: &'a Namespace,
     pub(super) id: FileId,
@@ -43,7 +46,7 @@ pub(super) struct Seen<'a> {
 }
 
 impl<'a> Seen<'a> {
-    /// What an entry of a directory leads to.
+    /// Returns the node behind a directory entry, resolving a hard link.
     pub(super) fn behind(names: &'a Namespace, entry: FileId) -> Seen<'a> {
         match names.known(entry) {
             Node { kind: Kind::Name(id), .. } => Seen { names, id, node: names.known(id) },
@@ -55,12 +58,13 @@ impl<'a> Seen<'a> {
         self.node.directory().is_some()
     }
 
-    /// Whether it may have several names.
+    /// Whether the file has hard links.
     pub(super) fn is_linked(&self) -> bool {
         self.names.names_of(self.id).next().is_some()
     }
 
-    /// What programs have noted with it, and its extended attributes: each with what its key has behind the number.
+    /// Returns the node's object metadata and extended attributes, each with the part of its key after the
+    /// file id.
     pub(super) fn notes(&self) -> Vec<(Vec<u8>, &'a [u8])> {
         let prefix = key(self.id.0);
         let mut rows = self.names.notes.from(&prefix);
@@ -71,12 +75,14 @@ impl<'a> Seen<'a> {
         .collect()
     }
 
-    /// Whether nobody could tell the two apart, but by their names. Of a directory only its attributes count, not its time.
+    /// Whether two nodes are indistinguishable except by name. For directories, entries and times are
+    /// ignored.
     pub(super) fn is_same(&self, other: &Seen<'_>) -> bool {
         self.compare(other, false)
     }
 
-    /// The same, where equal checksums will do: nothing is lost by an error.
+    /// Like `is_same`, but accepts equal checksums as equal data. Use it only where a false match loses no
+    /// data.
     pub(super) fn looks_same(&self, other: &Seen<'_>) -> bool {
         self.compare(other, true)
     }
@@ -90,7 +96,8 @@ impl<'a> Seen<'a> {
                 let extents = |seen: &Seen<'_>, file| -> Vec<_> {
                     seen.names.extents.from(seen.id, file, 0).map(|(.., extent)| extent).collect()
                 };
-                // A content that was cleaned is elsewhere; one that was restored has another number.
+                // Compacted data has other extents but the same content id. A restored file has the same
+                // extents but another id.
                 x.length == y.length
                     && (x.content.unwrap_or(self.id) == y.content.unwrap_or(other.id)
                         || by_sums && !x.is_unsummed && !y.is_unsummed && x.crc == y.crc

@@ -1,4 +1,5 @@
-//! What became of a directory since a snapshot: two frozen states are compared, in steps.
+//! Computes the changes to a directory since a snapshot, by comparing two frozen versions of the namespace in
+//! bounded steps. The result never includes a name that the caller could not list.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -18,54 +19,55 @@ use crate::master::catalog::names::path::Path;
 use crate::master::catalog::names::permission::{self, EXECUTE, READ};
 use crate::message::{Difference, DifferenceKind, Identity};
 
-/// What it takes to tell what became of one name, in entries gone through.
+/// The cost of classifying one name, in rows scanned.
 const JUDGING: usize = 8;
-/// Names that are taken up at once.
+/// The number of names queued at once.
 const BATCH: usize = 100;
 
 const OLD: usize = 0;
 const NEW: usize = 1;
 
-/// A directory that is compared, or is below it.
+/// The compared directory, or a directory below it.
 #[derive(Clone, Debug)]
 struct Inside {
-    /// From the top on, with a slash at its end.
+    /// The path relative to the compared directory, with a trailing slash.
     path: Arc<str>,
-    /// The first directory on the way that whoever asks may not list.
+    /// The first directory on that path that the caller may not list.
     closed: Option<Arc<str>>,
 }
 
-/// One of the two states.
+/// One of the two versions.
 #[derive(Clone, Debug)]
 struct Side {
     names: Arc<Namespace>,
-    /// The directories that were asked about; `None` of those that are elsewhere.
+    /// A cache of directory lookups, with `None` for directories outside the compared tree.
     directories: BTreeMap<FileId, Option<Inside>>,
 }
 
-/// A difference in the order in which they are told: what was there by its old path, then what was made.
+/// A difference, in a form that sorts in output order: existing entries by their old path, then new entries.
 type Line = (bool, String, DifferenceKind, Option<String>);
 
-/// A comparison under way.
+/// A comparison in progress.
 #[derive(Clone, Debug)]
 pub(in crate::master) struct Diff {
     identity: Identity,
-    /// The directory, and where it is.
+    /// The compared directory and its path.
     top: (FileId, String),
     sides: [Side; 2],
     touched: Touched,
-    /// Files that somebody appends to: the catalog does not have their last bytes.
+    /// Files with an open tail, whose latest data the catalog does not know.
     growing: BTreeSet<FileId>,
-    /// Names that are still to be judged.
+    /// Names that remain to be classified.
     due: Vec<FileId>,
-    /// Directories in whose place another one is: all that they have is due, from a name on.
+    /// Directories that replaced or were replaced by another, as side, directory and the next name to queue.
+    /// All their entries must be classified.
     replaced: Vec<(usize, FileId, String)>,
-    /// Those that were taken up so.
+    /// The replaced directories that were already queued.
     opened: BTreeSet<FileId>,
     lines: BTreeSet<Line>,
 }
 
-/// What it has found, which is all that later steps follow from.
+/// Hashes the progress and results, which determine all later steps.
 impl Hash for Diff {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (&self.touched, &self.due, &self.replaced, &self.lines).hash(state);
@@ -73,7 +75,7 @@ impl Hash for Diff {
 }
 
 impl Catalog {
-    /// Begins to compare a snapshot with a later one, or with the present.
+    /// Starts to compare a snapshot with a later one, or with the live state.
     pub(in crate::master) fn diff(
         &self,
         identity: &Identity,
@@ -117,22 +119,22 @@ impl Catalog {
     }
 }
 
-/// Has all names of a file judged.
+/// Queues a file and all its hard links for classification.
 fn take_up(due: &mut Vec<FileId>, sides: &[Side; 2], file: FileId) {
     due.push(file);
     due.extend(sides.iter().flat_map(|side| side.names.names_of(file)));
 }
 
-/// What the other state has where a name is that only one of them has.
+/// What the other version has at the location of a name that exists in only one version.
 enum Counterpart {
     Is(FileId),
     Nothing,
-    /// Not even its directory.
+    /// Its directory is missing too.
     NoPlace,
 }
 
 impl Diff {
-    /// Goes on for about `budget` entries. Whether it is over.
+    /// Continues for about `budget` rows. Returns whether the comparison is finished.
     pub(in crate::master) fn step(&mut self, budget: usize) -> Result<bool, MasterError> {
         for _ in 0..budget.div_ceil(JUDGING) {
             if let Some(name) = self.due.pop() {
@@ -153,12 +155,12 @@ impl Diff {
         Ok(false)
     }
 
-    /// How many differences it has found.
+    /// Returns the number of differences found.
     pub(in crate::master) fn len(&self) -> usize {
         self.lines.len()
     }
 
-    /// All of them, once it is over.
+    /// Returns all differences of a finished comparison.
     pub(in crate::master) fn finish(self) -> Vec<Difference> {
         let told = |(_, first, kind, second): Line| match second {
             Some(path) => Difference { kind, path, from: (kind == DifferenceKind::Moved).then_some(first) },
@@ -167,7 +169,7 @@ impl Diff {
         self.lines.into_iter().map(told).collect()
     }
 
-    /// Where a directory is in one state, if that is inside.
+    /// Returns a directory's location in one version, if it is inside the compared tree.
     fn directory(&mut self, side: usize, mut at: FileId) -> Option<Inside> {
         let Side { names, directories } = &mut self.sides[side];
         let mut way = Vec::new();
@@ -189,14 +191,14 @@ impl Diff {
         inside
     }
 
-    /// The same of any name, with its directory.
+    /// Returns a node and the location of its directory in one version, if that is inside the compared tree.
     fn place(&mut self, side: usize, name: FileId) -> Option<(Node, Inside)> {
         let node = self.sides[side].names.node(name)?;
         let directory = self.directory(side, node.parent)?;
         Some((node, directory))
     }
 
-    /// The path of a name that is inside, if whoever asks may be told of it.
+    /// Returns a node's relative path, or an error if the caller may not see it.
     fn path(&self, (node, directory): &(Node, Inside)) -> Result<String, MasterError> {
         match &directory.closed {
             None => Ok(format!("{}{}", directory.path, node.name)),
@@ -207,7 +209,8 @@ impl Diff {
         }
     }
 
-    /// What has taken the place of a name that is inside in one state alone, or whose place it has taken.
+    /// For a node that is inside the compared tree in only one version, finds the node at the same location
+    /// in the other.
     fn counterpart(&mut self, side: usize, node: &Node) -> Counterpart {
         let other = 1 - side;
         let (mut way, mut at) = (Vec::from([node.clone()]), node.parent);
@@ -221,7 +224,7 @@ impl Diff {
             let found = self.sides[other].names.entry(at, &node.name);
             let found =
                 found.filter(|id| is_directory(&self.sides[other], *id) == node.directory().is_some());
-            // What was moved there has a past of its own.
+            // A node that was moved there is reported separately.
             match found.filter(|id| self.place(side, *id).is_none()) {
                 Some(id) => at = id,
                 None if way.is_empty() => return Counterpart::Nothing,
@@ -231,7 +234,8 @@ impl Diff {
         Counterpart::Is(at)
     }
 
-    /// Notes what became of a name. What is below something that was made, moved or deleted is told only if more has happened to it.
+    /// Records the change of one name. Descendants of a created, moved or deleted directory are reported only
+    /// if they have changes of their own.
     fn judge(&mut self, name: FileId) -> Result<(), MasterError> {
         let (old, new, now) = match (self.place(OLD, name), self.place(NEW, name)) {
             (None, None) => return Ok(()),

@@ -1,4 +1,5 @@
-//! Who has parts of some chunks: files by name, for people, and parts to move, so that the chunks can go.
+//! Finds the files and snapshots that refer to given chunks. The result names them for an operator, or lists
+//! the extents that compaction must move to free the chunks.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -19,26 +20,27 @@ use crate::master::catalog::names::permission;
 use crate::message::{ChunkUser, ChunkUsers, Identity, LivePart, PackKey, PartPlace, UserKind};
 use crate::payload::MAX_BATCH;
 
-/// Users of a chunk that are named.
+/// The maximum number of a chunk's users that are listed by name.
 const NAMED: usize = 100;
 
-/// A part: first how late its chunk's turn is, its chunk, where it begins there and how long it is, the longest first, so that bytes follow each other
-/// that files have in common. Then the snapshot, and its place there.
+/// A found extent, in sort order: its chunk's priority (lowest first), its chunk, its offset there, and its
+/// length (longest first). Extents that share data are therefore adjacent. The last fields are the snapshot
+/// number and the extent's location.
 type Found = (u8, ChunkId, u32, Reverse<u32>, u16, Place);
 
-/// A search for them.
+/// A resumable search for the extents in given chunks.
 #[derive(Clone, Debug)]
 pub(in crate::master) struct Finder {
-    /// The record after which it began.
+    /// The index of the last record before the search began.
     pub(in crate::master) since: u64,
     places: Places,
-    /// Chunks, and how late the turn of each is.
+    /// The chunks to search for, with their priorities (lowest first).
     wanted: BTreeMap<ChunkId, u8>,
     asks: Vec<(Place, usize)>,
     found: BTreeSet<Found>,
-    /// So many are remembered at the most.
+    /// The maximum number of extents to collect.
     most: usize,
-    /// There are more.
+    /// More extents were found than could be collected.
     pub(in crate::master) is_cut: bool,
 }
 
@@ -61,7 +63,7 @@ impl Finder {
         }
     }
 
-    /// Goes on for about `budget` entries. Whether it is over.
+    /// Continues for about `budget` rows. Returns whether the search is finished.
     pub(in crate::master) fn step(&mut self, budget: usize) -> bool {
         let mut looks = 0;
         while looks < budget && !self.wanted.is_empty() {
@@ -82,7 +84,8 @@ impl Finder {
         self.wanted.is_empty()
     }
 
-    /// Asks the next one whether it has a part there. Of the snapshots of one directory the first answer will do: what is moved for one, is moved for all.
+    /// Checks whether version number `next` has the extent. After a match, the other snapshots of the same
+    /// directory are skipped, because a move applies to all of them.
     fn ask(&mut self, place: Place, next: usize) {
         let all = &self.places.all;
         let Some(past) = all.get(next) else { return };
@@ -99,29 +102,30 @@ impl Finder {
         self.asks.push((place, next + others.max(1)));
     }
 
-    /// Parts of which it knows something.
+    /// Returns the number of pending and found extents.
     pub(in crate::master) fn len(&self) -> usize {
         self.asks.len() + self.found.len()
     }
 }
 
 impl Catalog {
-    /// Who sees all files must be root.
+    /// Requires root, for requests that reveal all files.
     pub(in crate::master) fn require_root(&self, identity: &Identity) -> Result<(), MasterError> {
         if permission::is_root(identity) { Ok(()) } else { Err(permission::denied("every file", "root")) }
     }
 
-    /// What can be moved out of the chunks that were searched for, but not of those where something has to stay.
-    /// A pack or an old place does not count in the `mixed` chunks, which gain from a move even if they stay.
+    /// Returns the found extents that compaction can move, omitting chunks that also contain an unmovable
+    /// extent. In the `mixed` chunks, references from a pack or from retained old extents are ignored,
+    /// because a move helps even if the chunk stays.
     pub(in crate::master) fn movable(&self, finder: Finder, mixed: &BTreeSet<ChunkId>) -> Vec<LivePart> {
         let (mut parts, mut stay) = (Vec::with_capacity(finder.found.len()), BTreeSet::new());
         for (.., number, place) in finder.found {
-            // It was looked for over some time: what has changed since is another content now, which has other bytes there.
+            // The search took time. A file that has changed since then has other data at this offset.
             if !self.has_place(number, &place) {
                 continue;
             }
             let part = self.live_part(number, &place);
-            // One record names all of a part that a snapshot has.
+            // An extent of a snapshot must be moved whole, in one record.
             let moves = part.filter(|part| number == 0 || u64::from(part.length) <= MAX_BATCH);
             match moves {
                 Some(part) => parts.push(part),
@@ -133,7 +137,7 @@ impl Catalog {
         parts
     }
 
-    /// Whether a file still has this part of a chunk there.
+    /// Whether a file still has this extent at this offset.
     fn has_place(&self, number: u16, place: &Place) -> bool {
         let Some((names, ..)) = self.names_with(self.marked(number, place.file)) else { return false };
         let node = names.node(place.file);
@@ -149,7 +153,7 @@ impl Catalog {
     fn live_part(&self, number: u16, place: &Place) -> Option<LivePart> {
         let Place { file: id, offset, extent: Extent { chunk, offset: at, length } } = *place;
         let (names, ..) = self.names_with(self.marked(number, id))?;
-        // What has no name is a pack, or an old place that is kept for a while.
+        // A nameless file is a pack, or holds the old extents of moved data.
         let node = names.node(id).filter(|node| !node.name.is_empty())?;
         let file = node.file()?;
         let (content, replication) =
@@ -159,7 +163,7 @@ impl Catalog {
         Some(LivePart { place, content, chunk, at, length, replication, pack_key, is_continued })
     }
 
-    /// Who has parts of the only chunk that was searched for.
+    /// Lists the users of `chunk`, which must be the only chunk that `finder` searched for.
     pub(in crate::master) fn users_of(&self, chunk: ChunkId, finder: Finder) -> ChunkUsers {
         let Some(entry) = self.chunk(chunk) else { return ChunkUsers::default() };
         let (mut ranges, mut needed) = (Ranges::default(), 0);

@@ -1,4 +1,5 @@
-//! Which of some chunks a snapshot has. Only the others may be kept less well than they are.
+//! Determines which of a set of chunks are contained in a snapshot. Only the others may have their
+//! replication target lowered.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -9,19 +10,19 @@ use crate::id::ChunkId;
 use crate::master::catalog::Catalog;
 use crate::master::command::ChunkGoal;
 
-/// A search.
+/// A resumable search of all snapshots for given chunks.
 #[derive(Clone, Debug)]
 pub(in crate::master) struct Holders {
-    /// The record after which it began.
+    /// The index of the last record before the search began.
     pub(in crate::master) since: u64,
-    /// How many snapshots had been given up by then.
+    /// The number of snapshots that had been deleted by then.
     pub(in crate::master) dropped: u64,
     places: Places,
-    /// Parts of chunks, and who is asked next.
+    /// Pending extents, each with the index of the next snapshot to check.
     asks: Vec<(Place, usize)>,
-    /// What was met in no snapshot so far, with how its files would have it kept.
+    /// The chunks not found in any snapshot so far, with the targets that their files require.
     pub(in crate::master) free: BTreeMap<ChunkId, ChunkGoal>,
-    /// The others.
+    /// The chunks found in a snapshot.
     pub(in crate::master) held: BTreeSet<ChunkId>,
 }
 
@@ -43,7 +44,7 @@ impl Holders {
         }
     }
 
-    /// Goes on for about `budget` entries. Whether it is over.
+    /// Continues for about `budget` rows. Returns whether the search is finished.
     pub(in crate::master) fn step(&mut self, budget: usize) -> bool {
         let Holders { places, asks, free, held, .. } = self;
         let mut looks = 0;
@@ -58,7 +59,7 @@ impl Holders {
                 }
                 continue;
             }
-            // The present comes first, and is not asked.
+            // Index 0 is the live state, which is skipped.
             let page = places.next_page(|_, place| {
                 asks.extend(free.contains_key(&place.extent.chunk).then_some((place, 1)))
             });

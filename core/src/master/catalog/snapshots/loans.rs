@@ -1,4 +1,5 @@
-//! Snapshots to copy from. Each ends with a pack, which ends when its client falls silent: so nothing is left of a copy that was killed.
+//! Temporary snapshots, which serve as the source of a copy. Each belongs to a pack, and the pack ends when
+//! its client stops renewing it. A copy that is killed therefore leaves nothing behind.
 
 use alloc::format;
 use alloc::string::String;
@@ -14,17 +15,17 @@ use crate::master::catalog::names::path::Path;
 use crate::message::Identity;
 use crate::time::UnixMs;
 
-/// What goes with a pack.
+/// A temporary snapshot and its unfinished copy, both of which are deleted when their pack ends.
 #[derive(Clone, Debug, PartialEq, Hash, Serialize, Deserialize)]
 pub(in crate::master::catalog) struct Loan {
     snapshot: Option<u16>,
     by: Identity,
-    /// Where the copy is until it is whole.
+    /// The path of the copy until it is complete.
     copy: String,
 }
 
 impl Ledger {
-    /// A snapshot goes with no pack any more.
+    /// Detaches a snapshot from its pack.
     pub(super) fn unlend(&mut self, number: u16) {
         for loan in self.loans.values_mut() {
             loan.snapshot.take_if(|lent| *lent == number);
@@ -67,11 +68,11 @@ impl Catalog {
         self.snapshots.ledger.loans.insert(pack, Loan { snapshot, ..loan });
     }
 
-    /// A pack ends.
+    /// Deletes the temporary snapshot and unfinished copy of a pack that ends.
     pub(in crate::master::catalog) fn end_loan(&mut self, pack: FileId, at: UnixMs) {
         let Some(Loan { snapshot, by, copy }) = self.snapshots.ledger.loans.remove(&pack) else { return };
         snapshot.into_iter().for_each(|number| self.commit_drop_snapshot(number));
-        // What is older than the pack is no copy of its writer.
+        // A node that is older than the pack cannot be its client's copy.
         if let Ok(Plan::Delete(discard)) = self.prepare_delete(&by, &copy, true, 0)
             && discard.node > pack
         {

@@ -1,7 +1,8 @@
-//! Snapshots: how a directory was, with all below it. One is a copy of the tables' roots, so making it takes the same time whatever there is.
+//! Snapshots: read-only, point-in-time views of a directory tree. A snapshot is a copy of the roots of the
+//! namespace's copy-on-write trees, so taking one costs the same for any number of files.
 //!
-//! What only snapshots refer to stays in the chunk table without references ([`super::files::snapshot_only`]), until the leader has gone through all of
-//! them and found nobody who needs it.
+//! A chunk that only snapshots may need stays in the chunk table without references
+//! ([`super::files::snapshot_only`]), until the leader's garbage collection has found it in no snapshot.
 
 mod compare;
 mod diff;
@@ -44,30 +45,31 @@ pub(super) use loans::Loan;
 pub(super) use restore::Restoration;
 pub(in crate::master) use survey::{Survey, Uses};
 
-/// Where the snapshots of a directory are, below it.
+/// The name of the virtual subdirectory that lists a directory's snapshots.
 const NAME: &str = ".snapshot";
-/// Snapshots of one directory, and in all.
+/// The maximum number of snapshots of one directory, and in total.
 const MOST: usize = 256;
 const MOST_IN_ALL: usize = 4_000;
-/// Numbers of snapshots are below this one, which stands for a directory's list of them.
+/// The number that identifies `.snapshot` directories in file ids. All snapshot numbers are below it.
 const LIST: u16 = 4_095;
-/// How a directory was.
+/// One snapshot of a directory.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Snapshot {
     directory: FileId,
     name: String,
     at: UnixMs,
-    /// Chunks from this one on came later.
+    /// Chunks from this id on are not in the snapshot.
     next_chunk: ChunkId,
-    /// A schedule made it, and removes it.
+    /// A schedule created the snapshot, and will delete it.
     by_schedule: bool,
-    /// All names of then.
+    /// The whole namespace at the time of the snapshot.
     #[serde(skip)]
     names: Option<Arc<Namespace>>,
 }
 
 impl Snapshot {
-    /// The trees that are of then. What users are called only gets more, so that the present names do.
+    /// Iterates over the snapshot's trees. User and group names are never removed, so the snapshot can use
+    /// the current ones.
     fn trees(&self) -> impl Iterator<Item = &Tree> {
         self.names.iter().flat_map(|names| {
             let Namespace { nodes, entries, extents, notes, contents, links, .. } = &**names;
@@ -83,35 +85,35 @@ impl Hash for Snapshot {
     }
 }
 
-/// When a snapshot was made, whatever the wall clock showed.
+/// When a snapshot was taken, independent of the wall clock.
 #[derive(Clone, Copy, Debug, PartialEq, Hash, Serialize, Deserialize)]
 struct Stamp {
-    /// By which record.
+    /// The index of the record that created it.
     record: u64,
-    /// In the time of the trash, which nobody sets.
+    /// The time on the trash clock, which is never adjusted.
     steady: UnixMs,
-    /// For which a schedule made it.
+    /// The period for which a schedule created it.
     period: Option<Period>,
 }
 
-/// What is known of snapshots from [`levels::JOINED`] on.
+/// The snapshot state that was added in [`levels::JOINED`].
 #[derive(Clone, Debug, Default, PartialEq, Hash, Serialize, Deserialize)]
 pub(super) struct Ledger {
     stamps: BTreeMap<u16, Stamp>,
-    /// The last one that each schedule made of each kind: it may be gone, and is not made again.
+    /// The latest snapshot of each schedule and kind of period. It is not created again if it was deleted.
     made: BTreeMap<(FileId, PeriodKind), Stamp>,
-    /// By the packs with which they end.
+    /// Temporary snapshots, keyed by the pack with which they end.
     loans: BTreeMap<FileId, Loan>,
 }
 
-/// All of them, by number.
+/// All snapshots, by number, and their schedules.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Snapshots {
     all: BTreeMap<u16, Snapshot>,
     last: u16,
-    /// Directories of which the master makes snapshots by itself.
+    /// The directories of which the master takes snapshots automatically.
     schedules: BTreeMap<FileId, Schedule>,
-    /// How many were given up.
+    /// The number of snapshots ever deleted.
     dropped: u64,
     #[serde(skip)]
     pub(super) ledger: Ledger,
@@ -119,7 +121,7 @@ pub(super) struct Snapshots {
     pub(super) generations: Generations,
 }
 
-/// Logs of earlier levels have the digests that they had.
+/// Skips unused tables, so that logs of earlier feature levels keep their digests.
 impl Hash for Snapshots {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (&self.all, self.last, &self.schedules, self.dropped).hash(state);
@@ -137,14 +139,14 @@ impl Snapshots {
         self.all.is_empty() && self.schedules.is_empty()
     }
 
-    /// A file or directory is erased, or has no schedule any more.
+    /// Removes the schedule of a node, if it has one.
     pub(super) fn erase(&mut self, id: FileId) {
         if self.schedules.remove(&id).is_some() {
             self.ledger.made.retain(|(directory, _), _| *directory != id);
         }
     }
 
-    /// Chunks from this one on are in none of them.
+    /// Returns the id from which chunks are in no snapshot.
     fn next_chunk(&self) -> ChunkId {
         self.all.values().map(|snapshot| snapshot.next_chunk).max().unwrap_or_default()
     }
@@ -154,12 +156,12 @@ impl Snapshots {
         self.all.iter().find(is_it).map(|(number, _)| *number)
     }
 
-    /// The trees of all of them, for a checkpoint.
+    /// Iterates over the trees of all snapshots, for a checkpoint.
     pub(super) fn trees(&self) -> impl Iterator<Item = Tree> + '_ {
         self.all.values().flat_map(Snapshot::trees).cloned()
     }
 
-    /// Takes them back. `None` if there are too few or too many.
+    /// Restores the snapshots' trees from a checkpoint. Returns `None` if there are too few or too many.
     pub(super) fn take_trees(&mut self, trees: Vec<Tree>, present: &Namespace) -> Option<()> {
         let mut trees = trees.into_iter();
         for snapshot in self.all.values_mut() {
@@ -181,17 +183,17 @@ impl Snapshots {
 }
 
 impl Catalog {
-    /// Whether there are snapshots, or are to be.
+    /// Whether any snapshot or schedule exists.
     pub fn has_snapshots(&self) -> bool {
         !self.snapshots.is_empty()
     }
 
-    /// How many there are.
+    /// Returns the number of snapshots.
     pub fn snapshot_count(&self) -> u64 {
         self.snapshots.all.len() as u64
     }
 
-    /// Nobody changes what was.
+    /// Rejects a change to a path in a snapshot, since snapshots are read-only.
     pub(super) fn check_present(&self, paths: [&str; 2]) -> Result<(), MasterError> {
         if self.snapshots.all.is_empty() {
             return Ok(());
@@ -213,7 +215,8 @@ impl Catalog {
         Ok(())
     }
 
-    /// Refuses to delete a directory that has snapshots, or that has one below it that does: that would be the very accident.
+    /// Rejects the deletion of a tree that contains a directory with snapshots. That is exactly the accident
+    /// that snapshots guard against.
     pub(super) fn check_without_snapshots(
         &self,
         (id, node): (FileId, &Node),
@@ -231,7 +234,7 @@ impl Catalog {
         )))
     }
 
-    /// Whether a directory that is below this one has any.
+    /// Whether any directory strictly below `id` has snapshots.
     pub(super) fn has_snapshots_below(&self, id: FileId) -> bool {
         self.snapshots
             .all
@@ -250,7 +253,7 @@ impl Catalog {
         Ok(Plan::Snapshot(id, name, by_schedule))
     }
 
-    /// The directory of which `identity` may make a snapshot with this name.
+    /// Checks that `identity` may take a snapshot `name` of `path`, and returns the directory.
     fn place_of_snapshot(&self, identity: &Identity, path: &str, name: &str) -> Result<FileId, MasterError> {
         let parsed = Path::parse(path)?;
         check_name(name)?;
@@ -277,7 +280,7 @@ impl Catalog {
         Ok(id)
     }
 
-    /// Returns its number.
+    /// Takes a snapshot and returns its number.
     pub(super) fn commit_snapshot(
         &mut self,
         directory: FileId,
@@ -286,7 +289,8 @@ impl Catalog {
         at: UnixMs,
     ) -> u16 {
         let mut number = self.snapshots.last;
-        // Numbers come again as late as possible: somebody may have a file of an old one open.
+        // Reuse numbers as late as possible, because a client may still have a file of a deleted snapshot
+        // open.
         loop {
             number = if number + 1 >= LIST { 1 } else { number + 1 };
             if !self.snapshots.all.contains_key(&number) {
@@ -308,7 +312,8 @@ impl Catalog {
         number
     }
 
-    /// Of one that was made at an earlier level only its name and the wall clock tell.
+    /// Returns a snapshot's stamp. For a snapshot from an earlier feature level, it is derived from the name
+    /// and the wall-clock time.
     fn stamp(&self, number: u16, snapshot: &Snapshot) -> Stamp {
         self.snapshots.ledger.stamps.get(&number).copied().unwrap_or_else(|| {
             let is_it = |kind: &PeriodKind| snapshot.by_schedule && snapshot.name.starts_with(kind.name());
@@ -317,7 +322,8 @@ impl Catalog {
         })
     }
 
-    /// The level was raised: what the clock does from now on changes nothing about those that there are.
+    /// Stores stamps for all snapshots after the feature level was raised, so that later clock adjustments do
+    /// not affect them.
     pub(super) fn stamp_snapshots(&mut self) {
         if self.joins_parts() {
             let stamps = self.snapshots.all.iter().map(|(number, one)| (*number, self.stamp(*number, one)));
@@ -325,7 +331,7 @@ impl Catalog {
         }
     }
 
-    /// The number of a snapshot of a directory that `identity` owns.
+    /// Returns the number of a snapshot of a directory that `identity` owns.
     fn own_snapshot(&self, identity: &Identity, path: &str, name: &str) -> Result<u16, MasterError> {
         let (id, _) = self.find_own(identity, path)?;
         self.snapshots.named(id, name).ok_or_else(|| MasterError::NotFound(format!("{path}/{NAME}/{name}")))
@@ -350,7 +356,8 @@ impl Catalog {
         Ok(Plan::RenameSnapshot(number, to))
     }
 
-    /// Whoever gives one a name wants to keep it.
+    /// Renames a snapshot. A user that renames one wants to keep it, so it is detached from its schedule or
+    /// pack.
     pub(super) fn commit_rename_snapshot(&mut self, number: u16, name: &str) {
         if let Some(snapshot) = self.snapshots.all.get_mut(&number) {
             (snapshot.name, snapshot.by_schedule) = (name.into(), false);
@@ -392,7 +399,7 @@ impl Catalog {
         self.own_snapshot(identity, path, name).map(Plan::DropSnapshot)
     }
 
-    /// The numbers of some snapshots that `identity` could drop.
+    /// Returns the numbers of the named snapshots, if `identity` could delete them.
     pub(in crate::master) fn snapshot_numbers(
         &self,
         identity: &Identity,
@@ -411,8 +418,8 @@ impl Catalog {
         self.chunks.kept.before = self.snapshots.next_chunk();
     }
 
-    /// Snapshots of directories that `identity` may find, of one alone if `path` names it, oldest first; and what is kept of them by itself.
-    /// `frees` has what each would give back.
+    /// Lists the snapshots, oldest first, and the schedules of all directories that `identity` may reach, or
+    /// only of `path`. `frees` holds the space that deleting each snapshot would reclaim.
     pub fn list_snapshots(
         &self,
         identity: &Identity,
@@ -449,53 +456,56 @@ impl Catalog {
         Ok((all, self.snapshots.schedules.iter().filter_map(schedule).collect()))
     }
 
-    /// The open tails of logs in a directory and below it: a snapshot has all that was acknowledged.
+    /// Returns the open tails below `directory`. They must be sealed for a snapshot to contain all
+    /// acknowledged records.
     pub(in crate::master) fn tails_below(&self, directory: FileId) -> Vec<ChunkId> {
         let tails = self.tails_after(FileId(0));
         tails.filter(|(file, _)| self.is_below(*file, directory)).map(|(_, chunk)| chunk).collect()
     }
 
-    /// Whether a file or directory is a directory or below it, by any of its names.
+    /// Whether a node is `directory` or lies below it, under any of its names.
     pub(in crate::master) fn is_below(&self, id: FileId, directory: FileId) -> bool {
         self.namespace.is_below(id, directory)
     }
 
-    /// Chunks that only snapshots may need, with the record since which nothing else does.
+    /// Iterates over the snapshot-only chunks, each with the index of the record that removed its last
+    /// reference.
     pub(in crate::master) fn kept_chunks(&self) -> impl Iterator<Item = (ChunkId, u64)> + '_ {
         self.chunks.kept.chunks.iter().map(|(chunk, since)| (*chunk, *since))
     }
 
-    /// Whether only snapshots may need a chunk.
+    /// Whether a chunk is snapshot-only.
     pub(in crate::master) fn is_kept(&self, chunk: ChunkId) -> bool {
         self.chunks.kept.chunks.contains_key(&chunk)
     }
 
-    /// Changes whenever there may be something to free that only snapshots kept.
+    /// Returns a value that changes whenever a snapshot-only chunk may have become collectable.
     pub(in crate::master) fn kept_state(&self) -> (u64, u64) {
         (self.snapshots.dropped, self.chunks.kept.latest)
     }
 
-    /// Changes whenever files have other parts of chunks.
+    /// Returns a value that changes whenever a partially referenced chunk is updated.
     pub(in crate::master) fn parts_state(&self) -> u64 {
         self.chunks.kept.changes
     }
 
-    /// Whether no snapshot can have a chunk: it came later.
+    /// Whether a chunk is too new to be in any snapshot.
     pub(in crate::master) fn is_after_snapshots(&self, chunk: ChunkId) -> bool {
         chunk >= self.chunks.kept.before
     }
 
-    /// Whether a snapshot was made after a record.
+    /// Whether a snapshot was taken after the record with this index.
     pub(super) fn has_snapshot_after(&self, record: u64) -> bool {
         self.snapshots.ledger.stamps.values().any(|stamp| stamp.record > record)
     }
 
-    /// What they take on disks.
+    /// Returns the disk space of the snapshot-only chunks.
     pub fn kept_bytes(&self) -> u64 {
         self.chunks.kept.bytes
     }
 
-    /// [`Change::FreeKept`]: nobody needed them who looked since record number `since`.
+    /// Applies [`Change::FreeKept`]. A garbage collection pass that began at record `since` found `chunks` in
+    /// no snapshot.
     pub(super) fn commit_free_kept(&mut self, chunks: &[ChunkId], since: u64, events: &mut Vec<Event>) {
         let gone: Vec<ChunkId> =
             chunks.iter().copied().filter(|chunk| self.chunks.free_kept(*chunk, since)).collect();

@@ -1,4 +1,5 @@
-//! Moving parts of files that snapshots have, so that a chunk which is mostly dead can go although some of it is needed.
+//! Compaction of snapshots: repoints their extents to copies in a pack, so that a mostly dead chunk can be
+//! freed although snapshots need part of it.
 
 use alloc::collections::BTreeMap;
 use alloc::string::ToString;
@@ -17,11 +18,12 @@ use crate::message::{Edit, Edited};
 use crate::tree::Changed;
 use crate::tree::number;
 
-/// Old places and new ones, by the directory whose snapshots have them.
+/// Old extent locations and their new extents, keyed by the directory whose snapshots contain them.
 pub(in crate::master::catalog) type PastMoves = BTreeMap<FileId, Vec<(Place, Extent)>>;
 
 impl Catalog {
-    /// [`Edit::Move`] of a file that is of a snapshot. All snapshots of that directory which have the same there have it moved at the end of the record.
+    /// Validates an [`Edit::Move`] of a file in a snapshot and adds it to `moves`. At the end of the record,
+    /// the move is applied to all snapshots of that directory that have the same extent.
     pub(in crate::master::catalog) fn move_past(
         &mut self,
         plan: &EditFiles<'_>,
@@ -62,7 +64,8 @@ impl Catalog {
         Ok(done)
     }
 
-    /// What a snapshot has is kept as well as it was, also where these edits have moved it.
+    /// Raises the targets of the chunks into which `edits` moved snapshot data, so that the data keeps its
+    /// redundancy.
     pub(in crate::master::catalog) fn raise_moved(
         &mut self,
         pack: FileId,
@@ -81,7 +84,7 @@ impl Catalog {
         }
     }
 
-    /// Moves the parts. What snapshots have in common stays so.
+    /// Applies the collected moves. Pages that snapshots share remain shared.
     pub(in crate::master::catalog) fn move_in_snapshots(&mut self, moves: PastMoves) {
         if moves.is_empty() {
             return;
@@ -119,7 +122,7 @@ impl Catalog {
             }
         }
         self.chunks.kept.before = self.snapshots.next_chunk();
-        // The old chunks may be needed no more.
+        // The old chunks may now be collectable.
         self.chunks.kept.latest = self.chunks.kept.now;
     }
 }

@@ -1,4 +1,5 @@
-//! Reading what was: paths that go through `.snapshot`, and files by numbers that say of which snapshot they are.
+//! Reads from snapshots, by paths that pass through `.snapshot` and by file ids that contain a snapshot
+//! number.
 
 use alloc::string::ToString;
 use alloc::vec::Vec;
@@ -16,11 +17,11 @@ use crate::message::{FileStatus, Identity};
 
 const BITS: u32 = FileId::SNAPSHOT_BIT;
 
-/// Where a path leads that goes through [`NAME`].
+/// The target of a path that passes through [`NAME`].
 pub(in crate::master::catalog) enum Past<'a> {
-    /// The directory with the snapshots of this one.
+    /// The virtual directory that lists the snapshots of this directory.
     List(FileId, Node),
-    /// Something in a snapshot.
+    /// A node in a snapshot.
     Found { number: u16, names: &'a Namespace, id: FileId, node: Node },
 }
 
@@ -34,7 +35,7 @@ impl Catalog {
         (status.id, status.node) = (self.marked(number, status.id), self.marked(number, status.node));
     }
 
-    /// Where a path leads that goes through the snapshots of a directory; `None` if it does not.
+    /// Resolves a path that passes through a `.snapshot` directory. Returns `None` for any other path.
     pub(in crate::master::catalog) fn past_at(
         &self,
         identity: &Identity,
@@ -63,7 +64,8 @@ impl Catalog {
         self.snapshots.all.get(&number)?.names.as_deref()
     }
 
-    /// The names of which a file's number is one, the number there, and that of its snapshot; 0 of the present.
+    /// Splits a file id into the namespace that it belongs to, the id within that namespace, and the snapshot
+    /// number, which is 0 for the live state.
     pub(in crate::master::catalog) fn names_with(&self, id: FileId) -> Option<(&Namespace, FileId, u16)> {
         match (id.0 >> BITS) as u16 {
             0 => Some((&self.namespace, id, 0)),
@@ -74,7 +76,8 @@ impl Catalog {
         }
     }
 
-    /// A file or directory of a snapshot that `identity` may find, by its number; `None` of the present ones.
+    /// Looks up a node of a snapshot by id, checking that `identity` may reach it. Returns `None` for an id
+    /// of the live state.
     pub(in crate::master::catalog) fn past_of(
         &self,
         identity: &Identity,
@@ -99,7 +102,8 @@ impl Catalog {
         if is_open { Ok(Some((names, found, node, number))) } else { Err(missing()) }
     }
 
-    /// What is at a path now, or was in the snapshot that it leads through: with the names of then, and the number of the snapshot.
+    /// Resolves a path in the live state or in a snapshot. Returns the namespace, the node's id, the node and
+    /// the snapshot number.
     pub(in crate::master::catalog) fn found(
         &self,
         identity: &Identity,
@@ -115,7 +119,7 @@ impl Catalog {
         }
     }
 
-    /// The attributes of what a path leads to there.
+    /// Returns the status of a node in a snapshot, or of a `.snapshot` directory.
     pub(in crate::master::catalog) fn past_status(
         &self,
         identity: &Identity,
@@ -142,7 +146,7 @@ impl Catalog {
         status
     }
 
-    /// One page of what a path leads to there.
+    /// Returns one page of the listing of a node in a snapshot, or of a `.snapshot` directory.
     pub(in crate::master::catalog) fn past_page(
         &self,
         identity: &Identity,

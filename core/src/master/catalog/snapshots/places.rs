@@ -1,5 +1,5 @@
-//! Where files have parts of chunks, those of the present and those of all snapshots: what they have in common is gone through only once. So it takes as
-//! long as there are files and changes of them, however many snapshots there are.
+//! Scans the extents of the live state and of all snapshots. A shared page is visited only once, so the cost
+//! depends on the number of files and changes, not on the number of snapshots.
 
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
@@ -14,31 +14,31 @@ use crate::master::catalog::names::node::Node;
 use crate::tree::Walk;
 use crate::tree::number::take_key;
 
-/// What it takes to ask one snapshot about one part of a file, in entries gone through.
+/// The cost of looking up one extent in one snapshot, in rows scanned.
 pub(super) const ASKING: usize = 16;
 
-/// All files as they are, or those below a directory as a snapshot has them.
+/// One version of the files: the whole live state, or one snapshot's directory tree.
 #[derive(Clone, Debug)]
 pub(super) struct Past {
-    /// Of the snapshot; 0: the present.
+    /// The snapshot number, or 0 for the live state.
     pub(super) number: u16,
     pub(super) directory: FileId,
-    /// Chunks from this one on came later.
+    /// Chunks from this id on are not in this version.
     next_chunk: ChunkId,
     pub(super) names: Arc<Namespace>,
 }
 
-/// Where a file has a part of a chunk.
+/// An extent and its location in a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(in crate::master::catalog) struct Place {
     pub(super) file: FileId,
-    /// Where in the file; `None` if it is all of it, and has no row of its own.
+    /// The offset in the file, or `None` for the inline extent of a single-extent file.
     pub(super) offset: Option<u64>,
     pub(super) extent: Extent,
 }
 
 impl Past {
-    /// Whether it has a file that has that part there.
+    /// Whether this version has the extent at that location.
     pub(super) fn has(&self, Place { file, offset, extent }: &Place) -> bool {
         if extent.chunk >= self.next_chunk {
             return false;
@@ -51,7 +51,7 @@ impl Past {
     }
 }
 
-/// A way through the files of all.
+/// A resumable scan of the extents of all versions.
 #[derive(Clone, Debug)]
 pub(super) struct Places {
     pub(super) all: Vec<Past>,
@@ -59,7 +59,8 @@ pub(super) struct Places {
 }
 
 impl Places {
-    /// Of the present and all snapshots, the present first and then those for which `key` is less; else by their numbers.
+    /// Starts a scan. The live state comes first, followed by the snapshots in order of `key` and then of
+    /// their numbers.
     pub(super) fn of(catalog: &Catalog, key: &dyn Fn(u16, FileId) -> u64) -> Places {
         let names = Arc::new(catalog.namespace.clone());
         let now = Past { number: 0, directory: NOWHERE, next_chunk: ChunkId(u64::MAX), names };
@@ -73,12 +74,13 @@ impl Places {
             .collect();
         past.sort_by_key(|past| key(past.number, past.directory));
         past.insert(0, now);
-        // In each pair, one tree has files that are one part, the other the parts of files that have several.
+        // Each version has two trees: the nodes hold inline extents, and the extent rows hold all others.
         let trees = past.iter().flat_map(|p| [p.names.nodes.clone(), p.names.extents.rows.clone()]);
         Places { walk: Walk::through(trees.collect::<Vec<_>>().into_iter()), all: past }
     }
 
-    /// Shows `each` place on the next page, with who of `all` has that page. How many entries it has; `None` if there is none.
+    /// Calls `each` for every extent on the next page, with the index in `all` of the version that has the
+    /// page. Returns the page's number of rows, or `None` at the end.
     pub(super) fn next_page(&mut self, mut each: impl FnMut(usize, Place)) -> Option<usize> {
         let mut entries = 0;
         let is_any = self.walk.next_page(|tree, mut key, row| {
@@ -100,18 +102,18 @@ impl Places {
     }
 }
 
-/// Bytes of chunks, each once: where ranges begin, and their ends.
+/// A set of bytes of chunks, stored as disjoint ranges that map start to end.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Ranges(BTreeMap<(ChunkId, u32), u32>);
 
 impl Ranges {
-    /// Whether all of it is there.
+    /// Whether the set contains the whole extent.
     pub(super) fn has(&self, Extent { chunk, offset, length }: Extent) -> bool {
         let before = self.0.range((chunk, 0)..=(chunk, offset)).next_back();
         before.is_some_and(|(_, end)| *end >= offset + length)
     }
 
-    /// Adds what is not there yet, and returns how much that is.
+    /// Adds an extent, and returns the number of bytes that were new.
     pub(super) fn add(&mut self, Extent { chunk, offset, length }: Extent) -> u64 {
         let (mut from, mut to, mut had) = (offset, offset + length, 0);
         loop {

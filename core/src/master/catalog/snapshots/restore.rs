@@ -1,6 +1,8 @@
-//! Back to a snapshot, in place and in one record. Only what differs is touched: what was not there goes to the trash, and what is missing or was changed
-//! is made anew of the chunks that the snapshot has. So it is the same as if somebody had deleted and copied, and a survey or a cleaner that is under way
-//! meets nothing that it does not know.
+//! Restores a directory to a snapshot, in place and in one log record.
+//!
+//! Only entries that differ are touched. Those that the snapshot lacks go to the trash, and missing or
+//! changed ones are recreated from the snapshot's chunks. The effect equals a delete followed by a copy, so a
+//! concurrent garbage collection or compaction needs no special case.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -23,16 +25,17 @@ use crate::message::Identity;
 use crate::time::UnixMs;
 use crate::tree::number::key;
 
-/// Names that one record makes or discards at the most: masters do nothing else meanwhile.
+/// The maximum number of names that one record creates or deletes, since the master does nothing else
+/// meanwhile.
 const MOST_NAMES: u64 = 1_200_000;
 
-/// A directory of the snapshot, and the one that is in its place.
+/// A directory of the snapshot, and the live directory at the same path.
 type Pair = (FileId, FileId);
 
-/// Names by their directories.
+/// A set of directory entries, as directory and name.
 type Marks = BTreeSet<(FileId, Arc<str>)>;
 
-/// All that is to be done.
+/// The plan of a restore.
 pub(in crate::master::catalog) struct Restoration<'a> {
     identity: &'a Identity,
     top: FileId,
@@ -41,22 +44,23 @@ pub(in crate::master::catalog) struct Restoration<'a> {
     keep_as: &'a str,
     undelete_ms: u64,
     discards: Vec<(FileId, String)>,
-    /// Entries of the snapshot that are made anew, with all below them.
+    /// Entries of the snapshot to recreate, with their subtrees.
     makes: Vec<(FileId, Place)>,
-    /// Directories that get their attributes back.
+    /// Directories whose attributes are restored.
     resets: Vec<Pair>,
-    /// How many names that concerns.
+    /// The number of names that are created or deleted.
     names: u64,
 }
 
 impl Restoration<'_> {
-    /// It names nothing below the directory: whoever asks may not be allowed to see it.
+    /// Fails unless `is_own`. The error names nothing below the directory, because the caller may not be
+    /// allowed to see it.
     fn require(&self, is_own: bool) -> Result<(), MasterError> {
         let needs = "root, since what belongs to other users would change";
         if is_own { Ok(()) } else { Err(permission::denied(self.path, needs)) }
     }
 
-    /// Has an entry of the snapshot made in the directory at `above`.
+    /// Plans to recreate the snapshot's entry `like` in the directory whose path is `above`.
     fn make(&mut self, like: FileId, place: Place, above: &str) -> Result<(), MasterError> {
         let limit = MAX_PATH_BYTES.saturating_sub(above.len()) as u32;
         if self.then.reach(like, limit, REACH_STEPS) > limit {
@@ -120,7 +124,8 @@ impl Catalog {
         Ok(Plan::RestoreSnapshot(plan))
     }
 
-    /// The names below `top`, then or now, at or below which anything differs.
+    /// Returns the entries below `top`, in the snapshot or the live state, at or below which anything
+    /// differs.
     fn marks(&self, then: &Namespace, top: FileId) -> Marks {
         let (both, mut marks) = ([then, &self.namespace], Marks::new());
         let mut inside = [BTreeMap::new(), BTreeMap::new()];
@@ -143,7 +148,7 @@ impl Catalog {
         marks
     }
 
-    /// Directories that have snapshots, and all above them.
+    /// Returns the directories that have snapshots, and all their ancestors.
     fn above_snapshots(&self) -> BTreeSet<FileId> {
         let mut all = BTreeSet::new();
         for snapshot in self.snapshots.all.values() {
@@ -155,7 +160,7 @@ impl Catalog {
         all
     }
 
-    /// Plans what is done in one directory. Returns those in it that stay, and in which something may differ.
+    /// Plans the changes in one directory. Returns the subdirectories that stay but may contain differences.
     fn plan_directory(
         &self,
         plan: &mut Restoration<'_>,
@@ -184,15 +189,15 @@ impl Catalog {
             let path_below = || format!("{path}/{name}");
             if let Some(pair) = like.zip(existing) {
                 let (old, new) = (Seen::behind(&then, pair.0), Seen::behind(now, pair.1));
-                // What was elsewhere in the snapshot would be told as moved from there.
+                // A node that was elsewhere in the snapshot cannot stay, or a diff would report it as moved.
                 let is_moved = old.id != new.id && then.is_below(new.id, plan.top);
                 if old.is_directory() && new.is_directory() && (!is_moved || guarded.contains(&new.id)) {
                     below.push((pair, path_below()));
                     continue;
                 }
-                // Which names belong together has to be as it was, too.
+                // Hard links must also be grouped as they were.
                 let may_stay = old.id == new.id || !is_moved && !old.is_linked() && !new.is_linked();
-                // Another name of the same file, too, would be told as moved.
+                // A diff would also report another hard link of the same file as moved.
                 let may_stay = may_stay && (pair.0 == pair.1 || !then.is_below(pair.1, plan.top));
                 if may_stay && self.tails.chunk(new.id).is_none() && old.is_same(&new) {
                     continue;
@@ -231,14 +236,14 @@ impl Catalog {
         for (node, path) in plan.discards {
             self.commit_discard(&Discard { node, path, by, undelete_ms, for_good: false }, at);
         }
-        // Files of several names, and what each is now.
+        // Maps each hard-linked file of the snapshot to its recreation.
         let mut linked = BTreeMap::new();
-        // Those are listed quickest whose numbers are in the order of their names.
+        // Create entries in name order, because a listing is fastest if the ids are in that order.
         makes.reverse();
         while let Some((like, place)) = makes.pop() {
             let old = Seen::behind(&then, like);
             if old.id != like {
-                // What is still there has stayed since it is the same.
+                // A file that is still in the tree was kept because it is unchanged.
                 let stayed = || self.namespace.is_below(old.id, top).then_some(old.id);
                 if let Some(file) = linked.get(&old.id).copied().or_else(stayed) {
                     self.namespace.add_name(file, place, at);
@@ -273,7 +278,8 @@ impl Catalog {
         }
     }
 
-    /// Makes one file or directory. Its directory has the wrong time afterwards.
+    /// Recreates one node of the snapshot. This changes the modification time of its directory, which the
+    /// caller must restore.
     fn make_like(
         &mut self,
         then: &Namespace,
@@ -299,9 +305,9 @@ impl Catalog {
             self.chunks.share(extent.chunk, id, extent.length);
         }
         self.note_like(old, id);
-        // A class is of the place, not of the snapshot.
+        // A class belongs to the location, not to the snapshot.
         let replaced = place.existing.map(|entry| self.namespace.file_at(entry));
-        // What was moved elsewhere may have been given a class for that place.
+        // A file that was moved elsewhere may have been given a class for its new location.
         let deleted = Some(old.id).filter(|old| self.is_discarded(*old));
         replaced.into_iter().chain(deleted).for_each(|from| self.inherit_class(from, id));
         self.classes.inherit_stored(old.id, id);

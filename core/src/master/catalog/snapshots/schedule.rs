@@ -1,7 +1,9 @@
-//! Snapshots that the master makes by itself, and removes: so many for each hour, day and week.
+//! Snapshot schedules: the master creates hourly, daily and weekly snapshots, and retains a configured number
+//! of each.
 //!
-//! The wall clock says which period it is, and may be wrong. So nothing goes early because of it: what is from the future, or from before a leap of the
-//! clock, stays for as long as it would have by the time of the trash, which nobody sets.
+//! The wall clock determines the current period, but it may be wrong, and that must not delete a snapshot
+//! early. A snapshot from the future, or from before a jump of the clock, is retained for its normal time as
+//! measured on the trash clock, which is never adjusted.
 
 use alloc::format;
 use alloc::string::String;
@@ -18,20 +20,21 @@ use crate::master::command::Change;
 use crate::message::{Identity, MasterReply, Period, PeriodKind, Schedule};
 use crate::time::UnixMs;
 
-/// There are so many more of a directory before the oldest ones go.
+/// Headroom for the new snapshots of a directory that are created before the oldest ones are deleted.
 const MORE: usize = 3;
-/// A clock that was set back by less was only corrected.
+/// A clock that was set back by less than this counts as merely corrected.
 const SLACK_MS: u64 = 30 * 60 * 1000;
 
-/// All kinds, the shortest first.
+/// All kinds of period, shortest first.
 pub(super) const KINDS: [PeriodKind; 3] = [PeriodKind::Hourly, PeriodKind::Daily, PeriodKind::Weekly];
 
-/// How many of each kind are kept.
+/// Returns the number of snapshots to retain for each kind of period.
 fn counts(schedule: Schedule) -> impl Iterator<Item = (PeriodKind, u8)> {
     KINDS.into_iter().zip([schedule.hourly, schedule.daily, schedule.weekly])
 }
 
-/// A clock leaps that is set forward by more than two days, and than two of the longest periods that are kept.
+/// Returns the forward adjustment above which the clock counts as having jumped: two days, or two weeks if
+/// weekly snapshots are retained.
 fn leap_ms(schedule: Schedule) -> u64 {
     2 * if schedule.weekly > 0 { PeriodKind::Weekly } else { PeriodKind::Daily }.ms()
 }
@@ -65,7 +68,7 @@ impl Catalog {
     }
 
     pub(in crate::master::catalog) fn commit_schedule(&mut self, directory: FileId, schedule: Schedule) {
-        // Another schedule begins anew: it makes what the last one has deleted.
+        // A changed schedule starts afresh, and recreates current snapshots that the previous one deleted.
         if self.snapshots.schedules.get(&directory) != Some(&schedule) {
             self.snapshots.erase(directory);
         }
@@ -82,7 +85,7 @@ impl Catalog {
         let path = self.scheduled_path(directory).filter(|_| !self.has_had(directory, period));
         let Some(path) = path else { return Ok(Plan::Answered(MasterReply::Done)) };
         let mut name = name_of(period);
-        // A user may have taken the name, or a clock that was ahead.
+        // The name may be taken by a user's snapshot, or by one from a clock that was ahead.
         for number in 2..=MOST {
             if self.snapshots.named(directory, &name).is_some() {
                 name = format!("{}-{number}", name_of(period));
@@ -105,13 +108,13 @@ impl Catalog {
         self.snapshots.ledger.made.insert((directory, period.kind), stamp);
     }
 
-    /// Where a directory is that has a schedule, unless it lies in the trash.
+    /// Returns the path of a directory that has a schedule and is not in the trash.
     fn scheduled_path(&self, directory: FileId) -> Option<String> {
         let is_there = self.check_way(&permission::as_root(), directory) == Ok(false);
         self.path_of(directory).filter(|_| is_there && self.snapshots.schedules.contains_key(&directory))
     }
 
-    /// What a schedule made of a directory, of one kind, each with the number of its period.
+    /// Iterates over a directory's scheduled snapshots of one kind, each with its period number and stamp.
     fn scheduled(
         &self,
         directory: FileId,
@@ -124,20 +127,21 @@ impl Catalog {
         })
     }
 
-    /// Whether one was made by a clock that was ahead: its period has not begun, or had not by the clock as it is now.
+    /// Whether a snapshot was taken by a clock that was ahead: its period has not begun, or had not begun at
+    /// the time according to the current clock.
     fn is_from_future(&self, stamp: &Stamp, present: Period) -> bool {
         let made = self.trash.wall(stamp.steady).0.saturating_add(SLACK_MS);
         stamp.period.is_some_and(|period| period.number > present.number || made < period.begins().0)
     }
 
-    /// Whether a period has had its snapshot, even if somebody has deleted that.
+    /// Whether a snapshot was already taken for `period`, even if a user has since deleted it.
     fn has_had(&self, directory: FileId, period: Period) -> bool {
         let last = self.snapshots.ledger.made.get(&(directory, period.kind)).copied();
         let mut stamps = self.scheduled(directory, period.kind).map(|(_, stamp, _)| stamp).chain(last);
         stamps.any(|stamp| stamp.period == Some(period) && !self.is_from_future(&stamp, period))
     }
 
-    /// Those of one kind that are not needed any more: there are `keep` later periods with one.
+    /// Returns the snapshots of one kind that are no longer needed, because `keep` later periods have one.
     fn surplus(
         &self,
         directory: FileId,
@@ -155,7 +159,8 @@ impl Catalog {
         let mut own: Vec<_> = self.scheduled(directory, kind).collect();
         own.sort_by_key(|(period, stamp, _)| (*period, stamp.record));
         let (mut surplus, mut later, mut has_leapt) = (Vec::new(), 0, false);
-        // The period of the next later one, and how far the clock had been set forward when that was made.
+        // The period of the next newer snapshot, and the offset of the wall clock from the trash clock when
+        // it was taken.
         let mut next: Option<(u64, i128)> = None;
         for (period, stamp, snapshot) in own.into_iter().rev() {
             if self.is_from_future(&stamp, present) {
@@ -164,7 +169,7 @@ impl Catalog {
             }
             let set = i128::from(snapshot.at.0) - i128::from(stamp.steady.0);
             if next.is_none() {
-                // The first snapshot after a leap may not be made yet.
+                // The first snapshot after a jump may not have been taken yet.
                 has_leapt = i128::from(now.0) - i128::from(self.trash.time(now).0) - set > leap_ms.into();
             }
             if let Some((next_period, next_set)) = next.replace((period, set)) {
@@ -178,7 +183,7 @@ impl Catalog {
         surplus
     }
 
-    /// The master's snapshots that are due: what the schedules of directories ask for at this time, and what they want no more.
+    /// Returns the changes that the schedules require at time `now`: snapshots to create and to delete.
     pub(in crate::master) fn due_snapshots(&self, now: UnixMs) -> Vec<Change> {
         let identity = permission::as_root;
         let mut due = Vec::new();
@@ -205,7 +210,7 @@ impl Catalog {
         due
     }
 
-    /// The oldest snapshot that a schedule made: it gives way when space is needed.
+    /// Returns a change that deletes the oldest scheduled snapshot, for use when space is short.
     pub(in crate::master) fn oldest_scheduled(&self) -> Option<Change> {
         let scheduled = self.snapshots.all.iter().filter(|(_, snapshot)| snapshot.by_schedule);
         let (_, oldest) = scheduled.min_by_key(|(number, one)| (self.stamp(**number, one).record, one.at))?;
@@ -215,9 +220,9 @@ impl Catalog {
     }
 }
 
-/// `2026-12-23`, with `T05Z` behind it if the hour matters, of so many hours since 1970.
+/// Formats a number of hours since 1970 as `2026-12-23`, followed by `T05Z` if `with_hour` is set.
 fn day_and_hour(hours: u64, with_hour: bool) -> String {
-    // Years begin in March, so that the odd day is the last one.
+    // Years start in March here, so that the leap day comes last.
     let days = hours / 24 + 719_468;
     let era = days / 146_097;
     let day_of_era = days % 146_097;

@@ -1,5 +1,8 @@
-//! What of each chunk is still needed, and by whom: files of the present, or snapshots alone. The table of chunks only adds references up, and copies refer
-//! to the same bytes.
+//! The mark phase of garbage collection: finds which bytes of each chunk are live, and whether files or only
+//! snapshots need them.
+//!
+//! The chunk table cannot provide this. It only sums references, which counts the bytes that copies share
+//! more than once, and snapshots hold no references at all.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -19,47 +22,50 @@ enum Need {
     Several,
 }
 
-/// Bytes of a chunk that are needed: by whoever is asked first, and by anybody.
+/// The live bytes of a chunk: those that the primary versions need, and those that any version needs.
 #[derive(Clone, Copy, Debug, Default, Hash)]
 struct Needed {
     first: u64,
     all: u64,
 }
 
-/// One under way. Some are asked first: what they need the others don't keep.
+/// A garbage collection pass in progress. Some versions of the files are *primary*, normally only the live
+/// state. They are checked first, and bytes that they need are not attributed to the others.
 #[derive(Clone, Debug)]
 pub(in crate::master) struct Survey {
-    /// Only what nothing but snapshots has referred to since this record is freed: who copies a file out of a snapshot meanwhile loses nothing.
+    /// The record index at which the pass began. Only chunks that have been snapshot-only since then are
+    /// freed, so it is safe to copy a file out of a snapshot meanwhile.
     pub(in crate::master) since: u64,
     places: Places,
-    /// So many are asked first.
+    /// The number of primary versions.
     first: usize,
-    /// The chunks as they were when it began.
+    /// The chunk table at the start of the pass.
     chunks: Tree,
-    /// Who has the page that was gone through last.
+    /// The index of the version that has the last scanned page.
     whose: usize,
-    /// Parts of chunks, who is asked next, and whether they count already.
+    /// Pending extents, each with the next version to check and whether it is already counted.
     found: Vec<(Place, usize, bool)>,
-    /// What only the others need. It counts at the end.
+    /// Extents that only non-primary versions need. They are counted at the end.
     later: Vec<Extent>,
     ranges: Ranges,
     bytes: BTreeMap<ChunkId, Needed>,
     needs: BTreeMap<ChunkId, Need>,
 }
 
-/// What it has found, which is all that later steps follow from.
+/// Hashes the progress and results, which determine all later steps.
 impl Hash for Survey {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (self.since, self.places.all.len(), &self.found, &self.bytes, &self.needs).hash(state);
     }
 }
 
-/// What came out for chunks that files have parts of.
+/// The results of a pass for partially referenced chunks.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::master) struct Uses {
-    /// The references that the table had, and the bytes that anybody needs.
+    /// For each chunk, the referenced bytes that the table had, and the live bytes.
     chunks: BTreeMap<ChunkId, (u64, u64)>,
-    /// On disks: what copies share, what only snapshots need, and how much less or more than the table says is dead.
+    /// Signed corrections to the chunk table's figures for disk space that is shared by copies, needed only
+    /// by snapshots, and dead.
     pub(in crate::master) shared: i64,
     pub(in crate::master) kept: i64,
     pub(in crate::master) dead: i64,
@@ -73,12 +79,13 @@ impl Uses {
 }
 
 impl Survey {
-    /// Of what files need, and what snapshots need beside them.
+    /// Starts a pass that measures what files need, and what snapshots need in addition.
     pub(in crate::master) fn new(catalog: &Catalog) -> Survey {
         Survey::with(catalog, 1, Places::of(catalog, &|_, _| 0))
     }
 
-    /// Of what these snapshots need beside files and the other snapshots.
+    /// Starts a pass that measures what the snapshots `numbers` need in addition to files and all other
+    /// snapshots.
     pub(in crate::master) fn of_snapshots(catalog: &Catalog, numbers: &[u16]) -> Survey {
         let places = Places::of(catalog, &|number, _| numbers.contains(&number).into());
         Survey::with(catalog, places.all.len() - numbers.len(), places)
@@ -99,7 +106,7 @@ impl Survey {
         }
     }
 
-    /// Goes on for about `budget` entries. Whether it is over.
+    /// Continues for about `budget` rows. Returns whether the pass is finished.
     pub(in crate::master) fn step(&mut self, catalog: &Catalog, budget: usize) -> bool {
         let mut looks = 0;
         while looks < budget {
@@ -117,9 +124,10 @@ impl Survey {
                     last = (chunk, catalog.is_kept(chunk), Parts::of(chunks, chunk).is_some());
                 }
                 match whose {
-                    // Of a chunk that only snapshots need it is told which. Of others it matters that a byte is needed, and most are in the present.
+                    // A snapshot-only chunk is attributed to its snapshots. For other chunks it only matters
+                    // whether a byte is live, and most are found in the live state.
                     _ if !last.1 && (!last.2 || ranges.has(place.extent)) => {}
-                    // The present has all that is on its pages.
+                    // Every extent on a page of the live state is live.
                     0 => count(ranges, bytes, place.extent, true),
                     _ => found.push((place, 0, false)),
                 }
@@ -135,12 +143,12 @@ impl Survey {
         false
     }
 
-    /// Asks the next one whether it has a part of a chunk there.
+    /// Checks whether version number `next` has the extent.
     fn ask(&mut self, catalog: &Catalog, (place, next, counts): (Place, usize, bool)) {
         let chunk = place.extent.chunk;
         let need = self.needs.get(&chunk).copied();
         let Some(past) = self.places.all.get(next) else { return };
-        // Of what files have parts of it matters only whether anybody needs them.
+        // A counted extent needs further checks only to attribute a snapshot-only chunk to a single snapshot.
         if counts && (need == Some(Need::Several) || !catalog.is_kept(chunk)) {
             return;
         }
@@ -152,7 +160,7 @@ impl Survey {
         }
         if has && !counts {
             match next < self.first {
-                // There may be pages yet of those who are asked first.
+                // Pages of primary versions may still be unscanned.
                 false if self.whose < self.first => self.later.push(place.extent),
                 is_first => count(&mut self.ranges, &mut self.bytes, place.extent, is_first),
             }
@@ -160,13 +168,13 @@ impl Survey {
         self.found.push((place, next + 1, counts || has));
     }
 
-    /// What nobody needs, once it is over.
+    /// Returns the snapshot-only chunks that no snapshot needs. The pass must be finished.
     pub(in crate::master) fn unneeded(&self, catalog: &Catalog) -> Vec<ChunkId> {
         let nobody = |(chunk, at): &(ChunkId, u64)| *at <= self.since && !self.needs.contains_key(chunk);
         catalog.kept_chunks().filter(nobody).map(|(chunk, _)| chunk).collect()
     }
 
-    /// What each snapshot alone needs of what nobody else has.
+    /// Returns for each snapshot the disk space of the snapshot-only chunks that it alone needs.
     pub(in crate::master) fn alone(&self, catalog: &Catalog) -> BTreeMap<u16, u64> {
         let mut frees = BTreeMap::new();
         for (chunk, need) in self.needs.iter().filter(|(chunk, _)| catalog.is_kept(**chunk)) {
@@ -177,25 +185,25 @@ impl Survey {
         frees
     }
 
-    /// What only those need who were not asked first, on disks.
+    /// Returns the disk space that only the non-primary versions need.
     pub(in crate::master) fn rest(&self, catalog: &Catalog) -> u64 {
         let goal = |chunk| catalog.chunk(chunk).map_or(0, |chunk| u64::from(chunk.goal));
         self.bytes.iter().map(|(chunk, Needed { first, all })| (all - first) * goal(*chunk)).sum()
     }
 
-    /// What is needed of chunks that files have parts of.
+    /// Returns the results for partially referenced chunks.
     pub(in crate::master) fn uses(&self, catalog: &Catalog) -> Uses {
         let mut uses = Uses::default();
         for (chunk, Needed { first, all }) in &self.bytes {
             let Some(Parts { refs, length, goal, owner }) = Parts::of(&self.chunks, *chunk) else { continue };
-            // A pack has all of its chunks, and nobody counts it.
+            // A live pack refers to all of its chunks, but is not counted as usage.
             if catalog.packs.contains(&owner) {
                 continue;
             }
             uses.chunks.insert(*chunk, (refs, *all));
             let on_disks = |more: u64, less: u64| (more as i64 - less as i64) * i64::from(goal);
             if catalog.is_kept(*chunk) {
-                // The table counts all of it as kept by snapshots.
+                // The table attributes the whole chunk to snapshots.
                 uses.kept -= on_disks(length, *all);
                 uses.dead += on_disks(length, *all);
                 continue;
@@ -207,7 +215,7 @@ impl Survey {
         uses
     }
 
-    /// Parts and chunks of which it knows something.
+    /// Returns the number of extents and chunks that the pass is tracking.
     pub(in crate::master) fn len(&self) -> usize {
         self.bytes.len() + self.needs.len() + self.found.len() + self.later.len()
     }
@@ -221,19 +229,20 @@ fn count(ranges: &mut Ranges, bytes: &mut BTreeMap<ChunkId, Needed>, extent: Ext
 }
 
 impl Catalog {
-    /// How much of a chunk that files have parts of is dead, in percent, as far as it is known.
+    /// Returns the percentage of a partially referenced chunk that is known to be dead.
     pub(in crate::master) fn dead_percent(&self, chunk: ChunkId, uses: &Uses) -> u64 {
         let Some(Parts { refs, length, .. }) = Parts::of(&self.chunks.chunks, chunk) else { return 0 };
         let needed = match uses.chunks.get(&chunk) {
             Some((before, needed)) if *before == refs => *needed,
-            // Since the last survey files have lost parts of it, which snapshots may need.
+            // The chunk's references have changed since the last pass, and snapshots may need the released
+            // bytes.
             _ if !self.is_after_snapshots(chunk) => length,
             _ => refs,
         };
         length.saturating_sub(needed) * 100 / length.max(1)
     }
 
-    /// Chunks that the last survey knows and of which so much is dead, and how much.
+    /// Returns the chunks from the last pass that are at least `percent` dead, each with its dead percentage.
     pub(in crate::master) fn mostly_dead(&self, uses: &Uses, percent: u8) -> BTreeMap<ChunkId, u8> {
         let may_move = |chunk: &&ChunkId| self.joins_parts() || self.is_after_snapshots(**chunk);
         let dead =

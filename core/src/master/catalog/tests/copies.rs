@@ -1,4 +1,4 @@
-//! Files that share their chunks.
+//! Tests of copies and concatenations, which share chunks.
 
 use super::*;
 use crate::master::catalog::names::node::Kind;
@@ -12,7 +12,7 @@ pub(super) fn concat(user: &str, sources: &[&str], to: &str, replace: bool) -> C
 }
 
 impl Story {
-    /// Frees what is in the trash; the chunks that went with it.
+    /// Reclaims all trash entries, and returns the chunks that were removed.
     pub(super) fn empty_trash(&mut self) -> Vec<ChunkId> {
         let mut gone = Vec::new();
         while let Some(entry) = self.catalog.expired_trash(UnixMs(u64::MAX), u64::MAX, 1).pop() {
@@ -27,7 +27,7 @@ impl Story {
         gone
     }
 
-    /// How often each chunk is referred to by files, those in the trash too.
+    /// Returns the files that refer to each chunk, including those in the trash, once per reference.
     fn references(&self) -> BTreeMap<ChunkId, Vec<FileId>> {
         let mut found: BTreeMap<ChunkId, Vec<FileId>> = BTreeMap::new();
         for id in (1..10_000).map(FileId) {
@@ -41,7 +41,7 @@ impl Story {
         found
     }
 
-    /// The table of chunks says of each just what the files do.
+    /// Asserts that the chunk table agrees with the files' extents.
     fn check_references(&self) {
         let found = self.references();
         let table: Vec<ChunkId> = self.catalog.chunks_after(None).map(|(id, _)| id).collect();
@@ -137,7 +137,7 @@ fn a_file_is_found_by_its_number_wherever_it_is() {
     assert!(find(&story, "eve").unwrap_err().contains("search permission"));
     story.ok(delete("ann", "/d/g", false));
     assert_eq!(find(&story, "ann"), Ok((file, 1)));
-    // The directory from which it was deleted still keeps others out.
+    // The permissions of its former directory still apply.
     assert!(find(&story, "eve").unwrap_err().contains("search permission"));
     story.empty_trash();
     assert!(find(&story, "ann").unwrap_err().contains("no such file"));

@@ -1,4 +1,4 @@
-//! Many files deleted by one command.
+//! Tests of deleting many files in one command.
 
 use super::*;
 use crate::master::command::MAX_DELETED;
@@ -74,7 +74,7 @@ fn a_command_is_no_longer_than_a_record_may_be() {
     let story = Story::new();
     assert_eq!(story.catalog.check(&change(MAX_DELETED)), Ok(()));
     let command = Command { origin: None, at: UnixMs(1), change: change(MAX_DELETED) };
-    // Paths may be this much longer.
+    // Allow for paths of the maximum length.
     let rest = (crate::config::MAX_PATH_BYTES - longest.len()) * MAX_DELETED;
     assert!(command.encode().1.len() + rest <= crate::log::MAX_RECORD);
     assert!(story.catalog.check(&change(MAX_DELETED + 1)).unwrap_err().to_string().contains("at most 1000"));

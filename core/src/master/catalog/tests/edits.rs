@@ -1,4 +1,4 @@
-//! Files that are changed, and packs.
+//! Tests of file edits and packs.
 
 use super::*;
 use crate::master::catalog::names::node::Kind;
@@ -11,7 +11,7 @@ use proptest::prelude::*;
 const CAPACITY: u64 = 4096;
 
 impl Story {
-    /// Records are applied by the newest rules.
+    /// Returns a fixture at the latest feature level.
     pub(super) fn raised() -> Story {
         let mut story = Story::new();
         story.ok(Change::Raise { level: levels::LATEST, clients: 10 });
@@ -24,7 +24,7 @@ impl Story {
         story
     }
 
-    /// A pack and its first chunk.
+    /// Begins a pack and opens its first chunk.
     pub(super) fn open_pack(&mut self, user: &str) -> (FileId, ChunkId) {
         let pack = self.pack(user);
         (pack, self.open_tail(user, pack))
@@ -61,7 +61,7 @@ impl Story {
         self.status_of(create(user, path, 0o640)).node
     }
 
-    /// Which bytes a file has: each as its chunk and the place in it.
+    /// Returns the chunk and offset of each byte of a file.
     fn bytes(&self, file: FileId) -> Vec<(ChunkId, u64)> {
         let node = self.catalog.namespace.node(file).unwrap();
         let Kind::File(file_of) = &node.kind else { panic!() };
@@ -69,7 +69,8 @@ impl Story {
         extents.flat_map(|(_, _, e)| (0..e.length).map(move |at| (e.chunk, (e.offset + at).into()))).collect()
     }
 
-    /// The table of chunks says of each what files have of it, and is the same after a checkpoint.
+    /// Asserts that the chunk table's byte counts agree with the files' extents, and that the catalog
+    /// survives a checkpoint.
     pub(super) fn check_parts(&self) {
         let mut found: BTreeMap<ChunkId, u64> = BTreeMap::new();
         let mut next = FileId(1);
@@ -127,7 +128,7 @@ fn what_was_written_is_part_of_the_file_and_keeps_its_chunk() {
     assert_eq!((bytes[3_999], bytes[4_000]), ((chunks[0], 3_999), (packed, 0)));
     assert_eq!((bytes[4_149], bytes[4_150], bytes[4_196]), ((packed, 149), (chunks[1], 54), (packed, 200)));
     story.check_parts();
-    // Whoever had opened it is told.
+    // A reader that holds the old content id gets an error.
     let plan = |story: &Story, id| story.catalog.plan_of(&who("ann"), id, 0, 10_000, 100);
     assert!(plan(&story, file).is_err());
     assert_eq!(plan(&story, content).unwrap().extents.len(), 4);
@@ -183,10 +184,10 @@ fn what_can_not_be_changed_is_refused() {
     assert!(story.refused(theirs).contains("began the pack"));
     let (eves, _) = story.open_pack("eve");
     assert!(refusal(&story.edit("eve", eves, append(file, 0, 1))[0]).contains("permission"));
-    // The rest of the same file's changes is refused with the first.
+    // After one edit is rejected, the later edits of the same file are rejected too.
     let after = [vec![Edit::Write { file, offset: 1, piece: piece(0, 1) }], append(file, 0, 1)].concat();
     assert!(refusal(&story.edit("ann", pack, after)[1]).contains("earlier change"));
-    // Its end is not known while somebody appends.
+    // A file's length is unknown while it has an open tail.
     story.open_tail("ann", file);
     assert!(refusal(&story.edit("ann", pack, append(file, 0, 1))[0]).contains("somebody appends"));
     story.ok(Change::EndPack { identity: who("ann"), pack });
@@ -253,7 +254,7 @@ fn a_part_that_its_chunk_was_sealed_without_is_told_of_as_it_was() {
 }
 
 proptest! {
-    /// Beside files that are lists of bytes, each of them with its place in a chunk.
+    /// Compares with a model that stores the chunk position of every byte.
     #[test]
     fn a_changed_file_has_what_was_written_last(
         steps in proptest::collection::vec((0_u8..8, 0_usize..3, 0_u64..300, 1_u32..200), 1..60),

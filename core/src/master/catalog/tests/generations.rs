@@ -21,7 +21,7 @@ fn take(story: &mut Story) -> [FileId; 2] {
     PATHS.map(|path| story.catalog.stat(&who("ann"), path).unwrap().node)
 }
 
-/// Deletes `s`, and uses up this many snapshot numbers.
+/// Deletes `s`, and uses up `count` snapshot numbers.
 fn use_numbers(story: &mut Story, count: usize) {
     story.ok(drop_snapshot("ann", "/d", "s"));
     for _ in 0..count {

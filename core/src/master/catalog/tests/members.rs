@@ -1,4 +1,4 @@
-//! Who belongs to the cluster.
+//! Tests of principals and invitations.
 
 use proptest::prelude::*;
 
@@ -62,7 +62,7 @@ fn the_last_invitation_says_which_groups_a_member_is_in() {
     let mut story = Story::new();
     let groups_of = |story: &Story| story.catalog.member("ann").unwrap().groups.clone();
     let into = |secret, group: &str| invite_into(secret, Role::User, "ann", vec![group.into()]);
-    // Logs of earlier releases mean something else: who is invited again has the groups when they join again.
+    // At earlier feature levels, a user that is invited again gets the new groups only after joining again.
     story.ok(into(1, "a"));
     story.ok(join(1, 1, None));
     story.ok(into(2, "b"));
@@ -72,7 +72,7 @@ fn the_last_invitation_says_which_groups_a_member_is_in() {
     story.ok(Change::Raise { level: 3, clients: 9 });
     story.ok(into(3, "c"));
     assert_eq!(groups_of(&story), ["c"]);
-    // Whichever invitation another key joins by.
+    // This holds whichever invitation another key joins with.
     story.ok(join(2, 2, None));
     assert_eq!(groups_of(&story), ["c"]);
     assert_eq!(story.catalog.member("ann").unwrap().status("ann").since, since);
@@ -101,7 +101,7 @@ fn what_nobody_needs_is_refused() {
     story.refused(invite(1, Role::User, "bob"));
     let (by, name) = (who("ann"), String::from("ann"));
     assert!(story.refused(Change::Revoke { identity: by, name }).contains("root"));
-    // An invitation that nobody has used can be taken back.
+    // An unused invitation can be revoked.
     story.ok(revoke("ann"));
     assert!(!story.catalog.has_members());
 }
@@ -118,7 +118,7 @@ fn only_checkpoints_with_members_need_this_release() {
     story.checkpointed();
 }
 
-/// Something that happens among few names, secrets and keys, so that they meet.
+/// Generates changes over a few names, secrets and keys, so that they collide.
 fn change() -> impl Strategy<Value = Change> {
     let name = || prop::sample::select(vec!["ann", "bob", "root"]);
     prop_oneof![
@@ -152,7 +152,7 @@ proptest! {
                     }
                 }
                 (Change::Revoke { name, .. }, Ok(_)) => {
-                    // Of root the newest key stays.
+                    // Root keeps its newest key.
                     let newest = valid.iter().filter(|proof| proof.name == "root").map(|proof| proof.joined).max();
                     let is_out = |proof: &mut Proof| proof.name == *name && (name != "root" || Some(proof.joined) < newest);
                     void.extend(valid.extract_if(.., is_out));

@@ -1,4 +1,4 @@
-//! What mounts ask of names.
+//! Tests of the POSIX operations that mounts use.
 
 mod numbered;
 
@@ -56,7 +56,7 @@ fn a_file_without_a_name_is_used_on_and_nobody_restores_it() {
     let file = story.node("ann", "/f", 0o444, FileKind::Regular, "");
     let (pack, _) = story.open_pack("ann");
     let MasterReply::Trashed(entry) = story.ok(unlink("ann", "/f", false)) else { panic!() };
-    // It is read-only from the beginning, and its owner writes it nevertheless.
+    // The file was created read-only, but its owner can still write to it.
     assert!(matches!(story.edit("ann", pack, vec![zeros(file)])[..], [Edited::Done { length: 9, .. }]));
     assert_eq!(story.catalog.stat_file(&who("ann"), file).unwrap().length, 9);
     assert_eq!(story.catalog.plan_of(&who("ann"), file, 0, 9, 9).unwrap().extents.len(), 1);
@@ -68,7 +68,7 @@ fn a_file_without_a_name_is_used_on_and_nobody_restores_it() {
         |entry| Change::Restore { identity: who("ann"), entry, path: "/f".into(), to: Some("/g".into()) };
     story.refused(restore(None));
     story.refused(restore(Some(entry)));
-    // Not even where nothing is kept in the trash does it go before its time.
+    // It does not expire early, even if the trash retention is zero.
     let now = UnixMs(story.now);
     assert_eq!(story.catalog.expired_trash(now, 0, 9), []);
     assert_eq!(story.catalog.expired_trash(UnixMs(now.0 + MINUTE), DAY, 9), [entry]);
@@ -103,7 +103,7 @@ fn names_change_as_posix_says() {
     assert_eq!(story.ok(renamed("ann", "/f", "/h", true)), MasterReply::Trashed(TrashId(0)));
     assert!(matches!(story.ok(renamed("ann", "/h", "/g", true)), MasterReply::Trashed(TrashId(1..))));
     assert!(story.catalog.stat_file(&who("ann"), file).is_ok(), "whoever has it open goes on");
-    // What is made in a shared directory belongs to its group.
+    // Nodes created in a set-group-ID directory inherit its group.
     story.ok(chown("root", "/e", None, Some("team")));
     story.ok(Change::Chmod { identity: who("ann"), path: "/e".into(), mode: 0o2775 });
     story.ok(mkdir("ann", "/e/sub"));
@@ -126,7 +126,7 @@ fn links_say_where_they_lead_and_have_no_bytes() {
     assert_eq!((status.kind, &*status.notes, status.directory), (FileKind::Link, "../somewhere else", false));
     let read = story.catalog.plan(&who("ann"), "/l", 0, 1, 1).unwrap_err();
     assert!(read.to_string().contains("/somewhere else"), "{read}");
-    // Who asks for bytes gets those to which it leads, if it does not lead around.
+    // A read by path follows symbolic links, unless they form a loop.
     let file = story.node("ann", "/f", 0o644, FileKind::Regular, "");
     story.node("ann", "/to", 0o777, FileKind::Link, "./f");
     story.node("ann", "/around", 0o777, FileKind::Link, "around");
@@ -155,7 +155,7 @@ fn a_lock_has_one_holder_and_ends_with_its_pack() {
     let whole = LockPlace { whole: true, from: 0, to: u64::MAX };
     let flock = Lock { owner: 2, process: 1, kind: LockKind::Exclusive, place: whole };
     story.ok(Change::SetLock { identity: who("ann"), holder: there, file, lock: flock });
-    // A hole in the middle is free for others, also for another program of the same machine.
+    // An unlocked range in the middle is free for others, including another process on the same host.
     story.ok(lock(here, 1, LockKind::Free, 10, 19));
     story.ok(lock(here, 2, LockKind::Shared, 10, 14));
     story.ok(lock(there, 1, LockKind::Shared, 10, 19));
@@ -173,7 +173,7 @@ fn a_lock_has_one_holder_and_ends_with_its_pack() {
     story.ok(lock(there, 1, LockKind::Exclusive, 0, u64::MAX));
     story.ok(Change::EndPack { identity: who("ann"), pack: there });
     assert!(story.catalog.locks.is_empty());
-    // Who held one writes no more, when others may have it by now.
+    // A former lock holder can no longer write, since another client may hold the lock now.
     let (data, _) = story.open_pack("ann");
     let guarded = |holder| vec![Edit::Guard { file, holder }, zeros(file)];
     assert!(matches!(story.edit("ann", data, guarded(here))[..], [Edited::Refused(_), Edited::Refused(_)]));
@@ -197,10 +197,10 @@ fn a_file_lives_as_long_as_its_last_name() {
     }
     let (listed, _) = story.catalog.list(&who("ann"), "/e", None, 10).unwrap();
     assert_eq!((&*listed[0].path, listed[0].node, listed[0].length), ("g", file, 100));
-    // Another name of the same file is not replaced.
+    // A hard link is not replaced by another link to the same file.
     assert_eq!(story.ok(renamed("ann", "/h", "/e/g", true)), MasterReply::Trashed(TrashId(0)));
     assert!(status(&story, "/h").is_ok());
-    // A tree with one of them goes, and comes back.
+    // Delete and restore a tree that contains one of the links.
     story.ok(delete("ann", "/d", true));
     assert_eq!(status(&story, "/h").unwrap().names, 2);
     story.ok(restore("ann", None, "/d", None));
@@ -253,7 +253,7 @@ fn extended_attributes_go_with_their_file() {
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
-    /// Beside a table of names.
+    /// Compares with a model that maps paths to files.
     #[test]
     fn names_lead_where_they_should(steps in proptest::collection::vec((0_u8..6, 0_usize..6, 0_usize..6), 1..60)) {
         let mut story = Story::with_directories(&["/d"]);

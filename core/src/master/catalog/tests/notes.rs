@@ -1,4 +1,4 @@
-//! Files that are published with notes.
+//! Tests of publishing files with object metadata.
 
 use super::*;
 use crate::message::Replaces;
@@ -21,7 +21,7 @@ fn a_file_gets_its_place_and_its_notes_at_once_if_the_place_is_as_believed() {
     };
     let published = status(publish("ann", "/tmp-1", "/f", Replaces::Nothing, "one")).unwrap();
     assert_eq!((published.id, &*published.path, &*published.notes), (first, "/f", "one"));
-    // Neither of these is what is there.
+    // None of these conditions matches the destination.
     let refused = status(publish("ann", "/tmp-2", "/f", Replaces::Nothing, "two")).unwrap_err();
     assert_eq!(refused, MasterError::AlreadyExists("/f".into()));
     for (to, expected) in [("/f", second), ("/g", first)] {
@@ -31,14 +31,14 @@ fn a_file_gets_its_place_and_its_notes_at_once_if_the_place_is_as_believed() {
     let published = status(publish("ann", "/tmp-2", "/f", Replaces::File(first), "two")).unwrap();
     assert_eq!((published.id, &*published.notes), (second, "two"));
 
-    // Only the notes of a file that is where it is to be, by whoever may write to it.
+    // Publishing in place changes only the metadata, and needs write permission.
     assert!(status(publish("bob", "/f", "/f", Replaces::Anything, "bob's")).is_err());
     let noted = status(publish("ann", "/f", "/f", Replaces::Anything, "three")).unwrap();
     assert_eq!((noted.id, &*noted.notes), (second, "three"));
     let long = "x".repeat(crate::config::MAX_NOTES_BYTES + 1);
     assert!(status(publish("ann", "/f", "/f", Replaces::Anything, &long)).is_err());
 
-    // They go where the file goes, are listed with it, and go with it.
+    // The metadata moves with the file, appears in listings, and is freed with the file.
     story.apply(rename("ann", "/f", "/moved", false)).reply.unwrap();
     let (entries, _) = story.catalog.list(&who("ann"), "/", None, 10).unwrap();
     assert_eq!(entries.iter().map(|entry| &*entry.notes).collect::<alloc::vec::Vec<_>>(), ["three"]);

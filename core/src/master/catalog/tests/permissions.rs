@@ -1,4 +1,4 @@
-//! Who may do what, and to whom things belong.
+//! Tests of permissions and ownership.
 
 use super::*;
 
@@ -52,7 +52,7 @@ fn sticky_directories_protect_their_entries() {
     assert!(story.refused(rename("eve", "/g", "/f", true)).contains("sticky"));
     story.ok(chmod("root", "/", 0o777));
     story.ok(rename("eve", "/g", "/f", true));
-    // Deleted by eve, owned by ann: both may bring it back, nobody else sees it.
+    // Deleted by eve and owned by ann: both may restore it, and other users do not see it.
     assert_eq!(story.trash_of("eve"), ["trash-1 /f by eve"]);
     assert_eq!(story.trash_of("ann"), ["trash-1 /f by eve"]);
     assert_eq!(story.trash_of("root").len(), 1);

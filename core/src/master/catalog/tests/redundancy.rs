@@ -1,4 +1,4 @@
-//! Hard links and moves: who may make them, and which storage class applies afterwards.
+//! Tests of hard links and moves: which users may make them, and which storage class applies afterwards.
 
 use super::*;
 use crate::master::levels;

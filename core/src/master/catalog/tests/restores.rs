@@ -1,4 +1,4 @@
-//! Going back to a snapshot, comparing it with what came of it, and deleting it with its directory.
+//! Tests of restoring a snapshot, comparing it with later states, and deleting it with its directory.
 
 use super::snapshots::{copy_of, snapshot};
 use super::*;
@@ -21,7 +21,7 @@ impl Story {
         self.apply(Change::Link { identity: who("ann"), file, to: to.into() });
     }
 
-    /// What became of `/d` since a snapshot, as people read it.
+    /// Returns the changes to `/d` since a snapshot, as readable lines.
     fn told(&self, user: &str, from: &str, to: Option<&str>) -> Result<Vec<String>, MasterError> {
         let mut diff = self.catalog.diff(&who(user), "/d", from, to)?;
         while !diff.step(1)? {}
@@ -34,7 +34,8 @@ impl Story {
         Ok(diff.finish().into_iter().map(line).collect())
     }
 
-    /// All that anybody can see at and below a path. Each file is told with the first name that it has there.
+    /// Describes everything visible at and below `top`. Each file is listed with the first name found for it,
+    /// which exposes hard links.
     fn picture(&self, top: &str) -> Vec<String> {
         let (root, mut due, mut first, mut lines) =
             (who("root"), vec![String::new()], alloc::collections::BTreeMap::new(), Vec::new());
@@ -88,7 +89,7 @@ fn changes_are_told_once() {
     story.ok(chmod("ann", "/d/a", 0o600));
     story.ok(delete("ann", "/d/gone", true));
     story.link_to("/d/same", "/d/same too");
-    // Somebody appends: only the tail's primary knows how much.
+    // With an open tail, only the primary knows how much was appended.
     let tail = story.open_tail("ann", story.catalog.file_at("/d/twin").unwrap());
     let expected = [
         "M a",

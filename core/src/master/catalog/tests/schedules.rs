@@ -1,4 +1,4 @@
-//! Snapshots that schedules make, hour by hour through two years, also by a clock that is wrong for a while.
+//! Tests of snapshot schedules, hour by hour over two years, also with a clock that is temporarily wrong.
 
 use super::snapshots::{drop_snapshot, snapshot};
 use super::*;
@@ -8,11 +8,11 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 const HOUR: u64 = 3_600_000;
-/// How long each kind lasts, in hours, and how far its beginnings are from those of 1970, which began on a Thursday.
+/// Each kind of period, with its length in hours and its offset from the Unix epoch, which was a Thursday.
 const KINDS: [(&str, u64, u64); 3] = [("hourly", 1, 0), ("daily", 24, 0), ("weekly", 168, 3 * 24)];
 
 impl Story {
-    /// Carries out what is due, until nothing is.
+    /// Applies the changes that the schedules require, until there are none.
     fn keep_schedules(&mut self) {
         for _ in 0..8 {
             let due = self.catalog.due_snapshots(UnixMs(self.now));
@@ -34,13 +34,14 @@ fn schedules_keep_the_newest_of_each_kind_for_years() {
         let schedule = Schedule { hourly: keep[0], daily: keep[1], weekly: keep[2] };
         story.ok(Change::KeepSnapshots { identity: who("ann"), path: "/d".into(), schedule });
         let mut by_hand = Vec::new();
-        // What began since the clock is right: the last so many must be there.
+        // The periods that began since the last clock error changed. The latest `keep` of them must have a
+        // snapshot.
         let mut begun: [BTreeSet<u64>; 3] = Default::default();
         let (mut hours, mut ahead) = (24 * 20_810_u64, 0_i64);
-        // For so many hours nobody has set the clock.
+        // Hours since the clock was last adjusted.
         let mut steady = 0;
         for step in 0..2 * 365 * 24 {
-            // No master runs for days.
+            // Occasionally no master runs for days.
             let down = if rng.chance(1, 400) { rng.below(24 * 20) } else { 0 };
             hours += 1 + down;
             let was_ahead = ahead;
@@ -76,7 +77,7 @@ fn schedules_keep_the_newest_of_each_kind_for_years() {
                 while begun[kind].len() > usize::from(keep[kind]) {
                     begun[kind].pop_first();
                 }
-                // What a clock made that was ahead counts, too, once its time has come.
+                // A snapshot from a clock that was ahead also counts, once its period has begun.
                 let now = number(UnixMs(story.now));
                 let newer = |than: u64| there.range(than + 1..=now).count();
                 let is_kept = |one: &u64| there.contains(one) || newer(*one) >= usize::from(keep[kind]);
@@ -143,7 +144,7 @@ fn a_clock_that_is_wrong_by_a_year_pushes_nothing_out() {
         let before = story.made();
         [year, 1, 1, 1, -3 - year].into_iter().for_each(|hours| story.set_clock(hours));
         assert_eq!(story.made()[..4], before, "{year}");
-        // What it made goes by itself.
+        // The snapshots from the wrong clock expire automatically.
         story.wait(24 * 7);
         assert_eq!(
             story.made_names(),

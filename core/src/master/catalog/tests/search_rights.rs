@@ -1,16 +1,16 @@
-//! What is told of files to those who may not get to them, or may not read them.
+//! Tests that requests by id reveal nothing about files that the caller may not reach or read.
 
 use super::notes::publish;
 use super::*;
 use crate::id::WriterId;
 use crate::message::Replaces;
 
-/// Makes an empty file that everybody may read and write.
+/// Creates an empty file that all users may read and write.
 fn open_to_all(story: &mut Story, path: &str) -> FileId {
     story.status_of(create("ann", path, 0o666)).id
 }
 
-/// Everything that names a file by its number, and what `user` is told.
+/// Returns the results for `user` of all requests that name a file by id.
 fn by_number(story: &Story, user: &str, file: FileId) -> Vec<Result<(), MasterError>> {
     let identity = who(user);
     vec![
@@ -35,7 +35,8 @@ fn a_number_opens_no_file_whose_path_would_not() {
     for user in ["ann", "root"] {
         assert!(by_number(&story, user, file).into_iter().all(|told| told.is_ok()), "{user}");
     }
-    // Who has it open goes on when it is moved to where they may go, and does not when it is moved away.
+    // An open file stays usable after a move to an accessible directory, but not after a move to an
+    // inaccessible one.
     story.ok(rename("ann", "/private/below/f", "/public/g", false));
     assert!(by_number(&story, "eve", file).into_iter().all(|told| told.is_ok()));
     story.ok(rename("ann", "/public", "/private/public", false));
@@ -83,7 +84,7 @@ fn errors_have_no_names_that_could_not_be_listed() {
     let (taken, refused) = told(&story);
     assert!(taken.starts_with("/d/name is taken"), "{taken}");
     assert!(refused.iter().all(|text| text.starts_with("/d/name: permission denied")), "{refused:?}");
-    // A directory that can be searched, and not listed.
+    // A directory that can be searched but not listed.
     story.ok(chmod("ann", "/d", 0o711));
     let (taken, refused) = told(&story);
     assert!(taken.starts_with("/d/name is taken"), "{taken}");
@@ -92,7 +93,7 @@ fn errors_have_no_names_that_could_not_be_listed() {
         "{refused:?}"
     );
 
-    // What is in the trash, or on its way, has a number, too.
+    // Trash entries and uploads are also named by id.
     let upload = story.begin("ann", "/d/secret", false);
     story.ok(delete("ann", "/d/name", false));
     for change in [
@@ -104,7 +105,7 @@ fn errors_have_no_names_that_could_not_be_listed() {
         assert!(refused.contains("permission denied") && !refused.contains("/d"), "{refused}");
     }
 
-    // Somebody else's directory in one's own, which can be written and not listed.
+    // Another user's directory inside the caller's own, which is writable but not listable.
     story.ok(mkdir("eve", "/e"));
     story.ok(chmod("eve", "/e", 0o777));
     story.directories(&["/e/box", "/e/box/hidden", "/e/box/hidden/deep"]);
@@ -155,7 +156,7 @@ fn who_may_only_append_is_not_told_the_checksum_of_what_others_did() {
             other => panic!("{other:?}"),
         }
     }
-    // Nor by giving it another name.
+    // Creating a hard link does not reveal it either.
     story.ok(mkdir("ann", "/open"));
     story.ok(chmod("ann", "/open", 0o777));
     let link = |user| Change::Link { identity: who(user), file, to: alloc::format!("/open/{user}") };

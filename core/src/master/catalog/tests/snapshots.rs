@@ -1,4 +1,4 @@
-//! Snapshots read the same whatever happens, and what they alone kept goes with them.
+//! Tests that snapshots never change, and that deleting them frees the chunks that only they need.
 
 use super::*;
 use crate::master::catalog::snapshots::{Finder, Survey, Uses};
@@ -25,7 +25,7 @@ impl Story {
         found.map(|(page, _)| page.into_iter().map(|s| s.path).collect()).map_err(|e| e.to_string())
     }
 
-    /// Where a file's bytes are.
+    /// Returns a file's extents.
     fn parts(&self, path: &str) -> Parts {
         let plan = self.catalog.plan(&who("ann"), path, 0, u64::MAX, 1_000).ok()?;
         let parts: Vec<_> = plan.extents.iter().map(|e| (e.chunk.chunk, e.chunk_offset, e.length)).collect();
@@ -64,7 +64,7 @@ fn what_was_can_be_read_by_whom_it_was_for() {
     assert!(story.seen("eve", "/d/.snapshot/now").unwrap_err().contains("permission"));
     assert!(story.catalog.plan_of(&who("eve"), was.id, 0, 1, 1).is_err());
 
-    // Nobody changes it, and it does not go by accident.
+    // A snapshot is read-only, and cannot be deleted by accident.
     assert!(story.refused(mkdir("ann", "/d/.snapshot")).contains("nobody changes"));
     assert!(story.refused(delete("ann", "/d/.snapshot/now/sub/f", false)).contains("nobody changes"));
     assert!(story.refused(delete("ann", "/d", true)).contains("--snapshots"));
@@ -137,28 +137,28 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// What a chunk of a pack takes.
+/// The capacity of a pack's chunk.
 const CAPACITY: u64 = 4_096;
 
 const NAMES: [&str; 4] = ["/d/a", "/d/b", "/d/sub/c", "/e"];
 
-/// Where a file's bytes are.
+/// A file's extents, as chunk, offset and length.
 type Parts = Option<Vec<(ChunkId, u64, u64)>>;
 
-/// A snapshot with where all bytes of its files were written first.
+/// For each snapshot, the locations at which the data of its files was first written.
 type Past = BTreeMap<String, Vec<Parts>>;
 
-/// What was moved, by where it is: how long it is, and from where it came.
+/// The ranges that compaction has moved, keyed by new location, with their length and previous location.
 #[derive(Default)]
 struct Moved(BTreeMap<(ChunkId, u64), (u64, ChunkId, u64)>);
 
 impl Moved {
-    /// Where bytes were written first.
+    /// Maps extents back to the locations at which their data was first written.
     fn first(&self, parts: &Parts) -> Parts {
         let mut due: Vec<_> = parts.as_ref()?.iter().rev().copied().collect();
         let mut first: Vec<(ChunkId, u64, u64)> = Vec::new();
         while let Some((chunk, at, mut length)) = due.pop() {
-            // Parts that follow each other are one, though only some of them were moved.
+            // Contiguous extents are merged, even if only some of them were moved.
             if let Some((&(_, next), _)) = self.0.range((chunk, at + 1)..(chunk, at + length)).next() {
                 due.push((chunk, next, at + length - next));
                 length = next - at;
@@ -193,7 +193,7 @@ impl Story {
         NAMES.iter().filter_map(at).map(|path| self.parts(&path)).collect()
     }
 
-    /// A pack with an open chunk: bytes of files are in it before it is sealed.
+    /// Begins a pack with an open chunk, so that files refer to the chunk before it is sealed.
     fn begin_packing(&mut self) -> (FileId, ChunkId, u64) {
         let (pack, chunk) = self.open_pack("ann");
         (pack, chunk, 0)
@@ -214,7 +214,7 @@ impl Story {
         }
     }
 
-    /// What a survey finds is what a look at each byte of each file finds.
+    /// Runs a garbage collection pass, and asserts that it agrees with a byte-by-byte count over all files.
     fn survey(&self, past: &Past) -> Uses {
         let mut survey = Survey::new(&self.catalog);
         while !survey.step(&self.catalog, 3) {}
@@ -235,7 +235,7 @@ impl Story {
         uses
     }
 
-    /// Moves what can be moved out of all chunks of which something is dead.
+    /// Compacts all chunks that have any dead bytes.
     fn clean(&mut self, packing: &mut (FileId, ChunkId, u64), past: &Past, keep: bool, moved: &mut Moved) {
         let uses = self.survey(past);
         let mut finder = Finder::new(&self.catalog, self.catalog.mostly_dead(&uses, 1), 1_000);
@@ -430,7 +430,7 @@ proptest! {
         for (name, was) in &past {
             prop_assert_eq!(&moved.all(&again.past(name)), was, "snapshot {} after a checkpoint", name);
         }
-        // With the last of them all goes that they kept.
+        // Deleting the last snapshot frees all snapshot-only chunks.
         for name in past.keys() {
             story.ok(drop_snapshot("ann", "/d", name));
         }

@@ -1,4 +1,4 @@
-//! Nodes come, move, change and go, and the directories above them keep count.
+//! Creates, moves, changes and erases nodes, and keeps the totals of their ancestor directories up to date.
 
 use super::{Attributes, NOWHERE, Namespace, Place, entry_key, link_key};
 use crate::id::FileId;
@@ -11,7 +11,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 impl Namespace {
-    /// Gives a file one more name.
+    /// Adds a hard link to a file. On the first call, the file's original name becomes a link too.
     pub(in crate::master::catalog) fn add_name(&mut self, file: FileId, to: Place, at: UnixMs) {
         let mut node = self.known(file);
         if self.names_of(file).next().is_none() {
@@ -25,7 +25,7 @@ impl Namespace {
         self.create_name(file, to, at);
     }
 
-    /// Something about a file was changed.
+    /// Sets a file's change time.
     pub(in crate::master::catalog) fn touch(&mut self, file: FileId, at: UnixMs) {
         let node = self.known(file);
         self.put(file, &Node { changed: Some(at), ..node });
@@ -38,13 +38,13 @@ impl Namespace {
         self.links.insert(&link_key(file, name), &[]);
     }
 
-    /// Takes a name from a file. Returns the file if it has no other one.
+    /// Removes a hard link. Returns the file if that was its last name.
     pub(in crate::master::catalog) fn unname(&mut self, file: FileId, name: FileId) -> Option<FileId> {
         self.links.remove(&link_key(file, name));
         self.names_of(file).next().is_none().then_some(file).filter(|file| self.node(*file).is_some())
     }
 
-    /// Makes a node at a free place.
+    /// Creates a node under a free name.
     pub(in crate::master::catalog) fn create(
         &mut self,
         parent: FileId,
@@ -64,7 +64,7 @@ impl Namespace {
         id
     }
 
-    /// Makes a file of parts of sealed chunks at a free place.
+    /// Creates a file from `extents` under a free name.
     pub(in crate::master::catalog) fn create_file(
         &mut self,
         place: &Place,
@@ -76,7 +76,7 @@ impl Namespace {
         self.create(place.parent, place.name.clone(), attributes, Kind::File(file), at)
     }
 
-    /// Puts a node that is nowhere at a free place.
+    /// Attaches a detached node under a free name.
     pub(in crate::master::catalog) fn attach(
         &mut self,
         id: FileId,
@@ -105,7 +105,7 @@ impl Namespace {
         });
     }
 
-    /// Takes a node, with all below it, out of its directory.
+    /// Detaches a node and its subtree from its directory.
     pub(in crate::master::catalog) fn detach(&mut self, id: FileId, at: UnixMs) {
         let mut node = self.known(id);
         let (parent, weight) = (node.parent, node.weight());
@@ -124,7 +124,7 @@ impl Namespace {
         self.put(id, &node);
     }
 
-    /// Adds an extent to the end of a file. Returns what it takes on disks.
+    /// Appends an extent to a file. Returns the disk space added.
     pub(in crate::master::catalog) fn grow(
         &mut self,
         id: FileId,
@@ -141,7 +141,7 @@ impl Namespace {
         }) - before
     }
 
-    /// Changes a file's extents. Returns what it takes on disks then.
+    /// Changes a file's extents. Returns the file's new disk space.
     pub(in crate::master::catalog) fn change(
         &mut self,
         id: FileId,
@@ -159,7 +159,7 @@ impl Namespace {
         node.weight().bytes
     }
 
-    /// Changes how a file is stored from now on, which is no change of the file.
+    /// Sets a file's storage options without changing its timestamps.
     pub(in crate::master::catalog) fn adapt(&mut self, id: FileId, mut node: Node, to: StorageOptions) {
         let before = node.weight().bytes;
         if let Kind::File(file) = &mut node.kind {
@@ -169,7 +169,7 @@ impl Namespace {
         self.reweigh(&node, before);
     }
 
-    /// What a file takes on disks is not `before` any more.
+    /// Updates the ancestors' totals after a file's disk space has changed from `before`.
     pub(super) fn reweigh(&mut self, node: &Node, before: u64) {
         let bytes = node.weight().bytes;
         if let Some(above) = self.node(node.parent) {
@@ -179,7 +179,7 @@ impl Namespace {
         }
     }
 
-    /// Gives a file's content a number that none ever had. What programs have noted was about the one before.
+    /// Gives a file a new content id, and removes its object metadata, which described the old content.
     pub(in crate::master::catalog) fn renew(&mut self, id: FileId, file: &mut File) {
         if let Some(before) = file.content {
             self.contents.remove(&key(before.0));
@@ -193,7 +193,7 @@ impl Namespace {
         file.content = Some(number);
     }
 
-    /// Makes a file that is in no directory.
+    /// Creates a file that is in no directory.
     pub(in crate::master::catalog) fn create_hidden(
         &mut self,
         Attributes { owner, group, mode }: Attributes,
@@ -207,7 +207,8 @@ impl Namespace {
         id
     }
 
-    /// Updates a directory and each one above it, with their names, and keeps them.
+    /// Applies `update` to a directory and each of its ancestors, and stores them. `update` also gets each
+    /// directory's name.
     pub(super) fn each_from(
         &mut self,
         mut id: FileId,
@@ -223,8 +224,7 @@ impl Namespace {
         }
     }
 
-    /// Removes a node in the trash that has nothing below it, and its name from its directory there. Returns that
-    /// directory.
+    /// Erases a childless node in the trash, together with its directory entry. Returns its parent.
     pub(in crate::master::catalog) fn erase(&mut self, id: FileId) -> FileId {
         let Some(node) = self.node(id) else { return NOWHERE };
         self.nodes.remove(&key(id.0));

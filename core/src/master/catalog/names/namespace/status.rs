@@ -1,4 +1,4 @@
-//! What users are told of nodes.
+//! Builds the file status and directory listings that clients receive.
 
 use super::{NOWHERE, Namespace, ROOT};
 use crate::id::FileId;
@@ -10,7 +10,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 impl Namespace {
-    /// A node's attributes, under `path`.
+    /// Returns a node's status under `path`.
     pub(in crate::master::catalog) fn status(&self, id: FileId, node: &Node, path: &str) -> FileStatus {
         let mut status = FileStatus {
             path: path.into(),
@@ -49,7 +49,7 @@ impl Namespace {
         status
     }
 
-    /// How many names lead to a node, without those in the trash.
+    /// Returns a node's link count, excluding names in the trash.
     pub(super) fn names(&self, id: FileId, node: &Node) -> u32 {
         if node.parent != NOWHERE || id == ROOT {
             return 1;
@@ -57,14 +57,14 @@ impl Namespace {
         self.names_of(id).filter(|name| self.top_from(*name) == Some(ROOT)).count() as u32
     }
 
-    /// One page of a directory's entries after the name `after`, and whether there are more.
+    /// Returns one page of a directory's entries after the name `after`, and whether there are more.
     pub(in crate::master::catalog) fn page(
         &self,
         directory: FileId,
         after: Option<&str>,
         limit: usize,
     ) -> (Vec<FileStatus>, bool) {
-        // No name comes between one and the same with a zero behind it.
+        // Appending a NUL byte gives the smallest key after a name.
         let from = after.map_or_else(String::new, |after| alloc::format!("{after}\0"));
         let mut rest = self.named_entries(directory, &from);
         let mut nodes = Walk { nodes: &self.nodes, cursor: self.nodes.from(&[]), next: 0 };
@@ -79,11 +79,12 @@ impl Namespace {
     }
 }
 
-/// Finds one node after the other. What was made together lies side by side, and a few steps take less than the way from the top.
+/// Looks up a sequence of nodes. Files that were created together have adjacent ids, and advancing a cursor
+/// by a few rows is cheaper than a search from the root.
 struct Walk<'a> {
     nodes: &'a Tree,
     cursor: Cursor<'a>,
-    /// No node before this one comes.
+    /// The lowest id that the cursor can still return.
     next: u64,
 }
 

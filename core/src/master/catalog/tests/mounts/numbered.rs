@@ -1,4 +1,4 @@
-//! Directories by number, and the times of writes.
+//! Tests of paths relative to a directory id, and of write timestamps.
 
 use super::super::snapshots::snapshot;
 use super::*;
