@@ -282,7 +282,7 @@ impl Catalog {
                 Ok(Plan::Raise(Rules { level: *level, clients: *clients }))
             }
             Change::Raise { .. } => {
-                Err(MasterError::Protocol("the rules of a log are never taken back".into()))
+                Err(MasterError::Protocol("the log's feature level cannot be lowered, nor its client limit set to 0".into()))
             }
             Change::SealChunk { chunk, version, length, crc } => {
                 self.prepare_seal(*chunk, *version, *length, *crc)
@@ -391,7 +391,7 @@ impl Catalog {
 
     fn prepare_format<'a>(&self, cluster: ClusterId) -> Result<Plan<'a>, MasterError> {
         if self.applied > 1 || self.cluster != ClusterId(0) {
-            return Err(MasterError::Protocol(String::from("only the first record of a log formats it")));
+            return Err(MasterError::Protocol(String::from("only the first record of a log can format it")));
         }
         Ok(Plan::Format(cluster))
     }

@@ -272,7 +272,7 @@ impl Catalog {
         at_once: bool,
     ) -> Result<Plan<'a>, MasterError> {
         if replicas == 1 {
-            let why = "one replica takes less space than any code: `cold` needs at least 2";
+            let why = "`cold` needs at least 2 replicas: one replica takes less space than any erasure code";
             return Err(MasterError::InvalidArgument(why.into()));
         }
         let age = ColdAge { after_ms, before: if at_once { self.next_chunk() } else { ChunkId(0) } };
@@ -295,12 +295,12 @@ impl Catalog {
             && (replicas == 0 || replicas > MAX_REPLICATION)
         {
             return Err(MasterError::InvalidArgument(format!(
-                "{replicas} replicas are not between 1 and {MAX_REPLICATION}"
+                "replica count {replicas} is not between 1 and {MAX_REPLICATION}"
             )));
         }
         let (id, node) = self.find_own(identity, path)?;
         if matches!(node.kind, Kind::Special(..)) {
-            return Err(MasterError::InvalidArgument(format!("{path} has no bytes that could be kept")));
+            return Err(MasterError::InvalidArgument(format!("{path} has no data, so it cannot have a storage class")));
         }
         Ok(Plan::SetClass(id, keeping, age))
     }

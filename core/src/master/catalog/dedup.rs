@@ -29,13 +29,13 @@ fn write(request: RequestId, mut result: Outcome) -> Box<[u8]> {
         // The listing of a delegated tree is too large to store.
         changed.loan.iter_mut().for_each(|loan| loan.below.clear());
     }
-    encode_control(&Message::MasterReply { request, result }).expect("answers can be written").into()
+    encode_control(&Message::MasterReply { request, result }).expect("responses can be encoded").into()
 }
 
 fn read(outcome: &[u8]) -> Outcome {
     match decode_control(outcome) {
         Ok(Message::MasterReply { result, .. }) => result,
-        _ => Err(MasterError::Unavailable("the first answer can't be read any more".into())),
+        _ => Err(MasterError::Unavailable("the stored response to this request cannot be decoded".into())),
     }
 }
 
@@ -88,7 +88,7 @@ impl Dedup {
         match window.outcomes.get(&request) {
             Some(outcome) => Some(read(outcome)),
             None if request <= window.floor => Some(Err(MasterError::Unavailable(
-                "the request is too old to tell whether it was carried out".into(),
+                "the request is too old to tell whether it was executed".into(),
             ))),
             None => None,
         }

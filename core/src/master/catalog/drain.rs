@@ -53,7 +53,7 @@ impl Catalog {
         match leaver {
             Some(server) => {
                 reached!("grants.member_draining");
-                Err(MasterError::Busy(format!("{server} is just being emptied")))
+                Err(MasterError::Busy(format!("{server} is being drained")))
             }
             None => Ok(()),
         }

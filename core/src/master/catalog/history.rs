@@ -134,9 +134,9 @@ mod tests {
     fn a_log_that_was_adopted_goes_on_in_place_of_those_before() {
         let mut history = history();
         history.adopt(UnixMs(4_000));
-        assert_eq!(history.parted_at(), None, "it has not been started since");
+        assert_eq!(history.parted_at(), None, "no run has begun since the log was accepted");
         assert!(history.contains(at(81, 3_000, 500), 82));
-        assert!(!history.contains(at(81, 4_001, 500), 82), "the longer one was started again");
+        assert!(!history.contains(at(81, 4_001, 500), 82), "the longer log was started again after the acceptance");
         history.begin(83, UnixMs(4_002));
         history.begin(90, UnixMs(4_003));
         assert_eq!(history.parted_at(), Some((82, UnixMs(4_000))));

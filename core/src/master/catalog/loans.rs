@@ -138,7 +138,7 @@ pub fn on_loan() -> MasterError {
 pub(super) fn check_steps(steps: &[Step]) -> Result<(), MasterError> {
     if steps.len() > MAX_STEPS || steps.iter().map(Step::weight).sum::<usize>() > MAX_WEIGHT {
         let text = format!(
-            "{} steps by one request; at most {MAX_STEPS} of {MAX_WEIGHT} bytes are allowed",
+            "{} steps in one request; at most {MAX_STEPS} steps and {MAX_WEIGHT} bytes are allowed",
             steps.len()
         );
         return Err(MasterError::InvalidArgument(text));
@@ -207,7 +207,7 @@ impl Catalog {
     pub(super) fn prepare_steps<'a>(&self, plan: Steps<'a>) -> Result<Plan<'a>, MasterError> {
         if let [Step { change: borrow @ LentChange::Borrow { path, .. }, .. }] = plan.steps {
             if self.start_of(path).is_none() || !path.ends_with('/') {
-                return Err(MasterError::InvalidArgument("only a new directory can be borrowed".into()));
+                return Err(MasterError::InvalidArgument("this step can only delegate a new directory".into()));
             }
             return self.check(&plan.change(borrow)?).map(|()| Plan::Steps(plan));
         }
@@ -217,7 +217,7 @@ impl Catalog {
         self.check_holder((plan.identity, plan.client), plan.holder)?;
         match self.loans.holders.get(&plan.holder).map_or(0, |holder| holder.done) {
             done if plan.first > done => {
-                Err(MasterError::InvalidArgument(format!("step {} can't follow on {done} steps", plan.first)))
+                Err(MasterError::InvalidArgument(format!("step {} is out of order: only {done} steps are applied", plan.first)))
             }
             _ => Ok(Plan::Steps(plan)),
         }
@@ -231,7 +231,7 @@ impl Catalog {
     ) -> MasterReply {
         if let [Step { change: borrow @ LentChange::Borrow { host, .. }, .. }] = plan.steps {
             let made = plan.change(borrow).and_then(|change| self.carry_out(&change, at, events));
-            return match made.expect("a plan has found that it can be made") {
+            return match made.expect("the plan has validated the directory's creation") {
                 MasterReply::Status(status) if self.may_hold(plan) => {
                     self.lend(plan, host, status, at, events)
                 }
@@ -240,7 +240,7 @@ impl Catalog {
             };
         }
         if let [Step { change: LentChange::BorrowTree { directory, host }, .. }] = plan.steps {
-            let status = self.stat(plan.identity, &numbered(*directory)).expect("a plan has found it");
+            let status = self.stat(plan.identity, &numbered(*directory)).expect("the plan has found the directory");
             return self.lend(plan, host, status, at, events);
         }
         let done = self.loans.holders.get(&plan.holder).map_or(0, |holder| holder.done);
@@ -306,7 +306,7 @@ impl Catalog {
         let (from, to) = (step.number.0, step.number.0.saturating_add(step.change.numbers()));
         let has_them = |holder: &Holder| holder.numbers.iter().any(|own| own.from <= from && to <= own.to);
         if from < to && !self.loans.holders.get(&plan.holder).is_some_and(has_them) {
-            return Err(MasterError::InvalidArgument(format!("the number {from} is not this holder's")));
+            return Err(MasterError::InvalidArgument(format!("id {from} is not reserved for this holder")));
         }
         if !self.is_lent_to(plan.holder, &step.change) {
             // The catalog stores rejections, so the released text must not change.

@@ -97,6 +97,6 @@ impl Catalog {
         if self.masters.iter().any(votes) {
             return Ok(());
         }
-        Err(MasterError::InvalidArgument("no other master has a vote: add one first".into()))
+        Err(MasterError::InvalidArgument("no other master is a voter: add one first".into()))
     }
 }

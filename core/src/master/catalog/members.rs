@@ -190,17 +190,17 @@ impl Catalog {
         }
         let invalid = |text: String| Err(MasterError::InvalidArgument(text));
         if !(1..=MAX_VALID_MS).contains(&valid_ms) {
-            return invalid(format!("an invitation of {valid_ms} ms; it can hold for 30 days at the most"));
+            return invalid(format!("invalid invitation lifetime of {valid_ms} ms; it must be from 1 ms to 30 days"));
         }
         match role {
             Role::User if is_reserved(name) => {
                 return invalid(format!(
-                    "{name:?} is no name for a user: a chunkserver or master is called so"
+                    "{name:?} cannot be a user name: it is reserved for a chunkserver or master"
                 ));
             }
             Role::User => permission::check_principal(name)?,
             Role::Server | Role::Master if !name.is_empty() || !groups.is_empty() => {
-                return invalid(format!("a {role} brings its own name, and is in no group"));
+                return invalid(format!("an invitation for a {role} cannot have a name or groups"));
             }
             Role::Server | Role::Master => {}
         }
@@ -208,12 +208,12 @@ impl Catalog {
             // A retry of the same invitation.
             return match known.role == role && known.name == name && known.groups == groups {
                 true => Ok(Plan::Answered(MasterReply::Done)),
-                false => invalid("this secret invites somebody else already: draw another one".into()),
+                false => invalid("another invitation already uses this secret: generate a new one".into()),
             };
         }
         let holds = self.members.invitations.values().filter(|invited| self.latest < invited.until).count();
         if holds >= MAX_INVITATIONS {
-            return invalid(format!("{holds} invitations hold; wait until some have ended"));
+            return invalid(format!("there are already {holds} invitations; wait until some expire"));
         }
         let until = UnixMs(self.latest.0.saturating_add(valid_ms));
         let (name, groups, by) = (name.to_string(), groups.to_vec(), identity.user.clone());
@@ -266,8 +266,8 @@ impl Catalog {
         let known = self.members.invitation(hash).cloned().or(root_until.map(Invited::root));
         let invited = known.filter(|invited| at < invited.until).ok_or_else(|| {
             refused(
-                "no invitation has this secret: it may have ended, or was used up; ask for a new one, which root gets with \
-                 `cairn invite`",
+                "no invitation has this secret: it may have expired or been used; \
+            ask root to create a new one with `cairn invite`",
             )
         })?;
         let name = match (invited.role, server) {
@@ -284,7 +284,7 @@ impl Catalog {
             }
             (Some(_), _) => {
                 return Err(refused(
-                    "this invitation was used already; ask for a new one, which root gets with `cairn invite`",
+                    "this invitation was used already; ask root to create a new one with `cairn invite`",
                 ));
             }
             (None, Some((member, joined))) if !invited.is_for_one() => {
@@ -295,11 +295,12 @@ impl Catalog {
         if invited.role == Role::Server && joined.is_some() {
             // Otherwise any holder of the shared invitation could impersonate any chunkserver.
             return Err(refused(format!(
-                "{name} is a member already, with another key; if that is lost, `cairn revoke {name}` first"
+                "{name} has already joined with another key; \
+            if that key is lost, run `cairn revoke {name}` first"
             )));
         }
         if joined.is_none() && self.members.members.len() >= MAX_MEMBERS {
-            return Err(refused(format!("the cluster has {MAX_MEMBERS} members, and can't have more")));
+            return Err(refused(format!("the cluster has reached its limit of {MAX_MEMBERS} principals")));
         }
         Ok(Plan::Join(Joining { hash: *hash, key: *key, invited, name }))
     }
@@ -338,14 +339,14 @@ impl Catalog {
             None => return Err(MasterError::NotFound(format!("member {name:?}"))),
             Some(_) if name == MASTER => {
                 return Err(refused(
-                    "masters can't be revoked: whoever has the key of one has the authority's, too; make a new authority with \
-                     `cairn-master secure`",
+                    "masters can't be revoked, because each holds the certificate authority's key; \
+            create a new authority with `cairn-master secure`",
                 ));
             }
             Some(member) if name == ROOT_USER && member.keys.len() < 2 => {
                 return Err(refused(
-                    "this is the last key of root, and without one nobody could invite or revoke; join with another one first: \
-                     `cairn-master secure` has an invitation",
+                    "this is the last key of root, which is needed to invite and revoke; \
+            first join with another key, using an invitation from `cairn-master secure`",
                 ));
             }
             Some(_) => {}

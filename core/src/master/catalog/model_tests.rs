@@ -159,7 +159,7 @@ impl Run {
     /// Moves `path` to the model's trash, under the entry that the catalog has just created.
     fn discard(&mut self, path: &str) -> TrashId {
         let (entries, _) = self.catalog.list_trash(&who("u"), None, 1000, u64::MAX);
-        let entry = entries.last().expect("something was discarded").id;
+        let entry = entries.last().expect("the catalog has created a trash entry").id;
         let tree = self.model.cut(path);
         assert!(self.model.trash.insert(entry, (path.into(), tree)).is_none());
         entry
@@ -228,7 +228,7 @@ impl Run {
                     let tree = self.model.cut(path);
                     assert!(self.model.trash.insert(entry, (path.clone(), tree)).is_none());
                 }
-                (there, answer) => panic!("{path}: {there:?} and {answer:?}"),
+                (there, answer) => panic!("{path}: the model has {there:?}, but the response is {answer:?}"),
             }
         }
     }

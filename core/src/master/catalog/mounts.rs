@@ -69,7 +69,7 @@ impl Catalog {
                 }
                 FileKind::Regular => Kind::File(File::new(options)),
                 FileKind::Link if target.is_empty() => {
-                    return Err(MasterError::InvalidArgument("a link has to lead somewhere".into()));
+                    return Err(MasterError::InvalidArgument("a symbolic link needs a target".into()));
                 }
                 kind => Kind::Special(kind, Arc::from(target)),
             };
@@ -97,7 +97,7 @@ impl Catalog {
                 if self.rules.level < levels::JOINED
                     && edits.iter().any(|edit| matches!(edit, Edit::Stamp { .. })) =>
             {
-                let why = "edits can have times once all masters are of this release";
+                let why = "edits cannot carry timestamps until all masters are upgraded";
                 Err(MasterError::InvalidArgument(why.into()))
             }
             // Masters of an earlier release would apply such a record, so the leader keeps it out of the log.

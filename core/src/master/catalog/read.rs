@@ -218,7 +218,7 @@ impl Catalog {
             };
             path = next;
         }
-        Err(MasterError::InvalidArgument(format!("{path} is one of too many links that lead to each other")))
+        Err(MasterError::InvalidArgument(format!("{path}: too many links to follow; the symbolic links may form a loop")))
     }
 
     /// Like `plan`, for a file that is named by its content id. The file may have been moved since, or be in
@@ -377,7 +377,7 @@ impl Catalog {
         let entry = self.chunks.chunk(chunk)?;
         match entry.group {
             Some((_, GroupRole::Parity)) => return Some("parity of cold data".into()),
-            Some((_, GroupRole::Dead)) => return Some("deleted; only its group needs it".into()),
+            Some((_, GroupRole::Dead)) => return Some("deleted; only its stripe needs it".into()),
             _ => {}
         }
         match entry.owner {

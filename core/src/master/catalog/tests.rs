@@ -84,7 +84,7 @@ impl Story {
     #[track_caller]
     fn refused_for(&mut self, reason: &str, change: Change) {
         let refusal = self.refused(change);
-        assert!(refusal.contains(reason), "{refusal}, not {reason}");
+        assert!(refusal.contains(reason), "expected {reason} in the error: {refusal}");
     }
 
     #[track_caller]
@@ -524,7 +524,7 @@ fn a_retry_gets_the_first_answer_and_changes_nothing() {
     let second = Command { origin: Some((ClientId(5), RequestId(2))), ..make };
     assert!(story.catalog.apply(&second).reply.is_err());
     story.ok(delete("ann", "/d", false));
-    assert!(story.catalog.apply(&second).reply.is_err(), "refusals are outcomes too");
+    assert!(story.catalog.apply(&second).reply.is_err(), "rejections are deduplicated too");
     assert!(story.names("/").is_empty());
 }
 
@@ -585,7 +585,7 @@ fn logs_of_one_backup_give_out_different_ids_whatever_the_clock_says() {
         assert_ne!(one[3], other[3]);
     }
     let last = accepted(day, 4, Change::Accept { drawn: u64::MAX });
-    assert!(last[0] < 1 << 53, "programs that read numbers as floating point read it whole");
+    assert!(last[0] < 1 << 53, "ids must be exact as floating-point numbers");
 }
 
 /// Records of earlier releases contain no random value.

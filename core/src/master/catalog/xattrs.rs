@@ -75,7 +75,7 @@ impl Catalog {
             || length > Xattr::MAX_VALUE
         {
             let text =
-                "names of extended attributes begin with `user.` and have at most 255 bytes, values 16 KiB";
+                "extended attributes need a `user.` name of at most 255 bytes and a value of at most 16 KiB";
             return Err(MasterError::InvalidArgument(text.into()));
         }
         let there = self.namespace.notes.get(&row(file, name)).is_some();
@@ -88,7 +88,7 @@ impl Catalog {
         let all: usize = others.map(|other| other.name.len() + other.value.len()).sum();
         if value.is_some() && all + name.len() + length > Xattr::MAX_ALL {
             let text =
-                format!("{file} has {all} bytes of extended attributes; at most {} are kept", Xattr::MAX_ALL);
+                format!("{file} has {all} bytes of extended attributes; at most {} are allowed", Xattr::MAX_ALL);
             return Err(MasterError::InvalidArgument(text));
         }
         Ok(Plan::SetXattr(file, name, value))

@@ -54,19 +54,19 @@ impl Catalog {
                 (Some(identity), [path, ""])
             }
             Change::LowerGoals { chunks, .. } if chunks.len() > MAX_GOALS => {
-                return too_many(format!("goals of {} chunks", chunks.len()), MAX_GOALS);
+                return too_many(format!("replication targets for {} chunks", chunks.len()), MAX_GOALS);
             }
             Change::FreeKept { chunks, .. } if chunks.len() > MAX_FREED => {
                 return too_many(format!("{} chunks freed at once", chunks.len()), MAX_FREED);
             }
             Change::SetGoals { files, chunks } if files.len().max(chunks.len()) > MAX_GOALS => {
                 return too_many(
-                    format!("goals of {} files and {} chunks", files.len(), chunks.len()),
+                    format!("replication targets for {} files and {} chunks", files.len(), chunks.len()),
                     MAX_GOALS,
                 );
             }
             Change::BeginGroup { data, .. } if data.len() > Code::MOST.data.into() => {
-                return Err(MasterError::InvalidArgument(format!("a group of {} chunks", data.len())));
+                return Err(MasterError::InvalidArgument(format!("a stripe cannot have {} data chunks", data.len())));
             }
             Change::MakeNode { identity, path, target, .. } => (Some(identity), [path, target]),
             Change::Unlink { identity, path, .. } => (Some(identity), [path, ""]),
@@ -104,20 +104,20 @@ impl Catalog {
             | Change::Drain { identity, .. } => (Some(identity), ["", ""]),
             Change::PurgeTrash { entries, .. } if entries.len() > MAX_PURGED => {
                 return too_many(
-                    format!("{} entries of the trash given up by one request", entries.len()),
+                    format!("{} trash entries purged in one request", entries.len()),
                     MAX_PURGED,
                 );
             }
             Change::PurgeTrash { identity, .. } => (Some(identity), ["", ""]),
             Change::DeleteFiles { files, .. } if files.len() > MAX_DELETED => {
-                return too_many(format!("{} files deleted by one request", files.len()), MAX_DELETED);
+                return too_many(format!("{} files deleted in one request", files.len()), MAX_DELETED);
             }
             Change::DeleteFiles { identity, files, .. } => {
                 files.iter().try_for_each(|file| check_length(&file.path))?;
                 (Some(identity), ["", ""])
             }
             Change::Concat { sources, .. } if sources.len() > MAX_SOURCES => {
-                return too_many(format!("{} files joined by one request", sources.len()), MAX_SOURCES);
+                return too_many(format!("{} files concatenated in one request", sources.len()), MAX_SOURCES);
             }
             Change::Concat { identity, sources, to, .. } => {
                 sources.iter().try_for_each(|path| check_length(path))?;
@@ -126,13 +126,13 @@ impl Catalog {
             Change::GrantTail { members, .. } | Change::GrantChunk { members, .. }
                 if members.len() > usize::from(MAX_REPLICATION) =>
             {
-                return Err(MasterError::InvalidArgument(format!("a grant to {} servers", members.len())));
+                return Err(MasterError::InvalidArgument(format!("a grant cannot name {} servers", members.len())));
             }
             Change::SealTail { marks, .. } if marks.len() > MAX_MARKS => {
-                return Err(MasterError::InvalidArgument(format!("a seal with {} marks", marks.len())));
+                return Err(MasterError::InvalidArgument(format!("a seal cannot carry {} writer sequences", marks.len())));
             }
             Change::Edit { edits, .. } if edits.len() > MAX_EDITS => {
-                return too_many(format!("{} changes of files by one request", edits.len()), MAX_EDITS);
+                return too_many(format!("{} file edits in one request", edits.len()), MAX_EDITS);
             }
             Change::Edit { identity, edits, .. } => {
                 for edit in edits {

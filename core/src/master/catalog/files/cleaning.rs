@@ -23,7 +23,7 @@ impl Catalog {
         events: &mut Vec<Event>,
     ) -> Result<Edited, MasterError> {
         let Edit::Move { file: id, offset, chunk, from, piece, keep } = edit else {
-            return Err(MasterError::Protocol("this moves nothing".into()));
+            return Err(MasterError::Protocol("the edit is not a move".into()));
         };
         if !permission::is_root(plan.identity) {
             return Err(permission::denied(&id.to_string(), "root"));
@@ -74,7 +74,7 @@ impl Catalog {
     ) -> Result<(), MasterError> {
         if file.length == u64::from(piece.length) && !file.is_unsummed && file.crc != piece.crc {
             // The copy is corrupt or the original was misread. In either case, keep the old data.
-            return Err(MasterError::InvalidArgument("these are other bytes".into()));
+            return Err(MasterError::InvalidArgument("the moved data does not match the file's checksum".into()));
         }
         let pack = self.namespace.node(plan.pack);
         let replication = pack.as_ref().and_then(Node::file).map_or(0, |pack| pack.options.replication);

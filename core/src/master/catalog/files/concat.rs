@@ -54,7 +54,7 @@ impl Catalog {
             let first = options.get_or_insert(file.options);
             if first.replication != file.options.replication && !self.has_classes() {
                 return Err(MasterError::InvalidArgument(format!(
-                    "{source} has {} replicas and {} has {}; store one of them anew, with as many as the other",
+                    "{source} has {} replicas and {} has {}; rewrite one so that the counts match",
                     file.options.replication, sources[0], first.replication
                 )));
             }
@@ -65,10 +65,10 @@ impl Catalog {
             found.push(self.marked(snapshot, id));
         }
         let options =
-            options.ok_or_else(|| MasterError::InvalidArgument("there is no file to make it of".into()))?;
+            options.ok_or_else(|| MasterError::InvalidArgument("no source file was given".into()))?;
         if extents > MAX_EXTENTS {
             return Err(MasterError::InvalidArgument(format!(
-                "{to} would have {extents} chunks; at most {MAX_EXTENTS} are taken over from other files"
+                "{to} would have {extents} chunks; at most {MAX_EXTENTS} can be shared with other files"
             )));
         }
         let path = Path::parse(to)?;
@@ -112,7 +112,7 @@ impl Catalog {
             self.inherit_class(replaced.node, id);
         }
         self.raise_goals(id, &shared, events);
-        let node = self.namespace.node(id).expect("the file was just made");
+        let node = self.namespace.node(id).expect("the file was just created");
         MasterReply::Status(self.namespace.status(id, &node, &plan.path))
     }
 }

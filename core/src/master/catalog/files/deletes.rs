@@ -83,7 +83,7 @@ impl Catalog {
             match self.prepare_delete_file(identity, file, 0) {
                 Err(why) => Deletion::of(Err(why)),
                 Ok(_) => Deletion::Refused(MasterError::Unavailable(
-                    "another master leads now, and this file is there: look at it again".into(),
+                    "the leader changed and this file still exists; check it and retry".into(),
                 )),
             }
         };

@@ -240,7 +240,7 @@ impl Catalog {
             || data.iter().collect::<BTreeSet<_>>().len() != usize::from(group.code().data)
         {
             return Err(MasterError::InvalidArgument(format!(
-                "no group has {} of these chunks",
+                "these chunks cannot form a {} stripe",
                 group.code()
             )));
         }

@@ -93,7 +93,7 @@ impl Catalog {
     ) -> Result<Plan<'a>, MasterError> {
         check_options(options)?;
         if options.durability != Durability::Sync {
-            return Err(MasterError::InvalidArgument("what files are changed by is always synced".into()));
+            return Err(MasterError::InvalidArgument("a pack must use `sync` durability".into()));
         }
         Ok(Plan::BeginPack(identity, options))
     }
@@ -205,7 +205,7 @@ impl Catalog {
             // A move does not change the content, so later edits do not depend on its success.
             let file = edit.file().filter(|_| !(joins && matches!(edit, Edit::Move { .. })));
             if file.is_some_and(|file| refused.contains(&file)) {
-                let why = "an earlier change of the same file was refused";
+                let why = "an earlier change to the same file was rejected";
                 return Edited::Refused(MasterError::InvalidArgument(why.into()));
             }
             let done = match edit {
@@ -321,7 +321,7 @@ impl Catalog {
             return Err(MasterError::Taken { path: self.name_for(identity, id), term: term.0 });
         }
         if self.tails.chunk(id).is_some() {
-            return Err(MasterError::Busy(format!("somebody appends to {}", self.name_for(identity, id))));
+            return Err(MasterError::Busy(format!("another client is appending to {}", self.name_for(identity, id))));
         }
         Ok(node)
     }
@@ -344,7 +344,7 @@ impl Catalog {
             && !self.has_classes()
         {
             return Err(MasterError::InvalidArgument(format!(
-                "{} has {} replicas, and the new bytes {}",
+                "{} has {} replicas, but the new data has only {}",
                 self.name_for(plan.identity, id),
                 file.options.replication,
                 pack.options.replication
@@ -353,7 +353,7 @@ impl Catalog {
         let splice = match edit {
             Edit::Write { offset, .. } if *offset > length => {
                 return Err(MasterError::InvalidArgument(format!(
-                    "{} ends at {length}, before {offset}",
+                    "{} ends at {length}, before the write offset {offset}",
                     self.name_for(plan.identity, id)
                 )));
             }
@@ -373,7 +373,7 @@ impl Catalog {
                 // Limit the work of one record to that of one file.
                 self.check_fragments(plan.identity, id, &file, times)?;
                 *room = room.checked_sub(times).ok_or_else(|| {
-                    MasterError::Busy("too much is to be filled with one request: the rest comes next".into())
+                    MasterError::Busy("too much to fill in one request; send the rest in the next".into())
                 })?;
                 let mut new = alloc::vec![extent; times as usize];
                 if let Some(last) = new.last_mut() {
@@ -392,7 +392,7 @@ impl Catalog {
                 return Err(MasterError::Taken { path, term: 0 });
             }
             Edit::Make { .. } | Edit::Move { .. } | Edit::Stamp { .. } => {
-                return Err(MasterError::Protocol("no file is changed by this".into()));
+                return Err(MasterError::Protocol("the edit does not modify file data".into()));
             }
         };
         let Splice { from, to, new, crc } = splice;
@@ -471,7 +471,7 @@ impl Catalog {
     /// Creates a file whose data is entirely in the pack.
     fn make_file(&mut self, plan: &EditFiles<'_>, edit: &Edit, at: UnixMs) -> Result<Edited, MasterError> {
         let Edit::Make { path, replace, mode, modified, piece } = edit else {
-            return Err(MasterError::Protocol("this changes a file that is there".into()));
+            return Err(MasterError::Protocol("the edit does not create a file".into()));
         };
         permission::check_mode(*mode)?;
         let node = self.pack_of(plan.identity, plan.pack)?;

@@ -53,7 +53,7 @@ impl Catalog {
     ) -> Result<Plan<'a>, MasterError> {
         if notes.len() > MAX_NOTES_BYTES {
             return Err(MasterError::InvalidArgument(format!(
-                "{} bytes of notes; at most {MAX_NOTES_BYTES} are kept with a file",
+                "{} bytes of object metadata; at most {MAX_NOTES_BYTES} are allowed per file",
                 notes.len()
             )));
         }

@@ -250,7 +250,7 @@ impl Catalog {
     ) -> MasterReply {
         let attributes = self.attributes(plan.identity, plan.mode);
         let id = self.namespace.create_file(&plan.to, attributes, (File::new(plan.options), Vec::new()), at);
-        let node = self.namespace.node(id).expect("the file was just made");
+        let node = self.namespace.node(id).expect("the file was just created");
         MasterReply::Status(self.status(id, &node, plan.path))
     }
 

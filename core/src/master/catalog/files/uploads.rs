@@ -188,7 +188,7 @@ impl Catalog {
         let sound = distinct && counts.is_sorted() && replication <= MAX_REPLICATION;
         if !sound || open.capacity == 0 || open.capacity > MAX_CHUNK_BYTES {
             return Err(MasterError::InvalidArgument(format!(
-                "a grant to {} distinct servers with quorum {} of {replication}, of {} bytes",
+                "invalid grant: {} servers (must be distinct), quorum {} of {replication}, {} bytes",
                 members.len(),
                 open.quorum,
                 open.capacity
@@ -306,7 +306,7 @@ impl Catalog {
         }
         self.release(empty.into_iter().map(|chunk| (chunk, Owner::File(id), 0)).collect(), false, events);
         events.push(Event::UploadGone(plan.upload));
-        let node = self.namespace.node(id).expect("the file was just made");
+        let node = self.namespace.node(id).expect("the file was just created");
         MasterReply::Status(self.namespace.status(id, &node, &upload.path))
     }
 

@@ -26,7 +26,7 @@ const NUMBERS_BYTES: usize = 100;
 /// Returns the error that declines a delegation. The mount then sends each change in that directory to the
 /// master.
 pub fn not_lent() -> MasterError {
-    MasterError::InvalidArgument("that directory is not lent".into())
+    MasterError::InvalidArgument("that directory is not delegated".into())
 }
 
 impl Catalog {

@@ -97,7 +97,7 @@ impl Node {
             Kind::File(file) => Ok(file),
             Kind::Directory(_) => Err(MasterError::IsADirectory(path())),
             Kind::Special(FileKind::Link, target) => Err(MasterError::InvalidArgument(alloc::format!(
-                "{} is a symbolic link to {target:?}, and has no bytes of its own",
+                "{} is a symbolic link to {target:?} and has no data of its own",
                 path()
             ))),
             Kind::Name(_) => Err(MasterError::NotFound(path())),

@@ -91,7 +91,7 @@ pub(in crate::master::catalog) fn check_principal(name: &str) -> Result<(), Mast
 
 pub(in crate::master::catalog) fn check_mode(mode: u16) -> Result<(), MasterError> {
     if mode & !MODE_BITS != 0 {
-        return Err(MasterError::InvalidArgument(format!("mode {mode:o} is beyond 7777")));
+        return Err(MasterError::InvalidArgument(format!("mode {mode:o} exceeds 7777")));
     }
     Ok(())
 }

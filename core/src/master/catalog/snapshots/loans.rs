@@ -46,7 +46,7 @@ impl Catalog {
         self.pack_of(identity, pack)?;
         if self.snapshots.ledger.loans.contains_key(&pack) {
             return Err(MasterError::InvalidArgument(format!(
-                "{pack} has had a snapshot; begin another pack"
+                "{pack} has already had a temporary snapshot; begin another pack"
             )));
         }
         Ok(Plan::BorrowSnapshot(

@@ -263,7 +263,7 @@ impl Catalog {
         }
         self.require_owner(identity, &node, path)?;
         if self.namespace.entry(id, NAME).is_some() {
-            let text = format!("{path} has something else called {NAME}; rename that first");
+            let text = format!("{path} already has an entry called {NAME}; rename that first");
             return Err(MasterError::InvalidArgument(text));
         }
         if self.snapshots.named(id, name).is_some() {
@@ -272,7 +272,8 @@ impl Catalog {
         let own = self.snapshots.all.values().filter(|snapshot| snapshot.directory == id).count();
         if own >= MOST || self.snapshots.all.len() >= MOST_IN_ALL {
             let text = format!(
-                "{path} has {own} snapshots, and there are {} in all; at most {MOST} and {MOST_IN_ALL} are kept: delete some first",
+                "{path} has {own} snapshots, and the cluster has {}; \
+            at most {MOST} and {MOST_IN_ALL} are allowed: delete some first",
                 self.snapshots.all.len()
             );
             return Err(MasterError::InvalidArgument(text));
@@ -515,7 +516,7 @@ impl Catalog {
 
 fn check_name(name: &str) -> Result<(), MasterError> {
     if Path::parse(&format!("/{name}"))?.parts().len() != 1 {
-        return Err(MasterError::InvalidArgument(format!("{name:?} is no name for a snapshot")));
+        return Err(MasterError::InvalidArgument(format!("{name:?} is not a valid snapshot name")));
     }
     Ok(())
 }

@@ -32,7 +32,7 @@ impl Catalog {
         kept: &mut Vec<Extent>,
     ) -> Result<Edited, MasterError> {
         let Edit::Move { file: id, offset, chunk, from, piece, keep } = edit else {
-            return Err(MasterError::Protocol("this moves nothing".into()));
+            return Err(MasterError::Protocol("the edit is not a move".into()));
         };
         if !permission::is_root(plan.identity) {
             return Err(permission::denied(&id.to_string(), "root"));

@@ -65,7 +65,7 @@ impl Restoration<'_> {
         let limit = MAX_PATH_BYTES.saturating_sub(above.len()) as u32;
         if self.then.reach(like, limit, REACH_STEPS) > limit {
             return Err(MasterError::InvalidArgument(format!(
-                "below {} there would be paths of more than {MAX_PATH_BYTES} bytes; move it to a shorter one first",
+                "paths below {} would exceed {MAX_PATH_BYTES} bytes; move it to a shorter path first",
                 self.path
             )));
         }
@@ -115,8 +115,8 @@ impl Catalog {
             due.extend(self.plan_directory(&mut plan, pair, &path, (&marks, &guarded))?);
             if plan.names > MOST_NAMES {
                 return Err(MasterError::InvalidArgument(format!(
-                    "more than {MOST_NAMES} files and directories of {} would have to be made or deleted in one step; copy some of them back first, \
-                     with `cairn cp -r -p`",
+                    "restoring {} would create or delete more than {MOST_NAMES} entries in one step; \
+            copy some of them back first with `cairn cp -r -p`",
                     plan.path
                 )));
             }
@@ -207,7 +207,7 @@ impl Catalog {
                 plan.require(is_own && now.require_emptiable(identity, gone, "").is_ok())?;
                 if guarded.contains(&gone) {
                     return Err(MasterError::InvalidArgument(format!(
-                        "{} would have to go, and there are snapshots of it or below it; move it elsewhere first",
+                        "{} would be deleted, but it or a directory below it has a snapshot; move it away first",
                         self.name_for(identity, gone)
                     )));
                 }

@@ -59,7 +59,7 @@ impl Catalog {
         let all = [schedule.hourly, schedule.daily, schedule.weekly].map(usize::from).iter().sum::<usize>();
         if all + MORE > MOST {
             let text = format!(
-                "{all} snapshots of {path}; at most {} are kept of a directory by itself, so choose fewer",
+                "cannot schedule {all} snapshots of {path}; at most {} are allowed, so choose fewer",
                 MOST - MORE
             );
             return Err(MasterError::InvalidArgument(text));

@@ -50,7 +50,7 @@ impl Story {
         for (id, files) in found {
             let chunk = self.catalog.chunk(id).unwrap();
             assert_eq!(chunk.refs as usize, files.len(), "{id}");
-            assert!(files.iter().any(|file| chunk.owner == Owner::File(*file)), "{id} of {:?}", chunk.owner);
+            assert!(files.iter().any(|file| chunk.owner == Owner::File(*file)), "{id} has the wrong owner {:?}", chunk.owner);
             let length = self.catalog.sealed(id).unwrap().length;
             shared += length * u64::from(chunk.goal) * (files.len() as u64 - 1);
         }
@@ -100,7 +100,7 @@ fn what_can_not_be_copied_is_refused() {
     story.put("ann", "/f", 10, false);
     story.ok(mkdir("ann", "/d"));
     for (change, said) in [
-        (concat("ann", &[], "/g", false), "there is no file to make it of"),
+        (concat("ann", &[], "/g", false), "no source file was given"),
         (concat("ann", &["/d"], "/g", false), "/d: is a directory"),
         (concat("ann", &["/x"], "/g", false), "/x: no such file"),
         (concat("ann", &["/f"], "/f", false), "/f: already exists"),

@@ -122,7 +122,7 @@ fn what_was_written_is_part_of_the_file_and_keeps_its_chunk() {
     assert_eq!((status.id, status.node, status.length, status.extents), (content, file, 4_206, 4));
     assert!(
         status.unsummed && !status.growing && status.crc == 0 && content != file,
-        "nobody knows its checksum"
+        "the checksum is unknown after an overwrite"
     );
     let bytes = story.bytes(file);
     assert_eq!((bytes[3_999], bytes[4_000]), ((chunks[0], 3_999), (packed, 0)));
@@ -189,7 +189,7 @@ fn what_can_not_be_changed_is_refused() {
     assert!(refusal(&story.edit("ann", pack, after)[1]).contains("earlier change"));
     // A file's length is unknown while it has an open tail.
     story.open_tail("ann", file);
-    assert!(refusal(&story.edit("ann", pack, append(file, 0, 1))[0]).contains("somebody appends"));
+    assert!(refusal(&story.edit("ann", pack, append(file, 0, 1))[0]).contains("is appending to"));
     story.ok(Change::EndPack { identity: who("ann"), pack });
     let late = Change::Edit { identity: who("ann"), pack, edits: append(file, 0, 1), undelete_ms: DAY };
     story.refused(late);

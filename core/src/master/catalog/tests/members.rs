@@ -45,7 +45,7 @@ fn a_user_joins_once_and_chunkservers_for_a_day() {
     let ann = proof(story.ok(join(1, 1, None)));
     assert_eq!((ann.role, &*ann.name, ann.joined), (Role::User, "ann", story.catalog.applied()));
     assert!(story.refused(join(1, 2, None)).contains("used already"));
-    assert_eq!(proof(story.ok(join(1, 1, None))), ann, "the answer may have been lost");
+    assert_eq!(proof(story.ok(join(1, 1, None))), ann, "a retry gets the same response");
     let servers = [5, 6].map(|n| proof(story.ok(join(2, n as u8, Some(n)))));
     assert_eq!(servers.each_ref().map(|proof| &*proof.name), ["server-5", "server-6"]);
 
@@ -54,7 +54,7 @@ fn a_user_joins_once_and_chunkservers_for_a_day() {
     assert!(story.refused(join(2, 7, Some(7))).contains("no invitation"));
     assert!(story.catalog.proven(&ann).is_some() && story.catalog.proven(&servers[0]).is_some());
     story.ok(invite(3, Role::User, "bob"));
-    assert_eq!(story.catalog.invitations(UnixMs(story.now)).count(), 1, "others have ended");
+    assert_eq!(story.catalog.invitations(UnixMs(story.now)).count(), 1, "the other invitations have expired");
 }
 
 #[test]
@@ -146,7 +146,7 @@ proptest! {
             match (&command.change, applied.reply) {
                 (Change::Join { .. }, Ok(reply)) => {
                     let joined = proof(reply);
-                    prop_assert!(!void.contains(&joined), "{joined} is void, and came back");
+                    prop_assert!(!void.contains(&joined), "{joined} was revoked, but joined again");
                     if !valid.contains(&joined) {
                         valid.push(joined);
                     }

@@ -102,7 +102,7 @@ fn names_change_as_posix_says() {
     }
     assert_eq!(story.ok(renamed("ann", "/f", "/h", true)), MasterReply::Trashed(TrashId(0)));
     assert!(matches!(story.ok(renamed("ann", "/h", "/g", true)), MasterReply::Trashed(TrashId(1..))));
-    assert!(story.catalog.stat_file(&who("ann"), file).is_ok(), "whoever has it open goes on");
+    assert!(story.catalog.stat_file(&who("ann"), file).is_ok(), "the replaced file stays usable by id");
     // Nodes created in a set-group-ID directory inherit its group.
     story.ok(chown("root", "/e", None, Some("team")));
     story.ok(Change::Chmod { identity: who("ann"), path: "/e".into(), mode: 0o2775 });
@@ -211,7 +211,7 @@ fn a_file_lives_as_long_as_its_last_name() {
     assert_eq!(status(&story, "/d/f").map(|status| (status.names, status.length)), Ok((1, 100)));
     assert_eq!(story.catalog.plan(&who("ann"), "/d/f", 0, 9, 9).unwrap().extents[0].chunk.chunk, chunks[0]);
     story.ok(unlink("ann", "/d/f", false));
-    assert_eq!(story.catalog.stat_file(&who("ann"), file).unwrap().length, 100, "somebody may have it open");
+    assert_eq!(story.catalog.stat_file(&who("ann"), file).unwrap().length, 100, "a client may have it open");
     story.empty_trash();
     assert!(story.catalog.chunk(chunks[0]).is_none() && story.catalog.stat_file(&who("ann"), file).is_err());
     assert_eq!(story.catalog.counts().trash, 0);

@@ -78,7 +78,7 @@ fn a_tree_is_deleted_by_who_may_delete_all_that_is_in_it() {
     assert_eq!(story.refused(delete("eve", "/e/a", true)), denied("/e/a/b", writing));
     story.ok(chmod("ann", "/e/a/b", 0o1777));
     assert!(story.refused(delete("eve", "/e", true)).contains("sticky"));
-    assert_eq!(story.catalog.check(&delete("ann", "/e/a", true)), Ok(()), "all in it is ann's");
+    assert_eq!(story.catalog.check(&delete("ann", "/e/a", true)), Ok(()), "ann owns the whole tree");
     assert_eq!(story.catalog.check(&delete("root", "/e", true)), Ok(()));
     story.ok(chmod("ann", "/e/a/b", 0o777));
     story.ok(chmod("ann", "/e/a/b/c", 0));

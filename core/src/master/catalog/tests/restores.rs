@@ -150,7 +150,7 @@ fn what_is_the_same_stays_and_what_is_not_ones_own_is_left_to_root() {
     assert!(story.refused(back("bob", "/d", "s", "t")).contains("ownership"));
     assert!(story.refused(back("ann", "/d", "s", "s")).contains("already exists"));
     assert!(story.refused(back("ann", "/d", "s", "t")).contains("needs root"));
-    assert!(story.refused(back("root", "/d", "s", "t")).contains("/d/new would have to go"));
+    assert!(story.refused(back("root", "/d", "s", "t")).contains("/d/new would be deleted"));
     story.ok(rename("ann", "/d/new", "/new", false));
     let same = story.catalog.file_at("/d/same");
     story.ok(back("root", "/d", "s", "t"));

@@ -21,7 +21,7 @@ impl Story {
             }
             due.into_iter().for_each(|change| drop(self.ok(change)));
         }
-        panic!("snapshots come and go for ever: {:?}", self.catalog.due_snapshots(UnixMs(self.now)));
+        panic!("the schedule never settles: {:?}", self.catalog.due_snapshots(UnixMs(self.now)));
     }
 }
 
@@ -171,7 +171,7 @@ fn what_somebody_deleted_or_renamed_is_the_schedules_no_more() {
         to: to.into(),
     };
     assert!(story.refused(renamed("hourly-2026-12-23T00Z", "daily-2026-12-23")).contains("already exists"));
-    assert!(story.refused(renamed("hourly-2026-12-23T00Z", "a/b")).contains("no name"));
+    assert!(story.refused(renamed("hourly-2026-12-23T00Z", "a/b")).contains("not a valid snapshot name"));
     story.ok(drop_snapshot("ann", "/d", "daily-2026-12-23"));
     story.ok(renamed("hourly-2026-12-23T00Z", "hourly-2026-12-23T01Z"));
     story.catalog = Catalog::from_image(story.catalog.image(), story.catalog.image_version()).unwrap();

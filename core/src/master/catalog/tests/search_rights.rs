@@ -50,7 +50,7 @@ fn a_deleted_file_stays_behind_a_directory_that_was_deleted_after_it() {
     let file = open_to_all(&mut story, "/private/below/f");
     let read = |story: &Story, user| story.catalog.plan_of(&who(user), file, 0, 1, 1).map(drop);
     story.ok(delete("ann", "/private/below/f", false));
-    assert_eq!(read(&story, "eve"), Ok(()), "who has it open reads on");
+    assert_eq!(read(&story, "eve"), Ok(()), "an open file stays readable after deletion");
     story.ok(chmod("ann", "/private", 0o700));
     assert!(read(&story, "eve").is_err());
     story.ok(delete("ann", "/private", true));

@@ -58,7 +58,7 @@ fn what_was_can_be_read_by_whom_it_was_for() {
     let was = story.catalog.stat(&who("ann"), "/d/.snapshot/now/sub/f").unwrap();
     assert_eq!((was.length, was.crc, was.node.of_present()), (old.length, old.crc, old.node));
     assert_eq!(story.catalog.stat_file(&who("ann"), was.node).unwrap().length, 5_000);
-    assert!(story.catalog.plan(&who("eve"), "/d/.snapshot/now/sub/f", 0, 1, 1).is_err(), "as it was then");
+    assert!(story.catalog.plan(&who("eve"), "/d/.snapshot/now/sub/f", 0, 1, 1).is_err(), "the file keeps its old mode");
     assert_eq!(story.catalog.space().snapshots, 15_000);
     story.ok(chmod("ann", "/d", 0o700));
     assert!(story.seen("eve", "/d/.snapshot/now").unwrap_err().contains("permission"));
@@ -309,7 +309,7 @@ fn a_part_that_was_written_over_from_the_same_chunk_is_not_moved() {
         let edit = Edit::Move { file, offset: 10, chunk, from, piece: piece(0), keep: false };
         matches!(story.edit("root", pack, vec![edit])[..], [Edited::Done { .. }])
     };
-    assert!(!is_moved(0), "the older bytes would come back");
+    assert!(!is_moved(0), "the move would restore the overwritten data");
     assert!(is_moved(50));
 }
 
