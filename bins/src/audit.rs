@@ -1,4 +1,5 @@
-//! `cairn-master audit`: who changed what, and who was let in or refused, in the order of time.
+//! `cairn-master audit`: prints namespace changes with their users, merged in time order with the master's
+//! record of admitted and rejected peers.
 
 use std::io::Write;
 use std::iter::Peekable;
@@ -14,17 +15,17 @@ use crate::exit::usage;
 use crate::inspect::{cluster, read_log, tell};
 use crate::text::escaped;
 
-/// An event of the trail.
+/// One entry of the audit output.
 struct Event {
     at: u64,
-    /// Who changed something; nobody in particular if somebody was let in or refused.
+    /// The user that made the change. `None` for admissions and rejections.
     user: Option<String>,
-    /// Through whom, if not by themselves: a gateway acts as root for its users.
+    /// The intermediary, if any. A gateway authenticates as root and acts for its users.
     through: Option<&'static str>,
     what: Value,
 }
 
-/// Prints what the master in `dir` knows.
+/// Prints the audit events stored in the master directory `dir`.
 pub(crate) fn audit(out: &mut impl Write, dir: &Path, json: bool) -> Result<()> {
     let cluster = cluster(dir)?;
     let mut trail = read_trail(dir)?.into_iter().peekable();
@@ -51,7 +52,7 @@ fn read_trail(dir: &Path) -> Result<Vec<Event>> {
             read => read.map_err(|error| usage(format!("{}: {error}", path.display())))?,
         };
         let lines = text.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
-        // A crash may have cut a line short.
+        // Skip lines that a crash truncated.
         let parsed = lines.filter_map(|line| serde_json::from_slice::<Value>(line).ok());
         events.extend(parsed.map(|line| Event {
             at: line["at"].as_u64().unwrap_or(0),
@@ -63,7 +64,8 @@ fn read_trail(dir: &Path) -> Result<Vec<Event>> {
     Ok(events)
 }
 
-/// Who made a change, if somebody did: the cluster makes others by itself.
+/// Returns the audit event for a change made by a user, or `None` for a change that the cluster made
+/// automatically.
 fn change(command: &Command) -> Result<Option<Event>> {
     let change = serde_json::to_value(&command.change)?;
     let Some((name, fields)) = change.as_object().and_then(|change| change.iter().next()) else {
@@ -73,7 +75,8 @@ fn change(command: &Command) -> Result<Option<Event>> {
     let mut fields = fields.clone();
     if let Some(fields) = fields.as_object_mut() {
         fields.remove("identity");
-        // Programs keep there what is theirs: S3 gateways their users' secrets.
+        // Object metadata belongs to applications, and S3 gateways store their users' secrets in it. Never
+        // print it.
         fields.remove("notes");
         fields.retain(|_, value| !value.is_null());
     }

@@ -1,4 +1,5 @@
-//! `cairn-master secure` gives a cluster members.
+//! `cairn-master secure`: creates or imports the cluster's certificate authority, and prints the invitation
+//! with which root joins.
 
 use std::io::{Read, Write};
 use std::path::Path;
@@ -14,29 +15,30 @@ use runtime_real::daemon::{AUTHORITY, ROOT_INVITATION};
 use crate::exit::{Exit, usage};
 use crate::inspect::tell;
 
-/// No invitation is longer.
+/// Maximum length of an invitation read from standard input, in bytes.
 const MAX_LINE: u64 = 64 * 1024;
-/// Where packages put a master's settings.
+/// The master's configuration file in a packaged installation.
 const PACKAGED: &str = "/etc/cairn/master.yaml";
-/// For so long root can join with what was printed.
+/// How long root's invitation stays valid.
 const VALID: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// How a cluster gets members.
+/// Options of `cairn-master secure`.
 #[derive(Debug, clap::Args)]
 pub struct SecureArgs {
-    /// A line of `cairn invite masters`: take the authority over from the other masters.
+    /// An invitation from `cairn invite masters`, to import the certificate authority from the other masters.
     #[arg(value_name = "LINE")]
     line: Vec<String>,
-    /// Where members reach the masters, all of them [default: as the settings have it: `masters`, else `advertise`, else `listen`].
+    /// Addresses at which users and servers reach all masters [default: the first that is configured of
+    /// `masters`, `advertise` and `listen`].
     #[arg(long, value_name = "HOST:PORT[,HOST:PORT…]", value_delimiter = ',')]
     address: Vec<String>,
-    /// Make another authority in the place of the one that there is: everybody has to join again.
+    /// Replace the existing certificate authority. All users and servers must join again.
     #[arg(long, conflicts_with = "line")]
     new_authority: bool,
 }
 
-/// The invitation in words of a command line, where people paste all that they were sent; `-` for standard input, which other users of the
-/// machine can't see.
+/// Extracts the invitation from command-line words, skipping any text pasted before it. `-` reads standard
+/// input, which other users of the machine cannot see.
 pub fn pasted(words: &[String]) -> Result<String> {
     let mut typed = String::new();
     if words == ["-"] {
@@ -50,7 +52,8 @@ pub fn pasted(words: &[String]) -> Result<String> {
     Ok(words[from..].concat())
 }
 
-/// Makes the authority, or takes it over, and prints root's invitation.
+/// Creates the certificate authority if needed and prints root's invitation. Given an invitation, imports the
+/// authority instead.
 pub(crate) fn secure(out: &mut impl Write, options: &MasterOptions, args: &SecureArgs) -> Result<()> {
     let directory = &options.data;
     if !directory.is_dir() {
@@ -101,7 +104,7 @@ fn take_over(path: &Path, there: Option<&Authority>, line: &[String]) -> Result<
     Ok(())
 }
 
-/// Where members are told to dial.
+/// Returns the master addresses to put into the invitation.
 fn addresses(options: &MasterOptions, args: &SecureArgs) -> Result<Vec<String>> {
     for address in &args.address {
         check_address(address, false).map_err(|why| usage(format!("--address {address}: {why}")))?;
@@ -132,7 +135,8 @@ fn addresses(options: &MasterOptions, args: &SecureArgs) -> Result<Vec<String>> 
     Ok(all)
 }
 
-/// The settings that the package's master has, if this is its directory and the command line says nothing of addresses.
+/// Returns the packaged master's configuration, if it uses the same data directory and no other options were
+/// given.
 fn packaged(options: &MasterOptions) -> Option<MasterOptions> {
     let plain = MasterOptions { data: options.data.clone(), ..MasterOptions::default() };
     let settings = MasterOptions::load(Path::new(PACKAGED)).ok().filter(|_| *options == plain)?;
@@ -140,7 +144,7 @@ fn packaged(options: &MasterOptions) -> Option<MasterOptions> {
     is_same.then_some(settings)
 }
 
-/// The address of the master that listens on `bound`.
+/// Returns the address at which peers can reach a master that listens on `bound`.
 fn dialled(bound: &str) -> Result<String> {
     let (_, port) = bound.rsplit_once(':').unwrap_or((bound, "7400"));
     if port == "0" {

@@ -1,4 +1,5 @@
-//! Copies of a master's directory, verified to the last record. The master may go on meanwhile: what it writes later is not in the copy.
+//! Backup of a master's directory, verified up to the last log record. The master may keep running; its later
+//! writes are not in the copy.
 
 use std::fs::{self, File, Permissions};
 use std::io::{ErrorKind, Read, Seek, Write};
@@ -14,25 +15,26 @@ use runtime_real::daemon::AUTHORITY;
 use crate::exit::usage;
 use crate::inspect::{IDENTITY, cluster, files, load, read_segment, tell};
 
-/// How often a running master may remove a file before it can be opened.
+/// How many times to try opening the files, which a running master may delete concurrently.
 const ATTEMPTS: u32 = 10;
 
-/// What mkfs leaves in an empty file system.
+/// The entry that mkfs leaves in an empty file system.
 const OF_THE_DISK: &str = "lost+found";
 
-/// What a copy has.
+/// Summary of a completed copy.
 pub(crate) struct Copied {
-    /// In words.
+    /// Human-readable description of the contents.
     pub(crate) what: String,
-    /// Who belongs to the cluster is in it, and so is the authority that they trust.
+    /// Whether the catalog has principals. `has_authority` says whether their certificate authority was
+    /// copied too.
     has_members: bool,
     has_authority: bool,
-    /// Where the masters were, if there were several.
+    /// Addresses of the masters in the Raft group, if there were several.
     masters: Vec<String>,
 }
 
 impl Copied {
-    /// What to do next where `dir` is the master's new directory.
+    /// Returns the instructions for restoring a master from the copy in `dir`.
     pub(crate) fn next_steps(&self, dir: &Path) -> String {
         let dir = dir.display();
         let closed = if self.has_members { " --closed" } else { "" };
@@ -64,15 +66,15 @@ impl Copied {
     }
 }
 
-/// A file of the original, open: it can be read to its end, though the master may remove it.
+/// An open file of the original directory. It stays readable even if the master deletes it.
 struct Source {
-    /// The number in its name.
+    /// The log index in the file's name.
     number: u64,
     path: PathBuf,
     file: File,
 }
 
-/// Opens the checkpoints and the segments of the log, each in their order.
+/// Opens all checkpoints and all log segments, each list in index order.
 fn open(dir: &Path) -> Result<(Vec<Source>, Vec<Source>)> {
     let open = |(number, path): (u64, PathBuf)| File::open(&path).map(|file| Source { number, path, file });
     for _ in 0..ATTEMPTS {
@@ -143,7 +145,7 @@ pub(crate) fn copy(from: &Path, to: &Path) -> Result<Copied> {
             (cluster, segment.number),
             at == last,
             |index, op, payload| {
-                // A record may take the place of one that another leader had decided on.
+                // A record may overwrite entries that an earlier leader appended.
                 while records.pop_if(|record| record.0 >= index).is_some() {}
                 let next = records.last().map_or(known, |record| record.0) + 1;
                 if index > next {
@@ -166,7 +168,7 @@ pub(crate) fn copy(from: &Path, to: &Path) -> Result<Copied> {
         catalog.apply(&read_record(index, op, &payload).map_err(|why| anyhow!(why))?);
     }
     let has_authority = copy_authority(from, to)?;
-    // Without this file no master starts on the copy: it comes last.
+    // Copy the identity file last: no master starts on a directory without it.
     let identity = File::open(from.join(IDENTITY))?;
     let mut copied = create(Path::new(IDENTITY), to)?;
     std::io::copy(&mut &identity, &mut copied).with_context(|| to.display().to_string())?;
@@ -184,8 +186,9 @@ pub(crate) fn copy(from: &Path, to: &Path) -> Result<Copied> {
     Ok(Copied { what, has_members: catalog.has_members(), has_authority, masters })
 }
 
-/// Copies what makes a cluster closed, if it is: who has it can let anybody in, so nobody but its owner may read it at any time. Root's
-/// invitation stays behind: the copy does not know whether it was used.
+/// Copies the certificate authority, if there is one, and returns whether it did. Its key can admit any
+/// principal, so the copy is readable only by its owner from the start. Root's invitation is not copied,
+/// because the backup cannot know whether it has been used.
 fn copy_authority(from: &Path, to: &Path) -> Result<bool> {
     let path = from.join(AUTHORITY);
     let original = match File::open(&path) {
@@ -201,13 +204,13 @@ fn copy_authority(from: &Path, to: &Path) -> Result<bool> {
     Ok(true)
 }
 
-/// A new file in `to` with the name of `original`.
+/// Creates a file in `to` with the same name as `original`.
 fn create(original: &Path, to: &Path) -> Result<File> {
     let path = to.join(original.file_name().unwrap_or_default());
     File::create_new(&path).with_context(|| path.display().to_string())
 }
 
-/// Makes a copy durable, and gives it to whoever has the original.
+/// Gives a copy the owner and mode of the original, and syncs it.
 fn finish(copied: &File, original: &File) -> Result<()> {
     let owner = original.metadata()?;
     copied.set_permissions(Permissions::from_mode(owner.mode() & 0o7777))?;
@@ -216,6 +219,6 @@ fn finish(copied: &File, original: &File) -> Result<()> {
 }
 
 fn give(file: &File, owner: &fs::Metadata) {
-    // Only root can; a copy that others make is theirs.
+    // Only root can change the owner. Other users keep ownership of their copy.
     let _ = fchown(file, Some(owner.uid()), Some(owner.gid()));
 }

@@ -1,5 +1,5 @@
-//! The master that leads gives back what is dead in chunks that files have parts of, and writes files together that are in many parts: as a
-//! client, and as root.
+//! The background compactor. On the leader, it reclaims dead space in partly referenced chunks and
+//! defragments files. It runs in the master's process as an ordinary client, with root's identity.
 
 use std::time::{Duration, Instant};
 
@@ -8,30 +8,32 @@ use cairn_core::message::{ClusterStatus, ServerStatus};
 use cairn_node::membership::Membership;
 use runtime_real::client::Cluster;
 
-/// It looks so often, and sooner while disks are nearly full: writers wait.
+/// The check interval. `SOON` applies while disks are nearly full, because writers are waiting.
 const EVERY: Duration = Duration::from_secs(5);
 const SOON: Duration = Duration::from_secs(1);
-/// If there was nothing to move, it goes through all files again after this time, or as soon as more is dead.
+/// After a pass that moved nothing, the next one waits this long, or until more data is dead.
 const REST: Duration = Duration::from_secs(120);
-/// And moves so much each time at the most.
+/// Maximum number of bytes to move per pass.
 const MOST_BYTES: u64 = 1 << 30;
-/// With room enough less is not worth the work.
+/// While there is enough free space, less dead data than this is not worth compacting.
 const LEAST_BYTES: u64 = 256 << 20;
-/// Chunks of which so much is dead are emptied, in this order: the emptiest give back most for each byte that moves.
+/// Dead-percentage thresholds, tried in order. The emptiest chunks free the most space per byte moved.
 const FULL: &[u8] = &[80, 50, 20];
 const USUAL: &[u8] = &[50];
 const ASKED: &[u8] = &[20];
 /// Every compaction separates storage classes. This one does nothing else.
 const MIXED_ONLY: &[u8] = &[100];
-/// A file that nobody has changed for so long is written together, unless it has few parts.
+/// A fragmented file is defragmented once it has been unchanged for this long.
 const RESTS_MS: u64 = 60_000;
-/// The pause between two looks for such files, and the share of the master's time that they take at the most.
+/// The minimum pause between two defragmentation steps. Scanning takes at most one part in `LOOKS_ONE_IN` of
+/// the master's time.
 const BREATH: Duration = Duration::from_millis(20);
 const LOOKS_ONE_IN: u32 = 50;
 
-/// Goes on for as long as the daemon. `address`: where this master is, as the others know it. `reserve`: what writers leave free on each volume.
+/// Runs for the life of the daemon. `address` is this master's advertised address, and `reserve` is the space
+/// that writers leave free on each volume.
 pub(crate) async fn run(address: String, membership: Membership, reserve: u64) {
-    // Each has a client of its own: only the one that cleans may use the reserve.
+    // Each task has its own client, because only compaction may use the reserve.
     let client = || {
         Cluster::builder()
             .masters([&address])
@@ -47,12 +49,13 @@ fn leads(status: &ClusterStatus, address: &str) -> bool {
         || status.masters.iter().any(|master| master.leads && *master.address.0 == *address)
 }
 
-/// How long so many bytes take at the rate of work in the background.
+/// Returns how long moving `bytes` takes at the background rate limit.
 fn cost(status: &ClusterStatus, bytes: u64) -> Duration {
     Duration::from_millis(bytes.saturating_mul(1_000).checked_div(status.move_rate).unwrap_or(0))
 }
 
-/// Goes through all files again and again. Repairs and cleaning go first.
+/// Scans all files repeatedly and defragments them. Yields to repairs, and to compaction on nearly full
+/// disks.
 async fn gather(cluster: Cluster, address: &str, reserve: u64) {
     let (mut from, mut round, mut pause) = (None, Duration::ZERO, EVERY);
     loop {
@@ -98,8 +101,9 @@ async fn clean(cluster: Cluster, address: &str, reserve: u64) {
         if is_nearly_full(&status, reserve) {
             pause = SOON;
         }
-        // The files of others are moved, too: their old places stay, for backups of the master.
-        // That takes room and time, which nobody's wish gets while either is short: it waits.
+        // A requested compaction also moves other users' files, and retains the old chunks for master
+        // backups. That takes space and time, so it is deferred while disks are nearly full or repairs are
+        // pending.
         let is_calm = !is_nearly_full(&status, reserve)
             && (status.repairs, status.under_replicated, status.missing) == (0, 0, 0);
         let is_asked =
@@ -120,7 +124,7 @@ async fn clean(cluster: Cluster, address: &str, reserve: u64) {
                         cleaned.bytes
                     );
                     rests = Duration::ZERO;
-                    // Where writers wait for room it can't be too quick.
+                    // Do not throttle when writers are waiting for space.
                     if keep {
                         pause = pause.max(cost(&status, cleaned.bytes));
                     }
@@ -133,8 +137,9 @@ async fn clean(cluster: Cluster, address: &str, reserve: u64) {
     }
 }
 
-/// Of which chunks it is time to move what lives there: of those that are dead to so many percent. With room enough repairs go first, and the
-/// old chunks stay as long as the trash. On full disks there may be no room for repairs until this is done.
+/// Returns the dead-percentage thresholds, and whether to retain the old chunks, if compaction is due. With
+/// enough space, repairs go first and old chunks are retained as long as the trash. On full disks, repairs
+/// may have no space until compaction has run.
 fn due(status: &ClusterStatus, reserve: u64) -> Option<(&'static [u8], bool)> {
     let ClusterStatus { dead_bytes, file_bytes, under_replicated, missing, repairs, .. } = *status;
     if is_nearly_full(status, reserve) {
@@ -149,7 +154,7 @@ fn separation_due(status: &ClusterStatus, reserve: u64) -> Option<(&'static [u8]
     (status.mixed_chunks > 0 && status.repairs == 0).then(|| (MIXED_ONLY, !is_nearly_full(status, reserve)))
 }
 
-/// Whether hardly anything is free beside what writers leave free on each volume.
+/// Returns whether less than a tenth of the capacity is free, not counting each volume's reserve.
 fn is_nearly_full(status: &ClusterStatus, reserve: u64) -> bool {
     let (total, free) = status.space();
     let live = status.servers.iter().filter(|server| server.live);

@@ -1,4 +1,5 @@
-//! The daemons' command lines: a configuration file, flags that override it, a process that ends on a signal.
+//! Entry points of the master and chunkserver daemons: loads the configuration file, applies flags that
+//! override it, and runs until a signal arrives.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -18,40 +19,41 @@ use crate::log::Log;
 use crate::process::{asked_to_end_or, end_with, write_ports};
 use crate::settings::Settings;
 
-/// What both daemons take.
+/// Flags common to both daemons.
 #[derive(Debug, Default, PartialEq, Args)]
 struct Common {
     /// Configuration file (YAML); flags override it.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Say whether the settings can be used, and end. Nothing is opened or bound.
+    /// Validate the configuration and exit, without opening data or binding ports.
     #[arg(long)]
     check: bool,
-    /// Refuse a blank data directory instead of formatting it: its disk may not be mounted.
+    /// Refuse an empty data directory instead of formatting it, in case its disk is not mounted.
     #[arg(long)]
     require_formatted: bool,
-    /// Where `/health` and `/metrics` are served; empty: nowhere.
+    /// Address for `/health` and `/metrics`; empty to disable.
     #[arg(long, value_name = "ADDR")]
     http_listen: Option<String>,
-    /// Allow an open cluster to listen on other interfaces than loopback: whoever reaches the port can do everything.
+    /// Allow an insecure cluster to listen on non-loopback interfaces. Any client that can reach the port has
+    /// full access.
     #[arg(long)]
     insecure_any_interface: bool,
-    /// How log lines look.
+    /// Log format.
     #[arg(long, value_name = "FORMAT")]
     log_format: Option<Format>,
-    /// Which log lines appear, such as `info` or `warn,cairn_core=debug`.
+    /// Log filter, such as `info` or `warn,cairn_core=debug`.
     #[arg(long, value_name = "FILTER")]
     log_filter: Option<String>,
-    /// Write the bound addresses to this file once they are bound: `listen=ADDR` and `http=ADDR`, a line each.
+    /// Write the bound addresses to FILE, as the lines `listen=ADDR` and `http=ADDR`.
     #[arg(long, value_name = "FILE", hide = true)]
     ports_file: Option<PathBuf>,
-    /// End at once when the process that started this one, of this id, ends, however it ends.
+    /// Exit immediately when the parent process, which has this ID, ends for any reason.
     #[arg(long, value_name = "PID", hide = true)]
     end_with_parent: Option<i32>,
 }
 
 impl Common {
-    /// Overrides settings.
+    /// Applies these flags on top of the configuration.
     fn apply(&self, options: CommonOptions<'_>) {
         *options.require_formatted |= self.require_formatted;
         set(options.http_listen, self.http_listen.clone());
@@ -60,7 +62,7 @@ impl Common {
         set(options.log_filter, self.log_filter.clone());
     }
 
-    /// Sets the process up.
+    /// Initializes logging, and ties the process to its parent if requested.
     fn begin(&self, settings: &Settings) -> Result<Log> {
         let log = Log::begin(settings.log_format, &settings.log_filter)?;
         self.end_with_parent.map_or(Ok(()), end_with)?;
@@ -86,29 +88,33 @@ impl From<Format> for LogFormat {
 /// The command line of `cairn-master`.
 #[derive(Debug, Default, PartialEq, Args)]
 pub struct MasterArgs {
-    /// Directory of the log; it must exist. A blank one becomes a new cluster, unless there are other masters.
+    /// Directory for the operation log and checkpoints; it must exist. An empty one becomes a new cluster,
+    /// unless there are other masters.
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-    /// Where clients and chunkservers connect [default: 127.0.0.1:7400].
+    /// Address to listen on for clients and chunkservers [default: 127.0.0.1:7400].
     #[arg(long, value_name = "ADDR")]
     listen: Option<String>,
-    /// Where other masters can reach this one [default: the address listened on].
+    /// Address at which other masters reach this one [default: the listen address].
     #[arg(long, value_name = "ADDR")]
     advertise: Option<String>,
-    /// The cluster's masters, this one among them. If there are others, they fill a blank or damaged directory.
+    /// All masters of the cluster, including this one. If there are others, an empty or damaged directory is
+    /// rebuilt from them.
     #[arg(long, value_name = "ADDR[,ADDR…]", value_delimiter = ',')]
     masters: Vec<String>,
-    /// Have a blank or damaged directory filled by the other masters of the cluster, instead of making a new cluster in it.
+    /// Rebuild an empty or damaged directory from the other masters, instead of creating a new cluster.
     #[arg(long)]
     join: bool,
-    /// Make a new cluster in a blank directory, though there are to be other masters: for the first start of the first one.
+    /// Create a new cluster in an empty directory even though other masters are configured. Use this only for
+    /// the first start of the first master.
     #[arg(long, conflicts_with = "accept_backup")]
     new_cluster: bool,
-    /// Serve the cluster's members alone, on any interface; `cairn-master secure` comes first.
+    /// Run a secure cluster: require mutual TLS, and allow listening on any interface. Run `cairn-master
+    /// secure` first.
     #[arg(long)]
     closed: bool,
-    /// The directory is a restored backup: have the cluster go on from it, without what was stored since, and end. Start the master
-    /// again after that.
+    /// Accept the directory as a restored backup, giving up all later changes, and exit. Then start the
+    /// master normally.
     #[arg(long)]
     accept_backup: bool,
     #[command(flatten)]
@@ -116,7 +122,7 @@ pub struct MasterArgs {
 }
 
 impl MasterArgs {
-    /// The settings, as far as flags that only masters have change them.
+    /// Loads the configuration and applies the master-specific flags.
     pub(crate) fn options(&self) -> Result<MasterOptions> {
         let mut options = load(self.common.config.as_deref(), MasterOptions::load)?;
         set(&mut options.data, self.data.clone());
@@ -127,7 +133,7 @@ impl MasterArgs {
         options.new_cluster = self.new_cluster;
         options.closed |= self.closed;
         options.accept_backup = self.accept_backup;
-        // Accepted is what is there: nobody means a new cluster.
+        // Accepting a backup must never create a new cluster.
         options.require_formatted |= self.accept_backup;
         Ok(options)
     }
@@ -136,22 +142,22 @@ impl MasterArgs {
 /// The command line of `cairn-chunkserver`.
 #[derive(Debug, Args)]
 pub struct ChunkserverArgs {
-    /// Directory of a volume, one for each disk; it must exist.
+    /// Data directory, which must exist. Repeat for each disk.
     #[arg(long, value_name = "DIR")]
     data: Vec<PathBuf>,
-    /// Where clients and other chunkservers connect [default: 127.0.0.1:7410].
+    /// Address to listen on for clients and other chunkservers [default: 127.0.0.1:7410].
     #[arg(long, value_name = "ADDR")]
     listen: Option<String>,
-    /// The masters [default: 127.0.0.1:7400].
+    /// Master addresses [default: 127.0.0.1:7400].
     #[arg(long, value_name = "ADDR[,ADDR…]", value_delimiter = ',')]
     master: Vec<String>,
-    /// Servers of one rack fail together; replicas are spread over racks.
+    /// Failure domain of this server. Replicas are spread across racks.
     #[arg(long, value_name = "NAME")]
     rack: Option<String>,
-    /// Where others can reach this server [default: the address listened on].
+    /// Address at which others reach this server [default: the listen address].
     #[arg(long, value_name = "ADDR")]
     advertise: Option<String>,
-    /// Become a member of a closed cluster, with a line of `cairn invite servers`. Once that is done it changes nothing.
+    /// Join a secure cluster with an invitation from `cairn invite servers`. Ignored if already joined.
     #[arg(long, value_name = "LINE")]
     join: Option<String>,
     #[command(flatten)]
@@ -159,7 +165,7 @@ pub struct ChunkserverArgs {
 }
 
 impl ChunkserverArgs {
-    /// The settings, as far as flags that only chunkservers have change them.
+    /// Loads the configuration and applies the chunkserver-specific flags.
     fn options(&self) -> Result<ChunkserverOptions> {
         let mut options = load(self.common.config.as_deref(), ChunkserverOptions::load)?;
         set(&mut options.data, Some(self.data.clone()).filter(|data| !data.is_empty()));
@@ -172,18 +178,18 @@ impl ChunkserverArgs {
     }
 }
 
-/// What a chunkserver does besides running.
+/// Subcommands of `cairn-chunkserver`.
 #[derive(Debug, Subcommand)]
 pub enum ChunkserverTool {
-    /// Have its volumes join a closed cluster, and end: for chunkservers that something else starts.
+    /// Join a secure cluster and exit, for a chunkserver that a service manager starts.
     Join {
-        /// What `cairn invite servers` printed; `-` reads it from standard input.
+        /// The invitation printed by `cairn invite servers`; `-` reads it from standard input.
         #[arg(required = true)]
         line: Vec<String>,
     },
 }
 
-/// The daemons' command lines, for their manual pages.
+/// Returns the daemons' command-line definitions, for their manual pages.
 pub fn commands() -> [Command; 3] {
     let about =
         |name, about: &'static str| Command::new(name).version(env!("CARGO_PKG_VERSION")).about(about);
@@ -202,7 +208,7 @@ pub fn commands() -> [Command; 3] {
     ]
 }
 
-/// Starts a master in this process, and what gives space back beside it.
+/// Starts a master and its background compactor in this process.
 pub async fn start_master(options: MasterOptions) -> Result<Handle, StartError> {
     let handle = MasterDaemon::start(options.clone()).await?;
     let address =
@@ -214,7 +220,7 @@ pub async fn start_master(options: MasterOptions) -> Result<Handle, StartError> 
 /// Runs a master until SIGINT or SIGTERM.
 ///
 /// # Errors
-/// One sentence that says what to do, with exit code 2 when it could not start.
+/// Returns a message for the operator, with exit code 2 if the master could not start.
 pub fn run_master(args: MasterArgs) -> Result<()> {
     let read = || {
         let mut options = args.options()?;
@@ -233,7 +239,7 @@ pub fn run_master(args: MasterArgs) -> Result<()> {
 /// Runs a chunkserver until SIGINT or SIGTERM.
 ///
 /// # Errors
-/// One sentence that says what to do, with exit code 2 when it could not start.
+/// Returns a message for the operator, with exit code 2 if the chunkserver could not start.
 pub fn run_chunkserver(args: ChunkserverArgs) -> Result<()> {
     let read = || {
         let mut options = args.options()?;
@@ -250,22 +256,23 @@ pub fn run_chunkserver(args: ChunkserverArgs) -> Result<()> {
     serve(async move { ChunkserverDaemon::start(options).await }, args.common.ports_file.as_deref(), again)
 }
 
-/// Whether a chunkserver could be started with these settings, as far as can be told without opening or binding anything.
+/// Validates a chunkserver's configuration, without opening data or binding ports.
 pub async fn check_chunkserver(options: &ChunkserverOptions) -> Result<(), StartError> {
     check_reach(options)?;
     ChunkserverDaemon::check(options).await
 }
 
-/// Says what is to be done for a chunkserver that others are to reach, which depends on whether it has joined a cluster.
+/// Checks that non-loopback listen addresses are allowed, which depends on whether the chunkserver has joined
+/// a secure cluster.
 fn check_reach(options: &ChunkserverOptions) -> Result<(), ConfigError> {
     let has_joined = options.data.iter().any(|volume| volume.join(IDENTITY).exists());
     options.check_reach(has_joined || options.invitation.is_some())
 }
 
-/// Has a chunkserver's volumes join a closed cluster, and ends.
+/// Joins a secure cluster and saves the identity on the chunkserver's volumes, without starting it.
 ///
 /// # Errors
-/// One sentence that says what to do.
+/// Returns a message for the operator.
 pub fn join_volumes(args: ChunkserverArgs, line: &[String]) -> Result<()> {
     let mut options = args.options()?;
     options.invitation = Some(pasted(line)?);
@@ -283,7 +290,7 @@ fn load<T: Default>(file: Option<&Path>, load: fn(&Path) -> Result<T, ConfigErro
     }
 }
 
-/// Says what `found` says of settings.
+/// Runs the configuration check `found`, and prints its result.
 fn check(found: impl Future<Output = Result<(), StartError>>) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(found).map_err(usage)?;
@@ -296,13 +303,13 @@ fn set<T>(option: &mut T, given: Option<T>) {
     }
 }
 
-/// Runs a daemon; `again` has it read its settings again.
+/// Runs a daemon. `again` reloads its configuration on SIGHUP.
 fn serve(
     start: impl Future<Output = Result<Handle, StartError>>,
     ports: Option<&Path>,
     again: impl Fn(),
 ) -> Result<()> {
-    // What users store is private to them, whatever the mode of the data directory.
+    // User data must stay private, whatever the mode of the data directory.
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(async {
@@ -317,7 +324,8 @@ fn serve(
 async fn until_signal(handle: Handle, again: impl Fn()) -> Result<()> {
     tokio::select! {
         biased;
-        // What a daemon finds on its disks (a damaged log, a foreign directory) is for an operator to settle.
+        // Problems on disk, such as a damaged log or another cluster's directory, need an operator: exit with
+        // code 2.
         (reason, failed) = handle.halted() => return if failed { Err(usage(reason)) } else { Ok(()) },
         asked = asked_to_end_or(again) => asked?,
     }

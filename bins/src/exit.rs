@@ -1,4 +1,4 @@
-//! Exit codes: what a script can tell from the end of a command. Documented in `docs/reference/exit-codes.md`.
+//! Exit codes, and the mapping from errors to them. See `docs/reference/exit-codes.md`.
 
 use std::fmt;
 use std::io::Write;
@@ -10,29 +10,29 @@ use signal_hook::low_level::emulate_default_handler;
 
 use crate::text::escaped_lines;
 
-/// How a command failed.
+/// The exit code of a failed command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
-    /// Failed, or a check found something.
+    /// General failure, or a check found a problem.
     Failed = 1,
-    /// Wrong usage, configuration, directory, port, path or name.
+    /// Invalid usage, configuration, directory, port, path or name.
     Usage = 2,
-    /// Refused as things stand: exists already, not empty, permission.
+    /// Refused in the current state: already exists, not empty, or permission denied.
     Refused = 3,
-    /// The cluster can't be reached, or it is not safe to write now. The fate of a change may be unknown.
+    /// The cluster is unreachable, or cannot write safely now. The outcome of a change may be unknown.
     Unavailable = 4,
-    /// Stored bytes can't be read.
+    /// Stored data is unreadable.
     Data = 5,
-    /// Ended by SIGHUP, as a shell counts it.
+    /// Ended by SIGHUP (128 plus the signal number, as in a shell).
     HungUp = 129,
-    /// Ended by SIGINT, as a shell counts it.
+    /// Ended by SIGINT.
     Interrupted = 130,
-    /// Ended by SIGTERM, as a shell counts it.
+    /// Ended by SIGTERM.
     Terminated = 143,
 }
 
 impl Exit {
-    /// An error with this code. `message`: one sentence that says what to do.
+    /// Builds an error with this exit code. `message` should say what failed and what to do.
     pub fn because(self, message: impl fmt::Display) -> anyhow::Error {
         Failure { exit: self, message: message.to_string() }.into()
     }
@@ -47,21 +47,21 @@ impl Exit {
         }
     }
 
-    /// Ends the process at once. One that a signal ended dies of that signal: a shell that waits for it then knows that its
-    /// user wants to end the script, too, and not this command alone.
+    /// Exits immediately. After a signal, the process dies of that signal, so that a calling shell aborts its
+    /// script too.
     pub fn now(self) -> ! {
         if let Some(signal) = self.signal()
-            // Signals do nothing to the first process of a container unless it asks for them.
+            // PID 1 of a container ignores signals for which it has no handler.
             && std::process::id() != 1
         {
-            // Its error says that it does not know the signal; the code says the same then.
+            // This fails only for an unknown signal. The exit code below then conveys it.
             let _ = emulate_default_handler(signal.as_raw());
         }
         std::process::exit(self as i32)
     }
 }
 
-/// Nobody reads this program's output any more, and output was all that was asked for.
+/// The output pipe of a command that only prints was closed. The command ends silently.
 #[derive(Clone, Copy, Debug)]
 pub struct NobodyReads;
 
@@ -80,7 +80,7 @@ struct Failure {
     message: String,
 }
 
-/// Wrong usage, and what to do.
+/// Builds a usage error (exit code 2).
 pub fn usage(message: impl fmt::Display) -> anyhow::Error {
     Exit::Usage.because(message)
 }
@@ -93,12 +93,12 @@ impl fmt::Display for Failure {
 
 impl std::error::Error for Failure {}
 
-/// Something is there already, and may be replaced if the user says so.
+/// The target already exists, and an option would allow replacing it.
 #[derive(Debug)]
 pub struct Exists {
-    /// What.
+    /// The existing path.
     pub path: String,
-    /// How to say so.
+    /// Tells the user how to replace it.
     pub hint: &'static str,
 }
 
@@ -132,18 +132,18 @@ pub fn code_of(error: &ClientError) -> Exit {
             | MasterError::Busy(_)
             | MasterError::Outdated(_)
             | MasterError::UploadGone(_) => Exit::Unavailable,
-            // `ChunkNotOpen`, `Protocol`, and what a later master may say.
+            // `ChunkNotOpen`, `Protocol`, and errors from newer masters.
             _ => Exit::Failed,
         },
         ClientError::LengthDiffers { .. } => Exit::Refused,
         ClientError::Unreadable { .. } | ClientError::NoReplica(_) => Exit::Data,
         ClientError::Timeout(_) | ClientError::WriteRefused(_) => Exit::Unavailable,
-        // Of a handle that is gone.
+        // For example, a handle that is closed.
         _ => Exit::Failed,
     }
 }
 
-/// The error of a command that has an `-f` to replace what is there, when that was not given.
+/// Converts a client error, adding a hint about `-f` if the target exists and `force` is not set.
 pub fn unless_forced(force: bool, error: ClientError) -> anyhow::Error {
     match error {
         ClientError::Master(MasterError::AlreadyExists(path)) if !force => {
@@ -153,13 +153,13 @@ pub fn unless_forced(force: bool, error: ClientError) -> anyhow::Error {
     }
 }
 
-/// Says on stderr how a program ended, and turns it into the process's exit code.
+/// Prints a program's error, if any, to stderr, and returns its exit code.
 pub fn finish(program: &str, result: anyhow::Result<()>) -> ExitCode {
     let Err(error) = result else { return ExitCode::SUCCESS };
     if error.is::<NobodyReads>() {
         return ExitCode::SUCCESS;
     }
-    // Where nobody can be told, the code still says it.
+    // If stderr is unwritable, the exit code still reports the failure.
     let _ = writeln!(std::io::stderr(), "{program}: {}", escaped_lines(&format!("{error:#}")));
     let exit = exit_of(&error);
     if exit.signal().is_some() {

@@ -1,4 +1,5 @@
-//! The command line of `cairn-gateway`.
+//! Entry point of `cairn-gateway`: parses its flags, and serves S3 and the monitoring endpoints until a
+//! signal arrives.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -14,40 +15,44 @@ use tokio::net::TcpListener;
 use crate::exit::usage;
 use crate::process::{asked_to_end, end_with, write_ports};
 
-/// What `cairn-gateway` takes.
+/// The command line of `cairn-gateway`.
 #[derive(Debug, Args)]
 pub struct GatewayArgs {
-    /// Where S3 is served. Requests are signed, and not encrypted: put a proxy with TLS before it where others can listen.
+    /// Address to serve S3 on. Requests are signed but not encrypted, so use a TLS proxy on untrusted
+    /// networks.
     #[arg(long, default_value = "127.0.0.1:9000", value_name = "ADDR")]
     listen: String,
-    /// Where `/health` and `/metrics` are served; empty: nowhere.
+    /// Address for `/health` and `/metrics`; empty to disable.
     #[arg(long, default_value = "127.0.0.1:9001", value_name = "ADDR")]
     http_listen: String,
-    /// The masters [default: $CAIRN_MASTER, the client configuration, 127.0.0.1:7400].
+    /// Master addresses [default: $CAIRN_MASTER, then the client configuration, then 127.0.0.1:7400].
     #[arg(long, env = "CAIRN_MASTER", value_name = "ADDR[,ADDR…]", value_delimiter = ',')]
     master: Vec<String>,
-    /// The directory whose directories are the buckets.
+    /// Cluster directory whose subdirectories are the buckets.
     #[arg(long, default_value = "/", value_name = "DIR")]
     root: String,
-    /// Serve each bucket below this domain, too: with `s3.example`, `photos` is at `photos.s3.example`.
+    /// Enable virtual-hosted addressing under this domain: with `s3.example`, bucket `photos` is at
+    /// `photos.s3.example`.
     #[arg(long, value_name = "NAME[,NAME…]", value_delimiter = ',')]
     domain: Vec<String>,
-    /// Permission bits of new buckets: with 755 whoever has a key can read them, as far as their objects let others.
+    /// Permission bits of new buckets. With 755, any user with a key can read the objects that are readable
+    /// by others.
     #[arg(long, value_name = "MODE", default_value = "700", value_parser = bucket_mode)]
     bucket_mode: u16,
-    /// Sites whose pages may use it from a browser, such as `https://photos.example`; `*` stands for all.
+    /// Origins allowed for cross-origin (CORS) requests, such as `https://photos.example`; `*` allows all.
     #[arg(long, value_name = "ORIGIN[,ORIGIN…]", value_delimiter = ',')]
     allow_origin: Vec<String>,
-    /// HEAD and lists may tell what was so long ago, such as 5s, and what is older while no master leads. S3's clients don't expect that.
+    /// Allow HEAD and listings to be up to TIME out of date (for example 5s), or older while there is no
+    /// leader. S3 clients may not expect this.
     #[arg(long, value_name = "TIME", value_parser = runtime_real::config::milliseconds)]
     stale: Option<u64>,
-    /// Which log lines appear; `warn,s3=info` has the access log alone.
+    /// Log filter; `warn,s3=info` shows only warnings and the access log.
     #[arg(long, default_value = "info,s3s=off", value_name = "FILTER")]
     log_filter: String,
-    /// Write the bound addresses to this file once they are bound: `listen=ADDR` and `http=ADDR`, a line each.
+    /// Write the bound addresses to FILE, as the lines `listen=ADDR` and `http=ADDR`.
     #[arg(long, value_name = "FILE", hide = true)]
     ports_file: Option<PathBuf>,
-    /// End at once when the process that started this one, of this id, ends, however it ends.
+    /// Exit immediately when the parent process, which has this ID, ends for any reason.
     #[arg(long, value_name = "PID", hide = true)]
     end_with_parent: Option<i32>,
 }
@@ -57,10 +62,10 @@ fn bucket_mode(text: &str) -> Result<u16, String> {
     mode.ok_or_else(|| "give three octal digits that let the owner in, such as 700, 750 or 755".into())
 }
 
-/// What an upload may have in memory: dozens come at once, and each waits for the slowest of its chunkservers.
+/// Memory limit per upload. Dozens run concurrently, and each waits for its slowest chunkserver.
 const WINDOW_BYTES: u64 = 2 * 1024 * 1024;
 
-/// As whom a gateway asks for what is its own.
+/// Returns root's identity, which a gateway uses for its own requests.
 pub fn root() -> Identity {
     Identity { user: "root".into(), groups: vec!["root".into()] }
 }
@@ -68,7 +73,7 @@ pub fn root() -> Identity {
 /// Runs a gateway until SIGINT or SIGTERM.
 ///
 /// # Errors
-/// One sentence that says what to do, with exit code 2 when it could not start.
+/// Returns a message for the operator, with exit code 2 if the gateway could not start.
 pub fn run_gateway(args: GatewayArgs) -> Result<()> {
     runtime_real::log::init(runtime_real::log::LogFormat::Text, &args.log_filter).map_err(usage)?;
     if let Some(parent) = args.end_with_parent {
@@ -127,7 +132,7 @@ async fn serve(args: GatewayArgs, options: ClientOptions) -> Result<()> {
     Ok(())
 }
 
-/// What monitoring asks for.
+/// Returns the routes for `/health` and `/metrics`.
 fn pages(gateway: Arc<Gateway>, cluster: Cluster) -> axum::Router {
     use axum::http::StatusCode;
     use axum::routing::get;

@@ -1,4 +1,5 @@
-//! Tools for a master's directory, without a master: what it has, printed, and copies of it. The directory is only read.
+//! Offline tools for a master's directory: print and verify its checkpoint and log, and dispatch the other
+//! subcommands of `cairn-master`. Only `secure` modifies the directory.
 
 use std::fs::File;
 use std::io::{BufWriter, ErrorKind, Read, Write};
@@ -21,51 +22,53 @@ use crate::exit::usage;
 use crate::text::escaped;
 use crate::{audit, authority, backup};
 
-/// Bytes read at a time.
+/// Read size, in bytes.
 const PIECE: usize = 1024 * 1024;
-/// The file that names the cluster.
+/// The file that holds the cluster ID.
 pub(crate) const IDENTITY: &str = "cairn-master";
 
-/// Tools for a master's directory. But for `secure` they change nothing in it, and a running master does not mind them.
+/// Tools for a master's directory. They are safe while the master runs, and only `secure` modifies the
+/// directory.
 #[derive(Debug, Subcommand)]
 pub enum MasterTool {
     /// Print the files and directories of the newest checkpoint, and verify it.
     Image(Inspected),
     /// Print the operation log, and verify it.
     Log(Inspected),
-    /// Print who changed what, and who was let in or refused.
+    /// Print the audit trail: changes by user, and admitted and rejected peers.
     Audit {
-        /// The master's directory [default: that of --data or --config].
+        /// The master's directory [default: the one from --data or --config].
         dir: Option<PathBuf>,
-        /// A JSON object a line.
+        /// Print one JSON object per line.
         #[arg(long)]
         json: bool,
     },
-    /// Give the cluster members: make its authority, and print the line with which root joins. Again for a new line.
+    /// Enable authentication: create the certificate authority and print root's invitation. Run again for a
+    /// new invitation.
     Secure(SecureArgs),
-    /// Copy a master's directory and verify the copy. The master may go on meanwhile. Of a cluster with members the copy has the
-    /// authority, too: whoever can read it can let anybody in.
+    /// Back up a master's directory and verify the copy. The master may keep running. The backup of a secure
+    /// cluster contains the certificate authority's key, which grants full access.
     Backup {
         /// The master's directory.
         dir: PathBuf,
         /// A new directory for the copy.
         backup: PathBuf,
     },
-    /// Make a master's directory from a backup, and verify it. Nothing is ever overwritten.
+    /// Restore a master's directory from a backup, and verify it. Never overwrites anything.
     Restore {
-        /// What `backup` made.
+        /// A directory created by `backup`.
         backup: PathBuf,
         /// The master's new directory.
         dir: PathBuf,
     },
 }
 
-/// What to look at, and how.
+/// Arguments of `image` and `log`.
 #[derive(Debug, clap::Args)]
 pub struct Inspected {
     /// The master's directory.
     dir: PathBuf,
-    /// A JSON object a line, with more in it.
+    /// Print one JSON object per line, with more detail.
     #[arg(long)]
     json: bool,
 }
@@ -93,7 +96,7 @@ pub fn run_tool(tool: &MasterTool, args: MasterArgs) -> Result<()> {
     };
     let done = done.and_then(|()| Ok(out.flush()?));
     match done {
-        // Whoever reads has seen enough.
+        // The reader closed the pipe, which is not an error.
         Err(error)
             if error.downcast_ref::<std::io::Error>().is_some_and(|e| e.kind() == ErrorKind::BrokenPipe) =>
         {
@@ -103,13 +106,13 @@ pub fn run_tool(tool: &MasterTool, args: MasterArgs) -> Result<()> {
     }
 }
 
-/// Says something that is no part of what was asked for.
+/// Prints a notice to standard error.
 pub(crate) fn tell(text: &str) {
-    // Nobody may be listening.
+    // Standard error may be closed.
     let _ = writeln!(std::io::stderr(), "{text}");
 }
 
-/// The files of a directory whose names `number` understands, in order.
+/// Returns the files in `dir` whose names `number` can parse, sorted by that number.
 pub(crate) fn files(dir: &Path, number: impl Fn(&str) -> Option<u64>) -> Result<Vec<(u64, PathBuf)>> {
     let entries = std::fs::read_dir(dir).map_err(|error| usage(format!("{}: {error}", dir.display())))?;
     let mut found = Vec::new();
@@ -129,7 +132,7 @@ pub(crate) fn cluster(dir: &Path) -> Result<ClusterId> {
     identity::decode(&bytes).map_err(|why| usage(format!("{} {why}", path.display())))
 }
 
-/// The catalog of the checkpoint after record `index`, or what is wrong with it.
+/// Loads the catalog from the checkpoint at log index `index`. The inner error describes corruption.
 pub(crate) fn load(
     file: &mut File,
     cluster: ClusterId,
@@ -225,7 +228,8 @@ fn log(out: &mut impl Write, what: &Inspected) -> Result<()> {
     Ok(())
 }
 
-/// Hands every record of the log in `dir` to `take`, with its number. Returns the segments, each with the number of its first record.
+/// Passes every log record in `dir` to `take`, with its index. Returns the segments, each with its first
+/// index.
 pub(crate) fn read_log(
     dir: &Path,
     cluster: ClusterId,
@@ -243,8 +247,8 @@ pub(crate) fn read_log(
     Ok(segments)
 }
 
-/// Reads a segment of the log that should be the one of this cluster that begins with this record. Returns where what is complete
-/// ends: a crash may have cut the last segment short, and a master may be writing to it.
+/// Reads a log segment that must belong to `cluster` and start at index `first`. Returns the end offset of
+/// its complete records: the last segment may be truncated by a crash, or still being written.
 pub(crate) fn read_segment(
     name: &str,
     bytes: &[u8],

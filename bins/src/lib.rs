@@ -1,4 +1,4 @@
-//! What the programs share: the daemons' command lines and exit codes.
+//! Code shared by the Cairn programs: daemon entry points, master tools, and exit codes.
 
 mod audit;
 mod authority;

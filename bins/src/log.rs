@@ -1,4 +1,4 @@
-//! A daemon's log, whose format and filter can be set again while it runs.
+//! Daemon logging, with a format and filter that can be changed at run time.
 
 use std::io::IsTerminal;
 use std::sync::Arc;
@@ -20,24 +20,24 @@ pub(crate) struct Log {
 }
 
 impl Log {
-    /// Begins it. In a process that has a log already, that one stays as it is.
+    /// Initializes logging. If the process already has a subscriber, that one stays in effect.
     pub(crate) fn begin(format: LogFormat, filter: &str) -> Result<Log> {
         let (filtered, handle) = reload::Layer::new(EnvFilter::new("off"));
         let log = Log { filter: handle, is_json: Arc::default() };
-        // Both are there from the beginning: what one wrote of a span that is open would mean nothing to another that comes later.
+        // Install both layers now: a layer added later could not format the spans that are already open.
         let (for_people, for_programs) = (log.is_json.clone(), log.is_json.clone());
         let text = fmt::layer().with_writer(std::io::stderr).with_ansi(std::io::stderr().is_terminal());
         let text =
             text.with_target(false).with_filter(dynamic_filter_fn(move |_, _| !for_people.load(Relaxed)));
         let json = fmt::layer().with_writer(std::io::stderr).json().flatten_event(true);
         let json = json.with_filter(dynamic_filter_fn(move |_, _| for_programs.load(Relaxed)));
-        // An error means that there is one.
+        // An error means that a subscriber is already installed.
         let _ = tracing_subscriber::registry().with(filtered).with(text).with(json).try_init();
         log.set(format, filter)?;
         Ok(log)
     }
 
-    /// Has it go on like this. `$CAIRN_LOG` takes the place of the filter, as at the start.
+    /// Changes the format and filter. As at startup, `$CAIRN_LOG` overrides the filter.
     pub(crate) fn set(&self, format: LogFormat, filter: &str) -> Result<()> {
         let filter = runtime_real::log::filter(filter).map_err(usage)?;
         self.is_json.store(format == LogFormat::Json, Relaxed);

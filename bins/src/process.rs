@@ -1,4 +1,4 @@
-//! What all servers do as processes, whatever they serve.
+//! Process management shared by all daemons: signals, the ports file, and exiting with the parent.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -9,17 +9,17 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::exit::usage;
 
-/// Has the kernel end this process with the one that started it.
+/// Makes the kernel kill this process when its parent exits.
 pub(crate) fn end_with(parent: i32) -> Result<()> {
     set_parent_process_death_signal(Some(Signal::KILL)).context("asking to end with the parent")?;
-    // It may have ended before the kernel was asked.
+    // The parent may have exited before the signal was set.
     if getppid().map(Pid::as_raw_pid) != Some(parent) {
         return Err(usage(format!("process {parent}, which started this one, has ended")));
     }
     Ok(())
 }
 
-/// Written to a neighbour and renamed, so that whoever waits for it reads all of it.
+/// Writes the bound addresses to `file` atomically, so that a waiting process never reads a partial file.
 pub(crate) fn write_ports(listen: SocketAddr, http: Option<SocketAddr>, file: &Path) -> Result<()> {
     let http = http.map_or_else(String::new, |address| format!("http={address}\n"));
     let temporary = file.with_extension("new");
@@ -28,12 +28,13 @@ pub(crate) fn write_ports(listen: SocketAddr, http: Option<SocketAddr>, file: &P
         .with_context(|| format!("writing {}", file.display()))
 }
 
-/// Waits until somebody wants this process to end.
+/// Waits for SIGINT or SIGTERM.
 pub(crate) async fn asked_to_end() -> std::io::Result<()> {
     asked_to_end_or(|| tracing::info!("SIGHUP: there is nothing to read again")).await
 }
 
-/// The same; `hung_up` is called at each SIGHUP. That is no wish to end: logrotate sends it, and a terminal that is closed.
+/// Waits for SIGINT or SIGTERM, and calls `hung_up` on each SIGHUP. SIGHUP does not stop the daemon, because
+/// logrotate and closing terminals send it.
 pub(crate) async fn asked_to_end_or(mut hung_up: impl FnMut()) -> std::io::Result<()> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;

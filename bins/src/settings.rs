@@ -1,4 +1,5 @@
-//! A daemon's settings while it runs: SIGHUP has them read again, and says which of them need a restart.
+//! Configuration reload on SIGHUP. Logging settings take effect at once, and other changes are reported as
+//! needing a restart.
 
 use anyhow::Result;
 use runtime_real::config::{CommonOptions, LogFormat};
@@ -7,16 +8,16 @@ use serde_json::{Map, Value};
 
 use crate::log::Log;
 
-/// What a daemon was started with.
+/// The configuration that a daemon was started with.
 pub(crate) struct Settings {
     pub(crate) log_format: LogFormat,
     pub(crate) log_filter: String,
-    /// The others, by their names in the file.
+    /// All other settings, keyed by their names in the file.
     others: Map<String, Value>,
 }
 
 impl Settings {
-    /// Those of `options`, of which `common` shows what both daemons have.
+    /// Captures `options`. `common` selects the settings that both daemons have.
     pub(crate) fn new<T: Serialize>(
         mut options: T,
         common: impl Fn(&mut T) -> CommonOptions<'_>,
@@ -29,7 +30,7 @@ impl Settings {
         Ok(Settings { log_format, log_filter, others })
     }
 
-    /// Has the log go on as the settings say `now`, and tells which of the others have changed.
+    /// Applies the logging settings of `now`, and logs which other settings have changed.
     pub(crate) fn read_again(&self, log: &Log, now: Result<Settings>) {
         let set = now.and_then(|now| log.set(now.log_format, &now.log_filter).map(|()| now));
         match set.map(|now| self.changed(&now)) {
@@ -50,7 +51,7 @@ impl Settings {
     }
 }
 
-/// Names what is in a section as `section.key`.
+/// Flattens nested sections into keys of the form `section.key`.
 fn flatten(section: &str, value: Value, into: &mut Map<String, Value>) {
     match value {
         Value::Object(entries) => {

@@ -1,20 +1,20 @@
-//! Text that users chose, names of files above all, on its way to people: it stays text, whatever a terminal would make of it.
+//! Escapes user-controlled text, such as file names, so that a terminal displays it instead of interpreting
+//! it.
 
 use std::borrow::Cow;
 use std::path::Path;
 
-/// `text` with escapes for what acts on a terminal instead of being shown: control characters, and those that turn the
-/// direction of writing. The escapes are JSON's, so that JSON stays JSON.
+/// Escapes control characters and bidirectional overrides. The escapes are JSON's, so valid JSON stays valid.
 pub fn escaped(text: &str) -> Cow<'_, str> {
     replaced(text, acts)
 }
 
-/// The same for text of several lines.
+/// Like [`escaped`], but keeps newlines.
 pub fn escaped_lines(text: &str) -> Cow<'_, str> {
     replaced(text, |c| c != '\n' && acts(c))
 }
 
-/// How messages call a local file.
+/// Formats a local path for messages.
 pub fn shown(path: &Path) -> String {
     escaped(&path.to_string_lossy()).into_owned()
 }

@@ -1,10 +1,11 @@
-//! `cairn-chunkserver`: keeps chunks. See `cairn-chunkserver --help` and `configs/chunkserver.yaml`.
+//! `cairn-chunkserver`: the daemon that stores chunks. See `cairn-chunkserver --help` and
+//! `configs/chunkserver.yaml`.
 
 use std::process::ExitCode;
 
 use clap::Parser;
 
-/// Cairn's chunkserver: keeps chunks on this machine's disks.
+/// The Cairn chunkserver: stores chunk replicas on this machine's disks.
 #[derive(Debug, Parser)]
 #[command(name = "cairn-chunkserver", version)]
 struct Cli {

@@ -1,15 +1,16 @@
-//! `cairn-gateway`: the cluster behind the interface of S3. See `cairn-gateway --help` and `docs/guides/s3.md`.
+//! `cairn-gateway`: the S3 gateway daemon. See `cairn-gateway --help` and `docs/guides/s3.md`.
 
 use std::process::ExitCode;
 
 use clap::Parser;
 
-// The system's takes twice the memory for dozens of uploads at once: it keeps what each thread freed for that thread.
+// The system allocator needs twice the memory for dozens of concurrent uploads, because it retains freed
+// memory per thread.
 #[cfg(target_env = "gnu")]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Cairn's gateway: S3 for the files of a cluster.
+/// The Cairn S3 gateway: serves a cluster's files through the S3 API.
 #[derive(Debug, Parser)]
 #[command(name = "cairn-gateway", version)]
 struct Cli {

@@ -1,10 +1,10 @@
-//! `cairn-master`: where everything is. See `cairn-master --help` and `configs/master.yaml`.
+//! `cairn-master`: the metadata daemon. See `cairn-master --help` and `configs/master.yaml`.
 
 use std::process::ExitCode;
 
 use clap::Parser;
 
-/// Cairn's master: keeps the namespace and knows where every chunk is.
+/// The Cairn master: stores the namespace and tracks the location of every chunk.
 #[derive(Debug, Parser)]
 #[command(name = "cairn-master", version)]
 struct Cli {

@@ -1,13 +1,13 @@
-//! Addresses in settings.
+//! Validation and classification of the network addresses in a configuration.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use super::{ConfigError, fault};
 
-/// Whether an address has the form `host:port`; `zero` permits port 0.
+/// Checks that an address has the form `host:port`. `zero` permits port 0.
 ///
 /// # Errors
-/// What is wrong with it.
+/// Describes what is wrong with the address.
 pub fn check(address: &str, zero: bool) -> Result<(), String> {
     if address.contains("://") {
         return Err("a host stands alone, without `http://`".into());
@@ -39,24 +39,25 @@ pub fn check(address: &str, zero: bool) -> Result<(), String> {
     }
 }
 
-/// Whether an address to listen on means all interfaces, so that nobody could dial it.
+/// Returns whether a listen address is the wildcard for all interfaces, which peers cannot connect to.
 pub fn is_any(address: &str) -> bool {
     ["0.0.0.0:", "[::]:"].iter().any(|any| address.trim().starts_with(any))
 }
 
-/// Whether an address means the machine of whoever reads it.
+/// Returns whether an address is a loopback address.
 pub fn is_loopback(address: &str) -> bool {
     let host = address.trim().rsplit_once(':').map_or(address, |(host, _)| host);
     let host = host.trim_start_matches('[').trim_end_matches(']');
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
 }
 
-/// Whether an address to listen on is reached from other machines. Of a name that is not known here.
+/// Returns whether a listen address is reachable from other machines. Host names are not resolved, and yield
+/// false.
 pub(super) fn is_elsewhere(address: &str) -> bool {
     address.trim().parse::<SocketAddr>().is_ok_and(|address| !address.ip().is_loopback())
 }
 
-/// Refuses lists of masters that nobody could dial.
+/// Rejects a list of masters that is empty or has an invalid address.
 pub(super) fn check_masters(masters: &[String]) -> Result<(), ConfigError> {
     if masters.is_empty() {
         return Err(fault("masters", "name at least one master (host:port)"));

@@ -1,4 +1,5 @@
-//! From a file to checked settings: the steps in their order, and every refusal with its file and line.
+//! Loads a configuration file: decodes, parses, checks keys, deserializes and validates it. Every error names
+//! the file and line.
 
 use std::path::Path;
 
@@ -10,19 +11,19 @@ use super::tree::{Content, Fault, Node, fault};
 use super::values::Kind;
 use super::{ChunkserverOptions, ClientOptions, ConfigError, MasterOptions, keys, text, tree};
 
-/// The settings of one role.
+/// The configuration of one role: master, chunkserver or client.
 pub(super) trait Settings: DeserializeOwned {
-    /// Whether the machine can work with the section `tuning`.
+    /// Validates the `tuning` section for the role's state machine.
     fn check_tuning(&self) -> Result<(), SettingError>;
 }
 
-/// Reads a file.
+/// Reads and parses a configuration file.
 pub(super) fn load<T: Settings>(file: &Path) -> Result<T, ConfigError> {
     let bytes = text::read(file).map_err(|error| ConfigError::Read { file: file.to_owned(), error })?;
     parse(file, &bytes)
 }
 
-/// Reads what a file has.
+/// Parses the contents of a configuration file.
 pub(super) fn parse<T: Settings>(file: &Path, bytes: &[u8]) -> Result<T, ConfigError> {
     let refused = |what: String| ConfigError::Parse { file: file.to_owned(), what };
     let text = text::decode(bytes).map_err(|what| refused(format!("the file {what}")))?;
@@ -45,7 +46,8 @@ fn settings<T: Settings>(root: &Node) -> Result<T, Fault> {
     checked.map(|()| read).map_err(|error| in_file(root, &error))
 }
 
-/// A number that its type can't hold. The machine was given the nearest that it can, and may have named narrower limits.
+/// Builds the error for a number that does not fit its type. Validation saw the clamped value, and may have
+/// reported narrower limits.
 fn out_of_range(out: &OutOfRange, checked: Option<SettingError>) -> Fault {
     let key = out.key.rsplit('.').next().unwrap_or(&out.key);
     let permitted = match checked {
@@ -66,20 +68,20 @@ fn permitted(key: &str, least: u64, most: u64) -> String {
     }
 }
 
-/// The machine's own words for what is permitted.
+/// Extracts the description of the permitted values from a validation error.
 fn must(error: &SettingError) -> String {
     let said = error.to_string();
     said.split_once("; ").map_or(said.clone(), |(_, must)| must.to_owned())
 }
 
-/// Names the line of a setting that the machine refuses, and what is written there.
+/// Adds the line number and the written value to a validation error.
 fn in_file(root: &Node, error: &SettingError) -> Fault {
     let setting = match error {
         SettingError::Range { setting, .. }
         | SettingError::ChunkBytes { setting, .. }
         | SettingError::Relation { setting, .. } => *setting,
     };
-    // It may be the default that does not fit what the file says of another setting.
+    // The setting may be absent: its default can conflict with another setting in the file.
     let written = entry(root, "tuning").and_then(|tuning| entry(&tuning.value, setting));
     match (written, error) {
         (Some(entry), SettingError::Range { least, most, .. })

@@ -1,11 +1,12 @@
-//! Keys that no setting has: which one was meant.
+//! Detects unknown configuration keys, and suggests the intended one.
 
 use super::tree::{Content, Fault, Node, fault};
 
-/// Sections by name, with the keys that each may have; that of the file itself has an empty name.
+/// The valid keys of each section, by section name. The top level has an empty name.
 pub(super) type Known = Vec<(String, &'static [&'static str])>;
 
-/// Refuses the first key that is not known. `others` are files of other programs, by what they are the settings of.
+/// Rejects the first unknown key. `others` has the keys of the other roles, each with a description for the
+/// hint.
 pub(super) fn check(root: &Node, known: &Known, others: &[(&str, Known)]) -> Result<(), Fault> {
     check_section(root, "", known, others)
 }
@@ -57,22 +58,22 @@ fn hint(
     format!("there are {}", keys.join(", "))
 }
 
-/// The key that was meant, if one is near enough.
+/// Returns the valid key that is closest to `key`, if one is close enough.
 fn nearest(key: &str, keys: &'static [&'static str]) -> Option<&'static str> {
-    // A key is at the most so long; what is longer is near to none.
+    // No valid key is this long, so a longer one cannot be close.
     if key.len() > 64 {
         return None;
     }
     let plain = |key: &str| key.to_lowercase().replace(['-', '_', ' ', '.'], "");
     let asked = plain(key);
     let whole = keys.iter().find(|known| plain(known) == asked);
-    // The unit is what people leave out.
+    // People often omit the unit suffix.
     let begun = || {
         let mut begun = keys.iter().filter(|known| asked.len() > 3 && plain(known).starts_with(&asked));
         begun.next().filter(|_| begun.next().is_none())
     };
     let alike = || {
-        // Words may have changed places, too.
+        // Words may also be in the wrong order.
         let sorted = |key: &str| {
             let mut words: Vec<String> = key.split(['_', '-']).map(plain).collect();
             words.sort();

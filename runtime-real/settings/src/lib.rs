@@ -1,7 +1,8 @@
-//! Settings of the three roles: a YAML file each, every key optional, unknown keys refused.
+//! Configuration of masters, chunkservers and clients. Each has a YAML file in which every key is optional
+//! and unknown keys are rejected.
 //!
-//! `configs/` has a commented example of each with the defaults written out. What people may write for a value is in
-//! `values.rs` and `reader.rs`.
+//! `configs/` has a commented example of each, with the defaults. `values.rs` and `reader.rs` define the
+//! accepted syntax of values.
 
 mod address;
 mod file;
@@ -26,7 +27,7 @@ use serde::{Deserialize, Serialize};
 pub use address::{check as check_address, is_any, is_loopback};
 pub use values::{as_time, milliseconds};
 
-/// How log lines look.
+/// The format of log lines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
@@ -37,14 +38,14 @@ pub enum LogFormat {
     Json,
 }
 
-/// How chunks travel in a closed cluster.
+/// How chunk data is transported in a secure cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum DataPlane {
-    /// Encrypted, between members that prove who they are.
+    /// Encrypted and mutually authenticated with TLS.
     #[default]
     Tls,
-    /// In the clear, for those whom the master allowed the chunk: on a network that nobody else listens to.
+    /// Unencrypted, but authorized by the master for each chunk. Use only on a trusted network.
     Plain,
 }
 
@@ -52,40 +53,45 @@ pub enum DataPlane {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct MasterOptions {
-    /// Directory of the master's log. It must exist.
+    /// Directory for the operation log and checkpoints. It must exist.
     pub data: PathBuf,
-    /// Refuse a blank directory instead of making a new cluster in it: the mount may be missing.
+    /// Refuse an empty directory instead of creating a new cluster in it, in case its disk is not mounted.
     pub require_formatted: bool,
-    /// Where gRPC is served: `host:port`; port 0 takes a free one.
+    /// Address to serve gRPC on, as `host:port`. Port 0 selects a free port.
     pub listen: String,
-    /// Where other masters dial this one; empty: the address that `listen` was bound to.
+    /// Address at which other masters reach this one. If empty, the address that `listen` was bound to.
     pub advertise: String,
-    /// The cluster's masters: `host:port`. This one may be among them; any other implies `join`.
+    /// The cluster's masters, as `host:port`. The list may include this master; any other entry implies
+    /// `join`.
     pub masters: Vec<String>,
-    /// Have a directory without a usable log filled by the other masters of the cluster; a blank one never becomes a new cluster.
+    /// Rebuild a directory without a usable log from the other masters. An empty directory never becomes a
+    /// new cluster.
     pub join: bool,
-    /// Where `/health` and `/metrics` are served; empty: nowhere.
+    /// Address for `/health` and `/metrics`; empty to disable.
     pub http_listen: String,
-    /// Serve the cluster's members alone; `cairn-master secure` comes first. Such a master may listen on any interface.
+    /// Run a secure cluster, which serves only authenticated peers and may listen on any interface. Run
+    /// `cairn-master secure` first.
     pub closed: bool,
-    /// How chunks travel in a closed cluster.
+    /// How chunk data is transported in a secure cluster.
     pub data_plane: DataPlane,
-    /// Allow an open cluster to listen on other interfaces than loopback: whoever reaches the port is root.
+    /// Allow an insecure cluster to listen on non-loopback interfaces. Any client that can reach the port can
+    /// act as root.
     pub insecure_any_interface: bool,
-    /// How log lines look.
+    /// The format of log lines.
     pub log_format: LogFormat,
-    /// Which log lines appear, in `tracing`'s filter syntax.
+    /// Log filter, in the syntax of `tracing`.
     pub log_filter: String,
-    /// Threads for disk operations.
+    /// Number of threads for disk operations.
     pub disk_threads: u16,
-    /// Have the log go on though chunkservers obeyed a longer one, since a backup was restored, and end. No setting: it is for
-    /// one start.
+    /// Accept this log as a restored backup, although chunkservers have seen a longer one, and exit. Not read
+    /// from the file: it applies to one start.
     #[serde(skip)]
     pub accept_backup: bool,
-    /// Make a new cluster in a blank directory although there are to be other masters. No setting: it is for one start.
+    /// Create a new cluster in an empty directory even though other masters are configured. Not read from the
+    /// file: it applies to one start.
     #[serde(skip)]
     pub new_cluster: bool,
-    /// The machine's own settings.
+    /// Tuning parameters of the master's state machine.
     pub tuning: MasterConfig,
 }
 
@@ -116,41 +122,43 @@ impl Default for MasterOptions {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ChunkserverOptions {
-    /// One directory for each disk. They must exist.
+    /// Data directories, one per disk. They must exist.
     pub data: Vec<PathBuf>,
-    /// What they are on, if what the system says of that is wrong: one word for all of them, or one for each.
+    /// Overrides the detected media type: one value for all data directories, or one for each.
     pub media: Vec<Medium>,
-    /// Refuse blank directories instead of making new volumes in them: the mount may be missing.
+    /// Refuse empty directories instead of creating new volumes in them, in case their disks are not mounted.
     pub require_formatted: bool,
-    /// Where the data plane is served: `host:port`; port 0 takes a free one.
+    /// Address to serve chunk data on, as `host:port`. Port 0 selects a free port.
     pub listen: String,
-    /// Where clients and other servers dial this one; empty: the address that `listen` was bound to.
+    /// Address at which clients and other servers reach this one. If empty, the address that `listen` was
+    /// bound to.
     pub advertise: String,
-    /// Where `/health` and `/metrics` are served; empty: nowhere.
+    /// Address for `/health` and `/metrics`; empty to disable.
     pub http_listen: String,
-    /// The masters: `host:port`.
+    /// Master addresses, as `host:port`.
     pub masters: Vec<String>,
-    /// Servers of one rack fail together: replicas are spread over racks.
+    /// The failure domain of this server. Replicas are spread across racks.
     pub rack: String,
-    /// Allow a chunkserver without identity to listen on other interfaces than loopback: whoever reaches the port can read and write every
-    /// chunk.
+    /// Allow a chunkserver without an identity to listen on non-loopback interfaces. Any client that can
+    /// reach the port can read and write every chunk.
     pub insecure_any_interface: bool,
-    /// How log lines look.
+    /// The format of log lines.
     pub log_format: LogFormat,
-    /// Which log lines appear, in `tracing`'s filter syntax.
+    /// Log filter, in the syntax of `tracing`.
     pub log_filter: String,
-    /// Threads for disk operations, for each data directory.
+    /// Number of threads for disk operations, per data directory.
     pub disk_threads: u16,
-    /// Bytes of payloads in memory that came over all connections, at the most.
+    /// Maximum bytes of received payloads held in memory, across all connections.
     pub payload_bytes: u64,
-    /// The same for one connection.
+    /// Maximum bytes of received payloads held in memory for one connection.
     pub payload_bytes_per_connection: u64,
-    /// Inbound connections at the most.
+    /// Maximum number of inbound connections.
     pub connections: u32,
-    /// Join a cluster with this line of `cairn invite servers`, unless this chunkserver has an identity. No setting: it is for one start.
+    /// An invitation from `cairn invite servers`, used unless this chunkserver already has an identity. Not
+    /// read from the file: it applies to one start.
     #[serde(skip)]
     pub invitation: Option<String>,
-    /// The machine's own settings.
+    /// Tuning parameters of the chunkserver's state machine.
     pub tuning: ChunkserverConfig,
 }
 
@@ -178,25 +186,26 @@ impl Default for ChunkserverOptions {
     }
 }
 
-/// The settings that both daemons have. Views of the one or the other: YAML files with unknown keys refused can't nest them.
+/// A mutable view of the settings that both daemons have. They cannot share a nested struct, because serde's
+/// `flatten` does not work with `deny_unknown_fields`.
 #[derive(Debug)]
 pub struct CommonOptions<'a> {
-    /// Refuse blank directories.
+    /// Refuse empty data directories.
     pub require_formatted: &'a mut bool,
-    /// Where `/health` and `/metrics` are served.
+    /// Address for `/health` and `/metrics`.
     pub http_listen: &'a mut String,
-    /// Allow listening on other interfaces than loopback.
+    /// Allow listening on non-loopback interfaces.
     pub insecure_any_interface: &'a mut bool,
-    /// How log lines look.
+    /// The format of log lines.
     pub log_format: &'a mut LogFormat,
-    /// Which log lines appear.
+    /// The log filter.
     pub log_filter: &'a mut String,
 }
 
 macro_rules! common_options {
     ($($options:ty),*) => {
         $(impl $options {
-            /// What it has in common with the other daemon.
+            /// Returns the settings that both daemons have.
             pub fn common(&mut self) -> CommonOptions<'_> {
                 CommonOptions {
                     require_formatted: &mut self.require_formatted,
@@ -216,15 +225,17 @@ common_options!(MasterOptions, ChunkserverOptions);
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ClientOptions {
-    /// The masters: `host:port`.
+    /// Master addresses, as `host:port`.
     pub masters: Vec<String>,
-    /// As whom; empty: the member whose identity this is, else the user of this process. In a closed cluster only root may name others.
+    /// The user to act as. If empty, the identity's user, or else the user of this process. In a secure
+    /// cluster, only root can act as another user.
     pub user: String,
-    /// Groups of `user`; the first owns what the user creates. Empty: those of the user of this process.
+    /// Groups of `user`; the first owns new files. If empty, the groups of the user of this process.
     pub groups: Vec<String>,
-    /// The file with what proves who this is in a closed cluster; empty: the one that `cairn join` wrote, for its masters; `none`: none.
+    /// Identity file for a secure cluster, or `none`. If empty, the file written by `cairn join`, which is
+    /// used only for its own cluster's masters.
     pub identity: PathBuf,
-    /// The machine's own settings.
+    /// Tuning parameters of the client's state machine.
     pub tuning: ClientConfig,
 }
 
@@ -240,34 +251,34 @@ impl Default for ClientOptions {
     }
 }
 
-/// Why settings can't be used; one sentence with the file, the place and what is wrong.
+/// An invalid or unreadable configuration. The message names the file, the location and the problem.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    /// The file can't be read.
+    /// The file cannot be read.
     #[error("can't read {}: {error}", file.display())]
     Read {
-        /// The file.
+        /// Path of the configuration file.
         file: PathBuf,
-        /// The operating system's word.
+        /// The underlying I/O error.
         error: std::io::Error,
     },
-    /// The file is not what it should be.
+    /// The file's contents are invalid.
     #[error("{}: {what}", file.display())]
     Parse {
-        /// The file.
+        /// Path of the configuration file.
         file: PathBuf,
-        /// Line, column and what is wrong.
+        /// The location and description of the problem.
         what: String,
     },
-    /// A value makes no sense.
+    /// A setting has an invalid value.
     #[error("{key}: {what}")]
     Value {
-        /// The key.
+        /// Name of the setting.
         key: &'static str,
-        /// What is wrong and what to do.
+        /// The problem and its remedy.
         what: String,
     },
-    /// A machine can't work with a setting.
+    /// A setting in the `tuning` section is invalid.
     #[error("tuning: {0}")]
     Tuning(#[from] SettingError),
 }
@@ -284,10 +295,10 @@ impl MasterOptions {
         file::load(file)
     }
 
-    /// Refuses settings that no master can work with.
+    /// Validates the configuration.
     ///
     /// # Errors
-    /// One sentence that names the first of them.
+    /// Names the first invalid setting.
     pub fn validate(&self) -> Result<(), ConfigError> {
         if self.data.as_os_str().is_empty() {
             return Err(fault("data", "name a directory"));
@@ -298,7 +309,8 @@ impl MasterOptions {
         if !self.masters.is_empty() {
             address::check_masters(&self.masters)?;
             let own = self.own_address();
-            // Without a name of its own it would take itself for another one, and wait for that.
+            // Without its own address, the master would mistake its entry in `masters` for another master and
+            // wait for it.
             if address::is_any(own) {
                 let what = format!(
                     "is needed with `masters`: others can't dial {own}. Give the address under which they know this master"
@@ -309,12 +321,12 @@ impl MasterOptions {
         Ok(self.tuning.validate()?)
     }
 
-    /// Where others dial this master, as far as the settings tell: the port may be one that is yet to be bound.
+    /// Returns the configured address at which others reach this master. Its port may still be 0.
     pub fn own_address(&self) -> &str {
         if self.advertise.is_empty() { self.listen.trim() } else { &self.advertise }
     }
 
-    /// The masters that the settings name besides the one at `own`.
+    /// Returns the configured masters other than `own`.
     pub fn other_masters(&self, own: &str) -> impl Iterator<Item = &str> {
         self.masters.iter().map(String::as_str).filter(move |master| *master != own)
     }
@@ -332,10 +344,10 @@ impl ChunkserverOptions {
         file::load(file)
     }
 
-    /// Refuses settings that no chunkserver can work with.
+    /// Validates the configuration.
     ///
     /// # Errors
-    /// One sentence that names the first of them.
+    /// Names the first invalid setting.
     pub fn validate(&self) -> Result<(), ConfigError> {
         if self.data.is_empty() || self.data.iter().any(|data| data.as_os_str().is_empty()) {
             return Err(fault("data", "name at least one directory"));
@@ -358,15 +370,16 @@ impl ChunkserverOptions {
         Ok(self.tuning.validate(MAX_PAYLOAD)?)
     }
 
-    /// What the settings say that a data directory is on.
+    /// Returns the configured medium of the data directory with this index.
     pub fn medium(&self, directory: usize) -> Option<Medium> {
         self.media.get(directory).or(self.media.first()).copied()
     }
 
-    /// Refuses addresses that others can reach and that nothing permits; `is_member`: this chunkserver has joined a cluster, or is about to.
+    /// Rejects non-loopback listen addresses unless the configuration allows them. `is_member` means that
+    /// this chunkserver has joined a secure cluster, or is about to.
     ///
     /// # Errors
-    /// One sentence that says what to do.
+    /// Names the setting and the remedy.
     pub fn check_reach(&self, is_member: bool) -> Result<(), ConfigError> {
         if self.insecure_any_interface {
             return Ok(());
@@ -399,24 +412,25 @@ impl ClientOptions {
         file::load(file)
     }
 
-    /// Refuses settings that no client can work with.
+    /// Validates the configuration.
     ///
     /// # Errors
-    /// One sentence that names the first of them.
+    /// Names the first invalid setting.
     pub fn validate(&self) -> Result<(), ConfigError> {
         address::check_masters(&self.masters)?;
         Ok(self.tuning.validate()?)
     }
 
-    /// Reads the first file that is there: `$CAIRN_CONFIG` (which must be), `$XDG_CONFIG_HOME/cairn/client.yaml`,
-    /// `~/.config/cairn/client.yaml`, `/etc/cairn/client.yaml`; without any, the defaults.
+    /// Loads `$CAIRN_CONFIG` if it is set, in which case the file must exist. Otherwise loads the first that
+    /// exists of `$XDG_CONFIG_HOME/cairn/client.yaml`, `~/.config/cairn/client.yaml` and
+    /// `/etc/cairn/client.yaml`, or returns the defaults.
     pub fn find() -> Result<ClientOptions, ConfigError> {
         place::Surroundings::current()
             .file()
             .map_or_else(|| Ok(ClientOptions::default()), |file| file::load(&file))
     }
 
-    /// The file that proves who this is: the named one, else that of this account, else that of this machine.
+    /// Returns the identity file: the configured one, else this account's, else this machine's.
     pub fn identity_file(&self) -> Option<PathBuf> {
         match self.identity.as_os_str().as_encoded_bytes() {
             b"" => place::Surroundings::current().find(place::IDENTITY),
@@ -425,19 +439,19 @@ impl ClientOptions {
         }
     }
 
-    /// Where this account keeps what proves who it is.
+    /// Returns the default path of this account's identity file.
     pub fn identity_home() -> Option<PathBuf> {
         place::Surroundings::current().homes().next().map(|home| home.join(place::IDENTITY))
     }
 
-    /// Where this account keeps what it can do without.
+    /// Returns Cairn's cache directory for this account.
     pub fn cache_home() -> Option<PathBuf> {
         place::cache()
     }
 
-    /// Has the masters that a command line or `$CAIRN_MASTER` names take the place of these, if it names any.
+    /// Replaces the configured masters with those from the command line or `$CAIRN_MASTER`, if there are any.
     pub fn name_masters(&mut self, named: &[String]) {
-        // An empty `CAIRN_MASTER=` says nothing, and people write a space after a comma.
+        // Ignore an empty `CAIRN_MASTER=`, and spaces after commas.
         let masters = named.iter().map(|master| master.trim()).filter(|master| !master.is_empty());
         let masters: Vec<String> = masters.map(str::to_owned).collect();
         if !masters.is_empty() {
@@ -446,7 +460,7 @@ impl ClientOptions {
     }
 }
 
-/// What is to be permitted where a cluster is closed and its figures are to be seen.
+/// Returns the error for a non-loopback `http_listen` in a secure cluster.
 fn monitored(http_listen: &str) -> String {
     format!(
         "{http_listen} is not a loopback address: whoever reaches it sees figures, though not the names of files. Allow that with \

@@ -1,4 +1,4 @@
-//! Where a client's settings are looked for.
+//! Locates a client's configuration, identity and cache files.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -6,30 +6,30 @@ use std::path::{Path, PathBuf};
 use nix::unistd::{Uid, User};
 
 const NAME: &str = "cairn/client.yaml";
-/// What `cairn join` writes.
+/// The identity file that `cairn join` writes.
 pub(super) const IDENTITY: &str = "cairn/identity";
 
-/// What decides on the places: the environment, as it was given.
+/// The environment that determines the search paths.
 #[derive(Debug, Default)]
 pub(super) struct Surroundings {
-    /// `CAIRN_CONFIG`.
+    /// The value of `CAIRN_CONFIG`.
     pub(super) named: Option<OsString>,
-    /// `XDG_CONFIG_HOME`.
+    /// The value of `XDG_CONFIG_HOME`.
     pub(super) config_home: Option<OsString>,
-    /// The user's home: `HOME`, else what the system knows.
+    /// The home directory: `HOME`, or else from the user database.
     pub(super) home: Option<PathBuf>,
 }
 
-/// The home of the user of this process: `HOME`, else what the system knows.
+/// Returns the home directory of this process's user: `HOME`, or else from the user database.
 fn home() -> Option<PathBuf> {
-    // Linked statically, the C library would load modules that need another copy of it.
+    // A statically linked glibc would load NSS modules that need a second copy of it.
     const CAN_ASK: bool = !cfg!(all(target_env = "gnu", target_feature = "crt-static"));
     let named = std::env::var_os("HOME").filter(|home| !home.is_empty()).map(PathBuf::from);
     let known = || User::from_uid(Uid::effective()).ok().flatten().map(|user| user.dir);
     named.or_else(|| if CAN_ASK { known() } else { None })
 }
 
-/// Cairn's directory among the caches of this account.
+/// Returns Cairn's cache directory for this account.
 pub(super) fn cache() -> Option<PathBuf> {
     let named = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
     let mut places = named.into_iter().chain(home().map(|home| home.join(".cache")));
@@ -37,7 +37,7 @@ pub(super) fn cache() -> Option<PathBuf> {
 }
 
 impl Surroundings {
-    /// Of this process.
+    /// Captures the environment of this process.
     pub(super) fn current() -> Surroundings {
         Surroundings {
             named: std::env::var_os("CAIRN_CONFIG"),
@@ -46,7 +46,8 @@ impl Surroundings {
         }
     }
 
-    /// The file to read, if there is one. A named one is taken whether or not it is there.
+    /// Returns the configuration file to read, if any. `CAIRN_CONFIG` is returned even if the file does not
+    /// exist.
     pub(super) fn file(&self) -> Option<PathBuf> {
         if let Some(named) = self.named.as_ref().filter(|named| !named.is_empty()) {
             return Some(named.into());
@@ -54,19 +55,19 @@ impl Surroundings {
         self.find(NAME)
     }
 
-    /// The directories of this account's settings, the preferred one first.
+    /// Returns this account's configuration directories, in order of preference.
     pub(super) fn homes(&self) -> impl Iterator<Item = PathBuf> {
-        // The XDG specification has relative paths ignored. A relative home would have settings read from wherever the user
-        // stands.
+        // The XDG specification says to ignore relative paths. A relative home would load configuration from
+        // the working directory.
         let absolute = |path: &Path| path.is_absolute().then(|| path.to_owned());
         let configured = self.config_home.as_ref().and_then(|path| absolute(Path::new(path)));
         let usual = self.home.as_deref().and_then(absolute).map(|home| home.join(".config"));
         configured.into_iter().chain(usual)
     }
 
-    /// The nearest file of that name.
+    /// Returns the first existing file with this name in the search path.
     pub(super) fn find(&self, name: &str) -> Option<PathBuf> {
-        // What is in a directory that this user may not enter is not theirs: `exists` says no.
+        // `exists` is false inside a directory that this user cannot enter, so such files are skipped.
         let places = self.homes().chain([PathBuf::from("/etc")]);
         places.map(|place| place.join(name)).find(|file| file.exists())
     }
@@ -93,14 +94,14 @@ mod tests {
         };
         assert_eq!(found("named.yaml", &configured, &home), Some("named.yaml".into()));
         assert_eq!(found("", &configured, &home), Some(configured.join(NAME)));
-        // Neither set to nothing, nor without a file in it, does it hide the usual place.
+        // An `XDG_CONFIG_HOME` that is empty, or has no file, does not hide the default location.
         assert_eq!(found("", Path::new(""), &home), Some(usual.join(NAME)));
         assert_eq!(found("", all.path(), &home), Some(usual.join(NAME)));
     }
 
     #[test]
     fn relative_places_are_ignored() {
-        // What a relative path would find: the tests run in the directory of this crate.
+        // A relative path that exists, because tests run in this crate's directory.
         let here = Path::new("src");
         let surroundings =
             Surroundings { named: None, config_home: Some(here.into()), home: Some("".into()) };

@@ -1,7 +1,8 @@
-//! Gives a file's values to the structs that settings are declared in.
+//! A serde deserializer from the parsed file to the configuration structs.
 //!
-//! The structs say through serde which keys they have and what types; what a person may write for each is decided here. So a
-//! struct of another crate is read like one of this, and every refusal names the key as it is in the file.
+//! The structs declare their keys and types, and this module decides which syntax is accepted for each type.
+//! Structs from other crates are therefore read in the same way, and every error names the key as written in
+//! the file.
 
 use std::cell::RefCell;
 
@@ -12,8 +13,9 @@ use serde::forward_to_deserialize_any;
 use super::tree::{Content, Entry, Fault, Node, fault};
 use super::values::{self, Kind, Refused};
 
-/// The directories of a daemon. Their names may have a comma. Whoever writes the key and no value has lost one, and would get a new cluster, or new
-/// volumes, in a directory that they did not name.
+/// The key of a daemon's data directories, which is special in two ways. Paths may contain commas. An empty
+/// value is an error, because the default would create a new cluster or volume in a directory that the user
+/// did not name.
 const PATHS: &str = "data";
 
 impl serde::de::Error for Fault {
@@ -33,31 +35,32 @@ impl std::fmt::Display for Fault {
     }
 }
 
-/// A number that its type can't hold. What the setting may be is known to whoever checks all of them together.
+/// A number that does not fit its type. The permitted range is determined later, when all settings are
+/// validated together.
 #[derive(Clone, Debug)]
 pub(super) struct OutOfRange {
     pub(super) key: String,
     pub(super) line: usize,
     pub(super) written: String,
-    /// The most that the type holds.
+    /// The maximum value of the type.
     pub(super) most: u64,
 }
 
-/// What is found on the way.
+/// Information collected during deserialization.
 #[derive(Debug, Default)]
 pub(super) struct Notes {
-    /// The keys that each section may have, by its name; that of the file itself is empty.
+    /// The valid keys of each section, by section name. The top level has an empty name.
     pub(super) keys: RefCell<Vec<(String, &'static [&'static str])>>,
-    /// Numbers that were replaced by the nearest one that the type holds.
+    /// Numbers that were clamped to the range of their type.
     pub(super) out_of_range: RefCell<Vec<OutOfRange>>,
 }
 
-/// Reads a struct from the file's tree.
+/// Deserializes a struct from the parsed file.
 pub(super) fn read<T: DeserializeOwned>(root: &Node, notes: &Notes) -> Result<T, Fault> {
     T::deserialize(Value { node: root, key: "", section: "", notes })
 }
 
-/// The keys of a file of settings `T`, and of its sections.
+/// Returns the valid keys of the configuration `T` and its sections.
 pub(super) fn keys<T: DeserializeOwned>() -> Vec<(String, &'static [&'static str])> {
     let notes = Notes::default();
     // An error would only mean that fewer keys are known.
@@ -82,7 +85,7 @@ impl Value<'_> {
         fault(self.node.line, format!("{}: {what}", self.name()))
     }
 
-    /// What the file says, as it would be quoted.
+    /// Returns the value as text. `wanted` is the hint for a value that is a list or a section.
     fn text(&self, wanted: &str) -> Result<&str, Fault> {
         match &self.node.content {
             Content::Text(text) => Ok(text),
@@ -110,7 +113,7 @@ impl Value<'_> {
         }
     }
 
-    /// The texts of a list, which may be written as one text.
+    /// Returns the entries of a list, which may also be written as a single string.
     fn list(&self) -> Result<Vec<String>, Fault> {
         let is_path = self.key == PATHS;
         let mut all = Vec::new();
@@ -175,7 +178,7 @@ impl Value<'_> {
     }
 }
 
-/// A value in a message, cut when it is long.
+/// Quotes a value for a message, truncating it if it is long.
 pub(super) struct Shown<'a>(pub(super) &'a str);
 
 impl std::fmt::Display for Shown<'_> {
@@ -232,7 +235,7 @@ impl<'de> Deserializer<'de> for Value<'_> {
     }
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Fault> {
-        // Entries are read as plain words, which know neither their key nor their line.
+        // Entries are deserialized as plain strings, so add the key and line to their errors.
         let entries = SeqDeserializer::new(self.list()?.into_iter());
         visitor.visit_seq(entries).map_err(|fault: Fault| self.refuse(fault))
     }
@@ -246,7 +249,7 @@ impl<'de> Deserializer<'de> for Value<'_> {
         let text = self.text("give one word")?;
         let meant = variants.iter().find(|word| word.eq_ignore_ascii_case(text.trim()));
         let meant = meant.ok_or_else(|| {
-            // A word that the type also knows with a capital is listed once.
+            // List a variant only once if it also has a capitalized spelling.
             let mut words: Vec<String> = variants.iter().map(|word| word.to_lowercase()).collect();
             words.sort();
             words.dedup();
@@ -272,7 +275,7 @@ impl<'de> Deserializer<'de> for Value<'_> {
     }
 }
 
-/// The entries of a section. Those without a value are left out, which leaves their defaults.
+/// The entries of a section. Entries without a value are skipped, so they keep their defaults.
 struct Entries<'a> {
     entries: std::slice::Iter<'a, Entry>,
     value: Option<&'a Entry>,

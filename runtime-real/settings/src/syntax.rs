@@ -1,15 +1,16 @@
-//! What is wrong with a file that is no YAML: the line as its writer sees it, and a cure, in place of the parser's own words.
+//! Explains YAML syntax errors with the offending line and a remedy, instead of the parser's own message.
 
 use granit_parser::{ErrorKind, ScanError};
 
 use super::tree::{Fault, fault};
 
-/// Turns the parser's complaint about `text` into a sentence.
+/// Converts a parser error in `text` into a message for the user.
 pub(super) fn explain(text: &str, error: &ScanError) -> Fault {
     let at = error.marker().line().max(1);
     let lines: Vec<&str> = text.lines().collect();
     let line = |number: usize| lines.get(number - 1).copied().unwrap_or_default();
-    // The parser notices some faults only when it reaches the next line, and says of a tab after a value where that begins.
+    // The parser detects some errors only on the next line, and reports a tab after a value at the start of
+    // that value.
     let mut suspects = vec![at, at.saturating_sub(1).max(1)];
     if is_tab(error.kind()) {
         suspects.insert(1, at + 1);
@@ -23,7 +24,7 @@ pub(super) fn explain(text: &str, error: &ScanError) -> Fault {
     fault(last, of_kind(error.kind()))
 }
 
-/// What is wrong with a file that is one text.
+/// Builds the error for a file that consists of a single string.
 pub(super) fn no_settings(line: usize, text: &str) -> Fault {
     let cure = of_line(text).unwrap_or_else(|| {
         let text = super::reader::Shown(text);
@@ -32,7 +33,7 @@ pub(super) fn no_settings(line: usize, text: &str) -> Fault {
     fault(line, cure)
 }
 
-/// Frequent slips that a line shows by itself.
+/// Detects common mistakes that are visible in a single line.
 fn of_line(line: &str) -> Option<String> {
     let indent = line.len() - line.trim_start().len();
     if line[..indent].contains('\t') {

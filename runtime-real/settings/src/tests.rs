@@ -1,4 +1,4 @@
-//! Files as people write them, in all three roles.
+//! Tests of configuration parsing for all three roles, with files as people write them.
 
 use cairn_core::id::Durability;
 use proptest::prelude::*;
@@ -28,7 +28,8 @@ fn example(name: &str) -> String {
     std::fs::read_to_string(file).expect("the example is there")
 }
 
-/// An example with all its keys in force: they stand directly behind the `#`, or indented; other comments behind one space.
+/// Returns an example file with all keys uncommented. A commented key follows the `#` directly or is
+/// indented; prose follows a single space.
 fn in_force(name: &str) -> String {
     let line = |line: &str| match line.strip_prefix('#') {
         Some(key) if !key.starts_with(' ') || key.starts_with("  ") => format!("{key}\n"),
@@ -37,8 +38,8 @@ fn in_force(name: &str) -> String {
     example(name).lines().map(line).collect()
 }
 
-/// Packages put the examples where programs of other releases read them too, which may not know each key; and whoever adds a line to one must
-/// not be told that it is there already.
+/// Examples must be fully commented out. Packages install them where other releases, which may not know every
+/// key, read them too. A line that the user adds must also not be a duplicate.
 #[test]
 fn examples_set_nothing() {
     for name in ["master.yaml", "chunkserver.yaml", "client.yaml"] {
@@ -103,7 +104,7 @@ fn nothing_means_the_default() {
     }
     assert_eq!(chunkserver("masters:\nrack: ~\nconnections: null\n"), ChunkserverOptions::default());
     assert_eq!(master("http_listen: \"\"\n").http_listen, "");
-    // But nobody gets a new cluster in a directory that they did not name.
+    // An empty `data` is an error, so that no cluster is created in a directory that the user did not name.
     for text in ["data:\n", "data: ~\n", "data:\n#  - /srv/disk1\nlog_filter: warn\n", "<<: {data: }\n"] {
         let said = [read::<MasterOptions>(text).unwrap_err(), read::<ChunkserverOptions>(text).unwrap_err()];
         assert!(said.iter().all(|said| said.contains("line 1: data: no directory is named")), "{said:?}");
@@ -189,7 +190,7 @@ fn durability_is_written_as_the_flag_is_and_as_it_was() {
     assert_eq!(said, "f.yaml: line 2: tuning.durability: \"lazy\" is none of what it may be: async, sync");
 }
 
-/// All that is refused, with what is said: no word of the parser's or of Rust's.
+/// An invalid list entry is reported with its key and line, and with the valid values.
 #[test]
 fn a_wrong_word_in_a_list_is_told_with_its_line() {
     for media in ["nvme", "[hdd, nvme]"] {
@@ -333,7 +334,7 @@ fn settings_out_of_range_are_named() {
 
 #[test]
 fn what_refers_to_itself_again_and_again_takes_no_time() {
-    // Each line doubles the one before.
+    // Each line doubles the previous one.
     let doubled = |merged: &str| {
         (1..2000).fold("a0: &a0 { x: 1 }\n".to_owned(), |text, n| {
             let last = n - 1;
@@ -351,7 +352,8 @@ fn what_refers_to_itself_again_and_again_takes_no_time() {
     assert!(read::<MasterOptions>(&deep).is_err());
 }
 
-/// Pieces of settings in any order: far more of them get past the parser than random characters would.
+/// Generates random sequences of YAML fragments, which get past the parser far more often than random
+/// characters.
 fn pieces() -> impl Strategy<Value = String> {
     let piece = prop_oneof![
         proptest::sample::select(vec![

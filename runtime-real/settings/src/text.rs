@@ -1,17 +1,17 @@
-//! The text of a settings file, whatever editor saved it.
+//! Reads a configuration file and decodes its text, accepting the encodings that common editors produce.
 
 use std::io::{self, Read};
 use std::path::Path;
 
-/// Settings are a page or two. What is longer is another file, or has no end.
+/// A configuration is a page or two. Anything longer is the wrong file, or an endless stream.
 const MOST_BYTES: u64 = 1024 * 1024;
 
-/// What a file says.
+/// The decoded contents of a file.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Text {
-    /// Its characters, without a byte-order mark.
+    /// The text, without a byte-order mark.
     pub(super) text: String,
-    /// Some bytes were no characters, and U+FFFD stands for them. In a comment that does no harm.
+    /// Whether invalid bytes were replaced with U+FFFD. That is harmless in a comment.
     pub(super) patched: bool,
 }
 
@@ -34,7 +34,7 @@ pub(super) fn read(file: &Path) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Finds out the encoding: UTF-8, or UTF-16 as some editors of Windows save it. An error says what the file is instead.
+/// Decodes UTF-8, or UTF-16 as saved by some Windows editors. An error describes what the file is instead.
 pub(super) fn decode(bytes: &[u8]) -> Result<Text, &'static str> {
     let wide = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
         let units = bytes.chunks(2).map(|pair| unit([pair[0], pair.get(1).copied().unwrap_or_default()]));
@@ -51,7 +51,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Text, &'static str> {
         [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => return Err("is in UTF-32; save it as UTF-8"),
         [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes),
-        // Without a mark: settings begin with a character of ASCII.
+        // UTF-16 without a byte-order mark, assuming that the file starts with ASCII characters.
         [a, 0, b, 0, ..] if *a != 0 && *b != 0 => wide(bytes, u16::from_le_bytes),
         [0, a, 0, b, ..] if *a != 0 && *b != 0 => wide(bytes, u16::from_be_bytes),
         _ => {
@@ -64,7 +64,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Text, &'static str> {
     if text.text.contains(binary) {
         return Err("is no text file; settings are lines such as `log_filter: info`");
     }
-    // A page break, which some editors leave between sections, is a blank to people.
+    // Treat form feeds, which some editors leave between sections, as spaces.
     Ok(Text { text: text.text.replace('\u{c}', " "), ..text })
 }
 

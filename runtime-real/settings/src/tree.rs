@@ -1,6 +1,7 @@
-//! A settings file as a tree: sections, lists and texts, each with its line.
+//! Parses a configuration file into a tree of sections, lists and strings, each with its line number.
 //!
-//! YAML's own idea of types is left out, since it makes a number of a rack called 12. What a text means is up to the setting.
+//! YAML's implicit typing is not applied, because it would turn a rack named 12 into a number. Each setting
+//! interprets its own text.
 
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -9,17 +10,17 @@ use granit_parser::{Event, Parser, ScalarStyle, Tag};
 
 use super::text::Text;
 
-/// Sections in sections; settings have two levels.
+/// Maximum nesting depth. A valid configuration has two levels.
 const DEPTH: usize = 16;
-/// Entries taken over by `<<` at the most, in all: each may bring as many as there are.
+/// Maximum total number of entries merged with `<<`. Each merge can copy all existing entries.
 const MOST_MERGED: usize = 10_000;
 
-/// Something in a file that can't be used.
+/// An error in a configuration file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Fault {
-    /// Where; 0 if that is not known.
+    /// The line number, or 0 if unknown.
     pub(super) line: usize,
-    /// What is wrong and what to do.
+    /// The problem and its remedy.
     pub(super) what: String,
 }
 
@@ -27,18 +28,18 @@ pub(super) fn fault(line: usize, what: impl Into<String>) -> Fault {
     Fault { line, what: what.into() }
 }
 
-/// One value.
+/// A value in the tree.
 #[derive(Debug)]
 pub(super) struct Node {
     pub(super) line: usize,
     pub(super) content: Content,
-    /// Levels below this one, those behind references too: whoever walks down needs a stack for them.
+    /// Levels below this node, including through aliases. Limiting it bounds the stack use of a traversal.
     depth: usize,
 }
 
 #[derive(Debug)]
 pub(super) enum Content {
-    /// Nothing, as after `key:`.
+    /// No value, as after `key:`.
     Empty,
     Text(String),
     List(Vec<Rc<Node>>),
@@ -66,7 +67,7 @@ impl Node {
         Ok(Rc::new(Node { line, content, depth }))
     }
 
-    /// A file that sets nothing but names these sections.
+    /// Returns a tree that has only these empty sections.
     pub(super) fn sections(names: &[&str]) -> Rc<Node> {
         let value = |content| Rc::new(Node { line: 0, content, depth: 0 });
         let section = |name: &&str| Entry {
@@ -78,7 +79,7 @@ impl Node {
     }
 }
 
-/// What is open while a file is read.
+/// A list or section that is still being parsed.
 enum Open {
     List(Vec<Rc<Node>>),
     Section { entries: Vec<Entry>, key: Option<(String, usize)>, merged: Vec<Rc<Node>> },
@@ -89,11 +90,11 @@ struct Builder {
     open: Vec<(Open, usize, usize)>,
     anchors: HashMap<usize, Rc<Node>>,
     merged: usize,
-    /// The value of the document that is being read.
+    /// The root value of the current document.
     root: Option<Rc<Node>>,
 }
 
-/// Reads the one document of a file.
+/// Parses a file, which may have only one non-empty document.
 pub(super) fn parse(text: &Text) -> Result<Rc<Node>, Fault> {
     let options = granit_parser::options! {
         emit_comments: false, flow_nesting_limit: DEPTH, block_nesting_limit: DEPTH,
@@ -196,7 +197,7 @@ impl Builder {
         Ok(())
     }
 
-    /// Adds what `<<` takes over; the section's own entries win, then the sections named first.
+    /// Adds the entries merged with `<<`. The section's own entries take precedence, then earlier merges.
     fn merge(&mut self, mut entries: Vec<Entry>, merged: &[Rc<Node>]) -> Result<Vec<Entry>, Fault> {
         let mut have: HashMap<String, usize> = HashMap::new();
         for entry in &entries {
@@ -228,7 +229,8 @@ impl Builder {
     }
 }
 
-/// Whether a tag asks for text. Tags of other programs (`!include`, `!env`) would be ignored by a reader that does not know them.
+/// Returns whether the tag is `!!str`. Rejects the tags of other programs (`!include`, `!env`), which would
+/// otherwise be silently ignored.
 fn checked(tag: Option<&Tag>, line: usize) -> Result<bool, Fault> {
     match tag {
         None => Ok(false),

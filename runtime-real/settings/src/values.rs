@@ -1,31 +1,31 @@
-//! Numbers as people write them: sizes and times with units, digits in groups.
+//! Parses numbers in a configuration: sizes and times with units, and grouped digits.
 //!
-//! What a number means follows from the end of its key, so that settings whose types are declared elsewhere are read alike.
-//! What can be read in two ways is refused, with both ways to write it.
+//! The suffix of a key determines the kind of its number, so settings declared in other crates are read in
+//! the same way. An ambiguous value is rejected, and the error shows both ways to write it.
 
 use std::fmt;
 
-/// What the number under a key counts.
+/// The quantity that a setting measures.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// Things.
+    /// A plain count.
     Count,
-    /// Milliseconds; other units may be named.
+    /// A time, in milliseconds unless a unit is given.
     Time,
-    /// Bytes; other units may be named.
+    /// A size, in bytes unless a unit is given.
     Size,
-    /// Bytes in a second.
+    /// Bytes per second.
     Rate,
 }
 
-/// Why a text is no number for a setting.
+/// Why text is not a valid number for a setting.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Refused {
-    /// It is one, below zero.
+    /// The number is negative.
     Negative,
-    /// It is one, beyond 64 bits.
+    /// The number does not fit in 64 bits.
     Huge,
-    /// It is none, or not a clear one; what to do.
+    /// The text is not a number, or is ambiguous. Holds the remedy.
     Unclear(String),
 }
 
@@ -35,11 +35,11 @@ const MINUTE: u128 = 60 * SECOND;
 const HOUR: u128 = 60 * MINUTE;
 const DAY: u128 = 24 * HOUR;
 const WEEK: u128 = 7 * DAY;
-/// More digits than any number of 64 bits has, in any base; longer texts are not looked at.
+/// More digits than any 64-bit number has in any base. Longer text is not parsed.
 const LONGEST: usize = 80;
 
 impl Kind {
-    /// By the key's unit, which every setting with one has at its end, or before what it is counted for.
+    /// Infers the kind from the unit in a key, which is at its end or before a `per` clause.
     pub(super) fn of(key: &str) -> Kind {
         if key.ends_with("_ms") {
             Kind::Time
@@ -52,7 +52,7 @@ impl Kind {
         }
     }
 
-    /// What may stand there, with an example.
+    /// Describes the accepted values, with an example.
     fn wanted(self) -> &'static str {
         match self {
             Kind::Count => "give a whole number, such as 64",
@@ -62,7 +62,7 @@ impl Kind {
         }
     }
 
-    /// How many of the setting's own unit a unit is.
+    /// Returns the size of `unit` in the setting's base unit.
     fn unit(self, unit: &str) -> Result<u128, Option<String>> {
         match self {
             Kind::Count => Err(None),
@@ -75,7 +75,7 @@ impl Kind {
         }
     }
 
-    /// A number of the setting's own unit, for people.
+    /// Formats a value with the largest unit that divides it evenly.
     pub(super) fn show(self, value: u64) -> impl fmt::Display {
         let units: &[(u128, &str)] = match self {
             Kind::Count => &[],
@@ -92,7 +92,7 @@ impl Kind {
     }
 }
 
-/// A time as settings take it, for command lines; else what to write.
+/// Parses a time in configuration syntax, for command-line flags. The error says what to write.
 pub fn milliseconds(text: &str) -> Result<u64, String> {
     number(Kind::Time, text).map_err(|refused| match refused {
         Refused::Unclear(what) => what,
@@ -100,7 +100,7 @@ pub fn milliseconds(text: &str) -> Result<u64, String> {
     })
 }
 
-/// The other way round: `30d`.
+/// Formats milliseconds in configuration syntax, such as `30d`.
 pub fn as_time(milliseconds: u64) -> String {
     Kind::Time.show(milliseconds).to_string()
 }
@@ -108,7 +108,7 @@ pub fn as_time(milliseconds: u64) -> String {
 fn time_unit(unit: &str) -> Result<u128, Option<String>> {
     let lower = unit.to_lowercase();
     Ok(match lower.as_str() {
-        // A month elsewhere.
+        // Other programs read `M` as months.
         "m" if unit == "M" => return Err(Some("M is no unit of time; m is minutes".into())),
         "ms" | "msec" | "msecs" | "millisecond" | "milliseconds" => MS,
         "s" | "sec" | "secs" | "second" | "seconds" => SECOND,
@@ -143,19 +143,19 @@ fn size_unit(unit: &str) -> Result<u128, Option<String>> {
         "" => {
             let prefix = if power == 1 { "k".to_owned() } else { lower.to_ascii_uppercase() };
             let binary = lower.to_ascii_uppercase();
-            // The number stands before both.
+            // The caller replaces each `#` with the number.
             Err(Some(format!("write #{binary}iB for powers of 1024, or #{prefix}B for powers of 1000")))
         }
         _ => Err(None),
     }
 }
 
-/// Reads a number of `kind`'s own unit.
+/// Parses a number into the base unit of `kind`.
 pub(super) fn number(kind: Kind, text: &str) -> Result<u64, Refused> {
     let text = text.trim();
     let wanted = || Refused::Unclear(kind.wanted().into());
     if text.len() > LONGEST {
-        // Whatever it says, it is not one of 64 bits.
+        // Text of this length cannot be a 64-bit number.
         let digits = text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'_');
         return Err(if digits { Refused::Huge } else { wanted() });
     }
@@ -174,7 +174,7 @@ pub(super) fn number(kind: Kind, text: &str) -> Result<u64, Refused> {
     u64::try_from(sum).map_err(|_| Refused::Huge)
 }
 
-/// `0x…`, `0o…` and `0b…`, which YAML has for all numbers; `None` if `text` is not of this form.
+/// Parses YAML's `0x…`, `0o…` and `0b…` forms. Returns `None` if `text` has no such prefix.
 fn with_base(text: &str) -> Option<Option<u128>> {
     let (base, digits) = match text.get(..2)?.to_ascii_lowercase().as_str() {
         "0x" => (16, &text[2..]),
@@ -186,7 +186,7 @@ fn with_base(text: &str) -> Option<Option<u128>> {
     Some(if plain.starts_with('+') { None } else { u128::from_str_radix(&plain, base).ok() })
 }
 
-/// A number without unit, or several parts that each have one (`1h 30m`).
+/// Parses a number without a unit, or several terms that each have one (`1h 30m`).
 fn parts(kind: Kind, text: &str) -> Result<u128, Refused> {
     let wanted = || Refused::Unclear(kind.wanted().into());
     let (mut rest, mut sum, mut last) = (text, 0_u128, u128::MAX);
@@ -202,7 +202,7 @@ fn parts(kind: Kind, text: &str) -> Result<u128, Refused> {
             return Err(wanted());
         }
         if unit.is_empty() {
-            // A number alone: nothing may stand beside it.
+            // A number without a unit must be the only term.
             return if sum == 0 && last == u128::MAX && after.is_empty() {
                 whole(kind, amount)
             } else {
@@ -212,7 +212,7 @@ fn parts(kind: Kind, text: &str) -> Result<u128, Refused> {
         let size = kind
             .unit(unit)
             .map_err(|cure| cure.map_or_else(wanted, |cure| Refused::Unclear(cure.replace('#', amount))))?;
-        // Only times are said in parts, the greatest first.
+        // Only times can have several terms, and the largest unit comes first.
         if size >= last || (last != u128::MAX && kind != Kind::Time) {
             return Err(wanted());
         }
@@ -223,7 +223,7 @@ fn parts(kind: Kind, text: &str) -> Result<u128, Refused> {
     if last == u128::MAX { Err(wanted()) } else { Ok(sum) }
 }
 
-/// Digits, also in groups (`1_000_000`).
+/// Parses an integer, optionally with grouped digits (`1_000_000`).
 fn whole(kind: Kind, digits: &str) -> Result<u128, Refused> {
     if digits.contains('.') {
         return Err(Refused::Unclear(match kind {
@@ -239,7 +239,7 @@ fn whole(kind: Kind, digits: &str) -> Result<u128, Refused> {
     }
     let plain = digits.replace('_', "");
     if plain.len() > 1 && plain.starts_with('0') {
-        // Octal to some readers, decimal to others.
+        // A leading zero means octal in some parsers and decimal in others.
         let decimal = plain.trim_start_matches('0');
         let decimal = if decimal.is_empty() { "0" } else { decimal };
         return Err(Refused::Unclear(format!("write it without zeros in front: {decimal}")));
@@ -247,7 +247,7 @@ fn whole(kind: Kind, digits: &str) -> Result<u128, Refused> {
     Ok(plain.parse().unwrap_or(u128::MAX))
 }
 
-/// `amount` units of `size`, which may be a fraction as long as the result is whole.
+/// Multiplies `amount` by the unit `size`. The amount may be a fraction if the result is an integer.
 fn scaled(kind: Kind, amount: &str, size: u128) -> Result<u128, Refused> {
     let Some((units, fraction)) = amount.split_once('.') else {
         return Ok(whole(kind, amount)?.saturating_mul(size));
@@ -278,7 +278,7 @@ fn scaled(kind: Kind, amount: &str, size: u128) -> Result<u128, Refused> {
     Ok(whole(kind, units)?.saturating_mul(size).saturating_add(parts / scale))
 }
 
-/// The words that mean yes and no, in any case.
+/// Parses the common spellings of true and false, case-insensitively.
 pub(super) fn truth(text: &str) -> Option<bool> {
     match text.trim().to_ascii_lowercase().as_str() {
         "true" | "yes" | "on" | "y" | "1" => Some(true),

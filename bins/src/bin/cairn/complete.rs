@@ -1,4 +1,5 @@
-//! What else is made of the command line's definition: manual pages, and completion in a shell, with paths as the cluster has them.
+//! Manual pages and shell completion, generated from the command-line definition. Completion includes paths
+//! in the cluster.
 
 use std::ffi::OsStr;
 use std::path::Path;
@@ -14,17 +15,17 @@ use runtime_real::client::{Cluster, membership};
 
 use crate::args::{CLUSTER, Cli};
 
-/// Set by the scripts: the program is asked what could come next.
+/// Environment variable that the completion scripts set to request completions.
 const ASKED: &str = "CAIRN_COMPLETE";
-/// Who presses a key does not wait longer.
+/// How long a completion may wait for the cluster.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// If a shell asks what could come next, says so and ends.
+/// Prints completions and exits, if the shell requested them.
 pub(crate) fn answer() {
     CompleteEnv::with_factory(Cli::command).var(ASKED).complete();
 }
 
-/// What a shell reads to ask from then on.
+/// Returns the script that registers completion in `shell`.
 pub(crate) fn script(shell: clap_complete::Shell) -> Result<Vec<u8>> {
     let shells = Shells::builtins();
     let name = shell.to_string();
@@ -34,7 +35,7 @@ pub(crate) fn script(shell: clap_complete::Shell) -> Result<Vec<u8>> {
     Ok(script)
 }
 
-/// Writes the manual pages of all programs, from what their help is made of.
+/// Writes the manual pages of all programs, generated from their help text.
 pub(crate) fn manual(directory: &Path) -> Result<()> {
     std::fs::create_dir_all(directory).with_context(|| shown(directory))?;
     for program in [Cli::command()].into_iter().chain(bins::commands()) {
@@ -58,7 +59,8 @@ fn paths(typed: &OsStr) -> Vec<CompletionCandidate> {
     fitting.map(|name| CompletionCandidate::new(format!("{before}{name}"))).collect()
 }
 
-/// The names in a directory, with a slash after those of directories. What is wrong is not said in the middle of a line.
+/// Lists the names in a directory that start with `begun`, with a slash after directories. Errors are not
+/// printed, because the user is in the middle of typing.
 fn list(directory: &str, begun: &str) -> Option<Vec<String>> {
     let mut options = membership::options(None).ok()?;
     if let Ok(masters) = std::env::var("CAIRN_MASTER")
@@ -81,7 +83,7 @@ fn list(directory: &str, begun: &str) -> Option<Vec<String>> {
                 );
             }
         };
-        // What came in time will do.
+        // On timeout, use the names received so far.
         let _ = tokio::time::timeout(PATIENCE, all).await;
         names
     });

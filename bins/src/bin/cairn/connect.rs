@@ -1,7 +1,7 @@
-//! Which masters a command talks to, and on which terms.
+//! Creates the client for a command: selects the masters, the identity and the timeouts.
 //!
-//! A command is over before its client has learnt where all masters are. So each one that succeeds writes that down, for the day on which those
-//! that the settings name are gone.
+//! A command usually exits before its client has discovered all masters. Each successful command therefore
+//! caches their addresses, as a fallback for when the configured masters are gone.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -16,13 +16,14 @@ use tokio::time::{sleep, timeout};
 
 use crate::args::{ClassCommand, Command, Global};
 
-/// `status` gives up after so long: an operator who looks wants to know that there is no master, and another one leads within two seconds.
+/// Default timeout of `status`. An operator wants to learn quickly that there is no leader, and an election
+/// takes under two seconds.
 const LOOKS_MS: u64 = 5_000;
-/// Those that are named have so much time before others are asked, and to say who the others are.
+/// How long the configured masters have to respond before the cached ones are tried.
 const HEAD_START: Duration = Duration::from_millis(200);
-/// Others that have not answered within this time are of no help.
+/// How long to wait for the cached masters.
 const FOUND_WITHIN: Duration = Duration::from_secs(5);
-/// Of so many clusters the masters are remembered.
+/// Maximum number of clusters in the cache.
 const CLUSTERS: usize = 32;
 
 /// A client, and its settings.
@@ -31,14 +32,15 @@ pub(crate) struct Connection {
     pub(crate) options: ClientOptions,
 }
 
-/// The masters of one cluster: as somebody names them, and as they told.
+/// Cache entry for one cluster: the masters as configured (`named`) and as reported by the cluster (`told`).
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 struct Known {
     named: Vec<String>,
     told: Vec<String>,
 }
 
-/// Settings from the command line and the environment, else the configuration, else the defaults.
+/// Connects with settings from the command line and environment, then the configuration file, then the
+/// defaults.
 pub(crate) async fn connect(global: &Global, command: &Command) -> Result<Connection> {
     let mut options = membership::options(global.identity.as_deref().map(Path::new)).map_err(usage)?;
     options.name_masters(&global.master);
@@ -63,7 +65,7 @@ pub(crate) async fn connect(global: &Global, command: &Command) -> Result<Connec
         }
     };
     options.validate().map_err(usage)?;
-    // One that can't be used is told at once, not after every master was tried for a minute.
+    // Report an unusable identity at once, not after trying every master for a minute.
     let shown = membership::of(&options);
     if let Membership::Unusable(why) = &shown {
         return Err(usage(why));
@@ -75,7 +77,7 @@ pub(crate) async fn connect(global: &Global, command: &Command) -> Result<Connec
     if let Some(Known { named, told }) = read().into_iter().find(|known| known.named == options.masters) {
         let others = async {
             sleep(HEAD_START).await;
-            // Another cluster may be at one of these addresses by now. Its masters are others.
+            // Another cluster may have taken over one of these addresses. It would report different masters.
             let now = masters(&client(&told)).await?;
             let same = now.iter().filter(|master| told.contains(master)).count();
             (same * 2 > told.len()).then_some(now)
@@ -86,7 +88,7 @@ pub(crate) async fn connect(global: &Global, command: &Command) -> Result<Connec
             found = timeout(limit, others) => found.ok().flatten(),
         };
         if let Some(found) = found {
-            // Those go last that did not answer.
+            // Put the configured masters, which did not respond, last.
             let (gone, there): (Vec<_>, Vec<_>) =
                 found.into_iter().partition(|master| named.contains(master));
             cluster = client(&[there, gone].concat());
@@ -95,7 +97,8 @@ pub(crate) async fn connect(global: &Global, command: &Command) -> Result<Connec
     Ok(Connection { cluster, options })
 }
 
-/// Whether an answer of some age can lead to no change of the cluster, and to no deletion anywhere.
+/// Returns whether the command is safe with stale reads: they cannot cause it to change the cluster or to
+/// delete anything.
 pub(crate) fn only_reads(command: &Command) -> bool {
     matches!(
         command,
@@ -119,7 +122,8 @@ async fn masters(cluster: &Cluster) -> Option<Vec<String>> {
     }
 }
 
-/// Writes down where the masters are, if there are others than those named. Nobody is told if that fails: the command did not.
+/// Caches the masters' addresses if they include any that are not configured. Failures are ignored, because
+/// the command itself succeeded.
 pub(crate) async fn remember_masters(cluster: &Cluster, named: &[String]) {
     let Ok(Some(told)) = timeout(HEAD_START * 5, masters(cluster)).await else { return };
     let mut all = read();
@@ -141,7 +145,7 @@ fn read() -> Vec<Known> {
     bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
 }
 
-/// Commands run side by side, so the file is replaced in one step.
+/// Replaces the cache file atomically, because commands run concurrently.
 fn write(all: &[Known]) -> Result<()> {
     let Some((file, home)) = file().zip(ClientOptions::cache_home()) else { return Ok(()) };
     std::fs::create_dir_all(&home)?;

@@ -1,4 +1,5 @@
-//! SIGINT, SIGTERM and SIGHUP. Most commands end by being dropped; one that has something to put in order first is told.
+//! Handling of SIGINT, SIGTERM and SIGHUP. Most commands are cancelled by dropping their future. A command
+//! that must clean up is notified through [`Stop`] instead.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -9,9 +10,9 @@ use rustix::process::{Signal as Number, getpid, kill_process};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 
-/// How long anything that is put in order after a failure or a signal may take.
+/// Time limit for cleanup after a failure or a signal.
 pub(crate) const GRACE: Duration = Duration::from_secs(3);
-/// How long a command may take to end after a signal, all in all.
+/// Time from a signal until the process is forced to exit.
 const PATIENCE: Duration = GRACE.saturating_add(Duration::from_secs(1));
 
 struct Signals {
@@ -45,7 +46,7 @@ impl Signals {
     }
 }
 
-/// SIGHUP, unless this process was started to survive it, as `nohup` does.
+/// Returns a SIGHUP listener, unless the process was started with SIGHUP ignored, as by `nohup`.
 fn hang_up() -> Result<Option<Signal>> {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
@@ -54,12 +55,12 @@ fn hang_up() -> Result<Option<Signal>> {
     Ok(if ignored & 1 << (hang_up.as_raw_value() - 1) == 0 { Some(signal(hang_up)?) } else { None })
 }
 
-/// Has SIGHUP do what SIGTERM does, for commands that listen to that one by themselves.
+/// Turns SIGHUP into SIGTERM, for commands that handle SIGTERM themselves.
 pub(crate) fn terminate_when_hung_up() -> Result<()> {
     if let Some(mut hang_up) = hang_up()? {
         tokio::spawn(async move {
             while hang_up.recv().await.is_some() {
-                // A process may always do this to itself.
+                // A process can always signal itself.
                 let _ = kill_process(getpid(), Number::TERM);
             }
         });
@@ -67,8 +68,8 @@ pub(crate) fn terminate_when_hung_up() -> Result<()> {
     Ok(())
 }
 
-/// Ends the process some time after a signal, if it has not ended: whatever else looks at signals may be held up by somebody,
-/// such as a reader of its output who does not read.
+/// Forces the process to exit shortly after a signal. The regular handler may be blocked, for example by a
+/// full output pipe.
 pub(crate) fn insist() -> Result<()> {
     let mut signals = Signals::new()?;
     tokio::spawn(async move {
@@ -79,14 +80,15 @@ pub(crate) fn insist() -> Result<()> {
     Ok(())
 }
 
-/// Turns the death that a limit on the size of files brings into an error of the write, after which things are put in order.
+/// Handles SIGXFSZ, so that exceeding the file size limit fails the write, and cleanup runs, instead of
+/// killing the process.
 pub(crate) fn outlive_size_limit() -> Result<()> {
-    // A handler is enough; nobody needs to hear of it.
+    // Installing the handler is enough; the stream is not needed.
     drop(signal(SignalKind::from_raw(Number::XFSZ.as_raw()))?);
     Ok(())
 }
 
-/// A signal ends `work` by dropping it, so that its processes and temporary files go too.
+/// Runs `work`, and drops it on a signal, which also removes its child processes and temporary files.
 pub(crate) async fn dropped(work: impl Future<Output = Result<()>>) -> Result<()> {
     let mut signals = Signals::new()?;
     tokio::select! {
@@ -96,7 +98,8 @@ pub(crate) async fn dropped(work: impl Future<Output = Result<()>>) -> Result<()
     }
 }
 
-/// A signal tells `work`, which then has [`GRACE`] to end by itself. A second signal does not wait for that.
+/// Runs `work`, and notifies it of a signal. It then has [`GRACE`] to finish. A second signal ends it at
+/// once.
 pub(crate) async fn told<F>(work: impl FnOnce(Stop) -> F) -> Result<()>
 where
     F: Future<Output = Result<()>>,
@@ -113,22 +116,22 @@ where
     tokio::select! {
         biased;
         again = signals.next() => Err(again),
-        // How it ended does not matter any more: the signal is the reason.
+        // Report the signal, whatever the result of the work.
         _ = tokio::time::timeout(GRACE, work) => Err(end),
     }
 }
 
-/// Whether a command was told to end.
+/// Tells a command that a termination signal has arrived.
 #[derive(Clone, Debug)]
 pub(crate) struct Stop(watch::Receiver<bool>);
 
 impl Stop {
-    /// Fails once it was.
+    /// Fails if a signal has arrived.
     pub(crate) fn check(&self) -> Result<()> {
         if *self.0.borrow() { Err(stopped()) } else { Ok(()) }
     }
 
-    /// Runs `work` until it ends or the command is told to.
+    /// Runs `work` until it completes or a signal arrives.
     pub(crate) async fn or<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
         let mut told = self.0.clone();
         tokio::select! {

@@ -1,4 +1,5 @@
-//! `cairn`: the command line, and clusters to try it on.
+//! The `cairn` command-line client: parses arguments, connects to the cluster, and dispatches to the
+//! commands.
 
 mod args;
 mod complete;
@@ -37,7 +38,7 @@ use crate::operate::{doctor, drain, health, keys, masters, members, stats};
 use crate::output::Output;
 use crate::trial::{bench, chaos, dev};
 
-/// A master may take so long to answer before the user is told.
+/// How long a master may be unresponsive before the user is notified.
 const PATIENCE: Duration = Duration::from_secs(2);
 
 fn main() -> ExitCode {
@@ -63,7 +64,7 @@ fn main() -> ExitCode {
         }
     };
     if matches!(cli.command, Command::Dev(_) | Command::Daemon(_)) {
-        // What users made private must not be readable in the daemons' own files.
+        // The daemons' own files hold users' private data, so only their owner may read them.
         rustix::process::umask(Mode::RWXG | Mode::RWXO);
     }
     let result = match cli.command {
@@ -89,7 +90,7 @@ fn main() -> ExitCode {
     finish("cairn", result)
 }
 
-/// Prints help, the version, or what is wrong with the command line.
+/// Prints help, the version, or a usage error.
 fn tell(said: &clap::Error) -> ExitCode {
     let printed = said.print().and_then(|()| std::io::stdout().flush());
     if said.use_stderr() {
@@ -102,7 +103,7 @@ fn tell(said: &clap::Error) -> ExitCode {
 fn run(global: Global, command: Command) -> Result<()> {
     let runtime = tokio::runtime::Runtime::new()?;
     let result = runtime.block_on(perform(global, command));
-    // A read of standard input can't be taken back: the end of the process must not wait for it.
+    // A read of standard input cannot be cancelled, so do not wait for it on exit.
     runtime.shutdown_background();
     Output::end(result)
 }
@@ -167,7 +168,7 @@ async fn perform(global: Global, mut command: Command) -> Result<()> {
     result
 }
 
-/// Says what work under way has to wait for, each thing once, and what to do about it.
+/// Reports each reason for which the command is blocked once, with a hint.
 async fn tell_of_waits(cluster: &Cluster, out: Output, stores: bool) -> Result<()> {
     let mut told = BTreeSet::new();
     loop {
@@ -189,7 +190,7 @@ async fn tell_of_waits(cluster: &Cluster, out: Output, stores: bool) -> Result<(
     }
 }
 
-/// Whether a command does nothing but print.
+/// Returns whether a command has no effect other than its output.
 fn only_prints(command: &Command) -> bool {
     match command {
         Command::Cat(_)
@@ -210,7 +211,7 @@ fn only_prints(command: &Command) -> bool {
     }
 }
 
-/// Says once that the master does not answer, and why.
+/// Reports once that the master is not responding, and why.
 async fn tell_of_silence(cluster: &Cluster, out: Output) -> Result<()> {
     let (master, reason) = loop {
         tokio::time::sleep(Duration::from_millis(100)).await;

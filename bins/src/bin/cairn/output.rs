@@ -1,4 +1,4 @@
-//! What commands print: tables for people, JSON for programs.
+//! Command output: text and tables for people, JSON for programs.
 
 use std::io::{ErrorKind, IsTerminal, Write};
 use std::sync::OnceLock;
@@ -16,36 +16,37 @@ use serde_json::{Value, json};
 
 use crate::streams::stdout_closed;
 
-/// Why standard output, of which a process has one, did not take something, while the command had other things to do.
+/// The first error from writing to standard output in a command that continued its work. It is reported at
+/// the end.
 static LOST: OnceLock<std::io::Error> = OnceLock::new();
 
-/// How to talk.
+/// The output mode of a command.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Output {
     pub(crate) json: bool,
     pub(crate) quiet: bool,
-    /// Whether printing is all that the command does: it ends when nobody reads any more. Other commands go on with their work.
+    /// Whether output is the command's only effect. Such a command ends when its output pipe is closed;
+    /// others continue.
     pub(crate) only_prints: bool,
 }
 
 impl Output {
-    /// A line for people on standard output; nothing under `--json` and `--quiet`.
+    /// Prints a line to standard output, except with `--json` or `--quiet`.
     pub(crate) fn say(self, text: &str) -> Result<()> {
         if self.json || self.quiet { Ok(()) } else { self.line(text) }
     }
 
-    /// A result: `text` for people (also under `--quiet`), `value` for programs.
+    /// Prints a result: `value` with `--json`, and otherwise `text`, even with `--quiet`.
     pub(crate) fn result(self, text: &str, value: &Value) -> Result<()> {
         if self.json { self.line(&value.to_string()) } else { self.line(text) }
     }
 
-    /// What a command did, where people take no news for good news: for programs alone.
+    /// Prints `value` with `--json`. In text mode, success is silent.
     pub(crate) fn done(self, value: &Value) -> Result<()> {
         if self.json { self.line(&value.to_string()) } else { Ok(()) }
     }
 
-    /// Something that the user should know though all is well; on standard error, nothing under `--quiet`. That it reaches nobody
-    /// is no reason to end.
+    /// Prints a notice to standard error, except with `--quiet`. A failure to print it is ignored.
     pub(crate) fn note(self, text: &str) -> Result<()> {
         if !self.quiet {
             self.complain(text);
@@ -53,13 +54,13 @@ impl Output {
         Ok(())
     }
 
-    /// An error that does not end the command.
+    /// Prints an error that does not end the command.
     pub(crate) fn complain(self, text: &str) {
-        // Nobody is left who could be told of a failure to tell; the exit code remains.
+        // A failure to write to standard error cannot be reported. The exit code still shows the error.
         let _ = writeln!(std::io::stderr(), "cairn: {}", escaped_lines(text));
     }
 
-    /// Bytes for another program, as they are.
+    /// Writes raw bytes to standard output.
     pub(crate) fn raw(self, bytes: &[u8]) -> Result<()> {
         self.written(std::io::stdout().lock().write_all(bytes))
     }
@@ -70,7 +71,7 @@ impl Output {
         self.written(writeln!(out, "{text}"))
     }
 
-    /// What it means for the command that a write to standard output ended so.
+    /// Decides whether the result of a write to standard output ends the command.
     pub(crate) fn written(self, written: std::io::Result<()>) -> Result<()> {
         match written {
             Ok(()) if self.only_prints && stdout_closed() => {
@@ -81,7 +82,7 @@ impl Output {
             }
             Err(error) if self.only_prints => Err(error.into()),
             Err(error) if error.kind() != ErrorKind::BrokenPipe => {
-                // The first reason is told at the end.
+                // The first error is reported at the end.
                 let _ = LOST.set(error);
                 Ok(())
             }
@@ -89,7 +90,7 @@ impl Output {
         }
     }
 
-    /// The end of a command whose work ended with `result`: output that could not be written is a failure, too.
+    /// Returns the final result of a command. Output that could not be written turns success into failure.
     pub(crate) fn end(result: Result<()>) -> Result<()> {
         match LOST.get() {
             Some(error) if result.is_ok() => {
@@ -100,7 +101,7 @@ impl Output {
         }
     }
 
-    /// A progress bar over `total` bytes on a terminal, hidden otherwise. It clears itself when dropped.
+    /// Returns a progress bar over `total` bytes, hidden unless on a terminal. It clears itself when dropped.
     pub(crate) fn progress(self, name: &str, total: Option<u64>) -> ProgressBar {
         if self.json || self.quiet || !std::io::stderr().is_terminal() {
             return ProgressBar::hidden();
@@ -120,7 +121,7 @@ impl Output {
     }
 }
 
-/// A table without borders; `right` names the columns that hold numbers.
+/// Formats a table without borders. `right` lists the columns to right-align.
 pub(crate) fn table(header: &[&str], rows: Vec<Vec<String>>, right: &[usize]) -> String {
     let mut table = Table::new();
     table.load_style(presets::NOTHING);
@@ -141,12 +142,12 @@ pub(crate) fn table(header: &[&str], rows: Vec<Vec<String>>, right: &[usize]) ->
     table.lines().map(|line| line.trim_end().to_owned()).collect::<Vec<_>>().join("\n")
 }
 
-/// `1.5 GiB`.
+/// Formats a size, such as `1.5 GiB`.
 pub(crate) fn size(bytes: u64) -> String {
     ByteSize(bytes).display().iec().to_string()
 }
 
-/// `drwxr-xr-x`.
+/// Formats the type and mode, such as `drwxr-xr-x`.
 pub(crate) fn mode_in(status: &FileStatus) -> String {
     let kind = match status.kind {
         _ if status.directory => 'd',
@@ -175,7 +176,7 @@ fn mode_of(kind: char, mode: u16) -> String {
     text
 }
 
-/// `2026-11-20 09:30:00` where the user is, as `TZ` or the system says.
+/// Formats a time in the local time zone, such as `2026-11-20 09:30:00`.
 pub(crate) fn time(at: UnixMs) -> String {
     let time = i64::try_from(at.0).ok().and_then(|at| Local.timestamp_millis_opt(at).single());
     time.map_or_else(|| format!("{} ms", at.0), |time| time.format("%Y-%m-%d %H:%M:%S").to_string())
@@ -192,14 +193,14 @@ fn type_of(status: &FileStatus) -> &'static str {
     }
 }
 
-/// A file's or directory's attributes as JSON.
+/// Returns the attributes of a file or directory as JSON.
 pub(crate) fn status_json(status: &FileStatus) -> Value {
     let mut value = json!({
         "path": status.path,
         "id": status.id.0,
         "type": type_of(status),
         "length": status.length,
-        // Of a directory the set-user-id bit is no permission: S3 gateways keep there that a bucket is public.
+        // On a directory, the setuid bit is not a permission: S3 gateways use it to mark a public bucket.
         "mode": format!("{:04o}", if status.directory { status.mode & !0o4000 } else { status.mode }),
         "owner": status.owner,
         "group": status.group,
@@ -211,7 +212,7 @@ pub(crate) fn status_json(status: &FileStatus) -> Value {
         "crc32": status.known_crc().map(|crc| format!("{crc:08x}")),
     });
     if status.kind != FileKind::Regular {
-        // Where a link leads, or which device it is.
+        // The target of a link, or the device number.
         value["target"] = status.notes.as_str().into();
     }
     value

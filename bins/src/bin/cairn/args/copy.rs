@@ -1,4 +1,4 @@
-//! Options of what copies bytes: `put`, `get`, `sync`, `cp`, `concat`, `cat`, `head`.
+//! Arguments of the commands that copy data: `put`, `get`, `sync`, `cp`, `concat`, `cat`, `head`.
 
 use bytesize::ByteSize;
 use cairn_core::id::Durability;
@@ -17,22 +17,22 @@ pub(crate) struct PutArgs {
     /// Local files or directories; `-` is standard input.
     #[arg(required = true, value_name = "SOURCE")]
     pub(crate) sources: Vec<String>,
-    /// Where to: a path in Cairn; into it, if it is a directory.
+    /// Destination path in Cairn. If it is a directory, the sources are stored in it.
     #[arg(value_name = "TARGET", value_parser = remote_target, add = remote_completer())]
     pub(crate) target: String,
-    /// Take the target as it is named: never put the source into it.
+    /// Treat TARGET as the destination itself, even if it is a directory.
     #[arg(short = 'T', long)]
     pub(crate) no_target_directory: bool,
     /// Replace existing files (they go to the trash).
     #[arg(short, long)]
     pub(crate) force: bool,
-    /// Directories with all their contents.
+    /// Upload directories recursively.
     #[arg(short, long)]
     pub(crate) recursive: bool,
-    /// Make missing parent directories.
+    /// Create missing parent directories.
     #[arg(short, long)]
     pub(crate) parents: bool,
-    /// Keep times, owners and all permission bits, as far as permitted. With `-r` times are kept anyway.
+    /// Preserve times, owners and all permission bits where permitted. `-r` always preserves times.
     #[arg(long)]
     pub(crate) preserve: bool,
     #[command(flatten)]
@@ -41,22 +41,23 @@ pub(crate) struct PutArgs {
 
 #[derive(Clone, Copy, Debug, Default, Args)]
 pub(crate) struct StorageArgs {
-    /// Replicas [default: the master's].
+    /// Number of replicas [default: the master's setting].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=8))]
     pub(crate) replication: Option<u8>,
-    /// Replicas that must hold a record before it is acknowledged [default: the majority].
+    /// Number of replicas that must store a write before it is acknowledged [default: a majority].
     #[arg(long, value_name = "W", value_parser = clap::value_parser!(u8).range(1..=8))]
     pub(crate) quorum: Option<u8>,
-    /// Chunk size, such as 128MiB [default: the master's].
+    /// Chunk size, such as 128MiB [default: the master's setting].
     #[arg(long, value_name = "SIZE")]
     pub(crate) chunk_size: Option<ByteSize>,
-    /// What an acknowledgement survives: `sync` power loss, `async` the death of every process.
+    /// Durability of acknowledged writes: `sync` survives power loss, `async` survives a crash of all
+    /// processes.
     #[arg(long, value_name = "WORD")]
     pub(crate) durability: Option<DurabilityArg>,
 }
 
 impl StorageArgs {
-    /// Sets what was given; the rest is the client's configuration.
+    /// Applies the options that were given. The rest come from the client configuration.
     pub(crate) fn apply(self, mut create: CreateFile) -> CreateFile {
         if let Some(replication) = self.replication {
             create = create.replication(replication);
@@ -75,7 +76,7 @@ impl StorageArgs {
 }
 
 impl StorageArgs {
-    /// The same for a file that is appended to, in case that it has to be made.
+    /// Applies the options to an append, for use if the file has to be created.
     pub(crate) fn apply_to_log(self, mut open: OpenAppend) -> OpenAppend {
         if let Some(replication) = self.replication {
             open = open.replication(replication);
@@ -120,16 +121,16 @@ pub(crate) struct GetArgs {
     /// A local file or directory; `-` is standard output.
     #[arg(value_name = "TARGET")]
     pub(crate) target: String,
-    /// Take the target as it is named: never put the source into it.
+    /// Treat TARGET as the destination itself, even if it is a directory.
     #[arg(short = 'T', long)]
     pub(crate) no_target_directory: bool,
     /// Overwrite existing local files.
     #[arg(short, long)]
     pub(crate) force: bool,
-    /// Directories with all their contents.
+    /// Download directories recursively.
     #[arg(short, long)]
     pub(crate) recursive: bool,
-    /// Keep times, owners and all permission bits, as far as permitted. With `-r` times are kept anyway.
+    /// Preserve times, owners and all permission bits where permitted. `-r` always preserves times.
     #[arg(short, long)]
     pub(crate) preserve: bool,
 }
@@ -141,31 +142,32 @@ Examples:
   cairn sync cairn:/backup data --delete    data becomes like /backup, nothing else stays in it
   cairn sync cairn:/logs cairn:/old -n      what would be copied, without moving any data")]
 pub(crate) struct SyncArgs {
-    /// The directory to copy: a local one, or cairn:/PATH.
+    /// Directory to copy from: a local path, or cairn:/PATH.
     #[arg(value_name = "SOURCE", add = remote_completer())]
     pub(crate) source: String,
-    /// The directory that is to be like it.
+    /// Directory to update: a local path, or cairn:/PATH.
     #[arg(value_name = "TARGET", add = remote_completer())]
     pub(crate) target: String,
-    /// Compare contents by their checksums, also where size and time are the same.
+    /// Compare contents by checksum, even if size and time match.
     #[arg(short, long)]
     pub(crate) checksum: bool,
-    /// Delete what the source does not have (in the cluster: into the trash).
+    /// Delete entries that are not in the source (in the cluster, they go to the trash).
     #[arg(long)]
     pub(crate) delete: bool,
-    /// Do nothing if more files than this would be deleted [default: half of the target's].
+    /// Change nothing if more than NUMBER files would be deleted [default: half of the target's files].
     #[arg(long, value_name = "NUMBER", requires = "delete")]
     pub(crate) max_delete: Option<u64>,
-    /// Leave out what matches, on both sides: a name such as `*.tmp`, or a path from the top such as `/cache/**`.
+    /// Exclude matching entries on both sides: a name such as `*.tmp`, or a path from the top directory such
+    /// as `/cache/**`.
     #[arg(long, value_name = "PATTERN")]
     pub(crate) exclude: Vec<String>,
-    /// Only say what would be done.
+    /// Show what would be done, without changing anything.
     #[arg(short = 'n', long)]
     pub(crate) dry_run: bool,
-    /// Say what is done, entry by entry.
+    /// Print each change.
     #[arg(short, long)]
     pub(crate) verbose: bool,
-    /// Keep owners and all permission bits, too, as far as permitted.
+    /// Also preserve owners and all permission bits where permitted.
     #[arg(short, long)]
     pub(crate) preserve: bool,
     #[command(flatten)]
@@ -177,32 +179,33 @@ pub(crate) struct CpArgs {
     /// Paths in Cairn.
     #[arg(required = true, value_name = "SOURCE", value_parser = remote_target, add = remote_completer())]
     pub(crate) sources: Vec<String>,
-    /// Where to; into it, if it is a directory.
+    /// Destination path. If it is a directory, the sources are copied into it.
     #[arg(value_name = "TARGET", value_parser = remote_target, add = remote_completer())]
     pub(crate) target: String,
-    /// Take the target as it is named: never copy into it.
+    /// Treat TARGET as the destination itself, even if it is a directory.
     #[arg(short = 'T', long)]
     pub(crate) no_target_directory: bool,
     /// Replace existing files (they go to the trash).
     #[arg(short, long)]
     pub(crate) force: bool,
-    /// Directories with all their contents.
+    /// Copy directories recursively.
     #[arg(short, long, visible_short_alias = 'R')]
     pub(crate) recursive: bool,
-    /// Keep times, owners and all permission bits, as far as permitted.
+    /// Preserve times, owners and all permission bits where permitted.
     #[arg(short, long)]
     pub(crate) preserve: bool,
-    /// Copy a directory as it is at one moment, whoever writes to it; the copy appears when it is whole.
+    /// Copy a directory from a point-in-time snapshot, unaffected by concurrent writes. The copy appears only
+    /// when it is complete.
     #[arg(long, requires = "recursive", conflicts_with = "force")]
     pub(crate) at_once: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct ConcatArgs {
-    /// Files in Cairn, in their order; they stay as they are.
+    /// Files in Cairn to concatenate, in order. They are not modified.
     #[arg(required = true, value_name = "SOURCE", value_parser = remote_path, add = remote_completer())]
     pub(crate) sources: Vec<String>,
-    /// The new file.
+    /// Path of the new file.
     #[arg(value_name = "TARGET", value_parser = remote_path, add = remote_completer())]
     pub(crate) target: String,
     /// Replace an existing file, even one of the sources (it goes to the trash).
@@ -214,10 +217,10 @@ pub(crate) struct ConcatArgs {
 pub(crate) struct CatArgs {
     #[command(flatten)]
     pub(crate) paths: Paths,
-    /// First byte, also as 64MiB.
+    /// Start at this byte offset, such as 64MiB.
     #[arg(long, default_value = "0", value_name = "SIZE")]
     pub(crate) offset: ByteSize,
-    /// Bytes at the most, also as 64MiB.
+    /// Print at most SIZE bytes, such as 64MiB.
     #[arg(long, value_name = "SIZE")]
     pub(crate) length: Option<ByteSize>,
 }
@@ -226,10 +229,10 @@ pub(crate) struct CatArgs {
 pub(crate) struct HeadArgs {
     #[command(flatten)]
     pub(crate) paths: Paths,
-    /// Lines.
+    /// Number of lines to print.
     #[arg(short = 'n', long, default_value_t = 10, value_name = "NUMBER")]
     pub(crate) lines: u64,
-    /// Bytes instead of lines, also as 4KiB.
+    /// Print the first SIZE bytes instead of lines, such as 4KiB.
     #[arg(short = 'c', long, value_name = "SIZE", conflicts_with = "lines")]
     pub(crate) bytes: Option<ByteSize>,
 }

@@ -1,4 +1,4 @@
-//! Options of what concerns files that grow: `append`, `tail`.
+//! Arguments of the commands for append-only logs: `append`, `tail`.
 
 use bytesize::ByteSize;
 use clap::Args;
@@ -12,22 +12,22 @@ use crate::complete::remote_completer;
   cairn append --whole /events < event.json            one record, whole and in one place
   cairn append --expect-length 120 /queue < job        only if nobody has appended since it had 120 bytes")]
 pub(crate) struct AppendArgs {
-    /// The file in Cairn; it is made if it is missing.
+    /// File in Cairn; created if it does not exist.
     #[arg(value_name = "PATH", value_parser = remote_path, add = remote_completer())]
     pub(crate) path: String,
-    /// All of standard input is one record, of at most 16 MiB.
+    /// Append all of standard input as one record, of at most 16 MiB.
     #[arg(long, conflicts_with = "delimiter")]
     pub(crate) whole: bool,
-    /// What ends a record: a character, or `\0`, `\n`, `\r`, `\t`, `\xHH`.
+    /// Record delimiter: a character, or `\0`, `\n`, `\r`, `\t`, `\xHH`.
     #[arg(short, long, default_value = "\\n", value_name = "CHAR", value_parser = delimiter)]
     pub(crate) delimiter: u8,
-    /// Append only if the file has exactly so many bytes; all of standard input is one record then.
+    /// Append only if the file is exactly BYTES long. All of standard input becomes one record.
     #[arg(long, value_name = "BYTES")]
     pub(crate) expect_length: Option<u64>,
-    /// Take the file for this writer: whoever appended before is shut out, and others wait outside until this ends.
+    /// Become the file's only writer: fence earlier writers, and exclude others until this command exits.
     #[arg(long)]
     pub(crate) exclusive: bool,
-    /// Make missing parent directories.
+    /// Create missing parent directories.
     #[arg(short, long)]
     pub(crate) parents: bool,
     #[command(flatten)]
@@ -36,29 +36,30 @@ pub(crate) struct AppendArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct TailArgs {
-    /// The file in Cairn.
+    /// File in Cairn.
     #[arg(value_name = "PATH", value_parser = remote_path, add = remote_completer())]
     pub(crate) path: String,
-    /// The last lines; +NUMBER: from that line on.
+    /// Print the last NUMBER lines, or with +NUMBER start at that line.
     #[arg(short = 'n', long, default_value = "10", value_name = "NUMBER", value_parser = lines, allow_hyphen_values = true)]
     pub(crate) lines: Place,
-    /// The last bytes instead of lines, also as 4KiB; +BYTES: from that byte on.
+    /// Print the last BYTES bytes, such as 4KiB, or with +BYTES start at that byte.
     #[arg(short = 'c', long, value_name = "BYTES", value_parser = bytes, allow_hyphen_values = true, conflicts_with = "lines")]
     pub(crate) bytes: Option<Place>,
-    /// Go on with what is appended, until interrupted. If the file is moved, go on with it.
+    /// Print appended data until interrupted, even if the file is renamed.
     #[arg(short, long)]
     pub(crate) follow: bool,
-    /// The same with whatever file has this name: when a log is rotated, with the next one from its beginning. Wait for one if there is none.
+    /// Follow the file by name: after log rotation, continue at the start of the new file. Wait if the file
+    /// does not exist.
     #[arg(short = 'F', long)]
     pub(crate) follow_name: bool,
 }
 
-/// A place to begin at.
+/// Where `tail` starts, in lines or bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Place {
-    /// So many before the end.
+    /// This distance before the end.
     Last(u64),
-    /// This one, counted from 1.
+    /// At this position, counted from 1.
     From(u64),
 }
 

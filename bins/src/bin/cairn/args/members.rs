@@ -1,4 +1,4 @@
-//! Options of commands about who belongs to a closed cluster.
+//! Arguments of the commands that manage the principals of a secure cluster: `join`, `invite`, `revoke`.
 
 use std::path::PathBuf;
 
@@ -6,23 +6,24 @@ use clap::Args;
 
 #[derive(Debug, Args)]
 pub(crate) struct JoinArgs {
-    /// What `cairn invite`, or `cairn-master secure`, printed; `-` reads it from standard input.
+    /// The invitation printed by `cairn invite` or `cairn-master secure`; `-` reads it from standard input.
     #[arg(required = true, value_name = "LINE")]
     pub(crate) line: Vec<String>,
-    /// Keep the identity there instead of among this account's settings.
+    /// Save the identity to FILE instead of this account's configuration directory.
     #[arg(long, value_name = "FILE")]
     pub(crate) save: Option<PathBuf>,
-    /// Give up the identity that is there.
+    /// Replace an existing identity.
     #[arg(short, long)]
     pub(crate) force: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct InviteArgs {
-    /// A user's name, `servers` for any number of chunkservers, or `masters`. The user's groups are those of `--groups`.
+    /// A user name, `servers` for any number of chunkservers, or `masters`. Set a user's groups with
+    /// `--groups`.
     #[arg(value_name = "NAME")]
     pub(crate) whom: String,
-    /// For so long.
+    /// How long the invitation stays valid.
     #[arg(long, value_name = "HOURS", default_value_t = 24, value_parser = clap::value_parser!(u64).range(1..=720))]
     pub(crate) valid: u64,
     /// Filled from the global option of this name.
@@ -31,7 +32,8 @@ pub(crate) struct InviteArgs {
 }
 
 impl InviteArgs {
-    /// Has `--groups` say whose groups these are. `$CAIRN_GROUPS` says who invites.
+    /// Uses `--groups` as the invited user's groups, but only if given on the command line: `$CAIRN_GROUPS`
+    /// describes the inviting user.
     pub(crate) fn take_groups(&mut self, given: &[String]) {
         let is_given = |word: std::ffi::OsString| {
             word.to_str().is_some_and(|word| word == "--groups" || word.starts_with("--groups="))
@@ -41,7 +43,7 @@ impl InviteArgs {
         }
     }
 
-    /// The groups of whoever is invited: one with the user's name if none are given.
+    /// Returns the invited user's groups. The default is one group named after the user.
     pub(crate) fn groups(&self) -> Vec<String> {
         match self.whom.as_str() {
             "servers" | "masters" => Vec::new(),
@@ -53,6 +55,6 @@ impl InviteArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct RevokeArgs {
-    /// As `cairn members` lists it.
+    /// The name, as listed by `cairn members`.
     pub(crate) name: String,
 }

@@ -31,7 +31,7 @@ pub(crate) use trial::{BenchArgs, BenchOf, ChaosArgs, DevArgs};
 
 use crate::names::trash::TrashArgs;
 
-/// Cairn: a distributed file system that loses nothing it acknowledged.
+/// Cairn: a fault-tolerant distributed file system.
 #[derive(Debug, Parser)]
 #[command(name = "cairn", version, propagate_version = true, arg_required_else_help = true)]
 #[command(
@@ -47,140 +47,143 @@ pub(crate) struct Cli {
 
 #[derive(Debug, Args)]
 pub(crate) struct Global {
-    /// Masters to talk to [default: $CAIRN_MASTER, the client configuration, 127.0.0.1:7400].
+    /// Master addresses [default: $CAIRN_MASTER, then the client configuration, then 127.0.0.1:7400].
     #[arg(long, global = true, env = "CAIRN_MASTER", value_name = "ADDR[,ADDR…]", value_delimiter = ',')]
     pub(crate) master: Vec<String>,
-    /// As whom [default: the member whose identity is used, else this process's user]. In a closed cluster root may name others.
+    /// User to act as [default: the identity's user, or else this process's user]. In a secure cluster, only
+    /// root can act as another user.
     #[arg(long, global = true, env = "CAIRN_USER", value_name = "NAME")]
     pub(crate) user: Option<String>,
-    /// Groups asserted to the master [default: that user's groups].
+    /// Groups to act with [default: the user's groups].
     #[arg(long, global = true, env = "CAIRN_GROUPS", value_name = "NAME[,NAME…]", value_delimiter = ',')]
     pub(crate) groups: Vec<String>,
-    /// What proves who you are in a closed cluster; `none` for nothing [default: what `cairn join` wrote].
+    /// Identity file for a secure cluster, or `none` to use no identity [default: the file written by `cairn
+    /// join`].
     #[arg(long, global = true, env = "CAIRN_IDENTITY", value_name = "FILE")]
     pub(crate) identity: Option<std::ffi::OsString>,
-    /// Take paths as they are written: `*`, `?` and `[…]` in them are characters like others.
+    /// Do not expand the wildcards `*`, `?` and `[…]` in paths.
     #[arg(long, global = true)]
     pub(crate) literal: bool,
     /// Print JSON (keys: docs/reference/json.md).
     #[arg(long, global = true)]
     pub(crate) json: bool,
-    /// No progress, no notes; errors still go to stderr.
+    /// Suppress progress and notices. Errors still go to stderr.
     #[arg(short, long, global = true)]
     pub(crate) quiet: bool,
-    /// Give an operation up after so many seconds without progress.
+    /// Fail an operation after SECONDS without progress.
     #[arg(long, global = true, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) timeout: Option<u64>,
-    /// Commands that only read may be told what was so long ago, such as 5s, by any master; and what is older, while none leads.
+    /// Allow reads from any master, up to TIME out of date (for example 5s). While there is no leader,
+    /// results may be older.
     #[arg(long, global = true, value_name = "TIME", value_parser = runtime_real::config::milliseconds)]
     pub(crate) stale: Option<u64>,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Run a whole cluster in this process, to play with.
+    /// Run a complete cluster in this process, for evaluation and development.
     Dev(DevArgs),
-    /// Store files; a file appears when it is complete.
+    /// Upload files. Each file appears only when it is complete.
     Put(PutArgs),
-    /// Fetch files.
+    /// Download files.
     Get(GetArgs),
-    /// Make one directory like another: store, fetch or copy only what changed.
+    /// Synchronize two directories, copying only what changed.
     Sync(SyncArgs),
-    /// Copy files and trees within the cluster, without moving their data.
+    /// Copy files and directories within the cluster, without transferring data.
     Cp(CpArgs),
-    /// Make one file of several, without moving their data.
+    /// Concatenate files into a new file, without transferring data.
     Concat(ConcatArgs),
-    /// Write files to standard output.
+    /// Print files to standard output.
     Cat(CatArgs),
-    /// Write the beginning of files to standard output.
+    /// Print the beginning of files.
     Head(HeadArgs),
-    /// Write the end of a file to standard output, and what is appended to it.
+    /// Print the end of a file, and optionally follow appended data.
     Tail(TailArgs),
-    /// Append standard input to a file, record by record, beside any number of other writers.
+    /// Append records from standard input to a file. Concurrent writers are safe.
     Append(AppendArgs),
-    /// Write standard input over a part of a file.
+    /// Overwrite part of a file with standard input.
     Write(WriteArgs),
-    /// Cut files, or make them longer.
+    /// Shrink or extend files.
     Truncate(TruncateArgs),
     /// List a directory.
     Ls(LsArgs),
     /// Find files and directories by name, size, time and owner.
     Find(FindArgs),
-    /// Make directories.
+    /// Create directories.
     Mkdir(MkdirArgs),
-    /// Set the time of files to now; make those that are missing.
+    /// Update modification times, and create files that do not exist.
     Touch(TouchArgs),
-    /// Move or rename files and trees.
+    /// Move or rename files and directories.
     Mv(MvArgs),
-    /// Move files or trees to the trash.
+    /// Move files or directories to the trash.
     Rm(RmArgs),
-    /// List the trash, or bring something back from it.
+    /// Restore an entry from the trash, or list the trash.
     Restore(RestoreArgs),
-    /// List the trash, or give up what is in it and have the space back.
+    /// List the trash, or empty it to reclaim space.
     Trash(TrashArgs),
     /// Change permission bits.
     Chmod(ChmodArgs),
     /// Change owner and group.
     Chown(ChownArgs),
-    /// Say on what files are kept, and with how many replicas.
+    /// Manage storage classes, replica counts and erasure coding.
     #[command(subcommand)]
     Class(ClassCommand),
-    /// Keep how directories were, and read it.
+    /// Create, list, compare and restore directory snapshots.
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
     /// Show attributes, chunks and replicas.
     Stat(Paths),
-    /// Make the cluster a directory of this machine, for any program to work in.
+    /// Mount the cluster as a local file system (FUSE).
     Mount(MountArgs),
-    /// Remove a mount.
+    /// Unmount a Cairn file system.
     Umount(UmountArgs),
     /// Print CRC32 checksums of stored files.
     Checksum(ChecksumArgs),
     /// Print SHA-256 checksums of stored files, as `sha256sum` does.
     Sha256sum(Paths),
-    /// Sum up sizes below a path.
+    /// Show the total size of files and directories.
     Du(DuArgs),
-    /// Show capacity.
+    /// Show capacity and space usage.
     Df(DfArgs),
-    /// Give back space in chunks that small and changed files share, now.
+    /// Run compaction now, to reclaim dead space in chunks.
     Clean(CleanArgs),
-    /// Show servers, chunks, repairs and log.
+    /// Show the health of the cluster: servers, chunks, repairs and the operation log.
     Status(StatusArgs),
-    /// Show throughput, chunkservers and space, live.
+    /// Show live throughput, chunkserver and space statistics.
     Stats(StatsArgs),
-    /// Empty a chunkserver so that it can be taken away.
+    /// Move all chunks off a chunkserver, so that it can be removed.
     Drain(DrainArgs),
-    /// Change which masters there are, and who may use the S3 gateways.
+    /// Manage masters, S3 access keys and public buckets.
     #[command(subcommand)]
     Admin(AdminCommand),
-    /// Become a member of a closed cluster.
+    /// Join a secure cluster with an invitation.
     Join(JoinArgs),
-    /// Print a line with which somebody can join a closed cluster.
+    /// Create an invitation with which a user or server joins a secure cluster.
     Invite(InviteArgs),
-    /// List who belongs to a closed cluster, and who is invited.
+    /// List the users, servers and pending invitations of a secure cluster.
     Members,
-    /// End somebody's membership, from their next request on.
+    /// Revoke the access of a user or server, effective from its next request.
     Revoke(RevokeArgs),
-    /// List chunks that are not as they should be; changes nothing.
+    /// List missing, corrupt and under-replicated chunks. Changes nothing.
     Fsck(FsckArgs),
-    /// Check disks, ports, limits, clock and settings of this machine's daemons, and say what to change.
+    /// Check the disks, ports, limits, clock and configuration of this machine's daemons, and suggest fixes.
     Doctor(DoctorArgs),
-    /// Measure throughput beside this machine's own ceiling.
+    /// Benchmark a temporary cluster against this machine's baseline.
     Bench(BenchArgs),
-    /// Let everything go wrong around real daemons under load, and verify all they acknowledged.
+    /// Inject faults into a temporary cluster under load, and verify all acknowledged operations.
     Chaos(ChaosArgs),
     /// Print a completion script for a shell.
     Completions {
-        /// The shell.
+        /// Shell to generate the script for.
         shell: clap_complete::Shell,
     },
-    /// Write manual pages of all programs into a directory.
+    /// Write the manual pages of all programs into a directory.
     #[command(hide = true)]
     Man {
-        /// The directory.
+        /// Output directory.
         directory: std::path::PathBuf,
     },
-    /// Run a daemon in this process: what `chaos` and `bench` start.
+    /// Run a daemon in this process; used by `chaos` and `bench`.
     #[command(hide = true, subcommand)]
     Daemon(DaemonCommand),
 }
@@ -196,7 +199,8 @@ pub(crate) enum DaemonCommand {
 }
 
 impl Command {
-    /// Paths in which `*`, `?` and `[…]` stand for what is there. `ls`, `find` and `du` expand theirs into operands instead.
+    /// Returns the paths in which to expand wildcards. `ls`, `find` and `du` expand theirs into operands
+    /// instead.
     pub(crate) fn patterns(&mut self) -> Option<&mut Vec<String>> {
         Some(match self {
             Command::Get(args) => &mut args.sources,
@@ -219,21 +223,21 @@ impl Command {
     }
 }
 
-/// What `sync` needs before paths in the cluster, others may have.
+/// Prefix of cluster paths. `sync` requires it; other commands accept it.
 pub(crate) const CLUSTER: &str = "cairn:";
 
-/// A path in the cluster, slashes at its end and all.
+/// Parses a cluster path, keeping trailing slashes.
 fn remote_target(text: &str) -> Result<String, Infallible> {
     let path = text.strip_prefix(CLUSTER).filter(|path| path.starts_with('/'));
     Ok(path.unwrap_or(text).to_owned())
 }
 
-/// A path without slashes at its end: the master takes a path in one spelling only.
+/// Parses a cluster path and strips trailing slashes, because the master accepts only canonical paths.
 fn remote_path(text: &str) -> Result<String, Infallible> {
     remote_target(text).map(|path| without_slash(&path).to_owned())
 }
 
-/// `path` without slashes at its end; `/` stays.
+/// Returns `path` without trailing slashes. `/` is unchanged.
 pub(crate) fn without_slash(path: &str) -> &str {
     match path.trim_end_matches('/') {
         "" if path.starts_with('/') => "/",

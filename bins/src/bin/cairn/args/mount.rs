@@ -1,4 +1,4 @@
-//! Arguments of the mount.
+//! Arguments of `mount` and `umount`.
 
 use std::path::PathBuf;
 
@@ -6,21 +6,22 @@ use clap::Args;
 
 #[derive(Debug, Args)]
 pub(crate) struct MountArgs {
-    /// Where: a directory of this machine.
+    /// Mount point: a local directory.
     pub(crate) at: PathBuf,
-    /// The directory of the cluster that appears there.
+    /// Cluster directory to mount.
     #[arg(long, value_name = "PATH", default_value = "/")]
     pub(crate) path: String,
-    /// Serve every user of this machine, each by name; else only you. In a closed cluster this takes root's identity.
+    /// Allow access by all users of this machine, identified by name. In a secure cluster, this requires
+    /// root's identity.
     #[arg(long)]
     pub(crate) allow_other: bool,
-    /// Change nothing.
+    /// Mount read-only.
     #[arg(long)]
     pub(crate) read_only: bool,
-    /// Stay until it is unmounted or ended, instead of going on in the background.
+    /// Stay in the foreground until unmounted or terminated.
     #[arg(short, long)]
     pub(crate) foreground: bool,
-    /// Append to this file what the mount has to say once it is in the background.
+    /// Append log messages to FILE while running in the background.
     #[arg(long, value_name = "FILE", conflicts_with = "foreground")]
     pub(crate) log: Option<PathBuf>,
     /// Mount options, as for mount(8). By default, `close` and every change of a name return only once the change is committed.
@@ -44,10 +45,10 @@ pub(crate) struct MountArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct UmountArgs {
-    /// Where it is mounted.
+    /// Mount points to unmount.
     #[arg(required = true)]
     pub(crate) at: Vec<PathBuf>,
-    /// Take it out of sight at once, although programs still use it.
+    /// Detach the mount immediately, even if it is in use.
     #[arg(short, long)]
     pub(crate) lazy: bool,
 }

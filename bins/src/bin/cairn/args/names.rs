@@ -1,4 +1,4 @@
-//! Options of commands on names.
+//! Arguments of the namespace commands, such as `ls`, `find`, `rm`, `class` and `snapshot`.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -30,13 +30,13 @@ pub(crate) struct PathsOrRoot {
     pub(crate) operands: Vec<Operand>,
 }
 
-/// `-h` asks for units here, as of the commands that people know; help is `--help`.
+/// Size units. As in coreutils, `-h` means human-readable, so help is only `--help`.
 #[derive(Debug, Args)]
 pub(crate) struct Units {
-    /// Sizes with units, which they have anyway.
+    /// Print sizes with units (the default).
     #[arg(short = 'h', long)]
     pub(crate) human_readable: bool,
-    /// Sizes in bytes, without units.
+    /// Print sizes in bytes.
     #[arg(short, long, conflicts_with = "human_readable")]
     pub(crate) bytes: bool,
     /// Print help.
@@ -49,25 +49,25 @@ pub(crate) struct Units {
 pub(crate) struct LsArgs {
     #[command(flatten)]
     pub(crate) paths: PathsOrRoot,
-    /// Mode, owner, group, size, replication, time.
+    /// Show mode, owner, group, size, replication and modification time.
     #[arg(short, long)]
     pub(crate) long: bool,
-    /// Also what is in the directories, and in theirs.
+    /// List subdirectories recursively.
     #[arg(short = 'R', long)]
     pub(crate) recursive: bool,
-    /// Newest first.
+    /// Sort by modification time, newest first.
     #[arg(short = 't', long = "time", overrides_with = "by_size")]
     pub(crate) by_time: bool,
-    /// Largest first.
+    /// Sort by size, largest first.
     #[arg(short = 'S', long = "size", overrides_with = "by_time")]
     pub(crate) by_size: bool,
-    /// The other way round.
+    /// Reverse the sort order.
     #[arg(short, long)]
     pub(crate) reverse: bool,
-    /// Directories themselves, not what is in them.
+    /// List directories themselves, not their contents.
     #[arg(short, long)]
     pub(crate) directory: bool,
-    /// Accepted for those whose fingers type it: nothing is hidden, and every name has a line.
+    /// Ignored, for compatibility with `ls`: no entries are hidden, and each has its own line.
     #[arg(short = 'a', short_alias = '1', long, hide = true)]
     pub(crate) all_entries: bool,
     #[command(flatten)]
@@ -79,7 +79,7 @@ pub(crate) struct LsArgs {
 pub(crate) struct DuArgs {
     #[command(flatten)]
     pub(crate) paths: PathsOrRoot,
-    /// Accepted for those whose fingers type it: each path has one sum.
+    /// Ignored, for compatibility with `du`: each path always gets one total.
     #[arg(short, long, hide = true)]
     pub(crate) summarize: bool,
     #[command(flatten)]
@@ -88,10 +88,11 @@ pub(crate) struct DuArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct CleanArgs {
-    /// Only chunks of which at least so many percent are dead.
+    /// Compact only chunks that are at least PERCENT dead.
     #[arg(long, value_name = "PERCENT", default_value_t = 20, value_parser = clap::value_parser!(u8).range(1..=100))]
     pub(crate) dead: u8,
-    /// Keep the old chunks as long as the trash: files that are moved now are then whole in backups of the master that exist.
+    /// Retain the old chunks as long as the trash, so that existing master backups can still read the moved
+    /// files.
     #[arg(long)]
     pub(crate) keep: bool,
 }
@@ -99,7 +100,7 @@ pub(crate) struct CleanArgs {
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct DfArgs {
-    /// Why chunks are still there: those of a file, or one by its id, such as `chunk-7`.
+    /// Explain why chunks are still stored: those of a file, or one chunk such as `chunk-7`.
     #[arg(long, value_name = "PATH|CHUNK", add = remote_completer())]
     pub(crate) why: Option<String>,
     #[command(flatten)]
@@ -108,7 +109,7 @@ pub(crate) struct DfArgs {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum KindArg {
-    /// A file.
+    /// A regular file.
     #[value(name = "f", alias = "file")]
     File,
     /// A directory.
@@ -126,52 +127,52 @@ pub(crate) enum KindArg {
 pub(crate) struct FindArgs {
     #[command(flatten)]
     pub(crate) paths: PathsOrRoot,
-    /// The name matches, as in `*.log`.
+    /// Match the name against a pattern, such as `*.log`.
     #[arg(long, value_name = "PATTERN")]
     pub(crate) name: Option<String>,
-    /// The same, whether letters are small or large.
+    /// Like `--name`, but case-insensitive.
     #[arg(long, value_name = "PATTERN")]
     pub(crate) iname: Option<String>,
-    /// The whole path matches, as in `/logs/2026-*/**`.
+    /// Match the whole path against a pattern, such as `/logs/2026-*/**`.
     #[arg(long, value_name = "PATTERN")]
     pub(crate) path: Option<String>,
-    /// It is a file (`f`), a directory (`d`) or a symbolic link (`l`).
+    /// Match files (`f`), directories (`d`) or symbolic links (`l`).
     #[arg(long = "type", value_name = "KIND")]
     pub(crate) kind: Option<KindArg>,
-    /// A file of more (`+1GiB`), less (`-1GiB`) or just so many bytes.
+    /// Match files larger than (`+1GiB`), smaller than (`-1GiB`) or exactly SIZE.
     #[arg(long, value_name = "[+-]SIZE", allow_hyphen_values = true)]
     pub(crate) size: Option<Compared<ByteSize>>,
-    /// Changed more (`+7`) or less (`-7`) than so many days ago.
+    /// Match entries modified more (`+7`) or less (`-7`) than DAYS ago.
     #[arg(long, value_name = "[+-]DAYS", allow_hyphen_values = true)]
     pub(crate) mtime: Option<Compared<Amount>>,
-    /// The same in minutes.
+    /// Like `--mtime`, but in minutes.
     #[arg(long, value_name = "[+-]MINUTES", allow_hyphen_values = true)]
     pub(crate) mmin: Option<Compared<Amount>>,
-    /// Its owner.
+    /// Match entries with this owner.
     #[arg(long, value_name = "NAME")]
     pub(crate) owner: Option<String>,
-    /// Its group.
+    /// Match entries with this group.
     #[arg(long, value_name = "NAME")]
     pub(crate) group: Option<String>,
-    /// A file or directory with nothing in it.
+    /// Match empty files and directories.
     #[arg(long)]
     pub(crate) empty: bool,
-    /// Go so many directories down at the most.
+    /// Descend at most NUMBER directory levels.
     #[arg(long, value_name = "NUMBER")]
     pub(crate) maxdepth: Option<usize>,
-    /// Leave out what is less far down.
+    /// Skip entries less than NUMBER levels deep.
     #[arg(long, value_name = "NUMBER", default_value_t = 0)]
     pub(crate) mindepth: usize,
-    /// End each path with a zero byte, for `xargs -0`.
+    /// Terminate each path with a NUL byte, for `xargs -0`.
     #[arg(long)]
     pub(crate) print0: bool,
-    /// Accepted for those whose fingers type it: what is found is printed.
+    /// Ignored, for compatibility with `find`: matches are always printed.
     #[arg(long, hide = true)]
     pub(crate) print: bool,
 }
 
 impl FindArgs {
-    /// Turns `find`'s options into those of this command line: `-name` into `--name`.
+    /// Rewrites the single-dash options of `find` as long options, such as `-name` to `--name`.
     pub(crate) fn long_options(arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
         const WORDS: [&str; 14] = [
             "-name",
@@ -206,23 +207,23 @@ impl FindArgs {
 pub(crate) struct MkdirArgs {
     #[command(flatten)]
     pub(crate) paths: Paths,
-    /// Also missing parents; no error if it exists.
+    /// Create missing parent directories, and succeed if the directory exists.
     #[arg(short, long)]
     pub(crate) parents: bool,
-    /// Permission bits, octal [default: 755 less the umask].
+    /// Permission bits, in octal [default: 755 minus the umask].
     #[arg(short, long, value_parser = octal_mode)]
     pub(crate) mode: Option<u16>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct MvArgs {
-    /// From these paths,
+    /// Paths to move.
     #[arg(required = true, value_name = "FROM", value_parser = remote_path, add = remote_completer())]
     pub(crate) from: Vec<String>,
-    /// to this one; into it, if it is a directory.
+    /// Destination path. If it is a directory, the sources are moved into it.
     #[arg(value_parser = remote_target, add = remote_completer())]
     pub(crate) to: String,
-    /// Take the last path as it is named: never move into it.
+    /// Treat the last path as the destination itself, even if it is a directory.
     #[arg(short = 'T', long)]
     pub(crate) no_target_directory: bool,
     /// Replace an existing file (it goes to the trash).
@@ -234,26 +235,26 @@ pub(crate) struct MvArgs {
 pub(crate) struct RmArgs {
     #[command(flatten)]
     pub(crate) paths: Paths,
-    /// Directories with all their contents.
+    /// Remove directories recursively.
     #[arg(short, long, visible_short_alias = 'R')]
     pub(crate) recursive: bool,
-    /// No error if it does not exist.
+    /// Ignore paths that do not exist.
     #[arg(short, long)]
     pub(crate) force: bool,
-    /// Also directories that have snapshots, which can't be restored.
+    /// Also remove directories that have snapshots. The snapshots cannot be restored.
     #[arg(long)]
     pub(crate) snapshots: bool,
-    /// Those of the paths that a pattern stands for: nobody has typed them.
+    /// The paths that came from wildcard expansion, as opposed to being typed.
     #[arg(skip)]
     pub(crate) matched: BTreeSet<String>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArgs {
-    /// What was deleted: its path, or its number in the trash. Without it: list the trash.
+    /// Original path or trash number of the entry to restore. If omitted, list the trash.
     #[arg(value_parser = remote_path)]
     pub(crate) what: Option<String>,
-    /// Bring it back to another path; into it, if it is a directory.
+    /// Restore to PATH instead, or into it if it is a directory.
     #[arg(long, value_name = "PATH", requires = "what", value_parser = remote_target, add = remote_completer())]
     pub(crate) to: Option<String>,
 }
@@ -265,7 +266,7 @@ pub(crate) struct ChmodArgs {
     pub(crate) mode: Mode,
     #[command(flatten)]
     pub(crate) paths: Paths,
-    /// Also of all that is in the directories.
+    /// Change directories and their contents recursively.
     #[arg(short = 'R', long)]
     pub(crate) recursive: bool,
 }
@@ -277,7 +278,7 @@ pub(crate) struct ChownArgs {
     /// Paths in Cairn.
     #[arg(required = true, value_name = "PATHS", value_parser = remote_target, add = remote_completer())]
     pub(crate) paths: Vec<String>,
-    /// Also of all that is in the directories.
+    /// Change directories and their contents recursively.
     #[arg(short = 'R', long)]
     pub(crate) recursive: bool,
 }
@@ -286,7 +287,7 @@ pub(crate) struct ChownArgs {
 pub(crate) struct TouchArgs {
     #[command(flatten)]
     pub(crate) paths: Paths,
-    /// Make no new files.
+    /// Do not create files.
     #[arg(short = 'c', long)]
     pub(crate) no_create: bool,
     /// The time to set, such as `2026-12-21`, `2026-12-21 09:30` or `@1798000000` [default: now].
@@ -296,17 +297,17 @@ pub(crate) struct TouchArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct TruncateArgs {
-    /// How many bytes it is to have, such as `10MiB`; `+SIZE` and `-SIZE`: so many more or less. What is new is zeros.
+    /// New length, such as `10MiB`, or a change such as `+1GiB` or `-512`. Extended ranges read as zeros.
     #[arg(short, long, value_name = "SIZE", allow_hyphen_values = true)]
     pub(crate) size: Size,
     #[command(flatten)]
     pub(crate) paths: Paths,
-    /// Make no new files.
+    /// Do not create files.
     #[arg(short = 'c', long)]
     pub(crate) no_create: bool,
 }
 
-/// How long a file is to be.
+/// The new length of a file: absolute, or relative to its current length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Size {
     Exactly(u64),
@@ -323,7 +324,7 @@ impl FromStr for Size {
             Some(b'-') => (Size::Less, &text[1..]),
             _ => (Size::Exactly, text),
         };
-        // A second sign is a mistake.
+        // Reject a second sign.
         let size = size.starts_with(|first: char| first.is_ascii_digit()).then(|| size.parse::<ByteSize>());
         match size {
             Some(Ok(size)) => Ok(kind(size.0)),
@@ -334,101 +335,102 @@ impl FromStr for Size {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClassCommand {
-    /// Say how files, and directories with all that is below them, are kept. Data moves in the background.
+    /// Set the storage class of files, or of directories and their contents. Data moves in the background.
     Set {
-        /// What the replicas are on.
+        /// The storage class to set.
         #[arg(value_enum)]
         class: ClassArg,
-        /// How many there are [default: the cluster's, and 2 of `scratch`].
+        /// Number of replicas [default: the cluster's setting, or 2 for `scratch`].
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=MAX_REPLICAS))]
         replicas: Option<u8>,
-        /// Code each chunk once it is so old, such as `30d`; with `cold` or `standard`.
+        /// Erasure-code each chunk once it reaches this age, such as `30d`. Only with `cold` or `standard`.
         #[arg(long, value_name = "TIME", value_parser = age)]
         cold_after: Option<u64>,
-        /// Wait until these files are kept so.
+        /// Wait until the data is stored according to the class.
         #[arg(long)]
         wait: bool,
         #[command(flatten)]
         paths: Paths,
     },
-    /// Show how files and directories are kept, and where that was said.
+    /// Show the storage class of files and directories, and where it was set.
     Show(Paths),
-    /// Have files and directories be kept as what is above them.
+    /// Remove the storage class, so that paths inherit it from their parent directory.
     Unset(Paths),
-    /// List the classes, and what has one.
+    /// List the storage classes, and the paths on which one is set.
     List,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SnapshotCommand {
-    /// Keep how a directory is now: it can be read at `.snapshot/NAME` in it.
+    /// Create a snapshot of a directory, readable at `.snapshot/NAME` inside it.
     Create {
         /// A directory in Cairn.
         #[arg(value_parser = remote_path, add = remote_completer())]
         path: String,
-        /// What the snapshot is called [default: the time].
+        /// Name of the snapshot [default: the current time].
         name: Option<String>,
     },
-    /// List snapshots, the oldest first.
+    /// List snapshots, oldest first.
     List {
-        /// A directory in Cairn [default: all that have any].
+        /// A directory in Cairn [default: all directories with snapshots].
         #[arg(value_parser = remote_path, add = remote_completer())]
         path: Option<String>,
     },
-    /// Delete snapshots. They can't be restored.
+    /// Delete snapshots permanently.
     Delete {
         /// A directory in Cairn.
         #[arg(value_parser = remote_path, add = remote_completer())]
         path: String,
         #[arg(required = true)]
         names: Vec<String>,
-        /// Delete nothing, but say what that would give back.
+        /// Estimate how much space would be freed, without deleting anything.
         #[arg(short = 'n', long)]
         dry_run: bool,
     },
-    /// Make a directory what it was, in one step. What it is now becomes a snapshot, too.
+    /// Atomically roll a directory back to a snapshot. Its current state is saved as another snapshot.
     Restore {
         /// A directory in Cairn.
         #[arg(value_parser = remote_path, add = remote_completer())]
         path: String,
-        /// The snapshot.
+        /// Snapshot to restore.
         name: String,
-        /// What the snapshot of how it is now is called [default: before-restore- and the time].
+        /// Name for the snapshot of the current state [default: before-restore- and the time].
         #[arg(long, value_name = "NAME")]
         keep_as: Option<String>,
     },
-    /// Give a snapshot another name. One that was made by itself stays from then on.
+    /// Rename a snapshot. A renamed scheduled snapshot no longer expires.
     Rename {
         /// A directory in Cairn.
         #[arg(value_parser = remote_path, add = remote_completer())]
         path: String,
-        /// Its name,
+        /// Current name.
         from: String,
-        /// and the new one.
+        /// New name.
         to: String,
     },
-    /// Show what was made, changed, moved and deleted since a snapshot.
+    /// Show what was created, modified, moved and deleted since a snapshot.
     Diff {
         /// A directory in Cairn.
         #[arg(value_parser = remote_path, add = remote_completer())]
         path: String,
         /// The older snapshot.
         from: String,
-        /// The newer one [default: how it is now].
+        /// The newer snapshot [default: the current state].
         to: Option<String>,
     },
-    /// Have snapshots made by themselves, and the oldest of those deleted. Without numbers: make no more.
+    /// Set a retention schedule that creates and expires snapshots automatically. Without counts, stop
+    /// creating them.
     Keep {
         /// A directory in Cairn.
         #[arg(value_parser = remote_path, add = remote_completer())]
         path: String,
-        /// How many hours there is one of.
+        /// Number of hourly snapshots to keep.
         #[arg(long, value_name = "N", default_value_t = 0)]
         hourly: u8,
-        /// The same for days,
+        /// Number of daily snapshots to keep.
         #[arg(long, value_name = "N", default_value_t = 0)]
         daily: u8,
-        /// and weeks.
+        /// Number of weekly snapshots to keep.
         #[arg(long, value_name = "N", default_value_t = 0)]
         weekly: u8,
     },
@@ -439,17 +441,17 @@ const MAX_REPLICAS: i64 = cairn_core::config::MAX_REPLICATION as i64;
 /// A storage class.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum ClassArg {
-    /// On disks, whichever.
+    /// Replicated on any disks.
     Standard,
-    /// On SSDs, as far as there is room.
+    /// Replicated on SSDs, while they have space.
     Hot,
-    /// In memory alone: gone when all machines that have it lose their power.
+    /// In memory only: lost if all machines that hold a replica lose power.
     Scratch,
-    /// One replica and parity, at about half the space; from five chunkservers on.
+    /// Erasure-coded, using about half the space. Requires at least five chunkservers.
     Cold,
 }
 
-/// In milliseconds. Who writes a number alone may well mean days.
+/// Parses an age into milliseconds. A non-zero number needs a unit, because the user may well mean days.
 fn age(text: &str) -> Result<u64, String> {
     let has_unit = text.contains(char::is_alphabetic);
     let age = runtime_real::config::milliseconds(text).ok().filter(|ms| has_unit || *ms == 0);
@@ -458,13 +460,13 @@ fn age(text: &str) -> Result<u64, String> {
 
 #[derive(Debug, Args)]
 pub(crate) struct WriteArgs {
-    /// Where in the file the bytes go, such as `4096` or `1MiB`.
+    /// Byte offset at which to write, such as `4096` or `1MiB`.
     #[arg(long, value_name = "OFFSET")]
     pub(crate) at: ByteSize,
-    /// The file.
+    /// File in Cairn.
     #[arg(value_parser = remote_path, add = remote_completer())]
     pub(crate) path: String,
-    /// Make the file if it is missing.
+    /// Create the file if it does not exist.
     #[arg(long)]
     pub(crate) create: bool,
 }
@@ -473,7 +475,7 @@ pub(crate) struct WriteArgs {
 pub(crate) struct ChecksumArgs {
     #[command(flatten)]
     pub(crate) paths: Paths,
-    /// Read every byte and compare, instead of printing what the master knows.
+    /// Read the data and verify it, instead of only printing the checksum that the master recorded.
     #[arg(long)]
     pub(crate) verify: bool,
 }

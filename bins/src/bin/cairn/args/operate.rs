@@ -1,4 +1,4 @@
-//! Options of commands for operators.
+//! Arguments of the commands for operators, such as `status`, `fsck`, `drain` and `admin`.
 
 use std::path::PathBuf;
 
@@ -7,26 +7,26 @@ use runtime_real::status::MINUTES;
 
 #[derive(Debug, Args)]
 pub(crate) struct StatusArgs {
-    /// Wait until every chunk is at its replication factor and no chunkserver is silent; at the most `--timeout`.
+    /// Wait until all chunks are fully replicated and no chunkserver is silent, for at most `--timeout`.
     #[arg(long)]
     pub(crate) wait: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct StatsArgs {
-    /// Time between two looks.
+    /// Refresh interval.
     #[arg(long, value_name = "SECONDS", default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     pub(crate) interval: u64,
-    /// Look once and end, as without a terminal.
+    /// Print once and exit (the default without a terminal).
     #[arg(long)]
     pub(crate) once: bool,
-    /// The span of time that is shown: 15, 180 or 1440 minutes.
+    /// Time span to show: 15, 180 or 1440 minutes.
     #[arg(long, default_value = "15", value_parser = minutes)]
     pub(crate) minutes: u32,
-    /// Write the master's page with all its data into a file, for sending to somebody; `-` is standard output.
+    /// Save the master's status page as a self-contained HTML file; `-` is standard output.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["interval", "once", "minutes"])]
     pub(crate) html: Option<PathBuf>,
-    /// Overwrite that file.
+    /// Overwrite the HTML file if it exists.
     #[arg(short, long, requires = "html")]
     pub(crate) force: bool,
 }
@@ -38,18 +38,18 @@ fn minutes(text: &str) -> Result<u32, String> {
 
 #[derive(Debug, Args)]
 pub(crate) struct DoctorArgs {
-    /// The master's settings [default: /etc/cairn/master.yaml, if it is there].
+    /// The master's configuration file [default: /etc/cairn/master.yaml, if it exists].
     #[arg(long, value_name = "FILE")]
     pub(crate) master_settings: Option<PathBuf>,
-    /// The chunkserver's settings [default: /etc/cairn/chunkserver.yaml, if it is there].
+    /// The chunkserver's configuration file [default: /etc/cairn/chunkserver.yaml, if it exists].
     #[arg(long, value_name = "FILE")]
     pub(crate) chunkserver_settings: Option<PathBuf>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct FsckArgs {
-    /// List instead what chunkservers have and the master does not know: it was stored after the backup from which the cluster
-    /// went on.
+    /// List stray chunks instead: chunks that the master does not know, because they were written after the
+    /// backup that it was restored from.
     #[arg(long)]
     pub(crate) strays: bool,
 }
@@ -59,47 +59,47 @@ pub(crate) struct DrainArgs {
     /// The chunkserver's address, as `cairn status` shows it.
     #[arg(value_name = "ADDRESS")]
     pub(crate) server: String,
-    /// Keep it after all.
+    /// Cancel the drain and keep the chunkserver.
     #[arg(long, conflicts_with = "wait")]
     pub(crate) cancel: bool,
     /// Continue although the remaining chunkservers or racks cannot hold the stripes of cold data, which then takes more space.
     #[arg(long, conflicts_with = "cancel")]
     pub(crate) force: bool,
-    /// Wait until it can be taken away; at the most `--timeout`.
+    /// Wait until the chunkserver can be removed, for at most `--timeout`.
     #[arg(long)]
     pub(crate) wait: bool,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum AdminCommand {
-    /// List the masters, take one in, or take one out.
+    /// List, add or remove masters.
     #[command(args_conflicts_with_subcommands = true)]
     Masters {
         #[command(subcommand)]
         command: Option<MastersCommand>,
     },
-    /// Make, list and end the keys with which the S3 gateways are used.
+    /// Create, list and revoke S3 access keys.
     S3Key {
         #[command(subcommand)]
         command: S3KeyCommand,
     },
-    /// Let everybody read a bucket, who has no key too.
+    /// Allow anonymous reads of a bucket.
     S3Public(PublicArgs),
 }
 
-/// Where the gateways have their buckets.
+/// The directory that holds the gateways' buckets.
 #[derive(Debug, Args)]
 pub(crate) struct RootArgs {
-    /// What the gateways were started with.
+    /// The root directory that the gateways were started with.
     #[arg(long, default_value = "/", value_name = "DIR")]
     pub(crate) root: String,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct PublicArgs {
-    /// The bucket.
+    /// Name of the bucket.
     pub(crate) bucket: String,
-    /// End that.
+    /// Disable anonymous reads.
     #[arg(long)]
     pub(crate) off: bool,
     #[command(flatten)]
@@ -108,29 +108,29 @@ pub(crate) struct PublicArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct KeyOwner {
-    /// Whose it is: what is done with it is done by this user.
+    /// User that requests signed with the key act as.
     #[arg(value_name = "USER")]
     pub(crate) owner: String,
-    /// The user's groups; the first owns what is stored [default: one with the user's name].
+    /// The user's groups; the first owns new objects [default: one group named after the user].
     #[arg(long = "group", value_name = "NAME[,NAME…]", value_delimiter = ',')]
     pub(crate) of_groups: Vec<String>,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum S3KeyCommand {
-    /// Make a key, and print it: the secret is not shown again.
+    /// Create an access key and print it. The secret is shown only once.
     Create {
         #[command(flatten)]
         of: KeyOwner,
         #[command(flatten)]
         root: RootArgs,
     },
-    /// List the keys.
+    /// List access keys.
     List {
         #[command(flatten)]
         root: RootArgs,
     },
-    /// End a key.
+    /// Revoke an access key.
     Revoke {
         /// The access key, as `list` shows it.
         key: String,
@@ -141,17 +141,17 @@ pub(crate) enum S3KeyCommand {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MastersCommand {
-    /// List them: who leads, and how far behind the others are.
+    /// List the masters, showing the leader and the lag of each follower.
     List,
-    /// Take a master in that was started with a blank directory, and wait until it has everything.
+    /// Add a master that was started on an empty directory, and wait until it has caught up.
     Add {
-        /// Where the other masters reach it, `host:port`.
+        /// Address at which the other masters reach it, as `host:port`.
         address: String,
-        /// It gets a copy and no vote. Adding it again without this gives it one.
+        /// Add it as a non-voting learner. Add it again without this option to make it a voter.
         #[arg(long)]
         copy_only: bool,
     },
-    /// Take a master out. Its process ends.
+    /// Remove a master. Its process exits.
     Remove {
         /// Its address, as `cairn admin masters` lists it.
         address: String,

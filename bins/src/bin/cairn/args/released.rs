@@ -9,10 +9,10 @@ use clap::{Arg, ArgAction, Args, Command, CommandFactory, Subcommand};
 
 use super::Cli;
 
-/// Separates a command from an argument that it cannot do without.
+/// Separates a command from one of its required arguments.
 const REQUIRES: &str = " requires ";
 
-/// Every way to write an argument. A positional one is named by its position.
+/// Returns every spelling of an argument. A positional argument is named by its position.
 fn spellings(argument: &Arg, position: usize) -> Vec<String> {
     if argument.is_positional() {
         return vec![format!("<{position}>")];
@@ -22,7 +22,8 @@ fn spellings(argument: &Arg, position: usize) -> Vec<String> {
     long.map(|name| format!("--{name}")).chain(short.map(|name| format!("-{name}"))).collect()
 }
 
-/// Adds all that a script can rely on in `command`, which it calls as `path`. Aliases count as names, so a rename that keeps one passes.
+/// Adds everything that a script can rely on in `command`, invoked as `path`. Aliases count as names, so a
+/// rename that keeps an alias passes.
 fn describe(command: &Command, path: &str, facts: &mut BTreeSet<String>) {
     facts.insert(path.to_owned());
     let mut position = 0;
@@ -55,7 +56,7 @@ fn facts_of(programs: &[Command]) -> BTreeSet<String> {
     facts
 }
 
-/// Released facts that are gone, and new requirements of released commands.
+/// Returns released facts that no longer hold, and newly required arguments of released commands.
 fn breaks(released: &BTreeSet<String>, current: &BTreeSet<String>) -> Vec<String> {
     let gone = released.difference(current).filter(|fact| !fact.contains(REQUIRES));
     let is_of_released =

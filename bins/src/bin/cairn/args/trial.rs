@@ -1,4 +1,4 @@
-//! Options of clusters to try things on: `dev`, `bench`, `chaos`.
+//! Arguments of the commands that run their own cluster: `dev`, `bench`, `chaos`.
 
 use std::path::PathBuf;
 
@@ -11,62 +11,62 @@ use crate::trial::chaos::{Kind, NetworkArg, Reentry};
 
 #[derive(Debug, Args)]
 pub(crate) struct DevArgs {
-    /// Where to keep the cluster [default: $XDG_DATA_HOME/cairn/dev].
+    /// Data directory of the cluster [default: $XDG_DATA_HOME/cairn/dev].
     #[arg(long, value_name = "DIR", conflicts_with = "ephemeral")]
     pub(crate) dir: Option<PathBuf>,
-    /// Chunkservers.
+    /// Number of chunkservers.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=32))]
     pub(crate) chunkservers: u16,
-    /// Masters: of three any one can fail, of five any two.
+    /// Number of masters. Three tolerate one failure, and five tolerate two.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=5))]
     pub(crate) masters: u16,
-    /// The first master's address. Others take free ports.
+    /// Address of the first master. Other daemons use free ports.
     #[arg(long, default_value = "127.0.0.1:7400", value_name = "ADDR")]
     pub(crate) listen: String,
-    /// Keep nothing: a temporary directory, removed at the end.
+    /// Use a temporary directory, and remove it on exit.
     #[arg(long)]
     pub(crate) ephemeral: bool,
-    /// Serve members alone, as `closed: true` does: you join as root.
+    /// Run a secure cluster (mutual TLS), and join it as root.
     #[arg(long)]
     pub(crate) closed: bool,
-    /// Serve S3 too, here or at a port of 127.0.0.1 that is free.
+    /// Also run an S3 gateway, at ADDR or on a free port of 127.0.0.1.
     #[arg(long, value_name = "ADDR", num_args = 0..=1, default_missing_value = "127.0.0.1:0")]
     pub(crate) s3: Option<String>,
-    /// Mount it here, too: a directory that exists.
+    /// Also mount the cluster at DIR, which must exist.
     #[arg(long, value_name = "DIR")]
     pub(crate) mount: Option<PathBuf>,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum BenchOf {
-    /// Cold data on seven chunkservers: coding, reading with a server away, a repair, and the sum alone.
+    /// Measure erasure coding on seven chunkservers: encoding, degraded reads, repair, and the codec alone.
     Cold {
-        /// Bytes of the file.
+        /// Size of the test file.
         #[arg(long, default_value = "1GiB")]
         size: ByteSize,
     },
     /// Compare an ordinary user's degraded read with root's, in a secure cluster with one chunkserver down.
     Degraded {
-        /// Bytes of the file.
+        /// Size of the test file.
         #[arg(long, default_value = "256MiB")]
         size: ByteSize,
     },
-    /// What files cost the master, without a cluster: memory, and time for the changes that make them.
+    /// Measure the master's memory use and processing time per file, without a cluster.
     Metadata {
-        /// Files to make, each with one chunk.
+        /// Number of files to create, each with one chunk.
         #[arg(long, default_value_t = 1_000_000)]
         files: u64,
-        /// Make files of 4 KiB that share chunks instead.
+        /// Create 4 KiB files that share chunks instead.
         #[arg(long)]
         packed: bool,
-        /// Then make so many snapshots of all of them, and delete one file in a thousand after each.
+        /// Then create N snapshots of all files, deleting one file in a thousand after each.
         #[arg(long, value_name = "N", default_value_t = 0)]
         snapshots: u64,
-        /// Make so many copies of a directory with 1,000 of the files.
+        /// Create N copies of a directory that holds 1,000 of the files.
         #[arg(long, value_name = "N", default_value_t = 0)]
         copies: u64,
     },
-    /// What `--mount` starts to work in a directory.
+    /// Run a workload in a directory; used by `--mount`.
     #[command(hide = true)]
     Calls { call: Call, dir: PathBuf, amount: u64 },
 }
@@ -76,37 +76,38 @@ pub(crate) enum BenchOf {
 pub(crate) struct BenchArgs {
     #[command(subcommand)]
     pub(crate) of: Option<BenchOf>,
-    /// Bytes of the large file.
+    /// Size of the large file.
     #[arg(long, default_value = "1GiB")]
     pub(crate) size: ByteSize,
-    /// Small files to create.
+    /// Number of small files to create.
     #[arg(long, default_value_t = 500)]
     pub(crate) files: u32,
-    /// Directory entries to list.
+    /// Number of directory entries to list.
     #[arg(long, default_value_t = 10_000)]
     pub(crate) entries: u32,
-    /// Records to append.
+    /// Number of records to append.
     #[arg(long, default_value_t = 20_000)]
     pub(crate) records: u32,
-    /// Writes of 4 KiB at random places of a file of up to 64 MiB.
+    /// Number of 4 KiB writes at random offsets in a file of up to 64 MiB.
     #[arg(long, default_value_t = 5_000)]
     pub(crate) writes: u32,
-    /// Measure the S3 gateway beside the native client instead: the same large and small files through both.
+    /// Compare the S3 gateway with the native client instead, using the same large and small files.
     #[arg(long, conflicts_with_all = ["entries", "records", "writes"])]
     pub(crate) s3: bool,
-    /// Measure a closed cluster, which encrypts everything, beside an open one instead: the same files, records and changes in both.
+    /// Compare a secure cluster (mutual TLS) with an insecure one instead, using the same workload.
     #[arg(long, conflicts_with_all = ["entries", "s3"])]
     pub(crate) tls: bool,
-    /// Measure a mount beside the client library instead: large and small files, and programs at work in a tree of --files files.
+    /// Compare a mount with the client library instead: large files, small files, and common programs in a
+    /// tree of --files files.
     #[arg(long, conflicts_with_all = ["records", "writes", "s3", "tls"])]
     pub(crate) mount: bool,
     /// Mount with `-o writeback` for these measurements.
     #[arg(long, requires = "mount")]
     pub(crate) writeback: bool,
-    /// Measure the mount beside this directory of another file system.
+    /// Compare the mount with this directory on another file system.
     #[arg(long, value_name = "DIR", requires = "mount")]
     pub(crate) beside: Option<PathBuf>,
-    /// Where to keep the temporary cluster.
+    /// Directory for the temporary cluster.
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: Option<PathBuf>,
     #[command(flatten)]
@@ -115,37 +116,37 @@ pub(crate) struct BenchArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct ChaosArgs {
-    /// How long new faults come; checking what is left adds a minute or two.
+    /// How long to inject faults. Final verification adds a minute or two.
     #[arg(long, default_value_t = 3.0)]
     pub(crate) minutes: f64,
-    /// Draws the faults, the files, and what users do.
+    /// Random seed for faults, files and workloads.
     #[arg(long, default_value_t = 1)]
     pub(crate) seed: u64,
-    /// Masters: 1, 3 or 5.
+    /// Number of masters: 1, 3 or 5.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=5))]
     pub(crate) masters: u16,
-    /// In a closed cluster, which encrypts everything and serves its members alone.
+    /// Run a secure cluster (mutual TLS).
     #[arg(long)]
     pub(crate) closed: bool,
-    /// Chunkservers.
+    /// Number of chunkservers.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(3..=16))]
     pub(crate) chunkservers: u16,
-    /// On small disks, with a user who fills the cluster and deletes, in turns. Needs the right to mount.
+    /// Use small disks, and repeatedly fill and empty the cluster. Requires permission to mount file systems.
     #[arg(long, conflicts_with = "mount")]
     pub(crate) fill_up: bool,
-    /// Programs work in two mounts, too. This takes root and /dev/fuse.
+    /// Also run workloads in two mounts. Requires root and /dev/fuse.
     #[arg(long)]
     pub(crate) mount: bool,
-    /// What goes wrong [default: everything].
+    /// Kinds of fault to inject [default: all].
     #[arg(long, value_name = "KIND[,KIND…]", value_delimiter = ',')]
     pub(crate) faults: Vec<Kind>,
-    /// What keeps parties apart.
+    /// How to partition the network.
     #[arg(long, default_value = "auto", value_name = "HOW")]
     pub(crate) network: NetworkArg,
     /// An empty directory for the cluster; kept after a failure, emptied otherwise [default: a temporary one].
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: Option<PathBuf>,
-    /// Keep directories and logs in any case.
+    /// Keep data directories and logs, even after a successful run.
     #[arg(long)]
     pub(crate) keep: bool,
     #[command(flatten)]

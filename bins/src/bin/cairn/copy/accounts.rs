@@ -1,11 +1,12 @@
-//! Users and groups of this machine: numbers here, names in the cluster.
+//! Maps between this machine's numeric user and group IDs and the names that the cluster uses.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
 
 use runtime_real::account;
 
-/// All whom this machine knows, from its password and group files or, as those in LDAP, from the system.
+/// The users and groups of this machine, from its password and group files or from the system's name service,
+/// such as LDAP.
 #[derive(Debug)]
 pub(crate) struct Accounts {
     pub(super) users: Register,
@@ -22,11 +23,12 @@ impl Accounts {
     }
 }
 
-/// Names and numbers of one kind. Each is looked for once: a tree has many files of few owners, and a directory service is slow.
+/// A cached mapping between names and IDs. A tree has many files but few owners, and a directory service is
+/// slow.
 #[derive(Debug)]
 pub(super) struct Register {
     file: String,
-    /// The system's answers, for what is not in the file.
+    /// System lookups, for entries that are not in the file.
     name_of: fn(u32) -> Option<String>,
     id_of: fn(&str) -> Option<u32>,
     names: RefCell<HashMap<u32, String>>,
@@ -45,7 +47,7 @@ impl Register {
         })
     }
 
-    /// The name, or the number of one without a name.
+    /// Returns the name for `id`, or the ID as text if it has none.
     pub(super) fn name(&self, id: u32) -> String {
         let look = || {
             let here = self.entries().find(|entry| entry.1 == id).map(|entry| entry.0.to_owned());
@@ -54,7 +56,7 @@ impl Register {
         self.names.borrow_mut().entry(id).or_insert_with(look).clone()
     }
 
-    /// The number of one whom this machine knows.
+    /// Returns the ID for `name`, which may itself be numeric.
     pub(super) fn id(&self, name: &str) -> Option<u32> {
         let look = || {
             let here = self.entries().find(|entry| entry.0 == name).map(|entry| entry.1);
@@ -68,7 +70,7 @@ impl Register {
 mod tests {
     use super::*;
 
-    /// Of a machine whose system knows `eve` beyond the file.
+    /// Returns a mapping in which the name service also knows `eve`, in addition to the file.
     fn register(file: &str) -> Register {
         let name = |id| (id == 70_000).then(|| "eve".to_owned());
         Register::new(file.to_owned(), name, |name| (name == "eve").then_some(70_000))

@@ -1,4 +1,4 @@
-//! Stored bytes to standard output: `cairn cat`, `cairn head`, and `get` with the target `-`.
+//! Prints stored files to standard output: `cairn cat`, `cairn head`, and `get` with the target `-`.
 
 use std::os::fd::AsFd;
 
@@ -18,7 +18,8 @@ pub(crate) async fn cat(cluster: &Cluster, out: Output, args: CatArgs) -> Result
     each(out, &args.paths.all, "written", copy).await
 }
 
-/// Writes in the background, so that a signal ends the command even while nobody takes its output.
+/// Copies a range of a file to standard output. Writes are asynchronous, so a signal ends the command even
+/// while the output is blocked.
 pub(crate) async fn copy_out(
     cluster: &Cluster,
     out: Output,
@@ -32,7 +33,7 @@ pub(crate) async fn copy_out(
     copy_rest(out, &mut reader, &mut stdout, path, length).await
 }
 
-/// Writes what a reader has from where it is, `length` bytes of it at the most.
+/// Writes at most `length` bytes from the reader's current position.
 pub(crate) async fn copy_rest(
     out: Output,
     reader: &mut FileReader,
@@ -67,7 +68,7 @@ pub(crate) async fn head(cluster: &Cluster, out: Output, args: HeadArgs) -> Resu
     each(out, &args.paths.all, "written", head).await
 }
 
-/// Writes the first `left` lines of a file, and reads little more than these.
+/// Writes the first `left` lines of a file, reading little beyond them.
 async fn lines(cluster: &Cluster, out: Output, path: &str, mut left: u64) -> Result<()> {
     let mut reader = cluster.open(path).await?;
     let mut stdout = File::from_std(std::io::stdout().as_fd().try_clone_to_owned()?.into());

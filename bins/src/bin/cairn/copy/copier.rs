@@ -1,5 +1,5 @@
-//! What `put`, `get`, `cp` and `sync` have in common: one walk through a tree, and one copy of what is in it, whichever of its ends are in
-//! the cluster.
+//! The tree copy shared by `put`, `get`, `cp` and `sync`. The source, the target or both are in the cluster.
+//! Directories get their final attributes only after their contents are copied.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,51 +29,51 @@ use crate::args::StorageArgs;
 use crate::interrupt::Stop;
 use crate::output::Output;
 
-/// How to copy.
+/// Options of a copy.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Options {
-    /// Replace files that are there.
+    /// Replace existing files.
     pub(super) force: bool,
-    /// Keep owners and all permission bits.
+    /// Preserve owners and all permission bits.
     pub(super) preserve: bool,
-    /// Keep times.
+    /// Preserve modification times.
     pub(super) times: bool,
-    /// How the cluster is to store files.
+    /// Storage options for files created in the cluster.
     pub(super) storage: StorageArgs,
 }
 
-/// What a command copies with, and what it has to put in order at its end.
+/// The state of one copy command, including what it must clean up when it ends.
 pub(super) struct Copier<'a> {
     pub(super) cluster: &'a Cluster,
     pub(super) out: Output,
     pub(super) options: Options,
-    /// Of a command that puts things in order when it is told to end.
+    /// Set if the command cleans up before exiting on a signal.
     pub(super) stop: Option<Stop>,
     pub(super) tally: &'a Tally,
     pub(super) claims: Claims,
     pub(super) progress: Progress,
-    /// Files at once: see [`places`](super::walk::places).
+    /// Limits concurrent file transfers: see [`places`](super::walk::places).
     pub(super) places: Semaphore,
     pub(super) keep: Preserve<'a>,
-    /// Uploads that were begun and are neither stored nor given up.
+    /// Uploads that are neither completed nor aborted.
     pub(super) open: RefCell<BTreeSet<UploadId>>,
-    /// Chunkservers that can hold replicas, if the master told.
+    /// Number of chunkservers that can hold replicas, if the master reported it.
     pub(super) servers: OnceCell<Option<usize>>,
-    /// Whether the user knows that there are too few of them.
+    /// Whether the user has been warned that there are too few chunkservers.
     pub(super) noted: Cell<bool>,
-    /// Directories that get their attributes when everything is in them, outer ones first.
+    /// Directories whose attributes are set after their contents are copied, outermost first.
     unfinished: RefCell<Vec<(Place, Finish)>>,
 }
 
-/// What a directory is to be in the end.
+/// The final attributes of a directory.
 pub(super) enum Finish {
-    /// As its source.
+    /// The attributes of its source.
     As(Detail),
-    /// As it was: one that its owner can't write to was opened for this command.
+    /// This mode. The directory was made writable by its owner only for the copy.
     Mode(u32),
 }
 
-/// A directory that is copied, and something in it.
+/// A directory that is being copied, and one item in it.
 type Step = (Rc<Ends>, Found);
 
 struct Ends {
@@ -84,14 +84,15 @@ struct Ends {
 enum Found {
     Local(DirEntry),
     Stored(FileStatus),
-    /// What is left of a directory's listing.
+    /// The remaining pages of a directory listing.
     Rest(Listing),
 }
 
 impl Drop for Copier<'_> {
-    /// However it ends: what is there already should not stay more private than it was meant to be.
+    /// Sets the final attributes of local directories even after a failure, so that they do not stay more
+    /// private than intended.
     fn drop(&mut self) {
-        // The error that matters is the one that ended it.
+        // Report only the error that ended the command.
         let _ = self.finish_local();
     }
 }
@@ -121,12 +122,12 @@ impl<'a> Copier<'a> {
         }
     }
 
-    /// Fails once the command was told to end.
+    /// Fails if the command has received a termination signal.
     pub(super) fn check(&self) -> Result<()> {
         self.stop.as_ref().map_or(Ok(()), Stop::check)
     }
 
-    /// Tells what was wrong with one entry. What ends the command is returned.
+    /// Reports the failure of one entry. Returns an error only if it ends the whole command.
     pub(super) fn count(&self, ended: Result<()>) -> Result<()> {
         if ended.is_err() {
             self.check()?;
@@ -139,9 +140,9 @@ impl<'a> Copier<'a> {
         self.count(Err(Exit::Failed.because(format!("{}: left out, {why}", what.show()))))
     }
 
-    /// Copies a directory with all that is in it. One in the cluster comes with its `status`.
+    /// Copies a directory recursively. `status` is required for a source in the cluster.
     pub(super) async fn tree(&self, from: Place, status: Option<FileStatus>, to: Place) -> Result<()> {
-        // What is wrong with the top is wrong with the whole tree.
+        // An error in the top directory fails the whole copy.
         let first = self.directory(from, status, to).await?;
         walk(first, async |step| self.step(step).await, |ended| self.count(ended)).await
     }
@@ -182,7 +183,7 @@ impl<'a> Copier<'a> {
         }
         match what {
             What::Directory => return self.directory(from, status, to).await,
-            // As it is: what it leads to may be out of the tree, or around it.
+            // Copy the link itself: its target may be outside the tree, or contain it.
             What::Link(leads) => links::make(self.cluster, &leads, &to, self.options.force).await?,
             _ => self.file(&from, status.as_ref(), &to).await?,
         }
@@ -199,7 +200,7 @@ impl<'a> Copier<'a> {
         }
     }
 
-    /// Makes a directory, and returns what is to be copied into it.
+    /// Creates the target directory, and returns the entries to copy into it.
     async fn directory(&self, from: Place, status: Option<FileStatus>, to: Place) -> Result<Vec<Step>> {
         let (found, source) = match (&from, status) {
             (Place::Local(path), _) => {
@@ -214,12 +215,12 @@ impl<'a> Copier<'a> {
                 entries.sort_by_key(DirEntry::file_name);
                 (entries.into_iter().map(Found::Local).collect(), Detail::Local(metadata))
             }
-            // One that can't be listed does not come as an empty one.
+            // List before creating the target, so that an unreadable directory is not copied as an empty one.
             (Place::Stored(path), Some(status)) => {
                 let mut listing = self.cluster.list(path);
                 let found = match &to {
                     Place::Local(_) => begun(listing.next_page().await?, listing),
-                    // Copies may come into the very directory that is listed.
+                    // List everything first: the copies may be created in the directory that is being listed.
                     Place::Stored(_) => {
                         let all = listing.all().await?.into_iter();
                         all.inspect(|_| self.tally.add()).map(Found::Stored).collect()
@@ -235,7 +236,8 @@ impl<'a> Copier<'a> {
         Ok(steps(&Rc::new(Ends { from, to }), found))
     }
 
-    /// Makes a directory unless it is there; then it keeps its attributes. Returns what is left to do when everything is in it.
+    /// Creates a directory. An existing one keeps its attributes. Returns the attributes to set after its
+    /// contents are copied.
     async fn make(&self, to: &Place, source: Detail) -> Result<Option<Finish>> {
         match (to, source) {
             (Place::Stored(to), Detail::Local(local)) => self.make_stored(to, local).await,
@@ -257,7 +259,8 @@ impl<'a> Copier<'a> {
         }
     }
 
-    /// With the directories above it. One that is there is opened to its owner; for others the files show what is not permitted.
+    /// Creates a cluster directory and its parents. An existing one is temporarily made writable by its
+    /// owner; for other users, each file reports its own permission error.
     async fn make_stored(&self, to: &str, local: Metadata) -> Result<Option<Finish>> {
         let mode = self.keep.first_mode(&local);
         let mut made = self.cluster.mkdir(to, false, mode).await;
@@ -279,7 +282,7 @@ impl<'a> Copier<'a> {
         Ok(opened.then_some(Finish::Mode(mode)))
     }
 
-    /// The same on this machine.
+    /// Like `make_stored`, for a local directory.
     fn make_local(&self, to: &Path, status: FileStatus) -> Result<Option<Finish>> {
         let mode = u32::from(status.mode);
         let mut builder = DirBuilder::new();
@@ -305,7 +308,7 @@ impl<'a> Copier<'a> {
         }
     }
 
-    /// Gives what is there the attributes of its source.
+    /// Gives an existing entry the attributes of its source.
     pub(super) async fn set(&self, to: &Place, source: &Detail) -> Result<()> {
         match (to, source) {
             (Place::Stored(to), Detail::Local(metadata)) => {
@@ -328,9 +331,10 @@ impl<'a> Copier<'a> {
         set.map_err(|error| local_error(to, &error))
     }
 
-    /// Gives directories in the cluster their attributes, once everything is in them. `ended` is told of failures, as by [`walk`].
+    /// Sets the final attributes of cluster directories. Results are passed to `ended`, as in [`walk`].
     pub(super) async fn finish(&self, ended: impl Fn(Result<()>) -> Result<()>) -> Result<()> {
-        // One that can't be searched any more must be complete, with all below.
+        // Deepest level first: a directory may lose its search permission only after everything below it is
+        // finished.
         let mut levels: BTreeMap<usize, Vec<_>> = BTreeMap::new();
         for (to, finish) in self.unfinished.take() {
             levels.entry(to.show().matches('/').count()).or_default().push((to, finish));
@@ -348,7 +352,7 @@ impl<'a> Copier<'a> {
         Ok(())
     }
 
-    /// The same for local ones. What goes wrong with one does not keep the others from it.
+    /// Sets the final attributes of local directories, continuing after errors.
     pub(super) fn finish_local(&self) -> Result<()> {
         let mut all = Ok(());
         for (to, finish) in self.unfinished.take().into_iter().rev() {
@@ -364,17 +368,17 @@ impl<'a> Copier<'a> {
     }
 }
 
-/// Why a directory is left out.
+/// The reason for skipping a data directory of this cluster.
 pub(super) const OWN_VOLUME: &str = "where this cluster keeps its chunks";
-/// Why other pairs do not come up.
+/// Why other combinations of source and target cannot occur.
 const ONE_IS_STORED: &str = "one end is in the cluster, and its entries have a status";
 
-/// Whether the owner of a directory can't put anything into it.
+/// Returns whether the owner lacks any of the permissions needed to fill a directory.
 fn is_closed(mode: u32) -> bool {
     mode & OWNER != OWNER
 }
 
-/// What is found in one page of a directory, and what comes after it.
+/// Returns the entries of one listing page, followed by the rest of the listing.
 fn begun(page: Option<Vec<FileStatus>>, rest: Listing) -> Vec<Found> {
     let Some(page) = page else { return Vec::new() };
     page.into_iter().map(Found::Stored).chain([Found::Rest(rest)]).collect()
@@ -384,7 +388,7 @@ fn steps(ends: &Rc<Ends>, found: Vec<Found>) -> Vec<Step> {
     found.into_iter().map(|found| (ends.clone(), found)).collect()
 }
 
-/// The path above.
+/// Returns the parent of a cluster path.
 pub(super) fn parent(path: &str) -> &str {
     match path.rsplit_once('/') {
         Some(("", _)) => "/",

@@ -1,4 +1,4 @@
-//! `cairn get`: files and trees out of the cluster.
+//! `cairn get`: downloads files and trees. A local file appears only when it is complete and synced.
 
 use std::io::SeekFrom;
 use std::path::Path;
@@ -23,10 +23,10 @@ use crate::args::{GetArgs, without_slash};
 use crate::names::contents_of;
 use crate::output::Output;
 
-/// A block that need not be written. Smaller ones would make files of many pieces.
+/// Blocks of this many zeros become holes. Smaller holes would fragment the file.
 static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
 
-/// A path in the cluster, what is there, and where it is to come to.
+/// A source in the cluster, its status, and its destination.
 type Found = (Place, FileStatus, Place);
 
 pub(crate) async fn get(cluster: &Cluster, out: Output, args: GetArgs) -> Result<()> {
@@ -63,7 +63,7 @@ async fn sources(copier: &Copier<'_>, args: &GetArgs) -> Result<()> {
         };
     }
     copier.progress.begin_tree();
-    // One after the other: of two sources that would come to one place, the first gets it.
+    // Claim sequentially, so that the first of two sources with the same destination wins.
     let mut found = Vec::new();
     for source in sources {
         match claim(copier, source, &target, into).await {
@@ -75,12 +75,13 @@ async fn sources(copier: &Copier<'_>, args: &GetArgs) -> Result<()> {
     walk(found, fetch, |ended| copier.count(ended)).await
 }
 
-/// Looks at a source, and takes its place: `target`, or its own name in there with `into`. Nothing if it was named before.
+/// Looks up a source and claims its destination: `target`, or with `into` the source's name in it. Returns
+/// `None` for a duplicate source.
 async fn claim(copier: &Copier<'_>, source: &str, target: &Place, into: bool) -> Result<Option<Found>> {
     copier.tally.add();
     let contents = contents_of(source);
     let path = contents.unwrap_or(without_slash(source));
-    // What is named is wanted, not a link to it.
+    // Follow symbolic links that are named on the command line.
     let status = copier.cluster.stat_target(path).await?;
     let named = Place::Stored(path.to_owned());
     // The master lists only real paths. A file is opened through its link, so that the output names what the user named.
@@ -103,8 +104,8 @@ async fn source(copier: &Copier<'_>, (from, status, to): Found, recursive: bool)
 }
 
 impl Copier<'_> {
-    /// Fetches into a temporary neighbour and renames it, so that a file is never seen half done. Whatever ends this before takes
-    /// the neighbour along.
+    /// Downloads to a temporary file in the same directory and renames it, so that a partial file is never
+    /// visible. The temporary file is removed on failure.
     pub(super) async fn fetch(&self, path: &str, status: &FileStatus, local: &Path) -> Result<()> {
         let _place = self.places.acquire_many(places(status.length)).await?;
         let bar = self.progress.file(path, Some(status.length));
@@ -119,7 +120,7 @@ impl Copier<'_> {
             let length = self.read(path, &mut file, local, &bar, true).await?;
             let context = || format!("writing {}", shown(local));
             self.keep.apply(&landing.file, status, landing.replaced.as_ref()).with_context(context)?;
-            // A disk may say only now that it has no room.
+            // The disk may report that it is full only on sync.
             file.sync_all().await.with_context(context)?;
             landing.land()?;
             length
@@ -128,7 +129,8 @@ impl Copier<'_> {
         self.out.done(&json!({ "path": path, "target": local.display().to_string(), "length": length }))
     }
 
-    /// Writes a stored file to a local one; with `holes` leaves out what is zero anyway in a new one.
+    /// Copies a stored file to a local one. With `holes`, which requires a new file, seeks over blocks of
+    /// zeros.
     async fn read(
         &self,
         path: &str,
@@ -166,7 +168,8 @@ impl Copier<'_> {
     }
 }
 
-/// How far `bytes`, which are not empty, go on as they begin: in blocks that are zero or are not.
+/// Returns whether the non-empty `bytes` start with a zero block, and the length of the leading run of blocks
+/// of that kind.
 fn stretch(bytes: &[u8]) -> (bool, usize) {
     let is_zero = |block: &[u8]| *block == ZEROS[..block.len()];
     let zeros = is_zero(&bytes[..bytes.len().min(ZEROS.len())]);

@@ -1,4 +1,4 @@
-//! Symbolic links as `put`, `get` and `sync` copy them: as they are, wherever they lead.
+//! Copies symbolic links for `put`, `get` and `sync`, without following or rewriting them.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -13,7 +13,7 @@ use runtime_real::client::Cluster;
 use super::place::Place;
 use super::source::local_error;
 
-/// Makes a link that leads to `target`; with `force` also where something else than a directory is.
+/// Creates a link to `target`. With `force`, replaces anything except a directory.
 pub(super) async fn make(cluster: &Cluster, target: &str, place: &Place, force: bool) -> Result<()> {
     match place {
         Place::Local(path) => fetch(target, path, force),

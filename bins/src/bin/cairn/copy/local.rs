@@ -1,4 +1,4 @@
-//! Local files as `get` makes them: complete or not there.
+//! Atomic creation of local files for `get`, and the process's umask.
 
 use std::fs::{File, Metadata};
 use std::io::ErrorKind;
@@ -12,7 +12,7 @@ use tempfile::TempPath;
 
 use super::source::local_error;
 
-/// Permission bits that this process's new files are not to have.
+/// Returns the process's umask.
 pub(crate) fn umask() -> u32 {
     // It can be read only by setting it.
     let mask = rustix::process::umask(Mode::RWXG | Mode::RWXO);
@@ -20,12 +20,12 @@ pub(crate) fn umask() -> u32 {
     mask.as_raw_mode()
 }
 
-/// What is left of `mode` for something new in the cluster that has no mode of its own.
+/// Applies the umask to `mode`, for a new cluster entry that has no mode of its own.
 pub(crate) fn masked(mode: u16) -> u16 {
     mode & !umask() as u16
 }
 
-/// A file that is being written beside its place, for its owner alone. Dropped, it is gone.
+/// A temporary file next to its destination, accessible only to its owner. It is deleted on drop.
 #[derive(Debug)]
 pub(crate) struct Landing {
     pub(crate) file: File,
@@ -35,7 +35,7 @@ pub(crate) struct Landing {
 }
 
 impl Landing {
-    /// A file to be at `local`; with `force` also where one is.
+    /// Creates a temporary file for `local`. Fails if `local` exists, unless `force` is set.
     pub(crate) fn new(local: &Path, force: bool) -> Result<Landing> {
         let refuse = |what| Exit::Refused.because(format!("{}: {what}", shown(local)));
         let replaced = match std::fs::symlink_metadata(local) {
@@ -50,7 +50,7 @@ impl Landing {
         if replaced.is_some() && !force {
             return Err(Exists { path: shown(local), hint: "use -f to overwrite" }.into());
         }
-        // What a symbolic link leads to is replaced, not the link.
+        // Replace the target of a symbolic link, not the link.
         let place = if replaced.is_some() { local.canonicalize()? } else { local.to_owned() };
         let parent = match place.parent() {
             Some(parent) if !parent.as_os_str().is_empty() => parent,
@@ -59,13 +59,14 @@ impl Landing {
         if !parent.is_dir() {
             return Err(usage(format!("{}: no such local directory", shown(parent))));
         }
-        // The name is short: with a part of the file's own it could be longer than names may be.
+        // Use a short name: including the file's own name could exceed the length limit.
         let made = tempfile::Builder::new().prefix(".cairn-").tempfile_in(parent);
         let (file, temporary) = made.map_err(|error| local_error(parent, &error))?.into_parts();
         Ok(Landing { file, temporary, place, replaced })
     }
 
-    /// Puts the file, which must be synced, in its place. Without something to replace nothing is replaced.
+    /// Renames the file, which must be synced, to its destination. Does not overwrite a file that was created
+    /// in the meantime.
     pub(crate) fn land(self) -> Result<()> {
         let context = || format!("writing {}", shown(&self.place));
         if self.replaced.is_some() {
@@ -76,7 +77,7 @@ impl Landing {
             Err(error) if error.error.kind() == ErrorKind::AlreadyExists => {
                 Err(Exit::Refused.because(format!("{}: has come to exist meanwhile", shown(&self.place))))
             }
-            // Not every file system can do that.
+            // Not every file system supports a rename that refuses to overwrite.
             Err(error) => error.path.persist(&self.place).map_err(|error| error.error).with_context(context),
         }
     }

@@ -1,4 +1,4 @@
-//! Commands that copy bytes, and what they share.
+//! The commands that copy data, and their shared parts.
 
 pub(crate) mod accounts;
 pub(crate) mod cat;

@@ -1,4 +1,4 @@
-//! The two ends of a copy, each on this machine or in the cluster, and what is found there.
+//! The source and target of a copy, each local or in the cluster, and the entries found in them.
 
 use std::collections::BTreeMap;
 use std::fs::{FileType, Metadata};
@@ -19,38 +19,38 @@ use crate::args::{CLUSTER, without_slash};
 use crate::names::show::read_crc;
 use crate::names::{base_name, pages};
 
-/// Bytes read at once to sum them.
+/// Read size for computing checksums, in bytes.
 const PIECE: usize = 256 * 1024;
 
-/// A file or directory, or where one is to be.
+/// A local or cluster path, which need not exist.
 #[derive(Clone, Debug)]
 pub(super) enum Place {
     Local(PathBuf),
     Stored(String),
 }
 
-/// What is known of an entry on its own side.
+/// The native metadata of an entry.
 #[derive(Clone, Debug)]
 pub(super) enum Detail {
     Local(Metadata),
     Stored(FileStatus),
 }
 
-/// What to do with something that was found in a directory.
+/// How to copy a directory entry.
 #[derive(Debug)]
 pub(super) enum What {
     Directory,
     File,
-    /// A symbolic link, with where it leads.
+    /// A symbolic link, with its target.
     Link(String),
-    /// It can't be copied, and this is why.
+    /// Cannot be copied, for this reason.
     Other(&'static str),
 }
 
-/// What nobody copies.
+/// Devices, sockets and pipes, which are never copied.
 const SPECIAL: What = What::Other("not a file or directory");
 
-/// A file or directory, as both sides have them.
+/// The attributes that local and cluster entries have in common.
 #[derive(Clone, Debug)]
 pub(super) struct Entry {
     pub(super) directory: bool,
@@ -58,16 +58,16 @@ pub(super) struct Entry {
     /// Milliseconds since 1970.
     pub(super) modified: u64,
     pub(super) mode: u32,
-    /// Where it leads, if it is a symbolic link.
+    /// The target, if this is a symbolic link.
     pub(super) link: Option<String>,
     pub(super) detail: Detail,
 }
 
-/// Entries by name, and what is there but can't be copied, with the reason.
+/// Entries by name, and the entries that cannot be copied, each with its reason.
 type Listed = (BTreeMap<String, Entry>, Vec<(PathBuf, &'static str)>);
 
 impl Detail {
-    /// What the master said of it.
+    /// Returns the status, if the entry is in the cluster.
     pub(super) fn status(&self) -> Option<&FileStatus> {
         match self {
             Detail::Local(_) => None,
@@ -77,7 +77,7 @@ impl Detail {
 }
 
 impl What {
-    /// Of something on this machine.
+    /// Classifies a local entry.
     pub(super) fn local(kind: FileType, path: &Path) -> std::io::Result<What> {
         if !kind.is_symlink() {
             return Ok(match kind {
@@ -90,7 +90,7 @@ impl What {
         Ok(leads.map_or(What::Other("a link to something without a name in UTF-8"), What::Link))
     }
 
-    /// Of something in the cluster.
+    /// Classifies an entry in the cluster.
     pub(super) fn stored(status: &FileStatus) -> What {
         match status.kind {
             _ if status.directory => What::Directory,
@@ -102,7 +102,7 @@ impl What {
 }
 
 impl Entry {
-    /// Whether it is the same file or directory as another one of its side, whatever became of its contents.
+    /// Returns whether both entries are the same inode, regardless of their contents.
     pub(super) fn is(&self, other: &Entry) -> bool {
         match (&self.detail, &other.detail) {
             (Detail::Local(one), Detail::Local(other)) => {
@@ -143,7 +143,7 @@ impl TryFrom<Metadata> for Entry {
 }
 
 impl Place {
-    /// Reads what a user of `sync` calls source and target.
+    /// Parses the source and target of `sync`.
     pub(super) fn both(source: &str, target: &str) -> Result<(Place, Place)> {
         let (from, to) = (Place::parse(source)?, Place::parse(target)?);
         match (&from, &to) {
@@ -174,7 +174,7 @@ impl Place {
         }
     }
 
-    /// What is at `path` from there.
+    /// Appends the relative `path`.
     pub(super) fn at(&self, path: &str) -> Place {
         match self {
             Place::Local(top) => Place::Local(top.join(path)),
@@ -182,7 +182,7 @@ impl Place {
         }
     }
 
-    /// How messages call it.
+    /// Formats the path for messages.
     pub(super) fn show(&self) -> String {
         match self {
             Place::Local(path) => shown(path),
@@ -190,7 +190,7 @@ impl Place {
         }
     }
 
-    /// The name that a copy of it gets; that of the directory itself for `.` and `..`.
+    /// Returns the name that a copy gets. `.` and `..` resolve to the directory's real name.
     pub(super) fn name(&self) -> Result<String> {
         let path = match self {
             Place::Local(path) => path,
@@ -207,7 +207,7 @@ impl Place {
         }
     }
 
-    /// The directory that is copied, or is to be like another one.
+    /// Returns the entry of a top directory of `sync`. Fails if it is a file.
     pub(super) async fn top(&self, cluster: &Cluster) -> Result<Entry> {
         let entry: Entry = match self {
             Place::Local(top) => {
@@ -222,7 +222,7 @@ impl Place {
         Ok(entry)
     }
 
-    /// What is in this directory.
+    /// Lists this directory.
     pub(super) async fn list(&self, cluster: &Cluster) -> Result<Listed> {
         let (mut entries, mut left_out) = (BTreeMap::new(), Vec::new());
         match self {
@@ -231,7 +231,7 @@ impl Place {
                 for found in std::fs::read_dir(directory).map_err(fault)? {
                     let found = found.map_err(fault)?;
                     let metadata = match found.metadata() {
-                        // It went away after its directory was read.
+                        // It was deleted after the directory was read.
                         Err(error) if error.kind() == ErrorKind::NotFound => continue,
                         metadata => metadata.map_err(fault)?,
                     };
@@ -266,7 +266,7 @@ impl Place {
         Ok((entries, left_out))
     }
 
-    /// Whether nothing is there any more.
+    /// Returns whether the path no longer exists.
     pub(super) async fn is_gone(&self, cluster: &Cluster) -> bool {
         match self {
             Place::Local(path) => std::fs::symlink_metadata(path)
@@ -278,7 +278,7 @@ impl Place {
         }
     }
 
-    /// The CRC32 of a file's contents: read here, known in the cluster.
+    /// Returns the CRC32 of a file. Reads the file unless the master already knows the checksum.
     pub(super) async fn sum(&self, cluster: &Cluster, entry: &Entry) -> Result<u32> {
         match (self, &entry.detail) {
             (Place::Local(local), _) => {
@@ -297,7 +297,7 @@ impl Place {
     }
 }
 
-/// `name` in the directory `path`, which is empty for the top.
+/// Joins `name` to the directory `path`, which is empty for the top directory.
 pub(super) fn below(path: &str, name: &str) -> String {
     match (path, name) {
         ("", name) => name.to_owned(),

@@ -1,4 +1,4 @@
-//! Modes, owners and times of what is copied: as the source has them, and never wider for a moment.
+//! Copies modes, owners and times. A copy is never more widely accessible than its source, even temporarily.
 
 use std::cell::Cell;
 use std::fs::{File, Metadata, Permissions};
@@ -16,22 +16,23 @@ use super::accounts::Accounts;
 use super::local::umask;
 use crate::output::Output;
 
-/// The bits for owner, group and others; with the sticky bit, which narrows what others may do; and all permission bits.
+/// Mode masks: the owner, group and other bits; those plus the sticky bit, which only restricts access; and
+/// all permission bits.
 const PLAIN: u32 = 0o777;
 pub(super) const STICKY: u32 = 0o1777;
 const ALL: u32 = 0o7777;
-/// What the owner of a directory needs to put things into it.
+/// The permissions that the owner of a directory needs to create entries in it.
 pub(super) const OWNER: u32 = 0o700;
 
 pub(super) struct Preserve<'a> {
     cluster: &'a Cluster,
-    /// With `--preserve`.
+    /// Set only with `--preserve`.
     accounts: Option<Accounts>,
-    /// Keep times: of trees, and with `--preserve`.
+    /// Whether to preserve times: true for trees and with `--preserve`.
     pub(super) times: bool,
-    /// Bits that new local things are not to have.
+    /// Bits to clear on new local entries.
     umask: u32,
-    /// Owner and group of what this user creates in the cluster, once something was.
+    /// The owner and group that this user's new cluster entries get, known after the first one.
     creator: OnceCell<(String, String)>,
     disowned: Cell<u64>,
 }
@@ -48,7 +49,8 @@ impl<'a> Preserve<'a> {
         }
     }
 
-    /// Without `--preserve` a copy belongs to somebody else, for whom bits that lend the owner's rights were not meant.
+    /// Returns the mode bits to copy. Without `--preserve`, the copy has a different owner, so setuid and
+    /// setgid are dropped.
     fn kept(&self, mode: u32, directory: bool) -> u32 {
         match &self.accounts {
             Some(_) => mode & ALL,
@@ -57,17 +59,18 @@ impl<'a> Preserve<'a> {
         }
     }
 
-    /// The mode that something local is to have in the cluster in the end.
+    /// Returns the final mode in the cluster of a local entry.
     pub(super) fn mode(&self, local: &Metadata) -> u16 {
         self.kept(local.mode(), local.is_dir()) as u16
     }
 
-    /// The mode that something new gets on this machine, if all that was asked for is permitted.
+    /// Returns the mode of a new local copy, assuming that all requested changes are permitted.
     pub(super) fn local_mode(&self, stored: &FileStatus) -> u32 {
         self.kept(stored.mode.into(), stored.directory) & !self.umask
     }
 
-    /// The mode to create something with: private, as long as its group may be another than it is to be.
+    /// Returns the mode to create an entry with. It is owner-only while its owner or group may still have to
+    /// change.
     pub(super) fn first_mode(&self, local: &Metadata) -> u16 {
         let settled = match &self.accounts {
             None => true,
@@ -79,12 +82,12 @@ impl<'a> Preserve<'a> {
         if local.is_dir() { mode | OWNER as u16 } else { mode }
     }
 
-    /// Whether something can't be made as it is to be in the end.
+    /// Returns whether an entry needs attributes set after its creation.
     pub(super) fn is_unfinished(&self, local: &Metadata) -> bool {
         self.times || self.first_mode(local) != self.mode(local)
     }
 
-    /// Gives what is stored the attributes that it could not be created with.
+    /// Sets the attributes that a stored entry could not be created with.
     pub(super) async fn finish(&self, stored: &FileStatus, local: &Metadata) -> Result<()> {
         let mut mode = self.mode(local);
         if let Some(accounts) = &self.accounts {
@@ -105,7 +108,7 @@ impl<'a> Preserve<'a> {
         Ok(())
     }
 
-    /// Whether it now belongs to them.
+    /// Changes the owner and group, and returns whether both now match.
     async fn give(&self, stored: &FileStatus, owner: String, group: String) -> Result<bool> {
         let owner = Some(owner).filter(|owner| *owner != stored.owner);
         let group = Some(group).filter(|group| *group != stored.group);
@@ -114,7 +117,7 @@ impl<'a> Preserve<'a> {
         }
         let whole = self.permitted(stored, owner.clone(), group.clone()).await?;
         if !whole && owner.is_some() && group.is_some() {
-            // Who may not give things away may still have them in another of their groups.
+            // A user that cannot change the owner may still be able to change the group.
             self.permitted(stored, None, group).await?;
         }
         Ok(whole)
@@ -132,7 +135,8 @@ impl<'a> Preserve<'a> {
         }
     }
 
-    /// Gives a local file or directory the attributes that it has in the cluster. One that is `replaced` stays with whom it was.
+    /// Gives a local entry the attributes that it has in the cluster. Without `--preserve`, it keeps the
+    /// owner of the `replaced` file.
     pub(super) fn apply(
         &self,
         file: &File,
@@ -153,7 +157,7 @@ impl<'a> Preserve<'a> {
                     narrowed(mode, file, group)? & STICKY
                 }
             }
-            // And as private as it was.
+            // Make it no more accessible than the file that it replaces.
             (None, Some(old)) => {
                 give(file, Some(old.uid()), Some(old.gid()))?;
                 narrowed(mode & old.mode(), file, Some(old.gid()))? & PLAIN
@@ -163,7 +167,7 @@ impl<'a> Preserve<'a> {
         file.set_permissions(Permissions::from_mode(mode))
     }
 
-    /// Says of how many entries the owners could not be kept.
+    /// Reports the number of entries whose owner could not be preserved.
     pub(super) fn tell(&self, out: Output) -> Result<()> {
         match self.disowned.get() {
             0 => Ok(()),
@@ -174,13 +178,14 @@ impl<'a> Preserve<'a> {
     }
 }
 
-/// When a local file was changed last. A time before 1970 has no number there.
+/// Returns the modification time of a local file. Times before 1970 become 0.
 pub(super) fn modified(local: &Metadata) -> std::io::Result<UnixMs> {
     let since = local.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default();
     Ok(UnixMs(since.as_millis() as u64))
 }
 
-/// Whether `file` belongs to them now. Who may not give things away may still have them in another of their groups.
+/// Changes the owner and group of `file`, and returns whether both now match. If the owner cannot be changed,
+/// still tries the group.
 fn give(file: &File, user: Option<u32>, group: Option<u32>) -> std::io::Result<bool> {
     let now = file.metadata()?;
     if (Some(now.uid()), Some(now.gid())) == (user, group) {
@@ -188,13 +193,13 @@ fn give(file: &File, user: Option<u32>, group: Option<u32>) -> std::io::Result<b
     }
     let whole = user.is_some() && group.is_some() && fchown(file, user, group).is_ok();
     if !whole && group.is_some() {
-        // If not, the mode is narrowed.
+        // If this fails, the caller narrows the mode.
         let _ = fchown(file, None, group);
     }
     Ok(whole)
 }
 
-/// `mode` for a file that may be in another group than `group`: that one then gets no more than others do.
+/// Returns `mode`, with the group's permissions limited to those of others if the file is not in `group`.
 fn narrowed(mode: u32, file: &File, group: Option<u32>) -> std::io::Result<u32> {
     let same = Some(file.metadata()?.gid()) == group;
     Ok(if same { mode } else { mode & (!0o070 | (mode & 0o007) << 3) })

@@ -1,4 +1,4 @@
-//! How far a command is: one bar, for one file under its name, for many with their number.
+//! The progress bar of a copy. It shows the name of a single file, or a count for many files.
 
 use std::cell::{Cell, OnceCell};
 use std::path::PathBuf;
@@ -11,7 +11,7 @@ use runtime_real::client::Cluster;
 use crate::names::join;
 use crate::output::Output;
 
-/// What there is to do in all, counted while it is begun.
+/// The total work, counted while the copy is already running.
 #[derive(Debug, Default)]
 struct Totals {
     files: AtomicU64,
@@ -19,7 +19,7 @@ struct Totals {
     counted: AtomicBool,
 }
 
-/// The bar of a command.
+/// The progress bar of one command.
 #[derive(Debug)]
 pub(crate) struct Progress {
     out: Output,
@@ -29,7 +29,7 @@ pub(crate) struct Progress {
     totals: Arc<Totals>,
 }
 
-/// One file's share. Dropped, it is over.
+/// The progress of one file. Dropping it counts the file as done.
 #[derive(Debug)]
 pub(crate) struct Part<'a> {
     bar: ProgressBar,
@@ -41,16 +41,16 @@ impl Progress {
         Progress { out, whole: OnceCell::new(), done: Cell::new(0), totals: Arc::default() }
     }
 
-    /// From now on there is one bar for all. Whether anybody sees it.
+    /// Switches to one bar for all files. Returns whether the bar is visible.
     pub(crate) fn begin_tree(&self) -> bool {
         !self.whole.get_or_init(|| self.out.progress("", Some(0))).is_hidden()
     }
 
-    /// The same, with a local tree that is counted beside the work.
+    /// Like `begin_tree`, and counts a local tree in the background.
     pub(crate) fn begin_local(&self, top: PathBuf) {
         if self.begin_tree() {
             let totals = self.totals.clone();
-            // What can't be looked at is not counted; the work itself tells of it.
+            // Skip unreadable entries; the copy itself reports them.
             drop(tokio::task::spawn_blocking(move || {
                 let mut due = vec![top];
                 while let Some(directory) = due.pop() {
@@ -67,7 +67,7 @@ impl Progress {
         }
     }
 
-    /// The same with a tree in the cluster.
+    /// Like `begin_tree`, and counts a cluster tree in the background.
     pub(crate) fn begin_stored(&self, cluster: &Cluster, top: String) {
         if self.begin_tree() {
             let (totals, cluster) = (self.totals.clone(), cluster.clone());
@@ -89,13 +89,13 @@ impl Progress {
         }
     }
 
-    /// One more file is to be done, of which nobody else tells.
+    /// Adds a file that no background count covers.
     pub(crate) fn expect(&self, bytes: u64) {
         self.totals.add(bytes);
         self.show();
     }
 
-    /// Begins a file.
+    /// Starts tracking a file.
     pub(crate) fn file(&self, name: &str, length: Option<u64>) -> Part<'_> {
         match self.whole.get() {
             Some(bar) => Part { bar: bar.clone(), of: Some(self) },

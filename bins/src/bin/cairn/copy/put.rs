@@ -1,4 +1,4 @@
-//! `cairn put`: local files and trees into the cluster.
+//! `cairn put`: uploads local files and trees. Unfinished uploads are aborted on failure or interruption.
 
 use std::fs::Metadata;
 use std::path::Path;
@@ -67,7 +67,7 @@ async fn sources(copier: &Copier<'_>, args: &PutArgs) -> Result<()> {
     walk(sources.iter().collect(), store, |ended| copier.count(ended)).await
 }
 
-/// Stores a source at the target, or `into` it under its own name.
+/// Uploads a source to the target or, with `into`, into it under its own name.
 async fn source(copier: &Copier<'_>, args: &PutArgs, source: &str, into: bool) -> Result<()> {
     copier.tally.add();
     let target = without_slash(&args.target);
@@ -105,7 +105,8 @@ async fn source(copier: &Copier<'_>, args: &PutArgs, source: &str, into: bool) -
 }
 
 impl Copier<'_> {
-    /// Stores a file that was found in a directory, when its turn comes: large ones take the place of several.
+    /// Uploads a file found in a directory, once the concurrency limit allows. A large file takes several
+    /// permits.
     pub(super) async fn store(&self, from: &Path, to: &str) -> Result<()> {
         let length = std::fs::symlink_metadata(from).map_err(|error| local_error(from, &error))?.len();
         let _place = self.places.acquire_many(places(length)).await?;
@@ -113,7 +114,7 @@ impl Copier<'_> {
         self.store_source(source, &metadata, from, to).await
     }
 
-    /// Stores an open source with its attributes, and tells of it.
+    /// Uploads an open source with its attributes, and reports the result.
     async fn store_source(&self, source: Source, metadata: &Metadata, from: &Path, to: &str) -> Result<()> {
         let mut stored = self.stream(source, &shown(from), to, self.keep.first_mode(metadata)).await?;
         if self.keep.is_unfinished(metadata) {
@@ -126,14 +127,15 @@ impl Copier<'_> {
         self.tell(&stored).await
     }
 
-    /// Puts in order what is left when all else has ended with `stored`.
+    /// Cleans up after a copy that ended with the result `stored`.
     pub(super) async fn end(&self, stored: Result<()>) -> Result<()> {
         let finish = || self.finish(|ended| self.count(ended));
         if stored.is_ok() {
             finish().await?;
         } else {
-            // What was sent must not stay until the uploads expire, and what is there already not more private than it was meant to
-            // be. The error that matters is the first.
+            // Abort open uploads, so that their data does not linger until they expire, and finish the
+            // directories, so that they do not stay more private than intended. Report only the original
+            // error.
             let uploads = self.open.take();
             let abort = join_all(uploads.into_iter().map(|upload| self.cluster.abort_upload(upload)));
             let _ = tokio::time::timeout(GRACE, async { (abort.await, finish().await) }).await;
@@ -142,7 +144,8 @@ impl Copier<'_> {
         stored
     }
 
-    /// Whether the cluster keeps chunks in this directory: storing them would make more of them, without an end.
+    /// Returns whether the directory is a volume of this cluster. Uploading its chunks would create more
+    /// chunks without end.
     pub(super) async fn is_own_volume(&self, place: &Place) -> Result<bool> {
         let Place::Local(local) = place else { return Ok(false) };
         // See docs/internals/on-disk-format.md: magic, version, cluster.
@@ -156,7 +159,7 @@ impl Copier<'_> {
         Ok(identity[12..20] == cluster.0.to_le_bytes())
     }
 
-    /// Runs `work` until it ends or the command is told to.
+    /// Runs `work` until it completes or a termination signal arrives.
     pub(super) async fn unless_told<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
         match &self.stop {
             Some(stop) => stop.or(work).await,
@@ -164,7 +167,7 @@ impl Copier<'_> {
         }
     }
 
-    /// Stores all that a source has, and gives its upload up if that fails.
+    /// Uploads the whole source, and aborts the upload on failure.
     pub(super) async fn stream(
         &self,
         mut source: Source,
@@ -190,7 +193,8 @@ impl Copier<'_> {
                 Ok(status)
             }
             Err(error) => {
-                // What was sent so far must not stay behind until the upload expires. The error that matters is the first.
+                // Abort, so that the data does not linger until the upload expires. Report only the original
+                // error.
                 let _ = tokio::time::timeout(GRACE, self.cluster.abort_upload(upload)).await;
                 self.open.borrow_mut().remove(&upload);
                 Err(error)
@@ -198,7 +202,7 @@ impl Copier<'_> {
         }
     }
 
-    /// Tells of a file that is stored, and of replicas that it lacks.
+    /// Reports a stored file, and warns once if there are too few chunkservers for its replicas.
     pub(super) async fn tell(&self, status: &FileStatus) -> Result<()> {
         let wanted = if status.length == 0 { 0 } else { usize::from(status.replication) };
         let ask = || async { self.cluster.status().await.ok().map(|status| health::usable(&status)) };

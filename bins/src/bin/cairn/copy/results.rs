@@ -1,4 +1,5 @@
-//! Several things to do in one command: what is wrong with one does not stop the others, and the end says so.
+//! Error handling for commands with several operands: one failure does not stop the rest, and the command
+//! fails at its end.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, HashSet};
@@ -11,31 +12,32 @@ use bins::text::escaped;
 use crate::names::{base_name, contents_of};
 use crate::output::Output;
 
-/// Counts things to do, and those that were not done.
+/// Counts the entries of a command and their failures.
 #[derive(Debug, Default)]
 pub(crate) struct Tally {
     all: Cell<u64>,
     failed: Cell<u64>,
     exit: Cell<Option<Exit>>,
-    /// Those that were there already.
+    /// Entries that failed because the target exists.
     existing: Cell<u64>,
 }
 
-/// Files that are there already are named one by one up to so many: the rest of a tree is then likely there, too.
+/// Maximum number of "already exists" errors to print. Beyond that, the rest of the tree probably exists too.
 const NAMED: u64 = 3;
 
 impl Tally {
-    /// One more to do.
+    /// Counts one more entry.
     pub(crate) fn add(&self) {
         self.all.set(self.all.get() + 1);
     }
 
-    /// Tells what was wrong with one. What would stop the others too is returned.
+    /// Reports the failure of one entry. Returns an error if the remaining entries would fail too.
     pub(crate) fn count(&self, out: Output, done: Result<()>) -> Result<()> {
         let Err(error) = done else { return Ok(()) };
         let exit = exit_of(&error);
         if error.is::<NobodyReads>() && self.failed.get() > 0 {
-            // The end is not as quiet as it would be otherwise: something was wrong before.
+            // A closed output normally ends the command silently, but an earlier failure must still set the
+            // exit code.
             return Err(self.exit.get().unwrap_or(Exit::Failed).because(error));
         }
         if exit == Exit::Unavailable
@@ -57,7 +59,8 @@ impl Tally {
         Ok(())
     }
 
-    /// Fails if anything was not `done`, such as "stored"; with `code`, else with the code that all failures had in common.
+    /// Fails if any entry failed. `done` is a participle such as "stored". The exit code is `code`, or else
+    /// the one shared by all failures.
     pub(crate) fn end(&self, done: &str, code: Option<Exit>) -> Result<()> {
         match self.failed.get() {
             0 => Ok(()),
@@ -75,7 +78,7 @@ impl Tally {
     }
 }
 
-/// Whether a local disk has no room, for this or for anything.
+/// Returns whether a local disk is full, over quota or read-only.
 fn is_full(error: &anyhow::Error) -> bool {
     let full = |error: &std::io::Error| {
         matches!(
@@ -86,7 +89,7 @@ fn is_full(error: &anyhow::Error) -> bool {
     error.chain().filter_map(|cause| cause.downcast_ref()).any(full)
 }
 
-/// Does `work` for each of `items`. The failure of an only one is the command's own.
+/// Runs `work` for each of `items`. With a single item, its error is returned directly.
 pub(crate) async fn each<T>(
     out: Output,
     items: &[T],
@@ -104,16 +107,17 @@ pub(crate) async fn each<T>(
     tally.end(done, None)
 }
 
-/// Which source of a command took which target: `-f` replaces what was there before, not what the same command put there.
+/// Records which source claimed each target, so that `-f` never replaces a file that the same command
+/// created.
 #[derive(Debug, Default)]
 pub(crate) struct Claims {
     first: RefCell<HashMap<String, String>>,
-    /// Whether trees may come into each other. Then each file in them takes its target, too.
+    /// Whether source trees may be merged into each other. If so, each file in them claims its target too.
     mixed: bool,
 }
 
 impl Claims {
-    /// For a command with these sources.
+    /// Creates the claims for a command with these sources.
     pub(crate) fn of(sources: &[String]) -> Claims {
         let mut names = HashSet::new();
         let mut is_alone = |source: &String| {
@@ -124,12 +128,13 @@ impl Claims {
         Claims { mixed, ..Claims::default() }
     }
 
-    /// The same as [`claim`](Claims::claim) for a file that was found in a tree.
+    /// Like [`claim`](Claims::claim), for a file found in a tree.
     pub(crate) fn claim_found(&self, out: Output, source: &str, target: &str) -> Result<bool> {
         if self.mixed { self.claim(out, source, target, false) } else { Ok(true) }
     }
 
-    /// Whether `source` is to be copied to `target`; it is not when it was named twice. Directories are merged.
+    /// Claims `target` for `source`. Returns false for a duplicate source, and fails if another file has
+    /// claimed it. Directories are merged.
     pub(crate) fn claim(&self, out: Output, source: &str, target: &str, directory: bool) -> Result<bool> {
         let mut claims = self.first.borrow_mut();
         let shown = escaped(source);

@@ -1,4 +1,4 @@
-//! Copies within the cluster, whose files share their data: `cairn cp` and `cairn concat`.
+//! `cairn cp` and `cairn concat`: server-side copies, which share their data with the source files.
 
 use std::path::Path;
 
@@ -32,14 +32,14 @@ pub(crate) async fn concat(cluster: &Cluster, out: Output, args: ConcatArgs) -> 
 }
 
 impl Copier<'_> {
-    /// Makes a file that shares its data with the one at `from`.
+    /// Creates a file that shares its data with the one at `from`.
     pub(super) async fn share(&self, from: &str, source: &FileStatus, to: &str) -> Result<()> {
         let Options { force, preserve, times, .. } = self.options;
         let copy = if source.kind == FileKind::Link {
             links::store(self.cluster, &source.notes, to, force).await?;
             self.cluster.stat(to).await?
         } else {
-            // What lends the owner's rights was not meant for another one.
+            // Drop setuid and setgid, because the copy has a different owner.
             let mode = if preserve { source.mode } else { masked(source.mode & 0o777) };
             let made = self.cluster.concat([from], to, force, mode).await;
             let copy = made.map_err(|error| unless_forced(force, error))?;
@@ -54,13 +54,13 @@ impl Copier<'_> {
         self.out.done(&json!({ "path": to, "from": from, "length": copy.length }))
     }
 
-    /// Gives a copy the owners, the mode and the time of its source, as far as permitted.
+    /// Gives a copy the owner, group, mode and time of its source, where permitted.
     pub(super) async fn set_all(&self, copy: &FileStatus, source: &FileStatus) -> Result<()> {
         let mut mode = source.mode;
         if (&source.owner, &source.group) != (&copy.owner, &copy.group) {
             let (owner, group) = (source.owner.clone(), source.group.clone());
             match self.cluster.chown(&copy.path, Some(owner), Some(group)).await {
-                // Who may not give it away has it, with no rights that were lent to others.
+                // The caller remains the owner, so drop setuid and setgid.
                 Err(ClientError::Master(MasterError::PermissionDenied { .. })) => mode &= STICKY as u16,
                 given => given?,
             }
@@ -77,7 +77,7 @@ impl Copier<'_> {
     }
 }
 
-/// A path in the cluster, what is there, and where its copy is to come to.
+/// A source in the cluster, its status, and its destination.
 type Found = (String, FileStatus, String);
 
 pub(crate) async fn cp(cluster: &Cluster, out: Output, args: CpArgs) -> Result<()> {
@@ -107,7 +107,7 @@ async fn sources(copier: &Copier<'_>, args: &CpArgs, scratch: &Scratch<'_>) -> R
         };
         return copied.await.map_err(|error| explain(error, only));
     }
-    // One after the other: of two sources that would come to one place, the first gets it.
+    // Claim sequentially, so that the first of two sources with the same destination wins.
     let mut found = Vec::new();
     for source in &args.sources {
         match claim(copier, args, source).await {
@@ -123,7 +123,7 @@ async fn sources(copier: &Copier<'_>, args: &CpArgs, scratch: &Scratch<'_>) -> R
     walk(found, copy, |ended| copier.count(ended)).await
 }
 
-/// Looks at a source, and takes its place. Nothing if it was named before.
+/// Looks up a source and claims its destination. Returns `None` for a duplicate source.
 async fn claim(copier: &Copier<'_>, args: &CpArgs, source: &str) -> Result<Option<Found>> {
     copier.tally.add();
     let contents = contents_of(source);
@@ -135,11 +135,11 @@ async fn claim(copier: &Copier<'_>, args: &CpArgs, source: &str) -> Result<Optio
     };
     let to = match args.no_target_directory || contents.is_some() {
         true => without_slash(&args.target).to_owned(),
-        // Several have a directory as their target.
+        // With several sources, the target is a directory.
         false if args.sources.len() > 1 => join(&args.target, base_name(from)?),
         false => into_directory(copier.cluster, &args.target, base_name(from)?).await?,
     };
-    // A copy of one moment is not mixed with another one.
+    // A point-in-time copy is never merged with another source.
     let is_merged = status.directory && !args.at_once;
     let is_free = copier.claims.claim(copier.out, without_slash(source), &to, is_merged)?;
     Ok(is_free.then(|| (status.path.clone(), status, to)))
@@ -165,7 +165,7 @@ async fn source(copier: &Copier<'_>, args: &CpArgs, (from, status, to): Found) -
     copier.count(copier.tree(place(&from), Some(status), place(&to)).await)
 }
 
-/// `cp` of a shell copies between places of all kinds; this one within the cluster alone. Names the command for what is on this machine.
+/// Suggests `put` or `get` if a missing path looks local, because `cp` copies only within the cluster.
 fn or_local(error: anyhow::Error, source: &str, target: &str) -> anyhow::Error {
     let missing = match error.downcast_ref() {
         Some(ClientError::Master(MasterError::NotFound(path) | MasterError::InvalidPath { path, .. })) => {
@@ -187,7 +187,7 @@ fn or_local(error: anyhow::Error, source: &str, target: &str) -> anyhow::Error {
     usage(format!("{error:#} in the cluster; {command}"))
 }
 
-/// Copies a directory as it is now: from a snapshot, to a name of its own, which the copy gives up when it is whole.
+/// Copies a directory from a temporary snapshot to a hidden name, and renames the copy when it is complete.
 async fn at_once(copier: &Copier<'_>, from: &str, to: &str) -> Result<()> {
     let cluster = copier.cluster;
     if if_there(cluster, to).await?.is_some() {
@@ -210,7 +210,7 @@ async fn at_once(copier: &Copier<'_>, from: &str, to: &str) -> Result<()> {
     .await
 }
 
-/// Copies all of a directory, or fails.
+/// Copies a whole directory, and fails if any entry fails.
 async fn whole(copier: &Copier<'_>, from: &str, to: &str) -> Result<()> {
     let Copier { cluster, out, options, .. } = *copier;
     let tally = Tally::default();
@@ -218,12 +218,12 @@ async fn whole(copier: &Copier<'_>, from: &str, to: &str) -> Result<()> {
     let copier = Copier::new(cluster, out, &tally, options, None);
     let status = cluster.stat(from).await?;
     copier.tree(Place::Stored(from.to_owned()), Some(status), Place::Stored(to.to_owned())).await?;
-    // Before directories are closed, so that this user can still remove them.
+    // Fail before directories get their final modes, so that this user can still remove them.
     tally.end("copied", None)?;
     copier.finish(|ended| ended).await
 }
 
-/// Removes what a copy that failed has made, also from the trash.
+/// Removes a failed copy, and purges it from the trash.
 async fn remove(cluster: &Cluster, path: &str) -> Result<(), ClientError> {
     match cluster.delete(path, true).await {
         Err(ClientError::Master(MasterError::NotFound(_))) => Ok(()),

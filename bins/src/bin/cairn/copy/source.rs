@@ -1,4 +1,5 @@
-//! What `put` reads: all that a source had when it was opened, or an error. A part of a file must never pass for the file.
+//! The input of `put`. Yields the complete contents that a source had when it was opened, or an error, so
+//! that a partial file is never stored as complete.
 
 use std::fs::Metadata;
 use std::io::{Seek, SeekFrom};
@@ -18,9 +19,9 @@ use tokio::io::{AsyncReadExt, AsyncSeekExt};
 
 use crate::streams::stdin_closed;
 
-/// Bytes read at once.
+/// Read size, in bytes.
 const PIECE: u64 = 1024 * 1024;
-/// How often a file may change under its first read before it is taken for one that always does.
+/// How many times to retry the first read of a file that keeps changing.
 const ATTEMPTS: u32 = 10;
 
 /// A local file, device or pipe that is read from its beginning to its end.
@@ -28,14 +29,14 @@ const ATTEMPTS: u32 = 10;
 pub(crate) struct Source {
     file: File,
     name: String,
-    /// What it was when it was opened, if it is an ordinary file.
+    /// Length and modification time at open, for a regular file.
     begin: Option<State>,
-    /// The first piece, read while the file was as it was when it was opened.
+    /// The first piece, read while the file was unchanged.
     first: Option<Bytes>,
-    /// Where reading began, and how far it is.
+    /// The start offset; `at` is the current offset.
     from: u64,
     at: u64,
-    /// Of what was read.
+    /// Checksum of the bytes read so far.
     sum: Hasher,
     grew: bool,
 }
@@ -52,18 +53,18 @@ impl State {
     }
 }
 
-/// What is wrong with a local path.
+/// Builds a usage error for a local path.
 pub(crate) fn local_error(path: &Path, error: &std::io::Error) -> anyhow::Error {
     usage(format!("{}: {error}", shown(path)))
 }
 
 impl Source {
-    /// Opens what a user has named, through symbolic links if need be; waits for the writer of a named pipe.
+    /// Opens a path that the user named, following symbolic links. Waits for the writer of a named pipe.
     pub(crate) async fn named(path: &Path) -> Result<(Source, Metadata)> {
         Source::open(path, OFlags::empty()).await
     }
 
-    /// Opens a file that was found in a directory. A symbolic link that has taken its place since is not followed.
+    /// Opens a file found in a directory. Does not follow a symbolic link that has replaced it since.
     pub(crate) async fn found(path: &Path) -> Result<(Source, Metadata)> {
         let (source, metadata) = Source::open(path, OFlags::NOFOLLOW).await?;
         if !metadata.is_file() {
@@ -83,7 +84,7 @@ impl Source {
         Ok((source, metadata))
     }
 
-    /// Standard input, from where it stands.
+    /// Opens standard input at its current position.
     pub(crate) async fn standard_input() -> Result<Source> {
         if stdin_closed() {
             return Err(usage("standard input is closed"));
@@ -102,7 +103,7 @@ impl Source {
         Source { file, name, begin, first: None, from, at: from, sum: Hasher::new(), grew: false }
     }
 
-    /// Reads the first piece of an ordinary file at once: what is small is then all there, whatever becomes of the file.
+    /// Reads the first piece of a regular file immediately, so that later changes cannot affect a small file.
     async fn begin(&mut self) -> Result<()> {
         for _ in 0..ATTEMPTS {
             if self.begin.is_none_or(|begin| begin.length <= self.from) {
@@ -119,17 +120,18 @@ impl Source {
         Ok(())
     }
 
-    /// Bytes that are to be read, where that is known before.
+    /// Returns the number of bytes to read, if it is known.
     pub(crate) fn length(&self) -> Option<u64> {
         self.begin.map(|begin| begin.length.saturating_sub(self.from)).filter(|length| *length > 0)
     }
 
-    /// Whether an ordinary file had more bytes at the end than at the beginning; those are not read.
+    /// Returns whether a regular file grew during the read. The added bytes are not read.
     pub(crate) fn grew(&self) -> bool {
         self.grew
     }
 
-    /// The next bytes, as many as fit into one piece; empty at the end. Fails when what was read is not what the file was.
+    /// Returns the next piece, which is empty at the end. Fails if the file was changed other than by
+    /// appending.
     pub(crate) async fn next(&mut self) -> Result<Bytes> {
         if let Some(first) = self.first.take() {
             return Ok(self.took(first));
@@ -141,12 +143,13 @@ impl Source {
         let piece = self.read().await?;
         let now = self.state().await?;
         if begin.length == 0 {
-            // Files that the kernel makes up, in /proc, have bytes and no length. A real one was empty.
+            // Files in /proc have contents but a length of 0. If the length has changed, this is a real file
+            // that was empty.
             self.grew = now.length > 0;
             return Ok(if self.grew { Bytes::new() } else { piece });
         }
         let piece = self.took(piece);
-        // Files that the kernel makes up, in /sys, may have fewer bytes than they say.
+        // Files in /sys may be shorter than their reported length.
         let ended = piece.is_empty() || self.at >= begin.length;
         if now.length < begin.length || (ended && now != begin && !self.is_still_there().await?) {
             let text = format!("{}: was changed while it was read; nothing of it is stored", self.name);
@@ -162,7 +165,8 @@ impl Source {
         piece
     }
 
-    /// Whether the file still begins with what was read: then it has only grown, or was touched.
+    /// Returns whether the file still starts with the bytes that were read, which means that it was only
+    /// appended to or touched.
     async fn is_still_there(&mut self) -> Result<bool> {
         let (end, sum) = (self.at, std::mem::take(&mut self.sum).finalize());
         self.seek(self.from).await?;
@@ -221,11 +225,11 @@ mod tests {
         }
     }
 
-    /// A file of two and a half pieces, of which one was read.
+    /// Returns a file of two and a half pieces, and a source that has read the first.
     async fn begun() -> (tempfile::NamedTempFile, Source) {
         let mut file = tempfile::NamedTempFile::new().unwrap();
         file.write_all(&vec![3; PIECE as usize * 5 / 2]).unwrap();
-        // Longer ago than clocks of file systems are coarse.
+        // Use an old time, so that a change is detected despite coarse file system timestamps.
         file.as_file().set_modified(SystemTime::UNIX_EPOCH).unwrap();
         let (mut source, _) = Source::named(file.path()).await.unwrap();
         assert_eq!(source.next().await.unwrap().len() as u64, PIECE);
@@ -256,7 +260,7 @@ mod tests {
         let (mut file, source) = begun().await;
         file.write_all(b"another line").unwrap();
         assert_eq!(all(source).await.unwrap(), (PIECE as usize * 3 / 2, true));
-        // It may have been empty, as new logs are.
+        // The file may start empty, as a new log does.
         let mut file = tempfile::NamedTempFile::new().unwrap();
         let (source, _) = Source::named(file.path()).await.unwrap();
         file.write_all(b"the first line").unwrap();
@@ -291,7 +295,7 @@ mod tests {
         let (source, metadata) = Source::named(Path::new("/proc/self/status")).await.unwrap();
         assert_eq!(metadata.len(), 0);
         assert!(all(source).await.unwrap().0 > 100);
-        // This one says that it has 4096.
+        // This file reports a length of 4096.
         let path = Path::new("/sys/kernel/mm/transparent_hugepage/enabled");
         if let Ok(content) = std::fs::read(path) {
             assert_eq!(all(Source::named(path).await.unwrap().0).await.unwrap(), (content.len(), false));

@@ -1,4 +1,4 @@
-//! `cairn sync`: one directory becomes like another, and only what differs is copied.
+//! `cairn sync`: makes a target directory match a source, copying only the differences.
 
 mod doomed;
 
@@ -30,16 +30,16 @@ use crate::names::pattern::Excluded;
 use crate::names::snapshot;
 use crate::output::{self, Output};
 
-/// What was done, or would be.
+/// Counts of what was done, or would be done in a dry run.
 #[derive(Debug, Default)]
 struct Sums {
     copied: Cell<u64>,
     bytes: Cell<u64>,
     deleted: Cell<u64>,
-    /// Entries that got other attributes only.
+    /// Entries of which only the attributes changed.
     changed: Cell<u64>,
     unchanged: Cell<u64>,
-    /// Entries of the source that went away before they were copied.
+    /// Source entries that were deleted before they were copied.
     vanished: Cell<u64>,
 }
 
@@ -56,13 +56,13 @@ struct Sync<'a> {
     excluded: Excluded,
     copier: Copier<'a>,
     sums: Sums,
-    /// Directories that get their attributes at the end, each with whether it needs them.
+    /// Directories whose attributes are set at the end, each with whether that is needed.
     directories: RefCell<BTreeMap<String, (Entry, bool)>>,
-    /// What a dry run would have deleted by now.
+    /// The entries that a dry run would have deleted.
     spared: RefCell<BTreeMap<String, Entry>>,
 }
 
-/// One thing to do: its path from the top, what it is, and what is in its place.
+/// One unit of work: the relative path, the source entry, and the existing target entry.
 type Step = (String, Entry, Option<Entry>);
 
 pub(crate) async fn sync(cluster: &Cluster, out: Output, args: SyncArgs, stop: Stop) -> Result<()> {
@@ -81,7 +81,7 @@ pub(crate) async fn sync(cluster: &Cluster, out: Output, args: SyncArgs, stop: S
         };
         return Err(usage(text));
     }
-    // The copying tells of what could go wrong, `sync` itself of what is done.
+    // The copier prints only warnings and errors; `sync` reports the results itself.
     let quiet = Output { json: false, quiet: out.quiet || out.json, ..out };
     let options = Options { force: true, preserve: args.preserve, times: true, storage: args.storage };
     let tally = Tally::default();
@@ -122,10 +122,10 @@ impl Sync<'_> {
         }
         let step = async |step| self.step(step).await;
         let count = |ended: Result<()>| self.copier.count(ended);
-        // What is wrong with the top is wrong with the command.
+        // An error in the top directory fails the command.
         let first = self.directory(String::new(), top.clone()).await?;
         walk(first, step, count).await?;
-        // If the source itself went away, everything in it looked as if it had.
+        // If the source itself was moved or replaced, all its entries appeared to have vanished.
         if self.sums.vanished.get() > 0 && !self.from.top(self.cluster).await?.is(&top) {
             let text = format!(
                 "{}: is another directory now; not all of the first one was copied",
@@ -144,7 +144,7 @@ impl Sync<'_> {
         Ok(())
     }
 
-    /// Makes the target with the directories above it, unless it is there.
+    /// Creates the target and its parents, unless it exists.
     async fn make_top(&self, source: &Entry) -> Result<()> {
         let mode = self.first_mode(source);
         match &self.to {
@@ -160,12 +160,12 @@ impl Sync<'_> {
         }
     }
 
-    /// Deletes what the source does not have, unless that is so much that it was hardly meant. All of it goes before anything is copied:
-    /// what takes another kind's place needs it free, and a full disk needs the room.
+    /// Deletes target entries that are not in the source, unless there are suspiciously many. This runs
+    /// before copying, to free space on a full disk and to free names whose entry changes its type.
     async fn delete_doomed(&self) -> Result<()> {
         match self.to.top(self.cluster).await {
             Err(error) if exit_of(&error) == Exit::Unavailable => return Err(error),
-            // If it is no directory, that is told when it is to be made.
+            // A target that is not a directory is reported later, by `make_top`.
             Err(_) => return Ok(()),
             Ok(_) => {}
         }
@@ -195,7 +195,7 @@ impl Sync<'_> {
             false => self.file(&path, &entry, old.as_ref()).await.map(|()| Vec::new()),
         };
         match done {
-            // Programs make files and remove them all the time.
+            // It is normal for files to vanish during a sync.
             Err(error)
                 if matches!(exit_of(&error), Exit::Usage | Exit::Failed)
                     && self.from.at(&path).is_gone(self.cluster).await =>
@@ -207,7 +207,7 @@ impl Sync<'_> {
         }
     }
 
-    /// Compares a directory on both sides, and returns what is to be looked at or copied.
+    /// Compares a directory on both sides, and returns the entries to examine or copy.
     async fn directory(&self, path: String, entry: Entry) -> Result<Vec<Step>> {
         let (from, to) = (self.from.at(&path), self.to.at(&path));
         if self.copier.is_own_volume(&from).await? {
@@ -219,7 +219,7 @@ impl Sync<'_> {
         }
         let (source, left_out) = from.list(self.cluster).await?;
         for (name, why) in left_out {
-            // The user may exclude what cannot be copied, and so have a run that succeeds.
+            // The user can exclude entries that cannot be copied, so that the run succeeds.
             let relative = below(&path, &name.file_name().unwrap_or_default().to_string_lossy());
             let is_directory = matches!(from, Place::Local(_))
                 && name.symlink_metadata().is_ok_and(|metadata| metadata.is_dir());
@@ -230,7 +230,7 @@ impl Sync<'_> {
         }
         let mut target = match to.list(self.cluster).await {
             Ok((entries, _)) => entries,
-            // In a dry run it was not made.
+            // A dry run has not created the directory.
             Err(_) if self.args.dry_run && to.is_gone(self.cluster).await => BTreeMap::new(),
             Err(error) => return Err(error),
         };
@@ -250,7 +250,8 @@ impl Sync<'_> {
             }
             let old = match old {
                 Some(old) if old.directory != entry.directory => {
-                    // With --delete it is gone, unless something in it was excluded, or it has come since.
+                    // With --delete it is already gone, unless it contains an excluded entry or was created
+                    // since.
                     if !self.spared.borrow().contains_key(&path) {
                         let what = if old.directory { "a directory" } else { "no directory" };
                         let hint =
@@ -282,14 +283,14 @@ impl Sync<'_> {
             self.directories.borrow_mut().insert(path.clone(), (entry.clone(), is_due));
             steps.push((path, entry, old));
         }
-        // Each change in a directory moves its time.
+        // Every change in a directory updates its modification time.
         let is_touched = is_touched || steps.iter().any(|(_, entry, _)| !entry.directory);
         let mut directories = self.directories.borrow_mut();
         directories.entry(path).or_insert((entry, true)).1 |= is_touched;
         Ok(steps)
     }
 
-    /// Whether a file needs no look: as long, and as old.
+    /// Returns whether a file can be skipped: same length, time and mode, or the same link target.
     fn is_unchanged(&self, entry: &Entry, old: &Entry) -> bool {
         if entry.link.is_some() || old.link.is_some() {
             return entry.link == old.link;
@@ -301,7 +302,7 @@ impl Sync<'_> {
         entry.modified == old.modified && self.mode(entry) == old.mode
     }
 
-    /// The permission bits that an entry gets on the other side.
+    /// Returns the permission bits that an entry gets in the target.
     fn mode(&self, entry: &Entry) -> u32 {
         match (&entry.detail, &self.to) {
             (Detail::Local(metadata), _) => self.copier.keep.mode(metadata).into(),
@@ -332,7 +333,7 @@ impl Sync<'_> {
                 return Ok(());
             }
             if let (Some(_), Place::Local(local)) = (old.and_then(|old| old.link.as_ref()), &to) {
-                // Otherwise the bytes would go to where it leads.
+                // Remove the link first, or the data would be written to its target.
                 std::fs::remove_file(local).map_err(|error| local_error(local, &error))?;
             }
             if !matches!((&from, &to), (Place::Stored(_), Place::Stored(_))) {
@@ -340,7 +341,7 @@ impl Sync<'_> {
             }
             self.copier.file(&from, entry.detail.status(), &to).await?;
             if old.is_some() && matches!(to, Place::Local(_)) {
-                // It has kept what it had.
+                // A replaced local file kept its old attributes.
                 self.copier.set(&to, &entry.detail).await?;
             }
         }
@@ -349,12 +350,13 @@ impl Sync<'_> {
         Ok(())
     }
 
-    /// The mode to make a directory with: open to its owner until everything is in it, and to nobody who can't open it in the end.
+    /// Returns the mode to create a directory with: full access for its owner during the copy, and no access
+    /// for others beyond the final mode.
     fn first_mode(&self, source: &Entry) -> u32 {
         OWNER | if self.args.preserve { 0 } else { self.mode(source) }
     }
 
-    /// Makes a directory.
+    /// Creates a directory in the target.
     async fn make(&self, path: &str, entry: &Entry) -> Result<()> {
         self.say("make", path, entry)?;
         if self.args.dry_run {
@@ -370,13 +372,14 @@ impl Sync<'_> {
         }
     }
 
-    /// Takes from a directory that is there what others may do in it and may not in the end, before anything comes into it.
+    /// Removes from an existing directory the group and other permissions that its final mode lacks, before
+    /// anything is copied into it.
     async fn narrow(&self, path: &str, old: &Entry, entry: &Entry) {
         let mode = old.mode & (self.mode(entry) | !0o077);
         if self.args.dry_run || mode == old.mode {
             return;
         }
-        // If that is not permitted, it will not be at the end either, which is told then.
+        // If this is not permitted, setting the final mode fails too, and that failure is reported.
         match self.to.at(path) {
             Place::Local(local) => drop(std::fs::set_permissions(local, Permissions::from_mode(mode))),
             Place::Stored(path) => drop(self.cluster.chmod(path, mode as u16).await),

@@ -1,4 +1,4 @@
-//! Works through a tree, many entries at once: each of them mostly waits for somebody.
+//! Concurrent tree traversal. Many entries are processed at once, because each mostly waits for I/O.
 
 use std::cmp::Reverse;
 
@@ -6,19 +6,19 @@ use anyhow::Result;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 
-/// Entries at once.
+/// Maximum number of entries in flight.
 pub(crate) const AT_ONCE: usize = 16;
 
-/// A file that is as long takes the place of several: more at once would take memory, and not be faster.
+/// Files of at least this size take several permits. More concurrency would use memory without being faster.
 const LARGE: u64 = 8 * 1024 * 1024;
 
-/// Of [`AT_ONCE`] places, those that a file takes.
+/// Returns how many of the [`AT_ONCE`] permits a file takes.
 pub(crate) fn places(length: u64) -> u32 {
     if length < LARGE { 1 } else { AT_ONCE as u32 / 2 }
 }
 
-/// Does `work` for each item, and for those that it returns, directories before what is in them. `ended` is told of every failure,
-/// and ends all if it fails itself; what is under way is dropped then.
+/// Runs `work` on each item and on the items that it returns, so a directory precedes its contents. Each
+/// failure is passed to `ended`. If that returns an error, the walk stops and drops the work in flight.
 pub(crate) async fn walk<T>(
     first: Vec<T>,
     work: impl AsyncFn(T) -> Result<Vec<T>>,
@@ -40,7 +40,7 @@ pub(crate) async fn walk<T>(
     }
 }
 
-/// Puts inner directories before outer ones: an outer one may be closed to this user once it is finished.
+/// Sorts deeper directories first, because finishing a parent may remove this user's access to it.
 pub(crate) fn inner_first<T>(paths: &mut [(String, T)]) {
     paths.sort_by_key(|(path, _)| Reverse(path.matches('/').count()));
 }

@@ -1,4 +1,4 @@
-//! `cairn append`: records from standard input to the end of a file, for as long as they come.
+//! `cairn append`: appends records from standard input to a file until the input ends.
 
 use std::collections::VecDeque;
 
@@ -16,19 +16,19 @@ use crate::interrupt::Stop;
 use crate::output::Output;
 use crate::streams::stdin_closed;
 
-/// Bytes under way before standard input has to wait.
+/// Bytes in flight at which reading standard input pauses.
 const WINDOW: usize = 32 * 1024 * 1024;
-/// Records under way before standard input has to wait.
+/// Records in flight at which reading standard input pauses.
 const RECORDS: usize = 100_000;
-/// Bytes of one read of standard input.
+/// Read size for standard input, in bytes.
 const PIECE: usize = 256 * 1024;
 
-/// What was appended.
+/// Totals of the acknowledged records.
 #[derive(Debug, Default)]
 struct Sums {
     records: u64,
     bytes: u64,
-    /// Where the first record is.
+    /// Offset of the first record.
     offset: Option<u64>,
 }
 
@@ -36,7 +36,7 @@ pub(crate) async fn append(cluster: &Cluster, out: Output, args: AppendArgs, sto
     if stdin_closed() {
         return Err(usage("standard input is closed; give it the records"));
     }
-    // What must be whole is read before anything is done about the file.
+    // Read a single-record input completely before touching the file.
     let whole = match args.whole || args.expect_length.is_some() {
         true => Some(stop.or(whole_input()).await?),
         false => None,
@@ -79,7 +79,7 @@ pub(crate) async fn append(cluster: &Cluster, out: Output, args: AppendArgs, sto
     }))
 }
 
-/// All of standard input, as one record.
+/// Reads all of standard input as one record.
 async fn whole_input() -> Result<Bytes> {
     let mut input = Vec::new();
     let mut stdin = tokio::io::stdin().take(MAX_BATCH + 1);
@@ -90,7 +90,7 @@ async fn whole_input() -> Result<Bytes> {
     Ok(input.into())
 }
 
-/// Appends what comes, record by record. Told to end, it stops reading and waits for what is under way.
+/// Appends records as they arrive. On a signal, stops reading and waits for the records in flight.
 async fn stream(
     appender: &FileAppender,
     args: &AppendArgs,
@@ -131,7 +131,7 @@ async fn stream(
     ended.unwrap_or(Ok(()))
 }
 
-/// Where the first record under way is, once that is known; nothing if none is.
+/// Waits for the offset of the oldest record in flight. Returns `None` if there is none.
 async fn first(under_way: &mut VecDeque<(Appending, u64)>) -> Option<runtime_real::client::Result<u64>> {
     match under_way.front_mut() {
         Some((placing, _)) => Some(placing.await),
@@ -139,12 +139,12 @@ async fn first(under_way: &mut VecDeque<(Appending, u64)>) -> Option<runtime_rea
     }
 }
 
-/// Records of a stream, each with the delimiter at its end. Dropping a wait for one loses nothing.
+/// Splits a stream into records, each including its delimiter. `next` is cancel-safe.
 struct Records<R> {
     input: R,
     delimiter: u8,
     buffer: BytesMut,
-    /// Bytes of the buffer that have no delimiter.
+    /// Length of the buffer prefix that is known to contain no delimiter.
     seen: usize,
     is_over: bool,
 }

@@ -1,4 +1,4 @@
-//! Commands for files that grow.
+//! Commands for append-only logs.
 
 pub(crate) mod append;
 pub(crate) mod tail;

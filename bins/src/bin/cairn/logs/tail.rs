@@ -1,4 +1,4 @@
-//! `cairn tail`: the end of a file, and what is appended to it.
+//! `cairn tail`: prints the end of a file, and optionally follows appended data.
 
 use std::os::fd::AsFd;
 use std::pin::pin;
@@ -16,12 +16,13 @@ use crate::args::{Place, TailArgs};
 use crate::copy::cat::copy_rest;
 use crate::output::Output;
 
-/// Bytes that are looked through at once for the ends of lines.
+/// Read size when scanning for newlines, in bytes.
 const STEP: u64 = 256 * 1024;
 
-/// With `-F`, how often it is looked whether another file has the name.
+/// With `-F`, how often to check whether the name refers to another file.
 const LOOKS_EVERY: Duration = Duration::from_secs(1);
-/// The file before that one is over when nothing was appended to it for so long, or after so much time: some writers go on with it.
+/// After a rotation, some writers keep appending to the old file. It is followed until it has been idle for
+/// this long, or for at most `OVER_AFTER`.
 const QUIET: Duration = Duration::from_secs(2);
 const OVER_AFTER: Duration = Duration::from_secs(10);
 
@@ -63,7 +64,7 @@ pub(crate) async fn tail(cluster: &Cluster, out: Output, args: TailArgs) -> Resu
                 biased;
                 bytes = follower.next_bytes() => match bytes {
                     Ok(bytes) => write(out, &mut stdout, &bytes).await?,
-                    // Whoever follows the name does not mind that the file before is gone for good.
+                    // With `-F`, it is not an error that the old file was deleted.
                     Err(_) if args.follow_name && !has_name(cluster, path, id).await => break next.await,
                     Err(error) => return Err(error).with_context(|| format!("following {path}")),
                 },
@@ -90,7 +91,7 @@ async fn has_name(cluster: &Cluster, path: &str, id: FileId) -> bool {
     cluster.stat(path).await.is_ok_and(|status| status.id == id)
 }
 
-/// The file that has a name once it is another one than `known`.
+/// Waits until `path` refers to a file other than `known`, and opens it.
 async fn successor(cluster: &Cluster, path: &str, known: Option<FileId>) -> FileReader {
     loop {
         if cluster.stat(path).await.is_ok_and(|status| Some(status.id) != known)
@@ -103,7 +104,7 @@ async fn successor(cluster: &Cluster, path: &str, known: Option<FileId>) -> File
     }
 }
 
-/// Where the last `lines` lines begin. What follows the last end of a line is a line, too.
+/// Returns the offset of the last `lines` lines. Text after the final newline counts as a line.
 async fn last_lines(reader: &FileReader, lines: u64) -> Result<u64> {
     if lines == 0 {
         return Ok(reader.len());
@@ -114,7 +115,7 @@ async fn last_lines(reader: &FileReader, lines: u64) -> Result<u64> {
         let bytes = reader.read_at(start, (end - start) as usize).await?;
         for (at, byte) in bytes.iter().enumerate().rev() {
             let after = start + at as u64 + 1;
-            // The end of the last line ends no other one.
+            // A newline at the end of the file starts no further line.
             if *byte == b'\n' && after < reader.len() {
                 left -= 1;
                 if left == 0 {
@@ -127,7 +128,7 @@ async fn last_lines(reader: &FileReader, lines: u64) -> Result<u64> {
     Ok(0)
 }
 
-/// Where the line number `line` begins, from 1; the end of the file if it has fewer.
+/// Returns the offset of line number `line`, counted from 1, or the end of the file if it has fewer lines.
 async fn line_start(reader: &FileReader, line: u64) -> Result<u64> {
     let (mut at, mut left) = (0, line.saturating_sub(1));
     while left > 0 && at < reader.len() {

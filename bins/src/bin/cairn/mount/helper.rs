@@ -1,24 +1,25 @@
-//! `mount -t cairn` and lines of /etc/fstab: mount(8) calls `mount.cairn SOURCE DIRECTORY [-sfnv] [-o OPTIONS]`, which is this program under
-//! another name. It becomes a call of `cairn mount`.
+//! Support for `mount -t cairn` and /etc/fstab. mount(8) runs `mount.cairn SOURCE DIRECTORY [-sfnv] [-o
+//! OPTIONS]`, which is this program under another name. This module translates the arguments into those of
+//! `cairn mount`.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::process::ExitCode;
 
-/// The name under which mount(8) looks for it.
+/// The helper name that mount(8) looks for.
 const NAME: &[u8] = b"mount.cairn";
 const PORT: &str = "7400";
-/// What mount(8) calls wrong usage, and a mount that failed.
+/// The exit codes of mount(8) for a usage error and for a failed mount.
 const USAGE: u8 = 1;
 const FAILED: u8 = 32;
 
-/// Whether mount(8) is who calls.
+/// Returns whether this program was invoked as `mount.cairn`.
 pub(crate) fn is_called(arguments: &[OsString]) -> bool {
     arguments.first().and_then(|name| Path::new(name).file_name()).is_some_and(|name| name.as_bytes() == NAME)
 }
 
-/// The code by which mount(8) knows how it went.
+/// Returns the exit code that mount(8) expects.
 pub(crate) fn code(succeeded: bool, is_usage: bool) -> ExitCode {
     match (succeeded, is_usage) {
         (true, _) => ExitCode::SUCCESS,
@@ -27,7 +28,7 @@ pub(crate) fn code(succeeded: bool, is_usage: bool) -> ExitCode {
     }
 }
 
-/// The arguments of `cairn` for it; `None` if nothing is to be done, and else what is wrong.
+/// Returns the equivalent `cairn` command line, or `None` for a fake mount (`-f`).
 pub(crate) fn translated(arguments: &[OsString]) -> Result<Option<Vec<OsString>>, String> {
     let (mut places, mut options) = (Vec::new(), Vec::new());
     let mut given = arguments.iter().skip(1);
@@ -61,7 +62,7 @@ pub(crate) fn translated(arguments: &[OsString]) -> Result<Option<Vec<OsString>>
     if !masters.is_empty() {
         call.extend(["--master".into(), masters.into()]);
     }
-    // Those that are for other parts of `cairn`.
+    // Options to pass on with `-o`. The others become global options of `cairn`.
     let mut left = Vec::new();
     for option in options.iter().filter_map(|options| options.to_str()).flat_map(|options| options.split(','))
     {
@@ -69,7 +70,7 @@ pub(crate) fn translated(arguments: &[OsString]) -> Result<Option<Vec<OsString>>
             Some((name @ ("identity" | "timeout" | "user"), value)) => {
                 call.extend([format!("--{name}").into(), value.into()]);
             }
-            // What mount(8) says unless the user has said otherwise.
+            // mount(8) passes `rw` by default.
             _ if option.is_empty() || *option == *"rw" => {}
             _ if is_sloppy && !super::options::is_known(option) => {}
             _ => left.push(option),
@@ -83,13 +84,14 @@ pub(crate) fn translated(arguments: &[OsString]) -> Result<Option<Vec<OsString>>
     Ok(Some(call))
 }
 
-/// Masters with their ports, and the path in the cluster. Without masters the client's settings count.
+/// Splits a source into master addresses, with ports, and the cluster path. With no masters, the client
+/// configuration applies.
 fn split(source: &str) -> Option<(String, &str)> {
     let start = source.find('/')?;
     let (masters, path) = source.split_at(start);
     let masters = masters.strip_suffix(':').or(Some(masters).filter(|masters| masters.is_empty()))?;
     let with_port = |master: &str| {
-        // Colons are part of an address in brackets, and of nothing else but a port.
+        // A colon outside the brackets of an IPv6 address starts a port.
         let has_port = master.rsplit(']').next().is_some_and(|end| end.contains(':'));
         if has_port { master.to_owned() } else { format!("{master}:{PORT}") }
     };

@@ -14,7 +14,7 @@ use crate::output::Output;
 /// The largest extended attribute that Linux passes on.
 const MAX_ATTRIBUTE_BYTES: usize = 64 << 10;
 
-/// What the mount at `at` has lost and where it saved that, if a loss is not acknowledged yet.
+/// Returns what the mount at `at` lost and where it saved the data, if there is an unacknowledged loss.
 pub(super) fn describe(at: &Path) -> Result<Option<String>, Errno> {
     let mut text = vec![0; MAX_ATTRIBUTE_BYTES];
     match rustix::fs::getxattr(at, LOSS_ATTRIBUTE, &mut text[..]) {

@@ -1,4 +1,5 @@
-//! `cairn mount` and `cairn umount`.
+//! `cairn mount` and `cairn umount`. A background mount runs in a second process, and the first exits once
+//! the mount is ready.
 
 pub(crate) mod helper;
 pub(crate) mod loss;
@@ -22,11 +23,12 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::args::{MountArgs, UmountArgs};
 use crate::output::Output;
 
-/// Tells a process that it is the one in the background, and to say [`DONE`] once the mount is there.
+/// Environment variable that marks the background process, which prints [`DONE`] once the mount is ready.
 const BEHIND: &str = "CAIRN_MOUNT_IN_BACKGROUND";
 const DONE: &str = "mounted";
 
-/// The process in the background keeps nothing that whoever started it had open: a lock, for example, would be held for as long as the mount.
+/// Closes inherited file descriptors in the background process. An inherited lock, for example, would
+/// otherwise be held for the life of the mount.
 pub(crate) fn let_go() {
     if std::env::var_os(BEHIND).is_none() {
         return;
@@ -35,21 +37,21 @@ pub(crate) fn let_go() {
     let numbers: Vec<i32> =
         open.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
     for number in numbers.into_iter().filter(|number| *number > 2) {
-        // One of them was the list's.
+        // One of them belonged to the directory listing and is already closed.
         let _ = nix::unistd::close(number);
     }
 }
 
-/// Whether this process is to start the mount in another one.
+/// Returns whether this process must start the mount in a background process.
 pub(crate) fn starts_another(args: &MountArgs) -> bool {
     !args.foreground && std::env::var_os(BEHIND).is_none()
 }
 
-/// Starts this command again, and waits until the mount is there, or the other process has said why not.
+/// Runs this command again in the background, and waits until it has mounted or failed.
 pub(crate) fn in_background(out: Output, args: &MountArgs) -> Result<()> {
     let place = place(&args.at)?;
     let mut again = Command::new(std::env::current_exe().context("own path")?);
-    // `mount.cairn` is called otherwise, and is told apart by its name.
+    // Preserve `argv[0]`, which identifies an invocation as `mount.cairn` with its different arguments.
     std::os::unix::process::CommandExt::arg0(&mut again, std::env::args_os().next().unwrap_or_default());
     again.args(std::env::args_os().skip(1)).env(BEHIND, "1").stdin(Stdio::null()).stdout(Stdio::piped());
     let mut other = again.spawn().context("starting the mount's process")?;
@@ -60,7 +62,7 @@ pub(crate) fn in_background(out: Output, args: &MountArgs) -> Result<()> {
     if said.trim_end() == DONE {
         return out.done(&json!({ "at": place.display().to_string(), "path": args.path }));
     }
-    // It has said why.
+    // The child has already printed the error.
     let code = other.wait().context("waiting for the mount's process")?.code();
     std::process::exit(code.unwrap_or(Exit::Failed as i32));
 }
@@ -69,19 +71,19 @@ fn place(at: &Path) -> Result<PathBuf> {
     table::place(at).map_err(|error| usage(format!("{}: {error}", at.display())))
 }
 
-/// Mounts, and serves until it is unmounted or the process is told to end.
+/// Mounts the cluster, and serves it until it is unmounted or a signal arrives.
 pub(crate) async fn mount(cluster: &Cluster, masters: &[String], out: Output, args: MountArgs) -> Result<()> {
     let at = place(&args.at)?;
     let options = options::parse(&args, masters, &at)?;
     let arguments: Vec<_> = std::env::args_os().collect();
     if helper::is_called(&arguments) && is_served(&at, &options.source)? {
-        // `mount -a` asks for all that its table has, again and again.
+        // `mount -a` requests every fstab entry each time, even if it is already mounted.
         writeln!(std::io::stdout(), "{DONE}")?;
         return Ok(());
     }
     let log = log_of(&args)?;
     runtime_real::log::init(runtime_real::log::LogFormat::Text, "warn,fuser=error").map_err(usage)?;
-    // Before anything is mounted that they would leave behind.
+    // Install the handlers before mounting, so that a signal cannot leave a dead mount behind.
     let mut signals =
         [signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?, signal(SignalKind::hangup())?];
     let ([interrupt, terminate, hang_up], mut quit) = (&mut signals, signal(SignalKind::quit())?);
@@ -100,13 +102,13 @@ pub(crate) async fn mount(cluster: &Cluster, masters: &[String], out: Output, ar
         ),
     };
     if let Err(error) = told {
-        // Nobody would know of it.
+        // The caller would never learn that the mount exists.
         let _ = mounted.unmount().await;
         return Err(error);
     }
     let unmounted = tokio::select! {
         ended = mounted.unmounted() => Some(ended),
-        // A terminal that is closed ends what stays in its foreground.
+        // Closing the terminal ends a foreground mount.
         _ = hang_up.recv() => None,
         _ = interrupt.recv() => None,
         _ = terminate.recv() => None,
@@ -124,7 +126,7 @@ pub(crate) async fn mount(cluster: &Cluster, masters: &[String], out: Output, ar
     ended.map_err(|why| Exit::Failed.because(format!("{}: {why}", at.display())))
 }
 
-/// Mounts at a place that was made by [`place`].
+/// Mounts at a path returned by [`place`].
 async fn mount_at(cluster: &Cluster, at: &Path, options: MountOptions) -> Result<Mounted> {
     clear(at)?;
     if !at.is_dir() {
@@ -133,7 +135,7 @@ async fn mount_at(cluster: &Cluster, at: &Path, options: MountOptions) -> Result
     cairn_mount::mount(cluster.clone(), at, options).await.map_err(refused)
 }
 
-/// Mounts all of a cluster that was just made. Returns where, too.
+/// Mounts the root of a `cairn dev` cluster, and also returns the resolved mount point.
 pub(crate) async fn of_dev(cluster: &Cluster, at: &Path) -> Result<(PathBuf, Mounted)> {
     let at = place(at)?;
     let options = MountOptions { source: "dev/".to_owned(), ..MountOptions::default() };
@@ -149,13 +151,13 @@ fn refused(error: MountError) -> anyhow::Error {
     }
 }
 
-/// Whether this very mount is there already.
+/// Returns whether a live mount of the same source is already at `at`.
 fn is_served(at: &Path, source: &str) -> Result<bool> {
     let is_there = table::at(at)?.is_some_and(|entry| entry.source == source);
     Ok(is_there && std::fs::metadata(at).is_ok())
 }
 
-/// Removes a mount whose process was killed. One that is served is not to be hidden by another one.
+/// Removes a dead mount whose process was killed. Fails if a live mount is there, which must not be hidden.
 fn clear(at: &Path) -> Result<()> {
     if table::at(at)?.is_none() {
         return Ok(());
@@ -169,16 +171,16 @@ fn clear(at: &Path) -> Result<()> {
     }
 }
 
-/// Where the mount in the background writes what it has to say.
+/// Opens the log file of a background mount.
 fn log_of(args: &MountArgs) -> Result<File> {
     let log = args.log.as_deref().unwrap_or(Path::new("/dev/null"));
     let opened = OpenOptions::new().create(true).append(true).open(log);
     opened.map_err(|error| usage(format!("{}: {error}", log.display())))
 }
 
-/// Lets go of the terminal and of whoever waits for the mount.
+/// Detaches from the terminal, and tells the waiting parent that the mount is ready.
 fn leave(log: &File) -> Result<()> {
-    // It fails for who leads a group of processes, and is in nobody's way then.
+    // This fails for a process group leader, which is harmless.
     let _ = rustix::process::setsid();
     std::env::set_current_dir("/")?;
     let mut stdout = std::io::stdout().lock();
@@ -194,7 +196,8 @@ pub(crate) fn umount(out: Output, args: &UmountArgs) -> Result<()> {
         if table::at(&at)?.is_none() {
             return Err(usage(format!("{} has no cluster mounted", at.display())));
         }
-        // The machine may be switched off next. A mount that can't be opened is dead, or another user's.
+        // Sync first, because the machine may be shut down next. A mount that cannot be opened is dead, or
+        // belongs to another user.
         let mounted = if args.lazy { None } else { std::fs::File::open(&at).ok() };
         let synced = mounted.map_or(Ok(()), |mounted| mounted.sync_all());
         let loss = if synced.is_err() { loss::describe(&at).ok().flatten() } else { None };
@@ -226,7 +229,7 @@ fn take_down(at: &Path, lazy: bool) -> Result<()> {
     match rustix::mount::unmount(at, flags) {
         Ok(()) => return Ok(()),
         Err(Errno::BUSY) => return Err(busy()),
-        // Other users have a program that may do it for them.
+        // Users other than root unmount through a setuid helper.
         Err(Errno::PERM) => {}
         Err(error) => return Err(error).with_context(|| at.display().to_string()),
     }

@@ -13,7 +13,8 @@ const FLAGS: [&str; 9] =
     ["allow_other", "loans", "nodeleg", "noexec", "noloans", "ro", "sync", "trash", "writeback"];
 const RESCUE: &str = "rescue=";
 
-/// Options of mount(8) that say when to mount, what is so anyway, or what this file system does not have.
+/// Options of mount(8) that are accepted and ignored: they control when to mount, restate a default, or do
+/// not apply to this file system.
 const NO_MATTER: [&str; 23] = [
     "rw",
     "defaults",

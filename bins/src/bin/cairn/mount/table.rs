@@ -1,4 +1,4 @@
-//! What is mounted where, as the kernel says it.
+//! Finds Cairn mounts in the kernel's mount table.
 
 use std::ffi::OsString;
 use std::io;
@@ -12,21 +12,21 @@ use cairn_mount::SCHEME;
 pub(super) struct Entry {
     pub(super) at: PathBuf,
     pub(super) source: String,
-    /// By which the kernel tells it from others, at this place and elsewhere.
+    /// The device number, which distinguishes this mount from any other, including at the same mount point.
     pub(super) device: String,
 }
 
-/// The mount that is seen at a place.
+/// Returns the most recent Cairn mount at `place`.
 pub(super) fn at(place: &Path) -> io::Result<Option<Entry>> {
     let table = std::fs::read("/proc/self/mountinfo")?;
     Ok(parse(&table).into_iter().rfind(|entry| entry.at == place))
 }
 
-/// All mounts of clusters, the latest last.
+/// Parses mountinfo, and returns the Cairn mounts, most recent last.
 fn parse(table: &[u8]) -> Vec<Entry> {
     let line = |line: &[u8]| {
         let fields: Vec<&[u8]> = line.split(|byte| *byte == b' ').collect();
-        // Some optional fields end with a dash.
+        // A dash ends the optional fields.
         let dash = fields.iter().skip(6).position(|field| *field == b"-")? + 6;
         let source = unescaped(fields.get(dash + 2)?).to_string_lossy().strip_prefix(SCHEME)?.to_owned();
         fields.get(dash + 1)?.starts_with(b"fuse").then(|| unescaped(fields[4]).into()).map(|at| {
@@ -37,7 +37,7 @@ fn parse(table: &[u8]) -> Vec<Entry> {
     table.split(|byte| *byte == b'\n').filter_map(line).collect()
 }
 
-/// Blanks and the like stand as `\040`.
+/// Decodes octal escapes, such as `\040` for a space.
 fn unescaped(field: &[u8]) -> OsString {
     let (mut bytes, mut left) = (Vec::new(), field);
     while let Some((first, rest)) = left.split_first() {
@@ -49,7 +49,7 @@ fn unescaped(field: &[u8]) -> OsString {
     OsString::from_vec(bytes)
 }
 
-/// The place that a path names, without asking what is there: a mount whose process was killed answers nobody.
+/// Resolves a mount point without accessing its last component, because a dead mount fails every call.
 pub(super) fn place(path: &Path) -> io::Result<PathBuf> {
     let path = std::path::absolute(path)?;
     match (path.parent(), path.file_name()) {

@@ -19,29 +19,29 @@ use crate::copy::results::{Tally, each};
 use crate::copy::walk::{inner_first, walk};
 use crate::output::Output;
 
-/// What the owner of a directory needs to find what is in it.
+/// The permissions that the owner of a directory needs to traverse it.
 const SEARCHABLE: u16 = 0o500;
 
-/// What `chmod` is to do with permission bits.
+/// The mode argument of `chmod`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Mode {
-    /// Set them.
+    /// An absolute mode.
     Whole(u16),
-    /// Change them, clause by clause.
+    /// Symbolic changes, applied in order.
     Changes(Vec<Change>),
 }
 
 /// One clause of a symbolic mode, such as `go-w`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Change {
-    /// Bits of those whom it concerns.
+    /// Mask of the bits that belong to the affected classes (user, group, others).
     whom: u16,
     /// `+`, `-` or `=`.
     how: char,
     bits: u16,
-    /// `X`: execution where anybody has it, and of directories.
+    /// `X`: set execute only on directories and on files that already have an execute bit.
     cautious: bool,
-    /// The bits of another class (`g=u`), by its shift.
+    /// Copy the bits of another class (`g=u`), identified by its shift.
     like: Option<u16>,
 }
 
@@ -61,7 +61,7 @@ impl FromStr for Mode {
 }
 
 impl Change {
-    /// Reads `ug+rw-x`: one or more changes for the same classes.
+    /// Parses a clause such as `ug+rw-x`: one or more changes for the same classes.
     fn parse(clause: &str) -> Option<Vec<Change>> {
         let begin = clause.find(['+', '-', '='])?;
         let (who, mut rest) = clause.split_at(begin);
@@ -75,7 +75,7 @@ impl Change {
                 _ => return None,
             };
         }
-        // Without a class the umask keeps its bits, as `chmod` has it.
+        // As in chmod(1), a clause without a class does not affect bits in the umask.
         let whom = if who.is_empty() { 0o7777 & !(umask() as u16 & 0o777) } else { whom };
         let mut changes = Vec::new();
         while let Some(how) = rest.chars().next() {
@@ -120,14 +120,14 @@ impl Change {
         match self.how {
             '+' => mode | bits,
             '-' => mode & !bits,
-            // Of directories `=` leaves the bits above as they are, as `chmod` has it.
+            // As in chmod(1), `=` leaves the setuid, setgid and sticky bits of directories unchanged.
             _ => mode & !(self.whom & if directory { 0o777 } else { 0o7777 }) | bits,
         }
     }
 }
 
 impl Mode {
-    /// The bits that something with `mode` is to have.
+    /// Returns the new mode of an entry that currently has `mode`.
     fn apply(&self, mode: u16, directory: bool) -> u16 {
         match self {
             Mode::Whole(mode) => *mode,
@@ -136,10 +136,11 @@ impl Mode {
     }
 }
 
-/// An entry of a tree whose attributes are to change, with its whole path.
+/// A tree entry to change, with its full path.
 type Entry = (String, FileStatus);
 
-/// Does `work` for each path, and with `recursive` for all that is below. What it returns is done after everything below.
+/// Runs `work` on each path and everything below it. A value that it returns is passed to `finish`
+/// afterwards, deepest paths first.
 async fn each_below<Later>(
     cluster: &Cluster,
     out: Output,
@@ -204,7 +205,7 @@ pub(crate) async fn chmod(cluster: &Cluster, out: Output, args: ChmodArgs) -> Re
     }
     let change = async |path: &str, entry: &FileStatus| {
         let mode = args.mode.apply(entry.mode, entry.directory);
-        // A directory that its owner could not search any more is closed when all in it is done.
+        // Defer a mode that would stop the owner from traversing the directory until its contents are done.
         if entry.directory && mode & SEARCHABLE != SEARCHABLE {
             return Ok(Some(mode));
         }
@@ -247,7 +248,7 @@ pub(crate) async fn touch(cluster: &Cluster, out: Output, args: TouchArgs) -> Re
     each(out, &args.paths.all, "touched", touch).await
 }
 
-/// A time as people write it, in milliseconds since 1970; without a zone it is local.
+/// Parses a time into milliseconds since 1970. A time without a zone is local.
 pub(crate) fn moment(text: &str) -> Result<u64, String> {
     let local = |time: NaiveDateTime| Some(time.and_local_timezone(Local).earliest()?.timestamp_millis());
     let naive = |format| NaiveDateTime::parse_from_str(text, format).ok().and_then(local);

@@ -1,4 +1,4 @@
-//! `class`: on what files are kept, and with how many replicas.
+//! `cairn class`: sets and shows storage classes, and waits for data to move accordingly.
 
 use std::time::{Duration, Instant};
 
@@ -18,7 +18,7 @@ use crate::copy::results::each;
 use crate::operate::cold;
 use crate::output::{self, Output};
 
-/// Between two looks at how far files are.
+/// Interval between progress checks.
 const PAUSE: Duration = Duration::from_millis(100);
 
 impl From<ClassArg> for StorageClass {
@@ -122,7 +122,7 @@ async fn note_missing_servers(cluster: &Cluster, out: Output, replicas: u8) -> R
     ))
 }
 
-/// `1.2 of 3.4 TiB`.
+/// Formats a fraction of a size, such as `1.2 of 3.4 TiB`.
 fn share(part: u64, whole: u64) -> String {
     let (part, whole) = (output::size(part), output::size(whole));
     match part.split_once(' ') {
@@ -131,14 +131,14 @@ fn share(part: u64, whole: u64) -> String {
     }
 }
 
-/// `standard, 3 replicas`.
+/// Formats a class with its replica count, such as `standard, 3 replicas`.
 pub(super) fn kept(status: &ClassStatus) -> String {
     let replicas = status.keeping.replicas;
     let name = status.keeping.class.name();
     match (replicas, status.cold_after_ms) {
         (_, Some(0)) => format!("{name} at once, {replicas} replicas before"),
         (_, Some(ms)) => format!("{name} after {}, {replicas} replicas before", as_time(ms)),
-        // A directory of which nothing was said.
+        // A directory on which no replica count was set.
         (0, _) => name.to_owned(),
         (1, _) => format!("{name}, 1 replica"),
         _ => format!("{name}, {replicas} replicas"),
@@ -150,15 +150,15 @@ pub(super) fn class_json(path: &str, status: &ClassStatus) -> Value {
         "path": path, "class": status.keeping.class.name(), "replicas": status.keeping.replicas,
         "from": Some(&status.from).filter(|from| !from.is_empty()),
     });
-    // Programs compare the objects of the other classes whole.
+    // Add the key only when it applies, because programs compare the whole object for other classes.
     if let Some(ms) = status.cold_after_ms {
         value["cold_after_ms"] = ms.into();
     }
     value
 }
 
-/// Goes through the files at and below a path, and stays with each page of them until `is_over` says so. Returns the sums of what is missing,
-/// held and coded.
+/// Pages through the files at and below `path`, polling each page until `is_over` accepts it. Returns the
+/// totals of all pages.
 async fn follow(
     cluster: &Cluster,
     path: &str,
@@ -204,7 +204,7 @@ fn reasons(all: &ClassProgress) -> [(&'static str, u64, &'static str); 5] {
     ]
 }
 
-/// How much is erasure-coded at and below a path, and how much is not and why.
+/// Describes how much data at and below `path` is erasure-coded, and why the rest is not.
 async fn coded(cluster: &Cluster, path: &str) -> Result<String> {
     let all = follow(cluster, path, async |_| Ok(true)).await?;
     let text = format!("{}: {} coded", escaped(path), share(all.coded_bytes, all.bytes));
@@ -225,7 +225,7 @@ async fn coded(cluster: &Cluster, path: &str) -> Result<String> {
     Ok(format!("{text}; {} cannot be erasure-coded now, and keeps its replicas{why}", output::size(rest)))
 }
 
-/// Waits until the files at and below a path are kept as their class says.
+/// Waits until the files at and below `path` are stored according to their class.
 async fn settle(cluster: &Cluster, out: Output, path: &str, until: Option<Instant>) -> Result<()> {
     let is_over = async |page: &ClassProgress| {
         if page.pending == 0 {
@@ -265,19 +265,20 @@ async fn settle(cluster: &Cluster, out: Output, path: &str, until: Option<Instan
     }
 }
 
-/// Where files are in memory alone. What comes from there to another place has to be on disks before anybody is told that it is there.
+/// The paths with the class `scratch`, whose data is only in memory. Data that is moved or copied out of them
+/// must reach disk before the command reports success.
 pub(crate) struct Scratch<'a> {
     cluster: &'a Cluster,
     out: Output,
-    /// With slashes at their ends.
+    /// Each has a trailing slash.
     paths: Vec<String>,
 }
 
 impl Scratch<'_> {
-    /// As it is before anything is moved.
+    /// Fetches the scratch paths. Call this before moving anything.
     pub(crate) async fn find(cluster: &Cluster, out: Output) -> Result<Scratch<'_>> {
         let classes = match cluster.classes().await {
-            // A master that knows no classes.
+            // The master predates storage classes.
             Err(ClientError::Master(MasterError::Protocol(_))) => Vec::new(),
             classes => classes?,
         };
@@ -285,7 +286,8 @@ impl Scratch<'_> {
         Ok(Scratch { cluster, out, paths: scratch.map(|said| join(&said.from, "")).collect() })
     }
 
-    /// Waits until no power cut takes what came from one path to another, for as long as that gets on.
+    /// Waits until data that came from `from` to `to` would survive a power loss. Fails if the copy to disk
+    /// stops making progress.
     pub(crate) async fn secure(&self, from: &str, to: &str) -> Result<()> {
         let from = join(from, "");
         if !self.paths.iter().any(|path| path.starts_with(&from) || from.starts_with(path)) {
@@ -319,7 +321,7 @@ impl Scratch<'_> {
     }
 }
 
-/// What a class wants its replicas on, if not any disk will do.
+/// Returns the medium that a class requires, or `None` if any disk will do.
 fn medium_of(class: StorageClass) -> Option<Medium> {
     match class {
         StorageClass::Hot => Some(Medium::Ssd),
@@ -333,7 +335,7 @@ fn servers_with(status: &ClusterStatus, medium: Medium) -> usize {
     status.servers.iter().filter(|server| server.live && server.volumes.iter().any(has)).count()
 }
 
-/// What the class of a medium means in this cluster.
+/// Describes the class that uses `medium`, with the number of chunkservers that offer it.
 fn about(status: &ClusterStatus, medium: Medium) -> String {
     let (place, what) = match medium {
         Medium::Ram => ("in memory, until all machines that have it lose power", "any for it"),

@@ -1,4 +1,4 @@
-//! Commands that change what is in a file: `truncate`, `write`.
+//! Commands that modify file contents in place: `truncate`, `write`.
 
 use anyhow::{Context, Result};
 use bins::exit::usage;
@@ -12,7 +12,7 @@ use crate::copy::results::each;
 use crate::output::Output;
 use crate::streams::stdin_closed;
 
-/// Bytes of one read of standard input.
+/// Read size for standard input, in bytes.
 const PIECE: usize = 1 << 20;
 
 pub(crate) async fn truncate(cluster: &Cluster, out: Output, args: TruncateArgs) -> Result<()> {

@@ -1,4 +1,4 @@
-//! `cairn find`: what is below a path and is as asked for.
+//! `cairn find`: lists the entries below a path that match all given conditions.
 
 use std::str::FromStr;
 
@@ -14,10 +14,10 @@ use crate::args::{FindArgs, KindArg};
 use crate::copy::results::{Tally, each};
 use crate::output::{Output, status_json};
 
-/// A number as it is.
+/// A number without a unit.
 pub(crate) type Amount = f64;
 
-/// More (`+`), less (`-`) or just so much.
+/// A comparison with a value: greater (`+`), less (`-`) or equal.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Compared<T> {
     order: Option<std::cmp::Ordering>,
@@ -48,7 +48,7 @@ impl Compared<ByteSize> {
 }
 
 impl Compared<Amount> {
-    /// Whether so much has passed: without a sign, in whole units.
+    /// Compares an elapsed time. Without a sign, only whole units are compared.
     fn has_passed(&self, amount: f64) -> bool {
         match self.order {
             Some(std::cmp::Ordering::Greater) => amount > self.than,

@@ -12,7 +12,7 @@ use super::{join, pattern};
 use crate::args::{CLUSTER, ClassCommand, Command, CpArgs, SnapshotCommand, without_slash};
 use crate::connect::only_reads;
 
-/// Whether the last name of a path is followed, too.
+/// Whether a symbolic link in the last component of a path is followed.
 #[derive(Clone, Copy, PartialEq)]
 enum Last {
     Followed,
@@ -20,7 +20,7 @@ enum Last {
     IfPresent,
     /// Followed only if the link leads to a directory.
     IfDirectory,
-    /// The command is about the name itself, or follows it for itself each time that it reads.
+    /// Not followed: the command acts on the link itself, or resolves it on each access.
     Kept,
 }
 
@@ -35,12 +35,12 @@ pub(crate) struct Operand {
 }
 
 impl Operand {
-    /// The entry `name` of this directory.
+    /// Returns the operand for the entry `name` in this directory.
     pub(crate) fn child(&self, name: &str) -> Operand {
         Operand { shown: join(&self.shown, name), path: join(&self.path, name) }
     }
 
-    /// Its attributes, under the path that is shown.
+    /// Returns the status, with the path as the user wrote it.
     pub(crate) async fn stat(&self, cluster: &Cluster) -> Result<FileStatus> {
         let mut status = cluster.stat(&self.path).await?;
         status.path.clone_from(&self.shown);
@@ -48,7 +48,7 @@ impl Operand {
     }
 }
 
-/// The paths in the cluster that a command names.
+/// Returns the cluster paths that a command names, each with its rule for the last component.
 fn named(command: &mut Command) -> Vec<(&mut String, Last)> {
     use Last::{Followed, IfPresent, Kept};
     fn all(paths: &mut [String], last: Last) -> Vec<(&mut String, Last)> {
@@ -69,7 +69,7 @@ fn named(command: &mut Command) -> Vec<(&mut String, Last)> {
         Command::Cp(args) => and(all(&mut args.sources, Kept), &mut args.target, Kept),
         Command::Concat(args) => and(all(&mut args.sources, Kept), &mut args.target, IfPresent),
         Command::Mv(args) => {
-            // As everywhere, a slash at the end means the directory.
+            // As in POSIX, a trailing slash means the directory.
             let last = if args.to.ends_with('/') { Followed } else { Kept };
             and(all(&mut args.from, Kept), &mut args.to, last)
         }
@@ -128,7 +128,7 @@ impl Resolver<'_> {
         }
     }
 
-    /// `path` with the links resolved in all components but the last.
+    /// Returns `path` with links resolved in all components but the last.
     async fn through_parent(&mut self, path: &str) -> Result<String> {
         let parent = path.rsplit_once('/').filter(|(parent, _)| parent.starts_with('/'));
         let Some((directory, name)) = parent else { return Ok(path.to_owned()) };
@@ -149,7 +149,7 @@ impl Resolver<'_> {
         Ok(join(there, name))
     }
 
-    /// `path`, or what its last component leads to if `last` says so.
+    /// Resolves the last component of `path`, if `last` calls for it.
     async fn follow(&self, path: &str, last: Last) -> Result<String> {
         let real = match (last, path.starts_with('/')) {
             (Last::Kept, _) | (_, false) => return Ok(path.to_owned()),
@@ -171,7 +171,7 @@ impl Resolver<'_> {
         Ok(if is_followed { real } else { path.to_owned() })
     }
 
-    /// The operands for which the arguments of `ls`, `find` or `du` stand.
+    /// Expands the arguments of `ls`, `find` or `du` into operands.
     async fn operands(&mut self, arguments: &[String], last: Last) -> Result<Vec<Operand>> {
         let mut operands = Vec::new();
         for argument in arguments {
@@ -231,7 +231,7 @@ fn split_suffix(path: &str, count: usize) -> (&str, &str) {
     path.split_at(path.rmatch_indices('/').take(count).last().map_or(path.len(), |(at, _)| at))
 }
 
-/// Puts in the place of each path where its links lead, and of each pattern what it matches, unless paths are `literal`.
+/// Resolves the links in a command's paths and, unless `literal` is set, expands their wildcards.
 pub(crate) async fn resolve(cluster: &Cluster, command: &mut Command, literal: bool) -> Result<()> {
     if is_refused_anyway(command) {
         return Ok(());
@@ -279,7 +279,8 @@ pub(crate) async fn resolve(cluster: &Cluster, command: &mut Command, literal: b
     Ok(())
 }
 
-/// Whether a command ends before it asks a master: nobody is to wait for one to hear of a typing error.
+/// Returns whether the command will fail on its arguments alone. A typing error should be reported without
+/// waiting for a master.
 fn is_refused_anyway(command: &Command) -> bool {
     let is_missing = |local: &String| local != "-" && std::fs::symlink_metadata(local).is_err();
     match command {
@@ -290,7 +291,7 @@ fn is_refused_anyway(command: &Command) -> bool {
     }
 }
 
-/// What stands before a path in the cluster, it, and the slashes behind it.
+/// Splits a cluster path argument into its `cairn:` prefix, the path, and its trailing slashes.
 fn parts(named: &str) -> Option<(&str, &str, &str)> {
     let (prefix, path) = named.split_at(if named.starts_with(CLUSTER) { CLUSTER.len() } else { 0 });
     let (path, slashes) = path.split_at(without_slash(path).len());

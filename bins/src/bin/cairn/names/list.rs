@@ -1,4 +1,4 @@
-//! What is in directories, and how much: `ls` and `du`.
+//! `cairn ls` and `cairn du`: directory listings and sizes.
 
 use std::cmp::Reverse;
 
@@ -37,7 +37,8 @@ pub(crate) async fn ls(cluster: &Cluster, out: Output, args: LsArgs) -> Result<(
     each(out, &args.paths.operands, "listed", list).await
 }
 
-/// Lists a directory, or one file; `headed` by its path. Returns the directories in it.
+/// Lists a directory or a single file, with its path as a heading if `headed`. Returns the subdirectories to
+/// recurse into.
 async fn directory(
     cluster: &Cluster,
     out: Output,
@@ -74,7 +75,7 @@ async fn directory(
     Ok(directories)
 }
 
-/// `ls -R`: a directory after the other, as they are met.
+/// `ls -R`: lists directories depth-first.
 async fn tree(cluster: &Cluster, out: Output, args: &LsArgs) -> Result<()> {
     let tally = Tally::default();
     let mut due: Vec<Operand> = args.paths.operands.iter().rev().cloned().collect();
@@ -115,7 +116,8 @@ fn name_of(entry: &FileStatus) -> String {
     }
 }
 
-/// Lines of `ls -l`. Names come last, as they are: they may end with spaces.
+/// Formats the lines of `ls -l`. Names are appended after the table is laid out, because they may end with
+/// spaces.
 fn long(entries: &[FileStatus], bytes: bool) -> Vec<String> {
     let rows = entries.iter().map(|entry| {
         vec![

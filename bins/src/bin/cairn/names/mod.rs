@@ -1,4 +1,5 @@
-//! Commands on names: here mkdir, mv, rm and restore, and what all of them know of paths.
+//! Namespace commands. This module has `mkdir`, `mv`, `rm` and `restore`, and the path helpers that all
+//! commands share.
 
 pub(crate) mod attributes;
 pub(crate) mod class;
@@ -55,7 +56,7 @@ pub(crate) async fn mkdir(cluster: &Cluster, out: Output, args: MkdirArgs) -> Re
     each(out, &args.paths.all, "made", make).await
 }
 
-/// `base` itself, or `name` inside of it if it is a directory.
+/// Returns `base/name` if `base` is a directory, and otherwise `base`.
 pub(crate) async fn into_directory(cluster: &Cluster, base: &str, name: &str) -> Result<String> {
     match if_there(cluster, without_slash(base)).await? {
         Some(status) if status.directory => Ok(join(base, name)),
@@ -67,12 +68,12 @@ pub(crate) async fn into_directory(cluster: &Cluster, base: &str, name: &str) ->
     }
 }
 
-/// `directory/name`.
+/// Returns `directory/name`.
 pub(crate) fn join(directory: &str, name: &str) -> String {
     format!("{}/{name}", directory.trim_end_matches('/'))
 }
 
-/// The directory whose contents `path` means: `data` for `data/.`, as `cp` has it.
+/// Returns the directory if `path` means its contents, as `data/.` does for cp(1).
 pub(crate) fn contents_of(path: &str) -> Option<&str> {
     path.trim_end_matches('/').strip_suffix("/.").map(|directory| match directory.trim_end_matches('/') {
         "" => "/",
@@ -91,7 +92,7 @@ pub(crate) fn base_name(path: &str) -> Result<&str> {
 
 pub(crate) async fn mv(cluster: &Cluster, out: Output, args: MvArgs) -> Result<()> {
     check_target(cluster, args.from.len(), &args.to, args.no_target_directory).await?;
-    // `-f` replaces what was there before, not what this command has put there.
+    // `-f` replaces only files that existed before, not those that this command moved.
     let mut moved = HashMap::new();
     let scratch = Scratch::find(cluster, out).await?;
     let rename = async |from: &String| {
@@ -111,13 +112,13 @@ pub(crate) async fn mv(cluster: &Cluster, out: Output, args: MvArgs) -> Result<(
         told
     };
     let done = each(out, &args.from, "moved", rename).await;
-    // All go to disks at the same time.
+    // Wait only after all renames, so that scratch data is copied to disk concurrently.
     let moved: Vec<(String, String)> = moved.into_iter().collect();
     each(out, &moved, "made safe", async |(to, from)| scratch.secure(from, to).await).await?;
     done
 }
 
-/// Refuses several sources for a target that is no directory, or is not to be taken for one.
+/// Rejects multiple sources if the target is not a directory, or if `-T` was given.
 pub(crate) async fn check_target(
     cluster: &Cluster,
     sources: usize,
@@ -141,7 +142,7 @@ pub(crate) async fn is_directory(cluster: &Cluster, path: &str) -> Result<bool> 
     Ok(if_there(cluster, without_slash(path)).await?.is_some_and(|status| status.directory))
 }
 
-/// What is at `path`, if anything.
+/// Returns the status of `path`, or `None` if it does not exist.
 pub(crate) async fn if_there(cluster: &Cluster, path: &str) -> Result<Option<FileStatus>> {
     match cluster.stat(path).await {
         Ok(status) => Ok(Some(status)),
@@ -185,18 +186,20 @@ pub(crate) async fn restore(cluster: &Cluster, out: Output, args: RestoreArgs) -
         Ok(restored) => restored,
     };
     out.result(&restored, &json!({ "path": restored }))?;
-    // Who names an entry by its number does not say where it was.
+    // The original path is unknown if the entry was named by its number, so assume that it may have been
+    // scratch.
     Scratch::find(cluster, out).await?.secure(if path.is_empty() { "/" } else { &path }, &restored).await
 }
 
-/// What to do about something that can't be brought back. `path` is empty if its number was given.
+/// Adds a remedy to the error of a failed restore. `path` is empty if the entry was named by its number.
 async fn unrestored(cluster: &Cluster, path: &str, is_elsewhere: bool, error: ClientError) -> anyhow::Error {
     match error {
         ClientError::Master(MasterError::AlreadyExists(path)) => {
             let text = format!("{path}: already exists (use --to PATH to bring it back to another path)");
             Exit::Refused.because(text)
         }
-        // What is not in the trash is called so; a path alone is that of a directory that it needs.
+        // The error for a missing trash entry ends with " in the trash". A bare path is a missing parent
+        // directory.
         ClientError::Master(MasterError::NotFound(gone))
             if !is_elsewhere && gone.starts_with('/') && !gone.ends_with(" in the trash") =>
         {
@@ -217,19 +220,19 @@ async fn unrestored(cluster: &Cluster, path: &str, is_elsewhere: bool, error: Cl
     }
 }
 
-/// The directory in the trash with which something went.
+/// Returns the directory in the trash that contained `path`.
 async fn deleted_with(cluster: &Cluster, path: &str) -> Option<String> {
     let mut listing = cluster.trash();
     let mut found = None;
     while let Ok(Some(entries)) = listing.next_page().await {
-        // Of several the latest one comes last.
+        // The most recent entry comes last.
         let above = entries.into_iter().rfind(|entry| path.starts_with(&join(&entry.path, "")));
         found = above.map(|entry| entry.path).or(found);
     }
     found
 }
 
-/// `to` itself, or in it under its old name if it is a directory.
+/// Returns the restore destination: `to`, or the entry's original name inside `to` if that is a directory.
 async fn restored_to(cluster: &Cluster, to: &str, entry: Option<TrashId>, path: &str) -> Result<String> {
     let Some(id) = entry else { return into_directory(cluster, to, base_name(path)?).await };
     let mut listing = cluster.trash();

@@ -1,4 +1,4 @@
-//! Patterns in paths of the cluster: `*`, `?` and `[…]` within a name, as a shell has them for local files.
+//! Shell-style wildcards in cluster paths: `*`, `?` and `[…]`, each within one path component.
 
 use std::collections::BTreeSet;
 
@@ -11,11 +11,11 @@ use runtime_real::client::Cluster;
 use super::{join, pages};
 use crate::args::without_slash;
 
-/// As a shell has it: a dot at the beginning must be written out.
+/// As in a shell, a wildcard does not match a leading dot.
 const NAMES: MatchOptions =
     MatchOptions { case_sensitive: true, require_literal_separator: true, require_literal_leading_dot: true };
 
-/// Reads a pattern that was given for one.
+/// Parses an argument that must be a pattern.
 pub(crate) fn parse(text: &str) -> Result<Pattern> {
     Pattern::new(text).map_err(|error| usage(format!("{text:?} is no pattern: {error}")))
 }
@@ -24,7 +24,8 @@ pub(super) fn is_pattern(text: &str) -> bool {
     text.contains(['*', '?', '['])
 }
 
-/// Puts in the place of each pattern what it matches, in order, and returns that. What matches nothing stays, as does what exists just so.
+/// Replaces each pattern with its matches, in order, and returns the set of matches. A pattern is left as it
+/// is if it matches nothing, or if it exists as a literal path.
 pub(crate) async fn expand(cluster: &Cluster, paths: &mut Vec<String>) -> Result<BTreeSet<String>> {
     let mut matched = BTreeSet::new();
     let mut all = Vec::with_capacity(paths.len());
@@ -53,7 +54,7 @@ async fn exists(cluster: &Cluster, path: &str) -> Result<bool> {
     }
 }
 
-/// Whether a path leads nowhere, for this user.
+/// Returns whether the error means that the path does not exist, or is inaccessible to this user.
 fn is_absence(error: &MasterError) -> bool {
     matches!(
         error,
@@ -99,7 +100,7 @@ fn is_absent(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(ClientError::Master(error)) if is_absence(error))
 }
 
-/// What a tree is copied without: patterns of names, or of paths from the top of the tree.
+/// The `--exclude` patterns. Each matches either a name or a path relative to the top of the tree.
 #[derive(Debug, Default)]
 pub(crate) struct Excluded(Vec<(Pattern, bool, bool)>);
 
@@ -114,7 +115,7 @@ impl Excluded {
         patterns.iter().map(one).collect::<Result<_>>().map(Excluded)
     }
 
-    /// Whether the entry at `path`, from the top of the tree, is left out.
+    /// Returns whether the entry at the relative `path` is excluded.
     pub(crate) fn has(&self, path: &str, directory: bool) -> bool {
         let options = MatchOptions { require_literal_leading_dot: false, ..NAMES };
         let name = path.rsplit('/').next().unwrap_or(path);

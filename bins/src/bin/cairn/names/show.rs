@@ -1,4 +1,4 @@
-//! What there is to know of a file: `stat`, `checksum`, `sha256sum`.
+//! Commands that inspect files: `stat`, `checksum`, `sha256sum`.
 
 use std::cell::Cell;
 
@@ -37,7 +37,7 @@ pub(crate) async fn stat(cluster: &Cluster, out: Output, args: Paths) -> Result<
         } else {
             extents(cluster, path, status.length).await?
         };
-        // Masters of earlier releases know of no classes.
+        // Masters of earlier releases do not support storage classes.
         let class = cluster.class_of(path).await.ok().filter(|class| !class.from.is_empty());
         let mut value = status_json(&status);
         value["class"] = class.as_ref().map(|class| class::class_json(path, class)).into();
@@ -47,7 +47,7 @@ pub(crate) async fn stat(cluster: &Cluster, out: Output, args: Paths) -> Result<
     each(out, &args.all, "shown", tell).await
 }
 
-/// All extents of a file, plan by plan.
+/// Returns all extents of a file, fetching as many plans as needed.
 pub(crate) async fn extents(cluster: &Cluster, path: &str, length: u64) -> Result<Vec<ExtentPlan>> {
     let mut extents = Vec::new();
     let mut at = 0;
@@ -146,7 +146,8 @@ pub(crate) async fn checksum(cluster: &Cluster, out: Output, args: ChecksumArgs)
     let different = Cell::new(0);
     let sum = async |path: &String| {
         let status = file_at(cluster, path).await?;
-        // Nobody keeps a sum of what is not over yet, and only who may read a file is told the one that is kept.
+        // The master has no checksum for a file that is still growing, and reveals one only to users that may
+        // read the file.
         let (kept, mut read) = (status.known_crc(), None);
         if kept.is_none() || args.verify {
             let bar = out.progress(path, Some(status.length));
@@ -166,13 +167,13 @@ pub(crate) async fn checksum(cluster: &Cluster, out: Output, args: ChecksumArgs)
     match different.get() {
         0 => summed,
         different => {
-            // What could not be read was told; what is wrong weighs more.
+            // Read errors were already reported. A mismatch is more serious, so it determines the result.
             Err(Exit::Failed.because(format!("{different} files differ from their checksums")))
         }
     }
 }
 
-/// What a path leads to, which must be no directory.
+/// Returns the status of a file, following links. Fails for a directory.
 async fn file_at(cluster: &Cluster, path: &str) -> Result<FileStatus> {
     match cluster.stat_target(path).await? {
         status if status.directory => Err(usage(format!("{path}: is a directory; name files"))),
@@ -180,7 +181,7 @@ async fn file_at(cluster: &Cluster, path: &str) -> Result<FileStatus> {
     }
 }
 
-/// Reads a whole file and sums it.
+/// Reads a whole file and returns its CRC32.
 pub(crate) async fn read_crc(cluster: &Cluster, path: &str, bar: &indicatif::ProgressBar) -> Result<u32> {
     let mut reader = cluster.open(path).await?;
     let mut hasher = crc32fast::Hasher::new();

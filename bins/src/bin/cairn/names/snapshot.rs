@@ -1,4 +1,4 @@
-//! `snapshot`: how directories were.
+//! `cairn snapshot`: creates, lists, compares, restores and schedules directory snapshots.
 
 use anyhow::Result;
 use bins::exit::Exit;
@@ -14,10 +14,11 @@ use crate::args::{RmArgs, SnapshotCommand, without_slash};
 use crate::copy::results::each;
 use crate::output::{self, Output};
 
-/// Where they are, below a directory.
+/// The name under which a directory's snapshots appear in it.
 pub(crate) const DIRECTORY: &str = ".snapshot";
 
-/// So many snapshots of one second get a name: a directory has no more.
+/// The highest suffix for snapshots created within one second. A directory cannot have more snapshots than
+/// this.
 const NAMES: u32 = 256;
 
 pub(crate) async fn snapshot(cluster: &Cluster, out: Output, command: SnapshotCommand) -> Result<()> {
@@ -98,7 +99,8 @@ fn tell(out: Output, Difference { kind, path, from, .. }: &Difference) -> Result
     }
 }
 
-/// Has `make` make a snapshot, and returns its name. Without one it gets the time, and a number if there are several in one second.
+/// Calls `make` to create a snapshot, and returns its name. The default name is the time, with a numeric
+/// suffix if that is taken.
 async fn named(
     name: Option<String>,
     prefix: &str,
@@ -117,7 +119,7 @@ async fn named(
     }
 }
 
-/// What a snapshot is called that nobody names: the time, without what shells take apart.
+/// Returns the default snapshot name: the current time, without spaces or colons.
 fn now() -> String {
     output::time(UnixMs(now_ms())).replace(' ', "T").replace(':', "-")
 }
@@ -155,7 +157,7 @@ async fn list(cluster: &Cluster, out: Output, path: Option<String>) -> Result<()
     out.result(&text, &json!({ "snapshots": made.collect::<Vec<_>>(), "kept": kept.collect::<Vec<_>>() }))
 }
 
-/// `rm --snapshots`. Nothing brings them back, so nothing is deleted unless all can be.
+/// `rm --snapshots`. Deleted snapshots cannot be restored, so all paths are checked before any is deleted.
 pub(crate) async fn rm(cluster: &Cluster, out: Output, args: RmArgs) -> Result<()> {
     let is_spared =
         |error: &ClientError| args.force && matches!(error, ClientError::Master(MasterError::NotFound(_)));
@@ -189,7 +191,8 @@ pub(crate) async fn rm(cluster: &Cluster, out: Output, args: RmArgs) -> Result<(
     each(out, &args.paths.all, "deleted", remove).await
 }
 
-/// Runs `copy` for how a directory is now: it gets the path of a snapshot, which goes in the end. If this process is killed, so does what is at `hidden`.
+/// Runs `copy` with the path of a temporary snapshot of `path`, and then deletes the snapshot. If this
+/// process is killed, the master also deletes `hidden`.
 pub(crate) async fn frozen(
     cluster: &Cluster,
     path: &str,

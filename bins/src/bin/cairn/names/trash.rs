@@ -1,4 +1,4 @@
-//! `cairn trash`: what was deleted, and how to have its space back before its time.
+//! `cairn trash`: lists deleted entries, and purges them to reclaim space before they expire.
 
 use anyhow::Result;
 use bins::exit::usage;
@@ -12,7 +12,7 @@ use crate::args::without_slash;
 use crate::names;
 use crate::output::{self, Output};
 
-/// Entries that are given up with one request.
+/// Number of entries to purge per request.
 const BATCH: usize = 1_000;
 
 #[derive(Debug, Args)]
@@ -23,11 +23,11 @@ pub(crate) struct TrashArgs {
 
 #[derive(Debug, Subcommand)]
 enum TrashCommand {
-    /// List what can be restored (`cairn restore`), and until when.
+    /// List the entries that `cairn restore` can restore, and when they expire.
     List,
-    /// Give it up for good and have the space back now: all of it, or only what is named.
+    /// Permanently delete all entries, or only the named ones, and reclaim their space.
     Empty {
-        /// Paths from which something was deleted, with all below them, or numbers from the list.
+        /// Original paths, including everything below them, or numbers from the list.
         #[arg(value_name = "PATH|NUMBER")]
         what: Vec<String>,
     },
@@ -56,7 +56,7 @@ async fn empty(cluster: &Cluster, out: Output, what: &[String]) -> Result<()> {
                 bytes += entry.bytes;
             }
         }
-        // The listing goes on after the last entry that it showed, whatever becomes of that.
+        // The listing resumes after the last entry that it returned, even if that entry is purged.
         if due.len() >= BATCH {
             cluster.purge_trash(&std::mem::take(&mut due)).await?;
         }
@@ -69,7 +69,7 @@ async fn empty(cluster: &Cluster, out: Output, what: &[String]) -> Result<()> {
     out.result(&text, &json!({ "entries": count, "bytes": bytes }))
 }
 
-/// What a user calls something in the trash.
+/// A command-line argument that selects trash entries.
 #[derive(Clone, Copy, Debug)]
 enum Named<'a> {
     Number(TrashId),

@@ -1,4 +1,4 @@
-//! What commands say of cold data and its groups.
+//! Formats the state of erasure coding and its stripes for command output.
 
 use cairn_core::id::ServerId;
 use cairn_core::message::{ClusterStatus, GroupPlan, Medium, ServerStatus};
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::tolerance;
 use crate::output;
 
-/// What the class `cold` means in this cluster.
+/// Describes what the class `cold` means in this cluster.
 pub(crate) fn about(status: &ClusterStatus) -> String {
     let Some(cold) = &status.cold else { return "not known to this master".to_owned() };
     let existing = tolerance::of_stripes(cold);
@@ -31,7 +31,7 @@ pub(crate) fn about(status: &ClusterStatus) -> String {
     )
 }
 
-/// `4+2, all 6 there`.
+/// Formats a stripe's code and the number of available shards.
 pub(crate) fn group_text(GroupPlan { code, there, .. }: &GroupPlan) -> String {
     match usize::from(*there) == code.width() {
         true => format!("{code}, all {there} there"),
@@ -47,7 +47,7 @@ fn groups(count: u64) -> String {
     if count == 1 { "1 group".to_owned() } else { format!("{count} groups") }
 }
 
-/// For `status`, each behind a line break; none while nothing is coded.
+/// Returns the lines for `status`, each preceded by a newline. Empty if there are no stripes.
 pub(super) fn lines(status: &ClusterStatus) -> String {
     let Some(cold) = status.cold.as_ref().filter(|cold| cold.groups + cold.making > 0) else {
         return String::new();
@@ -72,7 +72,8 @@ pub(super) fn lines(status: &ClusterStatus) -> String {
     text
 }
 
-/// What comes of emptying a chunkserver, if fewer are left then than a group has members.
+/// Describes the consequences of draining `leaver`, if fewer chunkservers would remain than the widest stripe
+/// has shards.
 pub(super) fn without(status: &ClusterStatus, leaver: ServerId) -> Option<String> {
     let has_disk =
         |server: &ServerStatus| server.volumes.iter().any(|volume| volume.medium != Some(Medium::Ram));
@@ -85,7 +86,7 @@ pub(super) fn without(status: &ClusterStatus, leaver: ServerId) -> Option<String
         leaves.first()?.address,
         stay.len(),
         cold.widest,
-        // Parity goes only when the replicas are there.
+        // Parity is dropped only after the replicas exist.
         output::size(cold.saved_bytes),
         output::size(stay.iter().map(|server| server.free_bytes).fold(0, u64::saturating_add)),
         tolerance::encoded_again(status, leaver),

@@ -1,4 +1,4 @@
-//! `cairn doctor`: whether this machine can run its daemons well, and what to change.
+//! `cairn doctor`: checks whether this machine is fit to run its daemons, and suggests fixes.
 
 use std::fmt::Display;
 use std::fs::File;
@@ -19,18 +19,18 @@ use serde_json::json;
 use crate::args::DoctorArgs;
 use crate::output::{Output, size};
 
-/// Where packages put the daemons' settings.
+/// The daemons' configuration files in a packaged installation.
 const MASTER: &str = "/etc/cairn/master.yaml";
 const CHUNKSERVER: &str = "/etc/cairn/chunkserver.yaml";
-/// A disk that takes longer to sync a small write slows down every change. Spinning disks take about ten.
+/// A disk that takes longer to sync a small write slows down every change. Spinning disks take about 10 ms.
 const SLOW_SYNC: Duration = Duration::from_millis(30);
 const SYNCS: usize = 9;
-/// Daemons with fewer open files and connections refuse clients.
+/// With a lower file descriptor limit, daemons may have to reject clients.
 const FEW_FILES: u64 = 8_192;
 const CONNECTS_WITHIN: Duration = Duration::from_secs(3);
-/// Files from so far in the future were written by a clock that was right, or this one is wrong.
+/// Files dated further in the future indicate that the clock is wrong.
 const AHEAD: Duration = Duration::from_secs(300);
-/// File systems whose files are gone after a restart, or may be, or are not on this machine.
+/// File systems that lose, or may lose, their files on a restart, or that are not local.
 const UNFIT: [(i64, &str); 5] = [
     (0x0102_1994, "tmpfs, which is memory"),
     (0x8584_58f6, "ramfs, which is memory"),
@@ -79,7 +79,8 @@ impl Doctor {
         self.tell(about, State::Advice, finding, remedy)
     }
 
-    /// A data directory, of which `reserve` bytes stay free. Returns the process that has it.
+    /// Checks a data directory in which `reserve` bytes must stay free. Returns the ID of the process that
+    /// has locked it.
     fn directory(&mut self, about: &str, path: &Path, reserve: u64) -> Result<Option<u32>> {
         let shown = path.display();
         let metadata = match std::fs::metadata(path) {
@@ -147,7 +148,8 @@ impl Doctor {
         Ok(holder(&metadata))
     }
 
-    /// A clock that was set back makes new files older than old ones.
+    /// Checks for files dated in the future. A clock that was set back makes new files look older than old
+    /// ones.
     fn clock_of(&mut self, about: &str, path: &Path) -> Result<()> {
         let files = std::fs::read_dir(path).into_iter().flatten().flatten();
         let youngest = files.filter_map(|file| file.metadata().ok()?.modified().ok()).max();
@@ -166,7 +168,8 @@ impl Doctor {
         }
     }
 
-    /// An address to listen on. `held`: the daemon runs, so that it is right if its port is taken.
+    /// Checks a listen address. `held` means that the daemon is running, so its port is expected to be in
+    /// use.
     fn listen(&mut self, about: &str, key: &str, address: &str, held: bool) -> Result<()> {
         let Some(found) = resolve(address) else { return Ok(()) };
         match TcpListener::bind(found) {
@@ -208,12 +211,12 @@ impl Doctor {
         }
     }
 
-    /// Open files of the running daemon, else of what this shell starts.
+    /// Checks the file descriptor limit of the running daemon, or else of this process.
     fn limits(&mut self, about: &str, process: Option<u32>) -> Result<()> {
         let of = process.map_or("self".to_owned(), |process| process.to_string());
         let Ok(limits) = std::fs::read_to_string(format!("/proc/{of}/limits")) else { return Ok(()) };
         let line = limits.lines().find_map(|line| line.strip_prefix("Max open files"));
-        // The soft limit, then the hard one, up to which daemons go by themselves.
+        // The line has the soft limit and then the hard one. Daemons raise their soft limit to the hard one.
         let hard = line.and_then(|line| line.split_whitespace().nth(1)).and_then(|word| word.parse().ok());
         match hard.filter(|hard: &u64| *hard < FEW_FILES) {
             Some(hard) => self.advise(
@@ -242,7 +245,7 @@ fn resolve(address: &str) -> Option<SocketAddr> {
     address.trim().to_socket_addrs().ok()?.next()
 }
 
-/// The process that has locked a directory, as daemons do.
+/// Returns the ID of the process that holds a `flock` on the directory, as a running daemon does.
 fn holder(directory: &std::fs::Metadata) -> Option<u32> {
     let locks = std::fs::read_to_string("/proc/locks").ok()?;
     let inode = format!(":{}", directory.ino());
@@ -254,7 +257,7 @@ fn holder(directory: &std::fs::Metadata) -> Option<u32> {
     lock.split_whitespace().nth(4)?.parse().ok()
 }
 
-/// How long a small write takes until it is durable: the median of several.
+/// Returns the median time to sync a small write.
 fn sync_time(directory: &Path) -> std::io::Result<Duration> {
     let mut file: File = tempfile::tempfile_in(directory)?;
     let mut times = Vec::with_capacity(SYNCS);
@@ -268,7 +271,7 @@ fn sync_time(directory: &Path) -> std::io::Result<Duration> {
     Ok(times[SYNCS / 2])
 }
 
-/// The settings that were named, else those of the package, if it is installed.
+/// Returns the configuration file that was named, or else the packaged one if it exists.
 fn settings(named: Option<PathBuf>, packaged: &str) -> Option<PathBuf> {
     named.or_else(|| Some(PathBuf::from(packaged)).filter(|file| file.exists()))
 }

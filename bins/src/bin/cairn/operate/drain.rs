@@ -1,4 +1,4 @@
-//! `cairn drain`: a chunkserver is emptied, and its operator told when it can be taken away.
+//! `cairn drain`: moves all chunks off a chunkserver, and reports when it can be removed.
 
 use std::time::Duration;
 
@@ -56,7 +56,8 @@ pub(crate) async fn drain(
     )
 }
 
-/// For how many chunks a chunkserver is needed, if that is known; an error if waiting for it makes no sense any more.
+/// Returns the number of chunks that still need the chunkserver, if known. Fails if the drain can no longer
+/// complete.
 fn still_needed_for(status: &ClusterStatus, server: ServerId, address: &str) -> Result<Option<u64>> {
     let shown = status.servers.iter().find(|shown| shown.server == server);
     let why = match shown {
@@ -65,14 +66,14 @@ fn still_needed_for(status: &ClusterStatus, server: ServerId, address: &str) -> 
         Some(_) => {
             "is dead before it was emptied; its chunks are copied from others: `cairn fsck` lists those that lack replicas"
         }
-        // A master that was just started has yet to meet it.
+        // It has not yet registered with a master that has just started.
         None if status.starting => return Ok(None),
         None => "is gone, and is not missed",
     };
     Err(Exit::Failed.because(format!("{address} {why}")))
 }
 
-/// The chunkserver at an address: of several, one that was replaced there does not count.
+/// Finds the chunkserver at `address`, preferring a live one over one that it replaced.
 fn find<'a>(status: &'a ClusterStatus, address: &str) -> Result<&'a ServerStatus> {
     let here = status.servers.iter().filter(|server| *server.address.0 == *address);
     here.max_by_key(|server| (server.live, server.connected)).ok_or_else(|| {

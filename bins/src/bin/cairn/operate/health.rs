@@ -1,4 +1,4 @@
-//! Commands for operators: status, df, fsck.
+//! Commands that report on cluster health and space: `status`, `df`, `fsck`, and `compact`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -17,13 +17,14 @@ use crate::args::{CleanArgs, DfArgs, StatusArgs};
 use crate::operate::{cold, masters, tolerance};
 use crate::output::{self, Output};
 
-/// Between two looks at a cluster that is waited for.
+/// Interval between status polls while waiting.
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// How long `fsck` waits for the master to compute the fault tolerance of stripes.
 const ASSESSMENT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What `is_over` says yes to, or how things stood when the time was over; and whether it said yes.
+/// Polls the cluster status until `is_over` accepts it or `timeout` expires. Returns the last status, and
+/// whether it was accepted.
 pub(crate) async fn wait_until(
     cluster: &Cluster,
     timeout: Option<Duration>,
@@ -56,9 +57,10 @@ pub(crate) async fn status(
     Ok(())
 }
 
-/// Whether every chunk is at its replication factor, the master knows it, and no chunkserver is about to be lost.
+/// Returns whether every chunk is known to be fully replicated, and no chunkserver is about to be declared
+/// dead.
 fn is_healthy(status: &ClusterStatus) -> bool {
-    // Whether new files find room is another question.
+    // Ignore whether new writes can be placed.
     let mut status = status.clone();
     status.quorum = 0;
     matches!(health(&status), Health::Replicated | Health::InMemory | Health::DiskOut | Health::Slow)
@@ -190,7 +192,7 @@ fn status_text(status: &ClusterStatus) -> String {
     text
 }
 
-/// What moves to other disks, and how long that takes.
+/// Formats the `balance` line: the chunks being moved, and the estimated time.
 fn moves_text(status: &ClusterStatus) -> String {
     let mut text = format!("\nbalance       {} on the way to other disks", chunks(status.moves));
     let measured =
@@ -210,19 +212,20 @@ fn about(seconds: u64) -> String {
     }
 }
 
-/// Whether anybody has to look at a chunkserver: not at one that is dead when all that it had is elsewhere.
+/// Returns whether a chunkserver belongs in the table. A dead one does not, once all its chunks are
+/// replicated elsewhere.
 fn is_missed(status: &ClusterStatus, server: &ServerStatus) -> bool {
     server.live || status.starting || status.missing > 0 || status.under_replicated > 0
 }
 
-/// The disks of live chunkservers, in bytes.
+/// Disk space of the live chunkservers, in bytes.
 struct Space {
     total: u64,
     free: u64,
     quarantine: u64,
-    /// By what Cairn has there.
+    /// Used by Cairn.
     taken: u64,
-    /// By other programs, and what chunkservers keep free.
+    /// Used by other programs, or reserved by chunkservers.
     others: u64,
 }
 
@@ -236,7 +239,7 @@ impl Space {
         let cold = status.cold.clone().unwrap_or_default();
         let known = (needed + status.dead_bytes + quarantine + cold.parity_bytes + cold.dead_bytes)
             .saturating_sub(cold.saved_bytes);
-        // While chunks are copied or collected the master's figures run ahead of the disks.
+        // While chunks are being copied or collected, the master's totals run ahead of the disks.
         let taken = known.saturating_sub(status.shared_bytes).min(total.saturating_sub(free));
         Space { total, free, quarantine, taken, others: total.saturating_sub(free).saturating_sub(taken) }
     }
@@ -250,7 +253,7 @@ pub(crate) async fn df(cluster: &Cluster, out: Output, args: DfArgs) -> Result<(
     let status = cluster.status().await?;
     let live = status.servers.iter().filter(|server| server.live).count();
     let Space { total, free, quarantine, others, .. } = Space::of(&status);
-    // What is being freed has no time any more.
+    // Entries that are being purged have an expiry time of 0.
     let until = status.trash_until.filter(|at| status.trash > 0 && at.0 > 0);
     let until = until.map_or_else(String::new, |until| {
         format!("until {}; `cairn trash empty` gives it back now", output::time(until))
@@ -306,7 +309,8 @@ pub(crate) async fn df(cluster: &Cluster, out: Output, args: DfArgs) -> Result<(
     )
 }
 
-/// Which snapshot would give back most.
+/// Returns the note for the `snapshots` row of `df`, naming the snapshot whose deletion would free the most
+/// space.
 async fn most_freed(cluster: &Cluster, status: &ClusterStatus) -> Result<String> {
     if status.snapshot_bytes == 0 {
         return Ok(String::new());
@@ -324,7 +328,7 @@ async fn most_freed(cluster: &Cluster, status: &ClusterStatus) -> Result<String>
     })
 }
 
-/// What a server's volumes are made of.
+/// Formats the media types of a server's volumes.
 fn media(server: &ServerStatus) -> String {
     let media: BTreeSet<&str> =
         server.volumes.iter().filter_map(|volume| volume.medium).map(Medium::name).collect();
@@ -343,11 +347,11 @@ fn space_by_medium(status: &ClusterStatus) -> BTreeMap<&'static str, (u64, u64)>
     media
 }
 
-/// Gives space back in chunks that files share.
+/// Runs `cairn compact`: defragments files, then compacts chunks to reclaim dead space.
 pub(crate) async fn clean(cluster: &Cluster, out: Output, args: CleanArgs) -> Result<()> {
     let status = cluster.status().await?;
     let (before, is_closed) = (status.dead_bytes, status.access.is_some());
-    // First, since it leaves dead bytes behind. Masters of earlier releases can't do it.
+    // Defragment first, because that creates dead bytes. Masters of earlier releases do not support it.
     let gathered = match cluster.gather(args.keep).await {
         Err(ClientError::Master(MasterError::Protocol(_))) => Cleaned::default(),
         Err(ClientError::Master(MasterError::PermissionDenied { .. })) if is_closed => {
@@ -384,7 +388,7 @@ pub(crate) async fn clean(cluster: &Cluster, out: Output, args: CleanArgs) -> Re
     out.result(&text, &value)
 }
 
-/// What was stored after the backup from which the cluster went on.
+/// Lists stray replicas, which were written after the backup that the master was restored from.
 pub(crate) async fn strays(cluster: &Cluster, out: Output) -> Result<()> {
     let status = cluster.status().await?;
     let (mut found, mut next) = (0_u64, None);

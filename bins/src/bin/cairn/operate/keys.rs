@@ -1,4 +1,4 @@
-//! `cairn admin s3-key` and `s3-public`: who may use the S3 gateways.
+//! `cairn admin s3-key` and `s3-public`: manage access to the S3 gateways.
 
 use anyhow::Result;
 use bins::exit::usage;

@@ -1,4 +1,4 @@
-//! `cairn admin masters`: which masters there are, and which there are to be.
+//! `cairn admin masters`: lists, adds and removes masters.
 
 use std::time::{Duration, Instant};
 
@@ -32,7 +32,7 @@ pub(crate) async fn masters(
                 let named = status.masters.iter().find(|master| *master.address.0 == *address);
                 Ok(match named {
                     Some(master) => is_complete(status, master, !copy_only),
-                    // It calls itself otherwise.
+                    // The new master advertises a different address, so wait for all masters.
                     None => status.masters.iter().all(|master| is_complete(status, master, false)),
                 })
             };
@@ -67,7 +67,7 @@ fn is_complete(status: &ClusterStatus, master: &MasterStatus, votes: bool) -> bo
         && master.log_index + 1_000 >= status.log_index
 }
 
-/// The masters, for people.
+/// Formats the table of masters.
 pub(crate) fn table(status: &ClusterStatus) -> String {
     let rows = status.masters.iter().map(|master| {
         let state = match master {

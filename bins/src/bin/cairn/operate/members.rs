@@ -1,4 +1,4 @@
-//! `cairn join`, `invite`, `members` and `revoke`: who belongs to a closed cluster.
+//! `cairn join`, `invite`, `members` and `revoke`: manage the principals of a secure cluster.
 
 use std::ffi::OsStr;
 use std::path::PathBuf;
@@ -17,10 +17,11 @@ use serde_json::json;
 use crate::args::{InviteArgs, JoinArgs, RevokeArgs};
 use crate::output::{self, Output};
 
-/// Members asked for at a time.
+/// Number of principals to request per page.
 const PAGE: u32 = 1_000;
 
-/// Where commands of this account will look for what proves who it is. `named`: by `--identity` or `$CAIRN_IDENTITY`.
+/// Returns the identity file that this account's commands will use. `named` comes from `--identity` or
+/// `$CAIRN_IDENTITY`.
 fn place(named: Option<&OsStr>) -> Result<PathBuf> {
     let is_file = |file: &PathBuf| !matches!(file.as_os_str().as_encoded_bytes(), b"" | b"none");
     if let Some(file) = named.map(PathBuf::from).filter(is_file) {
@@ -31,7 +32,7 @@ fn place(named: Option<&OsStr>) -> Result<PathBuf> {
     file.ok_or_else(|| usage("HOME is not set; give --save FILE"))
 }
 
-/// Makes this account a member.
+/// Joins a secure cluster and saves the identity for this account.
 pub(crate) async fn join(out: Output, args: JoinArgs, named: Option<&OsStr>) -> Result<()> {
     let invitation: Invitation = bins::pasted(&args.line)?.parse().map_err(usage)?;
     let file = args.save.map_or_else(|| place(named), Ok)?;
@@ -64,7 +65,8 @@ pub(crate) async fn join(out: Output, args: JoinArgs, named: Option<&OsStr>) -> 
     }
     let identity = admission.identity(&invitation);
     let name = escaped(&admission.proof.name);
-    // The line may have been pasted where it was made: whoever is here keeps what they are.
+    // The invitation may have been pasted into the inviter's own account. Keep that identity, and save the
+    // new one next to it.
     let other = before.filter(|before| before.name != admission.proof.name && !args.force);
     let kept = other.map(|other| {
         let word: String =
@@ -87,7 +89,7 @@ pub(crate) async fn join(out: Output, args: JoinArgs, named: Option<&OsStr>) -> 
     out.result(&text, &json!({ "name": admission.proof.name, "identity": file, "masters": identity.masters }))
 }
 
-/// Prints a line that lets somebody join.
+/// Creates an invitation, and prints the command that uses it.
 pub(crate) async fn invite(
     cluster: &Cluster,
     options: &ClientOptions,
@@ -109,9 +111,9 @@ pub(crate) async fn invite(
         _ => (Role::User, "cairn join"),
     };
     let valid = Duration::from_secs(args.valid.saturating_mul(3_600));
-    // Another key for somebody who is a member is no reason to change the groups.
+    // Inviting an existing user again, for another key, keeps that user's groups.
     let known = match role {
-        // Who may not invite is told so below.
+        // Ignore errors: a caller without permission is rejected below.
         Role::User if args.of_groups.is_empty() => cluster.member(&args.whom).await.unwrap_or(None),
         _ => None,
     };
@@ -126,8 +128,8 @@ pub(crate) async fn invite(
     out.result(&format!("{command} {line}"), &value)
 }
 
-/// Where whoever is invited finds the masters. Who invites may be on the machine of one, and know it by an address that means another machine
-/// elsewhere; then it is as the masters call themselves.
+/// Returns the master addresses to put into an invitation. The inviter may reach a master through a loopback
+/// address, which is useless on other machines. The masters' advertised addresses are used then.
 fn masters_for_others(status: &ClusterStatus, known: &[String]) -> Result<Vec<String>> {
     let own: Vec<String> = status.masters.iter().map(|master| master.address.to_string()).collect();
     let is_for_others =
@@ -147,7 +149,7 @@ fn masters_for_others(status: &ClusterStatus, known: &[String]) -> Result<Vec<St
     Ok(known.to_vec())
 }
 
-/// Lists members and invitations.
+/// Lists principals and pending invitations.
 pub(crate) async fn members(cluster: &Cluster, out: Output) -> Result<()> {
     let (mut all, mut invited, mut after) = (Vec::new(), Vec::new(), None);
     loop {
@@ -184,7 +186,7 @@ pub(crate) async fn members(cluster: &Cluster, out: Output) -> Result<()> {
     out.result(&output::table(&["NAME", "ROLE", "GROUPS", "STATE"], rows, &[]), &value)
 }
 
-/// Ends a membership.
+/// Revokes a principal.
 pub(crate) async fn revoke(cluster: &Cluster, out: Output, args: RevokeArgs) -> Result<()> {
     cluster.master(MasterRequest::Revoke { name: args.name.clone() }).await?;
     let text = match args.name.as_str() {

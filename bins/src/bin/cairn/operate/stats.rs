@@ -1,4 +1,4 @@
-//! `cairn stats`: what the master's page shows, in a terminal, and the page itself as a file.
+//! `cairn stats`: shows the master's status page in a terminal, or saves it as an HTML file.
 
 use std::io::{IsTerminal, Write, stdout};
 use std::os::unix::fs::PermissionsExt;
@@ -17,12 +17,12 @@ use serde_json::{Value, json};
 use crate::args::StatsArgs;
 use crate::output::{self, Output};
 
-/// How long the master may take for an answer, and after its start for the first one.
+/// Timeout of a request, and how long to wait for the first data from a master that has just started.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Between two requests for the first answer.
+/// Interval between retries of the first request.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// What went through, by the names of its rates in JSON.
+/// The throughput rows: a label and its JSON key.
 const RATES: [(&str, &str); 3] = [
     ("read", "read_bytes_per_second"),
     ("written", "written_bytes_per_second"),
@@ -35,7 +35,7 @@ pub(crate) async fn stats(
     out: Output,
     args: StatsArgs,
 ) -> Result<()> {
-    // This one says whom it waits for, and gives up after `--timeout`, as every command does.
+    // This call reports which master it waits for and honors `--timeout`, like any other command.
     cluster.status().await?;
     let remote = Remote::of(options).map_err(failure)?;
     if let Some(file) = &args.html {
@@ -59,7 +59,7 @@ pub(crate) async fn stats(
     }
 }
 
-/// A master that was started a moment ago has yet to look at its cluster.
+/// Fetches the first status document, retrying while a newly started master has no data yet.
 async fn first(remote: &Remote, minutes: u32) -> Result<Value> {
     let begin = Instant::now();
     loop {
@@ -81,7 +81,7 @@ fn failure(error: RemoteError) -> anyhow::Error {
     exit.because(error)
 }
 
-/// Writes the page down, with every span of time.
+/// Saves the status page with the data for all time spans.
 async fn save(remote: &Remote, out: Output, file: &Path, force: bool) -> Result<()> {
     let mut saved = Vec::new();
     for minutes in MINUTES {
@@ -93,7 +93,7 @@ async fn save(remote: &Remote, out: Output, file: &Path, force: bool) -> Result<
     }
     let said = || format!("writing {}", bins::text::shown(file));
     match std::fs::metadata(file) {
-        // A pipe or device is written to as it is.
+        // Write to a pipe or device directly.
         Ok(there) if !there.is_file() && !there.is_dir() => {
             std::fs::write(file, page).with_context(said)?;
         }
@@ -109,10 +109,10 @@ async fn save(remote: &Remote, out: Output, file: &Path, force: bool) -> Result<
     out.done(&json!({ "target": file.to_string_lossy() }))
 }
 
-/// The file is there when all of it is; until then the older one stays.
+/// Replaces `file` atomically.
 fn replace(file: &Path, bytes: &[u8]) -> std::io::Result<()> {
     let directory = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let mode = std::fs::Permissions::from_mode(0o666); // less the umask
+    let mode = std::fs::Permissions::from_mode(0o666); // Reduced by the umask.
     let mut new = tempfile::Builder::new().prefix(".cairn-").permissions(mode).tempfile_in(directory)?;
     new.write_all(bytes)?;
     new.persist(file)?;
@@ -185,17 +185,17 @@ fn span(minutes: u64) -> String {
     if minutes < 120 { format!("{minutes} MINUTES") } else { format!("{} HOURS", minutes / 60) }
 }
 
-/// Values as bars, the latest at the right: at the most `width`, each of them the highest of its part.
+/// Draws a sparkline of at most `width` bars, latest on the right. Each bar shows the maximum of its bucket.
 fn bars(values: &[u64], most: u64, width: usize) -> String {
     const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
     let part = values.len().div_ceil(width).max(1);
-    // Parts are counted from the latest value, so that bars move by whole ones.
+    // Align buckets to the latest value, so that bars shift by whole positions.
     let highest = values.rchunks(part).map(|part| part.iter().copied().max().unwrap_or(0));
     let bar = |value: u64| BARS[(u128::from(value) * 7).div_ceil(u128::from(most.max(1))).min(7) as usize];
     highest.map(bar).collect::<Vec<_>>().into_iter().rev().collect()
 }
 
-/// A terminal that shows one state after the other; the last one stays on it.
+/// A live terminal display. The last state remains visible after exit.
 struct Screen {
     out: Output,
     text: String,
@@ -207,13 +207,14 @@ impl Screen {
     }
 
     fn show(&mut self, text: String) -> Result<()> {
-        // The first one takes a screen of its own, without a cursor, that cuts long lines: what was there comes back at the end.
+        // On the first frame, switch to the alternate screen, hide the cursor and disable line wrapping.
+        // `Drop` restores them.
         let begin = if self.text.is_empty() { "\x1b[?1049h\x1b[?25l\x1b[?7l" } else { "" };
         self.text = text;
         self.draw(begin, "Ctrl-C ends this.")
     }
 
-    /// The last state stays, with a word on why it is the last.
+    /// Keeps the last state on screen, with the reason why it is not updated.
     fn complain(&self, why: &str) -> Result<()> {
         self.draw("", why)
     }
@@ -241,7 +242,7 @@ impl Drop for Screen {
     fn drop(&mut self) {
         if !self.text.is_empty() {
             let text = bins::text::escaped_lines(&self.text);
-            // The command ends in any case.
+            // Ignore errors: the command is exiting.
             let _ = self.written(&format!("\x1b[?7h\x1b[?25h\x1b[?1049l{text}\n"));
         }
     }

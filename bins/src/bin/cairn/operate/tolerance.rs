@@ -1,4 +1,4 @@
-//! What commands say about the fault tolerance of erasure-coded data, now and after a drain.
+//! Describes the fault tolerance of erasure-coded data, now and after a drain.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use runtime_real::status::counted;
 
 use crate::output;
 
-/// `survives the loss of any 2 chunkservers, or of 1 rack`.
+/// Formats a fault tolerance, such as `survives the loss of any 2 chunkservers, or of 1 rack`.
 pub(super) fn survives(FaultTolerance { servers, racks }: FaultTolerance) -> String {
     match (servers, racks) {
         (0, _) => "does not survive the loss of another chunkserver".to_owned(),
@@ -22,7 +22,8 @@ pub(super) fn survives(FaultTolerance { servers, racks }: FaultTolerance) -> Str
     }
 }
 
-/// What the existing stripes survive, and how that compares with their guarantee. `None` if there are none, or if the master is older.
+/// Describes what the existing stripes survive, compared with their guarantee. Returns `None` if there are no
+/// stripes, or if the master is too old to report it.
 pub(super) fn of_stripes(cold: &ColdStatus) -> Option<String> {
     let guaranteed = cold.guaranteed?;
     let Some(tolerance) = cold.tolerance else {
@@ -50,13 +51,13 @@ fn by_rack<'a>(servers: impl Iterator<Item = &'a ServerStatus>) -> Vec<usize> {
     racks.into_values().collect()
 }
 
-/// `, and are then encoded as 2+2`, if a code fits the chunkservers that remain.
+/// Returns a clause such as `; they are then encoded as 2+2`, if a code fits the remaining chunkservers.
 pub(super) fn encoded_again(status: &ClusterStatus, leaver: ServerId) -> String {
     let racks = by_rack(hosts(status).filter(|server| server.server != leaver));
     code_for(&racks).map(|code| format!("; they are then encoded as {code}")).unwrap_or_default()
 }
 
-/// Why a drain needs `--force`: the remaining racks cannot hold the existing stripes.
+/// Returns why a drain needs `--force`, if the remaining racks cannot hold the existing stripes.
 pub(super) fn rack_objection(status: &ClusterStatus, leaver: ServerId) -> Option<String> {
     let address = &hosts(status).find(|server| server.server == leaver)?.address;
     let remaining = || hosts(status).filter(|server| server.server != leaver);
@@ -72,7 +73,7 @@ pub(super) fn rack_objection(status: &ClusterStatus, leaver: ServerId) -> Option
     ))
 }
 
-/// What else the operator should know before a drain starts.
+/// Returns any other warning for the operator before a drain starts.
 pub(super) fn drain_warning(status: &ClusterStatus, leaver: ServerId) -> Option<String> {
     let address = &hosts(status).find(|server| server.server == leaver)?.address;
     let remaining = || hosts(status).filter(|server| server.server != leaver);
@@ -101,7 +102,8 @@ mod tests {
 
     use super::*;
 
-    /// One chunkserver per letter, which is its rack. A capital letter is a full server.
+    /// Builds a cluster with one chunkserver per character, which names its rack. Upper case marks a full
+    /// server.
     fn cluster(racks: &str, (data, parity): (u8, u8)) -> ClusterStatus {
         let server = |(id, rack): (u64, char)| ServerStatus {
             server: ServerId(id),

@@ -1,4 +1,4 @@
-//! `df --why`: who needs chunks.
+//! `cairn df --why`: shows which files, snapshots and other users still reference a chunk.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use crate::names::show::extents;
 use crate::operate::cold;
 use crate::output::{self, Output};
 
-/// Chunks of one file that are explained.
+/// Maximum number of chunks to explain for one file.
 const MOST: usize = 20;
 
 pub(crate) async fn why(cluster: &Cluster, out: Output, what: &str, in_bytes: bool) -> Result<()> {
@@ -37,7 +37,7 @@ pub(crate) async fn why(cluster: &Cluster, out: Output, what: &str, in_bytes: bo
     }
 }
 
-/// The chunk of this name, or those of the file.
+/// Returns the chunk that `what` names, or the chunks of the file at that path.
 async fn chunks(cluster: &Cluster, what: &str) -> Result<Vec<ChunkId>> {
     if let Some(number) = what.strip_prefix("chunk-") {
         let number =

@@ -1,5 +1,5 @@
-//! What `--delete` takes away, found out before anything is changed: a source whose disk is not mounted looks like one from which
-//! everything was deleted.
+//! Plans what `sync --delete` removes, before anything is changed. This guards against mass deletion: a
+//! source whose disk is not mounted looks like one from which everything was deleted.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,22 +12,22 @@ use super::super::place::{Entry, Place, below};
 use super::super::walk::walk;
 use super::{Sync, add};
 
-/// So few files are deleted without a question, whatever part of the target they are.
+/// Up to this many files are deleted without `--max-delete`, whatever fraction of the target they are.
 const FEW: u64 = 3;
 
-/// What is to go. Excluded things do not count at all.
+/// The entries to delete. Excluded entries are not counted at all.
 #[derive(Debug, Default)]
 pub(super) struct Doomed {
-    /// By their paths from the top. With a directory goes all that is in it.
+    /// Keyed by relative path. A directory is deleted with all its contents.
     pub(super) entries: RefCell<BTreeMap<String, Entry>>,
-    /// Files in them, and files that stay.
+    /// The number of files to delete; `staying` is the number that remain.
     files: Cell<u64>,
     staying: Cell<u64>,
     source_is_empty: Cell<bool>,
 }
 
 impl Doomed {
-    /// Why nothing is deleted without another word, if so.
+    /// Returns why the deletion is refused, or `None` if it is allowed.
     pub(super) fn objection(&self, from: &Place, to: &Place, most: Option<u64>) -> Option<String> {
         let (files, there) = (self.files.get(), self.files.get() + self.staying.get());
         let source_is_empty = self.source_is_empty.get();
@@ -38,7 +38,7 @@ impl Doomed {
         if is_permitted {
             return None;
         }
-        // Of a local one.
+        // Only a local source can be on an unmounted disk.
         let mounted = if matches!(from, Place::Local(_)) { ": is its disk mounted?" } else { ";" };
         let (from, to) = (from.at("").show(), to.at("").show());
         Some(if source_is_empty {
@@ -55,7 +55,8 @@ impl Doomed {
 }
 
 impl Sync<'_> {
-    /// Compares names alone, and changes nothing. What can't be looked at keeps what it has on the other side; the copying tells of it.
+    /// Finds the entries to delete by comparing names only, without changing anything. Nothing is deleted
+    /// under an unreadable directory; the copy phase reports the error.
     pub(super) async fn doomed(&self) -> Result<Doomed> {
         let doomed = Doomed::default();
         let step = async |path: String| self.compare_names(path, &doomed).await;
@@ -65,7 +66,8 @@ impl Sync<'_> {
         Ok(doomed)
     }
 
-    /// Looks at a directory that both sides have; returns those in it that both have, too.
+    /// Compares a directory that exists on both sides, and returns the subdirectories that also exist on
+    /// both.
     async fn compare_names(&self, path: String, doomed: &Doomed) -> Result<Vec<String>> {
         self.copier.check()?;
         let (from, to) = (self.from.at(&path), self.to.at(&path));
@@ -78,7 +80,8 @@ impl Sync<'_> {
             return Ok(Vec::new());
         }
         let (source, left_out) = from.list(self.cluster).await?;
-        // Pipes and the like are not copied: what the target had before one took its place is the only copy.
+        // Special files are not copied. If one has replaced a file in the source, the target holds the only
+        // copy of that file.
         let left_out: BTreeSet<_> = left_out.iter().filter_map(|(path, _)| name_of(path)).collect();
         if path.is_empty() {
             doomed.source_is_empty.set(source.is_empty() && left_out.is_empty());
@@ -93,7 +96,8 @@ impl Sync<'_> {
             if entry.directory
                 && (left_out.contains(name.as_str()) || there.is_some_and(|there| there.link.is_some()))
             {
-                // Such as one that moved to another disk: what the target has of it is the only copy that this command knows.
+                // The directory may have been moved to another disk, for example. The target holds the only
+                // copy that this command knows of.
                 continue;
             }
             let stays = match there {
@@ -112,7 +116,8 @@ impl Sync<'_> {
         Ok(both)
     }
 
-    /// What goes of an entry that the source does not have, and whether that is all of it: something in it may be excluded.
+    /// Returns what to delete of an entry that is not in the source, and whether that is the whole entry.
+    /// Excluded contents are kept.
     async fn gone(
         &self,
         path: String,
@@ -127,13 +132,13 @@ impl Sync<'_> {
         let (listed, left_out) = match listed {
             Ok(Some(listed)) => listed,
             Err(error) if is_final(&error) => return Err(error),
-            // A file, or a directory that forbids a look, and so more; that is told when it is to be deleted.
+            // A file, or an unreadable directory. Deleting the latter fails and is reported then.
             _ => {
                 add(&doomed.files, 1);
                 return Ok((vec![(path, entry)], true));
             }
         };
-        // What is not copied is deleted all the same.
+        // Entries that cannot be copied are deleted too.
         add(&doomed.files, left_out.len() as u64);
         let (mut gone, mut is_whole) = (Vec::new(), true);
         for (name, entry) in listed {
@@ -150,7 +155,7 @@ impl Sync<'_> {
     }
 }
 
-/// Whether an error would meet everything else, too.
+/// Returns whether an error would affect all other entries too.
 fn is_final(error: &anyhow::Error) -> bool {
     let exit = exit_of(error);
     exit == Exit::Unavailable || exit.signal().is_some()
