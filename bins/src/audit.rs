@@ -37,7 +37,8 @@ pub(crate) fn audit(out: &mut impl Write, dir: &Path, json: bool) -> Result<()> 
     print_before(out, &mut trail, u64::MAX, json)?;
     if let Some((first, _)) = segments.first().filter(|(first, _)| *first > 1) {
         tell(&format!(
-            "changes before record {first} are in a checkpoint, which does not say whose they were"
+            "changes before record {first} are not shown: they are in a checkpoint, which does not \
+            record users"
         ));
     }
     Ok(())
@@ -104,7 +105,7 @@ fn print(out: &mut impl Write, event: &Event, json: bool) -> Result<()> {
     let at = i64::try_from(event.at).ok().and_then(chrono::DateTime::from_timestamp_millis);
     let at = at.map_or_else(|| event.at.to_string(), |at| at.format("%Y-%m-%d %H:%M:%S%.3f").to_string());
     let what = event.what.as_str().map_or_else(|| event.what.to_string(), str::to_owned);
-    let through = event.through.map_or_else(String::new, |through| format!(" through {through}"));
+    let through = event.through.map_or_else(String::new, |through| format!(" via {through}"));
     let user = event.user.as_deref().map_or_else(String::new, |user| format!("{}{through}: ", escaped(user)));
     Ok(writeln!(out, "{at} {user}{}", escaped(&what))?)
 }

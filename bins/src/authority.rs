@@ -58,7 +58,7 @@ pub(crate) fn secure(out: &mut impl Write, options: &MasterOptions, args: &Secur
     let directory = &options.data;
     if !directory.is_dir() {
         let text =
-            format!("{} is no directory; name the master's with --data or --config", directory.display());
+            format!("{} is not a directory; specify the master's with --data or --config", directory.display());
         return Err(usage(text));
     }
     let path = directory.join(AUTHORITY);
@@ -72,7 +72,7 @@ pub(crate) fn secure(out: &mut impl Write, options: &MasterOptions, args: &Secur
         None => {
             let made = Authority::create()?;
             made.save(&path)?;
-            tell("This cluster has an authority now. Start the master again, and join as root:");
+            tell("Created the cluster's certificate authority. Restart the master, then join as root:");
             made
         }
     };
@@ -88,19 +88,19 @@ fn take_over(path: &Path, there: Option<&Authority>, line: &[String]) -> Result<
     let invitation: Invitation = pasted(line)?.parse().map_err(usage)?;
     if there.is_some_and(|there| there.digest() != invitation.authority) {
         let text =
-            format!("{} is the authority of another cluster; remove it if that one is gone", path.display());
+            format!("{} is the certificate authority of another cluster; remove it if that cluster is gone", path.display());
         return Err(Exit::Refused.because(text));
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let admission = runtime.block_on(membership::join(&invitation, None))?;
     let Some(authority) = admission.authority() else {
-        return Err(usage("this invitation is not for a master; `cairn invite masters` makes one"));
+        return Err(usage("this invitation is not for a master; create one with `cairn invite masters`"));
     };
     if admission.proof.role != Role::Master || authority.digest() != invitation.authority {
-        bail!("the masters sent another authority than the one that invited");
+        bail!("the masters sent a certificate authority that does not match the invitation");
     }
     authority.save(path)?;
-    tell("This master has the cluster's authority. Start it, or start it again.");
+    tell("Imported the cluster's certificate authority. Start or restart this master.");
     Ok(())
 }
 
@@ -123,14 +123,14 @@ fn addresses(options: &MasterOptions, args: &SecureArgs) -> Result<Vec<String>> 
         || [own].into_iter().chain(all.iter().map(String::as_str)).any(|address| !is_loopback(address));
     if serves_others {
         let text = format!(
-            "{here} means another machine to each member, and this master serves others than its own: name the address under which they reach \
-             it, as `advertise` in its settings or with --address HOST:PORT"
+            "{here} is a loopback address, but this master serves other machines: set the address at which they reach \
+            it, as `advertise` in its configuration or with --address HOST:PORT"
         );
         return Err(usage(text));
     }
     tell(&format!(
-        "Only members on this machine can use this line, which has {here}. For others run this with the master's settings (--config FILE), or with \
-         --address HOST:PORT"
+        "This invitation contains {here}, so it works only on this machine. For other machines, run this command \
+            with the master's configuration (--config FILE) or with --address HOST:PORT"
     ));
     Ok(all)
 }
@@ -148,14 +148,15 @@ fn packaged(options: &MasterOptions) -> Option<MasterOptions> {
 fn dialled(bound: &str) -> Result<String> {
     let (_, port) = bound.rsplit_once(':').unwrap_or((bound, "7400"));
     if port == "0" {
-        return Err(usage("this master takes any free port; say with --address where members will reach it"));
+        return Err(usage("this master listens on any free port; specify its address with --address"));
     }
     if !is_any(bound) {
         return Ok(bound.to_owned());
     }
     let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
     tell(&format!(
-        "Members will reach this master as {name}:{port}; if not, run this again with --address HOST:{port}"
+        "Clients and servers will reach this master at {name}:{port}; if that is wrong, run this command \
+            again with --address HOST:{port}"
     ));
     Ok(format!("{name}:{port}"))
 }

@@ -39,26 +39,26 @@ impl Copied {
         let dir = dir.display();
         let closed = if self.has_members { " --closed" } else { "" };
         let mut text = format!(
-            "If the directory that the master had is lost for good, run these two, as the owner of the new one and with the settings that \
-             the master always had (--config):\n  \
-             cairn-master --data {dir}{closed} --accept-backup\n  \
-             cairn-master --data {dir}{closed}\n\
-             The first has the cluster go on without what was stored since the backup, and ends. `cairn fsck` then lists files that are not \
-             whole, and `cairn fsck --strays` what the backup does not know."
+            "If the master's original directory is permanently lost, run these two commands as the owner of the new one, \
+            with the master's usual configuration (--config):\n  \
+            cairn-master --data {dir}{closed} --accept-backup\n  \
+            cairn-master --data {dir}{closed}\n\
+            The first gives up all changes made since the backup, and exits. `cairn fsck` then lists incomplete \
+            files, and `cairn fsck --strays` lists chunks that the backup does not know."
         );
         if self.has_members {
-            text += "\nThis cluster has members: leave --closed out only if it let in others, too.";
+            text += "\nThis cluster has joined users: omit --closed only if it also allowed unauthenticated access.";
         }
         if self.has_members && !self.has_authority {
             text += &format!(
-                "\nThe backup has no {AUTHORITY}: put that of another master or of the lost directory there first. Without it \
-                 `cairn-master secure` makes another one, and everybody has to join again."
+                "\nThe backup has no {AUTHORITY}: first copy it from another master or from the lost directory. Otherwise \
+            `cairn-master secure` creates a new one, and all users and servers must join again."
             );
         }
         if self.masters.len() > 1 {
             text += &format!(
-                "\nIt goes on as the only master. Of {} start the others on empty directories with --join, and name each with `cairn admin \
-                 masters add`.",
+                "\nIt becomes the only master. The masters were {}; start the others on empty directories with --join, \
+            and add each with `cairn admin masters add`.",
                 self.masters.join(", ")
             );
         }
@@ -85,7 +85,7 @@ fn open(dir: &Path) -> Result<(Vec<Source>, Vec<Source>)> {
             opened => return opened.with_context(|| dir.display().to_string()),
         }
     }
-    bail!("{}: its files are removed faster than they can be opened; try again", dir.display())
+    bail!("{}: files are deleted faster than they can be opened; try again", dir.display())
 }
 
 /// Copies a master's directory `from` to `to`, which must not exist, or be empty.
@@ -96,7 +96,7 @@ pub(crate) fn copy(from: &Path, to: &Path) -> Result<Copied> {
         Err(error) => error.kind() == ErrorKind::NotFound,
     };
     if !is_free {
-        let text = format!("{} is there already; name a new directory, or an empty one", to.display());
+        let text = format!("{} already exists; specify a new or empty directory", to.display());
         return Err(usage(text));
     }
     let (mut checkpoints, segments) = open(from)?;
@@ -110,7 +110,7 @@ pub(crate) fn copy(from: &Path, to: &Path) -> Result<Copied> {
                 break;
             }
             Err(why) => {
-                tell(&format!("{} is damaged, and left out: {why}", newest.path.display()));
+                tell(&format!("{} is damaged and was skipped: {why}", newest.path.display()));
             }
         }
     }
@@ -128,7 +128,7 @@ pub(crate) fn copy(from: &Path, to: &Path) -> Result<Copied> {
     let known = catalog.applied();
     let needed = segments.iter().rposition(|segment| segment.number <= known + 1).ok_or_else(|| {
         anyhow!(
-            "{}: the operation log does not have record {}; it can't be used without",
+            "{}: the operation log is unusable because record {} is missing",
             from.display(),
             known + 1
         )
@@ -150,7 +150,7 @@ pub(crate) fn copy(from: &Path, to: &Path) -> Result<Copied> {
                 let next = records.last().map_or(known, |record| record.0) + 1;
                 if index > next {
                     bail!(
-                        "{name} goes on with record {index}, and {next} is missing; put the files between them back"
+                        "{name} continues at record {index}, but record {next} is missing; restore the log files in between"
                     );
                 }
                 read_record(index, op, payload).map_err(|why| anyhow!("{name}: {why}"))?;
@@ -215,7 +215,7 @@ fn finish(copied: &File, original: &File) -> Result<()> {
     let owner = original.metadata()?;
     copied.set_permissions(Permissions::from_mode(owner.mode() & 0o7777))?;
     give(copied, &owner);
-    copied.sync_all().context("the copy can't be made durable")
+    copied.sync_all().context("cannot sync the copy to disk")
 }
 
 fn give(file: &File, owner: &fs::Metadata) {

@@ -73,7 +73,7 @@ async fn gather(cluster: Cluster, address: &str, reserve: u64) {
         match clean::gather(&cluster, from, RESTS_MS, true, &mut gathered).await {
             Ok(next) => from = next,
             Err(error) => {
-                tracing::warn!("files in many parts can't be written together now: {error}");
+                tracing::warn!("cannot defragment files now: {error}");
                 continue;
             }
         }
@@ -120,7 +120,7 @@ async fn clean(cluster: Cluster, address: &str, reserve: u64) {
             match cluster.clean(*dead_percent, MOST_BYTES, keep).await {
                 Ok(cleaned) if cleaned.parts > 0 => {
                     tracing::info!(
-                        "{} bytes were moved out of chunks that were mostly dead or mixed storage classes",
+                        "compaction moved {} bytes out of chunks that were mostly dead or mixed storage classes",
                         cleaned.bytes
                     );
                     rests = Duration::ZERO;
@@ -131,7 +131,7 @@ async fn clean(cluster: Cluster, address: &str, reserve: u64) {
                     break;
                 }
                 Ok(_) => {}
-                Err(error) => tracing::warn!("chunks can't be cleaned now: {error}"),
+                Err(error) => tracing::warn!("cannot compact chunks now: {error}"),
             }
         }
     }

@@ -196,15 +196,15 @@ pub fn commands() -> [Command; 3] {
     [
         MasterTool::augment_subcommands(MasterArgs::augment_args(about(
             "cairn-master",
-            "Cairn's master: keeps the namespace and knows where every chunk is",
+            "The Cairn master: stores the namespace and tracks the location of every chunk",
         )))
         .subcommand_required(false),
         ChunkserverTool::augment_subcommands(ChunkserverArgs::augment_args(about(
             "cairn-chunkserver",
-            "Cairn's chunkserver: keeps chunks on this machine's disks",
+            "The Cairn chunkserver: stores chunk replicas on this machine's disks",
         )))
         .subcommand_required(false),
-        GatewayArgs::augment_args(about("cairn-gateway", "Cairn's gateway: S3 for the files of a cluster")),
+        GatewayArgs::augment_args(about("cairn-gateway", "The Cairn S3 gateway: serves a cluster's files through the S3 API")),
     ]
 }
 
@@ -279,7 +279,7 @@ pub fn join_volumes(args: ChunkserverArgs, line: &[String]) -> Result<()> {
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let server = runtime.block_on(ChunkserverDaemon::join(options)).map_err(usage)?;
-    let text = format!("{server} is a member of the cluster; start it, or start it again.");
+    let text = format!("{server} is a member of the cluster; start or restart it.");
     writeln!(std::io::stdout(), "{text}").context("writing to standard output")
 }
 
@@ -294,7 +294,7 @@ fn load<T: Default>(file: Option<&Path>, load: fn(&Path) -> Result<T, ConfigErro
 fn check(found: impl Future<Output = Result<(), StartError>>) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(found).map_err(usage)?;
-    writeln!(std::io::stdout(), "The settings can be used.").context("writing to standard output")
+    writeln!(std::io::stdout(), "The configuration is valid.").context("writing to standard output")
 }
 
 fn set<T>(option: &mut T, given: Option<T>) {
@@ -330,7 +330,7 @@ async fn until_signal(handle: Handle, again: impl Fn()) -> Result<()> {
         asked = asked_to_end_or(again) => asked?,
     }
     if !handle.shutdown().await {
-        return Err(Exit::Failed.because("did not end in good order in time; nothing acknowledged is lost"));
+        return Err(Exit::Failed.because("graceful shutdown timed out; no acknowledged data is lost"));
     }
     Ok(())
 }

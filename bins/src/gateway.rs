@@ -59,7 +59,7 @@ pub struct GatewayArgs {
 
 fn bucket_mode(text: &str) -> Result<u16, String> {
     let mode = u16::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o777 && mode & 0o700 == 0o700);
-    mode.ok_or_else(|| "give three octal digits that let the owner in, such as 700, 750 or 755".into())
+    mode.ok_or_else(|| "specify three octal digits that give the owner full access, such as 700, 750 or 755".into())
 }
 
 /// Memory limit per upload. Dozens run concurrently, and each waits for its slowest chunkserver.
@@ -86,7 +86,7 @@ pub fn run_gateway(args: GatewayArgs) -> Result<()> {
     options.tuning.write_window_bytes = options.tuning.write_window_bytes.min(WINDOW_BYTES);
     options.validate().map_err(usage)?;
     if !args.root.starts_with('/') {
-        return Err(usage(format!("--root {}: an absolute path of the cluster is needed", args.root)));
+        return Err(usage(format!("--root {}: must be an absolute path in the cluster", args.root)));
     }
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(serve(args, options))
@@ -143,7 +143,7 @@ fn pages(gateway: Arc<Gateway>, cluster: Cluster) -> axum::Router {
             match status {
                 Ok(Ok(_)) => (StatusCode::OK, "ok\n".to_owned()),
                 Ok(Err(error)) => (StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")),
-                Err(_) => (StatusCode::SERVICE_UNAVAILABLE, "no master answers\n".to_owned()),
+                Err(_) => (StatusCode::SERVICE_UNAVAILABLE, "no master responds\n".to_owned()),
             }
         }
     };

@@ -77,7 +77,7 @@ pub struct Inspected {
 pub fn run_tool(tool: &MasterTool, args: MasterArgs) -> Result<()> {
     let uses_settings = matches!(tool, MasterTool::Audit { dir: None, .. } | MasterTool::Secure(_));
     if !uses_settings && args != MasterArgs::default() {
-        return Err(usage("this tool takes the directory alone; leave out what stands before its name"));
+        return Err(usage("this tool takes only a directory; remove the options before its name"));
     }
     let options = args.options()?;
     let mut out = BufWriter::new(std::io::stdout().lock());
@@ -128,7 +128,7 @@ pub(crate) fn files(dir: &Path, number: impl Fn(&str) -> Option<u64>) -> Result<
 pub(crate) fn cluster(dir: &Path) -> Result<ClusterId> {
     let path = dir.join(IDENTITY);
     let bytes = std::fs::read(&path)
-        .map_err(|error| usage(format!("{}: {error}; name the directory of a master", path.display())))?;
+        .map_err(|error| usage(format!("{}: {error}; specify the directory of a master", path.display())))?;
     identity::decode(&bytes).map_err(|why| usage(format!("{} {why}", path.display())))
 }
 
@@ -156,7 +156,7 @@ fn image(out: &mut impl Write, what: &Inspected) -> Result<()> {
     let Some((index, path)) = files(&what.dir, checkpoint::index)?.pop() else {
         bail!("{} has no checkpoint yet; `cairn-master log` prints everything", what.dir.display());
     };
-    let damaged = |why: String| anyhow!("{} is damaged: {why}; a start uses the one before", path.display());
+    let damaged = |why: String| anyhow!("{} is damaged: {why}; at startup, the master uses the previous checkpoint", path.display());
     let loaded = File::open(&path).and_then(|mut file| load(&mut file, cluster, index));
     let catalog = loaded.with_context(|| path.display().to_string())?.map_err(damaged)?;
     let root = Identity { user: "root".into(), groups: Vec::new() };
@@ -180,7 +180,7 @@ fn image(out: &mut impl Write, what: &Inspected) -> Result<()> {
     }
     let counts = catalog.counts();
     tell(&format!(
-        "{}: sound; {} files, {} directories and {} chunks of {cluster} after record {index}",
+        "{}: verified; {} files, {} directories and {} chunks of {cluster} after record {index}",
         path.display(),
         counts.files,
         counts.directories,
@@ -224,7 +224,7 @@ fn log(out: &mut impl Write, what: &Inspected) -> Result<()> {
         };
         Ok(writeln!(out, "{line}")?)
     })?;
-    tell(&format!("{}: sound; {records} records in {} files", what.dir.display(), segments.len()));
+    tell(&format!("{}: verified; {records} records in {} files", what.dir.display(), segments.len()));
     Ok(())
 }
 
@@ -263,11 +263,11 @@ pub(crate) fn read_segment(
     while let Some((index, op, payload)) = scan.next_record() {
         take(index, op, &payload)?;
     }
-    let end = end.map_err(|damage| anyhow!("{name} is {damage}; put it back from a backup"))?;
+    let end = end.map_err(|damage| anyhow!("{name} is {damage}; restore it from a backup"))?;
     if end.torn > 0 && !is_last {
-        bail!("{name} is damaged at byte {}; put it back from a backup", end.valid_end);
+        bail!("{name} is damaged at byte {}; restore it from a backup", end.valid_end);
     } else if end.torn > 0 {
-        tell(&format!("{name}: {} bytes at its end are being written, or a crash cut them short", end.torn));
+        tell(&format!("{name}: the last {} bytes are still being written, or were truncated by a crash", end.torn));
     }
     Ok(end.valid_end as usize)
 }

@@ -11,10 +11,10 @@ use crate::exit::usage;
 
 /// Makes the kernel kill this process when its parent exits.
 pub(crate) fn end_with(parent: i32) -> Result<()> {
-    set_parent_process_death_signal(Some(Signal::KILL)).context("asking to end with the parent")?;
+    set_parent_process_death_signal(Some(Signal::KILL)).context("setting the parent-death signal")?;
     // The parent may have exited before the signal was set.
     if getppid().map(Pid::as_raw_pid) != Some(parent) {
-        return Err(usage(format!("process {parent}, which started this one, has ended")));
+        return Err(usage(format!("the parent process {parent} has ended")));
     }
     Ok(())
 }
@@ -30,7 +30,7 @@ pub(crate) fn write_ports(listen: SocketAddr, http: Option<SocketAddr>, file: &P
 
 /// Waits for SIGINT or SIGTERM.
 pub(crate) async fn asked_to_end() -> std::io::Result<()> {
-    asked_to_end_or(|| tracing::info!("SIGHUP: there is nothing to read again")).await
+    asked_to_end_or(|| tracing::info!("SIGHUP: there is no configuration to reload")).await
 }
 
 /// Waits for SIGINT or SIGTERM, and calls `hung_up` on each SIGHUP. SIGHUP does not stop the daemon, because
@@ -47,6 +47,6 @@ pub(crate) async fn asked_to_end_or(mut hung_up: impl FnMut()) -> std::io::Resul
             _ = hang_up.recv() => hung_up(),
         }
     };
-    tracing::info!("{name}: ending in good order");
+    tracing::info!("{name}: shutting down gracefully");
     Ok(())
 }

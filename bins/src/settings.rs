@@ -34,12 +34,12 @@ impl Settings {
     pub(crate) fn read_again(&self, log: &Log, now: Result<Settings>) {
         let set = now.and_then(|now| log.set(now.log_format, &now.log_filter).map(|()| now));
         match set.map(|now| self.changed(&now)) {
-            Err(error) => tracing::warn!("SIGHUP: {error:#}; everything stays as it is"),
+            Err(error) => tracing::warn!("SIGHUP: {error:#}; the configuration is unchanged"),
             Ok(changed) if changed.is_empty() => {
-                tracing::info!("SIGHUP: log_filter and log_format were read again");
+                tracing::info!("SIGHUP: reloaded log_filter and log_format");
             }
             Ok(changed) => tracing::warn!(
-                "SIGHUP: log_filter and log_format were read again; what else has changed in the settings needs a restart: {}",
+                "SIGHUP: reloaded log_filter and log_format; these changed settings need a restart: {}",
                 changed.join(", ")
             ),
         }

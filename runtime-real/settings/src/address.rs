@@ -10,10 +10,10 @@ use super::{ConfigError, fault};
 /// Describes what is wrong with the address.
 pub fn check(address: &str, zero: bool) -> Result<(), String> {
     if address.contains("://") {
-        return Err("a host stands alone, without `http://`".into());
+        return Err("write the host without `http://`".into());
     }
     if address.parse::<Ipv6Addr>().is_ok() {
-        return Err(format!("an IPv6 address is in brackets, with a port after it, as in [{address}]:7400"));
+        return Err(format!("write an IPv6 address in brackets, with a port after it, as in [{address}]:7400"));
     }
     let Some((host, port)) =
         address.rsplit_once(':').filter(|(host, _)| !host.starts_with('[') || host.ends_with(']'))
@@ -27,9 +27,9 @@ pub fn check(address: &str, zero: bool) -> Result<(), String> {
     let bracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
     match bracketed {
         Some(inside) if inside.parse::<Ipv6Addr>().is_ok() => {}
-        Some(_) => return Err("what is in brackets is no IPv6 address".into()),
+        Some(_) => return Err("the text in brackets is not an IPv6 address".into()),
         None if host.is_empty() => return Err("the host is missing".into()),
-        None if !named(host) => return Err("that is no host".into()),
+        None if !named(host) => return Err("the host name is invalid".into()),
         None => {}
     }
     let digits = !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit());
@@ -64,7 +64,7 @@ pub(super) fn check_masters(masters: &[String]) -> Result<(), ConfigError> {
     }
     for master in masters {
         check(master, false).map_err(|why| {
-            fault("masters", format!("{master:?} is not a master's address: give host:port ({why})"))
+            fault("masters", format!("{master:?} is not a master's address: use host:port ({why})"))
         })?;
     }
     Ok(())
@@ -104,11 +104,11 @@ mod tests {
             ("::1", "in brackets, with a port after it, as in [::1]:7400"),
             ("::1:7400", "in brackets"),
             ("[::1]", "port is missing"),
-            ("[x]:7400", "no IPv6 address"),
-            ("[fe80::1%eth0]:7400", "no IPv6 address"),
+            ("[x]:7400", "not an IPv6 address"),
+            ("[fe80::1%eth0]:7400", "not an IPv6 address"),
             ("http://localhost:7400", "without `http://`"),
-            ("a b:7400", "no host"),
-            ("u@h:7400", "no host"),
+            ("a b:7400", "host name is invalid"),
+            ("u@h:7400", "host name is invalid"),
         ] {
             let said = check(bad, false).unwrap_err();
             assert!(said.contains(why), "{bad}: {said}");

@@ -16,7 +16,7 @@ fn check_section(node: &Node, section: &str, known: &Known, others: &[(&str, Kno
     for entry in entries {
         if !keys.contains(&entry.key.as_str()) {
             let hint = hint(&entry.key, section, keys, known, others);
-            let place = if section.is_empty() { String::new() } else { format!(" below `{section}:`") };
+            let place = if section.is_empty() { String::new() } else { format!(" under `{section}:`") };
             let key = super::reader::Shown(&entry.key);
             return Err(fault(entry.line, format!("there is no setting {key}{place}; {hint}")));
         }
@@ -45,8 +45,8 @@ fn hint(
     for (name, keys) in elsewhere {
         if let Some(meant) = nearest(key, keys) {
             return match name.as_str() {
-                "" => format!("{meant} belongs to the beginning of a line, not below `{section}:`"),
-                name => format!("{meant} belongs below `{name}:`, indented"),
+                "" => format!("{meant} belongs at the top level, not under `{section}:`"),
+                name => format!("{meant} belongs under `{name}:`, indented"),
             };
         }
     }
@@ -55,7 +55,7 @@ fn hint(
             return format!("it is one of {whose}");
         }
     }
-    format!("there are {}", keys.join(", "))
+    format!("valid keys are {}", keys.join(", "))
 }
 
 /// Returns the valid key that is closest to `key`, if one is close enough.

@@ -301,7 +301,7 @@ impl MasterOptions {
     /// Names the first invalid setting.
     pub fn validate(&self) -> Result<(), ConfigError> {
         if self.data.as_os_str().is_empty() {
-            return Err(fault("data", "name a directory"));
+            return Err(fault("data", "specify a directory"));
         }
         if self.closed && !self.insecure_any_interface && address::is_elsewhere(&self.http_listen) {
             return Err(fault("http_listen", monitored(&self.http_listen)));
@@ -313,7 +313,8 @@ impl MasterOptions {
             // wait for it.
             if address::is_any(own) {
                 let what = format!(
-                    "is needed with `masters`: others can't dial {own}. Give the address under which they know this master"
+                    "is needed with `masters`: other masters cannot connect to {own}. Set the address by which they \
+            know this master"
                 );
                 return Err(fault("advertise", what));
             }
@@ -350,18 +351,18 @@ impl ChunkserverOptions {
     /// Names the first invalid setting.
     pub fn validate(&self) -> Result<(), ConfigError> {
         if self.data.is_empty() || self.data.iter().any(|data| data.as_os_str().is_empty()) {
-            return Err(fault("data", "name at least one directory"));
+            return Err(fault("data", "specify at least one directory"));
         }
         if self.media.len() > 1 && self.media.len() != self.data.len() {
             let (media, data) = (self.media.len(), self.data.len());
             let what =
-                format!("{media} words for {data} directories; give one for each, or one for all of them");
+                format!("{media} values for {data} directories; specify one for each, or one for all");
             return Err(fault("media", what));
         }
         address::check_masters(&self.masters)?;
         if !self.advertise.is_empty() {
             address::check(&self.advertise, true).map_err(|cure| {
-                fault("advertise", format!("{:?} can't be dialled: {cure}", self.advertise))
+                fault("advertise", format!("{:?} is not a valid address: {cure}", self.advertise))
             })?;
         }
         if self.connections == 0 {
@@ -386,9 +387,10 @@ impl ChunkserverOptions {
         }
         if !is_member && address::is_elsewhere(&self.listen) {
             let what = format!(
-                "{} is not a loopback address, and this chunkserver has not joined a closed cluster: `cairn invite servers` prints a line for \
-                 `cairn-chunkserver --config FILE join LINE`. In an open cluster, where whoever reached it could read and write everything, that \
-                 must be allowed with insecure_any_interface: true (--insecure-any-interface)",
+                "{} is not a loopback address, and this chunkserver has not joined a secure cluster: \
+            `cairn invite servers` prints an invitation for `cairn-chunkserver --config FILE join LINE`. To run \
+            without authentication, which gives the whole network full access, set \
+            insecure_any_interface: true (--insecure-any-interface)",
                 self.listen
             );
             return Err(fault("listen", what));
@@ -463,8 +465,9 @@ impl ClientOptions {
 /// Returns the error for a non-loopback `http_listen` in a secure cluster.
 fn monitored(http_listen: &str) -> String {
     format!(
-        "{http_listen} is not a loopback address: whoever reaches it sees figures, though not the names of files. Allow that with \
-         insecure_any_interface: true (--insecure-any-interface); the cluster stays closed"
+        "{http_listen} is not a loopback address: it exposes metrics, but no file names, without \
+            authentication. Allow that with insecure_any_interface: true (--insecure-any-interface); the \
+            cluster stays secure"
     )
 }
 

@@ -90,8 +90,8 @@ impl Value<'_> {
         match &self.node.content {
             Content::Text(text) => Ok(text),
             Content::Empty => Ok(""),
-            Content::List(_) => Err(self.refuse(format_args!("a list can't stand here; {wanted}"))),
-            Content::Section(_) => Err(self.refuse(format_args!("no settings can stand below it; {wanted}"))),
+            Content::List(_) => Err(self.refuse(format_args!("a list is not allowed here; {wanted}"))),
+            Content::Section(_) => Err(self.refuse(format_args!("nested settings are not allowed here; {wanted}"))),
         }
     }
 
@@ -108,7 +108,7 @@ impl Value<'_> {
             Ok(_) | Err(Refused::Huge) => out(most),
             Err(Refused::Negative) => out(0),
             Err(Refused::Unclear(cure)) => {
-                Err(self.refuse(format_args!("{} is not clear; {cure}", Shown(text))))
+                Err(self.refuse(format_args!("{} is invalid; {cure}", Shown(text))))
             }
         }
     }
@@ -121,7 +121,7 @@ impl Value<'_> {
             if is_path {
                 if alone && text.contains(',') {
                     return Err(self.refuse(format_args!(
-                        "{} may be one directory or several; write each in a line of its own, after `- `",
+                        "{} could be one directory or several; write each in a line of its own, after `- `",
                         Shown(text)
                     )));
                 }
@@ -144,7 +144,7 @@ impl Value<'_> {
                         }
                         _ => {
                             return Err(
-                                entry.refuse("an entry is no text; write one in each line, after `- `")
+                                entry.refuse("an entry is not a plain value; write one per line, after `- `")
                             );
                         }
                     }
@@ -152,7 +152,7 @@ impl Value<'_> {
             }
             Content::Section(_) => {
                 return Err(self.refuse(
-                    "no settings can stand below it; write its entries in lines of their own, after `- `",
+                    "nested settings are not allowed here; write one entry per line, after `- `",
                 ));
             }
         }
@@ -171,7 +171,7 @@ impl Value<'_> {
                 "the file is a list; settings are written `key: value`, without `- `",
             )),
             _ => Err(self.refuse(format_args!(
-                "its settings stand below it, indented: `{}:`, then `  key: value`",
+                "this is a section; write `{}:`, then `  key: value` indented below it",
                 self.key
             ))),
         }
@@ -253,7 +253,7 @@ impl<'de> Deserializer<'de> for Value<'_> {
             let mut words: Vec<String> = variants.iter().map(|word| word.to_lowercase()).collect();
             words.sort();
             words.dedup();
-            self.refuse(format_args!("{} is none of what it may be: {}", Shown(text), words.join(", ")))
+            self.refuse(format_args!("{} is not one of: {}", Shown(text), words.join(", ")))
         })?;
         visitor.visit_enum(StrDeserializer::new(meant))
     }
@@ -295,7 +295,7 @@ impl<'de> MapAccess<'de> for Entries<'_> {
             }
             if entry.key == PATHS {
                 let what =
-                    format!("{PATHS}: no directory is named; name it, or leave the line out for the default");
+                    format!("{PATHS}: no directory is named; specify one, or remove the line to use the default");
                 return Err(fault(entry.line, what));
             }
         }
@@ -305,7 +305,7 @@ impl<'de> MapAccess<'de> for Entries<'_> {
 
     fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, Fault> {
         let Some(entry) = self.value.take() else {
-            return Err(fault(0, "a value is asked for before its key"));
+            return Err(fault(0, "a value was requested before its key"));
         };
         seed.deserialize(Value {
             node: &entry.value,

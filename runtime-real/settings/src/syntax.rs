@@ -28,7 +28,7 @@ pub(super) fn explain(text: &str, error: &ScanError) -> Fault {
 pub(super) fn no_settings(line: usize, text: &str) -> Fault {
     let cure = of_line(text).unwrap_or_else(|| {
         let text = super::reader::Shown(text);
-        format!("{text} is no setting; settings are written `key: value`, one a line")
+        format!("{text} is not a setting; settings are written `key: value`, one per line")
     });
     fault(line, cure)
 }
@@ -37,17 +37,17 @@ pub(super) fn no_settings(line: usize, text: &str) -> Fault {
 fn of_line(line: &str) -> Option<String> {
     let indent = line.len() - line.trim_start().len();
     if line[..indent].contains('\t') {
-        return Some("it is indented with a tab, which YAML forbids; use spaces".into());
+        return Some("the line is indented with a tab, which YAML forbids; use spaces".into());
     }
     let content = line[indent..].trim_end();
     if content.starts_with('#') {
         return None;
     }
     if content.starts_with("```") {
-        return Some("it is a mark of Markdown, not of settings; leave such lines out".into());
+        return Some("this is a Markdown code fence; remove the line".into());
     }
     if content.contains('\u{a0}') {
-        return Some("it has a no-break space, as copied from a web page; type a space in its place".into());
+        return Some("the line has a no-break space, as copied from a web page; replace it with a space".into());
     }
     let item = content.strip_prefix("- ").unwrap_or(content);
     let (key, value) = match item.split_once(": ") {
@@ -105,7 +105,7 @@ fn of_kind(kind: &ErrorKind) -> String {
             "a quotation mark is opened here or above and never closed".into()
         }
         K::InvalidTrailingSingleQuotedScalar | K::InvalidTrailingDoubleQuotedScalar => {
-            "something follows the closing quotation mark; put all of the value between the two".into()
+            "text follows the closing quotation mark; put the whole value between the quotes".into()
         }
         K::UnknownQuotedScalarEscape
         | K::InvalidQuotedScalarHexEscape
@@ -114,7 +114,7 @@ fn of_kind(kind: &ErrorKind) -> String {
         | K::InvalidLowSurrogate
         | K::MissingLowSurrogate
         | K::UnpairedLowSurrogate => {
-            "a backslash in double quotation marks begins a special character; use single ones: 'a\\b'".into()
+            "a backslash in double quotes starts an escape sequence; use single quotes: 'a\\b'".into()
         }
         K::UnclosedFlowCollection { open } => format!("`{open}` is opened here or above and never closed"),
         K::MismatchedFlowCollectionEnd { open, close } => format!("`{open}` is closed by `{close}`"),
@@ -126,16 +126,16 @@ fn of_kind(kind: &ErrorKind) -> String {
         | K::ExpectedFlowMappingSeparator => "a section in braces is not closed, or lacks a comma: { a: 1, b: 2 }".into(),
         K::MisplacedFlowCollectionEnd => "a bracket is closed here that was never opened".into(),
         kind if is_tab(kind) => "there is a tab where YAML forbids one; use spaces".into(),
-        K::UnknownAnchor => "`*` refers to a value marked with `&` above, and there is none of this name".into(),
-        K::RecursionLimitExceeded => "this is nested too deep; settings have two levels".into(),
+        K::UnknownAnchor => "`*` refers to an anchor (`&name`) that is not defined above".into(),
+        K::RecursionLimitExceeded => "this is nested too deeply; settings have two levels".into(),
         K::InvalidIndentation
         | K::ExpectedBlockMappingKey
         | K::MappingKeyNotAllowed
         | K::MappingValueNotAllowed
         | K::BlockSequenceEntryNotAllowed
         | K::ExpectedBlockSequenceEntry => {
-            "it does not fit the lines around it; keys of one section begin in the same column, each as `key: value`".into()
+            "bad indentation; the keys of a section must start in the same column, as `key: value`".into()
         }
-        _ => "it is not written as settings are: `key: value`, one a line".into(),
+        _ => "invalid syntax; settings are written `key: value`, one per line".into(),
     }
 }

@@ -25,7 +25,7 @@ fn client(text: &str) -> ClientOptions {
 
 fn example(name: &str) -> String {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../configs").join(name);
-    std::fs::read_to_string(file).expect("the example is there")
+    std::fs::read_to_string(file).expect("the example file exists")
 }
 
 /// Returns an example file with all keys uncommented. A commented key follows the `#` directly or is
@@ -187,7 +187,7 @@ fn durability_is_written_as_the_flag_is_and_as_it_was() {
         assert_eq!(client(&format!("tuning:\n  durability: {word}\n")).tuning.durability, meant);
     }
     let said = read::<ClientOptions>("tuning:\n  durability: lazy\n").unwrap_err();
-    assert_eq!(said, "f.yaml: line 2: tuning.durability: \"lazy\" is none of what it may be: async, sync");
+    assert_eq!(said, "f.yaml: line 2: tuning.durability: \"lazy\" is not one of: async, sync");
 }
 
 /// An invalid list entry is reported with its key and line, and with the valid values.
@@ -275,7 +275,7 @@ fn a_file_is_named_with_what_is_wrong_with_it() {
     std::fs::write(&file, b"\x7fELF\x02\x01\0\0\0").unwrap();
     assert!(
         said(&file)
-            .ends_with("m.yaml: the file is no text file; settings are lines such as `log_filter: info`")
+            .ends_with("m.yaml: the file is not a text file; settings are lines such as `log_filter: info`")
     );
     std::fs::write(&file, b"# Gr\xf6\xdfe\nlog_filter: warn\n").unwrap();
     assert_eq!(MasterOptions::load(&file).unwrap().log_filter, "warn");

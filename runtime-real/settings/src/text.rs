@@ -19,17 +19,17 @@ pub(super) struct Text {
 pub(super) fn read(file: &Path) -> io::Result<Vec<u8>> {
     let opened = std::fs::File::open(file).map_err(|error| match error.kind() {
         io::ErrorKind::PermissionDenied => {
-            io::Error::other(format!("{error}; let this user read it, or name another file"))
+            io::Error::other(format!("{error}; give this user read access, or specify another file"))
         }
         _ => error,
     })?;
     if opened.metadata()?.is_dir() {
-        return Err(io::Error::other("it is a directory; name a file in it"));
+        return Err(io::Error::other("it is a directory; specify a file"));
     }
     let mut bytes = Vec::new();
     opened.take(MOST_BYTES + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > MOST_BYTES {
-        return Err(io::Error::other("it is longer than 1 MiB, which no settings are; name another file"));
+        return Err(io::Error::other("it is longer than 1 MiB, too large for a configuration; specify another file"));
     }
     Ok(bytes)
 }
@@ -62,7 +62,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Text, &'static str> {
     };
     let binary = |c: char| c.is_control() && !matches!(c, '\n' | '\r' | '\t' | '\u{85}' | '\u{c}');
     if text.text.contains(binary) {
-        return Err("is no text file; settings are lines such as `log_filter: info`");
+        return Err("is not a text file; settings are lines such as `log_filter: info`");
     }
     // Treat form feeds, which some editors leave between sections, as spaces.
     Ok(Text { text: text.text.replace('\u{c}', " "), ..text })
@@ -93,8 +93,8 @@ mod tests {
 
     #[test]
     fn what_is_no_text_is_said_to_be_none() {
-        assert!(decode(b"\x7fELF\x02\x01\x01\0\0\0").unwrap_err().contains("no text file"));
-        assert!(decode(b"\x1f\x8b\x08\0\0\0\0\0").unwrap_err().contains("no text file"));
+        assert!(decode(b"\x7fELF\x02\x01\x01\0\0\0").unwrap_err().contains("not a text file"));
+        assert!(decode(b"\x1f\x8b\x08\0\0\0\0\0").unwrap_err().contains("not a text file"));
         assert!(decode(b"\xff\xfe\0\0l\0\0\0").unwrap_err().contains("UTF-32"));
         let latin = decode(b"# Gr\xf6\xdfe\nrack: r1\n").unwrap();
         assert!(latin.patched && latin.text.ends_with("rack: r1\n"));

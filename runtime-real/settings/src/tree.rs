@@ -62,7 +62,7 @@ impl Node {
         };
         let depth = below.map_or(0, |below| below + 1);
         if depth > DEPTH {
-            return Err(fault(line, "this is nested too deep; settings have two levels"));
+            return Err(fault(line, "this is nested too deeply; settings have two levels"));
         }
         Ok(Rc::new(Node { line, content, depth }))
     }
@@ -110,8 +110,8 @@ pub(super) fn parse(text: &Text) -> Result<Rc<Node>, Fault> {
             match (&only, ended) {
                 (Some(first), Some(second)) => {
                     let what = format!(
-                        "another document begins here, after `---`; the settings that begin in line {} and these \
-                         must be one",
+                        "another document begins here, after `---`; merge it with the settings that begin in \
+            line {}",
                         first.line
                     );
                     return Err(fault(second.line, what));
@@ -202,7 +202,7 @@ impl Builder {
         let mut have: HashMap<String, usize> = HashMap::new();
         for entry in &entries {
             if let Some(first) = have.insert(entry.key.clone(), entry.line) {
-                let what = format!("{} is set in line {first} already; keep one of the two", entry.key);
+                let what = format!("{} is already set in line {first}; remove one of the two", entry.key);
                 return Err(fault(entry.line, what));
             }
         }
@@ -212,11 +212,11 @@ impl Builder {
         });
         for section in sections {
             let Content::Section(others) = &section.content else {
-                return Err(fault(section.line, "`<<` takes over a section, and this is none"));
+                return Err(fault(section.line, "`<<` can only merge a section"));
             };
             self.merged += others.len() + 1;
             if self.merged > MOST_MERGED {
-                return Err(fault(section.line, "`<<` takes over too much; write the settings out"));
+                return Err(fault(section.line, "`<<` merges too many entries; write the settings out"));
             }
             for entry in others {
                 if !have.contains_key(&entry.key) {
@@ -236,7 +236,7 @@ fn checked(tag: Option<&Tag>, line: usize) -> Result<bool, Fault> {
         None => Ok(false),
         Some(tag) if tag.is_yaml_core_schema() => Ok(tag.core_suffix() == Some("str")),
         Some(tag) => {
-            Err(fault(line, format!("{} means nothing here; write the value itself", tag.original())))
+            Err(fault(line, format!("the tag {} is not supported; write the value itself", tag.original())))
         }
     }
 }

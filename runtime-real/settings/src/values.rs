@@ -58,7 +58,7 @@ impl Kind {
             Kind::Count => "give a whole number, such as 64",
             Kind::Time => "give a time such as 500ms, 30s, 5m or 1d; a number alone is milliseconds",
             Kind::Size => "give a size such as 64MiB or 1GB; a number alone is bytes",
-            Kind::Rate => "give bytes in a second, such as 8MiB",
+            Kind::Rate => "give bytes per second, such as 8MiB",
         }
     }
 
@@ -109,7 +109,7 @@ fn time_unit(unit: &str) -> Result<u128, Option<String>> {
     let lower = unit.to_lowercase();
     Ok(match lower.as_str() {
         // Other programs read `M` as months.
-        "m" if unit == "M" => return Err(Some("M is no unit of time; m is minutes".into())),
+        "m" if unit == "M" => return Err(Some("M is not a unit of time; m is minutes".into())),
         "ms" | "msec" | "msecs" | "millisecond" | "milliseconds" => MS,
         "s" | "sec" | "secs" | "second" | "seconds" => SECOND,
         "m" | "min" | "mins" | "minute" | "minutes" => MINUTE,
@@ -117,7 +117,7 @@ fn time_unit(unit: &str) -> Result<u128, Option<String>> {
         "d" | "day" | "days" => DAY,
         "w" | "week" | "weeks" => WEEK,
         "us" | "µs" | "μs" | "ns" => {
-            return Err(Some("times are whole milliseconds; the least is 1ms".into()));
+            return Err(Some("times are whole milliseconds; the minimum is 1ms".into()));
         }
         _ => return Err(None),
     })
@@ -242,7 +242,7 @@ fn whole(kind: Kind, digits: &str) -> Result<u128, Refused> {
         // A leading zero means octal in some parsers and decimal in others.
         let decimal = plain.trim_start_matches('0');
         let decimal = if decimal.is_empty() { "0" } else { decimal };
-        return Err(Refused::Unclear(format!("write it without zeros in front: {decimal}")));
+        return Err(Refused::Unclear(format!("write it without leading zeros: {decimal}")));
     }
     Ok(plain.parse().unwrap_or(u128::MAX))
 }
@@ -260,12 +260,12 @@ fn scaled(kind: Kind, amount: &str, size: u128) -> Result<u128, Refused> {
             (format!("{units}.{}", fraction.trim_end_matches('0')), format!("{units}{fraction}"));
         let short = short.trim_end_matches('.');
         return Err(Refused::Unclear(format!(
-            "the point may part thousands or a fraction: write {short} or {long}, with the unit"
+            "the point could be a decimal or a thousands separator: write {short} or {long}, with the unit"
         )));
     }
     let unclear = || {
         Refused::Unclear(format!(
-            "that is no whole number of {}",
+            "that is not a whole number of {}",
             if kind == Kind::Time { "milliseconds" } else { "bytes" }
         ))
     };
@@ -354,10 +354,10 @@ mod tests {
             ("chunk_bytes", "1.024GB", "write 1.024 or 1024"),
             ("undelete_ms", "5M", "m is minutes"),
             ("undelete_ms", "30m1h", "give a time such as"),
-            ("undelete_ms", "010", "without zeros in front: 10"),
+            ("undelete_ms", "010", "without leading zeros: 10"),
             ("undelete_ms", "1.000", "whole without a unit"),
             ("undelete_ms", "250us", "whole milliseconds"),
-            ("undelete_ms", "1.5ms", "no whole number of milliseconds"),
+            ("undelete_ms", "1.5ms", "not a whole number of milliseconds"),
             ("replication", "3.0", "whole number, without a point"),
         ] {
             let said = read(key, text).unwrap_err();

@@ -60,7 +60,8 @@ pub(crate) async fn connect(global: &Global, command: &Command) -> Result<Connec
         (true, stale_ms) => stale_ms.unwrap_or(tuning.stale_ms),
         (false, None | Some(0)) => 0,
         (false, Some(_)) => {
-            let text = "--stale is for commands that only read files and their names: ls, stat, find, du, cat, head, get, checksum, sha256sum";
+            let text = "--stale is for commands that only read: ls, stat, find, du, cat, head, get, checksum, \
+            sha256sum";
             return Err(usage(text));
         }
     };

@@ -161,7 +161,7 @@ async fn perform(global: Global, mut command: Command) -> Result<()> {
     };
     if let Some(age) = cluster.oldest_answer().await {
         let age = Duration::from_secs(age.as_secs() + 1);
-        out.note(&format!("no master leads: this is how things were up to {} ago", HumanDuration(age)))?;
+        out.note(&format!("no leader: these results may be up to {} out of date", HumanDuration(age)))?;
     } else if result.is_ok() {
         connect::remember_masters(&cluster, &options.masters).await;
     }
@@ -176,12 +176,12 @@ async fn tell_of_waits(cluster: &Cluster, out: Output, stores: bool) -> Result<(
         let Some(what) = cluster.waits_for().filter(|what| !told.contains(what)) else { continue };
         let hint = match cluster.status().await {
             Ok(status) if stores => match health::usable(&status) {
-                live @ 1..=2 => format!("; `--replication {live}` stores it on what is there"),
+                live @ 1..=2 => format!("; use `--replication {live}` to store it on the available chunkservers"),
                 _ => String::new(),
             },
             Ok(status) => match health::away(&status) {
                 away if away.is_empty() => String::new(),
-                away => format!("; not here are {}", away.join(", ")),
+                away => format!("; unavailable: {}", away.join(", ")),
             },
             Err(_) => String::new(),
         };

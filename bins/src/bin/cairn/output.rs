@@ -94,7 +94,7 @@ impl Output {
     pub(crate) fn end(result: Result<()>) -> Result<()> {
         match LOST.get() {
             Some(error) if result.is_ok() => {
-                let text = format!("all was done, but not all could be written to standard output: {error}");
+                let text = format!("the command succeeded, but not all of its output could be written to standard output: {error}");
                 Err(Exit::Failed.because(text))
             }
             _ => result,

@@ -10,9 +10,9 @@ use crate::complete::remote_completer;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  cairn put -r data /backup        /backup/data if /backup is a directory, else /backup
-  cairn put -r data/. /backup      what is in data, into /backup
-  cairn put -r -T -f data /backup  what is in data, into /backup; replaces older files")]
+  cairn put -r data /backup        upload to /backup/data if /backup is a directory, else to /backup
+  cairn put -r data/. /backup      upload the contents of data into /backup
+  cairn put -r -T -f data /backup  the same, replacing existing files")]
 pub(crate) struct PutArgs {
     /// Local files or directories; `-` is standard input.
     #[arg(required = true, value_name = "SOURCE")]
@@ -111,9 +111,9 @@ impl From<DurabilityArg> for Durability {
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  cairn get -r /backup data     data/backup if data is a directory, else data
-  cairn get -r /backup/. data   what is in /backup, into data
-  cairn get -r -T /backup data  data becomes like /backup, each time")]
+  cairn get -r /backup data     download to data/backup if data is a directory, else to data
+  cairn get -r /backup/. data   download the contents of /backup into data
+  cairn get -r -T /backup data  the same, whether or not data exists")]
 pub(crate) struct GetArgs {
     /// Paths in Cairn.
     #[arg(required = true, value_name = "SOURCE", value_parser = remote_path, add = remote_completer())]
@@ -136,11 +136,11 @@ pub(crate) struct GetArgs {
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "One of the two, or both, is in the cluster: cairn:/PATH.
+#[command(after_help = "At least one of the two directories must be in the cluster, written as cairn:/PATH.
 Examples:
-  cairn sync data cairn:/backup             /backup becomes like data
-  cairn sync cairn:/backup data --delete    data becomes like /backup, nothing else stays in it
-  cairn sync cairn:/logs cairn:/old -n      what would be copied, without moving any data")]
+  cairn sync data cairn:/backup             update /backup from data
+  cairn sync cairn:/backup data --delete    update data from /backup, and delete extra files
+  cairn sync cairn:/logs cairn:/old -n      show what would be copied")]
 pub(crate) struct SyncArgs {
     /// Directory to copy from: a local path, or cairn:/PATH.
     #[arg(value_name = "SOURCE", add = remote_completer())]

@@ -8,9 +8,9 @@ use crate::complete::remote_completer;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  my-service | cairn append /logs/my-service           each line is a record; any number may append at once
-  cairn append --whole /events < event.json            one record, whole and in one place
-  cairn append --expect-length 120 /queue < job        only if nobody has appended since it had 120 bytes")]
+  my-service | cairn append /logs/my-service      one record per line; concurrent writers are safe
+  cairn append --whole /events < event.json       append all input as one atomic record
+  cairn append --expect-length 120 /queue < job   append only if the file is still 120 bytes long")]
 pub(crate) struct AppendArgs {
     /// File in Cairn; created if it does not exist.
     #[arg(value_name = "PATH", value_parser = remote_path, add = remote_completer())]
@@ -68,7 +68,7 @@ fn place(text: &str, number: impl Fn(&str) -> Option<u64>) -> Result<Place, Stri
         Some(from) => number(from).map(Place::From),
         None => number(text.strip_prefix('-').unwrap_or(text)).map(Place::Last),
     };
-    found.ok_or_else(|| format!("{text:?} is neither a number nor a number after `+`"))
+    found.ok_or_else(|| format!("{text:?} is not a number, with or without a leading `+`"))
 }
 
 fn lines(text: &str) -> Result<Place, String> {
@@ -93,7 +93,7 @@ fn delimiter(text: &str) -> Result<u8, String> {
         (_, Some(rest)) => escaped(rest),
         _ => None,
     };
-    byte.ok_or_else(|| format!("{text:?} is not one byte, nor one of \\0, \\n, \\r, \\t, \\xHH"))
+    byte.ok_or_else(|| format!("{text:?} is not a single byte or one of \\0, \\n, \\r, \\t, \\xHH"))
 }
 
 #[cfg(test)]

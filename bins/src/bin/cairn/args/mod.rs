@@ -35,8 +35,9 @@ use crate::names::trash::TrashArgs;
 #[derive(Debug, Parser)]
 #[command(name = "cairn", version, propagate_version = true, arg_required_else_help = true)]
 #[command(
-    after_help = "Exit codes: 0 done; 1 failed, or a check found something; 2 wrong usage, configuration, path or name; \
-3 refused (exists, not empty, permission); 4 cluster not reachable or not safe to write now; 5 data unreadable."
+    after_help = "Exit codes: 0 success; 1 failure, or a check found a problem; 2 invalid usage, configuration, path or name; \
+            3 refused (exists, not empty, permission denied); 4 cluster unreachable or unable to write safely; \
+            5 data unreadable."
 )]
 pub(crate) struct Cli {
     #[command(flatten)]

@@ -122,7 +122,8 @@ pub(crate) enum KindArg {
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "All that is asked for must be so. One dash will do: find /logs -name '*.gz' -size +1GiB -mtime +30"
+    after_help = "Entries must match all conditions. Options also work with one dash: \
+            find /logs -name '*.gz' -size +1GiB -mtime +30"
 )]
 pub(crate) struct FindArgs {
     #[command(flatten)]
@@ -455,7 +456,7 @@ pub(crate) enum ClassArg {
 fn age(text: &str) -> Result<u64, String> {
     let has_unit = text.contains(char::is_alphabetic);
     let age = runtime_real::config::milliseconds(text).ok().filter(|ms| has_unit || *ms == 0);
-    age.ok_or_else(|| "give a time with its unit, such as 12h or 30d".to_owned())
+    age.ok_or_else(|| "specify a time with a unit, such as 12h or 30d".to_owned())
 }
 
 #[derive(Debug, Args)]

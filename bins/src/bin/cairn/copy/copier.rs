@@ -137,7 +137,7 @@ impl<'a> Copier<'a> {
 
     /// Reports an entry that cannot be copied. The command continues, but fails at its end, because the copy is incomplete.
     pub(super) fn leave_out(&self, what: &Place, why: &str) -> Result<()> {
-        self.count(Err(Exit::Failed.because(format!("{}: left out, {why}", what.show()))))
+        self.count(Err(Exit::Failed.because(format!("{}: skipped, {why}", what.show()))))
     }
 
     /// Copies a directory recursively. `status` is required for a source in the cluster.
@@ -369,7 +369,7 @@ impl<'a> Copier<'a> {
 }
 
 /// The reason for skipping a data directory of this cluster.
-pub(super) const OWN_VOLUME: &str = "where this cluster keeps its chunks";
+pub(super) const OWN_VOLUME: &str = "a data directory of this cluster";
 /// Why other combinations of source and target cannot occur.
 const ONE_IS_STORED: &str = "one end is in the cluster, and its entries have a status";
 

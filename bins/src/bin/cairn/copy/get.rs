@@ -48,7 +48,7 @@ pub(crate) async fn get(cluster: &Cluster, out: Output, args: GetArgs) -> Result
 async fn sources(copier: &Copier<'_>, args: &GetArgs) -> Result<()> {
     let GetArgs { sources, target, .. } = args;
     if sources.len() > 1 && args.no_target_directory {
-        return Err(usage("-T takes one source: the target is to be that one"));
+        return Err(usage("-T takes one source, because it names the destination itself"));
     }
     let local = Path::new(target);
     let into = !args.no_target_directory && local.is_dir();

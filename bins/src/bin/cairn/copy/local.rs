@@ -41,11 +41,11 @@ impl Landing {
         let replaced = match std::fs::symlink_metadata(local) {
             Err(_) => None,
             Ok(_) => {
-                Some(std::fs::metadata(local).map_err(|_| refuse("is a symbolic link that leads nowhere"))?)
+                Some(std::fs::metadata(local).map_err(|_| refuse("is a dangling symbolic link"))?)
             }
         };
         if replaced.as_ref().is_some_and(Metadata::is_dir) {
-            return Err(refuse("is a directory; a file can't take its place"));
+            return Err(refuse("is a directory; cannot replace it with a file"));
         }
         if replaced.is_some() && !force {
             return Err(Exists { path: shown(local), hint: "use -f to overwrite" }.into());
@@ -75,7 +75,7 @@ impl Landing {
         match self.temporary.persist_noclobber(&self.place) {
             Ok(()) => Ok(()),
             Err(error) if error.error.kind() == ErrorKind::AlreadyExists => {
-                Err(Exit::Refused.because(format!("{}: has come to exist meanwhile", shown(&self.place))))
+                Err(Exit::Refused.because(format!("{}: was created by another process during the download", shown(&self.place))))
             }
             // Not every file system supports a rename that refuses to overwrite.
             Err(error) => error.path.persist(&self.place).map_err(|error| error.error).with_context(context),

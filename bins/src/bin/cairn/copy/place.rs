@@ -87,7 +87,7 @@ impl What {
             });
         }
         let leads = std::fs::read_link(path)?.into_os_string().into_string();
-        Ok(leads.map_or(What::Other("a link to something without a name in UTF-8"), What::Link))
+        Ok(leads.map_or(What::Other("a link whose target is not valid UTF-8"), What::Link))
     }
 
     /// Classifies an entry in the cluster.
@@ -148,8 +148,8 @@ impl Place {
         let (from, to) = (Place::parse(source)?, Place::parse(target)?);
         match (&from, &to) {
             (Place::Local(_), Place::Local(_)) => Err(usage(format!(
-                "say which one is in the cluster: `cairn sync {source} {CLUSTER}/{}` stores, \
-                 `cairn sync {CLUSTER}/{} {target}` fetches",
+                "specify which directory is in the cluster: `cairn sync {source} {CLUSTER}/{}` stores, \
+            `cairn sync {CLUSTER}/{} {target}` fetches",
                 target.trim_start_matches('/'),
                 source.trim_start_matches('/')
             ))),
@@ -168,8 +168,8 @@ impl Place {
                 let path = without_slash(path);
                 Ok(Place::Stored(without_slash(path.strip_suffix("/.").unwrap_or(path)).to_owned()))
             }
-            Some(_) => Err(usage(format!("{text}: paths in the cluster begin with a slash"))),
-            None if text.is_empty() => Err(usage("the name of a directory is empty")),
+            Some(_) => Err(usage(format!("{text}: paths in the cluster must begin with a slash"))),
+            None if text.is_empty() => Err(usage("the directory name is empty")),
             None => Ok(Place::Local(text.into())),
         }
     }
@@ -202,8 +202,8 @@ impl Place {
         };
         match whole.file_name().map(|name| name.to_str()) {
             Some(Some(name)) => Ok(name.to_owned()),
-            Some(None) => Err(usage(format!("{}: has no name in UTF-8", shown(path)))),
-            None => Err(usage(format!("{}: has no name; give the target's", shown(path)))),
+            Some(None) => Err(usage(format!("{}: the name is not valid UTF-8", shown(path)))),
+            None => Err(usage(format!("{}: has no name; specify the full target path", shown(path)))),
         }
     }
 
@@ -236,7 +236,7 @@ impl Place {
                         metadata => metadata.map_err(fault)?,
                     };
                     let Ok(name) = found.file_name().into_string() else {
-                        left_out.push((found.path(), "since it has no name in UTF-8"));
+                        left_out.push((found.path(), "the name is not valid UTF-8"));
                         continue;
                     };
                     let link = match What::local(metadata.file_type(), &found.path()).map_err(fault)? {
@@ -292,7 +292,7 @@ impl Place {
                 read_crc(cluster, path, &indicatif::ProgressBar::hidden()).await
             }
             (Place::Stored(_), Detail::Stored(status)) => Ok(status.crc),
-            (Place::Stored(_), Detail::Local(_)) => unreachable!("an entry is of its own side"),
+            (Place::Stored(_), Detail::Local(_)) => unreachable!("a cluster path has a cluster entry"),
         }
     }
 }

@@ -172,7 +172,7 @@ impl<'a> Preserve<'a> {
         match self.disowned.get() {
             0 => Ok(()),
             entries => out.note(&format!(
-                "owner or group of {entries} entries could not be kept; only root can give things to others"
+                "owner or group of {entries} entries could not be preserved; only root can change ownership"
             )),
         }
     }

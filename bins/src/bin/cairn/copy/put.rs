@@ -40,7 +40,7 @@ async fn sources(copier: &Copier<'_>, args: &PutArgs) -> Result<()> {
     let PutArgs { sources, target, .. } = args;
     let several = sources.len() > 1;
     if several && args.no_target_directory {
-        return Err(usage("-T takes one source: the target is to be that one"));
+        return Err(usage("-T takes one source, because it names the destination itself"));
     }
     if args.parents {
         let itself = several || (target.ends_with('/') && !args.no_target_directory);
@@ -51,13 +51,13 @@ async fn sources(copier: &Copier<'_>, args: &PutArgs) -> Result<()> {
     }
     let is_directory = is_directory(copier.cluster, target).await?;
     if several && !is_directory {
-        return Err(usage(format!("{target}: not a directory; several sources need one")));
+        return Err(usage(format!("{target}: not a directory; multiple sources need a target directory")));
     }
     if args.no_target_directory {
         return source(copier, args, &sources[0], false).await;
     }
     if !is_directory && target.ends_with('/') {
-        return Err(usage(format!("{target}: no such directory (use -p to make it)")));
+        return Err(usage(format!("{target}: no such directory (use -p to create it)")));
     }
     if !several {
         return source(copier, args, &sources[0], is_directory).await;
@@ -73,7 +73,7 @@ async fn source(copier: &Copier<'_>, args: &PutArgs, source: &str, into: bool) -
     let target = without_slash(&args.target);
     if source == "-" {
         if into {
-            return Err(usage("standard input has no name: give the target's path"));
+            return Err(usage("standard input has no name: specify the full target path"));
         }
         let stored = copier.stream(Source::standard_input().await?, "-", target, masked(0o644)).await?;
         return copier.tell(&stored).await;
@@ -90,7 +90,7 @@ async fn source(copier: &Copier<'_>, args: &PutArgs, source: &str, into: bool) -
     }
     if !metadata.is_dir() {
         if args.target.ends_with('/') && !into {
-            return Err(usage(format!("{}: is not a directory, as {target}/ is to be", shown(local))));
+            return Err(usage(format!("{}: is not a directory, but the target {target}/ ends with a slash", shown(local))));
         }
         copier.progress.expect(metadata.len());
         let _place = copier.places.acquire_many(places(metadata.len())).await?;
@@ -187,7 +187,7 @@ impl Copier<'_> {
                 self.open.borrow_mut().remove(&upload);
                 drop(bar);
                 if source.grew() {
-                    let text = "grew while it was read; what it had at the beginning is stored";
+                    let text = "grew while it was read; stored only up to its original length";
                     self.out.note(&format!("{name}: {text}"))?;
                 }
                 Ok(status)
@@ -210,7 +210,8 @@ impl Copier<'_> {
         let lacking = wanted.saturating_sub(servers);
         if lacking > 0 && !self.noted.replace(true) {
             self.out.note(&format!(
-                "{}: {wanted} replicas were asked for, {servers} chunkservers are live; the others are made when more come",
+                "{}: {wanted} replicas requested, but only {servers} chunkservers are live; the rest are created \
+            when more join",
                 status.path
             ))?;
         }

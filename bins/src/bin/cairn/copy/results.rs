@@ -69,7 +69,7 @@ impl Tally {
                 if self.existing.get() > NAMED {
                     let there = self.existing.get();
                     text.push_str(&format!(
-                        ". {there} of them are there already: -f replaces them, `cairn sync` copies only what changed"
+                        ". {there} of them already exist: -f replaces them, `cairn sync` copies only what changed"
                     ));
                 }
                 Err(code.or(self.exit.get()).unwrap_or(Exit::Failed).because(text))
@@ -145,7 +145,7 @@ impl Claims {
             }
             Some(first) if !directory => {
                 let text =
-                    format!("{shown}: not copied to {target}, where this command has put {}", escaped(first));
+                    format!("{shown}: not copied to {target}, where this command has already put {}", escaped(first));
                 Err(Exit::Refused.because(text))
             }
             _ => {

@@ -147,7 +147,7 @@ async fn claim(copier: &Copier<'_>, args: &CpArgs, source: &str) -> Result<Optio
 
 async fn source(copier: &Copier<'_>, args: &CpArgs, (from, status, to): Found) -> Result<()> {
     if from == to {
-        return Err(usage(format!("{from}: is where it is to be copied to")));
+        return Err(usage(format!("{from}: source and target are the same")));
     }
     let place = |path: &str| Place::Stored(path.to_owned());
     if !status.directory {
@@ -178,7 +178,7 @@ fn or_local(error: anyhow::Error, source: &str, target: &str) -> anyhow::Error {
     let is_here = |directory: &Path| directory.as_os_str().is_empty() || directory.is_dir();
     let recursive = if from.is_dir() { "-r " } else { "" };
     let command = if is_of(source) && from.exists() {
-        format!("`cairn put {recursive}{source} {target}` stores what is on this machine")
+        format!("`cairn put {recursive}{source} {target}` uploads local files")
     } else if is_of(target) && (to.exists() || to.parent().is_some_and(is_here)) {
         format!("`cairn get {source} {target}` copies to this machine")
     } else {
@@ -203,9 +203,9 @@ async fn at_once(copier: &Copier<'_>, from: &str, to: &str) -> Result<()> {
         if named.is_err()
             && let Err(error) = remove(cluster, &hidden).await
         {
-            copier.out.complain(&format!("{hidden}: is left of the copy that failed: {error}"));
+            copier.out.complain(&format!("{hidden}: could not remove the failed copy: {error}"));
         }
-        named.with_context(|| format!("{to}: was not made"))
+        named.with_context(|| format!("{to}: was not created"))
     })
     .await
 }

@@ -68,7 +68,7 @@ impl Source {
     pub(crate) async fn found(path: &Path) -> Result<(Source, Metadata)> {
         let (source, metadata) = Source::open(path, OFlags::NOFOLLOW).await?;
         if !metadata.is_file() {
-            return Err(Exit::Failed.because(format!("{}: is not a file any more", shown(path))));
+            return Err(Exit::Failed.because(format!("{}: is no longer a regular file", shown(path))));
         }
         Ok((source, metadata))
     }
@@ -152,7 +152,7 @@ impl Source {
         // Files in /sys may be shorter than their reported length.
         let ended = piece.is_empty() || self.at >= begin.length;
         if now.length < begin.length || (ended && now != begin && !self.is_still_there().await?) {
-            let text = format!("{}: was changed while it was read; nothing of it is stored", self.name);
+            let text = format!("{}: was changed while it was read; it was not stored", self.name);
             return Err(Exit::Failed.because(text));
         }
         self.grew = now.length > begin.length;

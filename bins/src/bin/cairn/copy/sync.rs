@@ -74,10 +74,10 @@ pub(crate) async fn sync(cluster: &Cluster, out: Output, args: SyncArgs, stop: S
         let text = match source[join(target, "").len()..].split_once('/') {
             Some((snapshot::DIRECTORY, name)) if !name.contains('/') => {
                 format!(
-                    "{source}: is a snapshot of {target}; `cairn snapshot restore {target} {name}` goes back to it"
+                    "{source}: is a snapshot of {target}; to roll back, use `cairn snapshot restore {target} {name}`"
                 )
             }
-            _ => format!("{source}: is in {target}, where --delete would take it away"),
+            _ => format!("{source}: is in {target}, so --delete would delete it"),
         };
         return Err(usage(text));
     }
@@ -128,7 +128,7 @@ impl Sync<'_> {
         // If the source itself was moved or replaced, all its entries appeared to have vanished.
         if self.sums.vanished.get() > 0 && !self.from.top(self.cluster).await?.is(&top) {
             let text = format!(
-                "{}: is another directory now; not all of the first one was copied",
+                "{}: was replaced by another directory during the sync; the copy is incomplete",
                 self.from.at("").show()
             );
             return Err(Exit::Failed.because(text));
@@ -253,10 +253,10 @@ impl Sync<'_> {
                     // With --delete it is already gone, unless it contains an excluded entry or was created
                     // since.
                     if !self.spared.borrow().contains_key(&path) {
-                        let what = if old.directory { "a directory" } else { "no directory" };
+                        let what = if old.directory { "a directory" } else { "not a directory" };
                         let hint =
-                            if self.args.delete { "something in it stays" } else { "--delete replaces it" };
-                        let text = format!("{}: is {what} there; {hint}", self.to.at(&path).show());
+                            if self.args.delete { "it contains entries that are not deleted" } else { "--delete replaces it" };
+                        let text = format!("{}: is {what} in the target; {hint}", self.to.at(&path).show());
                         self.copier.count(Err(Exit::Refused.because(text)))?;
                         continue;
                     }
@@ -425,13 +425,13 @@ impl Sync<'_> {
 
     fn tell(&self) -> Result<()> {
         let Sums { copied, bytes, deleted, changed, unchanged, vanished } = &self.sums;
-        let would = if self.args.dry_run { "not done, since this is a dry run: " } else { "" };
+        let would = if self.args.dry_run { "dry run, nothing was changed: " } else { "" };
         let mut text = format!("{would}{} files copied ({})", copied.get(), output::size(bytes.get()));
         for (count, what) in [
-            (changed, "with other attributes"),
+            (changed, "with attributes updated"),
             (deleted, "deleted"),
             (unchanged, "unchanged"),
-            (vanished, "vanished meanwhile"),
+            (vanished, "vanished during the sync"),
         ] {
             if count.get() > 0 {
                 text.push_str(&format!(", {} {what}", count.get()));

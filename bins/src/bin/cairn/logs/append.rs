@@ -34,7 +34,7 @@ struct Sums {
 
 pub(crate) async fn append(cluster: &Cluster, out: Output, args: AppendArgs, stop: Stop) -> Result<()> {
     if stdin_closed() {
-        return Err(usage("standard input is closed; give it the records"));
+        return Err(usage("standard input is closed; pipe the records into it"));
     }
     // Read a single-record input completely before touching the file.
     let whole = match args.whole || args.expect_length.is_some() {
@@ -85,7 +85,7 @@ async fn whole_input() -> Result<Bytes> {
     let mut stdin = tokio::io::stdin().take(MAX_BATCH + 1);
     stdin.read_to_end(&mut input).await.context("standard input")?;
     if input.len() as u64 > MAX_BATCH {
-        return Err(usage("standard input has more than 16 MiB, the most that one record may have"));
+        return Err(usage("standard input exceeds 16 MiB, the maximum size of a record"));
     }
     Ok(input.into())
 }
@@ -117,7 +117,7 @@ async fn stream(
                 Ok(Some(record)) => {
                     if !record.ends_with(&[args.delimiter]) && record.len() as u64 == MAX_BATCH && !is_cut {
                         is_cut = true;
-                        out.note("a record has more than 16 MiB: it is appended in parts")?;
+                        out.note("a record exceeds 16 MiB and is split into several records")?;
                     }
                     held += record.len();
                     let length = record.len() as u64;

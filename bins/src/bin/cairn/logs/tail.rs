@@ -30,7 +30,7 @@ pub(crate) async fn tail(cluster: &Cluster, out: Output, args: TailArgs) -> Resu
     let path = &args.path;
     let mut reader = match cluster.open(path).await {
         Err(ClientError::Master(MasterError::NotFound(_))) if args.follow_name => {
-            out.note(&format!("{path}: is not there yet"))?;
+            out.note(&format!("{path}: does not exist yet"))?;
             successor(cluster, path, None).await
         }
         opened => opened?,
@@ -77,7 +77,7 @@ pub(crate) async fn tail(cluster: &Cluster, out: Output, args: TailArgs) -> Resu
         {
             write(out, &mut stdout, &bytes).await?;
         }
-        out.note(&format!("{path}: is another file now"))?;
+        out.note(&format!("{path}: was replaced; following the new file"))?;
         reader = new;
     }
 }

@@ -41,7 +41,7 @@ pub(crate) fn translated(arguments: &[OsString]) -> Result<Option<Vec<OsString>>
             Some("-w") => options.push(OsStr::new("rw")),
             Some(flags) if flags.starts_with('-') && flags.len() > 1 => {
                 if let Some(flag) = flags.chars().skip(1).find(|flag| !"sfnv".contains(*flag)) {
-                    return Err(format!("-{flag} is not known"));
+                    return Err(format!("unknown option -{flag}"));
                 }
                 is_fake |= flags.contains('f');
                 is_sloppy |= flags.contains('s');

@@ -31,7 +31,7 @@ pub(crate) fn acknowledge(out: Output, at: &Path) -> Result<()> {
     }
     let loss = describe(&at).map_err(|error| match error {
         Errno::PERM | Errno::ACCESS => Exit::Refused.because(format!(
-            "{}: only root or the user who mounted it can acknowledge a loss",
+            "{}: only root or the mounting user can acknowledge a loss",
             at.display()
         )),
         error => Exit::Failed.because(format!("{}: {error}", at.display())),

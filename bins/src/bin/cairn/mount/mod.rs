@@ -50,7 +50,7 @@ pub(crate) fn starts_another(args: &MountArgs) -> bool {
 /// Runs this command again in the background, and waits until it has mounted or failed.
 pub(crate) fn in_background(out: Output, args: &MountArgs) -> Result<()> {
     let place = place(&args.at)?;
-    let mut again = Command::new(std::env::current_exe().context("own path")?);
+    let mut again = Command::new(std::env::current_exe().context("finding this executable")?);
     // Preserve `argv[0]`, which identifies an invocation as `mount.cairn` with its different arguments.
     std::os::unix::process::CommandExt::arg0(&mut again, std::env::args_os().next().unwrap_or_default());
     again.args(std::env::args_os().skip(1)).env(BEHIND, "1").stdin(Stdio::null()).stdout(Stdio::piped());
@@ -97,7 +97,7 @@ pub(crate) async fn mount(cluster: &Cluster, masters: &[String], out: Output, ar
     let told = match std::env::var_os(BEHIND) {
         Some(_) => leave(&log),
         None => out.result(
-            &format!("{} of the cluster is at {}. Ctrl-C unmounts it.", args.path, at.display()),
+            &format!("Mounted {} of the cluster at {}. Ctrl-C unmounts it.", args.path, at.display()),
             &json!({ "at": at.display().to_string(), "path": args.path }),
         ),
     };
@@ -130,7 +130,7 @@ pub(crate) async fn mount(cluster: &Cluster, masters: &[String], out: Output, ar
 async fn mount_at(cluster: &Cluster, at: &Path, options: MountOptions) -> Result<Mounted> {
     clear(at)?;
     if !at.is_dir() {
-        return Err(usage(format!("{} is no directory; make it first", at.display())));
+        return Err(usage(format!("{} is not a directory; create it first", at.display())));
     }
     cairn_mount::mount(cluster.clone(), at, options).await.map_err(refused)
 }
@@ -165,7 +165,7 @@ fn clear(at: &Path) -> Result<()> {
     match std::fs::metadata(at) {
         Err(error) if Errno::from_io_error(&error) == Some(Errno::NOTCONN) => take_down(at, true),
         _ => {
-            let text = format!("{} has a cluster mounted already (`cairn umount` removes it)", at.display());
+            let text = format!("{} has a cluster mounted already; unmount it with `cairn umount`", at.display());
             Err(Exit::Refused.because(text))
         }
     }
@@ -184,7 +184,7 @@ fn leave(log: &File) -> Result<()> {
     let _ = rustix::process::setsid();
     std::env::set_current_dir("/")?;
     let mut stdout = std::io::stdout().lock();
-    writeln!(stdout, "{DONE}").and_then(|()| stdout.flush()).context("telling that it is mounted")?;
+    writeln!(stdout, "{DONE}").and_then(|()| stdout.flush()).context("reporting that the mount is ready")?;
     rustix::stdio::dup2_stderr(log)?;
     rustix::stdio::dup2_stdout(log)?;
     Ok(())
@@ -223,7 +223,7 @@ fn take_down(at: &Path, lazy: bool) -> Result<()> {
     let flags = if lazy { UnmountFlags::DETACH } else { UnmountFlags::empty() };
     let busy = || {
         let text =
-            format!("{} is in use; end the programs there (`fuser -vm {0}`), or use --lazy", at.display());
+            format!("{} is in use; stop the programs that use it (`fuser -vm {0}`), or use --lazy", at.display());
         Exit::Refused.because(text)
     };
     match rustix::mount::unmount(at, flags) {
@@ -245,5 +245,5 @@ fn take_down(at: &Path, lazy: bool) -> Result<()> {
             Err(error) => return Err(error).context(helper),
         }
     }
-    Err(Exit::Refused.because("only root can unmount without `fusermount3`, which the package fuse3 has"))
+    Err(Exit::Refused.because("only root can unmount without `fusermount3`; install the package fuse3"))
 }

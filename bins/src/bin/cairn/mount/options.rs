@@ -49,7 +49,7 @@ pub(super) fn is_known(option: &str) -> bool {
 
 pub(super) fn parse(args: &MountArgs, masters: &[String], at: &Path) -> Result<MountOptions> {
     if let Some(other) = args.options.iter().find(|option| !option.is_empty() && !is_known(option)) {
-        return Err(usage(format!("-o {other}: there is no such option")));
+        return Err(usage(format!("-o {other}: unknown mount option")));
     }
     let has = |wanted: &str| args.options.iter().any(|option| option == wanted);
     let mode = commit_mode(has).map_err(usage)?;

@@ -52,7 +52,7 @@ impl FromStr for Mode {
         if text.starts_with(|c: char| c.is_ascii_digit()) {
             return crate::args::octal_mode(text).map(Mode::Whole);
         }
-        let wrong = || format!("{text:?} is no mode; give 644, or changes such as u+x,go-w");
+        let wrong = || format!("{text:?} is not a mode; use octal such as 644, or changes such as u+x,go-w");
         text.split(',')
             .map(|clause| Change::parse(clause).ok_or_else(wrong))
             .collect::<Result<Vec<_>, _>>()
@@ -217,7 +217,7 @@ pub(crate) async fn chmod(cluster: &Cluster, out: Output, args: ChmodArgs) -> Re
 pub(crate) async fn chown(cluster: &Cluster, out: Output, args: ChownArgs) -> Result<()> {
     let (owner, group) = args.owner.split_once(':').unwrap_or((&args.owner, ""));
     if owner.is_empty() && group.is_empty() {
-        return Err(usage("give OWNER, OWNER:GROUP or :GROUP"));
+        return Err(usage("specify OWNER, OWNER:GROUP or :GROUP"));
     }
     let some = |name: &str| (!name.is_empty()).then(|| name.to_owned());
     let change = async |path: &str| {
@@ -266,7 +266,7 @@ pub(crate) fn moment(text: &str) -> Result<u64, String> {
         .or_else(day);
     let found = found.and_then(|at| u64::try_from(at).ok());
     found.ok_or_else(|| {
-        format!("{text:?} is no time since 1970; give 2026-12-21, 2026-12-21 09:30 or @1798000000")
+        format!("{text:?} is not a time since 1970; use 2026-12-21, 2026-12-21 09:30 or @1798000000")
     })
 }
 

@@ -45,7 +45,7 @@ pub(crate) async fn class(
                 (StorageClass::Standard | StorageClass::Cold, Some(_)) => StorageClass::Cold,
                 (class, Some(_)) => {
                     let text =
-                        format!("--cold-after goes with `cold` or `standard`, not with `{}`", class.name());
+                        format!("--cold-after requires `cold` or `standard`, not `{}`", class.name());
                     return Err(usage(text));
                 }
             };
@@ -87,15 +87,15 @@ pub(crate) async fn class(
             let show = async |path: &String| {
                 let status = cluster.class_of(path).await?;
                 let from = match &status.from {
-                    from if from.is_empty() => "as it was stored".to_owned(),
-                    from if from == path => "its own".to_owned(),
-                    from => format!("from {}", escaped(from)),
+                    from if from.is_empty() => "as originally stored".to_owned(),
+                    from if from == path => "set on this path".to_owned(),
+                    from => format!("inherited from {}", escaped(from)),
                 };
                 let mut text = format!("{}: {}, {from}", escaped(path), kept(&status));
                 let mut value = class_json(path, &status);
                 if status.keeping.class == StorageClass::Cold {
                     let all = follow(cluster, path, async |_| Ok(true)).await?;
-                    text.push_str(&format!(": {} coded", share(all.coded_bytes, all.bytes)));
+                    text.push_str(&format!(": {} erasure-coded", share(all.coded_bytes, all.bytes)));
                     (value["bytes"], value["coded_bytes"]) = (all.bytes.into(), all.coded_bytes.into());
                     value["not_encoded_bytes"] =
                         reasons(&all).into_iter().map(|(key, bytes, _)| (key, bytes)).collect();
@@ -118,7 +118,8 @@ async fn note_missing_servers(cluster: &Cluster, out: Output, replicas: u8) -> R
         return Ok(());
     }
     out.note(&format!(
-        "the class asks for {replicas} replicas, but only {live} chunkservers are live; it takes full effect when the others are back"
+        "the class requires {replicas} replicas, but only {live} chunkservers are live; it takes full \
+            effect when the others are back"
     ))
 }
 
@@ -136,8 +137,8 @@ pub(super) fn kept(status: &ClassStatus) -> String {
     let replicas = status.keeping.replicas;
     let name = status.keeping.class.name();
     match (replicas, status.cold_after_ms) {
-        (_, Some(0)) => format!("{name} at once, {replicas} replicas before"),
-        (_, Some(ms)) => format!("{name} after {}, {replicas} replicas before", as_time(ms)),
+        (_, Some(0)) => format!("{name} immediately, {replicas} replicas until encoded"),
+        (_, Some(ms)) => format!("{name} after {}, {replicas} replicas until encoded", as_time(ms)),
         // A directory on which no replica count was set.
         (0, _) => name.to_owned(),
         (1, _) => format!("{name}, 1 replica"),
@@ -207,7 +208,7 @@ fn reasons(all: &ClassProgress) -> [(&'static str, u64, &'static str); 5] {
 /// Describes how much data at and below `path` is erasure-coded, and why the rest is not.
 async fn coded(cluster: &Cluster, path: &str) -> Result<String> {
     let all = follow(cluster, path, async |_| Ok(true)).await?;
-    let text = format!("{}: {} coded", escaped(path), share(all.coded_bytes, all.bytes));
+    let text = format!("{}: {} erasure-coded", escaped(path), share(all.coded_bytes, all.bytes));
     let rest = all.bytes.saturating_sub(all.coded_bytes);
     if rest == 0 {
         return Ok(text);
@@ -236,12 +237,12 @@ async fn settle(cluster: &Cluster, out: Output, path: &str, until: Option<Instan
             && cluster.class_of(path).await?.keeping.replicas >= goal
         {
             return Err(Exit::Unavailable.because(format!(
-                "the class is set, but {path} needs {goal} chunkservers with room; start more"
+                "the class is set, but {path} needs {goal} chunkservers with free space; start more"
             )));
         }
         if until.is_some_and(|until| Instant::now() >= until) {
             return Err(Exit::Unavailable.because(format!(
-                "the class is set, and data of {path} still moves: at least {} chunks",
+                "the class is set, but data of {path} is still moving: at least {} chunks remain",
                 page.pending
             )));
         }
@@ -253,14 +254,14 @@ async fn settle(cluster: &Cluster, out: Output, path: &str, until: Option<Instan
     }
     if held > 0 {
         out.note(&format!(
-            "{}: what snapshots have of it stays as well kept as it was, until they are deleted",
+            "{}: data that snapshots use keeps its previous redundancy until they are deleted",
             escaped(path)
         ))?;
     }
     match missing {
         0 => Ok(()),
         _ => Err(Exit::Unavailable.because(format!(
-            "the class is set, but {missing} chunks of {path} are on no chunkserver that is here; see `cairn fsck`"
+            "the class is set, but {missing} chunks of {path} are on no live chunkserver; see `cairn fsck`"
         ))),
     }
 }
@@ -301,7 +302,7 @@ impl Scratch<'_> {
             }
             if page.in_memory > 0 && last.1.elapsed() >= patience {
                 return Err(Exit::Unavailable
-                    .because("it is still in memory alone; `cairn status` says why nothing is copied"));
+                    .because("it is still only in memory; run `cairn status` to see why it is not being copied"));
             }
             Ok(page.in_memory == 0)
         };
@@ -310,12 +311,12 @@ impl Scratch<'_> {
             return class_fallback::warn_unconfirmed(self.out, to);
         }
         match followed
-            .map_err(|error| error.context(format!("{to}: is there, but not safe from a power cut yet")))?
+            .map_err(|error| error.context(format!("{to}: exists, but is not yet safe from power loss")))?
             .missing
         {
             0 => Ok(()),
             missing => Err(Exit::Unavailable.because(format!(
-                "{to}: is there, but {missing} chunks of it are on no chunkserver that is here; see `cairn fsck`"
+                "{to}: exists, but {missing} of its chunks are on no live chunkserver; see `cairn fsck`"
             ))),
         }
     }
@@ -338,11 +339,11 @@ fn servers_with(status: &ClusterStatus, medium: Medium) -> usize {
 /// Describes the class that uses `medium`, with the number of chunkservers that offer it.
 fn about(status: &ClusterStatus, medium: Medium) -> String {
     let (place, what) = match medium {
-        Medium::Ram => ("in memory, until all machines that have it lose power", "any for it"),
+        Medium::Ram => ("in memory, lost if all machines with a replica lose power", "memory for it"),
         _ => ("on SSDs", "any"),
     };
     match servers_with(status, medium) {
-        0 => format!("{place}: no chunkserver has {what}, so it is kept as `standard`"),
+        0 => format!("{place}: no chunkserver has {what}, so it is stored as `standard`"),
         1 => format!("{place}: 1 chunkserver has {what}"),
         count => format!("{place}: {count} chunkservers have {what}"),
     }
@@ -359,10 +360,10 @@ async fn list(cluster: &Cluster, out: Output) -> Result<()> {
     ];
     let mut text: String = about.iter().map(|(name, about)| format!("{name:<9} {about}\n")).collect();
     if classes.is_empty() {
-        text.push_str("Nothing has a class: files are kept as they were stored.");
+        text.push_str("No class is set on any path: files stay as originally stored.");
     } else {
         let rows = classes.iter().map(|class| vec![escaped(&class.from).into_owned(), kept(class)]);
-        text.push_str(&output::table(&["PATH", "IS KEPT"], rows.collect(), &[]));
+        text.push_str(&output::table(&["PATH", "CLASS"], rows.collect(), &[]));
     }
     let said: Vec<Value> = classes.iter().map(|class| class_json(&class.from, class)).collect();
     let cold = cold_json(&status);

@@ -29,12 +29,12 @@ pub(crate) async fn truncate(cluster: &Cluster, out: Output, args: TruncateArgs)
         file.set_len(length).await?;
         out.done(&json!({ "path": path, "length": length }))
     };
-    each(out, &args.paths.all, "cut or made longer", truncate).await
+    each(out, &args.paths.all, "resized", truncate).await
 }
 
 pub(crate) async fn write(cluster: &Cluster, out: Output, args: WriteArgs) -> Result<()> {
     if stdin_closed() {
-        return Err(usage("standard input is closed; give it the bytes"));
+        return Err(usage("standard input is closed; pipe the data into it"));
     }
     let file = cluster.edit(&args.path).create(args.create).mode(masked(0o666)).await?;
     let (start, mut at) = (args.at.0, args.at.0);

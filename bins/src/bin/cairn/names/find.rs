@@ -35,7 +35,7 @@ impl<T: FromStr> FromStr for Compared<T> {
             _ => (None, text),
         };
         let than =
-            number.parse().map_err(|_| format!("{text:?} is no amount; give one such as 10, +10 or -10"))?;
+            number.parse().map_err(|_| format!("{text:?} is not a valid amount; use a form such as 10, +10 or -10"))?;
         Ok(Compared { order, than })
     }
 }

@@ -143,7 +143,7 @@ impl Resolver<'_> {
         let own = common_suffix(there, directory);
         if self.expands && there.rsplit('/').skip(own).any(pattern::is_pattern) {
             let text =
-                format!("{directory} leads to {there}, which would be taken for a pattern: give --literal");
+                format!("{directory} resolves to {there}, which would be treated as a pattern; use --literal");
             return Err(usage(text));
         }
         Ok(join(there, name))

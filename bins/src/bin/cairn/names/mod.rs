@@ -64,7 +64,7 @@ pub(crate) async fn into_directory(cluster: &Cluster, base: &str, name: &str) ->
         Some(_) => {
             Err(ClientError::Master(MasterError::NotADirectory(without_slash(base).to_owned())).into())
         }
-        None => Err(usage(format!("{base}: no such directory; make it with `cairn mkdir -p` first"))),
+        None => Err(usage(format!("{base}: no such directory; create it with `cairn mkdir -p` first"))),
     }
 }
 
@@ -87,7 +87,7 @@ pub(crate) fn base_name(path: &str) -> Result<&str> {
         .rsplit('/')
         .next()
         .filter(|name| !name.is_empty())
-        .ok_or_else(|| usage(format!("{path:?} names no file")))
+        .ok_or_else(|| usage(format!("{path:?} has no file name")))
 }
 
 pub(crate) async fn mv(cluster: &Cluster, out: Output, args: MvArgs) -> Result<()> {
@@ -102,7 +102,7 @@ pub(crate) async fn mv(cluster: &Cluster, out: Output, args: MvArgs) -> Result<(
             into_directory(cluster, &args.to, base_name(from)?).await?
         };
         if let Some(first) = moved.get(&to) {
-            let text = format!("{from}: not moved to {to}, where this command has put {first}");
+            let text = format!("{from}: not moved to {to}, where this command has already put {first}");
             return Err(Exit::Refused.because(text));
         }
         let done = cluster.rename(from, &to, args.force).await;
@@ -114,7 +114,7 @@ pub(crate) async fn mv(cluster: &Cluster, out: Output, args: MvArgs) -> Result<(
     let done = each(out, &args.from, "moved", rename).await;
     // Wait only after all renames, so that scratch data is copied to disk concurrently.
     let moved: Vec<(String, String)> = moved.into_iter().collect();
-    each(out, &moved, "made safe", async |(to, from)| scratch.secure(from, to).await).await?;
+    each(out, &moved, "made durable", async |(to, from)| scratch.secure(from, to).await).await?;
     done
 }
 
@@ -129,10 +129,10 @@ pub(crate) async fn check_target(
         return Ok(());
     }
     if itself {
-        return Err(usage("-T takes one source: the target is to be that one"));
+        return Err(usage("-T takes one source, because it names the destination itself"));
     }
     if !is_directory(cluster, target).await? {
-        return Err(usage(format!("{target}: not a directory; several sources need one")));
+        return Err(usage(format!("{target}: not a directory; multiple sources need a target directory")));
     }
     Ok(())
 }
@@ -195,7 +195,7 @@ pub(crate) async fn restore(cluster: &Cluster, out: Output, args: RestoreArgs) -
 async fn unrestored(cluster: &Cluster, path: &str, is_elsewhere: bool, error: ClientError) -> anyhow::Error {
     match error {
         ClientError::Master(MasterError::AlreadyExists(path)) => {
-            let text = format!("{path}: already exists (use --to PATH to bring it back to another path)");
+            let text = format!("{path}: already exists (use --to PATH to restore to another path)");
             Exit::Refused.because(text)
         }
         // The error for a missing trash entry ends with " in the trash". A bare path is a missing parent
@@ -204,14 +204,15 @@ async fn unrestored(cluster: &Cluster, path: &str, is_elsewhere: bool, error: Cl
             if !is_elsewhere && gone.starts_with('/') && !gone.ends_with(" in the trash") =>
         {
             usage(format!(
-                "{gone}, where it was, is gone: use --to PATH to bring it back to another path, or have that directory again with `cairn mkdir \
-                 -p` or `cairn restore {gone}`"
+                "{gone}, the original parent directory, no longer exists: use --to PATH to restore to another path, \
+            or recreate it with `cairn mkdir -p` or `cairn restore {gone}`"
             ))
         }
         ClientError::Master(MasterError::NotFound(ref gone)) if gone.ends_with(" in the trash") => {
             match deleted_with(cluster, path).await {
                 Some(directory) => usage(format!(
-                    "{path}: was deleted with all of {directory}; `cairn restore {directory}` brings that back, with `--to PATH` to another path"
+                    "{path}: was deleted as part of {directory}; restore that with `cairn restore {directory}`, \
+            adding `--to PATH` for another location"
                 )),
                 None => error.into(),
             }
@@ -275,7 +276,7 @@ pub(crate) async fn list_trash(cluster: &Cluster, out: Output) -> Result<()> {
     if rows.is_empty() {
         return out.say("The trash is empty.");
     }
-    let header = ["NUMBER", "DELETED", "GONE FOR GOOD AT", "ON DISKS", "BY", "PATH"];
+    let header = ["NUMBER", "DELETED", "EXPIRES", "ON DISK", "BY", "PATH"];
     out.result(&output::table(&header, rows, &[0, 3]), &Value::Null)
 }
 

@@ -17,7 +17,7 @@ const NAMES: MatchOptions =
 
 /// Parses an argument that must be a pattern.
 pub(crate) fn parse(text: &str) -> Result<Pattern> {
-    Pattern::new(text).map_err(|error| usage(format!("{text:?} is no pattern: {error}")))
+    Pattern::new(text).map_err(|error| usage(format!("{text:?} is not a valid pattern: {error}")))
 }
 
 pub(super) fn is_pattern(text: &str) -> bool {

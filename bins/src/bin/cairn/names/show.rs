@@ -22,7 +22,7 @@ use crate::output::{self, Output, status_json};
 pub(crate) async fn locate(cluster: &Cluster, path: &str, offset: u64, length: u64) -> Result<FilePlan> {
     match cluster.master(MasterRequest::Locate { path: path.to_owned(), offset, length }).await? {
         MasterReply::Located(plan) => Ok(plan),
-        other => Err(anyhow::anyhow!("unexpected answer {other:?}")),
+        other => Err(anyhow::anyhow!("unexpected response {other:?}")),
     }
 }
 
@@ -88,15 +88,15 @@ fn stat_text(
     let content = if status.directory {
         format!("{} entries", status.length)
     } else if status.kind == FileKind::Link {
-        format!("leads to {}", status.notes)
+        format!("link to {}", status.notes)
     } else if status.kind != FileKind::Regular {
-        format!("a device, a pipe or a socket {}", status.notes).trim_end().to_owned()
+        format!("device, pipe or socket {}", status.notes).trim_end().to_owned()
     } else if status.growing {
         format!("{} bytes, open for appends", status.length)
     } else if let Some(crc) = status.known_crc() {
         format!("{} bytes, crc32 {crc:08x}", status.length)
     } else {
-        format!("{} bytes, checksum not known", status.length)
+        format!("{} bytes, checksum unknown", status.length)
     };
     let mut text = format!(
         "{}\n  {}  {}:{}  {content}  modified {}",
@@ -111,7 +111,7 @@ fn stat_text(
         text.push_str(&format!("\n  replication {}, chunks of {chunk}", status.replication));
     }
     if let Some(class) = class {
-        text.push_str(&format!("\n  class {}, said of {}", class::kept(class), escaped(&class.from)));
+        text.push_str(&format!("\n  class {}, set on {}", class::kept(class), escaped(&class.from)));
     }
     if !extents.is_empty() {
         let rows = extents.iter().map(|extent| {
@@ -128,7 +128,7 @@ fn stat_text(
                 extent.chunk.version.to_string(),
                 match &extent.group {
                     _ if !places.is_empty() => places.join(" "),
-                    Some(group) if group.there >= group.code.data => "none, but its group".into(),
+                    Some(group) if group.there >= group.code.data => "none; readable from its stripe".into(),
                     _ => "NONE LIVE".into(),
                 },
                 extent.group.as_deref().map(cold::group_text).unwrap_or_default(),
@@ -168,7 +168,7 @@ pub(crate) async fn checksum(cluster: &Cluster, out: Output, args: ChecksumArgs)
         0 => summed,
         different => {
             // Read errors were already reported. A mismatch is more serious, so it determines the result.
-            Err(Exit::Failed.because(format!("{different} files differ from their checksums")))
+            Err(Exit::Failed.because(format!("{different} files do not match their checksums")))
         }
     }
 }
@@ -176,7 +176,7 @@ pub(crate) async fn checksum(cluster: &Cluster, out: Output, args: ChecksumArgs)
 /// Returns the status of a file, following links. Fails for a directory.
 async fn file_at(cluster: &Cluster, path: &str) -> Result<FileStatus> {
     match cluster.stat_target(path).await? {
-        status if status.directory => Err(usage(format!("{path}: is a directory; name files"))),
+        status if status.directory => Err(usage(format!("{path}: is a directory; specify files"))),
         status => Ok(status),
     }
 }

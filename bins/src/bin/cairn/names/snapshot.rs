@@ -32,7 +32,7 @@ pub(crate) async fn snapshot(cluster: &Cluster, out: Output, command: SnapshotCo
         SnapshotCommand::Delete { path, names, dry_run: true } => {
             let bytes = cluster.weigh_snapshots(&path, &names).await?;
             let text = format!(
-                "{} would be given back, all replicas counted. Nothing was deleted.",
+                "{} would be freed, counting all replicas. Nothing was deleted.",
                 output::size(bytes)
             );
             out.result(&text, &json!({ "path": path, "names": names, "frees_bytes": bytes, "dry_run": true }))
@@ -50,7 +50,7 @@ pub(crate) async fn snapshot(cluster: &Cluster, out: Output, command: SnapshotCo
             let kept = named(keep_as, "before-restore-", restore).await?;
             let at = join(&join(&path, DIRECTORY), &kept);
             out.say(&format!(
-                "{} is as it was in {}. What was there is in {}.",
+                "Restored {} to snapshot {}. Its previous state is in {}.",
                 escaped(&path),
                 escaped(&name),
                 escaped(&at)
@@ -63,7 +63,7 @@ pub(crate) async fn snapshot(cluster: &Cluster, out: Output, command: SnapshotCo
             cluster.rename_snapshot(&path, &from, &to).await?;
             if before.iter().any(|snapshot| snapshot.name == from && snapshot.by_schedule) {
                 out.note(&format!(
-                    "{}: stays until somebody deletes it; the schedule counts it no more",
+                    "{}: is no longer part of the schedule, and stays until it is deleted",
                     escaped(&to)
                 ))?;
             }
@@ -139,7 +139,7 @@ async fn list(cluster: &Cluster, out: Output, path: Option<String>) -> Result<()
     for of in &schedules {
         let Schedule { hourly, daily, weekly } = of.schedule;
         text.push_str(&format!(
-            "\nOf {} there are always the last {hourly} hours, {daily} days and {weekly} weeks.",
+            "\nSchedule of {}: keep {hourly} hourly, {daily} daily and {weekly} weekly snapshots.",
             escaped(&of.path)
         ));
     }
@@ -206,7 +206,7 @@ pub(crate) async fn frozen(
     copied?;
     ended.map_err(|error| {
         let text = format!(
-            "the copy is made, but snapshot {name} of {path} may be there for another minute: {error}"
+            "the copy is complete, but snapshot {name} of {path} may remain for another minute: {error}"
         );
         Exit::Unavailable.because(text)
     })

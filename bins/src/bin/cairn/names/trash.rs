@@ -63,9 +63,9 @@ async fn empty(cluster: &Cluster, out: Output, what: &[String]) -> Result<()> {
     }
     cluster.purge_trash(&due).await?;
     if let Some((name, _)) = named.iter().find(|(_, found)| !found) {
-        return Err(usage(format!("{name}: nothing in the trash; `cairn trash` lists what there is")));
+        return Err(usage(format!("{name}: nothing in the trash; `cairn trash` lists its contents")));
     }
-    let text = format!("given up: {count} of the trash, {} on disks", output::size(bytes));
+    let text = format!("permanently deleted {count} trash entries, {} on disk", output::size(bytes));
     out.result(&text, &json!({ "entries": count, "bytes": bytes }))
 }
 

@@ -9,12 +9,12 @@ use crate::output;
 
 /// Describes what the class `cold` means in this cluster.
 pub(crate) fn about(status: &ClusterStatus) -> String {
-    let Some(cold) = &status.cold else { return "not known to this master".to_owned() };
+    let Some(cold) = &status.cold else { return "not supported by this master".to_owned() };
     let existing = tolerance::of_stripes(cold);
     let Some(code) = cold.code else {
         let existing = existing.map(|text| format!("; data that is already erasure-coded {text}"));
         return format!(
-            "not coded, so it is kept as `standard`: {}{}",
+            "not erasure-coded, so it is stored as `standard`: {}{}",
             cold.why_not,
             existing.unwrap_or_default()
         );
@@ -23,10 +23,11 @@ pub(crate) fn about(status: &ClusterStatus) -> String {
     // New stripes may have less parity than the existing ones.
     let is_weaker = cold.risk.is_none() && cold.tolerance.is_some_and(|stored| code.parity < stored.servers);
     if let Some(existing) = existing.filter(|_| !is_weaker) {
-        return format!("coded {code}: it takes {times:.1} times its length, and {existing}");
+        return format!("erasure-coded {code}: it takes {times:.1} times its length, and {existing}");
     }
     format!(
-        "coded {code}: it takes {times:.1} times its length, and survives the loss of any {} chunkservers",
+        "erasure-coded {code}: it takes {times:.1} times its length, and survives the loss of any {} \
+            chunkservers",
         code.parity
     )
 }
@@ -34,8 +35,8 @@ pub(crate) fn about(status: &ClusterStatus) -> String {
 /// Formats a stripe's code and the number of available shards.
 pub(crate) fn group_text(GroupPlan { code, there, .. }: &GroupPlan) -> String {
     match usize::from(*there) == code.width() {
-        true => format!("{code}, all {there} there"),
-        false => format!("{code}, {there} of {} there", code.width()),
+        true => format!("{code}, all {there} available"),
+        false => format!("{code}, {there} of {} available", code.width()),
     }
 }
 
@@ -44,7 +45,7 @@ pub(crate) fn group_json(GroupPlan { code, place, there, .. }: &GroupPlan) -> Va
 }
 
 fn groups(count: u64) -> String {
-    if count == 1 { "1 group".to_owned() } else { format!("{count} groups") }
+    if count == 1 { "1 group".to_owned() } else { format!("{count} stripes") }
 }
 
 /// Returns the lines for `status`, each preceded by a newline. Empty if there are no stripes.
@@ -53,20 +54,20 @@ pub(super) fn lines(status: &ClusterStatus) -> String {
         return String::new();
     };
     let mut text = format!(
-        "\ncold          {} coded in {}, {} not whole, {} being made; {}",
+        "\ncold          {} erasure-coded in {}, {} degraded, {} being encoded; {}",
         output::size(cold.coded_bytes),
         groups(cold.groups),
         cold.hurt,
         cold.making,
         cold.code
-            .map_or_else(|| format!("no new ones: {}", cold.why_not), |code| format!("new ones are {code}")),
+            .map_or_else(|| format!("no new stripes: {}", cold.why_not), |code| format!("new stripes are {code}")),
     );
     if let Some(existing) = tolerance::of_stripes(cold) {
         text.push_str(&format!("\n              erasure-coded data {existing}"));
     } else if cold.too_wide > 0 {
         let groups = groups(cold.too_wide);
         text.push_str(&format!(
-            "\n              the loss of a rack would break {groups}: the other racks need more chunkservers"
+            "\n              losing a rack would destroy {groups}: the other racks need more chunkservers"
         ));
     }
     text
@@ -81,8 +82,8 @@ pub(super) fn without(status: &ClusterStatus, leaver: ServerId) -> Option<String
     let (leaves, stay): (Vec<_>, Vec<_>) = hosts.partition(|server| server.server == leaver);
     let cold = status.cold.as_ref().filter(|cold| stay.len() < cold.widest.into())?;
     Some(format!(
-        "without {} there are {} chunkservers, and groups of cold data have up to {} members: their chunks get replicas again, which takes up to {} more, \
-         and {} are free there{}",
+        "without {} there are {} chunkservers, but stripes of cold data have up to {} shards: their chunks \
+            will be replicated again, which takes up to {} more, and {} are free there{}",
         leaves.first()?.address,
         stay.len(),
         cold.widest,

@@ -32,11 +32,11 @@ const CONNECTS_WITHIN: Duration = Duration::from_secs(3);
 const AHEAD: Duration = Duration::from_secs(300);
 /// File systems that lose, or may lose, their files on a restart, or that are not local.
 const UNFIT: [(i64, &str); 5] = [
-    (0x0102_1994, "tmpfs, which is memory"),
-    (0x8584_58f6, "ramfs, which is memory"),
-    (0x794c_7630, "overlayfs, which goes with its container"),
-    (0x6969, "NFS, which may lose what was synced"),
-    (0xff53_4d42, "CIFS, which may lose what was synced"),
+    (0x0102_1994, "tmpfs, which is in memory"),
+    (0x8584_58f6, "ramfs, which is in memory"),
+    (0x794c_7630, "overlayfs, which is deleted with its container"),
+    (0x6969, "NFS, which may lose synced data"),
+    (0xff53_4d42, "CIFS, which may lose synced data"),
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -88,14 +88,14 @@ impl Doctor {
             Ok(_) => {
                 self.problem(
                     about,
-                    format!("{shown} is no directory"),
-                    "name an empty directory in the settings",
+                    format!("{shown} is not a directory"),
+                    "set an empty directory in the configuration",
                 )?;
                 return Ok(None);
             }
             Err(error) => {
                 let remedy =
-                    "mount its disk, or make the directory and give it to the user that the daemon runs as";
+                    "mount its disk, or create the directory and make the daemon's user its owner";
                 self.problem(about, format!("{shown}: {error}"), remedy)?;
                 return Ok(None);
             }
@@ -105,7 +105,7 @@ impl Doctor {
             self.problem(
                 about,
                 format!("{shown} is mounted read-only"),
-                "look for errors of the disk with `dmesg`",
+                "check `dmesg` for disk errors",
             )?;
         }
         if let Some((_, what)) = UNFIT.iter().find(|(magic, _)| *magic == kind) {
@@ -115,14 +115,14 @@ impl Doctor {
         match free < reserve.saturating_mul(2) {
             true => self.problem(
                 about,
-                format!("{shown} has {} free, and {} of that stay free", size(free), size(reserve)),
-                "free space, or use a larger disk",
+                format!("{shown} has {} free, of which {} is reserved", size(free), size(reserve)),
+                "free some space, or use a larger disk",
             )?,
             false => self.good(about, format!("{shown} has {} free", size(free)))?,
         }
         if space.f_files > 0 && space.f_ffree < 100_000 {
-            let finding = format!("{shown} has room for {} more files only", space.f_ffree);
-            self.advise(about, finding, "each chunk takes two; make the file system anew with more inodes")?;
+            let finding = format!("{shown} has only {} free inodes", space.f_ffree);
+            self.advise(about, finding, "each chunk needs two; recreate the file system with more inodes")?;
         }
         self.clock_of(about, path)?;
         match sync_time(path) {
@@ -131,7 +131,7 @@ impl Doctor {
                 self.advise(
                     about,
                     finding,
-                    "every change waits for that; use a disk with a protected cache, or an SSD",
+                    "every change waits for a sync; use an SSD, or a disk with a power-protected cache",
                 )?;
             }
             Ok(median) => {
@@ -141,7 +141,7 @@ impl Doctor {
                 )?;
             }
             Err(error) => {
-                let remedy = "run this as the daemon's user, such as `sudo -u cairn cairn doctor`, or give it the directory";
+                let remedy = "run this as the daemon's user (`sudo -u cairn cairn doctor`), or make that user the owner";
                 self.problem(about, format!("{shown} can't be written: {error}"), remedy)?;
             }
         }
@@ -157,11 +157,11 @@ impl Doctor {
         match ahead.filter(|ahead| *ahead > AHEAD) {
             Some(ahead) => {
                 let finding =
-                    format!("{} has files from {} s in the future", path.display(), ahead.as_secs());
+                    format!("{} has files dated {} s in the future", path.display(), ahead.as_secs());
                 self.problem(
                     about,
                     finding,
-                    "this machine's clock is wrong: have chrony or systemd-timesyncd set it",
+                    "this machine's clock is wrong: synchronize it with chrony or systemd-timesyncd",
                 )
             }
             None => Ok(()),
@@ -173,10 +173,10 @@ impl Doctor {
     fn listen(&mut self, about: &str, key: &str, address: &str, held: bool) -> Result<()> {
         let Some(found) = resolve(address) else { return Ok(()) };
         match TcpListener::bind(found) {
-            Err(_) if held => self.good(about, format!("{key} {address} is served"))?,
+            Err(_) if held => self.good(about, format!("{key} {address} is in use by the daemon"))?,
             Err(error) => {
                 let remedy = format!(
-                    "choose another port, or see who has it with `ss -ltnp sport = :{}`",
+                    "choose another port, or find the process that uses it with `ss -ltnp sport = :{}`",
                     found.port()
                 );
                 self.problem(about, format!("{key} {address}: {error}"), &remedy)?;
@@ -185,12 +185,12 @@ impl Doctor {
         }
         if found.ip().is_loopback() && key == "listen" {
             let remedy = format!(
-                "for a cluster of several machines close it (`cairn-master secure`, `cairn-chunkserver join`), and set listen: 0.0.0.0:{0} and \
-                 advertise: HOST:{0}; an open one also needs insecure_any_interface: true, and a network where everyone may read and write \
-                 everything",
+                "for a multi-machine cluster, enable authentication (`cairn-master secure`, `cairn-chunkserver join`), \
+            and set listen: 0.0.0.0:{0} and advertise: HOST:{0}; an insecure cluster also needs \
+            insecure_any_interface: true, and gives full access to the whole network",
                 found.port()
             );
-            self.advise(about, format!("only this machine reaches {address}"), &remedy)?;
+            self.advise(about, format!("{address} is reachable only from this machine"), &remedy)?;
         }
         Ok(())
     }
@@ -200,13 +200,13 @@ impl Doctor {
             Some(found) => {
                 TcpStream::connect_timeout(&found, CONNECTS_WITHIN).map_err(|error| error.to_string())
             }
-            None => Err("the name has no address".to_owned()),
+            None => Err("the host name does not resolve".to_owned()),
         };
         match connected {
             Ok(_) => self.good(about, format!("the master at {address} can be reached")),
             Err(error) => {
-                let remedy = "start the master, or correct `masters`; firewalls must let its port through";
-                self.problem(about, format!("the master at {address} can't be reached: {error}"), remedy)
+                let remedy = "start the master, correct `masters`, or open its port in the firewall";
+                self.problem(about, format!("the master at {address} is unreachable: {error}"), remedy)
             }
         }
     }
@@ -221,10 +221,10 @@ impl Doctor {
         match hard.filter(|hard: &u64| *hard < FEW_FILES) {
             Some(hard) => self.advise(
                 about,
-                format!("{hard} open files and connections are permitted"),
+                format!("the limit on open files and connections is only {hard}"),
                 "raise LimitNOFILE in its systemd unit, or `ulimit -n`",
             ),
-            None => self.good(about, "enough open files are permitted"),
+            None => self.good(about, "the limit on open files is sufficient"),
         }
     }
 
@@ -232,11 +232,11 @@ impl Doctor {
         let asked =
             Command::new("timedatectl").args(["show", "--property=NTPSynchronized", "--value"]).output();
         let told = asked.map(|output| String::from_utf8_lossy(&output.stdout).trim().to_owned());
-        let remedy = "have chrony or systemd-timesyncd set it: users see its time on files";
+        let remedy = "synchronize it with chrony or systemd-timesyncd, because file times come from it";
         match told.as_deref() {
-            Ok("yes") => self.good("clock", "it is kept right"),
-            Ok("no") => self.advise("clock", "nothing keeps it right", remedy),
-            _ => self.advise("clock", "whether something keeps it right is not known", remedy),
+            Ok("yes") => self.good("clock", "synchronized"),
+            Ok("no") => self.advise("clock", "not synchronized", remedy),
+            _ => self.advise("clock", "cannot tell whether it is synchronized", remedy),
         }
     }
 }
@@ -282,7 +282,8 @@ pub(crate) async fn doctor(out: Output, args: DoctorArgs) -> Result<()> {
     let chunkserver = settings(args.chunkserver_settings, CHUNKSERVER);
     if master.is_none() && chunkserver.is_none() {
         let text = format!(
-            "there are no settings at {MASTER} and {CHUNKSERVER}; name them with --master-settings and --chunkserver-settings"
+            "no configuration found at {MASTER} or {CHUNKSERVER}; specify it with --master-settings or \
+            --chunkserver-settings"
         );
         return Err(usage(text));
     }
@@ -304,11 +305,11 @@ async fn examine_master(doctor: &mut Doctor, file: &Path) -> Result<()> {
     let about = "master";
     let options = match MasterOptions::load(file) {
         Ok(options) => options,
-        Err(error) => return doctor.problem(about, error, "correct the settings"),
+        Err(error) => return doctor.problem(about, error, "correct the configuration"),
     };
     match MasterDaemon::check(&options).await {
-        Ok(()) => doctor.good(about, format!("the settings in {} can be used", file.display()))?,
-        Err(error) => doctor.problem(about, error, "correct the settings")?,
+        Ok(()) => doctor.good(about, format!("the configuration in {} is valid", file.display()))?,
+        Err(error) => doctor.problem(about, error, "correct the configuration")?,
     }
     let process =
         doctor.directory(about, &options.data, options.tuning.log_segment_bytes.saturating_mul(2))?;
@@ -316,8 +317,8 @@ async fn examine_master(doctor: &mut Doctor, file: &Path) -> Result<()> {
     doctor.listen(about, "http_listen", &options.http_listen, process.is_some())?;
     let own = options.own_address();
     if !options.masters.is_empty() && !options.masters.iter().any(|master| master == own) {
-        let remedy = "write it there as in `advertise`, so that everybody has the same list";
-        doctor.advise(about, format!("`masters` does not name this master, {own}"), remedy)?;
+        let remedy = "list it exactly as in `advertise`, so that all nodes have the same list";
+        doctor.advise(about, format!("`masters` does not include this master, {own}"), remedy)?;
     }
     for master in options.other_masters(own) {
         doctor.master_reachable(about, master)?;
@@ -329,11 +330,11 @@ async fn examine_chunkserver(doctor: &mut Doctor, file: &Path) -> Result<()> {
     let about = "chunkserver";
     let options = match ChunkserverOptions::load(file) {
         Ok(options) => options,
-        Err(error) => return doctor.problem(about, error, "correct the settings"),
+        Err(error) => return doctor.problem(about, error, "correct the configuration"),
     };
     match bins::check_chunkserver(&options).await {
-        Ok(()) => doctor.good(about, format!("the settings in {} can be used", file.display()))?,
-        Err(error) => doctor.problem(about, error, "correct the settings")?,
+        Ok(()) => doctor.good(about, format!("the configuration in {} is valid", file.display()))?,
+        Err(error) => doctor.problem(about, error, "correct the configuration")?,
     }
     // Devices of the chunkserver's directories.
     let (mut process, mut disks) = (None, Vec::<(u64, PathBuf)>::new());
@@ -341,8 +342,8 @@ async fn examine_chunkserver(doctor: &mut Doctor, file: &Path) -> Result<()> {
         process = doctor.directory(about, path, options.tuning.reserve_bytes)?.or(process);
         let Ok(metadata) = std::fs::metadata(path) else { continue };
         if let Some((_, other)) = disks.iter().find(|(device, _)| *device == metadata.dev()) {
-            let finding = format!("{} and {} are on one disk", path.display(), other.display());
-            doctor.advise(about, finding, "give each disk one directory: they fail together")?;
+            let finding = format!("{} and {} are on the same disk", path.display(), other.display());
+            doctor.advise(about, finding, "use one directory per disk, because these would fail together")?;
         }
         disks.push((metadata.dev(), path.clone()));
     }

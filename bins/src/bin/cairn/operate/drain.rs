@@ -25,7 +25,7 @@ pub(crate) async fn drain(
     let objection = cold::without(&status, server).or_else(|| tolerance::rack_objection(&status, server));
     if let Some(warning) = objection.filter(|_| !args.cancel) {
         if !args.force {
-            let text = format!("{warning}. Start another chunkserver first, or go on with --force");
+            let text = format!("{warning}. Start another chunkserver first, or continue with --force");
             return Err(Exit::Refused.because(text));
         }
         out.note(&warning)?;
@@ -40,15 +40,15 @@ pub(crate) async fn drain(
         Ok(needed_for == Some(0))
     };
     if args.wait && !health::wait_until(cluster, timeout, can_go).await?.1 {
-        let left = needed_for.map_or("not known yet for how many chunks".to_owned(), chunks);
+        let left = needed_for.map_or("the number of chunks is not known yet".to_owned(), chunks);
         let after = timeout.unwrap_or_default().as_secs();
         let text = format!("{} is still needed after {after} s: {left}", args.server);
         return Err(Exit::Unavailable.because(text));
     }
     let text = match (args.cancel, args.wait) {
-        (true, _) => format!("{} stays.", args.server),
-        (_, true) => format!("{} can be taken away: nothing needs it any more.", args.server),
-        _ => format!("{} is being emptied; `cairn status` tells when it can be taken away.", args.server),
+        (true, _) => format!("{} is no longer draining.", args.server),
+        (_, true) => format!("{} is drained and can be removed.", args.server),
+        _ => format!("{} is draining; `cairn status` shows when it can be removed.", args.server),
     };
     out.result(
         &text,
@@ -61,14 +61,15 @@ pub(crate) async fn drain(
 fn still_needed_for(status: &ClusterStatus, server: ServerId, address: &str) -> Result<Option<u64>> {
     let shown = status.servers.iter().find(|shown| shown.server == server);
     let why = match shown {
-        Some(shown) if !shown.draining => "is kept after all: somebody has cancelled this",
+        Some(shown) if !shown.draining => "is no longer draining: the drain was cancelled",
         Some(shown) if shown.live => return Ok(shown.needed_for),
         Some(_) => {
-            "is dead before it was emptied; its chunks are copied from others: `cairn fsck` lists those that lack replicas"
+            "died before it was drained; its chunks are re-replicated from other chunkservers, and \
+            `cairn fsck` lists those that lack replicas"
         }
         // It has not yet registered with a master that has just started.
         None if status.starting => return Ok(None),
-        None => "is gone, and is not missed",
+        None => "is gone, and no chunk needs it",
     };
     Err(Exit::Failed.because(format!("{address} {why}")))
 }
@@ -78,6 +79,6 @@ fn find<'a>(status: &'a ClusterStatus, address: &str) -> Result<&'a ServerStatus
     let here = status.servers.iter().filter(|server| *server.address.0 == *address);
     here.max_by_key(|server| (server.live, server.connected)).ok_or_else(|| {
         let known: Vec<&str> = status.servers.iter().map(|server| &*server.address.0).collect();
-        usage(format!("no chunkserver at {address}; there are {}", known.join(", ")))
+        usage(format!("no chunkserver at {address}; known chunkservers: {}", known.join(", ")))
     })
 }

@@ -72,16 +72,16 @@ fn status_text(status: &ClusterStatus) -> String {
     let gone: Vec<String> = gone.iter().map(|server| server.address.to_string()).collect();
     let gone = match gone.is_empty() {
         true => String::new(),
-        false => format!("; dead, and not needed any more: {}", gone.join(", ")),
+        false => format!("; dead and no longer needed: {}", gone.join(", ")),
     };
     let space = Space::of(status);
     let health = headline(status, health(status));
     let mut text = format!(
         "{}  {health}\n\
          chunkservers  {live} live of {}{gone}\n\
-         disks         {} of Cairn, {} of others or kept free, {} free\n\
+         disks         {} used by Cairn, {} other or reserved, {} free\n\
          namespace     {} files, {} directories, {} in the trash, {} uploads\n\
-         chunks        {} ({} open), {} under-replicated, {} missing, {} over-replicated, {} repairs under way\n\
+         chunks        {} ({} open), {} under-replicated, {} missing, {} over-replicated, {} repairs running\n\
          log           record {}, {}; master up {} s",
         status.cluster,
         status.servers.len(),
@@ -107,9 +107,9 @@ fn status_text(status: &ClusterStatus) -> String {
         let amount = |n: u64| if unit == "bytes" { output::size(n) } else { format!("{n} {unit}") };
         let time = match backlog.seconds() {
             Some(seconds) => {
-                format!(" in about {}, at {} a minute", about(seconds), amount(backlog.per_minute))
+                format!(" in about {}, at {} per minute", about(seconds), amount(backlog.per_minute))
             }
-            None => "; none was done lately".to_owned(),
+            None => "; no recent progress".to_owned(),
         };
         text.push_str(&format!("\n{name:14}{} to go{time}", amount(backlog.left)));
     }
@@ -119,23 +119,23 @@ fn status_text(status: &ClusterStatus) -> String {
     text.push_str(&cold::lines(status));
     if status.lost_scratch > 0 {
         let lost = status.lost_scratch;
-        text.push_str(&format!("\nscratch       {lost} chunks were in memory alone, and are gone with it"));
+        text.push_str(&format!("\nscratch       {lost} chunks were only in memory and are lost"));
     }
     if let Some(trouble) = &status.snapshot_trouble {
         let since = status
             .snapshot_trouble_since
             .map(|at| format!(" since {}", output::time(at)))
             .unwrap_or_default();
-        text.push_str(&format!("\nsnapshots     one that is due can't be made{since}: {}", escaped(trouble)));
+        text.push_str(&format!("\nsnapshots     a scheduled snapshot is failing{since}: {}", escaped(trouble)));
     }
     if status.few_racks > 0 {
         let moves = if status.move_rate > 0 {
             "they are being moved"
         } else {
-            "`background_bytes_per_second: 0` keeps them there"
+            "`background_bytes_per_second: 0` prevents moving them"
         };
         text.push_str(&format!(
-            "\nracks         {} chunks are in fewer racks than they could be; {moves}",
+            "\nracks         {} chunks span fewer racks than they could; {moves}",
             status.few_racks
         ));
     }
@@ -150,8 +150,8 @@ fn status_text(status: &ClusterStatus) -> String {
     }
     if let Some(access) = &status.access {
         text.push_str(match access.closed {
-            true => "\nmembers       they alone are served",
-            false => "\nmembers       others are served, too",
+            true => "\nsecurity      authentication is required",
+            false => "\nsecurity      unauthenticated peers are also served",
         });
         if !access.strangers.is_empty() {
             let rows = access.strangers.iter().map(|stranger| {
@@ -162,7 +162,7 @@ fn status_text(status: &ClusterStatus) -> String {
                 ]
             });
             text.push('\n');
-            text.push_str(&output::table(&["CAME WITHOUT A CERTIFICATE", "AS", "LAST"], rows.collect(), &[]));
+            text.push_str(&output::table(&["UNAUTHENTICATED PEER", "AS", "LAST"], rows.collect(), &[]));
         }
     }
     if status.masters.len() > 1 {
@@ -194,7 +194,7 @@ fn status_text(status: &ClusterStatus) -> String {
 
 /// Formats the `balance` line: the chunks being moved, and the estimated time.
 fn moves_text(status: &ClusterStatus) -> String {
-    let mut text = format!("\nbalance       {} on the way to other disks", chunks(status.moves));
+    let mut text = format!("\nbalance       {} moving to other disks", chunks(status.moves));
     let measured =
         status.backlog.iter().find(|backlog| backlog.chore == Chore::Balance).and_then(Backlog::seconds);
     let seconds = measured.or(status.bytes_to_move.checked_div(status.move_rate));
@@ -256,21 +256,21 @@ pub(crate) async fn df(cluster: &Cluster, out: Output, args: DfArgs) -> Result<(
     // Entries that are being purged have an expiry time of 0.
     let until = status.trash_until.filter(|at| status.trash > 0 && at.0 > 0);
     let until = until.map_or_else(String::new, |until| {
-        format!("until {}; `cairn trash empty` gives it back now", output::time(until))
+        format!("until {}; `cairn trash empty` frees it now", output::time(until))
     });
     let cold = status.cold.clone().unwrap_or_default();
     let rows = [
         ("files", status.file_bytes, String::new()),
         ("trash", status.trash_bytes, until),
         ("uploads", status.upload_bytes, String::new()),
-        ("shared", status.shared_bytes, "of these on disks once: copies share their data".to_owned()),
-        ("dead", status.dead_bytes, "in chunks that files share; `cairn clean` gives it back".to_owned()),
+        ("shared", status.shared_bytes, "of the above, stored only once because copies share data".to_owned()),
+        ("dead", status.dead_bytes, "unused bytes in shared chunks; `cairn compact` frees them".to_owned()),
         ("snapshots", status.snapshot_bytes, most_freed(cluster, &status).await?),
-        ("saved", cold.saved_bytes, "of these on no disk: coded chunks have one replica".to_owned()),
-        ("parity", cold.parity_bytes, format!("for {} of coded chunks", size(cold.coded_bytes))),
-        ("dead members", cold.dead_bytes, "deleted, and kept until their groups are replaced".to_owned()),
-        ("quarantine", quarantine, "dropped replicas, kept for a while".to_owned()),
-        ("others", others, "other programs, and what chunkservers keep free".to_owned()),
+        ("saved", cold.saved_bytes, "of the above, not stored because erasure-coded chunks have one replica".to_owned()),
+        ("parity", cold.parity_bytes, format!("for {} of erasure-coded chunks", size(cold.coded_bytes))),
+        ("dead shards", cold.dead_bytes, "deleted, but retained until their stripes are replaced".to_owned()),
+        ("quarantine", quarantine, "dropped replicas, retained temporarily".to_owned()),
+        ("others", others, "other programs, and space that chunkservers reserve".to_owned()),
     ];
     let rows = rows.into_iter().filter(|(what, bytes, _)| {
         matches!(*what, "files" | "trash" | "uploads" | "quarantine" | "others") || *bytes > 0
@@ -278,11 +278,11 @@ pub(crate) async fn df(cluster: &Cluster, out: Output, args: DfArgs) -> Result<(
     let rows = rows.map(|(what, bytes, about)| vec![what.to_owned(), size(bytes), about]).collect();
     let media = space_by_medium(&status);
     let mut text = format!(
-        "{} raw on {} live chunkservers, {} free (divide by the replication factor for what files can take)\n{}",
+        "{} raw on {} live chunkservers, {} free (divide by the replication factor for usable space)\n{}",
         size(total),
         live,
         size(free),
-        output::table(&["TAKEN BY", "RAW", ""], rows, &[1])
+        output::table(&["USED BY", "RAW", ""], rows, &[1])
     );
     if media.len() > 1 || media.contains_key("ram") {
         let rows = media.iter().map(|(medium, (total, free))| {
@@ -318,9 +318,9 @@ async fn most_freed(cluster: &Cluster, status: &ClusterStatus) -> Result<String>
     let (snapshots, _) = cluster.snapshots(None).await?;
     let most = snapshots.into_iter().max_by_key(|snapshot| snapshot.frees);
     Ok(match most.filter(|snapshot| snapshot.frees > 0) {
-        None => "kept for them alone".to_owned(),
+        None => "used only by snapshots".to_owned(),
         Some(most) => format!(
-            "kept for them alone; {} of {} would give back most: {}",
+            "used only by snapshots; deleting {} of {} would free the most: {}",
             escaped(&most.name),
             escaped(&most.path),
             output::size(most.frees)
@@ -356,7 +356,7 @@ pub(crate) async fn clean(cluster: &Cluster, out: Output, args: CleanArgs) -> Re
         Err(ClientError::Master(MasterError::Protocol(_))) => Cleaned::default(),
         Err(ClientError::Master(MasterError::PermissionDenied { .. })) if is_closed => {
             cluster.master(MasterRequest::AskCleaning).await?;
-            let text = format!("The master cleans in the background; {} are dead now.", output::size(before));
+            let text = format!("The master is compacting in the background; {} are dead now.", output::size(before));
             return out.result(
                 &text,
                 &json!({ "parts": 0, "bytes": 0, "left": 0, "dead_bytes": before, "asked": true }),
@@ -366,17 +366,17 @@ pub(crate) async fn clean(cluster: &Cluster, out: Output, args: CleanArgs) -> Re
     };
     let cleaned = cluster.clean(args.dead, u64::MAX, args.keep).await?;
     let mut text = match cleaned.parts {
-        0 => format!("Nothing to clean: {} are dead, and spread too thinly.", output::size(before)),
+        0 => format!("Nothing to compact: {} are dead, but no chunk reaches the threshold.", output::size(before)),
         parts => format!(
-            "{parts} parts of files with {} were moved. What lay around them is given back {}.",
+            "Moved {parts} extents ({}). The dead space around them is freed {}.",
             output::size(cleaned.bytes),
-            if args.keep { "once the trash of today is" } else { "within minutes" }
+            if args.keep { "when today's trash expires" } else { "within minutes" }
         ),
     };
     if gathered.parts > 0 {
         let size = output::size(gathered.bytes);
         text.push_str(&format!(
-            " {} small parts of files with {size} were written together.",
+            " Defragmented {} small extents ({size}).",
             gathered.parts
         ));
     }
@@ -413,10 +413,10 @@ pub(crate) async fn strays(cluster: &Cluster, out: Output) -> Result<()> {
         }
     }
     out.say(&match found {
-        0 => "The master knows all chunks that its chunkservers have.".to_owned(),
+        0 => "No stray chunks: the master knows every chunk on its chunkservers.".to_owned(),
         _ => format!(
-            "{found} replicas of chunks that the master's log does not know. Nothing removes them; each is a plain file in a data \
-             directory of its chunkserver."
+            "{found} replicas belong to chunks that are not in the master's log. They are never removed \
+            automatically; each is a plain file in a data directory of its chunkserver."
         ),
     })
 }
@@ -424,7 +424,7 @@ pub(crate) async fn strays(cluster: &Cluster, out: Output) -> Result<()> {
 pub(crate) async fn fsck(cluster: &Cluster, out: Output) -> Result<()> {
     let status = cluster.status().await?;
     if status.starting {
-        let message = "the master still waits for its chunkservers' reports; try again in half a minute";
+        let message = "the master is still waiting for chunkserver reports; try again in 30 seconds";
         return Err(Exit::Unavailable.because(message));
     }
     let away = away(&status);
@@ -468,7 +468,7 @@ pub(crate) async fn fsck(cluster: &Cluster, out: Output) -> Result<()> {
     }
     if missing > 0 && !away.is_empty() {
         out.note(&format!(
-            "chunkservers that are not here: {}; what is missing is on their disks",
+            "unavailable chunkservers: {}; the missing chunks are on their disks",
             away.join(", ")
         ))?;
     }
@@ -483,7 +483,7 @@ pub(crate) async fn fsck(cluster: &Cluster, out: Output) -> Result<()> {
         }
     }
     if found > 0 {
-        return Err(Exit::Failed.because(format!("{found} chunks are not as they should be")));
+        return Err(Exit::Failed.because(format!("{found} chunks have problems")));
     }
-    out.say("All chunks are as they should be.")
+    out.say("All chunks are healthy.")
 }

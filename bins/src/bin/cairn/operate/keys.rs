@@ -15,7 +15,8 @@ pub(crate) async fn keys(cluster: &Cluster, out: Output, command: S3KeyCommand) 
             if !of.of_groups.is_empty() && cluster.is_closed().await? {
                 let user = &of.owner;
                 return Err(usage(format!(
-                    "--group: on a closed cluster a key has the groups that {user} has as a member; `cairn invite {user} --groups …` changes these"
+                    "--group: in a secure cluster, a key has the groups of its user {user}; change them with \
+            `cairn invite {user} --groups …`"
                 )));
             }
             let groups = if of.of_groups.is_empty() { vec![of.owner.clone()] } else { of.of_groups };
@@ -34,7 +35,7 @@ pub(crate) async fn keys(cluster: &Cluster, out: Output, command: S3KeyCommand) 
             warn(&keys, out).await?;
             let keys = keys.list().await?;
             let state = |key: &AccessKey| {
-                if key.is_void { "void: made for somebody who is no member any more" } else { "good" }
+                if key.is_void { "void: its user was revoked" } else { "good" }
             };
             let row = |key: &AccessKey| {
                 vec![key.id.clone(), key.user.clone(), key.groups.join(","), state(key).to_owned()]
@@ -47,7 +48,7 @@ pub(crate) async fn keys(cluster: &Cluster, out: Output, command: S3KeyCommand) 
         S3KeyCommand::Revoke { key, root } => {
             Keys::new(cluster.clone(), &root.root).revoke(&key).await?;
             out.result(
-                &format!("{key} is refused from now on."),
+                &format!("Revoked access key {key}."),
                 &json!({ "access_key": key, "revoked": true }),
             )
         }
@@ -61,8 +62,8 @@ async fn warn(keys: &Keys, out: Output) -> Result<()> {
 pub(crate) async fn public(cluster: &Cluster, out: Output, args: PublicArgs) -> Result<()> {
     set_public(cluster, &args.root.root, &args.bucket, !args.off).await?;
     let text = match args.off {
-        false => format!("Everybody can read {}, as far as its files' permissions let others.", args.bucket),
-        true => format!("{} can be read with a key only.", args.bucket),
+        false => format!("{} allows anonymous reads of files that are readable by others.", args.bucket),
+        true => format!("{} now requires an access key.", args.bucket),
     };
     out.result(&text, &json!({ "bucket": args.bucket, "public": !args.off }))
 }

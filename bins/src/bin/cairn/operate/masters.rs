@@ -38,23 +38,23 @@ pub(crate) async fn masters(
             };
             if !health::wait_until(cluster, timeout, is_over).await?.1 {
                 let text = format!(
-                    "{address} belongs to the cluster, and does not have everything after {} s",
+                    "{address} was added, but has not caught up after {} s",
                     begin.elapsed().as_secs()
                 );
                 return Err(Exit::Unavailable.because(text));
             }
-            let what = if copy_only { "has a copy of everything" } else { "has everything, and a vote" };
+            let what = if copy_only { "has caught up and is a non-voting learner" } else { "has caught up and is a voter" };
             out.result(&format!("{address} {what}."), &json!({ "address": address, "votes": !copy_only }))
         }
         MastersCommand::Remove { address } => {
             let is_there =
                 |status: &ClusterStatus| status.masters.iter().any(|master| *master.address.0 == *address);
             if !is_there(&cluster.status().await?) {
-                let text = format!("{address} is none of the masters that `cairn admin masters` lists");
+                let text = format!("{address} is not one of the masters that `cairn admin masters` lists");
                 return Err(usage(text));
             }
             cluster.remove_master(address.clone()).await?;
-            let text = format!("{address} belongs to the cluster no more, and ends.");
+            let text = format!("{address} was removed from the cluster and will exit.");
             out.result(&text, &json!({ "address": address, "removed": true }))
         }
     }

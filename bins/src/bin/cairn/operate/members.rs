@@ -29,7 +29,7 @@ fn place(named: Option<&OsStr>) -> Result<PathBuf> {
     }
     let settings = ClientOptions::find().map_err(usage)?;
     let file = Some(settings.identity).filter(is_file).or_else(ClientOptions::identity_home);
-    file.ok_or_else(|| usage("HOME is not set; give --save FILE"))
+    file.ok_or_else(|| usage("HOME is not set; use --save FILE"))
 }
 
 /// Joins a secure cluster and saves the identity for this account.
@@ -41,8 +41,8 @@ pub(crate) async fn join(out: Output, args: JoinArgs, named: Option<&OsStr>) -> 
     match found {
         Ok(Some(there)) if there.authority_digest() != invitation.authority && !args.force => {
             let text = format!(
-                "{} belongs to the cluster of {}; keep both with --save FILE (and `--identity FILE` later), or give that one up \
-                 with --force",
+                "{} is an identity for the cluster at {}; keep both with --save FILE (and `--identity FILE` later), \
+            or replace it with --force",
                 file.display(),
                 there.masters.join(",")
             );
@@ -58,7 +58,7 @@ pub(crate) async fn join(out: Output, args: JoinArgs, named: Option<&OsStr>) -> 
     let admission = membership::join(&invitation, None).await?;
     if admission.proof.role != Role::User {
         let text = format!(
-            "this invitation is for a {}; `cairn invite NAME` makes one for a user",
+            "this invitation is for a {}; create one for a user with `cairn invite NAME`",
             admission.proof.role
         );
         return Err(usage(text));
@@ -73,7 +73,7 @@ pub(crate) async fn join(out: Output, args: JoinArgs, named: Option<&OsStr>) -> 
             admission.proof.name.chars().map(|c| if c.is_alphanumeric() { c } else { '_' }).collect();
         let beside = file.with_file_name(format!("identity-{word}"));
         let hint = format!(
-            " {} stays {}'s: name the other one with --identity.",
+            " {} is still the identity of {}: select the new one with --identity.",
             file.display(),
             escaped(&other.name)
         );
@@ -82,7 +82,7 @@ pub(crate) async fn join(out: Output, args: JoinArgs, named: Option<&OsStr>) -> 
     let (file, hint) = kept.unwrap_or((file, String::new()));
     identity.save(&file).map_err(usage)?;
     let text = format!(
-        "You are {name} in the cluster of {} now; {} proves it.{hint}",
+        "You are {name} in the cluster at {}; your identity is saved in {}.{hint}",
         identity.masters.join(","),
         file.display()
     );
@@ -97,12 +97,12 @@ pub(crate) async fn invite(
     args: InviteArgs,
 ) -> Result<()> {
     let Some(identity) = membership::identity(options).map_err(usage)? else {
-        let text = "nobody can be invited to an open cluster; `cairn-master secure` on the master's machine gives it members";
+        let text = "cannot invite to an insecure cluster; run `cairn-master secure` on the master's machine first";
         return Err(Exit::Refused.because(text));
     };
     if args.whom == "nobody" {
         return Err(usage(
-            "\"nobody\" stands for whoever comes to an S3 gateway without a key; take another name",
+            "\"nobody\" is reserved for anonymous S3 requests; choose another name",
         ));
     }
     let (role, command) = match args.whom.as_str() {
@@ -123,7 +123,7 @@ pub(crate) async fn invite(
     let known = (masters, identity.authority_digest());
     let line = membership::invite(cluster, known, role, who, valid).await?.to_string();
     let times = if role == Role::User { "once, " } else { "" };
-    out.note(&format!("good {times}within {} h, for whoever has it:", args.valid))?;
+    out.note(&format!("valid {times}within {} h; keep it secret, because anyone can use it:", args.valid))?;
     let value = json!({ "invitation": line, "command": format!("{command} {line}"), "role": role.to_string(), "valid_ms": valid.as_millis() as u64 });
     out.result(&format!("{command} {line}"), &value)
 }
@@ -139,8 +139,8 @@ fn masters_for_others(status: &ClusterStatus, known: &[String]) -> Result<Vec<St
     }
     if let Some(server) = status.servers.iter().find(|server| !is_loopback(&server.address.0)) {
         let text = format!(
-            "whoever is invited would look for the masters at {}, on their own machine, and {} is on another one: set `advertise` of each \
-             master to its address for others, and start it again, or name the masters with --master HOST:PORT",
+            "the invitation would contain the local master address {}, but {} is on another machine: set \
+            `advertise` on each master and restart it, or specify the masters with --master HOST:PORT",
             known.join(","),
             server.address
         );
@@ -155,7 +155,7 @@ pub(crate) async fn members(cluster: &Cluster, out: Output) -> Result<()> {
     loop {
         let request = MasterRequest::ListMembers { after: after.take(), limit: PAGE };
         let MasterReply::Members { members, more, invitations } = cluster.master(request).await? else {
-            return Err(ClientError::Master(MasterError::Protocol("an odd answer".into())).into());
+            return Err(ClientError::Master(MasterError::Protocol("unexpected response".into())).into());
         };
         after = members.last().map(|member| member.name.clone());
         all.extend(members);
@@ -190,8 +190,8 @@ pub(crate) async fn members(cluster: &Cluster, out: Output) -> Result<()> {
 pub(crate) async fn revoke(cluster: &Cluster, out: Output, args: RevokeArgs) -> Result<()> {
     cluster.master(MasterRequest::Revoke { name: args.name.clone() }).await?;
     let text = match args.name.as_str() {
-        "root" => "Of root's keys the one that joined last is good, and no other.".to_owned(),
-        name => format!("{} is refused from now on.", escaped(name)),
+        "root" => "Revoked all of root's keys except the one that joined last.".to_owned(),
+        name => format!("Revoked {}.", escaped(name)),
     };
     out.result(&text, &json!({ "name": args.name, "revoked": true }))
 }

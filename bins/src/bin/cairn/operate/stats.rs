@@ -101,7 +101,7 @@ async fn save(remote: &Remote, out: Output, file: &Path, force: bool) -> Result<
             return Err(usage(format!("{} is a directory", bins::text::shown(file))));
         }
         Ok(_) if !force => {
-            let text = format!("{} exists already (-f replaces it)", bins::text::shown(file));
+            let text = format!("{} exists already (use -f to overwrite)", bins::text::shown(file));
             return Err(Exit::Refused.because(text));
         }
         _ => replace(file, page.as_bytes()).with_context(said)?,
@@ -159,7 +159,7 @@ fn text(state: &Value) -> String {
     let (total, free) = (figure("total_bytes"), figure("free_bytes"));
     format!(
         "{}  {}\n\
-         {}; {} files, {} chunks, {} below their replication factor, {} repairs under way; {} of {} free\n\n\
+         {}; {} files, {} chunks, {} under-replicated, {} repairs running; {} of {} free\n\n\
          {traffic}\n\n{servers}",
         word(state, "cluster"),
         word(state, "headline"),
@@ -211,7 +211,7 @@ impl Screen {
         // `Drop` restores them.
         let begin = if self.text.is_empty() { "\x1b[?1049h\x1b[?25l\x1b[?7l" } else { "" };
         self.text = text;
-        self.draw(begin, "Ctrl-C ends this.")
+        self.draw(begin, "Press Ctrl-C to exit.")
     }
 
     /// Keeps the last state on screen, with the reason why it is not updated.
@@ -275,7 +275,7 @@ mod tests {
         let text = text(&state);
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines[0], "7  fully replicated");
-        assert!(lines[1].ends_with("; 2 files, 3 chunks, 0 below their replication factor, 0 repairs under way; 1.0 KiB of 4.0 KiB free"));
+        assert!(lines[1].ends_with("; 2 files, 3 chunks, 0 under-replicated, 0 repairs running; 1.0 KiB of 4.0 KiB free"));
         insta::assert_snapshot!(lines[3..].join("\n"));
     }
 }

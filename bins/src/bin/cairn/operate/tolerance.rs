@@ -88,8 +88,8 @@ pub(super) fn drain_warning(status: &ClusterStatus, leaver: ServerId) -> Option<
     let loses_racks = with_room.len() < 2 && by_rack(remaining()).len() > 1;
     (count < remaining().count() && (count < code.width() || loses_racks || !fits_racks(*code, &with_room))).then(|| {
         format!(
-            "only {count} of the remaining chunkservers have room, which may be too few for {code} stripes: {address} stays needed until they \
-             keep their fault tolerance without it"
+            "only {count} of the remaining chunkservers have free space, which may be too few for {code} stripes: \
+            {address} is needed until they can keep their fault tolerance without it"
         )
     })
 }

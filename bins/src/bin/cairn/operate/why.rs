@@ -41,7 +41,7 @@ pub(crate) async fn why(cluster: &Cluster, out: Output, what: &str, in_bytes: bo
 async fn chunks(cluster: &Cluster, what: &str) -> Result<Vec<ChunkId>> {
     if let Some(number) = what.strip_prefix("chunk-") {
         let number =
-            number.parse().map_err(|_| usage(format!("{} is no chunk: chunk-7 is one", escaped(what))))?;
+            number.parse().map_err(|_| usage(format!("{} is not a chunk ID such as chunk-7", escaped(what))))?;
         return Ok(vec![ChunkId(number)]);
     }
     let status = cluster.stat(what).await?;
@@ -55,21 +55,21 @@ fn text(chunk: ChunkId, users: &ChunkUsers, in_bytes: bool) -> String {
     let size = |bytes: u64| if in_bytes { bytes.to_string() } else { output::size(bytes) };
     if *length == 0 {
         return format!(
-            "Nothing refers to {chunk}: what is left of it on disks is in quarantines, or about to go."
+            "Nothing refers to {chunk}: any remaining replicas are in quarantine or about to be dropped."
         );
     }
     if let Some(group) = group.as_deref().filter(|_| *count == 0) {
         let what = match group.place < group.code.data {
             true => {
-                "that no file has any more; they stay for the other chunks of a group until that is replaced"
+                "that no file uses; retained for the other shards of its stripe until that is replaced"
             }
-            false => "of parity for a group of cold chunks",
+            false => "of parity for a stripe of cold chunks",
         };
         return format!("{chunk}: {} {what} ({})", size(*length), cold::group_text(group));
     }
     let place = match (replicas, group) {
-        (1, Some(group)) => format!("on 1 server and in a group ({})", cold::group_text(group)),
-        _ => format!("on {replicas} servers each"),
+        (1, Some(group)) => format!("on 1 server and in a stripe ({})", cold::group_text(group)),
+        _ => format!("on {replicas} servers"),
     };
     let rows = users.iter().map(|ChunkUser { kind, path, bytes }| {
         vec![reason(*kind).to_owned(), size(*bytes), escaped(path).into_owned()]
@@ -100,7 +100,7 @@ fn kind(kind: UserKind) -> &'static str {
 fn reason(of: UserKind) -> &'static str {
     match of {
         UserKind::Pack => "a client that is storing small files",
-        UserKind::Backup => "backups of the master that name this place",
+        UserKind::Backup => "master backups that refer to this chunk",
         of => kind(of),
     }
 }

@@ -43,12 +43,12 @@ impl Doomed {
         let (from, to) = (from.at("").show(), to.at("").show());
         Some(if source_is_empty {
             format!(
-                "{from} is empty, so that --delete would take away all {files} files of {to}{mounted} `--max-delete {files}` takes them away \
-                 all the same"
+                "{from} is empty, so --delete would delete all {files} files of {to}{mounted} \
+            `--max-delete {files}` deletes them anyway"
             )
         } else {
             format!(
-                "--delete would take away {files} of the {there} files of {to}; `--max-delete {files}` permits it"
+                "--delete would delete {files} of the {there} files of {to}; `--max-delete {files}` permits it"
             )
         })
     }
