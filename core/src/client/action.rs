@@ -1,4 +1,4 @@
-//! What the parts of the client want done. Only the machine turns these into effects.
+//! Actions that the client's components request. Only the top-level machine turns them into effects.
 
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -14,18 +14,15 @@ use crate::message::{FileStatus, Identity, MasterRequest, Message};
 use crate::rng::Rng;
 use crate::time::{Span, Time};
 
-/// What the parts of the client are given for one step, and where they put what they want done.
+/// The inputs that a client component gets for one step, and the list that collects its actions.
 #[derive(Debug)]
 pub(super) struct Context<'a> {
-    /// The node's clock.
     pub(super) now: Time,
-    /// Settings.
     pub(super) config: &'a ClientConfig,
-    /// Randomness.
     pub(super) rng: &'a mut Rng,
-    /// As whom the master is asked.
+    /// The identity under which requests go to the master.
     pub(super) identity: Arc<Identity>,
-    /// What is wanted, in order.
+    /// The requested actions, in order.
     pub(super) out: Vec<Action>,
 }
 
@@ -55,68 +52,68 @@ impl<'a> Context<'a> {
         self.out.push(Action::Note { level, text });
     }
 
-    /// How long an operation may go on without progress.
+    /// Returns how long an operation may run without progress.
     pub(super) fn patience(&self) -> Span {
         Span::from_ms(self.config.operation_deadline_ms)
     }
 }
 
-/// One thing to do.
+/// An action requested by a component.
 #[derive(Debug)]
 pub(super) enum Action {
     /// Send a message to a chunkserver.
     Send { to: Peer, message: Message },
-    /// Ask the master until it answers or the deadline passes.
+    /// Send a request to the master, retrying until it responds or the deadline passes.
     Ask { identity: Arc<Identity>, body: MasterRequest, then: Origin, deadline: Time },
-    /// Give a connection up, with all that is under way there. What is sent next goes over a new one.
+    /// Close a connection, abandoning everything in flight on it. The next message opens a new one.
     Close { peer: Peer },
-    /// Answer the user.
+    /// Complete a call.
     Reply { call: CallId, result: ClientResult },
-    /// Tell the operator.
+    /// Write a log message.
     Note { level: Level, text: String },
 }
 
-/// Who waits for an answer of the master.
+/// The component that is waiting for a response from the master.
 #[derive(Clone, Debug)]
 pub(super) enum Origin {
-    /// The user asked it directly.
+    /// The caller made the request directly.
     Call(CallId),
     /// A file is being created.
     Begin { call: CallId, identity: Arc<Identity> },
     /// A writer opens or seals its chunk number `ordinal`.
     Chunk { handle: HandleId, ordinal: u32 },
-    /// A writer tells that it lives.
+    /// A writer keeps its upload alive.
     Keep(HandleId),
     /// A writer finishes its file.
     Complete(HandleId),
     /// A file is being opened for reading.
     Open { call: CallId, path: Arc<str>, identity: Arc<Identity> },
-    /// A read misses a location.
+    /// A read needs a location that is not cached.
     Locate { call: CallId },
     /// A file is being opened for appends.
     OpenAppend { call: CallId, identity: Arc<Identity>, exclusive: bool },
-    /// A file is being taken for one writer.
+    /// A file is being acquired for an exclusive writer.
     Take { call: CallId, identity: Arc<Identity>, status: Box<FileStatus> },
     /// An appender opens or seals its file's tail.
     Tail(HandleId),
-    /// An exclusive writer lets others in.
+    /// An exclusive writer releases the file.
     Released(HandleId),
-    /// Somebody waits for a file to grow.
+    /// A follower is waiting for a file to grow.
     Follow { call: CallId },
     /// A small file is being created.
     Draft { call: CallId, draft: Box<Draft> },
-    /// A file that was to be small becomes an upload.
+    /// A buffered small file is being converted to an upload.
     DraftGrows(HandleId),
     /// Small files need the pack key of the directory with this path.
     DirectoryKey(String),
-    /// A pack begins.
+    /// A pack is being opened.
     BeginPack(u64),
-    /// Files are changed by what a pack has.
+    /// Edits that refer to a pack's data are being applied.
     Edited(u64),
-    /// A pack ends whose edits nobody answered.
+    /// A pack is being ended because its edits got no response.
     PackEnded(u64),
-    /// The client itself, which wants to know of all masters.
+    /// The client is refreshing its list of masters.
     Masters,
-    /// Nobody: best effort.
+    /// A best-effort request whose response is ignored.
     Nobody,
 }

@@ -1,7 +1,8 @@
-//! One file being appended to: records are gathered into batches, one of which is under way at a time.
+//! Appends to one file. Records are collected into batches, and one batch is in flight at a time.
 //!
-//! A batch has a number that no other one ever has. Whatever happens, it is sent again under that number, or the writer finds out from the
-//! sealed tail that it is in (chunk protocol, rules 10 to 12): so each record is in the file exactly once, and its place is known.
+//! Each batch has a unique number. After a failure the appender either resends the batch under that number or
+//! learns from the sealed tail that it was stored (chunk protocol, rules 10 to 12). Each record is therefore
+//! in the file exactly once, at a known offset.
 
 use alloc::collections::VecDeque;
 use alloc::format;
@@ -22,7 +23,7 @@ use crate::payload::{MAX_BATCH, MAX_PAYLOAD, Payload};
 use crate::reached;
 use crate::time::{Span, Time};
 
-/// A record that waits for its batch.
+/// A record that is waiting to join a batch.
 #[derive(Debug)]
 struct Record {
     call: CallId,
@@ -30,29 +31,29 @@ struct Record {
     expected: Option<u64>,
 }
 
-/// The records under way.
+/// The records in flight.
 #[derive(Debug)]
 struct Batch {
     number: u64,
-    /// Who waits for how many bytes.
+    /// The call and the length of each record.
     records: Vec<(CallId, u64)>,
     bytes: Bytes,
-    /// Where in the file it must go, if that matters.
+    /// The file offset at which the batch must be placed, for a conditional append.
     expected: Option<u64>,
-    /// Whether some primary may have it.
+    /// Whether a primary may have received it.
     sent: bool,
-    /// Since when the present one does not answer.
+    /// When it was last sent to the current primary.
     waiting_since: Time,
 }
 
-/// Where the file's tail is.
+/// What the appender knows about the file's tail.
 #[derive(Debug)]
 enum Phase {
-    /// Not known.
+    /// The tail's location is unknown.
     Away { due: Time, asked: bool },
-    /// Its primary takes batches. `base` is where it begins in the file, and it has at least `filled` bytes.
+    /// The primary accepts batches. The tail starts at file offset `base` and holds at least `filled` bytes.
     Open { grant: Grant, base: u64, filled: u64, rejoined: bool, again: Option<Time> },
-    /// It takes no more, and has to be sealed before anybody knows what is in it.
+    /// The tail accepts no more batches, and its contents are unknown until it is sealed.
     Ending { grant: Grant, due: Time, asked: bool },
 }
 
@@ -67,47 +68,48 @@ impl Default for Phase {
 pub(super) struct Appender {
     pub(super) identity: Arc<Identity>,
     pub(super) target: Target,
-    /// Who waits for the tail to be this writer's alone.
+    /// The open call that is waiting for exclusive access to the tail.
     opening: Option<CallId>,
     waiting: VecDeque<Record>,
-    /// Records taken in, and those that were answered.
+    /// The number of records accepted, and the number completed.
     taken: u64,
     answered: u64,
-    /// Who waits for how many answers.
+    /// Pending flushes, each with the number of records that must complete first.
     flushes: VecDeque<(u64, CallId)>,
     number: u64,
     batch: Option<Batch>,
     phase: Phase,
     attempt: u32,
-    /// Tails in a row that took nothing.
+    /// The number of consecutive tails that stored nothing.
     fruitless: u32,
     closing: Option<CallId>,
     releasing: bool,
-    /// What ended it; every later call gets this.
+    /// The fatal error, which every later call also returns.
     failed: Option<ClientError>,
-    /// Nothing is left to do: the handle can be forgotten.
+    /// The appender has finished and its handle can be removed.
     pub(super) gone: bool,
-    /// Servers that made trouble, and until when to avoid them.
+    /// Servers that failed, and until when to avoid them.
     avoid: Vec<(ServerId, Time)>,
-    /// When records last became safe, or work began.
+    /// When records were last committed, or the current batch was created.
     progress: Time,
     trouble: Option<String>,
 }
 
-/// What an appender is for.
+/// The file that an appender writes to, and the writer's identifiers.
 #[derive(Debug, Default)]
 pub(super) struct Target {
     pub(super) handle: HandleId,
     pub(super) path: Arc<str>,
     pub(super) file: FileId,
-    /// The number of an exclusive writer, else 0.
+    /// The term of an exclusive writer, otherwise 0.
     pub(super) term: ExclusiveWriter,
     pub(super) writer: WriterId,
     pub(super) chunk_bytes: u64,
 }
 
 impl Appender {
-    /// `opening` is told when an exclusive writer has shut the others out, with the file's length then.
+    /// Creates an appender. For an exclusive writer, `opening` completes with the file's length once other
+    /// writers are fenced.
     pub(super) fn new(
         target: Target,
         identity: Arc<Identity>,
@@ -163,7 +165,7 @@ impl Appender {
         self.pump(cx);
     }
 
-    /// Does everything that can be done now.
+    /// Makes all progress that is currently possible.
     pub(super) fn pump(&mut self, cx: &mut Context<'_>) {
         if self.failed.is_none() {
             self.gather(cx);
@@ -175,7 +177,7 @@ impl Appender {
         self.finish(cx);
     }
 
-    /// Makes a batch of the records that wait, if none is under way.
+    /// Builds a batch from the waiting records, unless one is in flight.
     fn gather(&mut self, cx: &Context<'_>) {
         if self.batch.is_some() || self.waiting.is_empty() {
             return;
@@ -201,14 +203,14 @@ impl Appender {
             Some(Batch { number: self.number, records, bytes, expected, sent: false, waiting_since: cx.now });
     }
 
-    /// Sends the batch, or does what has to come before.
+    /// Sends the batch, or first opens or seals the tail.
     fn move_on(&mut self, cx: &mut Context<'_>) {
         if let (Phase::Open { grant, filled, .. }, Some(batch)) = (&self.phase, &self.batch)
             && !batch.sent
             && batch.bytes.len() > cx.config.frame_bytes as usize
             && *filled > grant.capacity.saturating_sub(batch.bytes.len() as u64)
         {
-            // The primary would say so only when it has all frames.
+            // The primary would only report this after receiving all frames.
             let why = format!("{} is full", grant.chunk);
             self.end_tail(cx, None, why);
         }
@@ -243,7 +245,7 @@ impl Appender {
         let (Phase::Open { grant, base, .. }, Some(batch)) = (&self.phase, &mut self.batch) else { return };
         let (chunk, version, writer, number) = (grant.chunk, grant.version, self.target.writer, batch.number);
         let primary = Peer::Dial(grant.addresses[0].clone());
-        // Before the tail there is no room for it: the primary then says where the file ends.
+        // An expected offset before the tail can never match. The primary then reports where the file ends.
         let expected = batch.expected.map(|at| at.checked_sub(*base).unwrap_or(u64::MAX));
         batch.sent = true;
         batch.waiting_since = cx.now;
@@ -259,7 +261,7 @@ impl Appender {
         }
     }
 
-    /// The master answered [`MasterRequest::OpenTail`] or [`MasterRequest::SealTail`].
+    /// Handles the response to [`MasterRequest::OpenTail`] or [`MasterRequest::SealTail`].
     pub(super) fn on_tail_reply(&mut self, cx: &mut Context<'_>, result: Result<MasterReply, ClientError>) {
         match (result, &self.phase) {
             (Ok(MasterReply::Tail { grant, offset }), Phase::Away { .. }) => self.on_tail(cx, grant, offset),
@@ -289,8 +291,8 @@ impl Appender {
         self.pump(cx);
     }
 
-    /// The batch is not in the tail that was sealed. As long as one after another takes nothing, as when all chunkservers are of a release
-    /// that knows no logs, the next one is opened later and later.
+    /// Handles a sealed tail that does not contain the batch. Backs off while consecutive tails store
+    /// nothing, for example because all chunkservers run a release without record append.
     fn on_fruitless_tail(&mut self, cx: &mut Context<'_>) {
         let Some(batch) = &mut self.batch else { return };
         batch.sent = false;
@@ -350,7 +352,8 @@ impl Appender {
         }
     }
 
-    /// What to say of records that could not be appended for this reason.
+    /// Returns the error for records that failed for reason `why`: a timeout if they may have been stored,
+    /// otherwise a rejection.
     fn unknown(&self, why: String) -> ClientError {
         match self.batch.as_ref().is_some_and(|batch| batch.sent)
             || matches!(self.phase, Phase::Ending { .. })
@@ -360,14 +363,14 @@ impl Appender {
         }
     }
 
-    /// Whether something about a chunk concerns this appender now.
+    /// Returns whether a message about this chunk comes from the primary of the open tail.
     pub(super) fn is_at(&self, chunk: ChunkId, version: ChunkVersion, from: &Peer) -> bool {
         let Phase::Open { grant, .. } = &self.phase else { return false };
         let is_primary = matches!(from, Peer::Dial(address) if grant.addresses.first() == Some(address));
         grant.chunk == chunk && grant.version == version && is_primary
     }
 
-    /// The primary placed a batch.
+    /// Handles the primary's report that it committed a batch.
     pub(super) fn on_placed(&mut self, cx: &mut Context<'_>, mark: WriterMark) {
         let Phase::Open { base, .. } = self.phase else { return };
         if self.batch.as_ref().is_some_and(|batch| batch.number == mark.number) {
@@ -376,7 +379,7 @@ impl Appender {
         }
     }
 
-    /// A batch is in the chunk that begins at `base` in the file.
+    /// Completes a batch that is stored in the chunk starting at file offset `base`.
     fn place(&mut self, cx: &mut Context<'_>, base: u64, mark: WriterMark) {
         let Some(batch) = self.batch.take() else { return };
         let mut offset = base + mark.end - batch.bytes.len() as u64;
@@ -392,7 +395,7 @@ impl Appender {
         }
     }
 
-    /// The primary does not take the batch.
+    /// Handles the primary's rejection of the batch.
     pub(super) fn on_declined(&mut self, cx: &mut Context<'_>, number: u64, error: &ChunkError) {
         let Phase::Open { base, again, .. } = &mut self.phase else { return };
         if self.batch.as_ref().is_none_or(|batch| batch.number != number) {
@@ -418,11 +421,11 @@ impl Appender {
         self.pump(cx);
     }
 
-    /// A server of the tail reports trouble.
+    /// Handles a failure reported by one of the tail's servers.
     pub(super) fn on_failed(&mut self, cx: &mut Context<'_>, server: ServerId, error: &ChunkError) {
         let culprit = match error {
             ChunkError::ReplicaLost { server, .. } => Some(*server),
-            // The master has the tail sealed, which is no fault of those that obey.
+            // The master is sealing the tail, so the reporting server is not at fault.
             ChunkError::Fenced { .. } | ChunkError::WrongVersion { .. } => None,
             _ => Some(server),
         };
@@ -430,7 +433,7 @@ impl Appender {
         self.pump(cx);
     }
 
-    /// The tail takes no more. Without a batch under way nobody needs to know what is in it.
+    /// Stops using the tail. It only has to be sealed if a batch is in flight.
     fn end_tail(&mut self, cx: &mut Context<'_>, culprit: Option<ServerId>, why: String) {
         let away = Phase::Away { due: cx.now, asked: false };
         let Phase::Open { grant, .. } = core::mem::replace(&mut self.phase, away) else { return };
@@ -448,7 +451,7 @@ impl Appender {
         }
     }
 
-    /// The connection to a chunkserver broke.
+    /// Handles a lost connection to a chunkserver.
     pub(super) fn on_peer_lost(&mut self, cx: &mut Context<'_>, peer: &Peer) {
         let Phase::Open { grant, rejoined, again, .. } = &mut self.phase else { return };
         let is_primary = matches!(peer, Peer::Dial(address) if grant.addresses.first() == Some(address));
@@ -462,7 +465,7 @@ impl Appender {
             reached!("client.tail_primary_lost");
             self.end_tail(cx, primary, format!("connection to {peer} was lost"));
         } else {
-            // The connection alone may have broken: a log does not end for that.
+            // Only the connection may have failed, which does not justify sealing the tail.
             reached!("client.tail_rejoined");
             *rejoined = true;
             *again = Some(cx.now + Span::from_ms(cx.config.retry_ms.min(10)));
@@ -500,7 +503,7 @@ impl Appender {
         }
     }
 
-    /// Ends it: waiting calls and all later ones get `error`.
+    /// Fails all waiting and later calls with `error`.
     fn fail(&mut self, cx: &mut Context<'_>, error: ClientError) {
         if self.failed.is_some() {
             return;
@@ -518,7 +521,7 @@ impl Appender {
         self.failed = Some(error);
     }
 
-    /// Answers the close once all is appended, and an exclusive writer lets others in.
+    /// Completes the close once all records are appended. An exclusive writer first releases the file.
     fn finish(&mut self, cx: &mut Context<'_>) {
         let is_busy = self.batch.is_some() || !self.waiting.is_empty() || self.opening.is_some();
         if self.closing.is_none() || is_busy || self.releasing {
@@ -532,7 +535,7 @@ impl Appender {
         self.answer_close(cx, Ok(ClientResponse::Done));
     }
 
-    /// The master answered [`MasterRequest::ReleaseTail`].
+    /// Handles the response to [`MasterRequest::ReleaseTail`].
     pub(super) fn on_released(&mut self, cx: &mut Context<'_>, result: Result<MasterReply, ClientError>) {
         self.answer_close(cx, result.map(|_| ClientResponse::Done));
     }

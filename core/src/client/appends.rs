@@ -1,4 +1,4 @@
-//! Files that grow, as the client's root sees them: appenders and followers, and who hears what.
+//! Creates appenders and followers, and routes responses and chunkserver messages to them.
 
 use alloc::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::message::{AppendMessage, FileKind, FileStatus, Identity, MasterReply,
 use crate::time::Time;
 
 impl Client {
-    /// [`super::ClientRequest::OpenAppend`].
+    /// Handles [`super::ClientRequest::OpenAppend`].
     pub(super) fn on_open_append(
         &mut self,
         now: Time,
@@ -36,7 +36,7 @@ impl Client {
         self.ask(now, identity, body, then, fx);
     }
 
-    /// The file that is to be appended to is there.
+    /// Handles the response to the lookup or creation of the file to append to.
     pub(super) fn on_append_target(
         &mut self,
         now: Time,
@@ -70,7 +70,7 @@ impl Client {
         }
     }
 
-    /// The file is taken for one writer.
+    /// Handles the response to a request for exclusive access.
     pub(super) fn on_taken(
         &mut self,
         now: Time,
@@ -97,7 +97,7 @@ impl Client {
     ) {
         let handle = self.next_handle();
         let (file, length) = (status.id, status.length);
-        // Whoever changes what is in the file meanwhile gives that another number.
+        // Use the node id, because an edit by another client changes the content id.
         let node = if status.node.0 == 0 { file } else { status.node };
         let target = Target {
             handle,
@@ -138,7 +138,7 @@ impl Client {
         true
     }
 
-    /// What a chunkserver says of a file's tail.
+    /// Routes a chunkserver's message about a tail to the appenders that it concerns.
     pub(super) fn on_tail_message(
         &mut self,
         now: Time,
@@ -166,7 +166,7 @@ impl Client {
         }
     }
 
-    /// [`super::ClientRequest::Follow`].
+    /// Handles [`super::ClientRequest::Follow`].
     pub(super) fn on_follow(
         &mut self,
         now: Time,
@@ -183,7 +183,8 @@ impl Client {
         true
     }
 
-    /// The file that a follower reads was located: what is there already is read as any file is.
+    /// Handles the locations of a followed file. If data is already available, the follower becomes an
+    /// ordinary read.
     pub(super) fn on_follow_located(
         &mut self,
         now: Time,
@@ -229,7 +230,7 @@ impl Client {
         }
     }
 
-    /// A file is closed: whoever waits for it to grow waits for nothing.
+    /// Cancels the followers of a file that is being closed.
     pub(super) fn cancel_followers(&mut self, now: Time, handle: HandleId, fx: &mut Fx) {
         let calls: alloc::vec::Vec<CallId> =
             self.followers.iter().filter(|(_, f)| f.handle == handle).map(|(call, _)| *call).collect();

@@ -1,8 +1,10 @@
-//! Giving back what is dead in chunks that files have parts of. What still lives there is read, appended to a pack and put in its place, after
-//! which nobody refers to the old chunk. Files in many small parts are written together in the same way.
+//! Compaction and defragmentation. Compaction reads the live extents of a mostly dead chunk, appends them to
+//! a pack and repoints the files, which leaves the old chunk unreferenced. Defragmentation rewrites runs of
+//! small extents in the same way.
 //!
-//! No file changes by it: its content keeps its number, and whoever changes or copies a file meanwhile keeps the old chunk, which is then
-//! cleaned another time. This is done by a client, so the bytes go the way on which all others go, with the same checks.
+//! Neither changes a file's bytes or its content id. A file that is modified or copied concurrently keeps its
+//! reference to the old chunk, which a later pass compacts. The work runs in a client, so the data takes the
+//! normal path with the normal checks.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
@@ -17,32 +19,33 @@ use crate::error::{ClientError, MasterError};
 use crate::id::ChunkId;
 use crate::message::{FilePlan, LivePart, MasterReply, MasterRequest, PartPlace};
 
-/// Parts that are moved at once.
+/// The maximum number of extents moved concurrently.
 const AT_ONCE: usize = 64;
-/// Bytes of them at the most, unless one alone has more.
+/// The maximum total size of those extents, unless a single one is larger.
 const AT_ONCE_BYTES: u64 = 32 << 20;
-/// Parts asked for with one request.
+/// The number of extents listed per request.
 const PAGE: u32 = 1_000;
-/// A file that changes so often between two questions is gathered another time.
+/// A file that changes this many times between a stat and a locate is left for a later pass.
 const LOCATE_TRIES: u32 = 20;
 
-/// What was done.
+/// The result of a compaction or defragmentation pass.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Cleaned {
-    /// Parts of files that were moved.
+    /// The number of extents moved.
     pub parts: u64,
-    /// Their bytes.
+    /// The total size of the moved extents, in bytes.
     pub bytes: u64,
-    /// Parts that somebody changed meanwhile, or that could not be read.
+    /// The number of extents skipped because they changed concurrently or could not be read.
     pub left: u64,
 }
 
-/// Moves everything out of the chunks of which at least `dead_percent` is dead, and separates files of different storage classes that share a chunk, until
-/// `most_bytes` were moved. The master chooses the new packs, and paces cold data by how fast it is encoded again. Root only. With `keep` the old chunks
-/// stay for as long as something deleted: a backup of the master's directory may refer to them.
+/// Moves all live data out of chunks that are at least `dead_percent` dead, and separates files of different
+/// storage classes that share a chunk, until `most_bytes` have been moved. The master chooses the new packs,
+/// and paces cold data by the speed of re-encoding. Requires root. With `keep`, the old chunks are retained
+/// as long as deleted files are, because a backup of the master's directory may refer to them.
 ///
 /// # Errors
-/// The master's refusal, or that it can't be reached. What was moved before stays moved.
+/// Fails if the master rejects a request or is unreachable. Data that was already moved stays moved.
 pub async fn clean<C: Caller>(
     caller: &C,
     dead_percent: u8,
@@ -50,10 +53,10 @@ pub async fn clean<C: Caller>(
     keep: bool,
 ) -> Result<Cleaned, ClientError> {
     let (mut cleaned, mut after) = (Cleaned::default(), None);
-    // A chunk of which a part can't be moved stays anyway, and must not hold up those behind it.
+    // A chunk with an unmovable extent cannot be freed anyway, and must not delay the chunks after it.
     let mut stuck = BTreeSet::new();
     let mut before = cleaned;
-    // A stripe that is only partly written could not be encoded.
+    // Do not stop in the middle of a stripe: a partly written one could not be encoded.
     let mut is_in_stripe = false;
     loop {
         let (parts, next) =
@@ -69,7 +72,7 @@ pub async fn clean<C: Caller>(
             let (now, later) = rest.split_at(count);
             rest = later;
             is_in_stripe = now.last().is_some_and(|part| part.is_continued);
-            // What files have in common is moved for one of them first, so that the others can share it there, too.
+            // Move shared data for one file first, so that the other files can share the new copy.
             let mut moves = (ChunkId(0), 0);
             let (first, others): (Vec<&LivePart>, Vec<&LivePart>) = now.iter().partition(|part| {
                 let (of, end) = (part.chunk, part.at + part.length);
@@ -99,7 +102,7 @@ pub async fn clean<C: Caller>(
             }
         }
         match next {
-            // There are more than were listed: whoever finds nothing that moves ends.
+            // The master has more candidates than it listed. Stop if the last round moved nothing.
             Some(place) if place.offset == u64::MAX && cleaned.parts == before.parts => return Ok(cleaned),
             Some(place) if cleaned.bytes < most_bytes || is_in_stripe => {
                 before = if place.offset == u64::MAX { cleaned } else { before };
@@ -152,11 +155,12 @@ fn joined(read: ClientResponse) -> Result<Bytes, ClientError> {
     }
 }
 
-/// Writes the next stretches of files together that consist of many small parts, and returns where to go on; `None` at the end of all files. Root only.
-/// Of files that were changed within `rest_ms`, only the worst. `keep` as in [`clean`].
+/// Defragments the next ranges that consist of many small extents. Returns the position at which to continue,
+/// or `None` after the last file. Requires root. Files modified within `rest_ms` are only included if they
+/// are severely fragmented. See [`clean`] for `keep`.
 ///
 /// # Errors
-/// The master's refusal, or that it can't be reached.
+/// Fails if the master rejects a request or is unreachable.
 pub async fn gather<C: Caller>(
     caller: &C,
     from: Option<PartPlace>,
@@ -178,8 +182,8 @@ pub async fn gather<C: Caller>(
     Ok(next)
 }
 
-/// Moves all parts of a stretch in their order, so that they follow each other in the pack, and are one. A part that is written over meanwhile stays
-/// out of that alone.
+/// Moves all extents of a range in order, so that they are contiguous in the pack and merge into one. If an
+/// extent is overwritten concurrently, only that extent is skipped.
 async fn gather_stretch<C: Caller>(caller: &C, stretch: LivePart, keep: bool) -> Result<u64, ClientError> {
     let plan = locate(caller, stretch).await?;
     let places: Vec<_> = plan
@@ -188,7 +192,7 @@ async fn gather_stretch<C: Caller>(caller: &C, stretch: LivePart, keep: bool) ->
         .map(|part| (part.file_offset, part.chunk.chunk, part.chunk_offset, part.length))
         .collect();
     let bytes: u64 = places.iter().map(|(.., length)| length).sum();
-    // The parts at its ends may have become large ones.
+    // The extents at either end of the range may have become large ones.
     if places.len() < 2 || bytes > AT_ONCE_BYTES {
         return Ok(0);
     }
@@ -198,7 +202,8 @@ async fn gather_stretch<C: Caller>(caller: &C, stretch: LivePart, keep: bool) ->
     }
     let edits = places.iter().map(|&(offset, chunk, at, length)| {
         let data = rest.split_to(length as usize);
-        // The zeros of a hole are the same few again and again, and would never join their neighbours.
+        // A hole repeats one small block of zeros. If that stayed shared, it would never merge with its
+        // neighbours.
         let shares = data.iter().any(|byte| *byte != 0);
         FileEdit::Move { offset, chunk, at: at as u32, data, keep, shares }
     });
@@ -207,7 +212,8 @@ async fn gather_stretch<C: Caller>(caller: &C, stretch: LivePart, keep: bool) ->
     Ok(places.len() as u64)
 }
 
-/// Where the bytes of a stretch are now. A file that is being written has another content every moment.
+/// Returns the current locations of a range. Retries because the content id of a file that is being written
+/// keeps changing.
 async fn locate<C: Caller>(caller: &C, stretch: LivePart) -> Result<FilePlan, ClientError> {
     let LivePart { place: PartPlace { file: node, offset }, mut content, length, .. } = stretch;
     let mut tries = 0..LOCATE_TRIES;
@@ -215,7 +221,7 @@ async fn locate<C: Caller>(caller: &C, stretch: LivePart) -> Result<FilePlan, Cl
         let request = MasterRequest::LocateFile { file: content, offset, length: length.into() };
         match caller.call(ClientRequest::Master(request)).await {
             Ok(ClientResponse::Master(MasterReply::Located(mut plan))) => {
-                // What somebody appends to is no part yet.
+                // The open tail is not an extent yet.
                 let tail = plan.tail.take().map_or(u64::MAX, |tail| tail.file_offset);
                 plan.extents.retain(|part| part.file_offset < tail);
                 return Ok(plan);
@@ -231,7 +237,7 @@ async fn locate<C: Caller>(caller: &C, stretch: LivePart) -> Result<FilePlan, Cl
     }
 }
 
-/// Waits for all of them, which go on side by side.
+/// Runs the futures concurrently and returns their outputs in order.
 async fn all<F: Future>(futures: impl Iterator<Item = F>) -> Vec<F::Output> {
     let mut doing: Vec<Result<Pin<Box<F>>, F::Output>> = futures.map(|future| Ok(Box::pin(future))).collect();
     poll_fn(|cx| {

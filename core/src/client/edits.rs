@@ -1,7 +1,8 @@
-//! Changes of files: what is written anywhere in a file is appended to a pack first, then the master is told which bytes of it belong where.
+//! In-place file edits. The written bytes are first appended to a pack, and then the master is told where in
+//! the file they belong.
 //!
-//! Many files share one pack, and what is ready goes to the master together. One request for each pack is under way at a time, so changes of
-//! one file keep their order.
+//! Many files share a pack, and edits that are ready go to the master in one request. Each pack has at most
+//! one request in flight, so the edits of a file stay in order.
 
 mod choice;
 mod directory_keys;
@@ -33,43 +34,45 @@ use crate::payload::MAX_BATCH;
 use crate::reached;
 use crate::time::{Span, Time};
 
-/// Calls that the client makes to its own appenders have numbers from here on.
+/// The first call id used for the client's internal calls to its own appenders.
 const OWN_CALLS: u64 = 1 << 63;
-/// A pack that nobody has used for so long ends.
+/// A pack is ended after being unused for this long.
 const IDLE: Span = Span::from_ms(5_000);
-/// While bytes are on their way into a pack for longer, the master is told that its writer lives.
+/// How often the client keeps a pack alive at the master while it has pending edits.
 const TELL: Span = Span::from_ms(3_000);
-/// A pack that has so much is followed by another one: its chunks can't be freed before it ends.
+/// The size at which a pack is replaced by a new one, because its chunks cannot be freed until it ends.
 const MOST_BYTES: u64 = 256 << 20;
-/// The most edits of one request.
+/// The maximum number of edits per request.
 const MOST_EDITS: usize = 1_000;
-/// Bytes of paths in one request: masters take requests of 1 MiB.
+/// The maximum total length of the paths in one request. Masters accept requests of up to 1 MiB.
 const MOST_NAMES: usize = 512 << 10;
-/// So many moved parts are remembered for each pack.
+/// The maximum number of moved extents remembered per pack.
 const MOST_MOVED: usize = 100_000;
-/// Masters that know no packs are asked again after this time.
+/// How long to wait before retrying masters that do not support packs.
 const UNKNOWN: Span = Span::from_ms(60_000);
-/// That files can't share a pack is believed for so long: it ends when the last chunkserver has come with a release that knows windows.
+/// How long the client assumes that files cannot share a pack. That restriction ends once every chunkserver
+/// supports byte ranges in tokens.
 const ALONE: Span = Span::from_ms(1_000);
 
 /// All packs of a client.
 #[derive(Debug, Default)]
 pub(super) struct Packs {
     packs: BTreeMap<u64, Pack>,
-    /// What packs and own calls were numbered last.
+    /// The last number assigned to a pack, a job or an internal call.
     last: u64,
-    /// Whose piece each own call appends.
+    /// The piece that each internal call appends.
     pieces: BTreeMap<CallId, Place>,
-    /// Until tokens have windows each file has a pack of its own, and small files none. That is known until then.
+    /// Until this time, assume that tokens have no byte ranges: each file then needs its own pack, and small
+    /// files are not packed.
     alone_until: Time,
-    /// Files that could have been packed, had there been a pack.
+    /// The number of files that could have been packed if a pack had been open.
     missed: u32,
-    /// The masters know no packs, as far as is known until then.
+    /// Until this time, assume that the masters do not support packs.
     unknown_until: Time,
     directory_keys: DirectoryKeys,
 }
 
-/// A piece of a change.
+/// Identifies one piece of a job.
 #[derive(Clone, Copy, Debug)]
 struct Place {
     pack: u64,
@@ -80,28 +83,28 @@ struct Place {
 #[derive(Debug, Default)]
 struct Pack {
     identity: Arc<Identity>,
-    /// How it is stored, with zeros for the master's settings.
+    /// Zero fields select the master's defaults.
     options: StorageOptions,
     /// The key of all data in it; `None` until it gets its first job.
     key: Option<PackKey>,
-    /// The only file for which it may be used.
+    /// The only file that may use this pack, if it is restricted to one.
     only: Option<FileId>,
-    /// It has zeros alone. A few of them are shared by whatever is long and empty, and nothing else may stay for their sake.
+    /// The pack holds only zeros. Large holes share a few such blocks, which must not keep other data alive.
     is_zeros: bool,
-    /// Parts of other chunks that it has, too: copies of a file share them here as they did there.
+    /// Extents already moved into this pack, so that files that shared them before still share them.
     moved: BTreeMap<(ChunkId, u32, u32), Piece>,
-    /// Once it has begun.
+    /// Set once the master has opened the pack.
     open: Option<Open>,
     jobs: VecDeque<Job>,
-    /// How many of the first jobs the master is being told of.
+    /// The number of leading jobs in the request in flight.
     asked: usize,
-    /// Why those jobs are given up, once the pack has ended.
+    /// The error with which those jobs fail once the pack has ended.
     unheard: Option<ClientError>,
-    /// So many of the first jobs go one by one: together they were refused.
+    /// The number of leading jobs to send one by one, because they were rejected as a batch.
     singly: usize,
-    /// When the master last heard of it.
+    /// When the last request about this pack was sent to the master.
     told: Time,
-    /// It takes nothing new.
+    /// The pack accepts no new jobs.
     is_full: bool,
     used: Time,
     retry_at: Option<Time>,
@@ -116,7 +119,7 @@ struct Open {
     appended: u64,
 }
 
-/// One call.
+/// The edits of one call.
 #[derive(Debug)]
 struct Job {
     number: u64,
@@ -125,14 +128,14 @@ struct Job {
     key: PackKey,
     changes: Vec<FileEdit>,
     parts: Vec<Part>,
-    /// Pieces that are not in the pack yet; `None` before any was sent.
+    /// The number of pieces not yet stored in the pack; `None` before the first is sent.
     missing: Option<usize>,
-    /// The pack that it was in first has ended.
+    /// The job is being retried because its first pack ended.
     is_again: bool,
 }
 
 impl Packs {
-    /// An own call that nobody waits for.
+    /// An internal call whose result is ignored.
     pub(super) const NOBODY: CallId = CallId(OWN_CALLS);
 
     pub(super) fn len(&self) -> usize {
@@ -150,7 +153,7 @@ impl Packs {
 }
 
 impl Client {
-    /// [`super::ClientRequest::Edit`].
+    /// Handles [`super::ClientRequest::Edit`].
     pub(super) fn on_edit(
         &mut self,
         now: Time,
@@ -165,7 +168,7 @@ impl Client {
         self.enqueue(now, identity, options, job, fx);
     }
 
-    /// The master answered [`MasterRequest::BeginPack`].
+    /// Handles the response to [`MasterRequest::BeginPack`].
     pub(super) fn on_pack_begun(
         &mut self,
         now: Time,
@@ -194,7 +197,7 @@ impl Client {
         let mut others = VecDeque::new();
         self.packs.alone_until = if alone { now + ALONE } else { now };
         if alone {
-            // New files can't share one, and have no number yet.
+            // New files cannot share a pack, and have no id yet to which one could be restricted.
             let is_new = |job: &Job| matches!(job.changes.first(), Some(FileEdit::Make { .. }));
             let (new, jobs): (VecDeque<Job>, VecDeque<Job>) =
                 core::mem::take(&mut pack.jobs).into_iter().partition(is_new);
@@ -203,7 +206,8 @@ impl Client {
             (pack.jobs, others) = jobs.into_iter().partition(|job| Some(job.file) == pack.only);
         }
         let (identity, options) = (pack.identity.clone(), pack.options);
-        // Nobody may find a pack for all files when it is time to ask again: neither this one, nor one from before the cluster had members.
+        // No shared pack may remain when `alone_until` expires: neither this one nor one opened before the
+        // cluster became secure.
         for pack in self.packs.packs.values_mut().filter(|pack| alone && pack.open.is_some()) {
             pack.is_full |= pack.only.is_none();
         }
@@ -213,7 +217,7 @@ impl Client {
         self.pump_pack(now, number, fx);
     }
 
-    /// Does everything that can be done now.
+    /// Makes all progress that is currently possible on a pack.
     fn pump_pack(&mut self, now: Time, number: u64, fx: &mut Fx) {
         while let Some((handle, call, bytes)) = self.next_piece(number) {
             self.with_appender(now, handle, fx, |appender, cx| appender.on_append(cx, call, bytes, None));
@@ -222,7 +226,7 @@ impl Client {
         self.tend_pack(now, number, fx);
     }
 
-    /// The next bytes to append.
+    /// Returns the next bytes to append to a pack.
     fn next_piece(&mut self, number: u64) -> Option<(HandleId, CallId, Bytes)> {
         let pack = self.packs.packs.get_mut(&number).filter(|pack| pack.unheard.is_none())?;
         let open = pack.open.as_mut()?;
@@ -253,7 +257,7 @@ impl Client {
         None
     }
 
-    /// An own call was answered.
+    /// Handles the result of an internal call.
     pub(super) fn on_own_answer(&mut self, now: Time, call: CallId, result: ClientResult, fx: &mut Fx) {
         let Some(Place { pack: number, job, part }) = self.packs.pieces.remove(&call) else { return };
         let offset = match result {
@@ -277,7 +281,8 @@ impl Client {
         self.send_edits(now, number, fx);
     }
 
-    /// The pack takes nothing more. Changes whose bytes are not in it are not made; the others go on.
+    /// Handles a failed append. The pack accepts no more jobs. Jobs with missing data fail, and the others
+    /// continue.
     fn on_unappended(&mut self, now: Time, number: u64, error: &ClientError, fx: &mut Fx) {
         let Some(pack) = self.packs.packs.get_mut(&number) else { return };
         pack.is_full = true;
@@ -288,18 +293,18 @@ impl Client {
         let is_lacking = |place: &Place| lacking.iter().any(|job| job.number == place.job);
         self.packs.pieces.retain(|_, place| !is_lacking(place));
         self.refuse(now, (&identity, options), lacking, error, fx);
-        // Some may have waited behind those.
+        // Other jobs may have been waiting behind the failed ones.
         self.pump_pack(now, number, fx);
     }
 
-    /// Tells the master of all changes whose bytes are in the pack, up to the first one that lacks some.
+    /// Sends the master the leading jobs whose data is completely stored in the pack.
     fn send_edits(&mut self, now: Time, number: u64, fx: &mut Fx) {
         let Some(pack) = self.packs.packs.get(&number) else { return };
         let Some(open) = pack.open else { return };
         if pack.asked > 0 || pack.retry_at.is_some_and(|at| at > now) {
             return;
         }
-        // A change that is older and still on its way through another pack goes first.
+        // An older edit of the same file that is pending in another pack goes first.
         let others = self.packs.packs.iter().filter(|(other, _)| **other != number);
         let older: BTreeMap<FileId, u64> = others
             .flat_map(|(_, pack)| pack.jobs.iter().rev().map(|job| (job.file, job.number)))
@@ -326,7 +331,7 @@ impl Client {
         self.ask(now, identity, body, Origin::Edited(number), fx);
     }
 
-    /// The master answered [`MasterRequest::Edit`].
+    /// Handles the response to [`MasterRequest::Edit`].
     pub(super) fn on_edited(
         &mut self,
         now: Time,
@@ -349,7 +354,7 @@ impl Client {
                 let (identity, options) = (pack.identity.clone(), pack.options);
                 let is_gone = is_gone(&error);
                 if jobs.len() > 1 && !is_gone && matches!(error, ClientError::Master(_)) {
-                    // One of them spoils it for the others.
+                    // One job caused the whole batch to be rejected, so retry them one by one.
                     pack.singly = jobs.len();
                     let rest = core::mem::replace(&mut pack.jobs, jobs);
                     pack.jobs.extend(rest);
@@ -365,10 +370,12 @@ impl Client {
                 return self.pump_all(now, fx);
             }
         };
-        // A record that does not make one change of a file makes no later one either, and those may be good.
+        // Once a log record rejects one edit of a file, it rejects that file's later edits too. Those may be
+        // valid, so retry them.
         let (mut waits, mut unmade) = (VecDeque::new(), BTreeSet::new());
         for job in jobs {
-            // All of its answers, also those behind a refusal: the next ones are another call's.
+            // Consume all results of this job, including those after a rejection: the following ones belong
+            // to another call.
             let answers: Vec<Edited> = edits.by_ref().take(job.parts.len()).collect();
             let result = outcome(&job, answers);
             let is_behind = job.file.0 != 0 && result.is_err() && !unmade.insert(job.file);
@@ -389,7 +396,7 @@ impl Client {
         self.pump_all(now, fx);
     }
 
-    /// Goes on with all packs: what was older than a change in another one may be done.
+    /// Pumps all packs, because an edit that blocked a later one in another pack may have completed.
     fn pump_all(&mut self, now: Time, fx: &mut Fx) {
         let numbers: Vec<u64> = self.packs.packs.keys().copied().collect();
         for number in numbers {
@@ -397,7 +404,8 @@ impl Client {
         }
     }
 
-    /// Changes were not made. If that is only since the pack has ended, of which the master had not heard for a while, they go into another one.
+    /// Fails jobs that were not applied. If the only cause is that the pack expired at the master, retries
+    /// them once in another pack.
     fn refuse(
         &mut self,
         now: Time,
@@ -417,7 +425,7 @@ impl Client {
         }
     }
 
-    /// Answers everybody who waits for a pack, which is gone.
+    /// Removes a pack that is no longer usable, and fails or retries its jobs.
     fn fail_pack(&mut self, now: Time, number: u64, error: &ClientError, fx: &mut Fx) {
         let Some(pack) = self.packs.packs.remove(&number) else { return };
         self.packs.pieces.retain(|_, place| place.pack != number);
@@ -433,7 +441,7 @@ impl Client {
         self.ask(now, identity, MasterRequest::EndPack { pack: open.file }, Origin::Nobody, fx);
     }
 
-    /// Ends a pack that is not needed, and sets its alarm.
+    /// Ends the pack if it is no longer needed, and otherwise sets its timer.
     fn tend_pack(&mut self, now: Time, number: u64, fx: &mut Fx) {
         let Some(pack) = self.packs.packs.get_mut(&number) else { return };
         pack.is_full |= pack.open.is_some_and(|open| open.appended >= MOST_BYTES);
@@ -444,12 +452,12 @@ impl Client {
             return self.close_pack(now, pack.open, pack.identity, fx);
         }
         let wake = pack.retry_at.unwrap_or(if is_idle { pack.used + IDLE } else { pack.told + TELL });
-        // While it begins or ends, the master's answer is all that there is to wait for.
+        // While the pack is being opened or ended, only the master's response can make progress.
         let waits = pack.open.is_none() || pack.unheard.is_some();
         self.timers.set(Sleeper::Pack(number), Some(wake).filter(|_| !waits));
     }
 
-    /// A pack's alarm went off.
+    /// Handles a pack's timer.
     pub(super) fn on_pack_due(&mut self, now: Time, number: u64, fx: &mut Fx) {
         let Some(pack) = self.packs.packs.get_mut(&number) else { return };
         pack.retry_at = pack.retry_at.filter(|at| *at > now);
@@ -463,7 +471,7 @@ impl Client {
     }
 }
 
-/// The refusal of a new file, with its path, which the master left out.
+/// Adds the path, which the master omits, to the error for a new file.
 fn named(error: MasterError, job: &Job) -> MasterError {
     let Some(FileEdit::Make { path, .. }) = job.changes.first() else { return error };
     match error {
@@ -475,18 +483,18 @@ fn named(error: MasterError, job: &Job) -> MasterError {
     }
 }
 
-/// Whether a pack has ended.
+/// Returns whether the error means that the pack has ended.
 fn is_gone(error: &ClientError) -> bool {
     matches!(error, ClientError::Master(MasterError::UploadGone(_) | MasterError::NotFound(_)))
 }
 
-/// What came of all edits of one call.
+/// Combines the results of all edits of one call.
 fn outcome(job: &Job, edits: Vec<Edited>) -> Result<ClientResponse, MasterError> {
     let mut response = ClientResponse::Done;
     for edit in edits {
         response = match (edit, response) {
             (Edited::Refused(error), _) => return Err(named(error, job)),
-            // The first one says where the bytes begin.
+            // The first result has the offset at which the data starts.
             (Edited::Done { length, content, .. }, ClientResponse::Edited { offset, .. })
             | (Edited::Done { offset, length, content }, _) => {
                 ClientResponse::Edited { offset, length, content }

@@ -1,5 +1,6 @@
-//! Waiting for a file to grow. The primary of its tail answers as soon as more is committed; while there is no tail, the master is asked
-//! from time to time. Who follows on asks the same primary again, so that nobody waits while the masters choose who leads.
+//! Waits for a file to grow. The primary of the tail responds as soon as more data is committed. While there
+//! is no tail, the follower polls the master. The next call goes straight to the same primary, so that a
+//! leader election does not delay it.
 
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
@@ -17,13 +18,13 @@ use crate::payload::{MAX_PAYLOAD, Payload};
 use crate::reached;
 use crate::time::{Span, Time};
 
-/// How often the master is asked for a file to which nobody appends.
+/// How often to poll the master about a file that has no open tail.
 const IDLE: Span = Span::from_ms(1_000);
-/// A primary without an answer for so long is asked again, in case that it is not the primary any more. For so long the master's word holds
-/// on who may read.
+/// How long a tail's location, and the master's permission to read it, stay valid. The follower then asks the
+/// master again, in case the primary has changed.
 const PATIENCE: Span = Span::from_ms(30_000);
 
-/// Where a file's tail was when the master was asked last.
+/// The location of a file's tail, as last reported by the master.
 #[derive(Clone, Debug)]
 pub(super) struct Tail {
     chunk: ChunkId,
@@ -33,10 +34,10 @@ pub(super) struct Tail {
     until: Time,
 }
 
-/// Where it is.
+/// The state of a follower.
 #[derive(Debug)]
 enum Phase {
-    /// The master is to be asked at this time.
+    /// The next request is due at this time.
     Due(Time),
     Locating,
     Waiting {
@@ -57,10 +58,10 @@ pub(super) struct Follower {
     offset: u64,
     length: u32,
     phase: Phase,
-    /// The tail that is waited for, or is to be tried before the master is asked.
+    /// The tail being waited on, or to be tried before asking the master.
     pub(super) tail: Option<Tail>,
     attempt: u32,
-    /// Answered: can be forgotten.
+    /// The call has completed and can be removed.
     pub(super) gone: bool,
 }
 
@@ -78,12 +79,12 @@ impl Follower {
         Follower { call, handle, identity, path, file, offset, length, phase, tail, attempt: 0, gone: false }
     }
 
-    /// The bytes that it is for, of a file that has `length` now.
+    /// Returns the requested range, limited to the file's current `length`.
     pub(super) fn range(&self, length: u64) -> core::ops::Range<u64> {
         self.offset..length.min(self.offset.saturating_add(u64::from(self.length)))
     }
 
-    /// The read of bytes that are there.
+    /// Converts the follower into a read of data that is already available.
     pub(super) fn into_read(self, range: core::ops::Range<u64>, now: Time) -> ReadCall {
         ReadCall::new(self.call, self.identity, self.path, self.file, range, now)
     }
@@ -98,12 +99,12 @@ impl Follower {
             self.phase = Phase::Locating;
             let body =
                 MasterRequest::LocateFile { file: self.file, offset: self.offset, length: LOCATE_BYTES };
-            // It waits for as long as it takes.
+            // A timeout only causes a retry: a follower waits indefinitely.
             cx.ask(body, Origin::Follow { call: self.call }, cx.now + cx.patience());
         }
     }
 
-    /// The master answered. Yields the plan if there is something to read.
+    /// Handles the master's response. Returns the plan if there is data to read.
     pub(super) fn on_located(
         &mut self,
         cx: &mut Context<'_>,
@@ -157,7 +158,7 @@ impl Follower {
         self.tail = Some(tail);
     }
 
-    /// The primary answered.
+    /// Handles the primary's response.
     pub(super) fn on_read_reply(
         &mut self,
         cx: &mut Context<'_>,
@@ -218,7 +219,7 @@ impl Follower {
         }
     }
 
-    /// Nobody waits any more.
+    /// Fails the call because its file was closed.
     pub(super) fn cancel(&mut self, cx: &mut Context<'_>, sources: &mut Sources) {
         if let Phase::Waiting { read, primary, .. } = &self.phase {
             sources.landed(*read, primary);

@@ -1,4 +1,4 @@
-//! The client of a mount that has directories on loan: calls and their answers pass through [`Lent`].
+//! Routes the calls of a mount that uses directory delegations, and their results, through [`Lent`].
 
 use alloc::boxed::Box;
 
@@ -12,12 +12,13 @@ use crate::mount::{Lent, LoanCall, Out, QueueReport};
 use crate::time::Time;
 
 impl Client {
-    /// How many changes of directories on loan the log may lack, and how often some were lost.
+    /// Returns the number of delegated changes that may not be in the log yet, and the number of times that
+    /// changes were lost.
     pub fn unsent(&self) -> (u64, u64) {
         self.lent.as_ref().map_or((0, 0), |lent| lent.unsent())
     }
 
-    /// [`ClientRequest::Loans`] while nothing was ever borrowed.
+    /// Handles [`ClientRequest::Loans`] before delegations are enabled.
     pub(super) fn on_loan_call(&mut self, call: CallId, asked: LoanCall, fx: &mut Fx) {
         let response = match asked {
             LoanCall::Poll { .. } => ClientResponse::Queue(QueueReport::Empty),

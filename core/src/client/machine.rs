@@ -1,4 +1,5 @@
-//! The root of the client: hands every input to the part that it concerns, and turns what the parts want into effects.
+//! The client's top-level state machine. It routes each input to its component and turns the components'
+//! actions into effects.
 
 use alloc::collections::BTreeMap;
 use alloc::collections::VecDeque;
@@ -30,14 +31,14 @@ use crate::time::Time;
 
 pub(super) type Fx = Effects<ClientResult>;
 
-/// The machine.
+/// The client state machine.
 #[derive(Debug)]
 pub struct Client {
     pub(super) config: ClientConfig,
     pub(super) rng: Rng,
-    /// As whom, where a call does not say it.
+    /// The identity for calls that do not specify one.
     pub(super) identity: Arc<Identity>,
-    /// Of a mount that borrows directories.
+    /// Present in a mount that uses directory delegations.
     pub(super) lent: Option<alloc::boxed::Box<crate::mount::Lent>>,
     requests: Requests,
     pub(super) writers: BTreeMap<HandleId, Writer>,
@@ -53,19 +54,19 @@ pub struct Client {
     recoveries: u64,
 }
 
-/// A file open for reading: the identity is fixed, so that all reads see the same contents.
+/// A file open for reading. Its content id is fixed, so all reads see the same contents.
 #[derive(Debug)]
 pub(super) struct Reader {
     pub(super) identity: Arc<Identity>,
     pub(super) path: Arc<str>,
     pub(super) file: FileId,
     length: u64,
-    /// Where it grows, for who follows it.
+    /// The last known tail, for followers.
     pub(super) tail: Option<Tail>,
 }
 
 impl Client {
-    /// A client.
+    /// Creates a client.
     pub fn new(setup: ClientSetup) -> Client {
         let mut rng = Rng::stream(setup.seed, "client");
         let client = ClientId(rng.u64());
@@ -89,13 +90,13 @@ impl Client {
         }
     }
 
-    /// The same, with a quicker way to add chunks up.
+    /// Uses a faster Galois field kernel for degraded reads.
     pub fn with_adder(mut self, adder: crate::code::Adder) -> Client {
         self.sources.adder = adder;
         self
     }
 
-    /// Figures for metrics and for the simulator's bounds.
+    /// Returns the client's metrics, which the simulator also checks against its bounds.
     pub fn metrics(&self) -> Metrics {
         use MetricKind::{Counter, Gauge};
         let mut into = Metrics::new();
@@ -121,7 +122,8 @@ impl Client {
         into
     }
 
-    /// Entries of its tables: what must be bounded by what is under way and by the settings.
+    /// Returns the size of each internal table. Each must be bounded by the operations in flight and the
+    /// configuration.
     pub fn table_sizes(&self) -> Vec<(&'static str, usize)> {
         let (flights, busy) = self.sources.under_way();
         Vec::from([
@@ -141,7 +143,7 @@ impl Client {
         ])
     }
 
-    /// Runs one step of the requests, as the client's own identity, and carries out what it wants.
+    /// Runs one step of the request tracker under the client's own identity, and performs its actions.
     fn with_requests<T>(
         &mut self,
         now: Time,
@@ -155,7 +157,8 @@ impl Client {
         result
     }
 
-    /// Carries out what parts want. Requests are started here, which makes them want sends.
+    /// Performs the components' actions. Starting a request produces further actions, which are performed
+    /// too.
     pub(super) fn perform(&mut self, now: Time, actions: Vec<Action>, fx: &mut Fx) {
         let mut queue = VecDeque::from(actions);
         while let Some(action) = queue.pop_front() {
@@ -246,7 +249,7 @@ impl Client {
         fx: &mut Fx,
     ) {
         let found = match request {
-            // The innermost one counts: whoever wraps a request that is wrapped already passes it on.
+            // If wrappers are nested, the innermost identity applies.
             ClientRequest::As { identity, request } => {
                 return self.on_call(now, call, Arc::new(identity), *request, fx);
             }
@@ -379,7 +382,8 @@ impl Client {
         true
     }
 
-    /// Fills in the client's settings where the caller has none. Durability has no "unset": what the caller says holds.
+    /// Fills unset options from the client's configuration. Durability has no unset value, so the caller's
+    /// always applies.
     pub(super) fn options(&self, mut options: StorageOptions) -> StorageOptions {
         let or = |value: u8, default: u8| if value == 0 { default } else { value };
         if options.chunk_bytes == 0 {
@@ -415,7 +419,7 @@ impl Client {
                     self.sources.on_late_reply(read);
                 }
             }
-            // Nobody sends these to a client.
+            // These messages are never sent to a client.
             Message::MasterRequest { .. }
             | Message::FromServer(_)
             | Message::ToServer(_)
@@ -557,7 +561,7 @@ impl Client {
         for outcome in given_up {
             self.on_outcome(now, outcome, fx);
         }
-        // Once for each sleeper that is due: one whose next alarm lies in the past again gets the next wake.
+        // Wake each due component once. If its new timer is already due, it runs on the next wake.
         let mut due = Vec::new();
         while let Some(sleeper) = self.timers.pop_due(now) {
             due.push(sleeper);
@@ -615,7 +619,7 @@ impl Client {
                 self.on_call(now, call, self.identity.clone(), request, fx);
             }
             Input::PeerLost { peer } => self.on_peer_lost(now, &peer, fx),
-            // A client has no disk, and nobody dials it.
+            // A client has no disk and accepts no connections.
             Input::DiskDone { .. } | Input::Proven { .. } => {}
         }
     }

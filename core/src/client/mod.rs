@@ -1,4 +1,5 @@
-//! The client: chunking, pipelined writing, parallel verified reading, retries. The simulator runs the one that users run.
+//! The client state machine: chunking, pipelined writes, parallel verified reads and retries. The simulator
+//! runs the same code as production.
 
 mod action;
 mod appender;
@@ -31,51 +32,56 @@ use crate::id::{Address, ChunkId, FileId, HandleId, UploadId};
 use crate::message::{FilePlan, FileStatus, Identity, MasterReply, MasterRequest, PackKey, StorageOptions};
 use crate::time::UnixMs;
 
-/// What a client is built from.
+/// The parameters of a new client.
 #[derive(Clone, Debug)]
 pub struct ClientSetup {
-    /// Settings.
+    /// The client's configuration.
     pub config: ClientConfig,
-    /// For everything random: client and writer ids, jitter, choice of replicas.
+    /// Seeds all randomness: client and writer ids, jitter and the choice of replicas.
     pub seed: u64,
-    /// As whom, where a call does not say it.
+    /// The identity for calls that do not specify one.
     pub identity: Identity,
-    /// The masters.
+    /// The addresses of the masters.
     pub masters: Vec<Address>,
 }
 
-/// What a program asks of its client.
+/// A call from an application to its client.
 #[derive(Clone, Debug, PartialEq, Hash, Serialize, Deserialize)]
 pub enum ClientRequest {
-    /// Another request, made as somebody else; what it opens or creates stays theirs. → what that one returns
+    /// Makes another request under a different identity. Handles that it opens keep that identity. → the
+    /// inner request's response
     As {
-        /// As whom.
+        /// The identity to use.
         identity: Identity,
-        /// What.
+        /// The inner request.
         request: Box<ClientRequest>,
     },
-    /// A request to the master, repeated until it is answered or the deadline passes. → [`ClientResponse::Master`]
+    /// Sends a request to the master, retrying until it responds or the deadline passes. →
+    /// [`ClientResponse::Master`]
     Master(MasterRequest),
     /// Starts writing a new file, which appears at [`ClientRequest::Close`]. → [`ClientResponse::Created`]
     Create {
-        /// The file.
+        /// The file's path.
         path: String,
-        /// Replace an existing one at close.
+        /// Whether to replace an existing file on close.
         replace: bool,
         /// Permission bits.
         mode: u16,
-        /// How it is stored; zeros take the client's, then the master's settings. The durability is as given.
+        /// Storage options. Zero fields fall back to the client's and then the master's configuration. The
+        /// durability is used as given.
         options: StorageOptions,
     },
-    /// Appends to a created file; answered as soon as the window has room, in order. → [`ClientResponse::Done`]
+    /// Appends to a created file. Writes complete in order, as soon as the write window has room. →
+    /// [`ClientResponse::Done`]
     Write {
         /// From `Created`.
         handle: HandleId,
-        /// Any number of bytes up to the window.
+        /// The data, up to the size of the write window.
         data: Bytes,
     },
-    /// Waits until everything is committed and sealed, and makes the file visible. → [`ClientResponse::Status`]; of a file that is
-    /// appended to, waits for all records. → [`ClientResponse::Done`]
+    /// Waits until all data is committed and sealed, and makes the file visible. →
+    /// [`ClientResponse::Status`]. For a file open for appends, waits for all records. →
+    /// [`ClientResponse::Done`]
     Close {
         /// From `Created` or `Appending`.
         handle: HandleId,
@@ -88,49 +94,50 @@ pub enum ClientRequest {
         /// The [`FileStatus::pack_key`] of that directory.
         pack_key: PackKey,
     },
-    /// Gives an unfinished file up. → [`ClientResponse::Done`]
+    /// Abandons an unfinished file. → [`ClientResponse::Done`]
     Abort {
         /// From `Created`.
         handle: HandleId,
     },
     /// Opens a file for reading. → [`ClientResponse::Opened`]
     Open {
-        /// The file.
+        /// The file's path.
         path: String,
     },
     /// Reads a range, in parallel across chunks and replicas, each byte verified. → [`ClientResponse::Data`]
     Read {
         /// From `Opened`.
         handle: HandleId,
-        /// First byte.
+        /// The offset of the first byte.
         offset: u64,
-        /// Bytes wanted; fewer come at the file's end.
+        /// The number of bytes to read. Fewer are returned at the end of the file.
         length: u32,
     },
-    /// Reads what comes after `offset`, and waits for it if there is nothing yet, for as long as the file is open.
-    /// → [`ClientResponse::Data`], never empty
+    /// Reads from `offset`, waiting for data until the handle is released. → [`ClientResponse::Data`], never
+    /// empty
     Follow {
         /// From `Opened`.
         handle: HandleId,
-        /// First byte.
+        /// The offset of the first byte.
         offset: u64,
-        /// At the most so many bytes.
+        /// The maximum number of bytes to return.
         length: u32,
     },
     /// Opens a file for appends. → [`ClientResponse::Appending`]
     OpenAppend {
-        /// The file.
+        /// The file's path.
         path: String,
-        /// How.
+        /// Whether to create the file, and whether access is exclusive.
         mode: AppendMode,
     },
-    /// Appends a record, whole and in one place, exactly once; many may be under way. → [`ClientResponse::Appended`]
+    /// Appends a record atomically and exactly once. Many appends may be in flight. →
+    /// [`ClientResponse::Appended`]
     Append {
         /// From `Appending`.
         handle: HandleId,
-        /// 1 byte to 16 MiB, and no more than a chunk of the file has.
+        /// 1 byte to 16 MiB, and at most the file's chunk size.
         record: Bytes,
-        /// Only if the file ends here; else the answer is [`ClientError::LengthDiffers`].
+        /// Append only if the file has this length; otherwise fail with [`ClientError::LengthDiffers`].
         expected: Option<u64>,
     },
     /// Waits for all records that were appended so far. → [`ClientResponse::Done`]
@@ -138,19 +145,19 @@ pub enum ClientRequest {
         /// From `Appending`.
         handle: HandleId,
     },
-    /// Changes a file, in this order, for everybody and for good. Whoever opened it before goes on reading what it was, or is told.
-    /// → [`ClientResponse::Edited`]
+    /// Applies edits to a file in order, durably and visibly to all clients. A reader that opened the file
+    /// earlier continues to see the old contents or gets an error. → [`ClientResponse::Edited`]
     Edit {
         /// Its [`FileStatus::node`].
         file: FileId,
-        /// How many replicas it has, and how many of them must hold the bytes; 0: the majority.
+        /// The file's replication target and write quorum. A quorum of 0 means a majority.
         storage: (u8, u8),
         /// Its [`FileStatus::pack_key`].
         pack_key: PackKey,
-        /// How. All are carried out in one step, up to the first that is refused.
+        /// The edits. They are applied in one step, up to the first one that is rejected.
         edits: Vec<FileEdit>,
     },
-    /// Opens a file for reading that was looked at before. → [`ClientResponse::Opened`]
+    /// Opens a file for reading by its content id. → [`ClientResponse::Opened`]
     OpenFile {
         /// Its [`FileStatus::id`].
         file: FileId,
@@ -160,81 +167,83 @@ pub enum ClientRequest {
         /// From `Opened`.
         handle: HandleId,
     },
-    /// Reads all that a plan names, whatever has become of the file since. → [`ClientResponse::Data`]
+    /// Reads all extents of a plan, even if the file has changed since. → [`ClientResponse::Data`]
     Fetch(FilePlan),
-    /// Whether answers were taken while no master led, whatever `stale_ms` permits. → [`ClientResponse::Age`]
+    /// Reports whether the client accepted stale responses while there was no leader, which may exceed
+    /// `stale_ms`. → [`ClientResponse::Age`]
     Age,
-    /// What a mount asks about directories on loan.
+    /// A mount's call about directory delegations.
     Loans(crate::mount::LoanCall),
 }
 
-/// One change of a file.
+/// One edit of a file.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum FileEdit {
-    /// These bytes are there from now on. The file must not end before `offset`.
+    /// Writes bytes at an offset. The file must not end before `offset`.
     Write {
-        /// Where.
+        /// The file offset.
         offset: u64,
-        /// What.
+        /// The bytes to write.
         data: Bytes,
     },
-    /// These bytes come after the last one.
+    /// Appends bytes at the end of the file.
     Append {
-        /// What.
+        /// The bytes to append.
         data: Bytes,
     },
-    /// The file is at least so long, with zeros where nothing was.
+    /// Extends the file with zeros to at least `length`.
     Grow {
-        /// How long it is, as far as is known.
+        /// The file's last known length.
         from: u64,
-        /// How long it is to be.
+        /// The new length.
         length: u64,
     },
-    /// The others are made only while this pack lives: see [`Edit::Guard`](crate::message::Edit::Guard).
+    /// Applies the other edits only while this pack exists: see [`Edit::Guard`](crate::message::Edit::Guard).
     Guard {
-        /// The pack.
+        /// The id of the pack.
         holder: FileId,
     },
-    /// The file is at most so long.
+    /// Truncates the file to at most `length`.
     Cut {
-        /// How long.
+        /// The new length.
         length: u64,
     },
-    /// A new file has these bytes. It is no change of a file, and the only one of its call.
+    /// Creates a file with these contents. It must be the only edit in its call.
     Make {
-        /// Where.
+        /// The file's path.
         path: String,
-        /// Replace an existing file.
+        /// Whether to replace an existing file.
         replace: bool,
         /// Permission bits.
         mode: u16,
-        /// All of it.
+        /// The complete contents.
         data: Bytes,
     },
-    /// The same bytes are to lie somewhere else: see [`clean`]. Root only.
+    /// Relocates bytes without changing them: see [`clean`]. Requires root.
     Move {
-        /// Where in the file they begin.
+        /// The file offset of the bytes.
         offset: u64,
-        /// In which chunk they are,
+        /// The chunk that currently holds them.
         chunk: ChunkId,
-        /// and where in it.
+        /// Their offset in that chunk.
         at: u32,
-        /// They.
+        /// The bytes to move.
         data: Bytes,
-        /// Whether the old place stays for a while.
+        /// Whether to retain the old chunk for a while.
         keep: bool,
-        /// Whether they may lie where the same were moved to for somebody else, and not beside their neighbours.
+        /// Whether to reuse a copy already moved for another file, instead of placing the bytes next to their
+        /// neighbours.
         shares: bool,
     },
-    /// The changes before this one were made at that time: see [`Edit::Stamp`](crate::message::Edit::Stamp).
+    /// Sets the modification time of the preceding edits: see [`Edit::Stamp`](crate::message::Edit::Stamp).
     Stamp {
-        /// When.
+        /// The modification time.
         modified: UnixMs,
     },
 }
 
 impl FileEdit {
-    /// How long the names in it are.
+    /// Returns the length of the path in this edit, if it has one.
     fn name_bytes(&self) -> usize {
         if let FileEdit::Make { path, .. } = self { path.len() } else { 0 }
     }
@@ -243,21 +252,23 @@ impl FileEdit {
 /// How a file is opened for appends.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct AppendMode {
-    /// Permission bits and storage of the file if it has to be made; `None`: it must be there.
+    /// The permission bits and storage options with which to create a missing file. With `None`, the file
+    /// must exist.
     pub create: Option<(u16, StorageOptions)>,
-    /// Nobody else may append from now on until this one is closed, or somebody else takes the file; whoever appended before is shut out.
+    /// Fences existing appenders and excludes new ones, until this handle is closed or another exclusive
+    /// writer takes over.
     pub exclusive: bool,
 }
 
-/// What a client answers: one response for each request.
+/// The result of a call. Each request gets exactly one.
 pub type ClientResult = Result<ClientResponse, ClientError>;
 
-/// A success.
+/// The response to a successful call.
 #[derive(Clone, Debug, PartialEq, Hash, Serialize, Deserialize)]
 pub enum ClientResponse {
-    /// Done.
+    /// The call has no result value.
     Done,
-    /// The master's answer.
+    /// The master's response.
     Master(MasterReply),
     /// A file is being written.
     Created {
@@ -265,39 +276,40 @@ pub enum ClientResponse {
         handle: HandleId,
         /// The chunk size in bytes.
         chunk_bytes: u64,
-        /// What the master calls it until it is complete.
+        /// The id of the upload at the master.
         upload: UploadId,
     },
     /// The finished file.
     Status(FileStatus),
-    /// A file is open for reading; its contents are those of this moment, for as long as they are kept.
+    /// A file is open for reading. Reads see its contents as of this moment, for as long as the cluster
+    /// retains them.
     Opened {
         /// For `Read` and `Release`.
         handle: HandleId,
         /// The file's length in bytes.
         length: u64,
-        /// The file, whatever becomes of its name.
+        /// The file's id, which is independent of its name.
         file: FileId,
     },
     /// A file is open for appends.
     Appending {
         /// For `Append` and `Close`.
         handle: HandleId,
-        /// The file, whatever becomes of its name.
+        /// The file's id, which is independent of its name.
         file: FileId,
         /// The file's length in bytes.
         length: u64,
-        /// The number of an exclusive writer, higher than that of any before it; else 0.
+        /// The term of an exclusive writer, which is higher than all earlier terms; otherwise 0.
         term: u64,
     },
-    /// A record is in the file for good.
+    /// A record was committed.
     Appended {
-        /// Where it begins.
+        /// The record's offset in the file.
         offset: u64,
     },
     /// A file was changed.
     Edited {
-        /// Where the first bytes are.
+        /// The file offset of the first bytes written.
         offset: u64,
         /// The file's length now.
         length: u64,
@@ -306,19 +318,19 @@ pub enum ClientResponse {
     },
     /// Bytes, in order.
     Data(Vec<Bytes>),
-    /// How old the oldest of them was, in milliseconds.
+    /// The age of the oldest such response in milliseconds, if there was one.
     Age(Option<u64>),
     /// See [`LoanCall::Poll`](crate::mount::LoanCall::Poll).
     Queue(crate::mount::QueueReport),
 }
 
-/// Whatever answers client calls: a simulated client, or one on a real network.
+/// Executes client calls, either in the simulator or on a real network.
 pub trait Caller {
     /// Makes one call.
     fn call(&self, request: ClientRequest) -> impl Future<Output = ClientResult>;
 }
 
-/// Parts as one, without a copy if there is only one.
+/// Concatenates buffers, without copying if there is only one.
 fn joined(mut parts: Vec<Bytes>) -> Bytes {
     if parts.len() == 1 { parts.remove(0) } else { parts.concat().into() }
 }

@@ -1,4 +1,5 @@
-//! One read of a range of a file: cut into pieces, each fetched from some replica, and from another one if that fails.
+//! Reads one range of a file. The range is split into pieces, and each piece is fetched from one replica,
+//! failing over to others.
 
 mod cache;
 mod decode;
@@ -29,40 +30,40 @@ use crate::payload::{MAX_PAYLOAD, Payload};
 use crate::reached;
 use crate::time::{Span, Time};
 
-/// How far ahead locations are asked for, in bytes.
+/// How far ahead to request locations, in bytes.
 pub(super) const LOCATE_BYTES: u64 = 4 << 30;
 
 /// One call of [`super::ClientRequest::Read`].
 #[derive(Debug, Default)]
 pub(super) struct ReadCall {
     call: CallId,
-    /// As whom the file was opened.
+    /// The identity that opened the file.
     pub(super) identity: Arc<Identity>,
     path: Arc<str>,
     file: FileId,
     end: u64,
-    /// Everything below was cut into pieces.
+    /// All bytes below this offset have been split into pieces.
     cursor: u64,
     pieces: Vec<Piece>,
     /// Bytes that arrived, by offset in the file.
     done: BTreeMap<u64, Bytes>,
-    /// The offset for which the master is being asked.
+    /// The offset whose location is being requested.
     locating: Option<u64>,
     retry_at: Option<Time>,
     attempt: u32,
     progress: Time,
     /// When a server that this call waits for was last seen to deliver data to another call: the replies may just be queued behind others.
     heard: Time,
-    /// The last trouble, for the error message.
+    /// The latest failure, for the error message.
     trouble: Option<ClientError>,
-    /// The master is of an older release, which knows files by their paths only.
+    /// The master runs an older release that locates files only by path.
     by_path: bool,
-    /// Answered: can be forgotten.
+    /// The call has completed and can be removed.
     pub(super) gone: bool,
 }
 
 impl ReadCall {
-    /// A read of `range`, which lies within the file and is not empty.
+    /// Creates a read of `range`, which must be non-empty and lie within the file.
     pub(super) fn new(
         call: CallId,
         identity: Arc<Identity>,
@@ -75,7 +76,7 @@ impl ReadCall {
         ReadCall { call, identity, path, file, cursor, end, progress: now, ..ReadCall::default() }
     }
 
-    /// Does everything that can be done now.
+    /// Makes all progress that is currently possible.
     pub(super) fn pump(&mut self, cx: &mut Context<'_>, sources: &mut Sources) {
         if self.gone || self.locating.is_some() || self.retry_at.is_some_and(|at| at > cx.now) {
             return;
@@ -83,7 +84,8 @@ impl ReadCall {
         if self.retry_at.take().is_some() {
             return self.locate(cx);
         }
-        // All that can go does, also past one that can't: each fresh location may serve only some of the pieces.
+        // Dispatch every piece that can go, even after a stuck one: fresh locations may cover only some of
+        // the pieces.
         let mut stuck = None;
         for index in 0..self.pieces.len() {
             if self.pieces[index].waits() && !self.dispatch(cx, sources, index) {
@@ -107,14 +109,15 @@ impl ReadCall {
         self.finish(cx);
     }
 
-    /// The master answered where the file's bytes are.
+    /// Handles the master's response with the file's locations.
     pub(super) fn on_located(
         &mut self,
         cx: &mut Context<'_>,
         sources: &mut Sources,
         result: Result<MasterReply, ClientError>,
     ) {
-        // Pieces lower down may have failed since, so this is not always the lowest byte wanted now.
+        // Earlier pieces may have failed since the request, so this is not always the lowest offset needed
+        // now.
         let Some(wanted) = self.locating.take() else { return };
         let plan = match result {
             Ok(MasterReply::Located(plan)) => plan,
@@ -130,7 +133,8 @@ impl ReadCall {
                 self.by_path = true;
                 return self.locate(cx);
             }
-            // What is gone is the file that was opened: "not found" could be said of a path where there always was one.
+            // The opened contents are gone. "Not found" would be misleading, because the path may have
+            // existed all along.
             Err(ClientError::Master(MasterError::NotFound(_))) => {
                 return self.fail_stale(cx, sources);
             }
@@ -154,10 +158,11 @@ impl ReadCall {
         self.pump(cx, sources);
     }
 
-    /// Pieces that wait go to where their bytes are now. These may have been moved into other chunks, not all of them into the same.
+    /// Points waiting pieces at their current locations. A piece is split if its bytes were moved into
+    /// several chunks.
     fn relocate(&mut self, sources: &mut Sources) {
         let mut index = 0;
-        // What is split off is looked at in its turn.
+        // Pieces that are split off are appended, so this loop visits them too.
         while let Some(piece) = self.pieces.get_mut(index) {
             index += 1;
             if !piece.waits() {
@@ -176,7 +181,7 @@ impl ReadCall {
             if room == 0 || room >= piece.length {
                 continue;
             }
-            // Until its place is known nobody has the rest.
+            // The remainder has no replicas until its location is known.
             let extent = Arc::new(ExtentPlan {
                 replicas: Vec::new(),
                 group: None,
@@ -188,7 +193,7 @@ impl ReadCall {
         }
     }
 
-    /// A chunkserver answered.
+    /// Handles a chunkserver's response.
     pub(super) fn on_read_reply(
         &mut self,
         cx: &mut Context<'_>,
@@ -244,7 +249,7 @@ impl ReadCall {
         self.pump(cx, sources);
     }
 
-    /// The connection to a chunkserver broke.
+    /// Handles a lost connection to a chunkserver.
     pub(super) fn on_peer_lost(&mut self, cx: &mut Context<'_>, sources: &mut Sources, peer: &Peer) {
         let Peer::Dial(address) = peer else { return };
         let mut lost = false;
@@ -275,7 +280,8 @@ impl ReadCall {
                 let text = format!("{address} did not answer for {} ms", cx.config.read_timeout_ms);
                 self.fail_over(cx, sources, (index, read), text, true);
                 if cx.now >= self.progress + Span(cx.patience().0 / 2) {
-                    // Nobody says that a connection is dead whose other end has lost power. The rest of the patience is for a new one.
+                    // A connection to a peer that lost power reports no error. Use the rest of the timeout
+                    // for a new connection.
                     cx.out.push(Action::Close { peer: Peer::Dial(address) });
                 }
             }
@@ -310,7 +316,7 @@ impl ReadCall {
         self.progress.max(self.heard) + ms(config.operation_deadline_ms)
     }
 
-    /// The lowest byte for which a location is needed.
+    /// Returns the lowest offset for which a location is needed.
     fn wanted(&self) -> u64 {
         self.pieces.iter().filter(|p| p.waits()).map(|p| p.at).min().unwrap_or(self.cursor)
     }
@@ -328,7 +334,8 @@ impl ReadCall {
         cx.ask(body, Origin::Locate { call: self.call }, deadline);
     }
 
-    /// Cuts the next piece off `extent`, so that pieces of neighbouring reads begin at the same places.
+    /// Splits the next piece off `extent`. Pieces are aligned within the chunk, so that neighbouring reads
+    /// use the same boundaries.
     fn cut(&mut self, cx: &Context<'_>, extent: Arc<ExtentPlan>) {
         let most = u64::from(cx.config.read_bytes.clamp(1, MAX_PAYLOAD));
         let chunk_offset = extent.chunk_offset + (self.cursor - extent.file_offset);
@@ -339,7 +346,8 @@ impl ReadCall {
         self.cursor += length;
     }
 
-    /// Sends a piece to the next replica, or to the other members of its group. False if nobody is left.
+    /// Requests a piece from the next replica, or from the other shards of its stripe. Returns false if no
+    /// source is left.
     fn dispatch(&mut self, cx: &mut Context<'_>, sources: &mut Sources, index: usize) -> bool {
         let piece = &self.pieces[index];
         let replica = sources.choose(cx, &piece.extent.replicas, &piece.tried);
@@ -355,8 +363,8 @@ impl ReadCall {
         true
     }
 
-    /// A read of a piece is late, or has failed while others go on. If no source is expected to reply in time, another one is tried as well, and the
-    /// first reply counts.
+    /// Hedges a read that is late, or that failed while others continue. If no source is expected to respond
+    /// in time, tries another one as well. The first response wins.
     fn hedge(&mut self, cx: &mut Context<'_>, sources: &mut Sources, index: usize) {
         let piece = &self.pieces[index];
         if !piece.direct.iter().all(Flight::is_late) {
@@ -388,7 +396,7 @@ impl ReadCall {
         }
     }
 
-    /// Asks the other members of a piece's group, as many as are lacking. Whether an answer is due.
+    /// Requests the missing number of shards from the piece's stripe. Returns whether a response is pending.
     fn add_up(&mut self, cx: &mut Context<'_>, sources: &mut Sources, index: usize) -> bool {
         let piece = &mut self.pieces[index];
         let Some(group) = &piece.extent.group else { return false };
@@ -398,7 +406,7 @@ impl ReadCall {
         piece.sum.get_or_insert_with(|| Sum::new(of)).ask(cx, sources, self.call, group)
     }
 
-    /// A member of a piece's group sent its bytes, or won't.
+    /// Handles the data from another shard of the piece's stripe, or the failure to read it.
     fn on_term(
         &mut self,
         cx: &mut Context<'_>,
@@ -443,7 +451,7 @@ impl ReadCall {
             .push(Flight { late_at, ..sources.fly(cx, self.call, replica, piece.extent.chunk, range) });
     }
 
-    /// Notes that a piece's replica failed; [`ReadCall::pump`] then sends it to another one.
+    /// Records that a piece's replica failed. [`ReadCall::pump`] then tries another one.
     fn fail_over(
         &mut self,
         cx: &mut Context<'_>,
@@ -487,7 +495,8 @@ impl ReadCall {
         self.start_over(cx, sources, index);
     }
 
-    /// No replica is left to try for a piece: after a pause the master is asked again.
+    /// Handles a piece with no replica left to try: requests fresh locations after a pause, or fails at the
+    /// deadline.
     fn start_over(&mut self, cx: &mut Context<'_>, sources: &mut Sources, index: usize) {
         reached!("client.read_located_anew");
         let piece = &self.pieces[index];

@@ -1,4 +1,5 @@
-//! Requests to the master: numbered once, repeated under the same number until answered or given up, over all masters.
+//! Tracks requests to the masters. A request gets one number and is retried under it, across all masters,
+//! until it gets a response or times out.
 
 mod stale;
 
@@ -20,24 +21,27 @@ use crate::reached;
 use crate::requests::Stale;
 use crate::time::{Span, Time};
 
-/// So many changes may be under way from the oldest one on. A master remembers the outcomes of the latest 64 of a client: of an older one that
-/// has no answer yet it could not tell any more whether it was carried out.
+/// The maximum number of changes started since the oldest unfinished one. A master remembers the outcomes of
+/// a client's latest 64 changes, and could not deduplicate the retry of an older one.
 const CHANGES: usize = 48;
-/// A master that has left a request unanswered for this part of the time in which it is to answer (a second), and said nothing else, may be
-/// gone without a word: the others are asked as well.
+/// A master that has been silent for this fraction of the request timeout (one second by default) may have
+/// failed, so the request also goes to the others.
 const QUIET_PART: u64 = 5;
-/// They take turns, one each time, however many requests wait: this part of that time (a quarter of a second).
+/// The other masters are probed one at a time, however many requests wait, at this fraction of the request
+/// timeout (250 ms by default).
 const TURN_PART: u64 = 20;
-/// A client that has been at work for so long asks where all masters are, and then so often: over time all those may be replaced that its
-/// settings name. Masters of earlier releases are not asked that often.
+/// The client refreshes the list of masters after `LEARN_AFTER` and then every `LEARN_EVERY`, because all
+/// configured masters may eventually be replaced. Masters of older releases are asked only every
+/// `LEARN_SELDOM`.
 const LEARN_AFTER: Span = Span::from_ms(5_000);
 const LEARN_EVERY: Span = Span::from_ms(60_000);
 const LEARN_SELDOM: Span = Span::from_ms(60 * 60_000);
 
-/// What became of a request.
+/// The result of a request, and its recipient.
 pub(super) type Outcome = (Origin, Result<MasterReply, ClientError>);
 
-/// Whether a master remembers the outcome. Of a chunk that is opened or sealed its table of chunks tells.
+/// Returns whether the master remembers the outcome for deduplication. Opening and sealing a chunk use its
+/// chunk table instead.
 fn is_remembered(body: &MasterRequest) -> bool {
     let rules = body.rules();
     rules.changes && !rules.repeatable
@@ -51,33 +55,33 @@ fn quiet(cx: &Context<'_>) -> Span {
     Span(request_timeout(cx).0 / QUIET_PART)
 }
 
-/// All requests under way.
+/// All requests in flight.
 #[derive(Debug, Default)]
 pub(super) struct Requests {
     client: ClientId,
     masters: Masters,
-    /// The master believed to answer.
+    /// The master to which requests currently go.
     current: Option<Address>,
-    /// Masters that were asked.
+    /// The masters that have been contacted.
     silence: BTreeMap<Address, Silence>,
-    /// Who was asked last beside one that is silent, and when the next one may be.
+    /// The master last probed in addition to a silent one, and when the next probe is allowed.
     turn: (Option<Address>, Time),
     last: RequestId,
     pending: BTreeMap<RequestId, Pending>,
-    /// Changes since and with the oldest one that has no answer, in order, and whether each is still under way.
+    /// The changes from the oldest unfinished one onwards, in order, and whether each is still in flight.
     changes: VecDeque<(RequestId, bool)>,
-    /// Changes that wait for their turn.
+    /// Changes that are waiting for room in `changes`.
     queue: VecDeque<Queued>,
-    /// When to look at each of `pending` again.
+    /// The next timer of each entry of `pending`.
     timers: BTreeSet<(Time, RequestId)>,
-    /// When to ask where the masters are, once one has answered.
+    /// When to refresh the list of masters. Set after the first response.
     learn_at: Option<Time>,
-    /// How often a request was sent again.
+    /// The number of times that a request was resent.
     pub(super) resent: u64,
     pub(super) stale: Staleness,
 }
 
-/// Since when a master has said nothing, and whether it was asked something since.
+/// Since when a master has been silent, and whether it has an unanswered request.
 #[derive(Clone, Copy, Debug)]
 struct Silence {
     since: Time,
@@ -99,18 +103,18 @@ struct Pending {
     then: Origin,
     deadline: Time,
     attempt: u32,
-    /// The master that was asked, and when; `None` while pausing.
+    /// The master to which the request was sent, and when; `None` during backoff.
     asked: Option<(Address, Time)>,
-    /// Whether a refusal has named that master as the one that leads. The next refusal is followed by a pause.
+    /// Whether that master was reached through a redirect. The next rejection then causes a backoff.
     referred: bool,
     timer: Time,
     last_error: Option<MasterError>,
-    /// How old the catalog was of a master that was asked for it while none led.
+    /// The age of the catalog that serves this request, if it is a stale read made while there is no leader.
     age_ms: Option<u64>,
 }
 
 impl Pending {
-    /// Whether an answer of some age will do. Not for what the client goes on to change.
+    /// Returns whether a stale read is acceptable. It never is for a lookup that precedes a change.
     fn may_be_stale(&self, cx: &Context<'_>) -> bool {
         let only_reads = matches!(self.then, Origin::Call(_) | Origin::Open { .. } | Origin::Locate { .. });
         cx.config.stale_ms > 0 && only_reads && self.body.rules().stale != Stale::No
@@ -126,7 +130,7 @@ impl Requests {
         self.pending.len().max(self.timers.len()) + self.queue.len()
     }
 
-    /// Starts a request as the context's identity, a change when its turn has come.
+    /// Starts a request under the context's identity. A change may be queued first.
     pub(super) fn start(&mut self, cx: &mut Context<'_>, body: MasterRequest, then: Origin, deadline: Time) {
         self.take(cx, Queued { identity: cx.identity.clone(), body, then, deadline });
     }
@@ -141,7 +145,7 @@ impl Requests {
         self.begin(cx, asked);
     }
 
-    /// A request has its answer, or is given up: those that waited for it begin.
+    /// Records that a request has completed or timed out, and starts queued changes.
     fn end(&mut self, cx: &mut Context<'_>, request: RequestId) {
         if let Ok(at) = self.changes.binary_search_by_key(&request, |(id, _)| *id) {
             self.changes[at].1 = false;
@@ -176,7 +180,8 @@ impl Requests {
         self.send(cx, self.last);
     }
 
-    /// An answer arrived. `None` if it is to be tried again, or if nobody waits for it (a late or repeated answer).
+    /// Handles a response. Returns `None` if the request will be retried, or if the response is late or a
+    /// duplicate.
     pub(super) fn on_master_reply(
         &mut self,
         cx: &mut Context<'_>,
@@ -188,7 +193,7 @@ impl Requests {
         let Peer::Dial(master) = from else { return None };
         match result {
             Err(error @ MasterError::Behind(age_ms)) => {
-                // Long enough for all to be asked, also past one that is silent.
+                // Search long enough to try every master, even if one is silent.
                 self.stale.on_behind(cx.now, master, age_ms, Span(quiet(cx).0 * 3 / 2));
                 match self.stale.source(cx.now).is_some() && self.pending.contains_key(&request) {
                     true => self.send(cx, request),
@@ -203,9 +208,10 @@ impl Requests {
                 self.on_refused(cx, from, request, error);
                 None
             }
-            // What is wrong with a master that was asked as well says nothing about the one that leads.
+            // An error from an additionally probed master says nothing about the leader.
             Err(MasterError::Outdated(_) | MasterError::Protocol(_)) if self.is_second(from, request) => None,
-            // One that was given up, or has the wrong disk, does not know of those that serve: they are asked first.
+            // A master that was removed or has the wrong disk does not know of the serving ones, so try those
+            // first.
             Err(error @ MasterError::Outdated(_)) if self.is_first_round(request) => {
                 self.on_refused(cx, from, request, error);
                 None
@@ -231,7 +237,7 @@ impl Requests {
         }
     }
 
-    /// What came of asking where the masters are.
+    /// Handles the response to a request for the list of masters.
     pub(super) fn on_masters(&mut self, now: Time, result: Result<MasterReply, ClientError>) {
         match result {
             Ok(MasterReply::Masters { masters }) => drop(self.masters.learn(masters)),
@@ -248,7 +254,7 @@ impl Requests {
         }
     }
 
-    /// Whether a request went to `from` only since another one is silent.
+    /// Returns whether the request went to `from` only because another master is silent.
     fn is_second(&self, from: &Peer, request: RequestId) -> bool {
         let asked = self.pending.get(&request).and_then(|pending| pending.asked.as_ref());
         asked.is_some_and(|(asked, _)| *from != Peer::Dial(asked.clone()))
@@ -262,7 +268,7 @@ impl Requests {
 
     fn on_refused(&mut self, cx: &mut Context<'_>, from: &Peer, request: RequestId, error: MasterError) {
         let leader = leader_named(&error);
-        // One that is about to lead has said so itself.
+        // A master that is about to become leader names itself.
         let leads = leader.as_ref().is_some_and(|leader| *from == Peer::Dial(leader.clone()));
         let rotate =
             matches!(error, MasterError::Unavailable(_) | MasterError::Outdated(_) | MasterError::Behind(_))
@@ -280,12 +286,13 @@ impl Requests {
                 self.send(cx, request);
             }
             None if is_asked => self.retry_later(cx, request, rotate),
-            // Whoever was asked first may yet answer.
+            // The master that was asked first may still respond.
             None => {}
         }
     }
 
-    /// `master` has answered, so it leads. If another one is silent, what was asked there is asked here.
+    /// Treats `master`, which has responded, as the leader. If another master is silent, resends its requests
+    /// to this one.
     fn leave_silent(&mut self, cx: &mut Context<'_>, master: &Address) {
         let is_silent = |silence: &Silence| silence.owes && cx.now >= silence.since + quiet(cx);
         let mut others = self.silence.iter_mut().filter(|(other, _)| *other != master);
@@ -297,7 +304,7 @@ impl Requests {
         self.ask_again(cx, &silent, false);
     }
 
-    /// A connection to a master broke: what was asked there is asked again.
+    /// Handles a lost connection to a master by retrying the requests sent there.
     pub(super) fn on_peer_lost(&mut self, cx: &mut Context<'_>, peer: &Peer) {
         self.heard(cx.now, peer);
         if let Peer::Dial(master) = peer {
@@ -314,10 +321,10 @@ impl Requests {
         }
     }
 
-    /// Repeats what is due; returns what has run out of time.
+    /// Resends the requests that are due, and returns those that have timed out.
     pub(super) fn on_wake(&mut self, cx: &mut Context<'_>) -> Vec<Outcome> {
         let mut given_up = Vec::new();
-        // Whoever waits in the queue began to wait in its order.
+        // The queue is ordered by arrival, so the oldest entries expire first.
         while let Some(late) = self.queue.pop_front_if(|queued| queued.deadline <= cx.now) {
             let text =
                 format!("not begun within {} ms: other changes come first", cx.config.operation_deadline_ms);
@@ -371,10 +378,10 @@ impl Requests {
 
     fn retry_later(&mut self, cx: &mut Context<'_>, request: RequestId, rotate: bool) {
         let Some(pending) = self.pending.get_mut(&request) else { return };
-        // An answer to an earlier sending of the same request while it is pausing anyway changes nothing.
+        // Ignore a response to an earlier attempt while the request is backing off.
         let Some((asked, _)) = pending.asked.take() else { return };
         pending.referred = false;
-        // One of the others may lead: pauses grow from round to round.
+        // Another master may be the leader, so the backoff only grows after a full round.
         let round = pending.attempt / (self.masters.len().max(1) as u32);
         let at = (cx.now + pause(round, cx.config.retry_ms, cx.rng)).min(pending.deadline);
         pending.attempt += 1;
@@ -397,12 +404,12 @@ impl Requests {
     fn send(&mut self, cx: &mut Context<'_>, request: RequestId) {
         if self.pending.get(&request).is_some_and(|pending| pending.may_be_stale(cx)) {
             let source = self.stale.source(cx.now).map(|(master, _)| master);
-            // Readers spread over all masters.
+            // Spread stale reads over all masters.
             let any = || cx.rng.pick(&self.masters.iter().collect::<Vec<_>>()).copied();
             self.current = source.or(self.current.as_ref()).or_else(any).cloned();
         }
         let Some(master) = self.current.clone().or_else(|| self.masters.iter().next().cloned()) else {
-            // Nobody is there to ask; it ends with its time.
+            // No master is known, so the request will time out.
             return self.arm(request, cx.now + request_timeout(cx));
         };
         self.current = Some(master.clone());
@@ -420,8 +427,8 @@ impl Requests {
         self.post(cx, request, master);
     }
 
-    /// The master that was asked has said nothing for some time: it is left to it, and another one is asked for the same. The number sees to
-    /// it that nothing is done twice, and a master that does not lead says so.
+    /// Sends a request to another master as well, because the first one has been silent for a while. The
+    /// request number prevents double execution, and a master that is not the leader rejects the request.
     fn ask_another(&mut self, cx: &mut Context<'_>, request: RequestId, asked: &Address, since: Time) {
         let quiet_since = self.silence.get(asked).map_or(since, |silence| silence.since);
         let due = (quiet_since + quiet(cx)).max(self.turn.1);
@@ -442,7 +449,7 @@ impl Requests {
         }
     }
 
-    /// Looks at a request again when it has waited for too long, or at `quiet` if there are other masters.
+    /// Sets a request's timer to its timeout, or to `quiet` if that is earlier and there are other masters.
     fn wait_for(&mut self, cx: &Context<'_>, request: RequestId, since: Time, quiet: Time) {
         let Some(pending) = self.pending.get(&request) else { return };
         let mut at = (since + request_timeout(cx)).min(pending.deadline);

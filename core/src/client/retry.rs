@@ -1,4 +1,4 @@
-//! Pauses between attempts: exponential, capped, with jitter, so that many clients don't come back at once.
+//! Capped exponential backoff, with jitter so that clients do not all retry at once.
 
 use crate::config::ms;
 use crate::rng::Rng;
@@ -7,8 +7,8 @@ use crate::time::Span;
 /// The longest pause, as a power of two of the first one.
 const DOUBLINGS: u32 = 4;
 
-/// The pause before attempt `attempt + 1` (0: after the first failure): `first_ms` doubled up to sixteenfold, and of that a
-/// random part between half and all.
+/// Returns the pause after failure number `attempt`, counted from 0. `first_ms` doubles up to 16-fold, and
+/// the result is a random value between half and all of that.
 pub(super) fn pause(attempt: u32, first_ms: u64, rng: &mut Rng) -> Span {
     let longest = ms(first_ms.max(1)).0.saturating_mul(1 << attempt.min(DOUBLINGS));
     Span(rng.between(longest / 2, longest))

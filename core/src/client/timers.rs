@@ -1,26 +1,26 @@
-//! When which part of the client is to be woken.
+//! Wake-up timers of the client's components.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 
 use crate::id::{CallId, HandleId};
 use crate::time::Time;
 
-/// A part that can be woken.
+/// A component that can be woken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Sleeper {
     /// A file being written.
     Writer(HandleId),
-    /// A read.
+    /// A read call.
     Read(CallId),
     /// A file being appended to.
     Appender(HandleId),
-    /// Somebody who waits for a file to grow.
+    /// A call that is waiting for a file to grow.
     Follower(CallId),
-    /// A pack.
+    /// A pack, by its number.
     Pack(u64),
 }
 
-/// One alarm for each sleeper.
+/// At most one timer per component.
 #[derive(Debug, Default)]
 pub(super) struct Timers {
     order: BTreeSet<(Time, Sleeper)>,
@@ -28,7 +28,7 @@ pub(super) struct Timers {
 }
 
 impl Timers {
-    /// Sets or clears a sleeper's alarm.
+    /// Sets or clears a component's timer.
     pub(super) fn set(&mut self, sleeper: Sleeper, at: Option<Time>) {
         let before = match at {
             Some(at) => self.armed.insert(sleeper, at),
@@ -45,7 +45,7 @@ impl Timers {
         }
     }
 
-    /// Takes out one alarm that is due.
+    /// Removes and returns one timer that is due.
     pub(super) fn pop_due(&mut self, now: Time) -> Option<Sleeper> {
         let (at, sleeper) = *self.order.first()?;
         if at > now {
@@ -55,12 +55,12 @@ impl Timers {
         Some(sleeper)
     }
 
-    /// Alarms that are set.
+    /// Returns the number of timers that are set.
     pub(super) fn len(&self) -> usize {
         self.order.len().max(self.armed.len())
     }
 
-    /// The next alarm.
+    /// Returns the earliest timer.
     pub(super) fn first(&self) -> Option<(Time, Sleeper)> {
         self.order.first().copied()
     }

@@ -1,8 +1,9 @@
-//! One file being written: a window of bytes, cut into frames, streamed into one chunk after the other.
+//! Uploads one file. A window of buffered bytes is split into frames and streamed into consecutive chunks.
 //!
-//! Chunks form the file in the order of their ordinals, so a chunk gets bytes only when the length of each one before it is
-//! certain: sealed, or fully committed and being sealed. The grant of the next chunk is fetched while the current one drains.
-//! On any trouble the chunk is sealed at whatever length its replicas agree on, and the bytes beyond go into the next one.
+//! Chunks form the file in the order of their ordinals, so a chunk receives data only when the length of
+//! every earlier chunk is certain: sealed, or fully committed and being sealed. The grant for the next chunk
+//! is fetched while the current one drains. After any failure the chunk is sealed at the length that its
+//! replicas agree on, and the remaining bytes go into the next chunk.
 
 mod buffer;
 mod chunk_stream;
@@ -32,7 +33,7 @@ use crate::time::Time;
 /// A file being written.
 #[derive(Debug, Default)]
 pub(super) struct Writer {
-    /// Whose file it will be.
+    /// The identity that will own the file.
     pub(super) identity: Arc<Identity>,
     handle: HandleId,
     upload: UploadId,
@@ -42,27 +43,27 @@ pub(super) struct Writer {
     waiting: VecDeque<(CallId, Bytes)>,
     streams: VecDeque<Stream>,
     next_ordinal: u32,
-    /// Sum of the sealed chunks' lengths.
+    /// The total length of the sealed chunks.
     sealed_bytes: u64,
     closing: Option<CallId>,
     completing: bool,
-    /// The master was asked to make a file of it.
+    /// `CompleteUpload` has been sent.
     is_offered: bool,
-    /// What ended it; every later call gets this.
+    /// The fatal error, which every later call also returns.
     failed: Option<ClientError>,
-    /// Nothing is left to do: the handle can be forgotten.
+    /// The writer has finished and its handle can be removed.
     pub(super) gone: bool,
-    /// Servers that made trouble, and until when to avoid them.
+    /// Servers that failed, and until when to avoid them.
     avoid: Vec<(ServerId, Time)>,
-    /// When bytes last became safe, or work began.
+    /// When bytes were last committed, or work started.
     progress: Time,
-    /// Chunks lost in a row without progress.
+    /// The number of consecutive chunks that failed without progress.
     strikes: u32,
-    /// The latest trouble, for the error message.
+    /// The latest failure, for the error message.
     trouble: Option<String>,
-    /// When a request last named the upload.
+    /// When a request last referred to the upload, which keeps it alive.
     named: Time,
-    /// Chunks given up before they were full.
+    /// The number of chunks abandoned before they were full.
     pub(super) recoveries: u64,
 }
 
@@ -111,7 +112,7 @@ impl Writer {
         cx.reply(call, Ok(ClientResponse::Done));
     }
 
-    /// The master answered about chunk `ordinal`.
+    /// Handles the master's response about chunk `ordinal`.
     pub(super) fn on_chunk_reply(
         &mut self,
         cx: &mut Context<'_>,
@@ -210,7 +211,7 @@ impl Writer {
         stream.attempt += 1;
     }
 
-    /// The master answered [`MasterRequest::KeepUpload`].
+    /// Handles the response to [`MasterRequest::KeepUpload`].
     pub(super) fn on_keep_reply(&mut self, cx: &mut Context<'_>, result: Result<MasterReply, ClientError>) {
         if let Err(error @ ClientError::Master(MasterError::UploadGone(_))) = result
             && !self.completing
@@ -219,7 +220,7 @@ impl Writer {
         }
     }
 
-    /// The master answered [`MasterRequest::CompleteUpload`].
+    /// Handles the response to [`MasterRequest::CompleteUpload`].
     pub(super) fn on_complete_reply(
         &mut self,
         cx: &mut Context<'_>,
@@ -234,7 +235,7 @@ impl Writer {
                 self.answer_close(cx, Err(ClientError::Master(MasterError::Protocol(text))), false);
             }
             Err(ClientError::Master(_)) if !self.streams.is_empty() => {
-                // The seal may have failed, which the master has more to say about when it is asked for that alone.
+                // The seal may have failed. Request it separately, which yields a more specific error.
                 reached!("client.seals_alone");
                 self.completing = false;
                 for stream in &mut self.streams {
@@ -243,14 +244,14 @@ impl Writer {
                 self.pump(cx);
             }
             Err(error) => {
-                // After a timeout the file may be there already; a refusal means that it is not.
+                // After a timeout the file may already exist. A rejection means that it does not.
                 let refused = matches!(error, ClientError::Master(_));
                 self.answer_close(cx, Err(error), refused);
             }
         }
     }
 
-    /// A chunk's primary reports a commit.
+    /// Handles a commit reported by a chunk's primary.
     pub(super) fn on_committed(
         &mut self,
         cx: &mut Context<'_>,
@@ -281,7 +282,7 @@ impl Writer {
         self.pump(cx);
     }
 
-    /// A chunk's primary reports trouble.
+    /// Handles a failure reported by a chunk's primary.
     pub(super) fn on_failed(
         &mut self,
         cx: &mut Context<'_>,
@@ -307,11 +308,11 @@ impl Writer {
         self.pump(cx);
     }
 
-    /// The connection to a chunkserver broke.
+    /// Handles a lost connection to a chunkserver.
     pub(super) fn on_peer_lost(&mut self, cx: &mut Context<'_>, peer: &Peer) {
         let mut lost = false;
         for index in 0..self.streams.len() {
-            // Giving one up may fail the writer, which then has none.
+            // Abandoning a chunk may fail the writer, which clears all streams.
             let Some(stream) = self.streams.get(index) else { break };
             if stream.phase == Phase::Sealing && stream.is_primary(peer) {
                 if let Some(stream) = self.streams.get_mut(index) {
@@ -367,7 +368,7 @@ impl Writer {
         self.named + ms(config.keep_upload_ms.max(1))
     }
 
-    /// The place of a chunk among those under way.
+    /// Returns the index of a chunk in `streams`.
     pub(super) fn find(&self, chunk: ChunkId, version: ChunkVersion) -> Option<usize> {
         let matches = |grant: &Grant| grant.chunk == chunk && grant.version == version;
         self.streams.iter().position(|s| s.grant.as_ref().is_some_and(matches))
@@ -393,7 +394,7 @@ impl Writer {
         self.strikes += 1;
         self.recoveries += 1;
         if self.streams[index].committed == self.buffer.end() && self.buffer.held() == 0 {
-            // Trouble after everything was safe is not a failure to make progress.
+            // A failure after all data was committed does not count as a lack of progress.
             self.progress = cx.now;
         }
         if cx.now >= self.progress + cx.patience() {
@@ -403,7 +404,7 @@ impl Writer {
         self.trouble = Some(why);
     }
 
-    /// Ends it: waiting calls and all later ones get `error`.
+    /// Fails all waiting and later calls with `error`.
     fn fail(&mut self, cx: &mut Context<'_>, error: ClientError) {
         if self.failed.is_some() {
             return;
@@ -415,7 +416,7 @@ impl Writer {
         self.buffer.clear();
         let error = match error {
             ClientError::Master(_) | ClientError::WriteRefused(_) if self.is_offered => {
-                // A sending of that request that was held up on its way may yet be carried out.
+                // A delayed copy of the `CompleteUpload` request may still be executed.
                 reached!("client.offer_outstanding");
                 ClientError::Timeout(format!("the file may appear, or not: {error}"))
             }

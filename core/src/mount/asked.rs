@@ -1,4 +1,4 @@
-//! How masters are asked for what the kernel knows by number.
+//! Translates the kernel's inode numbers into the ids and paths used in requests to the master.
 
 use alloc::format;
 use alloc::string::String;
@@ -6,27 +6,27 @@ use alloc::string::String;
 use super::{Nodes, ROOT, numbered};
 use crate::id::FileId;
 
-/// What is mounted, and what its masters understand.
+/// The mounted directory, and the kind of path that the masters support.
 #[derive(Clone, Copy, Debug)]
 pub struct Naming {
-    /// The cluster's number for it.
+    /// The cluster's id of the mounted directory.
     pub root: FileId,
-    /// Whether they know directories by number. Those of earlier releases are asked by path.
+    /// Whether the masters accept numbered paths. Older releases need full paths.
     pub by_number: bool,
 }
 
 impl Naming {
-    /// The cluster's number for what the kernel knows by its own.
+    /// Returns the cluster's id for an inode number.
     pub fn file(self, number: u64) -> FileId {
         if number == ROOT { self.root } else { FileId(number) }
     }
 
-    /// What a directory is asked for by.
+    /// Returns the path by which to refer to a directory in a request.
     pub fn directory(self, nodes: &Nodes, number: u64) -> Option<String> {
         if self.by_number { Some(numbered(self.file(number))) } else { nodes.path(number) }
     }
 
-    /// The same for a name in it.
+    /// Returns the path by which to refer to a name in a directory.
     pub fn child(self, nodes: &Nodes, number: u64, name: &str) -> Option<String> {
         Some(format!("{}/{name}", self.directory(nodes, number)?.trim_end_matches('/')))
     }

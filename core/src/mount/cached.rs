@@ -1,30 +1,33 @@
-//! For which content and length the bytes hold that the kernel keeps of a file.
+//! Tracks the content id and length for which the kernel's page cache of a file is valid.
 //!
-//! The kernel fills the page in which a file ends with zeros. Told of a greater length, it takes that first and drops its pages afterwards: whoever
-//! reads in between gets the zeros. So what is out of date is dropped before the kernel is told.
+//! The kernel pads the last page of a file with zeros. When it learns of a greater length, it updates the
+//! length first and invalidates its pages afterwards, so a read in between returns those zeros. The mount
+//! therefore invalidates stale pages before it reports the new length.
 
 use crate::id::FileId;
 
-/// What the kernel may keep of one file.
+/// The state of one file in the kernel's page cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cached {
     content: FileId,
     length: u64,
-    /// The content that came of this machine's last change, which went through the kernel.
+    /// The content id that resulted from this host's last change, which went through the page cache.
     own: FileId,
 }
 
 impl Cached {
-    /// Of a file of which it keeps nothing yet.
+    /// Creates the state for a file with no cached pages.
     pub fn new((content, length): (FileId, u64)) -> Cached {
         Cached { content, length, own: content }
     }
 
-    /// From which byte on the kernel has to forget before it hears of this content and length, if at all. `is_strict`: somebody opens or locks the
-    /// file, and must see also what others changed just before this machine did.
+    /// Returns the offset from which pages must be invalidated before the kernel learns of this content id
+    /// and length, if any. `is_strict` is set on open and lock, which must also see changes that other
+    /// clients made just before this host's own.
     pub fn outdated(&mut self, (content, length): (FileId, u64), is_strict: bool) -> Option<u64> {
         if length < self.length && !is_strict {
-            // The kernel drops all by itself then. It must hear of it at once: after a drop it ignores the answers that are under way.
+            // The kernel invalidates everything itself when a file shrinks. Report the length at once: after
+            // an explicit invalidation it ignores replies in flight.
             self.length = length;
             return None;
         }
@@ -35,7 +38,7 @@ impl Cached {
         }
     }
 
-    /// It has forgotten the bytes from there on.
+    /// Records that the pages from `from` onwards were invalidated.
     pub fn dropped(&mut self, from: u64, (content, length): (FileId, u64)) {
         self.length = length;
         if from == 0 {
@@ -43,29 +46,30 @@ impl Cached {
         }
     }
 
-    /// Up to where it may know the file.
+    /// Returns the length up to which the kernel may have cached the file.
     pub fn length(&self) -> u64 {
         self.length
     }
 
-    /// It has passed these bytes on, and knows them. Of a gap before them it knows nothing: others may have written there.
+    /// Records a write through the kernel. A write beyond a gap does not extend the cached length, because
+    /// other clients may have written in the gap.
     pub fn written(&mut self, bytes: core::ops::Range<u64>) {
         if bytes.start <= self.length {
             self.length = self.length.max(bytes.end);
         }
     }
 
-    /// It has given the file this length itself.
+    /// Records that the kernel itself set the file's length.
     pub fn resized(&mut self, length: u64) {
         self.length = length;
     }
 
-    /// What it passed on has become this content.
+    /// Records the content id that resulted from the kernel's writes.
     pub fn sent(&mut self, content: FileId) {
         self.own = content;
     }
 
-    /// What it passed on was refused.
+    /// Marks the cached pages as invalid because the kernel's writes were rejected.
     pub fn spoil(&mut self) {
         (self.content, self.own) = (FileId(0), FileId(0));
     }

@@ -1,8 +1,10 @@
-//! Directories on loan: a machine between a mount and its client. It sees every call, answers from [memory](memory) what can't fail there, and has the
-//! [queue](queue) send that right after. Design: `docs/internals/delegations.md`.
+//! Directory delegations: a state machine between a mount and its client. It sees every call, serves from
+//! [memory](memory) those that cannot fail at the master, and sends the changes in the background through the
+//! [queue](queue). Design: `docs/internals/delegations.md`.
 //!
-//! All loans of a mount have one holder and go back together. Whatever this machine can't answer is asked for as without it, once all before it is in
-//! the log; if it would change names on loan, once they are given back.
+//! All delegations of a mount have one holder and are returned together. A call that cannot be served from
+//! memory goes to the master once all earlier changes are committed. If it would change a delegated
+//! namespace, it waits until the delegations are returned.
 
 mod blocked;
 mod borrowing;
@@ -32,30 +34,31 @@ use crate::message::{Identity, MasterReply, MasterRequest, Pack, SKEW_MS, Storag
 use crate::reached;
 use crate::time::{Span, Time, UnixMs};
 
-/// Calls of its own have numbers from here on.
+/// The first call id used for internal calls.
 const OWN_CALLS: u64 = 1 << 62;
 
-/// The master is asked so often whether somebody waits.
+/// How often to renew the delegations, which is also how the mount learns of a recall.
 const RENEW: Span = Span::from_ms(100);
 
-/// Programs are answered for so long after a renewal was sent. The master waits for [`LOAN_SILENCE`](crate::message::LOAN_SILENCE) after it came.
+/// How long the mount serves from memory after it sent a renewal. The master waits for
+/// [`LOAN_SILENCE`](crate::message::LOAN_SILENCE) after it received one.
 const HOLDS: Span = Span::from_ms(8_000);
 
-/// Loans go back when nothing was changed in them for so long.
+/// Delegations are returned after this long without a change.
 const IDLE: Span = Span::from_ms(5_000);
 
-/// After a recall nothing is borrowed for so long, and for twice as long after the next one.
+/// How long to request no delegation after a recall. The pause doubles with each recall.
 const PAUSE: Span = Span::from_ms(1_000);
 const LONGEST_PAUSE: Span = Span::from_ms(64_000);
 
-/// What a mount asks about its loans. → [`ClientResponse::Done`], except for [`LoanCall::Poll`]
+/// A mount's call about its delegations. → [`ClientResponse::Done`], except for [`LoanCall::Poll`]
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum LoanCall {
-    /// Directories are borrowed from now on.
+    /// Enables delegations.
     Begin {
-        /// What operators are told that this machine is.
+        /// The host name shown to operators.
         host: String,
-        /// How the mount wants new files to be stored.
+        /// The mount's storage options for new files.
         options: StorageOptions,
     },
     /// The host's wall clock. Writes carry its time, so new files must too, or they could appear older than earlier writes.
@@ -73,21 +76,21 @@ pub enum LoanCall {
     Acknowledge,
     /// Queues no further changes. Returns at once.
     Stop,
-    /// Gives all back, and borrows no more.
+    /// Returns all delegations and requests no more.
     End,
 }
 
-/// What it wants done.
+/// An action for the client to perform.
 #[derive(Debug)]
 pub(crate) enum Out {
-    /// The client is called.
+    /// Make a call to the client.
     Call(CallId, Arc<Identity>, ClientRequest),
-    /// The client opens a pack for appends. → [`ClientResponse::Appending`]
+    /// Open a pack for appends. → [`ClientResponse::Appending`]
     Open(CallId, Arc<Identity>, Pack),
     Reply(CallId, ClientResult),
 }
 
-/// A call of the mount's.
+/// A call from the mount.
 #[derive(Debug)]
 struct Call {
     id: CallId,
@@ -96,19 +99,19 @@ struct Call {
     since: Time,
 }
 
-/// What one waits for. Numbers are those of steps that have to be in the log.
+/// What a call is waiting for. The numbers are counts of steps that must be committed first.
 #[derive(Debug)]
 enum Wait {
-    /// Then it is asked for.
+    /// The call is then forwarded to the client.
     Ask(u64),
-    /// Then this is its answer.
+    /// The call then completes with this response.
     Tell(u64, ClientResponse),
     Settle(u64),
-    /// Room in the queue, or the end of the loans.
+    /// Room in the queue, or the return of the delegations.
     Change,
 }
 
-/// What a call of its own is for.
+/// The purpose of an internal call.
 #[derive(Debug)]
 enum Own {
     Borrow(Box<Borrowing>),
@@ -117,7 +120,7 @@ enum Own {
     GiveBack(FileId),
 }
 
-/// A holder, and all that ends with it.
+/// A holder, and all state that ends with it.
 #[derive(Debug)]
 struct Holding {
     holder: FileId,
@@ -125,9 +128,9 @@ struct Holding {
     memory: Memory,
     queue: Queue,
     answers_until: Time,
-    /// `None` while a renewal is under way.
+    /// `None` while a renewal is in flight.
     renew_at: Option<Time>,
-    /// What the master's clock showed, and when that was heard.
+    /// The master's wall clock, and when that reading arrived.
     clock: (UnixMs, Time),
     used: Time,
     state: State,
@@ -137,20 +140,20 @@ struct Holding {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum State {
     Answers,
-    /// It sends what is left.
+    /// Flushing the remaining steps.
     Leaves,
-    /// The master takes nothing from it any more.
+    /// The master accepts no more steps from this holder.
     Ended,
-    /// The master is being told.
+    /// The request that returns the delegations is in flight.
     GivesBack,
 }
 
-/// The machine.
+/// The mount's delegation state machine.
 #[derive(Debug, Default)]
 pub struct Lent {
-    /// `None`: nothing is borrowed any more.
+    /// `None` once the mount requests no more delegations.
     host: Option<String>,
-    /// No call waits for longer.
+    /// The longest that a call may wait.
     patience: Span,
     holding: Option<Holding>,
     waiting: VecDeque<(Call, Wait)>,
@@ -159,7 +162,8 @@ pub struct Lent {
     is_borrowing: bool,
     streak: Streak,
     options: StorageOptions,
-    /// Files that are being changed by asking, and those that were while the last loan was asked for: that may tell of them as they were before.
+    /// Files with a change in flight to the master, and those that had one while the last delegation was
+    /// requested. Its listing may show their old state.
     changing: BTreeMap<CallId, FileId>,
     changed_meanwhile: BTreeSet<FileId>,
     /// The paths of deletions in flight that have overtaken a blocked queue.
@@ -177,7 +181,7 @@ impl Lent {
         Lent { host: Some(host), patience, last: OWN_CALLS, options, pause: PAUSE, ..Lent::default() }
     }
 
-    /// What is to be done next.
+    /// Returns the next action.
     pub(crate) fn next(&mut self) -> Option<Out> {
         self.out.pop_front()
     }
@@ -200,7 +204,7 @@ impl Lent {
             .min()
     }
 
-    /// The mount calls.
+    /// Handles a call from the mount.
     pub(crate) fn on_call(&mut self, now: Time, id: CallId, identity: Arc<Identity>, request: ClientRequest) {
         match request {
             ClientRequest::As { identity, request } => {
@@ -211,7 +215,7 @@ impl Lent {
         self.go_on(now);
     }
 
-    /// Answers a call, passes it on, or has it wait.
+    /// Serves a call from memory, forwards it, or makes it wait.
     fn take(&mut self, now: Time, call: Call) {
         if let ClientRequest::Loans(asked) = &call.request {
             return self.on_loan_call(now, asked.clone(), call);
@@ -322,7 +326,7 @@ impl Lent {
         self.out.push_back(Out::Call(id, identity, request));
     }
 
-    /// The client answers.
+    /// Handles the result of a call to the client.
     pub(crate) fn on_reply(&mut self, now: Time, id: CallId, result: ClientResult) {
         let Some(own) = self.own.remove(&id) else {
             let is_open = matches!(
@@ -353,7 +357,7 @@ impl Lent {
                     holding.state = holding.state.max(State::Ended);
                 }
             }
-            // A master that was not reached ends it when somebody waits.
+            // If the master was not reached, it revokes the delegations when another client needs them.
             (Own::GiveBack(holder), _) => {
                 if let Some(holding) = self.holding.take_if(|holding| holding.holder == holder) {
                     self.streak.ended(&holding);
@@ -364,7 +368,7 @@ impl Lent {
         self.go_on(now);
     }
 
-    /// Does everything that can be done now.
+    /// Makes all progress that is currently possible.
     pub(crate) fn go_on(&mut self, now: Time) {
         if self
             .holding
@@ -437,7 +441,7 @@ impl Lent {
         }
     }
 
-    /// Sends, renews and gives back.
+    /// Flushes the queue, renews the delegations and returns them when due.
     fn tend(&mut self, now: Time) {
         let Some(holding) = self.holding.as_mut().filter(|holding| holding.state != State::GivesBack) else {
             return;
@@ -476,18 +480,18 @@ fn advanced((shown, heard): (UnixMs, Time), now: Time) -> UnixMs {
 }
 
 impl Holding {
-    /// It answers no more, and gives back when all is sent.
+    /// Stops serving from memory. The delegations are returned once the queue is flushed.
     fn leave(&mut self) {
         self.state = self.state.max(State::Leaves);
     }
 
-    /// Returns whether the master has just called the loans back.
+    /// Handles the response to a renewal. Returns whether the master has just recalled the delegations.
     fn on_renewed(&mut self, now: Time, sent: Time, result: ClientResult) -> bool {
         self.renew_at = Some(now + RENEW);
         self.shortage.error = None;
         match result {
             Ok(ClientResponse::Master(MasterReply::Renewed { back: false, clock })) => {
-                // A clock that is heard late must not make later files older.
+                // A delayed clock reading must not give later files earlier timestamps.
                 (self.answers_until, self.clock) =
                     (sent + HOLDS, (clock.max(advanced(self.clock, now)), now));
                 false

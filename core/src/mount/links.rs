@@ -1,14 +1,15 @@
-//! Where symbolic links lead. Programs in a mount have the kernel follow them; this is for everybody else.
+//! Resolves symbolic links for the interfaces other than a mount, where the kernel follows them.
 
 use alloc::string::String;
 use alloc::vec::Vec;
 
 use crate::config::MAX_PATH_BYTES;
 
-/// No way has more links: it may lead around in a circle.
+/// The maximum number of links followed for one path, which guards against cycles.
 pub const MAX_LINKS: usize = 40;
 
-/// The path to which a link at `path` leads. One that begins with a slash begins at the cluster's root. `None` if there can be no such path.
+/// Returns the path that a link at `path` points to. An absolute target starts at the cluster's root. Returns
+/// `None` if the result is too long.
 pub fn target_of(path: &str, link: &str) -> Option<String> {
     let mut names: Vec<&str> = Vec::new();
     if !link.starts_with('/') {

@@ -1,5 +1,6 @@
-//! Which locks programs of this machine have. The master keeps them for as long as it hears of their holder; when it may not have heard for too long
-//! they are given up here too, so that nobody writes under a lock that others have by now.
+//! Tracks the file locks held by applications on this host. The master keeps them while their holder sends
+//! keep-alives. If the master may have expired them, they are dropped here too, so that no application writes
+//! under a lock that another client now holds.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -9,27 +10,27 @@ use crate::id::FileId;
 use crate::message::{Lock, LockKind, LockPlace, MasterRequest};
 use crate::time::{Span, Time};
 
-/// The master ends the locks of who is silent for 30 seconds. Here they end before.
+/// The master expires a holder's locks after 30 seconds of silence. The mount must drop them earlier.
 const SILENCE: Span = Span::from_ms(25_000);
 
-/// Who has locks of a file: of the whole, or of bytes.
+/// An owner of whole-file or byte-range locks on one file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Owner {
-    /// The file.
+    /// The locked file.
     pub file: FileId,
     /// See [`Lock::owner`].
     pub id: u64,
-    /// Whether they are those of `flock`.
+    /// Whether these are `flock` locks.
     pub whole: bool,
 }
 
 impl Owner {
-    /// Who asks for this lock.
+    /// Returns the owner of this lock.
     pub fn of(file: FileId, lock: &Lock) -> Owner {
         Owner { file, id: lock.owner, whole: lock.place.whole }
     }
 
-    /// What lets go of all that it has.
+    /// Returns the request that releases all of the owner's locks.
     pub fn free(self) -> Lock {
         let place = LockPlace { whole: self.whole, from: 0, to: u64::MAX };
         Lock { owner: self.id, process: 0, kind: LockKind::Free, place }
@@ -40,49 +41,51 @@ fn owners_of(file: FileId) -> RangeInclusive<Owner> {
     Owner { file, id: 0, whole: false }..=Owner { file, id: u64::MAX, whole: true }
 }
 
-/// All of them.
+/// All locks of a mount.
 #[derive(Debug, Default)]
 pub struct Locks {
-    /// The pack with which they end, and when the master was last asked in a way that it answered.
+    /// The pack whose end releases the locks, and when the last successful request for it was sent.
     holder: Option<(FileId, Time)>,
-    /// Who has taken any, and through which handles.
+    /// The owners that may hold locks, and the handles through which they took them.
     locks: BTreeMap<Owner, BTreeSet<u64>>,
 }
 
 impl Locks {
-    /// The pack with which they end, if one has begun.
+    /// Returns the pack whose end releases the locks, if one is open.
     pub fn holder(&self) -> Option<FileId> {
         self.holder.map(|(holder, _)| holder)
     }
 
-    /// The master has answered for a holder what was asked at that time.
+    /// Records that the master responded to a request for `holder` sent at `asked`.
     pub fn heard(&mut self, holder: FileId, asked: Time) {
         self.holder = Some((holder, asked));
     }
 
-    /// What tells the master that the holder lives, and until when the answer has to be here.
+    /// Returns the keep-alive request for the holder, and the deadline for its response.
     pub fn sign_of_life(&self) -> Option<(MasterRequest, Time)> {
         let (holder, heard) = self.holder?;
         Some((MasterRequest::TestLock { holder, file: holder, lock: Lock::default() }, heard + SILENCE))
     }
 
-    /// The holder has ended, or nobody can tell. Returns the files that had locks.
+    /// Drops all locks because the holder has ended or its state is unknown. Returns the files that had
+    /// locks.
     pub fn end(&mut self) -> Vec<FileId> {
         self.holder = None;
         core::mem::take(&mut self.locks).into_keys().map(|owner| owner.file).collect()
     }
 
-    /// With which pack the locks of a file end, if it has any.
+    /// Returns the holder if the file has any locks.
     pub fn guard(&self, file: FileId) -> Option<FileId> {
         self.holder().filter(|_| self.locks.range(owners_of(file)).next().is_some())
     }
 
-    /// Whether an owner may have any.
+    /// Returns whether an owner may hold locks.
     pub fn has(&self, owner: Owner) -> bool {
         self.locks.contains_key(&owner)
     }
 
-    /// The master is about to be asked for a lock. It counts from now on: the answer may be lost. Returns whether its owner had any.
+    /// Records a lock request before it is sent, because the response may be lost. Returns whether its owner
+    /// already had locks.
     pub fn asks(&mut self, file: FileId, handle: u64, lock: &Lock) -> bool {
         let had_any = self.has(Owner::of(file, lock));
         if lock.kind != LockKind::Free {
@@ -91,7 +94,7 @@ impl Locks {
         had_any
     }
 
-    /// The master has said whether it was free.
+    /// Records the master's response to a lock request.
     pub fn answered(&mut self, file: FileId, lock: &Lock, had_any: bool, was_free: bool) {
         let is_all = lock.kind == LockKind::Free && lock.place.from == 0 && lock.place.to >= i64::MAX as u64;
         if is_all || !was_free && !had_any {
@@ -99,8 +102,8 @@ impl Locks {
         }
     }
 
-    /// A handle is gone. Returns the owners who have locked through no other one. A process has let go when it closed it, so these are the open file
-    /// itself: the kernel does not tell the two apart.
+    /// Removes a closed handle, and returns the owners that locked through no other one. A process releases
+    /// its locks on close, so these own open file description locks, which the kernel does not mark as such.
     pub fn orphans(&mut self, file: FileId, handle: u64) -> Vec<Owner> {
         let is_last = |(owner, handles): (&Owner, &mut BTreeSet<u64>)| {
             (handles.remove(&handle) && handles.is_empty()).then_some(*owner)

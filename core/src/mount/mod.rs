@@ -1,4 +1,4 @@
-//! What a mount remembers and decides, without the kernel that asks and the cluster that answers.
+//! A mount's caches and logic, independent of the kernel interface and of the network.
 
 mod asked;
 mod cached;
@@ -25,6 +25,6 @@ pub use write_buffer::WriteBuffer;
 
 use crate::time::UnixMs;
 
-/// As the time of [`SetAttributes`](crate::message::MasterRequest::SetAttributes): the master's. Whoever may write a file may set that. Masters
-/// understand it that understand [`numbered`] paths.
+/// As the time in [`SetAttributes`](crate::message::MasterRequest::SetAttributes), selects the master's
+/// current time, which only needs write permission. All masters that support [`numbered`] paths accept it.
 pub const NOW: UnixMs = UnixMs(u64::MAX);

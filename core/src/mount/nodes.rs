@@ -1,8 +1,8 @@
-//! The files that the kernel knows by number, and where they are.
+//! The inode table: the files that the kernel knows by number, and their names.
 //!
-//! The kernel finds a file by its name once, and asks by number from then on. Numbers are those that the cluster has for files, whatever becomes of
-//! their names and contents. Each file is also known by the directory that it was found in, and moves with that: masters of earlier releases
-//! are asked by path.
+//! The kernel looks a file up by name once and then uses its inode number. These numbers are the cluster's
+//! node ids, which survive renames and content changes. The table also records the directory in which each
+//! file was found, so that it can build full paths for masters of older releases.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -16,40 +16,40 @@ use crate::id::FileId;
 use crate::message::{FileKind, FileStatus};
 use crate::time::UnixMs;
 
-/// The number of the directory that is mounted, whichever it is.
+/// The inode number of the mounted directory.
 pub const ROOT: u64 = 1;
-/// No path has more names.
+/// The maximum number of components in a path.
 const DEEPEST: usize = MAX_PATH_BYTES;
 
-/// A file as it was when it was seen last.
+/// A file's attributes as last seen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Known {
     /// Whether it is a directory.
     pub directory: bool,
-    /// What it is otherwise.
+    /// The file type, if it is not a directory.
     pub kind: FileKind,
-    /// Which device it is: major and minor number.
+    /// The major and minor number of a device.
     pub device: (u32, u32),
-    /// The number of its content: a higher one is a later one, and under one number bytes are only added.
+    /// The content id. Later contents have higher ids, and under one id bytes are only appended.
     pub content: FileId,
-    /// Its bytes; of a directory, its entries.
+    /// The length in bytes; for a directory, the number of entries.
     pub length: u64,
     /// Permission bits.
     pub mode: u16,
-    /// The numbers that owner and group have on this machine.
+    /// The local uid and gid.
     pub owner: (u32, u32),
-    /// Last change of contents.
+    /// The modification time (`mtime`).
     pub modified: UnixMs,
-    /// Last change of anything about it.
+    /// The status change time (`ctime`).
     pub changed: UnixMs,
-    /// How many names lead to it.
+    /// The link count.
     pub names: u32,
     /// Whether it may have holes.
     pub is_sparse: bool,
 }
 
 impl Known {
-    /// What the master says, with the owner's numbers.
+    /// Converts the master's status, given the local uid and gid.
     pub fn of(status: &FileStatus, owner: (u32, u32)) -> Known {
         let is_link = status.kind == FileKind::Link;
         Known {
@@ -63,17 +63,17 @@ impl Known {
             modified: status.modified,
             changed: status.changed.max(status.modified),
             names: status.names,
-            // Nobody knows the checksum of what was filled up.
+            // A file that was extended with zeros has no known checksum.
             is_sparse: status.crc == 0 && status.extents > 1,
         }
     }
 
-    /// The number of its content and its length: of two sights the greater is the later one.
+    /// Returns the content id and length. Of two observations, the greater is the later one.
     pub fn version(&self) -> (FileId, u64) {
         (self.content, self.length)
     }
 
-    /// The newer one of two sights: a listing may be older than the last look.
+    /// Merges two observations, keeping the newer contents: a listing may be older than the last lookup.
     fn newest(self, before: Known) -> Known {
         let is_older = !self.directory && self.version() < before.version();
         let Known { content, length, modified, is_sparse, .. } = before;
@@ -101,12 +101,12 @@ type Place = (u64, Arc<str>);
 
 #[derive(Clone, Debug)]
 struct Node {
-    /// Directories that it was found in, and its names there. The last one is the latest.
+    /// The directories in which it was found, with its name in each. The most recent is last.
     places: Vec<Place>,
     known: Known,
-    /// How often the kernel was told its number, less how often it gave it back.
+    /// The kernel's lookup count.
     lookups: u64,
-    /// Handles that are open.
+    /// The number of open handles.
     open: u32,
     cached: Cached,
 }
@@ -117,47 +117,47 @@ impl Node {
     }
 }
 
-/// Of which snapshot, or list of them, a number is; 0 of the present.
+/// Returns the snapshot, or snapshot list, that an inode number belongs to; 0 for the live tree.
 fn snapshot_of(number: u64) -> u64 {
     number >> FileId::SNAPSHOT_BIT
 }
 
-/// What the kernel was told of and may ask for.
+/// The inodes that the kernel holds references to.
 #[derive(Clone, Debug)]
 pub struct Nodes {
     root: Arc<str>,
     nodes: BTreeMap<u64, Node>,
-    /// What was found at each place.
+    /// The inode last found under each directory and name.
     places: BTreeMap<Place, u64>,
     /// The name of each snapshot, and the bits that its generation flips in file ids. The keys are snapshot numbers, so there are at most 4,096.
     snapshots: BTreeMap<u64, (Arc<str>, u64)>,
 }
 
 impl Nodes {
-    /// Of a mount of the directory `root`.
+    /// Creates the table for a mount of the directory `root`.
     pub fn new(root: &str, known: Known) -> Nodes {
         let root: Arc<str> = root.trim_end_matches('/').into();
         let nodes = BTreeMap::from([(ROOT, Node::new(known))]);
         Nodes { root, nodes, places: BTreeMap::new(), snapshots: BTreeMap::new() }
     }
 
-    /// How many there are.
+    /// Returns the number of inodes.
     pub fn len(&self) -> usize {
         self.nodes.len()
     }
 
-    /// Whether not even the mounted directory is known, which can't be.
+    /// Always false, because the mounted directory is never removed.
     pub fn is_empty(&self) -> bool {
         self.nodes.is_empty()
     }
 
-    /// Where a file was found last.
+    /// Returns the path at which a file was last found.
     pub fn path(&self, number: u64) -> Option<String> {
         let path = self.path_below(number)?;
         Some(if path.is_empty() { "/".into() } else { path })
     }
 
-    /// The same, with nothing for the root of the cluster.
+    /// Like [`Nodes::path`], but returns an empty string for the cluster's root.
     fn path_below(&self, number: u64) -> Option<String> {
         let (mut names, mut at) = (Vec::new(), number);
         while at != ROOT {
@@ -174,7 +174,7 @@ impl Nodes {
         Some(path)
     }
 
-    /// The path of a name in a directory, if there can be one.
+    /// Returns the path of a name in a directory, if the directory is known and the path is not too long.
     pub fn child(&self, directory: u64, name: &str) -> Option<String> {
         let mut path = self.path_below(directory)?;
         path.push('/');
@@ -182,14 +182,15 @@ impl Nodes {
         (path.len() <= MAX_PATH_BYTES).then_some(path)
     }
 
-    /// In which directory a file was found last, and by which name.
+    /// Returns the directory and name under which a file was last found.
     pub fn place(&self, number: u64) -> Option<(u64, Arc<str>)> {
         self.nodes.get(&number)?.places.last().cloned()
     }
 
-    /// The number that programs are shown for a file. Backups read again what has another one than the night before, and `cp` and `diff` take what has
-    /// the same for one and the same. So a file has one number in all snapshots for as long as nothing about it changes, a directory in all of one
-    /// name, and neither has that of the present.
+    /// Returns the `st_ino` shown to applications. Backup tools reread a file whose number has changed, and
+    /// `cp` and `diff` treat equal numbers as the same file. An unchanged file therefore has the same number
+    /// in all snapshots, a directory has the same number in all snapshots of one name, and both differ from
+    /// the live tree.
     pub fn shown(&self, number: u64, known: &Known) -> u64 {
         let snapshot = self.snapshots.get(&snapshot_of(number));
         let (name, mask) = snapshot.map_or((None, 0), |(name, mask)| (Some(name), *mask));
@@ -210,22 +211,22 @@ impl Nodes {
         mixed >> 2 | 1 << 62
     }
 
-    /// What was found at a place last.
+    /// Returns the inode last found under a name.
     pub fn at(&self, directory: u64, name: &str) -> Option<u64> {
         self.places.get(&(directory, name.into())).copied()
     }
 
-    /// A file as it was seen last.
+    /// Returns a file's attributes as last seen.
     pub fn known(&self, number: u64) -> Option<Known> {
         self.nodes.get(&number).map(|node| node.known)
     }
 
-    /// What to say of a file that was seen just now, perhaps in an old listing.
+    /// Returns the attributes to report for a file that was just seen, possibly in an outdated listing.
     pub fn newest(&self, number: u64, seen: Known) -> Known {
         self.known(number).map_or(seen, |before| seen.newest(before))
     }
 
-    /// The kernel is told that a name in a directory leads to this file.
+    /// Records a lookup that resolved a name in a directory to this file.
     pub fn found(&mut self, number: u64, directory: u64, name: &str, seen: Known) -> Known {
         if ![0, snapshot_of(number)].contains(&snapshot_of(directory)) {
             // A snapshot's top directory and the list of snapshots have the same original id.
@@ -240,7 +241,7 @@ impl Nodes {
         known
     }
 
-    /// The kernel counts this file, but what it was told may be out of date: the names that are known stay.
+    /// Counts a lookup from a possibly outdated listing, without changing the known names.
     pub fn met(&mut self, number: u64, directory: u64, name: &str, seen: Known) {
         if !self.nodes.contains_key(&number) && !self.places.contains_key(&(directory, name.into())) {
             self.found(number, directory, name, seen);
@@ -249,23 +250,23 @@ impl Nodes {
         self.nodes.entry(number).or_insert_with(|| Node::new(seen)).lookups += 1;
     }
 
-    /// What the kernel keeps of a file.
+    /// Returns the state of a file in the kernel's page cache.
     pub fn cached(&mut self, number: u64) -> Option<&mut Cached> {
         self.nodes.get_mut(&number).map(|node| &mut node.cached)
     }
 
-    /// How many handles of it are open.
+    /// Returns the number of open handles of a file.
     pub fn handles(&self, number: u64) -> u32 {
         self.nodes.get(&number).map_or(0, |node| node.open)
     }
 
-    /// A name leads to this file.
+    /// Records that a name refers to this file.
     fn put(&mut self, number: u64, place: Place) {
         if let Some(before) = self.places.insert(place.clone(), number).filter(|before| *before != number) {
             self.lose(before, &place);
         }
         let Some(node) = self.nodes.get_mut(&number) else { return };
-        // A directory has one name, so an earlier one is out of date. Of a file it may be another name.
+        // A directory has one name, so any earlier one is outdated. For a file, it may be another hard link.
         let is_only = node.known.directory || node.known.names < 2;
         let old: Vec<Place> = node.places.extract_if(.., |old| *old == place || is_only).collect();
         node.places.push(place.clone());
@@ -282,7 +283,7 @@ impl Nodes {
         }
     }
 
-    /// Something was renamed, over what was there.
+    /// Records a rename, which replaces any existing target.
     pub fn moved(&mut self, from: (u64, &str), to: (u64, &str)) {
         self.unlinked(to.0, to.1);
         let old: Place = (from.0, from.1.into());
@@ -291,7 +292,7 @@ impl Nodes {
         self.put(number, (to.0, to.1.into()));
     }
 
-    /// A name leads nowhere any more.
+    /// Records that a name was unlinked.
     pub fn unlinked(&mut self, directory: u64, name: &str) {
         let place: Place = (directory, name.into());
         let Some(number) = self.places.remove(&place) else { return };
@@ -301,20 +302,20 @@ impl Nodes {
         }
     }
 
-    /// Somebody else has taken a name away. Returns whether it was known.
+    /// Records that another client removed a name. Returns whether it was known.
     pub fn vanished(&mut self, directory: u64, name: &str) -> bool {
         let place: Place = (directory, name.into());
         self.places.remove(&place).inspect(|number| self.lose(*number, &place)).is_some()
     }
 
-    /// The file was seen again.
+    /// Updates a file's attributes and returns the merged result.
     pub fn seen(&mut self, number: u64, seen: Known) -> Known {
         let Some(node) = self.nodes.get_mut(&number) else { return seen };
         node.known = seen.newest(node.known);
         node.known
     }
 
-    /// Changes of the file were lost: whatever is seen of it next is the latest.
+    /// Records that changes to the file were lost, so that its next observed version counts as the latest.
     pub fn lost(&mut self, number: u64) {
         if let Some(node) = self.nodes.get_mut(&number) {
             (node.known.content, node.known.length) = (FileId(0), 0);
@@ -322,14 +323,15 @@ impl Nodes {
         }
     }
 
-    /// No name leads to the file any more. Returns what it was.
+    /// Sets a file's link count to zero and returns its attributes.
     pub fn nameless(&mut self, number: u64) -> Option<Known> {
         let node = self.nodes.get_mut(&number)?;
         node.known.names = 0;
         Some(node.known)
     }
 
-    /// These bytes are stored of a file, unless later ones are known. `written`: when, if they came of a change by this machine.
+    /// Records the stored version of a file, unless a later one is known. `written` is the time of the write
+    /// if this host made it.
     pub fn stored(&mut self, number: u64, version: (FileId, u64), written: Option<UnixMs>) {
         let Some(Node { known, cached, .. }) = self.nodes.get_mut(&number) else { return };
         if written.is_some() {
@@ -342,7 +344,7 @@ impl Nodes {
         }
     }
 
-    /// The kernel gives a number back so many times.
+    /// Decreases the kernel's lookup count.
     pub fn forget(&mut self, number: u64, times: u64) {
         if let Some(node) = self.nodes.get_mut(&number) {
             node.lookups = node.lookups.saturating_sub(times);
@@ -414,7 +416,7 @@ mod tests {
         assert!(nodes.path(7).is_some());
         nodes.closed(7);
         assert_eq!((nodes.path(7), nodes.at(ROOT, "moved")), (None, None));
-        // Late or repeated news of it change nothing, and the mounted directory always stays.
+        // Late or repeated notifications change nothing, and the mounted directory always stays.
         nodes.closed(7);
         nodes.forget(7, 3);
         nodes.forget(ROOT, u64::MAX);
@@ -431,7 +433,7 @@ mod tests {
         nodes.moved((ROOT, "d"), (ROOT, "e"));
         assert_eq!(nodes.path(4).as_deref(), Some("/e/sub/file"));
         assert_eq!((nodes.at(ROOT, "e"), nodes.at(ROOT, "d")), (Some(2), None));
-        // One that another machine has renamed shows under its new name, and its old one may be another's.
+        // A directory renamed by another host appears under its new name, and its old name may be reused.
         nodes.found(7, ROOT, "x", Known { directory: true, ..known(1) });
         nodes.found(2, 7, "there", Known { directory: true, ..known(1) });
         nodes.found(6, ROOT, "e", known(1));
@@ -471,7 +473,7 @@ mod tests {
         assert_eq!(nodes.newest(7, known(60)).length, 100);
         assert_eq!(nodes.found(7, ROOT, "log", known(60)).length, 100);
         assert_eq!(nodes.seen(7, Known { mode: 0o600, ..known(120) }), Known { mode: 0o600, ..known(120) });
-        // It was cut.
+        // The file was truncated.
         let cut = Known { content: FileId(10), ..known(3) };
         assert_eq!((nodes.seen(7, cut), nodes.newest(7, known(120)).length), (cut, 3));
         nodes.stored(7, (FileId(11), 8), None);

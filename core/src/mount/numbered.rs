@@ -1,19 +1,21 @@
-//! Paths that begin at a directory's number, so that a program stays in the directory that it has opened, whatever becomes of its name.
+//! Numbered paths, which start at a directory's id. They keep an application in the directory that it opened,
+//! even if that is renamed.
 
 use alloc::format;
 use alloc::string::String;
 
 use crate::id::FileId;
 
-/// No other path has a NUL, and no program can pass one. Masters that don't know it say that the path is not valid.
+/// An ordinary path cannot contain NUL, and no application can pass one. Older masters reject such a path as
+/// invalid.
 const START: &str = "\0file-";
 
-/// The path of a directory. Names follow after slashes, as in any other.
+/// Returns the numbered path of a directory. Names can be appended after slashes, as usual.
 pub fn numbered(directory: FileId) -> String {
     format!("{START}{}", directory.0)
 }
 
-/// The directory at which a path begins, and the rest of it; `None` of any other path.
+/// Splits a numbered path into its starting directory and the rest. Returns `None` for an ordinary path.
 pub fn split_numbered(path: &str) -> Option<(FileId, &str)> {
     let path = path.strip_prefix(START)?;
     let (number, rest) = path.split_at(path.find('/').unwrap_or(path.len()));

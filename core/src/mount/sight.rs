@@ -1,23 +1,24 @@
-//! A file's length and time have one memory: what the master has told, what open files know and what they hold come together here.
+//! Merges the master's view of a file's length and times with the state and buffered writes of its open
+//! handles, so that all of them agree.
 
 use super::{Known, Nodes};
 use crate::id::FileId;
 use crate::time::UnixMs;
 
-/// What an open file knows, at one moment.
+/// A point-in-time view of an open file.
 #[derive(Clone, Copy, Debug)]
 pub struct Sight {
-    /// The content and the length that are stored.
+    /// The stored content id and length.
     pub stored: (FileId, u64),
-    /// When they were written, if through it.
+    /// When that version was written, if it was through this open file.
     pub stamp: Option<UnixMs>,
-    /// When the last was written of what it holds, and the length with that.
+    /// The time of the last buffered write, and the length including all buffered writes.
     pub held: Option<(UnixMs, u64)>,
 }
 
 impl Nodes {
-    /// What was seen of a file, with what was written here since. `sight` tells an open file of a content and a length, before which none of its reads
-    /// ends from then on.
+    /// Returns a file's attributes including local writes. `sight` informs an open file of a content id and
+    /// length, so that its later reads do not end earlier, and returns its view.
     pub fn with_written<F>(
         &mut self,
         (number, seen): (u64, Known),
@@ -30,7 +31,7 @@ impl Nodes {
         }
         let (stored, mut written, mut end) = (self.newest(number, seen).version(), None, 0);
         for file in open {
-            // It may have been sent just now.
+            // Buffered data may have been stored since the first pass.
             let sight = sight(file, stored);
             self.stored(number, sight.stored, sight.stamp);
             if let Some((at, reach)) = sight.held {

@@ -1,4 +1,4 @@
-//! What was written to a file and is not known to be stored.
+//! Buffers the writes to a file that are not known to be stored.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -6,25 +6,26 @@ use bytes::{Bytes, BytesMut};
 
 use crate::client::FileEdit;
 
-/// So many bytes go together, and writes that follow each other are one part of the file up to this length.
+/// The size of a batch, and the limit up to which consecutive writes are merged into one extent.
 const BATCH_BYTES: usize = 8 << 20;
-/// The master takes 1,000 changes at once. A write may need zeros before it, and be cut into chunks.
+/// The master accepts 1,000 edits per request. One write may need zero fill before it, and may be split
+/// across chunks.
 const BATCH_WRITES: usize = 300;
-/// So many writes weigh as much as a batch, however short they are: reads go through all of them.
+/// This many writes count as a full batch, however short they are, because reads scan all of them.
 const MANY_WRITES: usize = 2_048;
 
-/// Where bytes go; `None`: to the end, wherever that is when they arrive.
+/// The offset of a write. `None` appends at whatever the end of the file is on arrival.
 type Place = Option<u64>;
 
 /// The writes of one file, in their order.
 #[derive(Debug, Default)]
 pub struct WriteBuffer {
-    /// On their way, or to be sent again.
+    /// The writes that are in flight or must be resent.
     batch: Vec<(Place, Bytes)>,
-    /// How long the file was when they left.
+    /// The file's length when the batch was sent.
     before: u64,
     waiting: VecDeque<(Place, BytesMut)>,
-    /// The first part of a write whose rest may follow. It is in no batch.
+    /// The first part of a write whose remainder may follow. It is not added to a batch.
     begun: Option<(Place, BytesMut)>,
     bytes: usize,
 }
@@ -38,7 +39,7 @@ fn extended<'a>(length: u64, writes: impl Iterator<Item = (Place, &'a [u8])>) ->
 }
 
 impl WriteBuffer {
-    /// Takes a write, or the rest of one that was begun.
+    /// Buffers a write, or the remainder of a partial one.
     pub fn write(&mut self, place: Place, bytes: &[u8]) {
         self.bytes += bytes.len();
         match self.begun.take_if(|begun| follows(begun, place)) {
@@ -53,14 +54,15 @@ impl WriteBuffer {
         }
     }
 
-    /// Takes what may be the first part of a write. It stays here until the next write, or [`WriteBuffer::finish`].
+    /// Buffers what may be the first part of a write. It is held back until the next write or
+    /// [`WriteBuffer::finish`].
     pub fn begin(&mut self, place: Place, bytes: &[u8]) {
         self.finish();
         self.bytes += bytes.len();
         self.begun = Some((place, BytesMut::from(bytes)));
     }
 
-    /// What was begun is all of its write.
+    /// Treats the partial write as complete.
     pub fn finish(&mut self) {
         if let Some((place, bytes)) = self.begun.take() {
             self.push(place, &bytes);
@@ -90,33 +92,35 @@ impl WriteBuffer {
         self.sent().chain(self.unsent()).map(|(at, bytes)| (at, Bytes::copy_from_slice(bytes))).collect()
     }
 
-    /// Whether nothing is held.
+    /// Returns whether the buffer is empty.
     pub fn is_empty(&self) -> bool {
         self.bytes == 0
     }
 
-    /// How many writes can be sent.
+    /// Returns the number of writes that are ready to send.
     pub fn due(&self) -> usize {
         self.batch.len() + self.waiting.len()
     }
 
-    /// How many full batches it amounts to.
+    /// Returns the buffer's size in full batches.
     pub fn weight(&self) -> usize {
         (self.bytes / BATCH_BYTES).max(self.due() / MANY_WRITES)
     }
 
-    /// Whether some of it goes to the end.
+    /// Returns whether any buffered write is an append.
     pub fn has_appends(&self) -> bool {
         self.sent().chain(self.unsent()).any(|(at, _)| at.is_none())
     }
 
-    /// How long a file is with all of it, of which `length` bytes are stored. What is on its way may be among those.
+    /// Returns the file's length with all buffered writes, given the stored `length`, which may already
+    /// include the batch in flight.
     pub fn end(&self, length: u64) -> u64 {
         let before = if self.sent().any(|(at, _)| at.is_none()) { self.before } else { length };
         extended(extended(before, self.sent()).max(length), self.unsent())
     }
 
-    /// What has a place within a range: where in the range, and the bytes, the oldest first. And up to where in it the file reaches by such writes.
+    /// Returns the buffered data within a range, oldest first and without appends, as offsets relative to the
+    /// range. Also returns how far into the range these writes extend the file.
     pub fn within(&self, offset: u64, length: usize) -> (Vec<(usize, Bytes)>, usize) {
         let (end, mut found, mut reach) = (offset.saturating_add(length as u64), Vec::new(), offset);
         for (at, bytes) in self.sent().chain(self.unsent()).filter_map(|(at, bytes)| Some((at?, bytes))) {
@@ -130,7 +134,8 @@ impl WriteBuffer {
         (found, (reach - offset) as usize)
     }
 
-    /// The next batch for a file of `length` bytes: the same until it is [`WriteBuffer::stored`]. All of it has places, or none.
+    /// Returns the next batch for a file of `length` bytes, and the same one again until
+    /// [`WriteBuffer::stored`] is called. A batch never mixes appends and positioned writes.
     pub fn batch(&mut self, length: u64) -> Vec<FileEdit> {
         if self.batch.is_empty() {
             let (is_placed, mut room) =
@@ -159,13 +164,13 @@ impl WriteBuffer {
         edits
     }
 
-    /// The batch is stored. Returns how many writes it had.
+    /// Removes the batch once it is stored. Returns its number of writes.
     pub fn stored(&mut self) -> usize {
         self.bytes -= self.sent().map(|(_, bytes)| bytes.len()).sum::<usize>();
         core::mem::take(&mut self.batch).len()
     }
 
-    /// Gives up what goes to the end. Returns whether there was any.
+    /// Discards all buffered appends. Returns whether there were any.
     pub fn drop_appends(&mut self) -> bool {
         self.batch.retain(|(at, _)| at.is_some());
         self.waiting.retain(|(at, _)| at.is_some());

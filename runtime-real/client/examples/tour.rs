@@ -13,14 +13,14 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     for line in 1..=1000 {
         file.write_all(format!("line {line}\n").as_bytes()).await?;
     }
-    // Only now it is there, all at once.
+    // The file appears only now, atomically.
     let status = file.close().await?;
 
-    // Reading anywhere, also many at once; every byte is verified.
+    // Reads can start anywhere and run concurrently. Every byte is verified.
     let reader = cluster.open("/tour/letter").await?;
     let middle = reader.read_at(status.length / 2, 30).await?;
 
-    // A copy takes no time, whatever its size: no data moves.
+    // Concatenation moves no data, so it is fast at any size.
     cluster.concat(["/tour/letter", "/tour/letter"], "/tour/twice", true, 0o644).await?;
     let mut text = String::new();
     cluster.open("/tour/twice").await?.read_to_string(&mut text).await?;

@@ -1,4 +1,4 @@
-//! Appending to a file: each record whole, in one place, exactly once, whoever else appends.
+//! Record append: each record is stored atomically and exactly once, even with concurrent writers.
 
 use std::collections::VecDeque;
 use std::io;
@@ -15,10 +15,10 @@ use tokio::sync::oneshot;
 use super::options::Options;
 use super::{Cluster, Result};
 
-/// Parts of a stream that are under way at once.
+/// The maximum number of records of a stream in flight.
 const PARTS_WAITING: usize = 4;
 
-/// How a file is to be appended to; await it to begin. From [`Cluster::append`].
+/// Options for opening a file for appends, returned by [`Cluster::append`]. Await it to open the file.
 #[derive(Clone, Debug)]
 #[must_use = "nothing happens until it is awaited"]
 pub struct OpenAppend {
@@ -28,44 +28,46 @@ pub struct OpenAppend {
 }
 
 impl OpenAppend {
-    /// Whether a missing file is made; otherwise it is.
+    /// Sets whether to create the file if it is missing. The default is `true`.
     pub fn create(mut self, create: bool) -> OpenAppend {
         self.create = create;
         self
     }
 
-    /// Permission bits of a new file; otherwise 0644.
+    /// Sets the permission bits of a new file. The default is 0644.
     pub fn mode(mut self, mode: u16) -> OpenAppend {
         self.options.mode = mode;
         self
     }
 
-    /// Number of replicas of a new file (N); 0 takes the master's default.
+    /// Sets the replication target (N) of a new file. 0 selects the master's default.
     pub fn replication(mut self, replicas: u8) -> OpenAppend {
         self.options.storage.replication = replicas;
         self
     }
 
-    /// Replicas that must hold a record of a new file before it is acknowledged (W); 0 takes the master's default.
+    /// Sets the write quorum (W) of a new file: how many replicas must store a record before it is
+    /// acknowledged. 0 selects the master's default.
     pub fn quorum(mut self, replicas: u8) -> OpenAppend {
         self.options.storage.quorum = replicas;
         self
     }
 
-    /// Chunk size of a new file; 0 takes the master's default.
+    /// Sets the chunk size of a new file. 0 selects the master's default.
     pub fn chunk_bytes(mut self, bytes: u64) -> OpenAppend {
         self.options.storage.chunk_bytes = bytes;
         self
     }
 
-    /// Whether records of a new file are acknowledged only when they survive power loss.
+    /// Sets the durability mode of a new file: whether records are acknowledged only once they would survive
+    /// a power loss.
     pub fn durability(mut self, durability: Durability) -> OpenAppend {
         self.options.storage.durability = durability;
         self
     }
 
-    /// Takes the file for this writer alone: whoever appended to it before is shut out once this is ready, and so is everybody else until
-    /// this writer is closed or another one takes the file.
+    /// Requests exclusive access. Once the file is open, existing appenders are fenced and new ones are
+    /// rejected, until this writer closes or another exclusive writer takes over.
     pub fn exclusive(mut self, exclusive: bool) -> OpenAppend {
         self.exclusive = exclusive;
         self
@@ -104,7 +106,7 @@ impl IntoFuture for OpenAppend {
 
 type Answer = oneshot::Receiver<Result<ClientResponse>>;
 
-/// A record on its way. Await it for the offset at which it is in the file, for good.
+/// An append in flight. Await it to get the file offset at which the record was committed.
 #[derive(Debug)]
 #[must_use = "whether the record was appended shows here"]
 pub struct Appending(Answer);
@@ -121,13 +123,14 @@ impl Future for Appending {
     }
 }
 
-/// A file open for appends. It follows the file when that is moved.
+/// A file open for appends. It stays valid if the file is renamed.
 ///
-/// [`FileAppender::append`] takes records; any number may be under way, and they keep their order. Through [`AsyncWrite`] a program
-/// writes a stream, whose parts stay in order but may have records of others between them; `flush` waits until all of it is stored.
+/// [`FileAppender::append`] appends records. Any number may be in flight, and they keep their order. The
+/// [`AsyncWrite`] implementation appends a byte stream, which stays in order but may be interleaved with the
+/// records of other writers. `flush` waits until all of it is stored.
 ///
-/// A future of it that is dropped takes nothing back: what was begun is on its way. So does the appender itself when it is dropped: it sends
-/// what it had gathered, and nobody hears whether that was stored. [`FileAppender::close`] tells.
+/// Dropping a future does not cancel its append. Dropping the appender sends any buffered data but does not
+/// report errors; use [`FileAppender::close`] to see them.
 #[derive(Debug)]
 pub struct FileAppender {
     cluster: Cluster,
@@ -143,12 +146,14 @@ pub struct FileAppender {
 }
 
 impl FileAppender {
-    /// Appends a record of 1 byte to 16 MiB. It is on its way when this returns; await the result to know where it is.
+    /// Appends a record of 1 byte to 16 MiB. The append starts immediately; await the result to get the
+    /// record's offset.
     pub fn append(&self, record: impl Into<Bytes>) -> Appending {
         self.start(record.into(), None)
     }
 
-    /// Appends a record only if the file ends at `length`; else the result is [`ClientError::LengthDiffers`].
+    /// Appends a record only if the file is exactly `length` bytes long. Otherwise the result is
+    /// [`ClientError::LengthDiffers`].
     pub fn append_at(&self, length: u64, record: impl Into<Bytes>) -> Appending {
         self.start(record.into(), Some(length))
     }
@@ -157,27 +162,28 @@ impl FileAppender {
         Appending(self.cluster.start(ClientRequest::Append { handle: self.handle, record, expected }))
     }
 
-    /// Waits until every record that was begun is stored, or fails with the reason why one can't be.
+    /// Waits until all records appended so far are stored, or returns the error that prevents it.
     pub async fn flush(&mut self) -> Result<()> {
         std::future::poll_fn(|cx| self.poll_all(cx)).await
     }
 
-    /// Waits for all records, and lets others append if this writer was exclusive.
+    /// Waits for all records, and releases exclusive access if this writer has it.
     pub async fn close(mut self) -> Result<()> {
         std::future::poll_fn(|cx| self.poll_close(cx)).await
     }
 
-    /// The file's number, as in [`FileStatus::id`](crate::FileStatus::id).
+    /// Returns the file's id, as in [`FileStatus::id`](crate::FileStatus::id).
     pub fn id(&self) -> FileId {
         self.file
     }
 
-    /// The file's length in bytes when it was opened.
+    /// Returns the file's length in bytes at the time it was opened.
     pub fn opened_at(&self) -> u64 {
         self.length
     }
 
-    /// The number of an exclusive writer, higher than that of any before it; 0 of others.
+    /// Returns the term of an exclusive writer, which is higher than all earlier terms, or 0 if this writer
+    /// is not exclusive.
     pub fn term(&self) -> u64 {
         self.term
     }
@@ -190,7 +196,7 @@ impl FileAppender {
         }
     }
 
-    /// Ready when fewer than `limit` parts of the stream are under way.
+    /// Ready when fewer than `limit` records of the stream are in flight.
     fn poll_waiting(&mut self, cx: &mut Context<'_>, limit: usize) -> Poll<Result<()>> {
         while self.waiting.len() >= limit
             && let Some(first) = self.waiting.front_mut()

@@ -1,4 +1,4 @@
-//! A connection to a cluster: one client machine on a task of its own, shared by all clones.
+//! The connection to a cluster: one client state machine on its own task, shared by all clones.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -22,12 +22,12 @@ use cairn_node::mailbox::Mailbox;
 use cairn_node::membership::Membership;
 use cairn_node::silence::Silence;
 
-/// A cluster, ready to be used. Clones share one client and its connections; they close when the last clone and the last
-/// open file are gone.
+/// A handle to a Cairn cluster. Clones share one client and its connections, which close when the last clone
+/// and the last open file are dropped.
 #[derive(Clone, Debug)]
 pub struct Cluster {
     client: Arc<Handle>,
-    /// As whom, if not as the one who connected.
+    /// Overrides the identity given when connecting.
     identity: Option<Arc<Identity>>,
 }
 
@@ -35,7 +35,7 @@ pub struct Cluster {
 struct Handle {
     mailbox: Mailbox<Client>,
     config: ClientConfig,
-    /// Why no master can be asked, if none can have the addresses that were given.
+    /// The error that every call returns if the configured master addresses are invalid.
     refused: Option<String>,
     silence: Silence,
     waits: Arc<Mutex<Option<String>>>,
@@ -49,7 +49,7 @@ impl Drop for Handle {
     }
 }
 
-/// Settings of a [`Cluster`] to be. From [`Cluster::builder`].
+/// Configures a [`Cluster`]. Returned by [`Cluster::builder`].
 #[derive(Clone, Debug)]
 pub struct ClusterBuilder {
     options: ClientOptions,
@@ -64,51 +64,55 @@ impl ClusterBuilder {
         self
     }
 
-    /// The masters, each `host:port`.
+    /// Sets the addresses of the masters, each as `host:port`.
     pub fn masters<S: Into<String>>(mut self, masters: impl IntoIterator<Item = S>) -> ClusterBuilder {
         self.options.masters = masters.into_iter().map(Into::into).collect();
         self
     }
 
-    /// As whom; otherwise the user of this process.
+    /// Sets the identity to act as. The default is the user running this process.
     pub fn identity(mut self, identity: Identity) -> ClusterBuilder {
         self.identity = Some(identity);
         self
     }
 
-    /// What it proves to masters, whatever the settings say.
+    /// Sets the credentials with which to authenticate, overriding the settings.
     #[doc(hidden)]
     pub fn known_as(mut self, membership: Membership) -> ClusterBuilder {
         self.membership = Some(membership);
         self
     }
 
-    /// The machine's settings: timeouts, windows, defaults of new files.
+    /// Sets the client's tuning parameters: timeouts, window sizes and defaults for new files.
     pub fn tuning(mut self, tuning: ClientConfig) -> ClusterBuilder {
         self.options.tuning = tuning;
         self
     }
 
-    /// After so long without progress an operation ends with [`ClientError::Timeout`]; otherwise after a minute.
+    /// Sets how long an operation may run without progress before it fails with [`ClientError::Timeout`]. The
+    /// default is one minute.
     pub fn timeout(mut self, limit: Duration) -> ClusterBuilder {
         self.options.tuning.operation_deadline_ms =
             u64::try_from(limit.as_millis()).unwrap_or(u64::MAX).max(1);
         self
     }
 
-    /// Names and attributes may be so old, and then masters answer that don't lead. While none leads they may be older, which
-    /// [`Cluster::oldest_answer`] tells, and files can still be read. What this client has changed itself it sees. Decide on no deletion by
-    /// such answers: use another client for that.
+    /// Allows stale reads: names and attributes may be up to `age` out of date, and any master may serve
+    /// them.
+    ///
+    /// While there is no leader, files stay readable but results may be older; [`Cluster::oldest_answer`]
+    /// reports their age. The client still sees its own changes. Do not decide what to delete based on stale
+    /// reads; use a separate client for that.
     pub fn stale(mut self, age: Duration) -> ClusterBuilder {
         self.options.tuning.stale_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX).min(u64::MAX - 1);
         self
     }
 
-    /// Starts the client. Connections are made by the first operation that needs them: [`Cluster::ping`] tells whether they can be. If the
-    /// address of a master can't be one, all operations say so.
+    /// Starts the client. It connects lazily; use [`Cluster::ping`] to check connectivity. If a master
+    /// address is invalid, every operation fails with that error.
     ///
     /// # Panics
-    /// Outside of a tokio runtime.
+    /// Panics if called outside a tokio runtime.
     pub fn connect(self) -> Cluster {
         let options = self.options;
         let refused = match options.validate() {
@@ -130,7 +134,7 @@ impl ClusterBuilder {
         let node = node.telling(move |text| {
             *told.lock().unwrap_or_else(PoisonError::into_inner) = Some(text.to_owned());
         });
-        // Its end shows in the mailbox: a client machine that halted answers every later call with `Closed`.
+        // The task needs no supervision: once the client has halted, every call fails with `Closed`.
         drop(environment::run(Client::new(setup).with_adder(cairn_node::sum::quickest()), node));
         let (config, recent) = (options.tuning, Mutex::default());
         Cluster {
@@ -147,45 +151,48 @@ fn found(identity: Option<&Path>, masters: &str) -> std::result::Result<ClusterB
 }
 
 impl Cluster {
-    /// A client of the cluster with these masters, each `host:port`, with default settings and as the user of this process.
+    /// Creates a client for these masters, each given as `host:port`, with default settings and as the user
+    /// running this process.
     ///
-    /// Connections are made by the first operation that needs them.
+    /// The client connects lazily, on the first operation.
     ///
     /// # Panics
-    /// Outside of a tokio runtime.
+    /// Panics if called outside a tokio runtime.
     pub fn connect<S: Into<String>>(masters: impl IntoIterator<Item = S>) -> Cluster {
         Cluster::builder().masters(masters).connect()
     }
 
-    /// The cluster that the `cairn` command of this account uses, with the same settings: its masters are those of `$CAIRN_MASTER`, else of the
-    /// settings file, else of the cluster that was joined. `$CAIRN_IDENTITY` names what proves who it is, else it is what `cairn join` wrote.
+    /// Returns a builder with the same configuration as this user's `cairn` command.
+    ///
+    /// The masters come from `$CAIRN_MASTER`, then the settings file, then the cluster that was joined. The
+    /// credentials come from `$CAIRN_IDENTITY`, or else from the file that `cairn join` wrote.
     ///
     /// # Errors
-    /// What is wrong with the settings file.
+    /// Fails if the settings file is invalid.
     pub fn find() -> std::result::Result<ClusterBuilder, ConfigError> {
         let identity = std::env::var_os("CAIRN_IDENTITY").map(PathBuf::from);
         found(identity.as_deref(), &std::env::var("CAIRN_MASTER").unwrap_or_default())
     }
 
-    /// A client with other settings.
+    /// Returns a builder for a client with custom settings.
     pub fn builder() -> ClusterBuilder {
         ClusterBuilder { options: ClientOptions::default(), identity: None, membership: None }
     }
 
-    /// The same cluster, over the same connections, for somebody else: what is asked, opened and created through it is theirs. For
-    /// gateways and services that act for many users.
+    /// Returns a handle that shares this one's connections but acts as another user, for all its requests and
+    /// the files that it opens or creates. Intended for gateways and services that act for many users.
     pub fn with_identity(&self, identity: Identity) -> Cluster {
         Cluster { client: self.client.clone(), identity: Some(Arc::new(identity)) }
     }
 
-    /// As whom this asks.
+    /// Returns the identity that this handle acts as.
     pub fn identity(&self) -> Identity {
         self.identity
             .as_ref()
             .map_or_else(|| self.client.identity.clone(), |identity| Identity::clone(identity))
     }
 
-    /// Opens a file that was looked at for changes, whatever its path leads to by now.
+    /// Opens the file described by `status` for editing, even if it has since been renamed.
     pub async fn edit_found(&self, status: FileStatus) -> Result<File> {
         File::open(self.clone(), status, self.tuning().quorum).await
     }
@@ -195,25 +202,26 @@ impl Cluster {
         CreateFile { options: self.options(path.into()), replace: false }
     }
 
-    /// Opens a file for appends, by any number of writers at once; await the result for its [`FileAppender`](super::FileAppender).
+    /// Opens a file for appends, which any number of writers may do at once. Await the result to get a
+    /// [`FileAppender`](super::FileAppender).
     pub fn append(&self, path: impl Into<String>) -> OpenAppend {
         OpenAppend { options: self.options(path.into()), create: true, exclusive: false }
     }
 
-    /// Opens a file for changes anywhere in it; await the result for its [`File`](super::File).
+    /// Opens a file for random-access reads and writes. Await the result to get a [`File`](super::File).
     pub fn edit(&self, path: impl Into<String>) -> OpenEdit {
         OpenEdit { options: self.options(path.into()), create: false }
     }
 
-    /// Opens a file for reading. What is read is the file of this moment, even if it is moved, replaced or deleted meanwhile, for as
-    /// long as the trash keeps it.
+    /// Opens a file for reading. Reads return the contents as of this call, even if the file is later
+    /// renamed, replaced or deleted, for as long as the trash retains it.
     pub async fn open(&self, path: impl Into<String>) -> Result<FileReader> {
         let open = |mut paths: Vec<String>| self.call(ClientRequest::Open { path: paths.remove(0) });
         Ok(FileReader::new(self.clone(), self.through_links(vec![path.into()], open).await?))
     }
 
-    /// Writes files together that consist of many small parts, so that they are read as fast as others. `keep` as in [`Cluster::clean`]. No file
-    /// changes. Root only; the master that leads does it by itself.
+    /// Defragments files that consist of many small extents, to restore their read speed. File contents do
+    /// not change. See [`Cluster::clean`] for `keep`. Requires root. The leader also does this automatically.
     pub async fn gather(&self, keep: bool) -> Result<Cleaned> {
         let (mut gathered, mut from) = (Cleaned::default(), None);
         while let Some(next) = clean::gather(self, from, 0, keep, &mut gathered).await? {
@@ -222,12 +230,12 @@ impl Cluster {
         Ok(gathered)
     }
 
-    /// The settings in use.
+    /// Returns the tuning parameters in use.
     pub fn tuning(&self) -> &ClientConfig {
         &self.client.config
     }
 
-    /// Asks the master itself, retrying until it answers: for what has no method of its own.
+    /// Sends a raw request to the master, with retries. Use it for operations that have no dedicated method.
     pub async fn master(&self, request: MasterRequest) -> Result<MasterReply> {
         match self.call(ClientRequest::Master(request)).await? {
             ClientResponse::Master(reply) => Ok(reply),
@@ -235,7 +243,8 @@ impl Cluster {
         }
     }
 
-    /// How old the oldest answer was that this client took while no master led, if it took any: see [`ClusterBuilder::stale`].
+    /// Returns the age of the oldest stale response that this client accepted while there was no leader, if
+    /// any. See [`ClusterBuilder::stale`].
     pub async fn oldest_answer(&self) -> Option<Duration> {
         match self.call(ClientRequest::Age).await {
             Ok(ClientResponse::Age(ms)) => ms.map(Duration::from_millis),
@@ -243,29 +252,30 @@ impl Cluster {
         }
     }
 
-    /// The master asked last, and why it does not answer, when nothing has been answered for `patience` though it was asked.
+    /// Returns the master tried last and the reason for its silence, if requests have had no response for at
+    /// least `patience`.
     pub fn silent_for(&self, patience: Duration) -> Option<(Address, String)> {
         self.client.silence.after(patience)
     }
 
-    /// What an operation under way has begun to wait for since this was asked last, if anything: more chunkservers, or one with a certain
-    /// chunk. The operation goes on by itself when that comes.
+    /// Describes what an operation has started waiting for since the last call, if anything: more
+    /// chunkservers, or one that holds a certain chunk. The operation resumes automatically.
     pub fn waits_for(&self) -> Option<String> {
         self.client.waits.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
-    /// Forgets what mounts have just written: not all of it has arrived.
+    /// Clears the cache of a mount's recent writes, because some of them were lost.
     #[doc(hidden)]
     pub fn forget_written(&self) {
         *self.recent() = Recent::default();
     }
 
-    /// What mounts have just stored through this client.
+    /// Returns the cache of data that a mount recently stored through this client.
     pub(super) fn recent(&self) -> MutexGuard<'_, Recent> {
         self.client.recent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Puts the request into the machine's mailbox at once, before anything is awaited.
+    /// Submits the request to the state machine immediately, before the result is awaited.
     pub(super) fn start(
         &self,
         request: ClientRequest,
@@ -276,7 +286,7 @@ impl Cluster {
             let _ = answer.send(Err(ClientError::Master(error)));
             return receiver;
         }
-        // What is open already belongs to whom it was opened for.
+        // Requests on an open handle use the identity that opened it.
         let names_nobody = matches!(
             request,
             ClientRequest::Master(_)
@@ -297,7 +307,7 @@ impl Cluster {
     }
 }
 
-/// The machine's own calls, for what drives any client, real or simulated.
+/// Exposes the state machine's raw calls, for code that drives both real and simulated clients.
 impl Caller for Cluster {
     async fn call(&self, request: ClientRequest) -> Result<ClientResponse> {
         self.start(request).await.unwrap_or(Err(ClientError::Closed))

@@ -1,4 +1,4 @@
-//! Files that are changed in place: bytes written anywhere, cut and added.
+//! Random-access files: in-place writes, truncation and appends.
 
 mod ahead;
 mod failed_reads;
@@ -27,16 +27,17 @@ use self::failed_reads::MIN_RETRY_TIMEOUT;
 use super::options::Options;
 use super::{Cluster, FileReader, Result};
 
-/// Streams write, and holes are read, in pieces of so many bytes.
+/// The unit in which streams write and holes are read.
 const PIECE_BYTES: usize = 1 << 20;
-/// One request has no more of what is added at the end.
+/// The maximum size of one appended piece of data in a request.
 const TOGETHER_BYTES: usize = 300 << 20;
-/// A read begins anew so often if the content is another one each time.
+/// How many times a read restarts if the content keeps changing.
 const TRIES: u32 = 5;
-/// What others have changed shows after this time at the latest.
+/// How long the cached length and content id are trusted, which bounds the delay until other clients' changes
+/// are visible.
 const KNOWN: Duration = Duration::from_secs(1);
 
-/// How a file is to be opened for changes; await it to open it. From [`Cluster::edit`].
+/// Options for opening a file for editing, returned by [`Cluster::edit`]. Await it to open the file.
 #[derive(Clone, Debug)]
 #[must_use = "nothing happens until it is awaited"]
 pub struct OpenEdit {
@@ -45,25 +46,26 @@ pub struct OpenEdit {
 }
 
 impl OpenEdit {
-    /// Whether a missing file is made; otherwise it has to be there.
+    /// Sets whether to create the file if it is missing. The default is `false`.
     pub fn create(mut self, create: bool) -> OpenEdit {
         self.create = create;
         self
     }
 
-    /// Permission bits of a new file; otherwise 0644.
+    /// Sets the permission bits of a new file. The default is 0644.
     pub fn mode(mut self, mode: u16) -> OpenEdit {
         self.options.mode = mode;
         self
     }
 
-    /// Number of replicas of a new file (N); 0 takes the master's default.
+    /// Sets the replication target (N) of a new file. 0 selects the master's default.
     pub fn replication(mut self, replicas: u8) -> OpenEdit {
         self.options.storage.replication = replicas;
         self
     }
 
-    /// Replicas that must hold what is written before [`File::sync`] returns (W); 0 takes the master's default.
+    /// Sets the write quorum (W): how many replicas must store a write before [`File::sync`] returns. 0
+    /// selects the master's default.
     pub fn quorum(mut self, replicas: u8) -> OpenEdit {
         self.options.storage.quorum = replicas;
         self
@@ -78,7 +80,8 @@ impl OpenEdit {
         let status = cluster.file_status(body).await?;
         let user = cluster.identity();
         if !create && status.owner == user.user && status.mode & 0o200 == 0 && user.user != "root" {
-            // The master lets owners go on with what they have made read-only.
+            // The master lets owners keep writing to a file that they made read-only, so the check on open
+            // happens here.
             let needs = "the right to write".into();
             return Err(ClientError::Master(MasterError::PermissionDenied { path: status.path, needs }));
         }
@@ -99,7 +102,7 @@ impl IntoFuture for OpenEdit {
 }
 
 impl File {
-    /// A file that was looked at just now; `quorum` replicas must hold what is written, with 0 as the master says.
+    /// Opens a file from a fresh status. `quorum` is the write quorum; 0 selects the master's default.
     pub(super) async fn open(cluster: Cluster, status: FileStatus, quorum: u8) -> Result<File> {
         if status.directory {
             return Err(ClientError::Master(MasterError::IsADirectory(status.path)));
@@ -112,7 +115,7 @@ impl File {
             let text = "the masters are of an earlier release, which can't change files";
             return Err(ClientError::Master(MasterError::Protocol(text.into())));
         }
-        // How long a file is that somebody appends to, only a question for it tells.
+        // The exact length of a file that is being appended to needs a request for that file.
         let status = match status.growing {
             true => cluster.file_status(MasterRequest::StatFile { file: status.node }).await?,
             false => status,
@@ -142,21 +145,23 @@ impl File {
     }
 }
 
-/// A file open for changes. Tasks share it, in an [`Arc`] for instance; it follows the file when that is moved.
+/// A file open for random-access reads and writes. Tasks can share it, for example in an [`Arc`], and it
+/// stays valid if the file is renamed.
 ///
-/// What is written is seen through this `File` at once, and by everybody else from [`File::sync`] on, or earlier: it is sent when 8 MiB have come
-/// together. Each write of up to 1 MiB is seen whole or not at all. Once `sync` has returned, what was written survives whatever an
-/// acknowledged file survives. What was not synced is gone when the `File` is dropped, or this process dies.
+/// Writes are visible through this `File` immediately, and to other clients after [`File::sync`] at the
+/// latest: they are also sent whenever 8 MiB are buffered. A write of up to 1 MiB is atomic. After `sync`
+/// returns, the data is as durable as any acknowledged file. Buffered writes are lost if the `File` is
+/// dropped or the process dies.
 ///
-/// What others change shows within a second.
+/// Changes by other clients become visible within a second.
 #[derive(Debug)]
 pub struct File {
     cluster: Cluster,
     node: FileId,
-    /// Replicas, and how many of them must hold what is written.
+    /// The replication target and the write quorum.
     storage: (u8, u8),
     state: std::sync::Mutex<State>,
-    /// One change is on its way at a time. Meanwhile others write, and read.
+    /// Allows one change in flight at a time. Other tasks can still read and buffer writes.
     turn: Mutex<()>,
     reader: Mutex<Option<Arc<FileReader>>>,
     zeros: std::sync::Mutex<holes::Zeros>,
@@ -165,38 +170,38 @@ pub struct File {
 
 #[derive(Debug)]
 struct State {
-    /// The file's content and length, as far as is known, without what is held.
+    /// The last known content id and length, without buffered writes.
     stored: (FileId, u64),
     /// Follows from the file's storage class when it was last looked at.
     pack_key: PackKey,
-    /// When that was written, if through this `File`.
+    /// When that version was written, if it was through this `File`.
     stamp: Option<SystemTime>,
     looked: Instant,
     held: WriteBuffer,
-    /// Since when something is held, and when the last of it was written.
+    /// The times of the first and the last buffered write.
     unsent: Option<(Instant, SystemTime)>,
-    /// The pack with which the locks end under which this is changed.
+    /// The holder of the locks under which the file is being changed.
     guard: Option<FileId>,
-    /// Why what was written could not be sent when that was tried last, and how often it could not.
+    /// The error of the last attempt to send, and the number of failed attempts.
     failed: Option<ClientError>,
     failures: u64,
     mounted: Option<mounted::Mounted>,
 }
 
 impl State {
-    /// How long the file is with what was written.
+    /// Returns the file's length including buffered writes.
     fn end(&self) -> u64 {
         self.held.end(self.stored.1)
     }
 
-    /// Whether what is held may be among these bytes.
+    /// Returns whether buffered writes may affect this range.
     fn covers(&self, offset: u64, length: usize) -> bool {
         let is_beyond = offset.saturating_add(length as u64) > self.stored.1;
         !self.held.is_empty()
             && (is_beyond || self.held.has_appends() || !self.held.within(offset, length).0.is_empty())
     }
 
-    /// Something was written just now, or is not held any more.
+    /// Updates `unsent` after data was added to or removed from the buffer.
     fn note_held(&mut self, is_written: bool) {
         if is_written {
             self.unsent =
@@ -205,7 +210,8 @@ impl State {
         self.unsent.take_if(|_| self.held.is_empty());
     }
 
-    /// The master has said how the file is. When it was asked, `before` was known: what has become known since may be later.
+    /// Records the version reported by the master. `before` was current when the request was sent; a version
+    /// learned since then may be newer.
     fn hear(&mut self, before: (FileId, u64), now: (FileId, u64)) {
         if now != self.stored && (self.stored == before || now > self.stored) {
             (self.stored, self.stamp) = (now, None);
@@ -223,8 +229,8 @@ impl File {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Reads `length` bytes at `offset`, fewer at the file's end. What was written there through this `File` before is sent first, so others see it,
-    /// too.
+    /// Reads `length` bytes at `offset`, or fewer at the end of the file. If buffered writes affect the
+    /// range, they are synced first and so become visible to other clients.
     pub async fn read_at(&self, offset: u64, length: usize) -> Result<Bytes> {
         self.state().check()?;
         if self.state().covers(offset, length) {
@@ -233,8 +239,8 @@ impl File {
         self.read_stored(offset, length).await
     }
 
-    /// Writes all of `bytes` at `offset`, whatever is there. Between the file's end and `offset` there are zeros then. A future that is dropped may
-    /// have written them or not, but never a part.
+    /// Writes all of `bytes` at `offset`. A gap after the end of the file is filled with zeros. If the future
+    /// is dropped, either all of the bytes or none are written.
     pub async fn write_at(&self, offset: u64, bytes: impl Into<Bytes>) -> Result<()> {
         let bytes = bytes.into();
         if offset.checked_add(bytes.len() as u64).is_none() {
@@ -244,8 +250,9 @@ impl File {
         self.write(|held| held.write(Some(offset), &bytes)).await
     }
 
-    /// Writes `bytes` where the file ends when they are sent, whoever else does the same: for many of them in a row, where [`File::append`] waits for
-    /// each. One call's bytes stay together.
+    /// Buffers an append, which lands at the end of the file when it is sent, even with concurrent writers.
+    /// Use it for many consecutive appends, because [`File::append`] waits for each one. The bytes of one
+    /// call stay contiguous.
     pub async fn write_end(&self, bytes: impl Into<Bytes>) -> Result<()> {
         let bytes = bytes.into();
         self.write(|held| bytes.chunks(TOGETHER_BYTES).for_each(|part| held.write(None, part))).await
@@ -262,8 +269,8 @@ impl File {
         if is_full { self.sync().await } else { Ok(()) }
     }
 
-    /// Adds `bytes` at the end, whoever else does the same, for everybody to see at once. Returns where they are. A future that is dropped may have
-    /// added them or not.
+    /// Appends `bytes`, even with concurrent writers, and makes them visible to all clients. Returns their
+    /// offset. If the future is dropped, they may or may not be appended.
     pub async fn append(&self, bytes: impl Into<Bytes>) -> Result<u64> {
         let (data, _turn) = (bytes.into(), self.sent().await?);
         if data.is_empty() {
@@ -273,27 +280,28 @@ impl File {
         added.inspect_err(|error| self.state().fail(error))
     }
 
-    /// Cuts the file, or adds zeros, so that it has `length` bytes, for everybody at once.
+    /// Truncates the file, or extends it with zeros, to `length` bytes. The change is immediately visible to
+    /// all clients.
     pub async fn set_len(&self, length: u64) -> Result<()> {
-        // All that was written is stored then, so an error loses nothing that somebody would have to hear of later.
+        // Flush first, so that a failure below loses no write that would have to be reported later.
         let _turn = self.sent().await?;
         let (_, from) = self.look().await?;
         let edit = if length <= from { FileEdit::Cut { length } } else { FileEdit::Grow { from, length } };
         self.change(Vec::from([edit]), SystemTime::now(), |_| {}).await.map(drop)
     }
 
-    /// Waits until all that was written is stored and seen by everybody. If that can't be done, the error stays: the file has to be opened again, and
-    /// what was written since the last `sync` may be there or not.
+    /// Waits until all writes are stored and visible to all clients. A failure is permanent: the file must be
+    /// reopened, and writes since the last successful `sync` may or may not be stored.
     pub async fn sync(&self) -> Result<()> {
         self.sent().await.map(drop)
     }
 
-    /// The same, and then nothing more can be done.
+    /// Syncs and closes the file.
     pub async fn close(self) -> Result<()> {
         self.sync().await
     }
 
-    /// The file's length in bytes now, with what was written through this `File`.
+    /// Returns the file's length in bytes, including writes through this `File`.
     pub async fn len(&self) -> Result<u64> {
         if self.state().looked.elapsed() >= KNOWN {
             self.look().await?;
@@ -301,41 +309,41 @@ impl File {
         Ok(self.state().end())
     }
 
-    /// From now on changes are made only while this pack of the caller's lives, with which its locks of the file end: see
-    /// [`MasterRequest::SetLock`].
+    /// Makes later changes conditional on `holder`, the caller's pack that holds its locks on the file, still
+    /// existing. See [`MasterRequest::SetLock`].
     pub async fn guard(&self, holder: Option<FileId>) {
         self.state().guard = holder;
     }
 
-    /// Since when something is written and not sent, if anything is, and when the last of it was written.
+    /// Returns the times of the first and the last buffered write, if there are any.
     pub fn unsent(&self) -> Option<(Instant, SystemTime)> {
         self.state().unsent
     }
 
-    /// Whether an error stays until the file is opened again.
+    /// Returns whether the file has failed permanently and must be reopened.
     pub fn is_failed(&self) -> bool {
         self.state().check().is_err()
     }
 
-    /// Asks the cluster how the file is now, whatever is known. Returns the number of its content, which another one has as soon as bytes are
-    /// taken away or written over, and its length.
+    /// Fetches the file's content id and length from the cluster, bypassing the cache. The content id changes
+    /// whenever bytes are removed or overwritten.
     pub async fn refresh(&self) -> Result<(FileId, u64)> {
         self.look().await?;
         Ok(self.seen())
     }
 
-    /// The content and the length that were seen last.
+    /// Returns the last known content id and length.
     pub fn seen(&self) -> (FileId, u64) {
         let state = self.state();
         (state.stored.0, state.end())
     }
 
-    /// The file's number, whatever becomes of its name and content: [`FileStatus::node`].
+    /// Returns the file's [`FileStatus::node`], an id that survives renames and content changes.
     pub fn node(&self) -> FileId {
         self.node
     }
 
-    /// What is stored now.
+    /// Fetches the stored content id and length.
     async fn look(&self) -> Result<(FileId, u64)> {
         let before = self.state().stored;
         let status = self.cluster.file_status(MasterRequest::StatFile { file: self.node }).await?;
@@ -355,7 +363,7 @@ impl File {
                 Err(error) => Err(error),
             };
             match read {
-                // Its content was changed meanwhile.
+                // The content changed during the read.
                 Err(ClientError::Stale(_) | ClientError::Master(MasterError::NotFound(_)))
                     if tries < TRIES =>
                 {
@@ -368,7 +376,7 @@ impl File {
                 read => return read,
             }
             if turn.is_none() {
-                // At least not from here again.
+                // At least keep this `File` from changing the content again.
                 turn = Some(self.turn.lock().await);
             }
         }
@@ -379,12 +387,13 @@ impl File {
         Duration::from_millis(self.cluster.tuning().operation_deadline_ms)
     }
 
-    /// What reads the present content.
+    /// Returns a reader of the current content.
     async fn reader(&self, is_again: bool) -> Result<Arc<FileReader>> {
         let mut last = self.reader.lock().await;
         if is_again || self.state().looked.elapsed() >= KNOWN {
             match self.look().await {
-                // Somebody has deleted or replaced it. What it was can be read while the trash keeps it.
+                // Another client deleted or replaced the file. The old content stays readable while the trash
+                // retains it.
                 Err(ClientError::Master(MasterError::NotFound(_))) if !is_again => {
                     self.state().looked = Instant::now();
                 }

@@ -1,4 +1,4 @@
-//! Reading a file that grows.
+//! Follows a growing file, like `tail -f`.
 
 use std::collections::VecDeque;
 
@@ -7,10 +7,10 @@ use cairn_core::client::{Caller, ClientRequest, ClientResponse};
 
 use super::{FileReader, Result};
 
-/// Bytes of one answer at the most.
+/// The maximum size of one response.
 const STEP_BYTES: u32 = 1024 * 1024;
 
-/// A file that is read on as it grows: committed bytes only, in their order. From [`FileReader::follow`].
+/// Reads a file as it grows, returning only committed bytes, in order. Returned by [`FileReader::follow`].
 #[derive(Debug)]
 pub struct FileFollower {
     reader: FileReader,
@@ -23,14 +23,14 @@ impl FileFollower {
         FileFollower { position: reader.position, reader, ready: VecDeque::new() }
     }
 
-    /// Where the next byte is in the file.
+    /// Returns the file offset of the next byte.
     pub fn position(&self) -> u64 {
         self.position
     }
 
-    /// The next bytes; waits for them if there are none yet, for as long as it takes. While nothing comes this costs next to nothing.
+    /// Returns the next bytes, waiting indefinitely if there are none yet. Waiting is cheap.
     ///
-    /// Dropping the future loses nothing: the bytes come with the next call.
+    /// This method is cancel safe: if the future is dropped, the next call returns the bytes.
     pub async fn next_bytes(&mut self) -> Result<Bytes> {
         if self.position < self.reader.len()
             && let Some(bytes) = self.reader.next_bytes().await?

@@ -1,6 +1,6 @@
-//! As whom requests are made, when nothing else is said: the user of this process, as the system knows them.
+//! The default identity for requests: the user running this process.
 //!
-//! Where the system can't be asked, the password and group files are read.
+//! If the C library cannot look the user up, `/etc/passwd` and `/etc/group` are read instead.
 
 use cairn_core::message::Identity;
 use cairn_settings::ClientOptions;
@@ -9,7 +9,8 @@ use nix::unistd::{Gid, Uid};
 use crate::account;
 use cairn_node::membership::Membership;
 
-/// The user of this process and their groups, the primary one first. A user without a name is called by their number.
+/// Returns the user running this process and their groups, primary group first. A user without a name is
+/// represented by their uid.
 pub fn current() -> Identity {
     let (uid, gid) = (Uid::effective(), Gid::effective());
     account::names(uid, gid).unwrap_or_else(|| {
@@ -18,15 +19,16 @@ pub fn current() -> Identity {
     })
 }
 
-/// The identity that `options` ask for, filled up from this process. Of a member the master knows the groups.
+/// Returns the identity that `options` specify, with defaults from the certificate or this process. The
+/// master knows the groups of an authenticated user.
 pub(super) fn of(options: &ClientOptions, membership: &Membership) -> Identity {
     let member = membership.credentials().map(|credentials| credentials.proof().name.clone());
     let mut identity = member.map_or_else(current, |user| Identity { user, groups: Vec::new() });
     if !options.user.is_empty() && options.user != identity.user {
-        // Groups of another user are not known here.
+        // Another user's groups are unknown here.
         identity = Identity { user: options.user.clone(), groups: vec![options.user.clone()] };
     }
-    // An environment variable that is set to nothing makes one empty name.
+    // An empty environment variable yields one empty name.
     let groups: Vec<String> = options.groups.iter().filter(|group| !group.is_empty()).cloned().collect();
     if !groups.is_empty() {
         identity.groups = groups;

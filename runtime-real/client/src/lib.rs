@@ -1,4 +1,4 @@
-//! The client library.
+//! The Rust client library for the Cairn distributed file system. Start with [`Cluster`].
 //!
 //! ```no_run
 //! use cairn_client::Cluster;
@@ -10,7 +10,7 @@
 //!
 //! let mut file = cluster.create("/reports/today").replication(2).await?;
 //! file.write_all(b"all well\n").await?;
-//! let status = file.close().await?; // only now it becomes visible, all at once
+//! let status = file.close().await?; // the file appears atomically on close
 //! assert_eq!(status.length, 9);
 //!
 //! let mut text = String::new();
@@ -20,8 +20,8 @@
 //! # }
 //! ```
 //!
-//! Every method retries by itself until `operation_deadline_ms` has passed; what it returns then is final, a
-//! [`ClientError`] that says what to do.
+//! Every method retries transient failures automatically, for up to `operation_deadline_ms`. A returned
+//! [`ClientError`] is therefore final, and its message says what to do.
 
 pub mod account;
 mod appender;
@@ -41,7 +41,7 @@ mod snapshots;
 mod whole;
 mod writer;
 
-/// Where programs written for earlier releases look for it.
+/// Re-exported for programs written against earlier releases.
 #[doc(hidden)]
 pub use cairn_node as node;
 
@@ -69,8 +69,9 @@ pub use reader::FileReader;
 pub use snapshots::{BorrowedSnapshot, Differences};
 pub use writer::{CreateFile, FileWriter};
 
-/// What client operations return.
+/// The result of a client operation.
 pub type Result<T> = std::result::Result<T, ClientError>;
 
-/// A large future is boxed where it is made: so it is compiled with this package, not with each that awaits it.
+/// Large futures are boxed here, so that they are compiled once in this crate instead of in every crate that
+/// awaits them.
 type Boxed<'a, T> = std::pin::Pin<Box<dyn Future<Output = Result<T>> + Send + 'a>>;

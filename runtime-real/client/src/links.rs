@@ -1,4 +1,5 @@
-//! Where symbolic links lead. Masters follow one only at the end of a path whose bytes are read.
+//! Resolves symbolic links in the client. The master only follows a link that is the last component of a path
+//! opened for reading.
 
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::message::{FileKind, FileStatus};
@@ -6,10 +7,10 @@ use cairn_core::mount::{MAX_LINKS, target_of};
 
 use super::{Boxed, Cluster, Result};
 
-/// The permission bits of a directory in which everybody makes names of their own.
+/// The permission bits of a sticky, world-writable directory.
 const OPEN_AND_STICKY: u16 = 0o1002;
 
-/// A way up to the first `..` that follows a name, and from there on.
+/// Splits a path before the first `..` that follows a name.
 fn split_at_return(way: &str) -> (&str, Option<&str>) {
     let (mut at, mut has_name) = (0, false);
     for name in way.split('/') {
@@ -23,7 +24,7 @@ fn split_at_return(way: &str) -> (&str, Option<&str>) {
 }
 
 impl Cluster {
-    /// The attributes of what a path leads to, if it ends with a symbolic link.
+    /// Like [`Cluster::stat`], but follows a symbolic link at the end of the path.
     pub async fn stat_target(&self, path: impl Into<String>) -> Result<FileStatus> {
         let path = path.into();
         match self.stat(&path).await? {
@@ -32,14 +33,15 @@ impl Cluster {
         }
     }
 
-    /// The path without symbolic links to which a path leads, as `realpath` has it. What is not there, or may not be looked at, stays as it is
-    /// written. A link that begins with a slash begins at the cluster's root.
+    /// Resolves all symbolic links in a path, like `realpath`. Components that are missing or inaccessible
+    /// are left as written. An absolute link target starts at the cluster's root.
     pub async fn real_path(&self, path: impl Into<String>) -> Result<String> {
         self.resolved(path.into(), false).await
     }
 
-    /// The same for who is about to change something there. Refused is a link that somebody else has made where everybody can, such as in `/`:
-    /// it may lead to what only this user can harm. Linux does the same (`fs.protected_symlinks`).
+    /// Like [`Cluster::real_path`], for a path that is about to be modified. Rejects a link that another user
+    /// created in a sticky, world-writable directory such as `/`, because it could redirect the change to the
+    /// caller's own files. This matches Linux's `fs.protected_symlinks`.
     pub async fn trusted_path(&self, path: impl Into<String>) -> Result<String> {
         self.resolved(path.into(), true).await
     }
@@ -49,7 +51,7 @@ impl Cluster {
     }
 
     async fn resolve(&self, named: String, is_wary: bool) -> Result<String> {
-        // What begins with `..` waits until it is known where the names before it lead.
+        // A suffix that starts with `..` is deferred until the names before it are resolved.
         let (mut path, mut waiting) = (named.clone(), Vec::new());
         for _ in 0..=MAX_LINKS {
             let (from, way) = match self.first_link(&path).await? {
@@ -88,7 +90,7 @@ impl Cluster {
         Err(ClientError::Master(MasterError::InvalidArgument(text)))
     }
 
-    /// How long the beginning of a path is that is a link, and that link.
+    /// Returns the length of the path prefix that is a link, and that link's status.
     async fn first_link(&self, path: &str) -> Result<Option<(usize, FileStatus)>> {
         let mut end = path.len();
         loop {
@@ -97,7 +99,7 @@ impl Cluster {
                 Err(ClientError::Master(MasterError::NotADirectory(_))) => {
                     path[..end].rfind('/').unwrap_or(0)
                 }
-                // Whoever uses the path is told.
+                // The operation that uses the path will report this error.
                 Err(ClientError::Master(_)) => return Ok(None),
                 Err(error) => return Err(error),
             };
@@ -107,8 +109,8 @@ impl Cluster {
         }
     }
 
-    /// Does something with files; if that is refused since one of them is a link, with what they lead to. Links in the middle of these paths are not
-    /// followed: who walks a tree must not be led out of it.
+    /// Runs an operation on files, and retries with their targets if it was rejected because one is a link.
+    /// Links in the middle of a path are not followed, so that a tree walk cannot be led out of its tree.
     pub(super) async fn through_links<T, F: Future<Output = Result<T>>>(
         &self,
         paths: Vec<String>,

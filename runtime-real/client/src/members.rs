@@ -1,18 +1,21 @@
-//! What a cluster knows of its members, for programs that act for them.
+//! Looks up the principals of a secure cluster, for programs that act on their behalf.
 
 use cairn_core::message::{Identity, MasterReply, MasterRequest, MemberStatus};
 
 use super::{Cluster, Result};
 
-/// Members of one page.
+/// The number of principals per page.
 const PAGE: u32 = 1000;
 
 impl Cluster {
-    /// The member of this name at this moment; `None` if there is none, or none any more. Root is told of every user, others of themselves.
+    /// Returns the principal with this name, or `None` if there is none or it was revoked. Root can look up
+    /// any user; other users only themselves.
     ///
-    /// [`MemberStatus::since`] tells a member from one of the same name who was revoked: what was made for that one is void.
+    /// [`MemberStatus::since`] distinguishes a principal from a revoked one with the same name. Anything
+    /// issued to the revoked one is invalid.
     pub async fn member(&self, name: &str) -> Result<Option<MemberStatus>> {
-        // Who is no root is told of themselves alone, so this is one short answer. Of root's pages root is somewhere.
+        // A user other than root only sees their own entry, so this takes one short response. For root,
+        // search all pages.
         let as_member = self.with_identity(Identity { user: name.to_owned(), groups: Vec::new() });
         let mut after = None;
         loop {
@@ -28,7 +31,8 @@ impl Cluster {
         }
     }
 
-    /// Whether the cluster serves its members alone. An open one serves whoever is named, member or not.
+    /// Returns whether the cluster is secure and serves only authenticated principals. An insecure cluster
+    /// trusts any user name.
     pub async fn is_closed(&self) -> Result<bool> {
         Ok(self.status().await?.access.is_some_and(|access| access.closed))
     }

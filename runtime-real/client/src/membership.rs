@@ -1,4 +1,4 @@
-//! Being a member of a closed cluster: which identity is used for which masters.
+//! Authentication to a secure cluster: joining it, and choosing the identity to use for given masters.
 
 use std::path::Path;
 use std::time::Duration;
@@ -13,8 +13,9 @@ use cairn_trust::{Authority, Credentials, Identity, Invitation, Key, random_secr
 use crate::Cluster;
 pub use cairn_node::membership::Membership;
 
-/// What `options` have a client show. An identity that is not named is used for the masters that it was made for, and for all that are on
-/// other machines: a master may have moved, and nothing may go there in the clear. A cluster on this machine may be another one.
+/// Returns the credentials that a client with these options presents. A default identity is used for the
+/// masters that it was issued for, and for all remote masters: a master may have moved, and nothing may be
+/// sent to it unencrypted. Other masters on this host may belong to another cluster.
 #[doc(hidden)]
 pub fn of(options: &ClientOptions) -> Membership {
     match identity(options).and_then(|identity| identity.map(Credentials::new).transpose()) {
@@ -23,14 +24,14 @@ pub fn of(options: &ClientOptions) -> Membership {
     }
 }
 
-/// The identity that a client with these options uses, if any; else why the one that there is can't be used.
+/// Returns the identity that a client with these options uses, if any, or the reason why it is unusable.
 pub fn identity(options: &ClientOptions) -> Result<Option<Identity>, String> {
     let is_named = !options.identity.as_os_str().is_empty();
     let Some(file) = options.identity_file() else { return Ok(None) };
     let identity = match Identity::load(&file) {
         Ok(None) if is_named => return Err(missing(&file)),
         Ok(None) => return Ok(None),
-        // That of the machine is for root alone.
+        // The machine's identity is readable only by root.
         Err(cairn_trust::FileError::Io { error, .. })
             if file.starts_with("/etc")
                 && !is_named
@@ -49,8 +50,8 @@ fn missing(file: &Path) -> String {
     format!("{}: there is no identity; make one with `cairn join`", file.display())
 }
 
-/// The settings of this account, with the identity in `file` if one is named. Where nobody named masters they are those of the cluster that
-/// was joined.
+/// Loads this user's settings, using the identity in `file` if given. If no masters are configured, uses
+/// those of the cluster that was joined.
 pub fn options(file: Option<&Path>) -> Result<ClientOptions, ConfigError> {
     let mut options = ClientOptions::find()?;
     if let Some(file) = file.filter(|file| !file.as_os_str().is_empty()) {
@@ -65,10 +66,10 @@ pub fn options(file: Option<&Path>) -> Result<ClientOptions, ConfigError> {
     Ok(options)
 }
 
-/// What joining gave.
+/// The credentials obtained by joining a cluster.
 #[derive(Debug)]
 pub struct Admission {
-    /// As whom.
+    /// The principal that was admitted.
     pub proof: Proof,
     key: Key,
     certificate: Vec<u8>,
@@ -76,20 +77,20 @@ pub struct Admission {
 }
 
 impl Admission {
-    /// What is to be kept.
+    /// Returns the identity to store.
     pub fn identity(&self, invitation: &Invitation) -> Identity {
         let (certificate, authority) = (self.certificate.clone(), self.authority.clone());
         Identity::new(invitation.masters.clone(), &self.key, certificate, authority).made_with(invitation)
     }
 
-    /// The authority itself, which masters are given.
+    /// Returns the certificate authority, which only masters receive.
     pub fn authority(&self) -> Option<Authority> {
         Authority::from_bytes(&self.authority)
     }
 }
 
-/// Has the cluster let somebody join who shows the invitation that this returns. `name` and `groups` are a user's; others bring theirs.
-/// `authority`: SHA-256 of the certificate of the cluster's authority.
+/// Creates an invitation with which a user or server can join the cluster. `name` and `groups` apply to
+/// users; servers supply their own. `authority` is the SHA-256 digest of the cluster's CA certificate.
 pub async fn invite(
     cluster: &Cluster,
     (masters, authority): (Vec<String>, [u8; 32]),
@@ -104,7 +105,7 @@ pub async fn invite(
     Ok(Invitation { masters, authority, secret })
 }
 
-/// Makes a key, and has the cluster that sent the invitation take its holder in. `server`: the id of a chunkserver.
+/// Generates a key and joins the cluster that issued the invitation. A chunkserver passes its id as `server`.
 pub async fn join(invitation: &Invitation, server: Option<ServerId>) -> Result<Admission, ClientError> {
     let key =
         Key::generate().map_err(|error| ClientError::Master(MasterError::Protocol(error.to_string())))?;

@@ -1,4 +1,4 @@
-//! Everything about names: directories, attributes, the trash, and what operators ask.
+//! Namespace operations: directories, attributes, storage classes, the trash, and cluster administration.
 
 use cairn_core::client::clean::{self, Cleaned};
 use cairn_core::error::{ClientError, MasterError};
@@ -12,14 +12,14 @@ use cairn_core::time::UnixMs;
 
 use super::{Boxed, Cluster, Result};
 
-/// Entries of one page.
+/// The number of entries per page.
 const PAGE: u32 = 1000;
-/// Chunks looked at for one page of a check.
+/// The number of chunks examined per page of a scan.
 const FSCK_PAGE: u32 = 10_000;
-/// Bytes of paths that are deleted in one step: masters take requests of 1 MiB.
+/// The maximum total length of the paths deleted in one request. Masters accept requests of up to 1 MiB.
 const STEP_BYTES: usize = 512 * 1024;
 
-/// As many files as can be deleted in one step, at least one.
+/// Takes as many files as one request can delete, and at least one.
 fn step_of(files: &mut std::iter::Peekable<impl Iterator<Item = FileToDelete>>) -> Vec<FileToDelete> {
     let (mut step, mut bytes) = (Vec::new(), 0);
     while let Some(file) = files.next_if(|file| {
@@ -32,7 +32,8 @@ fn step_of(files: &mut std::iter::Peekable<impl Iterator<Item = FileToDelete>>) 
 }
 
 impl Cluster {
-    /// Makes a directory; with `parents` also the missing ones above it, and none of them needs to be new.
+    /// Creates a directory. With `parents`, also creates missing ancestors and succeeds if the directory
+    /// exists.
     pub async fn mkdir(&self, path: impl Into<String>, parents: bool, mode: u16) -> Result<()> {
         self.done(MasterRequest::Mkdir { path: path.into(), parents, mode }).await
     }
@@ -42,20 +43,21 @@ impl Cluster {
         Listing { cluster: self.clone(), path: path.into(), after: None, ended: false }
     }
 
-    /// Attributes of a file or directory.
+    /// Returns the attributes of a file or directory.
     pub async fn stat(&self, path: impl Into<String>) -> Result<FileStatus> {
         self.file_status(MasterRequest::Stat { path: path.into() }).await
     }
 
-    /// Makes a symbolic link. Where it leads is not looked at.
+    /// Creates a symbolic link at `path`. The target is not checked.
     pub async fn symlink(&self, target: impl Into<String>, path: impl Into<String>) -> Result<FileStatus> {
         let (path, target, options) = (path.into(), target.into(), StorageOptions::default());
         self.file_status(MasterRequest::MakeNode { path, mode: 0o777, kind: FileKind::Link, target, options })
             .await
     }
 
-    /// Says how a file, or a directory with all that is below it, is kept: what has a class of its own stays as that says. `None`: as what is
-    /// above it. 0 replicas: as many as the class has, which is the cluster's default, and 2 in memory. Data moves in the background.
+    /// Sets the storage class of a file or a directory tree. Entries with their own class keep it, and `None`
+    /// inherits the parent's class. If `replicas` is 0, the class's default applies: the cluster's
+    /// replication target, or 2 in memory. Data moves in the background.
     pub async fn set_class(
         &self,
         path: impl Into<String>,
@@ -65,8 +67,9 @@ impl Cluster {
         self.done(MasterRequest::SetClass { path: path.into(), class, replicas }).await
     }
 
-    /// The class [`StorageClass::Cold`] for data of an age: each chunk has `replicas` (0: the cluster's default) until it is so old, and is coded
-    /// then. [`Cluster::set_class`] has all coded that is there, and what comes later at the cluster's own age.
+    /// Sets the class [`StorageClass::Cold`] with an age threshold. Each chunk has `replicas` replicas (0 for
+    /// the cluster's default) until it reaches `age`, and is then erasure-coded. In contrast,
+    /// [`Cluster::set_class`] encodes all existing data, and new data at the cluster's default age.
     pub async fn set_cold_after(
         &self,
         path: impl Into<String>,
@@ -77,7 +80,7 @@ impl Cluster {
         self.done(MasterRequest::SetColdAfter { path: path.into(), replicas, after_ms }).await
     }
 
-    /// How a file or directory is kept, and where that was said.
+    /// Returns the storage class of a file or directory, and the path at which it was set.
     pub async fn class_of(&self, path: impl Into<String>) -> Result<ClassStatus> {
         let path = path.into();
         let missing = || ClientError::Master(MasterError::NotFound(path.clone()));
@@ -85,8 +88,9 @@ impl Cluster {
         classes.into_iter().next().ok_or_else(missing)
     }
 
-    /// How far a file, or some of those below a directory, are from their class; [`ClassProgress::next`] says where to go on. What was moved or
-    /// copied out of `scratch` is safe once nothing is [`in_memory`](ClassProgress::in_memory).
+    /// Reports how far a file, or one page of the files below a directory, has migrated to its storage class.
+    /// Pass [`ClassProgress::next`] as `after` to continue. Data moved or copied out of `scratch` is durable
+    /// once nothing is [`in_memory`](ClassProgress::in_memory).
     pub async fn class_progress(
         &self,
         path: impl Into<String>,
@@ -98,23 +102,25 @@ impl Cluster {
         }
     }
 
-    /// All that was said of how files are kept.
+    /// Lists all storage classes that were set explicitly.
     pub async fn classes(&self) -> Result<Vec<ClassStatus>> {
         self.list_classes(None).await
     }
 
-    /// Keeps how a directory is now, with all below it, under `name`: it can be read at `.snapshot/NAME` there. Takes the same time whatever there
-    /// is, unless programs append to logs there: what they were told is stored is in it.
+    /// Creates a snapshot of a directory tree, readable at `.snapshot/NAME` in that directory. It takes
+    /// constant time, unless files in the tree are being appended to: the snapshot includes every
+    /// acknowledged append.
     pub async fn create_snapshot(&self, path: impl Into<String>, name: impl Into<String>) -> Result<()> {
         self.done(MasterRequest::CreateSnapshot { path: path.into(), name: name.into() }).await
     }
 
-    /// Gives a snapshot up. It can't be restored.
+    /// Deletes a snapshot permanently.
     pub async fn delete_snapshot(&self, path: impl Into<String>, name: impl Into<String>) -> Result<()> {
         self.done(MasterRequest::DeleteSnapshot { path: path.into(), name: name.into() }).await
     }
 
-    /// Snapshots, the oldest first, and what is made by itself: of a directory, or of all that this client's user may find.
+    /// Lists snapshots, oldest first, and snapshot schedules: those of one directory, or with `None` all that
+    /// this user may see.
     pub async fn snapshots(
         &self,
         path: Option<String>,
@@ -125,7 +131,8 @@ impl Cluster {
         }
     }
 
-    /// What would be given back on disks, all replicas counted, if these snapshots of a directory were deleted together.
+    /// Estimates the disk space in bytes, counting all replicas, that deleting these snapshots of a directory
+    /// together would free.
     pub async fn weigh_snapshots(&self, path: impl Into<String>, names: &[String]) -> Result<u64> {
         match self.master(MasterRequest::WeighSnapshots { path: path.into(), names: names.to_vec() }).await? {
             MasterReply::Weight { bytes } => Ok(bytes),
@@ -133,7 +140,7 @@ impl Cluster {
         }
     }
 
-    /// Who needs a chunk, and how much of it. Root only, in a closed cluster.
+    /// Returns what references a chunk, and how much of it. Requires root in a secure cluster.
     pub async fn users(&self, chunk: ChunkId) -> Result<ChunkUsers> {
         match self.master(MasterRequest::FindUsers { chunk }).await? {
             MasterReply::Users(users) => Ok(users),
@@ -141,8 +148,8 @@ impl Cluster {
         }
     }
 
-    /// Has so many snapshots of a directory made by themselves, and the oldest of them removed. With none of any kind no more are made, and those
-    /// that were stay.
+    /// Sets a directory's schedule for creating snapshots automatically and deleting the oldest. An empty
+    /// schedule stops creating them and leaves the existing ones.
     pub async fn keep_snapshots(&self, path: impl Into<String>, schedule: Schedule) -> Result<()> {
         self.done(MasterRequest::KeepSnapshots { path: path.into(), schedule }).await
     }
@@ -154,7 +161,7 @@ impl Cluster {
         }
     }
 
-    /// Renames a file or a tree, atomically; `replace` allows to replace a file.
+    /// Atomically renames a file or directory. With `replace`, an existing file at `to` is replaced.
     pub async fn rename(&self, from: impl Into<String>, to: impl Into<String>, replace: bool) -> Result<()> {
         self.done(MasterRequest::Rename { from: from.into(), to: to.into(), replace }).await
     }
@@ -167,20 +174,22 @@ impl Cluster {
         }
     }
 
-    /// Moves files to the trash: `(path, Some(id))` only if it is still that file, `(path, None)` whatever file is there. The master looks and
-    /// deletes in one step, for up to 1,000 files and 512 KiB of paths; more go in several steps.
+    /// Moves files to the trash. `(path, Some(id))` deletes the file only if it still has that id; `(path,
+    /// None)` deletes any file at the path. The master checks and deletes atomically, in batches of up to
+    /// 1,000 files and 512 KiB of paths.
     ///
-    /// The answers are in the order of `files`: the entry of the trash, or why the file stays. [`MasterError::NotFound`] says that there is
-    /// none, [`MasterError::Changed`] that it is another one, [`MasterError::IsADirectory`] that it is no file. Once a step is done, an error of a
-    /// later one is the answer for the files of that one and those after it.
+    /// Returns one result per file, in order: its trash entry, or the reason why it was not deleted. That is
+    /// [`MasterError::NotFound`] if the file is missing, [`MasterError::Changed`] if it has another id, and
+    /// [`MasterError::IsADirectory`] for a directory. If a batch fails after an earlier one succeeded, its
+    /// error is the result for its files and all later ones.
     ///
-    /// Masters of earlier releases can't do this: they answer [`MasterError::Protocol`] to all of it, and delete nothing.
+    /// Masters of earlier releases reject the whole call with [`MasterError::Protocol`] and delete nothing.
     pub async fn delete_files<S: Into<String>>(
         &self,
         files: impl IntoIterator<Item = (S, Option<FileId>)>,
     ) -> Result<Vec<std::result::Result<TrashId, MasterError>>> {
         let files = files.into_iter().map(|(path, only)| FileToDelete { path: path.into(), only });
-        // Collected: with the caller's iterator in it, this future could not be sent to another thread.
+        // Collect first: holding the caller's iterator would keep this future from being `Send`.
         let files: Vec<FileToDelete> = files.collect();
         let (mut files, mut answers) = (files.into_iter().peekable(), Vec::new());
         let mut failed = None;
@@ -209,19 +218,20 @@ impl Cluster {
         Ok(answers)
     }
 
-    /// Moves a file to the trash if it is still this one; else [`MasterError::Changed`], or [`MasterError::NotFound`]. See
-    /// [`Cluster::delete_files`].
+    /// Moves a file to the trash if it still has the id `file`. Otherwise fails with [`MasterError::Changed`]
+    /// or [`MasterError::NotFound`]. See [`Cluster::delete_files`].
     pub async fn delete_if(&self, path: impl Into<String>, file: FileId) -> Result<TrashId> {
         let mut answers = self.delete_files([(path, Some(file))]).await?;
         Ok(answers.pop().unwrap_or_else(|| unreachable!("one answer for one file"))?)
     }
 
-    /// Lists what was deleted and can still be restored, page by page, oldest first.
+    /// Lists the restorable entries of the trash, page by page, oldest first.
     pub fn trash(&self) -> TrashListing {
         TrashListing { cluster: self.clone(), after: None, ended: false }
     }
 
-    /// Brings back what was deleted: a certain entry, or else the latest that was deleted from `path`. Returns its path.
+    /// Restores `entry` from the trash, or else the latest entry deleted from `path`, optionally to the path
+    /// `to`. Returns the restored path.
     pub async fn restore(
         &self,
         path: impl Into<String>,
@@ -234,8 +244,8 @@ impl Cluster {
         }
     }
 
-    /// Makes a file of what others have, one after the other; one source makes a copy. No data moves, and the sources stay as they are.
-    /// All must have the same number of replicas.
+    /// Creates a file by concatenating `sources`; with one source, this makes a copy. No data moves and the
+    /// sources are unchanged. All sources must have the same replication target.
     pub async fn concat<S: Into<String>>(
         &self,
         sources: impl IntoIterator<Item = S>,
@@ -249,8 +259,8 @@ impl Cluster {
         self.through_links(sources, concat).await
     }
 
-    /// Gives a finished file its place, and notes with it that Cairn does not read, in one step. With the same path twice only the notes
-    /// change; they come back with [`FileStatus::notes`].
+    /// Atomically renames a finished file and attaches object metadata, which Cairn does not interpret and
+    /// returns as [`FileStatus::notes`]. If `from` equals `to`, only the metadata changes.
     pub async fn publish(
         &self,
         from: impl Into<String>,
@@ -267,12 +277,13 @@ impl Cluster {
         self.done(MasterRequest::Chmod { path: path.into(), mode }).await
     }
 
-    /// Sets the time of the last change, as who copies a file with its times does.
+    /// Sets the modification time, for example to preserve it on a copy.
     pub async fn set_modified(&self, path: impl Into<String>, modified: UnixMs) -> Result<()> {
         self.done(MasterRequest::SetModified { path: path.into(), modified }).await
     }
 
-    /// Gives entries of the trash up for good, and has their space back at once. Those that are gone already are passed over.
+    /// Permanently deletes entries from the trash and frees their space immediately. Entries that no longer
+    /// exist are skipped.
     pub async fn purge_trash(&self, entries: &[TrashId]) -> Result<()> {
         for entries in entries.chunks(PAGE as usize) {
             self.done(MasterRequest::PurgeTrash { entries: entries.to_vec() }).await?;
@@ -290,7 +301,7 @@ impl Cluster {
         self.done(MasterRequest::Chown { path: path.into(), owner, group }).await
     }
 
-    /// The cluster's state.
+    /// Returns the cluster's status.
     pub async fn status(&self) -> Result<ClusterStatus> {
         match self.master(MasterRequest::ClusterStatus).await? {
             MasterReply::Cluster(status) => Ok(status),
@@ -298,37 +309,38 @@ impl Cluster {
         }
     }
 
-    /// Has a chunkserver emptied so that it can be taken away, or keeps it after all. [`Cluster::status`] tells when nothing needs
-    /// it any more.
+    /// Starts or cancels draining a chunkserver. [`Cluster::status`] shows when it can be removed.
     pub async fn drain(&self, server: ServerId, draining: bool) -> Result<()> {
         self.done(MasterRequest::Drain { server, draining }).await
     }
 
-    /// Takes a master into the cluster that waits at `address`, `host:port`, with a blank directory. It gets a vote once it has everything,
-    /// or with `votes` false only a copy. [`Cluster::status`] tells how far it is.
+    /// Adds the master that is waiting at `address` (`host:port`) with an empty data directory. It becomes a
+    /// voter once it has caught up, or stays a learner if `votes` is false. [`Cluster::status`] shows its
+    /// progress.
     pub async fn add_master(&self, address: impl Into<String>, votes: bool) -> Result<()> {
         self.done(MasterRequest::AddMaster { address: Address::new(&address.into()), votes }).await
     }
 
-    /// Takes a master out of the cluster: it ends, and has no say any more.
+    /// Removes a master from the cluster. It stops voting and shuts down.
     pub async fn remove_master(&self, address: impl Into<String>) -> Result<()> {
         self.done(MasterRequest::RemoveMaster { address: Address::new(&address.into()) }).await
     }
 
-    /// Goes through all chunks and tells which are not as they should be.
+    /// Scans all chunks and reports those that have problems.
     pub fn fsck(&self) -> FsckScan {
         FsckScan { cluster: self.clone(), after: None, ended: false }
     }
 
-    /// Gives back space in chunks that files have parts of: what still lives in those of which at least `dead_percent` is dead moves elsewhere, until
-    /// `most_bytes` were moved. With `keep` the old chunks stay for as long as something deleted, since a backup of the master's directory may refer to
-    /// them. No file changes. Root only; the master that leads does it by itself.
+    /// Runs compaction: moves the live data out of chunks that are at least `dead_percent` dead, until
+    /// `most_bytes` have been moved. With `keep`, the old chunks are retained as long as deleted files are,
+    /// because a backup of the master's directory may refer to them. File contents do not change. Requires
+    /// root. The leader also does this automatically.
     pub async fn clean(&self, dead_percent: u8, most_bytes: u64, keep: bool) -> Result<Cleaned> {
         clean::clean(self, dead_percent, most_bytes, keep).await
     }
 
-    /// Replicas that chunkservers have of chunks which the master's log does not know, among the next chunks after `after`, and where
-    /// to go on. There are some after the cluster went on from a backup.
+    /// Returns one page of the replicas whose chunks are unknown to the master, and the `after` for the next
+    /// page. Such replicas exist after the cluster was restored from a backup.
     pub async fn strays(&self, after: Option<ChunkId>) -> Result<(Vec<Stray>, Option<ChunkId>)> {
         match self.master(MasterRequest::ListStrays { after, limit: FSCK_PAGE }).await? {
             MasterReply::Strays { strays, next } => Ok((strays, next)),
@@ -336,7 +348,7 @@ impl Cluster {
         }
     }
 
-    /// Asks for something whose answer is how a file is.
+    /// Sends a request whose response is a file's status.
     #[doc(hidden)]
     pub fn file_status(&self, request: MasterRequest) -> Boxed<'_, FileStatus> {
         Box::pin(async move {
@@ -352,7 +364,7 @@ impl Cluster {
     }
 }
 
-/// Pages of a directory. From [`Cluster::list`].
+/// A paginated directory listing, returned by [`Cluster::list`].
 #[derive(Debug)]
 pub struct Listing {
     cluster: Cluster,
@@ -362,7 +374,7 @@ pub struct Listing {
 }
 
 impl Listing {
-    /// The next page, `None` after the last. The first page of an empty directory is empty.
+    /// Returns the next page, or `None` after the last. An empty directory yields one empty page.
     pub async fn next_page(&mut self) -> Result<Option<Vec<FileStatus>>> {
         if self.ended {
             return Ok(None);
@@ -378,7 +390,7 @@ impl Listing {
         }
     }
 
-    /// All that is left, in one list.
+    /// Collects all remaining entries.
     pub async fn all(mut self) -> Result<Vec<FileStatus>> {
         let mut all = Vec::new();
         while let Some(page) = self.next_page().await? {
@@ -388,7 +400,7 @@ impl Listing {
     }
 }
 
-/// Pages of the trash. From [`Cluster::trash`].
+/// A paginated listing of the trash, returned by [`Cluster::trash`].
 #[derive(Debug)]
 pub struct TrashListing {
     cluster: Cluster,
@@ -397,7 +409,7 @@ pub struct TrashListing {
 }
 
 impl TrashListing {
-    /// The next page, `None` after the last.
+    /// Returns the next page, or `None` after the last.
     pub async fn next_page(&mut self) -> Result<Option<Vec<TrashEntry>>> {
         if self.ended {
             return Ok(None);
@@ -412,7 +424,7 @@ impl TrashListing {
         }
     }
 
-    /// All that is left, in one list.
+    /// Collects all remaining entries.
     pub async fn all(mut self) -> Result<Vec<TrashEntry>> {
         let mut all = Vec::new();
         while let Some(page) = self.next_page().await? {
@@ -422,7 +434,7 @@ impl TrashListing {
     }
 }
 
-/// Pages of a check of all chunks. From [`Cluster::fsck`].
+/// A paginated scan of all chunks, returned by [`Cluster::fsck`].
 #[derive(Debug)]
 pub struct FsckScan {
     cluster: Cluster,
@@ -431,7 +443,8 @@ pub struct FsckScan {
 }
 
 impl FsckScan {
-    /// Findings among the next hundreds of chunks, possibly none; `None` when all were looked at.
+    /// Returns the findings for the next page of chunks, which may be empty, or `None` when the scan is
+    /// complete.
     pub async fn next_page(&mut self) -> Result<Option<Vec<Finding>>> {
         if self.ended {
             return Ok(None);
@@ -446,7 +459,7 @@ impl FsckScan {
         }
     }
 
-    /// All that is left, in one list.
+    /// Collects all remaining findings.
     pub async fn all(mut self) -> Result<Vec<Finding>> {
         let mut all = Vec::new();
         while let Some(page) = self.next_page().await? {

@@ -1,7 +1,8 @@
-//! Cairn behind the interface of the crate [`object_store`], for DataFusion, Delta Lake, Lance and all others that speak it.
+//! Implements the [`object_store`] interface, which DataFusion, Delta Lake, Lance and others use.
 //!
-//! An object is a file below a directory, and its location is the path from there. Directories are made as they are needed. What is
-//! stored so is seen by `cairn ls`, and the other way round, except for names with control characters, which no location can have.
+//! An object is a file below a root directory, and its location is the relative path. Directories are created
+//! as needed. Objects are ordinary files that `cairn ls` shows, and all files are objects, except those with
+//! control characters in their names, which locations cannot contain.
 
 use std::fmt;
 use std::future::Future;
@@ -25,12 +26,12 @@ use tokio::sync::{mpsc, oneshot};
 use crate::{ClientError, Cluster, CreateFile, FileReader, FileWriter};
 
 const NAME: &str = "Cairn";
-/// Deletions at once.
+/// The maximum number of concurrent deletions.
 const DELETIONS: usize = 16;
-/// A file may be replaced between its attributes and its contents; so often both are asked for again.
+/// How many times to retry when a file is replaced between reading its attributes and opening it.
 const ATTEMPTS: usize = 10;
 
-/// The objects below a directory of a cluster.
+/// An object store backed by a directory of a Cairn cluster.
 #[derive(Clone, Debug)]
 pub struct CairnStore {
     cluster: Cluster,
@@ -38,7 +39,7 @@ pub struct CairnStore {
 }
 
 impl CairnStore {
-    /// All that is below the directory `root`, which is made when the first object is stored.
+    /// Creates a store for the directory `root`, which is created when the first object is stored.
     pub fn new(cluster: Cluster, root: impl Into<String>) -> CairnStore {
         let root = root.into();
         CairnStore { cluster, root: root.trim_end_matches('/').to_owned() }
@@ -52,7 +53,7 @@ impl CairnStore {
         }
     }
 
-    /// The file of an object. A directory is none.
+    /// Returns the status of an object. A directory counts as not found.
     async fn object(&self, location: &Path) -> object_store::Result<FileStatus> {
         let path = self.path(location);
         match self.cluster.stat(&path).await {
@@ -61,7 +62,7 @@ impl CairnStore {
         }
     }
 
-    /// Does `act`, and once more with the directories above `location` if these were missing.
+    /// Runs `act`. If the parent directories of `location` are missing, creates them and retries once.
     async fn with_parents<T, F: Future<Output = crate::Result<T>>>(
         &self,
         location: &Path,
@@ -85,7 +86,7 @@ impl CairnStore {
         self.with_parents(location, || create().into_future()).await
     }
 
-    /// An open object with its attributes.
+    /// Opens an object and returns it with its attributes.
     async fn open(&self, location: &Path) -> object_store::Result<(FileReader, FileStatus)> {
         let path = self.path(location);
         for _ in 0..ATTEMPTS {
@@ -98,7 +99,7 @@ impl CairnStore {
         Err(generic(format!("{path} is replaced all the time")))
     }
 
-    /// One directory: its files and its directories. Nothing if there is none.
+    /// Lists the files and subdirectories of one directory. A missing directory is empty.
     async fn directory(&self, location: &Path) -> object_store::Result<(Vec<ObjectMeta>, Vec<Path>)> {
         let (mut objects, mut directories) = (Vec::new(), Vec::new());
         let path = self.path(location);
@@ -133,7 +134,7 @@ impl fmt::Display for CairnStore {
     }
 }
 
-/// A file's number is never given to another, and its contents never change.
+/// Uses the content id, which is never reused and changes when the file is replaced or overwritten.
 fn e_tag(status: &FileStatus) -> String {
     format!("\"{:x}\"", status.id.0)
 }
@@ -177,7 +178,7 @@ fn failure(location: &Path, error: ClientError) -> Error {
     }
 }
 
-/// Refuses what would be forgotten.
+/// Rejects attributes, which would otherwise be dropped silently.
 fn check(attributes: &Attributes, operation: &str) -> object_store::Result<()> {
     if attributes.is_empty() { Ok(()) } else { Err(not_implemented(&format!("{operation} with attributes"))) }
 }
@@ -285,7 +286,7 @@ impl ObjectStore for CairnStore {
         Ok(ListResult { common_prefixes, objects, extensions: Default::default() })
     }
 
-    /// No data moves: both objects share it.
+    /// Copies no data: both objects share the same chunks.
     async fn copy_opts(&self, from: &Path, to: &Path, options: CopyOptions) -> object_store::Result<()> {
         self.object(from).await?;
         let (source, target) = (self.path(from), self.path(to));
@@ -301,7 +302,7 @@ impl ObjectStore for CairnStore {
     }
 }
 
-/// The bytes of `range`, at whose beginning the reader stands.
+/// Streams the bytes of `range`. The reader must be positioned at its start.
 fn bytes_of(
     reader: FileReader,
     location: Path,
@@ -325,17 +326,17 @@ fn bytes_of(
     stream::try_unfold((reader, range.end - range.start), next).boxed()
 }
 
-/// What an upload's task is to do next, and who waits for it.
+/// A command for an upload's task, with the channel for its result.
 enum Step {
     Write(PutPayload, oneshot::Sender<crate::Result<()>>),
     Complete(oneshot::Sender<crate::Result<FileStatus>>),
     Abort(oneshot::Sender<crate::Result<()>>),
 }
 
-/// Takes parts in the order in which they were given, whoever waits for them in which order.
+/// Writes the parts in the order in which they were submitted, whatever the order in which they are awaited.
 async fn write(mut writer: FileWriter, mut steps: mpsc::UnboundedReceiver<Step>) {
     while let Some(step) = steps.recv().await {
-        // Who does not wait any more needs no answer.
+        // The caller may have stopped waiting, so send errors are ignored.
         match step {
             Step::Write(payload, done) => {
                 let mut written = Ok(());
@@ -358,7 +359,7 @@ async fn write(mut writer: FileWriter, mut steps: mpsc::UnboundedReceiver<Step>)
     }
 }
 
-/// An object that is written part by part. Dropped, it is given up.
+/// A multipart upload. Dropping it aborts the upload.
 #[derive(Debug)]
 struct Upload {
     location: Path,
@@ -366,13 +367,13 @@ struct Upload {
 }
 
 impl Upload {
-    /// Has the task do something; the answer comes when it was done.
+    /// Sends a command to the task and returns a future for its result.
     fn ask<T: Send + 'static>(
         &self,
         step: impl FnOnce(oneshot::Sender<crate::Result<T>>) -> Step,
     ) -> Pin<Box<dyn Future<Output = object_store::Result<T>> + Send>> {
         let (done, answer) = oneshot::channel();
-        // A task that has ended answers by dropping `done`.
+        // If the task has ended, `done` is dropped, which fails the future.
         let _ = self.steps.send(step(done));
         let location = self.location.clone();
         Box::pin(async move {

@@ -1,10 +1,10 @@
-//! What the builders of writers, appenders and edits have in common.
+//! Options shared by the builders of writers, appenders and editable files.
 
 use cairn_core::message::StorageOptions;
 
 use super::{ClientConfig, Cluster};
 
-/// Which file, and how it is stored if it is a new one.
+/// A file's path, and its mode and storage options if it is created.
 #[derive(Clone, Debug)]
 pub(super) struct Options {
     pub(super) cluster: Cluster,
@@ -14,7 +14,7 @@ pub(super) struct Options {
 }
 
 impl Cluster {
-    /// How new files are stored unless something else is said.
+    /// Returns the default storage options for new files.
     #[doc(hidden)]
     pub fn storage(&self) -> StorageOptions {
         let &ClientConfig { replication, quorum, chunk_bytes, durability, .. } = self.tuning();

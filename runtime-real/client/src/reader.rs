@@ -1,4 +1,4 @@
-//! Reading a file: in order with readahead, or at any place.
+//! Reads a file, sequentially with read-ahead or at any offset.
 
 use std::collections::VecDeque;
 use std::io::{self, SeekFrom};
@@ -14,11 +14,11 @@ use tokio::sync::oneshot;
 
 use super::{Cluster, FileFollower, Result};
 
-/// Bytes of one read ahead.
+/// The maximum size of one read-ahead request.
 const AHEAD_BYTES: u64 = 4 * 1024 * 1024;
-/// Reads ahead under way at once, when reading goes on in order.
+/// The maximum number of read-ahead requests in flight.
 const AHEAD_READS: usize = 4;
-/// Bytes of the first read after opening or seeking: what follows is not known to be wanted.
+/// The size of the first read after opening or seeking, when access is not yet known to be sequential.
 const FIRST_BYTES: u64 = 256 * 1024;
 
 struct Ahead {
@@ -27,20 +27,20 @@ struct Ahead {
     answer: oneshot::Receiver<Result<ClientResponse>>,
 }
 
-/// An open file. Every byte is verified against its checksum before it is handed out.
+/// A file open for reading. Every byte is verified against its checksum before it is returned.
 ///
-/// In order it reads ahead, more the longer the reading goes on; [`FileReader::next_bytes`] hands bytes out without
-/// copying. [`FileReader::read_at`] reads anywhere, also many at once.
+/// Sequential reads use a growing read-ahead window, and [`FileReader::next_bytes`] returns data without
+/// copying. [`FileReader::read_at`] reads at any offset, and such calls can run concurrently.
 pub struct FileReader {
     pub(super) cluster: Cluster,
     pub(super) handle: HandleId,
     length: u64,
     id: FileId,
-    /// Next byte to hand out.
+    /// The offset of the next byte to return.
     pub(super) position: u64,
     ready: VecDeque<Bytes>,
     ahead: VecDeque<Ahead>,
-    /// Length of the next read ahead.
+    /// The size of the next read-ahead request.
     step: u64,
 }
 
@@ -67,27 +67,29 @@ impl FileReader {
         }
     }
 
-    /// The file's length in bytes when it was opened.
+    /// Returns the file's length in bytes at the time it was opened.
     pub fn len(&self) -> u64 {
         self.length
     }
 
-    /// The file's number, as in [`FileStatus::id`](crate::FileStatus::id). Its contents never change.
+    /// Returns the content id, as in [`FileStatus::id`](crate::FileStatus::id). The bytes stored under one id
+    /// never change.
     pub fn id(&self) -> FileId {
         self.id
     }
 
-    /// Reads on from here as the file grows.
+    /// Continues from the current position and follows the file as it grows.
     pub fn follow(self) -> FileFollower {
         FileFollower::new(self)
     }
 
-    /// Whether the file has no bytes.
+    /// Returns whether the file was empty when it was opened.
     pub fn is_empty(&self) -> bool {
         self.length == 0
     }
 
-    /// Reads `length` bytes at `offset`, fewer at the file's end. Independent of the position; calls may overlap.
+    /// Reads `length` bytes at `offset`, or fewer at the end of the file. Ignores the current position, and
+    /// calls may run concurrently.
     pub async fn read_at(&self, offset: u64, length: usize) -> Result<Bytes> {
         let end = self.length.min(offset.saturating_add(length as u64));
         let (mut at, mut reads) = (offset, Vec::new());
@@ -110,12 +112,12 @@ impl FileReader {
         Ok(whole.freeze())
     }
 
-    /// The next bytes in order, as many as came in one piece; `None` at the end.
+    /// Returns the next buffer of sequential data, or `None` at the end of the file.
     pub async fn next_bytes(&mut self) -> Result<Option<Bytes>> {
         std::future::poll_fn(|cx| self.poll_next_bytes(cx)).await
     }
 
-    /// [`FileReader::next_bytes`] for those who implement a stream.
+    /// The polling form of [`FileReader::next_bytes`], for implementing streams.
     pub fn poll_next_bytes(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>>> {
         ready!(self.poll_ready(cx))?;
         let next = self.ready.pop_front();
@@ -123,12 +125,12 @@ impl FileReader {
         Poll::Ready(Ok(next))
     }
 
-    /// Moves the position for reading in order.
+    /// Sets the position for sequential reads.
     pub fn seek_to(&mut self, position: u64) {
         if position == self.position {
             return;
         }
-        // A short way forward within what is here already costs nothing.
+        // A short forward seek within the buffered data keeps the read-ahead.
         let skip = position.checked_sub(self.position).map(|skip| skip as usize);
         let here: usize = self.ready.iter().map(Bytes::len).sum();
         match skip {
@@ -161,7 +163,7 @@ impl FileReader {
         let here: u64 = self.ready.iter().map(|bytes| bytes.len() as u64).sum();
         let mut next = self.ahead.back().map_or(self.position + here, |last| last.offset + last.length);
         while next < self.length && self.ahead.len() < AHEAD_READS {
-            // One cautious read first; from the second on, reading is taken to go on in order.
+            // Start with one small read. From the second one on, assume sequential access.
             if self.step == FIRST_BYTES && !self.ahead.is_empty() {
                 break;
             }
@@ -175,7 +177,7 @@ impl FileReader {
         }
     }
 
-    /// Ready when there are bytes, or the end is reached.
+    /// Ready when data is buffered or the end of the file is reached.
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
         while self.ready.is_empty() && self.position < self.length {
             self.read_ahead();

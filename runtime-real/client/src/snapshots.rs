@@ -1,4 +1,4 @@
-//! Going back to snapshots, comparing them, and copying from them.
+//! Restoring, comparing and renaming snapshots, and temporary snapshots for consistent copies.
 
 mod fallback;
 
@@ -10,7 +10,7 @@ use cairn_core::message::{DiffPlace, Difference, MasterReply, MasterRequest, Sto
 
 use super::{Cluster, Result};
 
-/// Whoever has borrowed a snapshot says so often that it is needed.
+/// How often to keep a temporary snapshot alive.
 const STILL_NEEDED: Duration = Duration::from_secs(5);
 
 /// Whether the master is of an earlier release that does not know the request. It has then changed nothing.
@@ -19,8 +19,8 @@ fn is_unsupported(error: &ClientError) -> bool {
 }
 
 impl Cluster {
-    /// Makes a directory what it was in a snapshot, in one step and without moving data. What it is now becomes the snapshot `keep_as`; files that
-    /// are replaced or were not there go to the trash, too.
+    /// Atomically restores a directory to a snapshot, without moving data. Its current state is saved as the
+    /// snapshot `keep_as`. Files that are replaced or that the snapshot lacks also go to the trash.
     pub async fn restore_snapshot(
         &self,
         path: impl Into<String>,
@@ -35,7 +35,7 @@ impl Cluster {
         .await
     }
 
-    /// Gives a snapshot another name. If a schedule made it, that removes it no more.
+    /// Renames a snapshot. If a schedule created it, the schedule no longer deletes it.
     pub async fn rename_snapshot(
         &self,
         path: impl Into<String>,
@@ -45,8 +45,9 @@ impl Cluster {
         self.done(MasterRequest::RenameSnapshot { path: path.into(), from: from.into(), to: to.into() }).await
     }
 
-    /// What became of a directory between two snapshots, or between one and the moment at which the first page is asked for.
-    /// With a master that lacks this request, the client lists both trees and returns one page.
+    /// Lists the changes to a directory between two snapshots. If `to` is `None`, compares with the live
+    /// directory as of the first page request. With a master that lacks this request, the client lists both
+    /// trees and returns one page.
     pub fn diff_snapshots(
         &self,
         path: impl Into<String>,
@@ -63,10 +64,11 @@ impl Cluster {
         }
     }
 
-    /// As [`Cluster::delete`], and the snapshots of the directory and of those below it go for good, in the same step.
+    /// Like [`Cluster::delete`], but also permanently deletes the snapshots of the directory and its
+    /// subdirectories, in the same atomic step.
     ///
-    /// A master that lacks this request deletes the snapshots one by one and then the directory, so a failure can leave the directory without
-    /// some of its snapshots.
+    /// With a master that lacks this request, the snapshots are deleted one by one and then the directory, so
+    /// a failure can leave the directory without some of its snapshots.
     pub async fn delete_with_snapshots(&self, path: impl Into<String>, recursive: bool) -> Result<TrashId> {
         let path = path.into();
         let request = MasterRequest::DeleteWithSnapshots { path: path.clone(), recursive, dry_run: false };
@@ -88,8 +90,9 @@ impl Cluster {
         }
     }
 
-    /// Makes a snapshot to copy from. If this program dies, the master deletes it after half a minute, and what was made at the path `copy`
-    /// meanwhile and is still there. A master that lacks this request creates an ordinary snapshot, which only [`BorrowedSnapshot::end`] deletes.
+    /// Creates a temporary snapshot to copy from. If this process dies, the master deletes the snapshot after
+    /// 30 seconds, along with any partial copy left at the path `copy`. A master that lacks this request
+    /// creates an ordinary snapshot, which only [`BorrowedSnapshot::end`] deletes.
     pub async fn borrow_snapshot(
         &self,
         path: impl Into<String>,
@@ -104,7 +107,7 @@ impl Cluster {
         let keeper = tokio::spawn(async move {
             loop {
                 tokio::time::sleep(STILL_NEEDED).await;
-                // That the pack is named is all that counts.
+                // Any request that names the pack keeps it alive, so the result is irrelevant.
                 let _ = cluster.master(MasterRequest::KeepUpload { upload: UploadId(pack.0) }).await;
             }
         });
@@ -121,7 +124,7 @@ impl Cluster {
     }
 }
 
-/// A snapshot that lasts as long as this does. From [`Cluster::borrow_snapshot`].
+/// A temporary snapshot that is kept alive while this value exists. Returned by [`Cluster::borrow_snapshot`].
 #[derive(Debug)]
 pub struct BorrowedSnapshot {
     cluster: Cluster,
@@ -132,9 +135,9 @@ pub struct BorrowedSnapshot {
 }
 
 impl BorrowedSnapshot {
-    /// Deletes it at once, and what is left of the copy.
+    /// Deletes the snapshot immediately, along with any partial copy.
     pub async fn end(self) -> Result<()> {
-        // Beside masters of an earlier release it does not go with its pack.
+        // With masters of an earlier release, ending the pack does not delete the snapshot.
         match self.cluster.delete_snapshot(&self.path, &self.name).await {
             Ok(()) | Err(ClientError::Master(MasterError::NotFound(_))) => {}
             Err(error) => return Err(error),
@@ -149,7 +152,7 @@ impl Drop for BorrowedSnapshot {
     }
 }
 
-/// Pages of a comparison. From [`Cluster::diff_snapshots`].
+/// A paginated snapshot comparison, returned by [`Cluster::diff_snapshots`].
 #[derive(Debug)]
 pub struct Differences {
     cluster: Cluster,
@@ -161,10 +164,11 @@ pub struct Differences {
 }
 
 impl Differences {
-    /// The next page; `None` at the end. [`MasterError::Changed`] if another master leads since the first page of a comparison with the present: the
-    /// rest would be of another moment.
+    /// Returns the next page, or `None` at the end. A comparison with the live directory fails with
+    /// [`MasterError::Changed`] if the leader has changed since the first page, because the rest would
+    /// reflect another point in time.
     pub async fn next_page(&mut self) -> Result<Option<Vec<Difference>>> {
-        // Of a comparison that was begun anew, so many were told before.
+        // After a restart of the comparison, the number of differences that were already returned.
         let mut told = 0_u64;
         while !self.ended {
             let (path, from, to, after) = (self.path.clone(), self.from.clone(), self.to.clone(), self.after);

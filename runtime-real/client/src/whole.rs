@@ -1,4 +1,4 @@
-//! Whole files and everyday changes in one call, for those who have no need of a handle.
+//! Convenience methods that read, write or remove a whole file in one call.
 
 use std::path::Path;
 use std::time::Duration;
@@ -10,16 +10,17 @@ use tokio::io::AsyncReadExt as _;
 
 use super::{Cluster, Result};
 
-/// What is read of a local file at once.
+/// The size of each read from a local file.
 const PIECE_BYTES: usize = 1024 * 1024;
-/// Masters that are there answer within this time.
+/// A reachable master responds within this time.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(5);
 
 impl Cluster {
-    /// Asks whether the cluster can be reached and used, and returns within 5 seconds, whatever deadline other operations have.
+    /// Checks that the cluster is reachable and usable. Returns within 5 seconds, regardless of the
+    /// configured timeout.
     ///
     /// # Errors
-    /// Why not: what the master says, or [`ClientError::Timeout`] with the address that does not answer.
+    /// Returns the master's error, or [`ClientError::Timeout`] with the address that does not respond.
     pub async fn ping(&self) -> Result<()> {
         let asked = self.master(MasterRequest::Stat { path: "/".into() });
         match tokio::time::timeout(ANSWERS_WITHIN, asked).await {
@@ -31,29 +32,29 @@ impl Cluster {
         }
     }
 
-    /// All bytes of a file. It must fit into memory: [`Cluster::open`] reads piece by piece.
+    /// Reads a whole file into memory. Use [`Cluster::open`] to stream a large file.
     pub async fn read(&self, path: impl Into<String>) -> Result<Bytes> {
         let reader = self.open(path).await?;
         reader.read_at(0, usize::try_from(reader.len()).unwrap_or(usize::MAX)).await
     }
 
-    /// Stores a file in place of what is there, if anything: readers see the old one or the new one.
+    /// Writes a whole file, atomically replacing any existing one.
     pub async fn write(&self, path: impl Into<String>, bytes: impl Into<Bytes>) -> Result<FileStatus> {
         let mut file = self.create(path).replace(true).await?;
         file.write_bytes(bytes.into()).await?;
         file.close().await
     }
 
-    /// Makes a directory, and those above it that are missing. One that is there is no error.
+    /// Creates a directory and any missing ancestors. Succeeds if it already exists.
     pub async fn create_dir_all(&self, path: impl Into<String>) -> Result<()> {
         self.mkdir(path, true, 0o755).await
     }
 
-    /// Moves a file to the trash, from which [`Cluster::restore`] brings it back. A directory is refused.
+    /// Moves a file to the trash, from which [`Cluster::restore`] can recover it. Fails for a directory.
     pub async fn remove_file(&self, path: impl Into<String>) -> Result<()> {
         let path = path.into();
         match self.delete_files([(path.as_str(), None)]).await {
-            // A master of an earlier release.
+            // Fall back for a master of an earlier release.
             Err(ClientError::Master(MasterError::Protocol(_))) => {}
             deleted => {
                 return deleted?.into_iter().try_for_each(|file| Ok(file.map(drop)?));
@@ -65,10 +66,10 @@ impl Cluster {
         self.delete(path, false).await.map(drop)
     }
 
-    /// Stores a local file in place of what is at `path`, if anything.
+    /// Uploads a local file to `path`, replacing any existing file.
     ///
     /// # Errors
-    /// Of the local file, or of the cluster: then `path` is as it was.
+    /// Fails on a local I/O error or a cluster error, and then leaves `path` unchanged.
     pub async fn upload(
         &self,
         local: impl AsRef<Path>,

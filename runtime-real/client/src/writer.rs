@@ -1,4 +1,4 @@
-//! Writing a new file: bytes go out as they come, the file appears at close.
+//! Writes a new file. Data is sent as it is written, and the file appears on close.
 
 use std::collections::VecDeque;
 use std::io;
@@ -16,12 +16,12 @@ use tokio::sync::oneshot;
 use super::options::Options;
 use super::{Cluster, Result};
 
-/// Writes not yet taken into the machine's window.
+/// The maximum number of writes waiting for room in the client's write window.
 const WRITES_WAITING: usize = 4;
-/// Bytes of one write, at the most.
+/// The maximum size of one write request.
 const WRITE_BYTES: usize = 4 * 1024 * 1024;
 
-/// How a new file is to be stored; await it to begin. From [`Cluster::create`].
+/// Options for a new file, returned by [`Cluster::create`]. Await it to start writing.
 #[derive(Clone, Debug)]
 #[must_use = "nothing happens until it is awaited"]
 pub struct CreateFile {
@@ -30,37 +30,38 @@ pub struct CreateFile {
 }
 
 impl CreateFile {
-    /// Replace an existing file, at close and at once.
+    /// Sets whether closing the file atomically replaces an existing one. The default is `false`.
     pub fn replace(mut self, replace: bool) -> CreateFile {
         self.replace = replace;
         self
     }
 
-    /// Permission bits; otherwise 0644.
+    /// Sets the permission bits. The default is 0644.
     pub fn mode(mut self, mode: u16) -> CreateFile {
         self.options.mode = mode;
         self
     }
 
-    /// Number of replicas (N); 0 takes the master's default.
+    /// Sets the replication target (N). 0 selects the master's default.
     pub fn replication(mut self, replicas: u8) -> CreateFile {
         self.options.storage.replication = replicas;
         self
     }
 
-    /// Replicas that must hold bytes before they count as written (W); 0 takes the master's default.
+    /// Sets the write quorum (W): how many replicas must store data before it is acknowledged. 0 selects the
+    /// master's default.
     pub fn quorum(mut self, replicas: u8) -> CreateFile {
         self.options.storage.quorum = replicas;
         self
     }
 
-    /// Chunk size; 0 takes the master's default.
+    /// Sets the chunk size. 0 selects the master's default.
     pub fn chunk_bytes(mut self, bytes: u64) -> CreateFile {
         self.options.storage.chunk_bytes = bytes;
         self
     }
 
-    /// Whether bytes count as written only when they survive power loss.
+    /// Sets the durability mode: whether data is acknowledged only once it would survive a power loss.
     pub fn durability(mut self, durability: Durability) -> CreateFile {
         self.options.storage.durability = durability;
         self
@@ -94,8 +95,8 @@ impl IntoFuture for CreateFile {
 }
 
 impl Cluster {
-    /// Gives up the upload of a [`FileWriter`] that is gone, and waits until the master has done so. One that has ended is no
-    /// failure.
+    /// Aborts the upload of a [`FileWriter`] that no longer exists, and waits for the master to confirm.
+    /// Succeeds if the upload has already ended.
     pub async fn abort_upload(&self, upload: UploadId) -> Result<()> {
         match self.master(MasterRequest::AbortUpload { upload }).await {
             Ok(_) | Err(ClientError::Master(MasterError::UploadGone(_))) => Ok(()),
@@ -106,17 +107,20 @@ impl Cluster {
 
 type Answer = oneshot::Receiver<Result<ClientResponse>>;
 
-/// A file being written. It becomes visible, all at once, at [`FileWriter::close`]; dropped before, it never was.
+/// A new file being written. It appears atomically on [`FileWriter::close`], and is discarded if the writer
+/// is dropped before that.
 ///
-/// Small writes are gathered into frames; [`FileWriter::write_bytes`] takes bytes without copying them. Through
-/// [`AsyncWrite`], `flush` hands everything to the client and waits until its window has taken it, and `shutdown` closes.
+/// Small writes are coalesced into frames, and [`FileWriter::write_bytes`] accepts data without copying. With
+/// [`AsyncWrite`], `flush` only waits until all data is in the client's write window, and `shutdown` closes
+/// the file.
 #[derive(Debug)]
 pub struct FileWriter {
     cluster: Cluster,
     handle: HandleId,
     upload: UploadId,
     gathered: BytesMut,
-    /// Of the last piece that [`FileWriter::write_bytes`] took: what there was no room for yet. It goes before all that comes later.
+    /// The remainder of the last [`FileWriter::write_bytes`] call, for which there was no room yet. It is
+    /// sent before any later data.
     rest: Bytes,
     frame: usize,
     waiting: VecDeque<Answer>,
@@ -126,10 +130,11 @@ pub struct FileWriter {
 }
 
 impl FileWriter {
-    /// Appends `bytes` without copying them. Returns when there is room for more; errors of earlier writes show here.
+    /// Appends `bytes` without copying them. Returns when there is room for more, and reports errors of
+    /// earlier writes.
     ///
-    /// A future of it that is dropped leaves all of the piece in the file or nothing, never a part: if there was room for its beginning, the
-    /// next call writes the rest first.
+    /// If the future is dropped, either all of `bytes` or none end up in the file: if a part was accepted,
+    /// the next call writes the rest first.
     pub async fn write_bytes(&mut self, bytes: Bytes) -> Result<()> {
         std::future::poll_fn(|cx| self.poll_rest(cx)).await?;
         self.send_gathered();
@@ -137,7 +142,7 @@ impl FileWriter {
         std::future::poll_fn(|cx| self.poll_rest(cx)).await
     }
 
-    /// Ready when nothing is left of the last piece.
+    /// Ready when `rest` is empty.
     fn poll_rest(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
         let most = WRITE_BYTES.min(self.cluster.tuning().write_window_bytes.max(1) as usize);
         while !self.rest.is_empty() {
@@ -148,13 +153,14 @@ impl FileWriter {
         Poll::Ready(Ok(()))
     }
 
-    /// Waits until every byte is stored as asked for, makes the file visible, and tells its attributes.
+    /// Waits until all data is stored with the requested durability, makes the file visible, and returns its
+    /// attributes.
     pub async fn close(mut self) -> Result<FileStatus> {
         std::future::poll_fn(|cx| self.poll_close(cx)).await
     }
 
-    /// Gives the file up: it never becomes visible, and what it took is free again. Dropping the writer does the same without
-    /// waiting for the master, which is too late for a process that ends at once.
+    /// Discards the file and frees its space. Dropping the writer does the same without waiting for the
+    /// master, so it may have no effect if the process exits immediately.
     pub async fn abort(self) -> Result<()> {
         let (cluster, upload) = (self.cluster.clone(), self.upload);
         drop(self);
@@ -167,8 +173,8 @@ impl FileWriter {
         self.cluster.call(ClientRequest::SetPackKey { handle: self.handle, pack_key }).await.map(drop)
     }
 
-    /// What the master calls the file until it is complete; for [`Cluster::abort_upload`]. Zero for a file that began
-    /// without the master, as those of unknown length do: [`FileWriter::abort`] gives up any.
+    /// Returns the upload's id at the master, for [`Cluster::abort_upload`]. It is zero if the file started
+    /// out buffered in the client as a possible small file. [`FileWriter::abort`] works in either case.
     pub fn upload(&self) -> UploadId {
         self.upload
     }
@@ -184,7 +190,7 @@ impl FileWriter {
         }
     }
 
-    /// Ready when fewer than `limit` writes wait.
+    /// Ready when fewer than `limit` writes are pending.
     fn poll_waiting(&mut self, cx: &mut Context<'_>, limit: usize) -> Poll<Result<()>> {
         if let Some(error) = &self.failed {
             return Poll::Ready(Err(error.clone()));
@@ -198,7 +204,7 @@ impl FileWriter {
             self.waiting.pop_front();
             if let Err(error) = answer {
                 self.failed = Some(error.clone());
-                // Nothing can follow the failed write. The abort's own fate changes nothing.
+                // No write can follow a failed one. The result of the abort is irrelevant.
                 drop(self.cluster.start(ClientRequest::Abort { handle: self.handle }));
                 return Poll::Ready(Err(error));
             }
@@ -206,7 +212,7 @@ impl FileWriter {
         Poll::Ready(Ok(()))
     }
 
-    /// Ready when all that was written has been taken.
+    /// Ready when the client has accepted all written data.
     fn poll_all(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
         if self.failed.is_none() {
             ready!(self.poll_rest(cx))?;

@@ -1,4 +1,5 @@
-//! Files that programs have open. All who have a file open as the same user share one [`File`], so each sees what the others write at once.
+//! The files that applications have open. All handles that one user has to a file share one [`File`], so each
+//! sees the others' writes immediately.
 
 use std::collections::HashMap;
 use std::ops::Deref;
@@ -15,43 +16,43 @@ use crate::later::Later;
 use crate::turns::Turns;
 use crate::{loans, locked};
 
-/// What was written is sent after so long at the latest.
+/// Buffered writes are sent after at most this long.
 const HELD: Duration = Duration::from_secs(5);
-/// Programs write on while a batch is on its way, until there are so many.
+/// Applications can keep writing while a batch is in flight, until this many batches are buffered.
 const MOST_BATCHES: usize = 3;
 
-/// What has no name any more stays for so long for other machines that have it open.
+/// How long an unlinked file is retained for other hosts that may have it open.
 pub(crate) const ELSEWHERE: Duration = Duration::from_secs(60);
 
 const PAGE: u64 = 4_096;
-/// The kernel passes on 256 pages at once, so of 1 MiB that doesn't begin with a page a rest comes by itself. This leaves room for the ends of eight
-/// buffers.
+/// The kernel forwards at most 256 pages per request, so it splits an unaligned write of 1 MiB. A request of
+/// at least this size may have a remainder; the margin allows for the unaligned ends of eight buffers.
 const MAY_HAVE_REST: usize = (1 << 20) - 16 * PAGE as usize;
-/// Such a rest follows at once. It has not after so long, if there is none.
+/// How long to wait for such a remainder, which normally follows immediately.
 const REST: Duration = Duration::from_secs(1);
 
-/// A file that is open at least once.
+/// A file with at least one open handle.
 #[derive(Debug)]
 pub(crate) struct OpenFile {
-    /// The kernel's number for it.
+    /// The inode number.
     pub(crate) number: u64,
-    /// The cluster, asked as who opened it.
+    /// The cluster handle with the identity of the user who opened it.
     pub(crate) cluster: Cluster,
-    /// How many bytes it can have, and on how many disks each is.
+    /// The file's maximum size and its replication target.
     pub(crate) longest: u64,
     pub(crate) replication: u8,
     file: File,
     begun: Mutex<Option<Begun>>,
     pub(crate) later: Mutex<Later>,
-    /// Those attributes are sent once.
+    /// Ensures that the deferred attributes are sent only once.
     setting: tokio::sync::Mutex<()>,
-    /// What was written is being sent, though nobody asked for it.
+    /// A background flush is running.
     is_sending: AtomicBool,
-    /// Its locks were lost, and with them what was read under them.
+    /// Its locks were lost, which invalidates whatever was read under them.
     is_lost: AtomicBool,
 }
 
-/// What may be the first part of a write.
+/// A request that may be the first part of a split write.
 #[derive(Clone, Copy, Debug)]
 struct Begun {
     thread: u32,
@@ -59,35 +60,36 @@ struct Begun {
     is_append: bool,
 }
 
-/// What one `open` has returned.
+/// The result of one `open` call.
 #[derive(Debug)]
 pub(crate) struct Handle {
     pub(crate) file: Arc<OpenFile>,
     pub(crate) how: How,
-    /// Of how many losses its program knows, or need not.
+    /// The number of losses that were reported through this handle, or that predate it.
     told: AtomicU64,
 }
 
-/// What a handle is for.
+/// The access mode of a handle.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct How {
     pub(crate) reads: bool,
     pub(crate) writes: bool,
-    /// The kernel keeps none of its bytes.
+    /// It bypasses the page cache.
     pub(crate) is_direct: bool,
 }
 
 type Unlinked = (Cluster, TrashId, Instant);
 
-/// All of them.
+/// All open files of a mount.
 #[derive(Debug, Default)]
 pub(crate) struct Files {
     handles: Mutex<HashMap<u64, Arc<Handle>>>,
     by_file: Mutex<HashMap<u64, Vec<Arc<Handle>>>>,
-    /// What has no name any more, since when, and goes with the last handle.
+    /// Unlinked files that are still open, and when they were unlinked. They are purged after the last handle
+    /// closes.
     unlinked: Mutex<HashMap<u64, Unlinked>>,
     last: AtomicU64,
-    /// Two who open a file at once come to share it.
+    /// Serializes concurrent opens of a file, so that they share one `OpenFile`.
     opening: Turns,
 }
 
@@ -100,7 +102,7 @@ impl Deref for OpenFile {
 }
 
 impl OpenFile {
-    /// Whether it can be used.
+    /// Fails if the file has lost its locks or its delegated changes.
     pub(crate) fn check(&self) -> Result<()> {
         match self.is_lost.load(Ordering::Relaxed) {
             true => Err(ClientError::Stale("what was known of a file whose locks or loan have ended".into())),
@@ -108,15 +110,15 @@ impl OpenFile {
         }
     }
 
-    /// Whoever held locks of it does not any more.
+    /// Marks the file as unusable because its locks or its delegated changes were lost.
     pub(crate) fn lose(&self) {
         self.is_lost.store(true, Ordering::Relaxed);
     }
 
-    /// Takes what a thread writes at `offset`, or at the end. With an error nothing of it is written.
+    /// Buffers a thread's write at `offset`, or an append. On error, none of it is written.
     async fn write(self: &Arc<Self>, thread: u32, offset: Option<u64>, bytes: &[u8]) -> Result<()> {
         let may_have_rest = match offset {
-            // Of a page that it does not keep, the kernel passes on the part by itself.
+            // If the first page is not cached, the kernel sends the part in that page as a separate request.
             Some(offset) => {
                 !offset.is_multiple_of(PAGE) && (offset + bytes.len() as u64).is_multiple_of(PAGE)
             }
@@ -135,7 +137,7 @@ impl OpenFile {
         Ok(())
     }
 
-    /// The same, and it is stored when this returns.
+    /// Writes and waits until the data is committed.
     async fn write_through(&self, thread: u32, offset: Option<u64>, bytes: &[u8]) -> Result<()> {
         self.send(thread).await?;
         self.file.hold(offset, bytes, false);
@@ -143,15 +145,16 @@ impl OpenFile {
         self.await_log().await
     }
 
-    /// Waits until the log has what was sent: in a directory on loan that comes a moment later.
+    /// Waits until the sent changes are committed, which happens slightly later in a delegated directory.
     pub(crate) async fn await_log(&self) -> Result<()> {
         loans::settle(&self.cluster, Some(self.file.node())).await
     }
 
-    /// Waits until the write is whole that was begun last. `thread` asks, so one of its own has returned; 0 is nobody's number.
+    /// Waits for the remainder of a split write. If the caller `thread` made that write, it has already
+    /// returned and is complete. 0 matches no thread.
     async fn finish(&self, thread: u32) {
         let Some(first) = *locked(&self.begun) else { return };
-        // Only records have to be whole for those who are there meanwhile.
+        // Only appends must appear atomic to concurrent callers.
         let is_others = first.is_append && (thread == 0 || thread != first.thread);
         let is_it = |begun: &Begun| begun.since == first.since;
         while is_others && first.since.elapsed() < REST && locked(&self.begun).as_ref().is_some_and(is_it) {
@@ -167,7 +170,7 @@ impl OpenFile {
         }
     }
 
-    /// Sends all that was written before a thread asked for it.
+    /// Sends all writes that precede the call from `thread`.
     pub(crate) async fn send(&self, thread: u32) -> Result<()> {
         self.check()?;
         self.finish(thread).await;
@@ -175,7 +178,7 @@ impl OpenFile {
         self.send_attributes().await
     }
 
-    /// After the bytes, which would set the time anew.
+    /// Sends the deferred attributes after the data, which would otherwise reset the modification time.
     async fn send_attributes(&self) -> Result<()> {
         let _once = self.setting.lock().await;
         if !locked(&self.later).close() {
@@ -184,19 +187,19 @@ impl OpenFile {
         self.file.sync().await?;
         let request = locked(&self.later).changes().request(self.file.node());
         let set = self.cluster.master(request).await;
-        // What was refused would be again. Else whoever closes the file tries once more, and is told.
+        // A rejection would only repeat. After a timeout, `close` retries and reports the error.
         if !matches!(set, Err(ClientError::Timeout(_))) {
             locked(&self.later).sent();
         }
         set.map(drop)
     }
 
-    /// Whether bytes or attributes wait here.
+    /// Returns whether any data or attributes are unsent.
     pub(crate) fn is_ahead(&self) -> bool {
         self.file.unsent().is_some() || locked(&self.later).is_waiting()
     }
 
-    /// The same where it must not arrive later.
+    /// Like `send`, but discards the writes on failure, so that they cannot arrive later.
     pub(crate) async fn send_or_give_up(&self, thread: u32) -> Result<()> {
         let sent = self.send(thread).await;
         if sent.is_err() {
@@ -205,7 +208,8 @@ impl OpenFile {
         sent
     }
 
-    /// Sends without anybody waiting for it. What fails is kept, or told to who wrote it.
+    /// Starts a background flush. After a failure the data is either retained or its loss is reported to the
+    /// writer.
     fn send_behind(self: &Arc<Self>) {
         if self.check().is_err() || self.is_sending.swap(true, Ordering::Relaxed) {
             return;
@@ -239,7 +243,8 @@ impl OpenFile {
 }
 
 impl Handle {
-    /// Passes on what came of a call, or else that something was lost that was written while this was open. Each loss is told once.
+    /// Returns a call's error, or else the error of any writes lost while this handle was open. Each loss is
+    /// reported once.
     pub(crate) fn tell(&self, done: Result<()>) -> Result<()> {
         let (losses, why) = self.file.losses();
         let is_news = self.told.fetch_max(losses, Ordering::Relaxed) < losses;
@@ -248,12 +253,12 @@ impl Handle {
 }
 
 impl Files {
-    /// A number for something that is opened.
+    /// Allocates a handle number.
     pub(crate) fn handle(&self) -> u64 {
         self.last.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    /// Opens a file that was looked at just now. `stamps`: the masters take the times of writes.
+    /// Opens a file from a fresh status. `stamps` says whether the masters accept the timestamps of writes.
     pub(crate) async fn open(
         &self,
         cluster: Cluster,
@@ -296,12 +301,12 @@ impl Files {
         locked(&self.handles).get(&id).cloned()
     }
 
-    /// One of a file's handles of which this holds.
+    /// Returns a handle of the file that matches the predicate.
     pub(crate) fn find(&self, number: u64, is_it: impl Fn(&Handle) -> bool) -> Option<Arc<Handle>> {
         locked(&self.by_file).get(&number)?.iter().find(|handle| is_it(handle)).cloned()
     }
 
-    /// Who has a file open, each once.
+    /// Returns the distinct `OpenFile`s of an inode.
     pub(crate) fn of(&self, number: u64) -> Vec<Arc<OpenFile>> {
         let mut found: Vec<Arc<OpenFile>> = Vec::new();
         for handle in locked(&self.by_file).get(&number).into_iter().flatten() {
@@ -312,19 +317,19 @@ impl Files {
         found
     }
 
-    /// The same without those who have lost their locks: what they wrote will never be there.
+    /// Like `of`, but omits those that have lost their locks, whose writes will never be stored.
     pub(crate) fn sound(&self, number: u64) -> Vec<Arc<OpenFile>> {
         self.of(number).into_iter().filter(|file| file.check().is_ok()).collect()
     }
 
-    /// Those besides `file` who hold something of the same file.
+    /// Returns the other `OpenFile`s of the same inode that have unsent changes.
     fn others(&self, file: &Arc<OpenFile>) -> Vec<Arc<OpenFile>> {
         let mut others = self.sound(file.number);
         others.retain(|other| !Arc::ptr_eq(other, file) && other.is_ahead());
         others
     }
 
-    /// Sends what was written to a file, whoever did.
+    /// Sends all users' buffered writes to a file.
     pub(crate) async fn settle(&self, thread: u32, number: u64) -> Result<()> {
         for file in self.sound(number) {
             file.send(thread).await?;
@@ -332,7 +337,7 @@ impl Files {
         Ok(())
     }
 
-    /// Whether all is there that was written to a file, as far as its writers believe.
+    /// Fails if writes to the file were lost that its writers believe to be stored.
     pub(crate) fn check_whole(&self, number: u64) -> Result<()> {
         self.of(number).iter().try_for_each(|file| file.check())?;
         let is_untold = |handle: &Handle| {
@@ -341,7 +346,7 @@ impl Files {
         self.find(number, is_untold).and_then(|handle| handle.file.losses().1).map_or(Ok(()), Err)
     }
 
-    /// Sends what others of this machine have written, so that it is older than what `file` changes next.
+    /// Sends the writes of other local users, so that they precede the next change through `file`.
     pub(crate) async fn give_way(&self, thread: u32, file: &Arc<OpenFile>) -> Result<()> {
         for other in self.others(file) {
             other.send(thread).await?;
@@ -349,7 +354,7 @@ impl Files {
         Ok(())
     }
 
-    /// Writes at `offset`, or at the end; with `is_sync` it is stored when this returns.
+    /// Writes at `offset`, or appends. With `is_sync`, waits until the data is committed.
     pub(crate) async fn write(
         &self,
         (thread, handle): (u32, &Handle),
@@ -368,7 +373,7 @@ impl Files {
         written.or_else(|error| handle.tell(Err(error)))
     }
 
-    /// Reads with all that anybody of this machine has written.
+    /// Reads a range, including the buffered writes of all local users.
     pub(crate) async fn read(
         &self,
         thread: u32,
@@ -389,7 +394,7 @@ impl Files {
         file.read(thread, offset, size).await
     }
 
-    /// The name of a file that is open is gone: it is freed when the last one closes it.
+    /// Records that an open file was unlinked. It is freed when its last handle closes.
     pub(crate) fn unlink(&self, number: u64, cluster: &Cluster, entry: TrashId) {
         locked(&self.unlinked).insert(number, (cluster.clone(), entry, Instant::now()));
         self.free(number);
@@ -408,7 +413,8 @@ impl Files {
         }
     }
 
-    /// Frees a file without a name that nobody here has open any more. Other machines can use it for a minute.
+    /// Purges an unlinked file once it has no local handles. Other hosts can use it for a minute after the
+    /// unlink.
     fn free(&self, number: u64) {
         if !self.of(number).is_empty() {
             return;
@@ -417,7 +423,7 @@ impl Files {
         tokio::spawn(async move {
             tokio::time::sleep(ELSEWHERE.saturating_sub(since.elapsed())).await;
             if let Err(error) = cluster.purge_trash(&[entry]).await {
-                // It goes by itself after some days.
+                // The trash entry expires on its own after a few days.
                 tracing::warn!("freeing what was deleted while it was open: {error}");
             }
         });
@@ -431,14 +437,14 @@ impl Files {
         written.flat_map(|number| self.sound(number)).collect()
     }
 
-    /// Those that hold something.
+    /// Returns the files with unsent changes.
     fn written(&self) -> Vec<Arc<OpenFile>> {
         let numbers: Vec<u64> = locked(&self.by_file).keys().copied().collect();
         let open = numbers.into_iter().flat_map(|number| self.sound(number));
         open.filter(|file| file.is_ahead()).collect()
     }
 
-    /// Sends what was written, as much of it as can be.
+    /// Sends the buffered writes of all files, continuing after errors.
     pub(crate) async fn send_all(&self) -> Result<()> {
         let mut sent = Ok(());
         for file in self.written() {
@@ -447,7 +453,7 @@ impl Files {
         sent
     }
 
-    /// Begins to send what has waited for long.
+    /// Starts flushing the changes that have been buffered for too long.
     pub(crate) fn send_old(&self) {
         for file in self.written() {
             file.finish_if(|begun| begun.since.elapsed() >= HELD);

@@ -1,16 +1,17 @@
-//! Attributes that wait for `close`. Who unpacks or copies files gives each its time, owner and mode by three calls, and they take one record of the log.
+//! Defers attribute changes on a new file until `close`. Programs that unpack or copy files set the time,
+//! owner and mode in three calls, which then take one log record.
 
 use std::time::{Duration, Instant, SystemTime};
 
 use cairn_client::{FileId, MasterRequest, UnixMs};
 use cairn_core::mount::Known;
 
-/// They wait no longer: other machines see attributes a second late anyway.
+/// The maximum delay. Other hosts cache attributes for a second anyway.
 const WAIT: Duration = Duration::from_secs(1);
-/// The bits by which a program runs as its owner or group.
+/// The set-user-ID and set-group-ID bits.
 const SET_ID: u16 = 0o6000;
 
-/// Attributes to set. Owner and group have a number and a name.
+/// Attributes to set. The owner and the group each have an id and a name.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Changes {
     pub(crate) mode: Option<u16>,
@@ -25,7 +26,8 @@ impl Changes {
         MasterRequest::SetAttributes { file, mode: self.mode, owner, group, modified: self.modified }
     }
 
-    /// Whether the master can't refuse them to who made the file, and nobody has a right for longer if they wait.
+    /// Returns whether the changes can be deferred: the master cannot reject them for the file's creator, and
+    /// the delay prolongs no user's access.
     pub(crate) fn may_wait(&self, known: &Known, is_root: bool) -> bool {
         let mode = self.mode.unwrap_or(known.mode);
         let is_group_like_others = (known.mode >> 3 ^ known.mode) & 7 == 0;
@@ -39,13 +41,14 @@ impl Changes {
     }
 }
 
-/// Those of a file that is still open for who made it.
+/// The deferred attributes of a file that its creator still has open.
 #[derive(Debug, Default)]
 pub(crate) struct Later {
-    /// Whether any may wait: not after others were sent, for then more may have changed than is known here.
+    /// Whether changes may be deferred. False once others were sent, because more may then have changed than
+    /// is known here.
     pub(crate) is_allowed: bool,
     changes: Changes,
-    /// Since when any wait, and when the last was set.
+    /// The times of the first and the last deferred change.
     set: Option<(Instant, UnixMs)>,
 }
 
@@ -61,7 +64,7 @@ impl Later {
         self.set = Some((self.set.map_or_else(Instant::now, |(since, _)| since), SystemTime::now().into()));
     }
 
-    /// A write sets the time anew.
+    /// Drops the deferred modification time, because a write sets a new one.
     pub(crate) fn written(&mut self) {
         self.changes.modified = None;
     }
@@ -74,7 +77,8 @@ impl Later {
         self.set.is_some_and(|(since, _)| since.elapsed() >= WAIT)
     }
 
-    /// Returns whether any wait. Then no more are added, and they show until they are [`Later::sent`].
+    /// Returns whether any changes are deferred. If so, accepts no more, and keeps showing them until
+    /// [`Later::sent`].
     pub(crate) fn close(&mut self) -> bool {
         self.is_allowed &= !self.is_waiting();
         self.is_waiting()
@@ -88,7 +92,7 @@ impl Later {
         *self = Later::default();
     }
 
-    /// How a file is with them.
+    /// Applies the deferred changes to a file's attributes.
     pub(crate) fn show(&self, known: &mut Known) {
         let Some((_, at)) = self.set else { return };
         let Changes { mode, owner, group, modified } = &self.changes;

@@ -1,6 +1,7 @@
-//! A directory of a cluster as a directory of this machine.
+//! Mounts a directory of a Cairn cluster through FUSE.
 //!
-//! What is remembered and decided is in [`cairn_core::mount`], what the kernel wants to hear in `kernel`, the only module that knows `fuser`.
+//! The caches and logic are in [`cairn_core::mount`]. `kernel` handles the FUSE protocol and is the only
+//! module that depends on `fuser`.
 
 mod files;
 mod kernel;
@@ -27,12 +28,12 @@ use kernel::{Kernel, Unmounter};
 use locks::Locks;
 use write_back::WriteBack;
 
-/// What the names begin with that the table of mounts has for clusters. The type of file system can't tell: it is `fuse` for all that root
-/// mounts.
+/// The prefix of Cairn's sources in the mount table. The file system type cannot identify them, because it is
+/// plain `fuse` for every mount by root.
 pub const SCHEME: &str = "cairn://";
 
-/// The name of a cluster and a path in it for the table of mounts. `mount -o remount` gives it to a shell, so it has nothing that a shell
-/// understands.
+/// Returns the mount table's name for a cluster and path. Shell metacharacters are percent-encoded, because
+/// `mount -o remount` passes the name to a shell.
 pub fn source(masters: &[String], path: &str) -> String {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/.,:-_[]".contains(&byte);
     let named = format!("{}{path}", masters.join(","));
@@ -46,7 +47,7 @@ pub const LOSS_ATTRIBUTE: &str = "system.cairn.loss";
 /// When a mount commits the changes that programs make.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum CommitMode {
-    /// Names when their calls return, and file data when `close` or `fsync` does.
+    /// Namespace changes before their calls return, and file data on `close` or `fsync`.
     #[default]
     OnClose,
     /// Shortly after their calls return, in order, in directories for which the mount holds a delegation.
@@ -55,20 +56,21 @@ pub enum CommitMode {
     Sync,
 }
 
-/// How to mount.
+/// The options of a mount.
 #[derive(Clone, Debug, Default)]
 pub struct MountOptions {
-    /// The directory of the cluster; the whole cluster if it is empty.
+    /// The cluster directory to mount; the root if empty.
     pub path: String,
-    /// What the table of mounts calls the cluster, after [`SCHEME`]; see [`source`].
+    /// The source shown in the mount table, after [`SCHEME`]; see [`source`].
     pub source: String,
-    /// Serve every user of this machine, each as who they are.
+    /// Serve every local user, each under their own identity.
     pub everybody: bool,
-    /// Run no programs from there.
+    /// Do not allow executing programs (`noexec`).
     pub no_programs: bool,
-    /// Change nothing.
+    /// Mount read-only.
     pub read_only: bool,
-    /// What programs delete and replace goes to the trash, as everywhere else. Otherwise it is gone.
+    /// Move deleted and replaced files to the trash, as the other interfaces do, instead of deleting them
+    /// permanently.
     pub keeps_deleted: bool,
     /// When changes are committed.
     pub mode: CommitMode,
@@ -76,34 +78,34 @@ pub struct MountOptions {
     pub rescue_dir: Option<PathBuf>,
 }
 
-/// Why there is no mount.
+/// The reason why mounting failed.
 #[derive(Debug, thiserror::Error)]
 pub enum MountError {
-    /// The cluster says no, or nothing.
+    /// The cluster rejected a request or did not respond.
     #[error(transparent)]
     Cluster(#[from] ClientError),
-    /// They can't tell what a mount needs to know.
+    /// The masters do not support mounts.
     #[error("the masters are of an earlier release; upgrade them first")]
     Outdated,
-    /// What is to be mounted is a file.
+    /// The path to mount is not a directory.
     #[error("{0} is no directory of the cluster")]
     NotADirectory(String),
-    /// The kernel says no.
+    /// The kernel rejected the mount.
     #[error("{}: {error}{hint}", .at.display())]
     Kernel {
-        /// Where it was to be mounted.
+        /// The mount point.
         at: PathBuf,
-        /// Why not.
+        /// The underlying error.
         error: std::io::Error,
-        /// What to do, if that is known.
+        /// A suggested remedy, or an empty string.
         hint: &'static str,
     },
 }
 
-/// How a mount ended, if it did.
+/// Receives the mount's final result once it has ended.
 type Ended = watch::Receiver<Option<Result<(), String>>>;
 
-/// A mount that is served as long as this exists.
+/// A mount, which is served for as long as this value exists.
 #[derive(Debug)]
 pub struct Mounted {
     unmounter: Unmounter,
@@ -113,7 +115,7 @@ pub struct Mounted {
     ended: Ended,
 }
 
-/// A mount that somebody still uses after it was unmounted is served on for so long.
+/// How long to keep serving a mount that is still in use after it was unmounted.
 const IN_USE: Duration = Duration::from_secs(3);
 
 /// Mounts a directory of the cluster at `at`, a directory that exists.
@@ -135,7 +137,7 @@ pub async fn mount(cluster: Cluster, at: &Path, options: MountOptions) -> Result
         loans::begin(&cluster).await?;
     }
     let (place, runtime) = (at.to_owned(), tokio::runtime::Handle::current());
-    // It waits for the runtime, so it must not keep one of its threads.
+    // Mounting waits for the runtime, so it must not block one of its worker threads.
     let mounting = move || kernel.mount(&place, &options, runtime, move |end| drop(tell.send(Some(end))));
     let mounted =
         tokio::task::spawn_blocking(mounting).await.unwrap_or_else(|end| Err(std::io::Error::other(end)));
@@ -149,17 +151,18 @@ pub async fn mount(cluster: Cluster, at: &Path, options: MountOptions) -> Result
     Ok(Mounted { unmounter, files, write_back, cluster, ended })
 }
 
-/// The cluster, and what its masters understand.
+/// The cluster, and the features that its masters support.
 #[derive(Debug)]
 struct Masters {
     cluster: Cluster,
-    /// The cluster's number for what is mounted.
+    /// The cluster's id of the mounted directory.
     root: FileId,
     are_current: AtomicBool,
 }
 
 impl Masters {
-    /// Whether they know directories by number and take the times of writes. Those of earlier releases are asked by path.
+    /// Returns whether the masters accept numbered paths and the timestamps of writes. Earlier releases need
+    /// full paths.
     fn are_current(&self) -> bool {
         self.are_current.load(Ordering::Relaxed)
     }
@@ -177,7 +180,7 @@ impl Masters {
         Ok(())
     }
 
-    /// A mount outlives the upgrade of its masters.
+    /// Polls older masters until they are upgraded, so that the mount starts using the new features.
     async fn await_upgrade(self: Arc<Self>, mut ended: Ended) {
         while !self.are_current()
             && tokio::time::timeout(locks::TELL, ended.wait_for(Option::is_some)).await.is_err()
@@ -187,7 +190,7 @@ impl Masters {
     }
 }
 
-/// Does for a mount what nobody asks for, until it has ended.
+/// Runs a mount's background work until it ends: flushing old writes and keeping locks alive.
 async fn tend(files: Arc<Files>, locks: Arc<Locks>, mut ended: Ended) {
     let look = Duration::from_secs(1);
     let mut told = tokio::time::Instant::now();

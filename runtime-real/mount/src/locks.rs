@@ -1,4 +1,4 @@
-//! Locks for the whole cluster: the requests for what [`cairn_core::mount::Locks`] remembers.
+//! Cluster-wide file locks: sends the requests for the state that [`cairn_core::mount::Locks`] tracks.
 
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -12,15 +12,15 @@ use tokio::sync::OwnedMutexGuard;
 use crate::locked;
 use crate::turns::Turns;
 
-/// The master is told so often that this mount lives.
+/// How often the mount sends a keep-alive for its locks.
 pub(crate) const TELL: Duration = Duration::from_secs(5);
 
-/// All locks that programs of this machine have through the mount.
+/// All locks that local applications hold through the mount.
 #[derive(Debug)]
 pub(crate) struct Locks {
     cluster: Cluster,
     held: Mutex<cairn_core::mount::Locks>,
-    /// When its clock showed zero.
+    /// The zero point of the clock used for `held`.
     began: Instant,
     beginning: tokio::sync::Mutex<()>,
     turns: Turns,
@@ -57,7 +57,7 @@ impl Locks {
         }
     }
 
-    /// What is in the way of a lock; with [`LockKind::Free`] nothing is.
+    /// Returns the conflicting lock, or one of kind [`LockKind::Free`] if there is none.
     pub(crate) async fn test(&self, file: FileId, lock: Lock) -> Result<Lock> {
         let holder = self.holder().await?;
         match self.cluster.master(MasterRequest::TestLock { holder, file, lock }).await? {
@@ -66,22 +66,22 @@ impl Locks {
         }
     }
 
-    /// Locks of a file change in turns: a late answer must not undo what was asked for since.
+    /// Serializes the lock operations on a file, so that a late response cannot undo a newer request.
     pub(crate) async fn turn(&self, file: FileId) -> OwnedMutexGuard<()> {
         self.turns.take(file.0).await
     }
 
-    /// With which pack the locks of a file end that programs here have, if they have any.
+    /// Returns the holder of the locks if local applications have any on this file.
     pub(crate) fn guard(&self, file: FileId) -> Option<FileId> {
         locked(&self.held).guard(file)
     }
 
-    /// Whether an owner may have any.
+    /// Returns whether an owner may hold locks.
     pub(crate) fn has(&self, owner: Owner) -> bool {
         locked(&self.held).has(owner)
     }
 
-    /// Takes a lock through a handle, or lets it go. Returns whether it was free.
+    /// Acquires or releases a lock through a handle. Returns false if another lock conflicts.
     pub(crate) async fn set(&self, file: FileId, handle: u64, lock: Lock) -> Result<bool> {
         if lock.kind == LockKind::Free && !self.has(Owner::of(file, &lock)) {
             return Ok(true);
@@ -98,17 +98,17 @@ impl Locks {
         Ok(was_free)
     }
 
-    /// Lets go of all that an owner has of a file.
+    /// Releases all of an owner's locks on a file.
     pub(crate) async fn free(&self, owner: Owner) -> Result<()> {
         self.set(owner.file, 0, owner.free()).await.map(drop)
     }
 
-    /// A handle is gone. Returns the owners who have locked through no other one.
+    /// Removes a closed handle, and returns the owners that locked through no other one.
     pub(crate) fn orphans(&self, file: FileId, handle: u64) -> Vec<Owner> {
         locked(&self.held).orphans(file, handle)
     }
 
-    /// Tells the master that this mount lives. Returns the files whose locks have ended.
+    /// Sends a keep-alive to the master. Returns the files whose locks were lost.
     pub(crate) async fn tell(&self) -> Vec<u64> {
         let sign = {
             let held = locked(&self.held);
@@ -122,7 +122,7 @@ impl Locks {
                 locked(&self.held).heard(holder, asked);
                 false
             }
-            // It has ended, or nobody can tell.
+            // The holder has ended, or its state is unknown.
             Ok(Err(ClientError::Master(MasterError::UploadGone(_)))) | Err(_) => true,
             Ok(Err(_)) => self.now() >= until,
         };

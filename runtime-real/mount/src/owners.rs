@@ -1,4 +1,4 @@
-//! Names and numbers of users and groups: the cluster knows names, the kernel numbers.
+//! Maps between the cluster's user and group names and the kernel's numeric ids.
 
 use std::collections::{HashMap, HashSet};
 use std::hash::Hash;
@@ -9,16 +9,16 @@ use cairn_client::{FileStatus, Identity, account};
 
 use crate::{locked, process};
 
-/// What the system said is believed for so long.
+/// How long a lookup result is cached.
 const KEPT: Duration = Duration::from_secs(60);
-/// No more than so many answers are kept.
+/// The maximum number of entries per cache.
 const MOST: usize = 10_000;
-/// Masters take no more groups.
+/// The maximum number of groups that the masters accept.
 const MOST_GROUPS: usize = 64;
-/// Whom files belong to whose owner has no account here.
+/// The id shown for an owner or group that has no local account.
 const NOBODY: u32 = 65_534;
 
-/// The system's answers. It may have to ask a server for them.
+/// Caches account lookups, which may need a directory server.
 #[derive(Debug, Default)]
 pub(crate) struct Owners {
     users: Answers<String, u32>,
@@ -41,7 +41,7 @@ where
     K: Clone + Eq + Hash + Send + 'static,
     V: Clone + Send + 'static,
 {
-    /// The answer to `about`; `ask` may block.
+    /// Returns the cached value for `about`, or looks it up with `ask`, which may block.
     async fn get(&self, about: &K, ask: fn(&K) -> V, otherwise: V) -> V {
         let known =
             locked(&self.0).get(about).filter(|(at, _)| at.elapsed() < KEPT).map(|known| known.1.clone());
@@ -59,13 +59,13 @@ where
     }
 }
 
-/// The number that stands for a name: that of the account, the name itself if it is a number, or nobody's.
+/// Returns the id for a name: that of its account, the name itself if it is numeric, or that of `nobody`.
 fn number(account: Option<u32>, name: &str) -> u32 {
     account.or_else(|| name.parse().ok()).unwrap_or(NOBODY)
 }
 
 impl Owners {
-    /// The numbers of a file's owner and group.
+    /// Returns the uid and gid of a file's owner and group.
     pub(crate) async fn of(&self, status: &FileStatus) -> (u32, u32) {
         let user = |name: &String| number(account::user_id(name), name);
         let group = |name: &String| number(account::group_id(name), name);
@@ -75,20 +75,22 @@ impl Owners {
         )
     }
 
-    /// Who a thread of this machine is. It has the groups that it tells itself: those of a container are in no account, and an account's are not those
-    /// of whoever logged in before. `besides`: groups that it has in any case.
+    /// Returns the identity of a local thread, with the thread's own groups: a container's groups are in no
+    /// account, and an account's groups may have changed since login. `besides` lists groups to include in
+    /// any case.
     pub(crate) async fn identity(&self, (uid, gid): (u32, u32), thread: u32, besides: &[String]) -> Identity {
         let nobody = Identity { user: "nobody".into(), groups: Vec::new() };
         let mut identity =
             self.identities.get(&(uid, gid), |ids| account::identity(ids.0, ids.1), nobody).await;
-        // Root needs none but the first.
+        // Root only needs its primary group.
         let own = if uid == 0 { Some(Vec::new()) } else { process::groups(thread) };
         if let Some(own) = own {
             identity.groups.truncate(1);
             for id in std::iter::once(gid).chain(own) {
                 let name = |id: &u32| account::group_name(*id).unwrap_or_else(|| id.to_string());
                 let name = self.group_names.get(&id, name, id.to_string()).await;
-                // Files have its number that were given to it before it had a name, or where it has none.
+                // A file has the numeric id as its group if it was assigned before the group had a name, or
+                // on a host where it has none.
                 let number =
                     Some(id.to_string()).filter(|number| locked(&self.groups.0).contains_key(number));
                 identity.groups.extend(std::iter::once(name).chain(number));
@@ -98,7 +100,7 @@ impl Owners {
         let mut met = HashSet::new();
         identity.groups.retain(|name| met.insert(name.clone()));
         if identity.groups.len() > MOST_GROUPS {
-            // Those count that files were seen to have.
+            // Prefer the groups that were seen on files.
             let seen = locked(&self.groups.0);
             identity.groups[1..].sort_by_key(|name| !seen.contains_key(name));
             identity.groups.truncate(MOST_GROUPS);
@@ -106,7 +108,7 @@ impl Owners {
         identity
     }
 
-    /// The name of a group that a file is given to.
+    /// Returns the name of a group that is being assigned to a file.
     pub(crate) async fn give_to(&self, id: u32) -> String {
         let name = tokio::task::spawn_blocking(move || account::group_name(id)).await;
         let name = name.ok().flatten().unwrap_or_else(|| id.to_string());

@@ -1,6 +1,7 @@
-//! What the kernel knows of a thread that asks, and does not say in its request.
+//! Reads from `/proc` what a FUSE request does not say about the calling thread: its groups and pending
+//! signals.
 
-/// Signals that end nobody who has no handler for them.
+/// Signals whose default action does not terminate the process.
 const HARMLESS: [i32; 8] = [
     libc::SIGCHLD,
     libc::SIGCONT,
@@ -12,9 +13,9 @@ const HARMLESS: [i32; 8] = [
     libc::SIGTTOU,
 ];
 
-/// `None` of a thread that can't be seen from here.
+/// Returns `None` if the thread is not visible from this process.
 fn status(thread: u32) -> Option<String> {
-    // A program's name need not be text.
+    // A program's name need not be valid UTF-8.
     Some(String::from_utf8_lossy(&std::fs::read(format!("/proc/{thread}/status")).ok()?).into_owned())
 }
 
@@ -22,12 +23,12 @@ fn field<'a>(status: &'a str, name: &str) -> Option<&'a str> {
     status.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).map(str::trim)
 }
 
-/// Its supplementary groups.
+/// Returns a thread's supplementary groups.
 pub(crate) fn groups(thread: u32) -> Option<Vec<u32>> {
     field(&status(thread)?, "Groups")?.split_whitespace().map(|group| group.parse().ok()).collect()
 }
 
-/// Whether a signal waits for it that will end it.
+/// Returns whether a thread has a fatal signal pending.
 pub(crate) fn is_dying(thread: u32) -> bool {
     status(thread).is_some_and(|status| has_deadly_signal(&status))
 }

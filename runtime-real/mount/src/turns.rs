@@ -1,4 +1,4 @@
-//! One at a time for each file, and nobody waits for another file's turn.
+//! Per-file mutexes: operations on one file are serialized without delaying other files.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -11,7 +11,7 @@ use crate::locked;
 pub(crate) struct Turns(Mutex<HashMap<u64, Arc<tokio::sync::Mutex<()>>>>);
 
 impl Turns {
-    /// Waits for those who came before.
+    /// Waits for the file's mutex, in FIFO order.
     pub(crate) async fn take(&self, number: u64) -> OwnedMutexGuard<()> {
         let turn = {
             let mut all = locked(&self.0);

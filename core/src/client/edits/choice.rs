@@ -1,5 +1,6 @@
-//! Which pack takes a change. Most share one for each storage class. Zeros have their own, and so has each large file: short ones don't wait behind its bytes, and its
-//! chunks go when it does, without any cleaning.
+//! Chooses the pack for an edit. Most edits share one pack per storage class. Zeros have their own pack, and
+//! so does each large file: small edits then do not wait behind its data, and its chunks are freed with the
+//! file, without compaction.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -12,7 +13,8 @@ use crate::id::FileId;
 use crate::message::{Identity, MasterRequest, PackKey, StorageOptions};
 use crate::time::Time;
 
-/// A file is large that gets so much in one piece: a full batch of 8 MiB, less a write that did not fit.
+/// A file counts as large if one edit writes this much: a full batch of 8 MiB, minus a write that did not
+/// fit.
 const LARGE: u64 = 7 << 20;
 const MOST_RESTING: usize = 2;
 
@@ -41,7 +43,7 @@ impl Client {
         let found = self.find_pack(&identity, options, Some(job.key), (only, is_zeros));
         let number = found.unwrap_or_else(|| self.add_pack(now, identity, options, (only, is_zeros)));
         if let Some(pack) = self.packs.packs.get_mut(&number) {
-            // Changes of a file keep their order, also those that were in another pack first.
+            // Keep the edits of a file in order, including those retried from another pack.
             let place = pack.jobs.partition_point(|other| other.number < job.number).max(pack.asked);
             pack.key = Some(job.key);
             pack.jobs.insert(place, job);
@@ -56,7 +58,8 @@ impl Client {
         }
     }
 
-    /// Ends packs of large files that wait for more, but for the latest few: each keeps the room of a chunk from others.
+    /// Ends the idle packs of large files, except the latest few, because each one reserves space for a whole
+    /// chunk.
     fn end_resting(&mut self, now: Time, fx: &mut Fx) {
         let rests = |pack: &Pack| {
             pack.only.is_some()
@@ -70,7 +73,8 @@ impl Client {
         }
     }
 
-    /// A pack that takes more, for one file alone or for zeros alone if that is asked for. Without a `key`, a pack of any storage class will do.
+    /// Finds a pack that accepts jobs and matches `kind`: restricted to one file, or to zeros. Without a
+    /// `key`, any storage class matches.
     fn find_pack(
         &self,
         identity: &Identity,
@@ -99,7 +103,8 @@ impl Client {
         number
     }
 
-    /// Whether a small file can be packed now. If not, a pack is begun for the next ones, unless this is the first: most programs store one.
+    /// Returns whether a small file can be packed now. If not, opens a pack for later files, unless this is
+    /// the first file: most programs store only one.
     pub(super) fn has_pack(
         &mut self,
         now: Time,

@@ -18,7 +18,7 @@ const KEY_TTL: Span = Span::from_ms(1_000);
 
 #[derive(Debug)]
 enum Entry {
-    /// The request is in flight, and these closed files wait for the response.
+    /// The request is in flight, and these closed files are waiting for the response.
     Requested(Vec<(CallId, Draft)>),
     Known {
         key: PackKey,
@@ -64,7 +64,7 @@ impl Client {
         }
     }
 
-    /// The master responded to the `Stat` of a directory.
+    /// Handles the response to the `Stat` of a directory.
     pub(in crate::client) fn on_directory_key(
         &mut self,
         now: Time,

@@ -1,5 +1,6 @@
-//! Edits that nobody answered. The request may still be on its way. When its callers have been told they go on, and write something newer, which
-//! it must not undo. So the pack ends first: of one that has ended the master carries nothing out.
+//! Handles edits that timed out. Such a request may still arrive later, and must not overwrite what the
+//! caller writes after seeing the error. The client therefore ends the pack before it reports the error: the
+//! master applies no edits from an ended pack.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -14,11 +15,11 @@ use crate::id::UploadId;
 use crate::message::{MasterReply, MasterRequest, PACK_SILENCE};
 use crate::time::{Span, Time};
 
-/// What the master's silence and the client's may differ by.
+/// Allows for the difference between the master's and the client's measurement of the silence.
 const MARGIN: Span = Span::from_ms(2_000);
 
 impl Client {
-    /// Has a pack end whose edits for `jobs` were given up.
+    /// Ends a pack after the request for `jobs` timed out.
     pub(super) fn end_unheard(
         &mut self,
         now: Time,
@@ -29,19 +30,19 @@ impl Client {
     ) {
         let Some(pack) = self.packs.packs.get_mut(&number) else { return };
         let Some(open) = pack.open else { return };
-        // Later changes of the same files wait for these, in whatever pack they are.
+        // Later edits of the same files wait for these jobs, whichever pack they are in.
         pack.asked = jobs.len();
         jobs.append(&mut pack.jobs);
         (pack.jobs, pack.is_full, pack.unheard) = (jobs, true, Some(error));
         let (identity, body) = (pack.identity.clone(), MasterRequest::EndPack { pack: open.file });
         self.timers.set(Sleeper::Pack(number), None);
-        // A master that can't be told ends the pack by itself, as soon as it has heard nothing of it for long enough.
+        // An unreachable master ends the pack itself after `PACK_SILENCE`, so wait at least that long.
         let patience = ms(self.config.operation_deadline_ms).max(PACK_SILENCE + MARGIN);
         let (then, deadline) = (Origin::PackEnded(number), now + patience);
         self.perform(now, Vec::from([Action::Ask { identity, body, then, deadline }]), fx);
     }
 
-    /// Such a pack has ended, whatever the master said.
+    /// Fails the timed-out jobs. The pack has now ended, whatever the master's response was.
     pub(in crate::client) fn on_pack_ended(
         &mut self,
         now: Time,
@@ -55,7 +56,7 @@ impl Client {
         for job in core::mem::replace(&mut pack.jobs, rest) {
             fx.reply(job.call, Err(error.clone()));
         }
-        // The others were never sent: they go into another pack, if there is a master.
+        // The remaining jobs were never sent. They move to another pack if a master is reachable.
         pack.jobs.iter_mut().for_each(|job| job.is_again = false);
         let why = match result {
             Err(error @ ClientError::Timeout(_)) => error,

@@ -1,4 +1,4 @@
-//! What a change of a file is in a pack: edits, each with the bytes that it names.
+//! Splits a file edit into the master's edits, each with the bytes that it refers to in the pack.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -9,13 +9,15 @@ use crate::config::MAX_PARTS;
 use crate::id::{ChunkId, FileId};
 use crate::message::{Edit, Piece};
 
-/// What a file lacks is filled with pieces of at least so many zeros, and at the most so many pieces as long as records allow it.
+/// A hole is filled with blocks of at least `LEAST_ZEROS` zeros, and with at most `MOST_FILLS` blocks if the
+/// record size allows it.
 const LEAST_ZEROS: u64 = 4_096;
 const MOST_FILLS: u64 = 4_096;
-/// One record of the master's takes no more than twice so many. It has the others wait, and the steps that are done cost nothing again.
+/// Blocks per fill step. The master applies at most twice this many in one log record and rejects the
+/// remaining steps as busy. Completed steps cost nothing on the retry.
 const FILLS_AT_ONCE: u64 = 100_000;
 
-/// One edit, whose piece may be on its way.
+/// One edit, with the bytes that still have to be appended to the pack.
 #[derive(Debug)]
 pub(super) struct Part {
     pub(super) edit: Edit,
@@ -23,7 +25,8 @@ pub(super) struct Part {
 }
 
 impl Part {
-    /// Without its bytes, if they were moved into the pack already for another file.
+    /// Drops the bytes and refers to the existing copy if they were already moved into the pack for another
+    /// file.
     pub(super) fn shared(mut self, moved: &BTreeMap<(ChunkId, u32, u32), Piece>) -> Part {
         if let Edit::Move { chunk, from, piece, .. } = &mut self.edit
             && let Some(((of, first, length), there)) = moved.range(..=(*chunk, *from, u32::MAX)).next_back()
@@ -32,7 +35,7 @@ impl Part {
         {
             let crc = crc32fast::hash(&self.bytes);
             if piece.length == *length && there.crc != crc {
-                // One of them was read wrong: each stands for itself.
+                // One of the two reads returned wrong data, so do not share.
                 return self;
             }
             *piece = Piece { at: there.at + u64::from(*from - first), length: piece.length, crc };
@@ -42,7 +45,7 @@ impl Part {
     }
 }
 
-/// The edits of which a change consists: no record is longer than `record_bytes`. All of them are in one record of the master's log.
+/// Splits an edit into pieces of at most `record_bytes`. All of them go into one record of the master's log.
 pub(super) fn parts_of(file: FileId, change: &FileEdit, record_bytes: u64) -> Vec<Part> {
     let piece = |bytes: &Bytes| Piece { at: 0, length: bytes.len() as u32, crc: 0 };
     let cut = |data: &Bytes, edit: &dyn Fn(u64, Piece) -> Edit| {
@@ -62,7 +65,7 @@ pub(super) fn parts_of(file: FileId, change: &FileEdit, record_bytes: u64) -> Ve
             let missing = length.saturating_sub(*from);
             let zeros = (missing / MOST_FILLS).next_power_of_two().max(LEAST_ZEROS).min(missing.max(1));
             let bytes = Bytes::from(alloc::vec![0; zeros.min(record_bytes) as usize]);
-            // What no file can take is refused as a whole.
+            // A size that no file can reach is sent as one step, so that it is rejected as a whole.
             let step = FILLS_AT_ONCE * bytes.len() as u64;
             let steps = if missing / bytes.len() as u64 > MAX_PARTS { 1 } else { missing.div_ceil(step) };
             let fill = |length| Part {

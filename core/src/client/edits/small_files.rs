@@ -1,6 +1,7 @@
-//! Small files that share a chunk: what is closed before it gets long goes into a pack, and needs neither an upload nor a chunk of its own.
+//! Packs small files into shared chunks. A file that is closed while still small goes into a pack, and needs
+//! neither an upload nor its own chunk.
 //!
-//! Until then its bytes wait here. A file that gets longer becomes an ordinary upload.
+//! Its data is buffered here until then. A file that outgrows the limit becomes an ordinary upload.
 
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -22,19 +23,19 @@ use crate::time::Time;
 /// Files below this length are packed.
 const SMALL: u64 = 1 << 20;
 
-/// A file that may stay small.
+/// A buffered file that may stay small.
 #[derive(Clone, Debug)]
 pub(in crate::client) struct Draft {
     pub(super) identity: Arc<Identity>,
     pub(super) path: String,
-    /// Takes the place of its directory's key.
+    /// Overrides the pack key of its directory.
     pub(in crate::client) pack_key: Option<PackKey>,
     replace: bool,
     mode: u16,
     options: StorageOptions,
     data: Vec<Bytes>,
     length: u64,
-    /// It becomes an upload: what was asked of it since.
+    /// Set while the file is being converted to an upload: the calls received since then.
     asked: Option<Vec<Asked>>,
 }
 
@@ -45,7 +46,8 @@ enum Asked {
 }
 
 impl Client {
-    /// [`crate::client::ClientRequest::Create`], if a pack is there for such files. Else one is begun for the next ones.
+    /// Handles [`crate::client::ClientRequest::Create`] if a suitable pack is open. Otherwise returns false,
+    /// and may open a pack for later files.
     pub(in crate::client) fn begin_draft(
         &mut self,
         now: Time,
@@ -77,7 +79,7 @@ impl Client {
         true
     }
 
-    /// The master answered [`MasterRequest::CheckCreate`].
+    /// Handles the response to [`MasterRequest::CheckCreate`].
     pub(in crate::client) fn on_draft_checked(
         &mut self,
         now: Time,
@@ -92,7 +94,7 @@ impl Client {
                 let chunk_bytes = draft.options.chunk_bytes;
                 self.drafts.insert(handle, draft);
                 if matches!(reply, MasterReply::Classes { .. }) {
-                    // It is kept in another way than what it would share a chunk with.
+                    // Its storage class differs from that of the files with which it would share a chunk.
                     reached!("client.draft_apart");
                     self.grow_draft(now, handle, Vec::new(), fx);
                 }
@@ -128,7 +130,7 @@ impl Client {
         fx.reply(call, Ok(ClientResponse::Done));
     }
 
-    /// The file gets chunks of its own.
+    /// Converts a buffered file to an upload with its own chunks.
     fn grow_draft(&mut self, now: Time, handle: HandleId, asked: Vec<Asked>, fx: &mut Fx) {
         let Some(draft) = self.drafts.get_mut(&handle) else { return };
         draft.asked = Some(asked);
@@ -138,7 +140,7 @@ impl Client {
         self.ask(now, identity, body, Origin::DraftGrows(handle), fx);
     }
 
-    /// The master answered [`MasterRequest::BeginUpload`] for a file that was to be small.
+    /// Handles the response to [`MasterRequest::BeginUpload`] for a buffered file.
     pub(in crate::client) fn on_draft_grows(
         &mut self,
         now: Time,
@@ -154,7 +156,7 @@ impl Client {
             Err(error) => return refuse(asked, &error, fx),
         };
         self.add_writer(now, handle, upload, draft.identity);
-        // Those writes were answered.
+        // These writes were already acknowledged.
         for data in draft.data {
             self.with_writer(now, handle, fx, |writer, cx| writer.on_write(cx, Packs::NOBODY, data));
         }
@@ -204,7 +206,7 @@ fn refuse(asked: Vec<Asked>, error: &ClientError, fx: &mut Fx) {
     }
 }
 
-/// What a cluster that was closed meanwhile says to small files.
+/// Returns the error for a small file that can no longer be packed because authentication was enabled.
 pub(super) fn was_closed() -> ClientError {
     ClientError::Master(MasterError::Busy("the cluster was closed meanwhile: store the file again".into()))
 }

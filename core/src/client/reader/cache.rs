@@ -1,4 +1,4 @@
-//! Where extents of files are: bounded, the least recently used go first.
+//! A bounded LRU cache of extent locations.
 
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
@@ -8,11 +8,11 @@ use core::ops::Range;
 use crate::id::FileId;
 use crate::message::{ExtentPlan, FilePlan};
 
-/// A file's identity and the offset in it where an extent begins. Contents under one identity don't change, but cleaning moves parts of them into
-/// other chunks. And where a cluster went on from a backup, a file may have grown otherwise.
+/// A content id and the file offset at which an extent starts. The bytes under one id never change, but
+/// entries can still become outdated: compaction moves extents, and a file may have grown differently after
+/// the cluster was restored from a backup.
 type Key = (FileId, u64);
 
-/// The cache.
 #[derive(Debug)]
 pub(in crate::client) struct LocationCache {
     capacity: usize,
@@ -32,7 +32,7 @@ impl LocationCache {
         self.entries.len()
     }
 
-    /// The extent that holds byte `offset` of `file`.
+    /// Returns the extent that contains byte `offset` of `file`.
     pub(super) fn lookup(&mut self, file: FileId, offset: u64) -> Option<Arc<ExtentPlan>> {
         let (key, (extent, used)) = self.entries.range_mut((file, 0)..=(file, offset)).next_back()?;
         if offset >= extent.file_offset + extent.length {
@@ -45,7 +45,7 @@ impl LocationCache {
         Some(extent.clone())
     }
 
-    /// Takes over a plan; of one with more extents than fit, the first ones, since these were asked for.
+    /// Caches a plan. If it has more extents than fit, keeps the first ones, because those were requested.
     pub(in crate::client) fn insert(&mut self, plan: FilePlan) {
         let wanted: Vec<ExtentPlan> =
             plan.extents.into_iter().filter(|e| e.length > 0).take(self.capacity).collect();
@@ -64,7 +64,7 @@ impl LocationCache {
         }
     }
 
-    /// Forgets all extents that have bytes of a range.
+    /// Removes all extents that overlap a range.
     fn forget_within(&mut self, file: FileId, range: Range<u64>) {
         let up_to = self.entries.range((file, 0)..(file, range.end)).rev();
         let has_some =
@@ -73,7 +73,7 @@ impl LocationCache {
         old.into_iter().for_each(|at| self.forget(file, at));
     }
 
-    /// Forgets the extent that begins at `file_offset`: its replicas could not be read.
+    /// Removes the extent that starts at `file_offset`, for example because its replicas could not be read.
     pub(super) fn forget(&mut self, file: FileId, file_offset: u64) {
         if let Some((_, used)) = self.entries.remove(&(file, file_offset)) {
             self.used.remove(&used);

@@ -12,7 +12,7 @@ use crate::id::ServerId;
 use crate::message::ExtentPlan;
 use crate::reached;
 
-/// Consecutive bytes of one extent. Without a flight it waits for a fresh location.
+/// Consecutive bytes of one extent. A piece with no read in flight is waiting for a fresh location.
 #[derive(Debug)]
 pub(super) struct Piece {
     pub(super) at: u64,
@@ -21,11 +21,12 @@ pub(super) struct Piece {
     pub(super) tried: Vec<ServerId>,
     /// Reads of its replicas, oldest first. There are several if the earlier ones are late.
     pub(super) direct: Vec<Flight>,
-    /// The other members of its group, asked because its replica is late or fails.
+    /// The degraded read of the other shards, started because the replica is late or failed.
     pub(super) sum: Option<Sum>,
     /// Takes the place of `sum` if a chunkserver has to decode.
     pub(super) decoding: Decoding,
-    /// Its last replica had too much to do: others are not given k times as much at once.
+    /// The last replica was overloaded. Do not start a degraded read at once, which would cause k times the
+    /// load.
     pub(super) was_refused: bool,
 }
 
@@ -65,7 +66,7 @@ impl Piece {
         self.flights().find(|flight| is(flight)).map(|flight| flight.read)
     }
 
-    /// Ends a read of a replica.
+    /// Removes a replica read and returns it.
     pub(super) fn end(&mut self, read: u64) -> Option<Flight> {
         self.direct.extract_if(.., |flight| flight.read == read).next()
     }

@@ -1,4 +1,4 @@
-//! What all reads share: locations, and which chunkservers are busy or silent.
+//! State shared by all reads: cached locations, and which chunkservers are busy or unresponsive.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -11,25 +11,26 @@ use crate::id::{CallId, Peer, ServerId};
 use crate::message::{ReadMessage, ReplicaPlace, SealedChunk};
 use crate::time::{Span, Time};
 
-/// Where bytes can be had.
+/// Chooses the chunkservers to read from and tracks the reads in flight.
 #[derive(Debug)]
 pub(in crate::client) struct Sources {
     pub(in crate::client) cache: LocationCache,
     pub(in crate::client) adder: Adder,
     last_read: u64,
-    /// The call that waits for each read under way.
+    /// The call that is waiting for each read in flight.
     owners: BTreeMap<u64, CallId>,
     /// Servers with reads in flight.
     load: BTreeMap<ServerId, Load>,
-    /// Servers that failed lately, and until when others go before them. If there is a read number, a reply to that read clears the server.
+    /// Servers that failed recently, and until when to prefer others. If there is a read number, a reply to
+    /// that read clears the server.
     suspects: BTreeMap<ServerId, (Time, Option<u64>)>,
-    /// Reads that had to go to another replica.
+    /// The number of reads that failed over to another replica.
     pub(in crate::client) failovers: u64,
-    /// What a read takes as a rule.
+    /// The moving average of the read latency.
     usual: Option<Span>,
     /// The same for a read that a chunkserver decodes.
     usual_decode: Option<Span>,
-    /// Tenths of a read that may be asked for twice.
+    /// The remaining budget for hedged reads, in tenths of a read.
     spare: u32,
 }
 
@@ -41,7 +42,7 @@ struct Load {
     heard: Time,
 }
 
-/// A read of a replica under way.
+/// A read request in flight to one replica.
 #[derive(Debug)]
 pub(super) struct Flight {
     pub(super) read: u64,
@@ -59,7 +60,8 @@ impl Flight {
     }
 }
 
-/// How many reads may be asked for twice in a row. In the long run it is one in ten, so that a cluster that is busy does not get busier.
+/// The maximum burst of hedged reads. The long-term rate is one read in ten, so that hedging does not
+/// overload a busy cluster.
 const SPARE: u32 = 8;
 
 impl Sources {
@@ -78,12 +80,13 @@ impl Sources {
         }
     }
 
-    /// Who waits for a read; `None` for late and repeated answers.
+    /// Returns the call that is waiting for a read, or `None` for a late or duplicate response.
     pub(in crate::client) fn owner(&self, read: u64) -> Option<CallId> {
         self.owners.get(&read).copied()
     }
 
-    /// The replica to read from: not tried, not suspect if possible, the least busy one, else by lot.
+    /// Chooses an untried replica, preferring one that is not suspect and then the least busy. Ties are
+    /// broken randomly.
     pub(super) fn choose(
         &self,
         cx: &mut Context<'_>,
@@ -98,7 +101,7 @@ impl Sources {
         cx.rng.pick(&equal).map(|replica| (*replica).clone())
     }
 
-    /// The better, the less.
+    /// Returns a replica's sort key. Lower is better.
     pub(super) fn rank(&self, now: Time, replica: &ReplicaPlace) -> (bool, u32) {
         (
             self.is_suspect(now, replica.server) || replica.slow,
@@ -110,7 +113,7 @@ impl Sources {
         self.suspects.get(&server).is_some_and(|(until, _)| *until > now)
     }
 
-    /// When a read that is still not answered is late: another replica is asked beside the first one.
+    /// Returns the delay after which a read is late and is hedged with another replica.
     pub(super) fn late_after(&self, config: &ClientConfig) -> Span {
         let timeout = ms(config.read_timeout_ms.max(1));
         let late = self.usual.map_or(timeout.0 / 100, |usual| usual.0 * 4);
@@ -141,7 +144,7 @@ impl Sources {
         self.load.get(&server).map_or(Time::ZERO, |load| load.heard)
     }
 
-    /// Whether a read may be asked for twice now, which is then noted.
+    /// Takes one hedged read from the budget. Returns false if the budget is exhausted.
     fn spend(&mut self) -> bool {
         let may = self.spare >= 10;
         if may {
@@ -150,19 +153,19 @@ impl Sources {
         may
     }
 
-    /// A read was answered after this time.
+    /// Records the latency of a successful read.
     pub(super) fn answered(&mut self, took: Span) {
         self.usual = Some(moving_average(self.usual, took));
         self.spare = (self.spare + 1).min(SPARE * 10);
     }
 
-    /// A decode request succeeded after this time.
+    /// Records the latency of a successful decode request.
     pub(super) fn decoded(&mut self, took: Span) {
         self.usual_decode = Some(moving_average(self.usual_decode, took));
         self.spare = (self.spare + 1).min(SPARE * 10);
     }
 
-    /// A read goes out; returns its number.
+    /// Registers a new read and returns its number.
     pub(in crate::client) fn take_off(&mut self, call: CallId, replica: &ReplicaPlace) -> u64 {
         self.last_read += 1;
         self.owners.insert(self.last_read, call);
@@ -170,7 +173,7 @@ impl Sources {
         self.last_read
     }
 
-    /// Asks a replica for so many bytes at an offset.
+    /// Requests a byte range from a replica.
     pub(super) fn fly(
         &mut self,
         cx: &mut Context<'_>,
@@ -204,7 +207,7 @@ impl Sources {
         Flight { read, replica, began: cx.now, expires, late_at: None }
     }
 
-    /// A read was answered or given up.
+    /// Unregisters a read that has completed or was abandoned.
     pub(in crate::client) fn landed(&mut self, read: u64, replica: &ReplicaPlace) {
         if self.owners.remove(&read).is_none() {
             return;
@@ -217,12 +220,12 @@ impl Sources {
         }
     }
 
-    /// Reads under way, and servers that have some.
+    /// Returns the number of reads in flight, and the number of servers that they go to.
     pub(in crate::client) fn under_way(&self) -> (usize, usize) {
         (self.owners.len(), self.load.len())
     }
 
-    /// Servers that failed lately.
+    /// Returns the number of servers that failed recently.
     pub(in crate::client) fn suspects(&self) -> usize {
         self.suspects.len()
     }

@@ -1,4 +1,5 @@
-//! A range of a coded chunk whose server does not answer: the same range of any k other members of its group adds up to it.
+//! Degraded reads. If the server of an erasure-coded chunk does not respond, the client decodes the range
+//! from the same range of any k other shards of the stripe.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -10,15 +11,16 @@ use crate::id::{CallId, ChunkId, ServerId};
 use crate::message::GroupPlan;
 use crate::payload::Payload;
 
-/// Bytes of a chunk: where they begin, and how many.
+/// An offset and a length within a chunk.
 pub(super) type Range = (u64, u32);
 
-/// One under way. Members never change, so what has arrived stays good when the master is asked again.
+/// A degraded read in progress. Shards are immutable, so received data stays valid when the locations are
+/// refreshed.
 #[derive(Debug)]
 pub(super) struct Sum {
     pub(super) of: (ChunkId, Range),
     arrived: BTreeMap<ChunkId, Bytes>,
-    /// For which member, and how many bytes.
+    /// Each read in flight, with its shard and length.
     flights: Vec<(ChunkId, u32, Flight)>,
     pub(super) failed: Vec<(ChunkId, ServerId)>,
 }
@@ -36,19 +38,19 @@ impl Sum {
         self.flights.iter_mut().map(|(.., flight)| flight)
     }
 
-    /// Members whose bytes are here, each with its number.
+    /// Returns the shards whose bytes are available, each with its index in the stripe.
     fn terms<'a>(&'a self, group: &'a GroupPlan) -> impl Iterator<Item = (usize, &'a [u8])> {
         let (offset, _) = self.of.1;
         group.members.iter().enumerate().filter_map(move |(number, member)| {
             match member.chunk.length <= offset {
-                // A shorter one counts as if zeros followed.
+                // A shorter shard is implicitly padded with zeros.
                 true => Some((number, &[][..])),
                 false => Some((number, &self.arrived.get(&member.chunk.chunk)?[..])),
             }
         })
     }
 
-    /// Asks as many members as it takes for k, if there are so many. Whether an answer is due.
+    /// Requests enough shards to reach k, if that many are available. Returns whether a response is pending.
     pub(super) fn ask(
         &mut self,
         cx: &mut Context<'_>,
@@ -87,7 +89,7 @@ impl Sum {
         !self.flights.is_empty()
     }
 
-    /// A member's server answered, or won't. Returns its read, and whether it sent the bytes.
+    /// Handles the response or failure of a shard read. Returns the read, and whether it delivered the bytes.
     pub(super) fn land(
         &mut self,
         sources: &mut Sources,
@@ -107,7 +109,7 @@ impl Sum {
         Some((flight, has_come))
     }
 
-    /// The bytes, once k members have sent theirs.
+    /// Decodes the range once k shards have arrived.
     pub(super) fn bytes(&self, sources: &Sources, group: &GroupPlan) -> Option<Bytes> {
         let (from, bytes): (Vec<usize>, Vec<&[u8]>) = self.terms(group).take(group.code.data.into()).unzip();
         let terms: Vec<(u8, &[u8])> =

@@ -1,30 +1,30 @@
-//! Answers of some age: how old they may be, and whose are taken while no master leads.
+//! Stale reads: how old a response may be, and which master serves reads while there is no leader.
 
 use crate::id::Address;
 use crate::message::ANY_AGE;
 use crate::time::{Span, Time};
 
-/// When nobody has been found to lead, the others are asked again after this time.
+/// How long to use a fallback master before searching for a leader again.
 const HOLDS: Span = Span::from_ms(30_000);
 
-/// What a client knows of that.
+/// The client's state for stale reads.
 #[derive(Debug, Default)]
 pub(in crate::client) struct Staleness {
-    /// When its last change ended: it sees what it did itself.
+    /// When the client's last change completed. Stale reads must include its own changes.
     changed: Option<Time>,
     offer: Option<Offer>,
-    /// How old the oldest answer was that it took since no master led.
+    /// The age of the oldest response accepted while there was no leader.
     pub(in crate::client) oldest_ms: Option<u64>,
 }
 
-/// The master with the newest catalog, of those which said that none leads.
+/// The master with the newest catalog among those that reported no leader.
 #[derive(Debug)]
 struct Offer {
     master: Address,
-    /// How old that was, and when.
+    /// The age of its catalog at time `at`.
     age_ms: u64,
     at: Time,
-    /// Until then a leader is looked for.
+    /// The client searches for a leader until this time.
     taken_from: Time,
 }
 
@@ -39,7 +39,8 @@ impl Staleness {
         self.changed = Some(now);
     }
 
-    /// A master says that none leads, and how old its catalog is. `looks`: in this time all masters are asked.
+    /// Records that a master has no leader and a catalog of age `age_ms`. `looks` is the time needed to try
+    /// all masters.
     pub(super) fn on_behind(&mut self, now: Time, master: &Address, age_ms: u64, looks: Span) {
         let known = self.offer.take().filter(|offer| now < offer.taken_from + HOLDS);
         let taken_from = known.as_ref().map_or(now + looks, |offer| offer.taken_from);
@@ -47,12 +48,13 @@ impl Staleness {
         self.offer = newer.or_else(|| Some(Offer { master: master.clone(), age_ms, at: now, taken_from }));
     }
 
-    /// A master has given an answer that was young enough, or this one gives none.
+    /// Drops the fallback: after a sufficiently fresh response (`None`), or if it is `master`, which stopped
+    /// serving.
     pub(super) fn forget(&mut self, master: Option<&Address>) {
         self.offer.take_if(|offer| master.is_none_or(|master| offer.master == *master));
     }
 
-    /// Who is asked for what it has, and how old that is.
+    /// Returns the fallback master, if one is in use, and the age of its catalog.
     pub(super) fn source(&self, now: Time) -> Option<(&Address, u64)> {
         let offer = self.offer.as_ref()?;
         (offer.taken_from..offer.taken_from + HOLDS)
@@ -60,7 +62,8 @@ impl Staleness {
             .then(|| (&offer.master, offer.age_ms(now)))
     }
 
-    /// The `stale_ms` of a request to `master`, where settings permit so many; and how old the answer is, if it is older.
+    /// Returns the `stale_ms` for a request to `master`, given the configured limit. For the fallback master,
+    /// also returns the age of its catalog.
     pub(super) fn terms(&self, now: Time, master: &Address, permitted_ms: u64) -> (u64, Option<u64>) {
         match self.source(now) {
             Some((source, age_ms)) if source == master => (ANY_AGE, Some(age_ms)),

@@ -1,4 +1,4 @@
-//! Appending to files that many write to.
+//! Tests of record append.
 
 use bytes::Bytes;
 
@@ -7,7 +7,7 @@ use crate::client::AppendMode;
 
 #[test]
 fn chunkservers_that_know_no_logs_end_in_a_refusal() {
-    // Those of a release without them hang up on whoever speaks of one.
+    // A release without record append closes the connection on such a message.
     let mut cluster = Cluster::scripted(|_, message| match message {
         Message::Append(_) => Fate::Broken,
         _ => Fate::Fine,

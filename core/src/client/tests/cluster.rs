@@ -1,6 +1,7 @@
-//! A cluster that answers as a test's script says, with one client. Time moves only when nothing else is left to do.
+//! A scripted fake cluster with one client. Time advances only when no message is pending.
 //!
-//! Chunks are kept once, as their staged bytes; what is committed is a prefix. A seal settles on any length between the two.
+//! Each chunk is stored once, as its staged bytes, of which a prefix is committed. A seal picks a length
+//! between the two.
 
 use std::boxed::Box;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -13,29 +14,29 @@ use crate::payload::Payload;
 
 pub(super) const CAPACITY: u64 = 100;
 const SERVERS: u64 = 3;
-/// The master refuses to write there.
+/// The master rejects writes at this offset.
 pub(super) const REFUSED: u64 = 999;
 
 /// What happens to one message of the client.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Fate {
-    /// It is done and answered.
+    /// It is executed and gets a response.
     Fine,
-    /// It is lost without a sign.
+    /// It is silently lost.
     Lost,
-    /// It is done, the answer is lost without a sign.
+    /// It is executed, but the response is silently lost.
     Unanswered,
     /// The connection breaks before it arrives.
     Broken,
-    /// It is done, then the connection breaks.
+    /// It is executed, and then the connection breaks.
     BrokenAfter,
-    /// It is done and answered twice.
+    /// It is executed and the response is duplicated.
     Twice,
-    /// The master refuses.
+    /// The master rejects it.
     Refused(MasterError),
-    /// It is done, but the master's answer is this.
+    /// It is executed, but the master returns this error.
     Misreported(MasterError),
-    /// The chunkserver refuses.
+    /// The chunkserver rejects it.
     Failed(ChunkError),
 }
 
@@ -60,19 +61,19 @@ pub(super) struct Cluster {
     pub(super) client: Client,
     pub(super) now: Time,
     script: Script,
-    /// Of the staged and uncommitted bytes, how many percent a seal keeps.
+    /// The percentage of staged but uncommitted bytes that a seal retains.
     pub(super) seal_keeps: usize,
-    /// Connections that carry nothing, and that nobody knows to be lost.
+    /// Connections that silently drop all messages.
     pub(super) dead: Vec<Address>,
     /// All that the client sent, for assertions.
     pub(super) sent: Vec<(Address, Message)>,
     pub(super) answers: BTreeMap<CallId, ClientResult>,
     pub(super) files: BTreeMap<String, (FileId, Vec<u64>)>,
-    /// All files that ever were, less those that are gone for good.
+    /// The contents of all files, including replaced ones, until they are purged.
     pub(super) kept: BTreeMap<FileId, Vec<u64>>,
-    /// Edits that the master has carried out.
+    /// The edits that the master has applied.
     pub(super) edited: Vec<Edit>,
-    /// What a chunk of a pack takes.
+    /// The chunk size of packs.
     pub(super) capacity: u64,
     /// Whether the master says that files can't share a pack.
     pub(super) alone: bool,
@@ -120,12 +121,12 @@ impl Cluster {
         Cluster::new(Cluster::config(), script)
     }
 
-    /// One in which nothing goes wrong.
+    /// Creates a cluster without faults.
     pub(super) fn fine() -> Cluster {
         Cluster::scripted(|_, _| Fate::Fine)
     }
 
-    /// Another script from now on.
+    /// Replaces the script.
     pub(super) fn follow(&mut self, script: impl FnMut(&Address, &Message) -> Fate + 'static) {
         self.script = Box::new(script);
     }
@@ -141,7 +142,7 @@ impl Cluster {
         }
     }
 
-    /// Hands a call in, without waiting for its answer.
+    /// Submits a call without waiting for its result.
     pub(super) fn call(&mut self, request: ClientRequest) -> CallId {
         self.calls += 1;
         let call = CallId(self.calls);
@@ -149,7 +150,7 @@ impl Cluster {
         call
     }
 
-    /// Hands a call in and lets the world go on until it is answered.
+    /// Submits a call and runs the cluster until it completes.
     pub(super) fn ask(&mut self, request: ClientRequest) -> ClientResult {
         let call = self.call(request);
         self.settle(call)
@@ -165,7 +166,7 @@ impl Cluster {
         panic!("{call} was never answered");
     }
 
-    /// One message, or if there is none the next wake.
+    /// Delivers one message, or advances to the next wake if there is none.
     pub(super) fn turn(&mut self) {
         if let Some((to, message)) = self.wire.pop_front() {
             return self.deliver(to, message);
@@ -175,7 +176,7 @@ impl Cluster {
         self.feed(Input::Wake);
     }
 
-    /// Delivers everything that is under way, time standing still.
+    /// Delivers all messages in flight without advancing time.
     pub(super) fn drain(&mut self) {
         while !self.wire.is_empty() {
             self.turn();
@@ -234,7 +235,8 @@ impl Cluster {
         chunks.iter().flat_map(|id| self.chunks[id].staged.clone()).collect()
     }
 
-    /// Moves a file's bytes into other chunks, `step` at a time, as cleaning does. Bytes of other files follow them there.
+    /// Moves a file's bytes into new chunks, `step` at a time, as compaction does. Unrelated bytes follow
+    /// them in each chunk.
     pub(super) fn clean(&mut self, path: &str, step: usize) {
         let stored = self.stored(path);
         let (file, chunks) = self.files.get_mut(path).expect("a file");
@@ -378,7 +380,7 @@ impl Cluster {
         }
     }
 
-    /// A request that was lost on its way comes after all.
+    /// Delivers a request that appeared to be lost.
     pub(super) fn come_late(&mut self, message: &Message) -> Result<MasterReply, MasterError> {
         let Message::MasterRequest { request, body, .. } = message else { panic!("{message:?}") };
         self.master_once(*request, body)
@@ -425,7 +427,7 @@ impl Cluster {
                 self.ids += 1;
                 Ok(MasterReply::Status(status(path.clone(), FileId(self.ids))))
             }
-            // A new tail each time: the one before is sealed by then.
+            // Always open a new tail: the previous one is sealed by now.
             MasterRequest::OpenTail { avoid, .. } => {
                 self.ids += 1;
                 self.chunks.insert(self.ids, FakeChunk::default());
@@ -563,7 +565,7 @@ impl Cluster {
         Ok(MasterReply::Located(FilePlan { file, length: at, extents, tail: None }))
     }
 
-    /// Whether an upload was given up.
+    /// Returns whether an upload was aborted.
     pub(super) fn was_aborted(&self) -> bool {
         !self.aborted.is_empty()
     }

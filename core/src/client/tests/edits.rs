@@ -1,4 +1,4 @@
-//! Files that are changed, by a master that hears nothing of it for a while.
+//! Tests of file edits, including ones that do not reach the master for a while.
 
 use bytes::Bytes;
 
@@ -39,7 +39,8 @@ fn is_timeout(result: &ClientResult) -> bool {
     matches!(result, Err(ClientError::Timeout(_)))
 }
 
-/// A cluster whose master hears of no edit that begins with five bytes, and of the ends of packs from the `heard`-th message on.
+/// Creates a cluster that drops every request whose first edit writes five bytes, and every `EndPack` before
+/// the `heard`-th.
 fn deaf(heard: usize) -> Cluster {
     let mut ends = 0;
     Cluster::scripted(move |_, message| {
@@ -102,7 +103,7 @@ fn nobody_waits_for_ever_for_a_master_that_is_gone() {
 
 #[test]
 fn each_call_gets_its_own_answers_whatever_was_refused_to_others() {
-    // The others gather behind the first one, which has to be asked for again.
+    // The other calls queue behind the first one, which has to be retried.
     let mut is_first = true;
     let mut cluster = Cluster::scripted(move |_, message| {
         let is_edit = matches!(body(message), Some(MasterRequest::Edit { .. }));
@@ -186,7 +187,7 @@ fn a_pack_from_before_the_members_is_shared_no_more() {
     let mut cluster = Cluster::fine();
     assert_eq!(change_three(&mut cluster), 1);
     cluster.alone = true;
-    // Zeros have a pack of their own, by which the client hears of it.
+    // Zeros need their own pack, and opening it tells the client about the change.
     let edits = Vec::from([FileEdit::Grow { from: 0, length: 9 }]);
     assert!(is_done(&cluster.ask(ClientRequest::Edit {
         file: FileId(9),
@@ -198,7 +199,7 @@ fn a_pack_from_before_the_members_is_shared_no_more() {
     assert_eq!(change_three(&mut cluster), 3);
 }
 
-/// Adds so many bytes to a file. Returns the pack that took them.
+/// Appends `length` bytes to a file. Returns the pack that stores them.
 fn add(cluster: &mut Cluster, file: u64, length: usize) -> FileId {
     let edits = Vec::from([FileEdit::Append { data: std::vec![7; length].into() }]);
     assert!(is_done(&cluster.ask(ClientRequest::Edit {

@@ -1,4 +1,4 @@
-//! One client and several masters, of which one leads.
+//! Tests of leader discovery and failover, with one client and several masters.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -9,7 +9,7 @@ struct Masters {
     now: Time,
     queue: VecDeque<Input<ClientRequest>>,
     leader: &'static str,
-    /// Who the others say leads.
+    /// The master that the followers name as leader.
     believed: &'static str,
     silent: Vec<&'static str>,
     gone: Vec<&'static str>,
@@ -44,7 +44,7 @@ impl Masters {
         call
     }
 
-    /// Milliseconds until a call is answered; at most a minute.
+    /// Returns the milliseconds until a call completes, up to a minute.
     fn finish(&mut self, call: CallId) -> u64 {
         let waited = (0..60_000).find(|_| {
             self.step();

@@ -1,4 +1,4 @@
-//! Directed stories of the client against a scripted cluster, and one for all storms.
+//! Directed tests of the client against a scripted cluster, and a property test with random faults.
 
 mod appending;
 mod cluster;
@@ -24,7 +24,7 @@ fn client(config: ClientConfig, seed: u64, masters: &[&str]) -> Client {
     Client::new(ClientSetup { config, seed, identity: Identity::default(), masters: addresses(masters) })
 }
 
-/// Bytes that differ between any two places near each other.
+/// Returns test data in which nearby bytes differ.
 fn bytes(count: usize) -> Vec<u8> {
     (0..count).map(|i| (i * 7 % 251) as u8).collect()
 }

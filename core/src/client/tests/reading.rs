@@ -1,4 +1,4 @@
-//! Stories of readers.
+//! Tests of reads.
 
 use super::*;
 
@@ -108,7 +108,7 @@ fn late_and_repeated_answers_are_ignored() {
     assert_eq!(cluster.get("/a").unwrap(), bytes(300));
 }
 
-/// Lets reads fail until locations were asked for anew.
+/// Makes reads fail until the client requests fresh locations.
 fn unsettle(cluster: &mut Cluster) {
     let mut located = false;
     cluster.follow(move |_, message| {

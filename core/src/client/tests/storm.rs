@@ -1,4 +1,4 @@
-//! Any storm of failures: what is closed can be read back, and is what was written.
+//! A property test: under any sequence of faults, a file that closes successfully reads back as written.
 
 use proptest::prelude::*;
 
@@ -27,7 +27,7 @@ fn storm(draws: Vec<u8>) -> impl FnMut(&Address, &Message) -> Fate + 'static {
     move |_, message| fate(draws.next().unwrap_or(u8::MAX), message)
 }
 
-/// So many failures may take longer than a writer's patience.
+/// This many faults may exceed the writer's timeout.
 const HARSH: usize = 20;
 
 proptest! {

@@ -1,4 +1,4 @@
-//! Stories of writers.
+//! Tests of uploads.
 
 use bytes::Bytes;
 
@@ -11,7 +11,7 @@ fn closed_with(answer: ClientResult, length: u64) {
     }
 }
 
-/// Whether a chunk was asked for that is to be elsewhere than on this server.
+/// Returns whether the client requested a chunk that avoids this server.
 fn avoids(cluster: &Cluster, server: u64) -> bool {
     let asks = |avoid: &[ServerId]| avoid == [ServerId(server)];
     cluster.count(|m| matches!(body(m), Some(MasterRequest::OpenChunk { avoid, .. }) if asks(avoid))) > 0
@@ -241,7 +241,8 @@ fn an_abort_ends_everything() {
     assert_eq!(cluster.ask(ClientRequest::Close { handle }), Err(ClientError::BadHandle));
 }
 
-/// A master remembers the outcomes of the latest 64 changes of a client: of more at once it could not tell any more which were done.
+/// A master remembers the outcomes of a client's latest 64 changes, so it could not deduplicate more than
+/// that in flight.
 #[test]
 fn no_more_changes_are_under_way_than_a_master_remembers() {
     let mkdir = |n: u64| {

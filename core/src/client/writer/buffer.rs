@@ -1,12 +1,14 @@
-//! The bytes of a file being written that may still have to be sent: addressed by their offset in the file.
+//! The send buffer of an upload: the bytes that may still have to be sent, addressed by file offset.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// `acked ≤ sent ≤ end`, in bytes of the file. Bytes below `acked` are gone; those up to `sent` can be sent again.
+/// Invariant: `acked ≤ sent ≤ end`, as file offsets. Bytes below `acked` are freed, and those up to `sent`
+/// can be resent.
 ///
-/// Large writes are kept as they came; only writes below a quarter of a frame are copied, once, to be sent together.
+/// Large writes are not copied. Writes smaller than a quarter of a frame are copied once, so that they can be
+/// sent together.
 #[derive(Debug, Default)]
 pub(super) struct SendBuffer {
     segments: VecDeque<(u64, Bytes)>,
@@ -23,32 +25,32 @@ impl SendBuffer {
         SendBuffer { frame_bytes, ..SendBuffer::default() }
     }
 
-    /// Everything below is in the cluster.
+    /// Returns the offset below which all bytes are committed.
     pub(super) fn acked(&self) -> u64 {
         self.acked
     }
 
-    /// The next byte to send.
+    /// Returns the offset of the next byte to send.
     pub(super) fn sent(&self) -> u64 {
         self.sent
     }
 
-    /// The end of what was accepted.
+    /// Returns the end of the accepted data.
     pub(super) fn end(&self) -> u64 {
         self.end
     }
 
-    /// Bytes held.
+    /// Returns the number of buffered bytes.
     pub(super) fn held(&self) -> u64 {
         self.end - self.acked
     }
 
-    /// Bytes accepted and not (or no longer) sent.
+    /// Returns the number of bytes that still have to be sent or resent.
     pub(super) fn unsent(&self) -> u64 {
         self.end - self.sent
     }
 
-    /// Accepts bytes at the end.
+    /// Appends bytes to the buffer.
     pub(super) fn push(&mut self, data: Bytes) {
         if data.is_empty() {
             return;
@@ -87,7 +89,7 @@ impl SendBuffer {
         Some(bytes.slice(from..from + length))
     }
 
-    /// Everything below `to` is in the cluster.
+    /// Frees the bytes below `to`, which are committed.
     pub(super) fn release(&mut self, to: u64) {
         assert!(to <= self.sent, "released up to {to}, beyond the {} sent", self.sent);
         self.acked = self.acked.max(to);
@@ -99,7 +101,7 @@ impl SendBuffer {
         }
     }
 
-    /// Bytes from `to` on must be sent again.
+    /// Marks the bytes from `to` onwards for resending.
     pub(super) fn rewind(&mut self, to: u64) {
         assert!(
             self.acked <= to && to <= self.sent,
@@ -110,7 +112,7 @@ impl SendBuffer {
         self.sent = to;
     }
 
-    /// Lets all bytes go.
+    /// Discards all bytes.
     pub(super) fn clear(&mut self) {
         self.segments.clear();
         self.tail = Vec::new();

@@ -1,37 +1,38 @@
-//! One chunk of a file being written: from the wish for it to its seal.
+//! The state of one chunk of an upload, from the request for its grant to its seal.
 
 use crate::id::{Address, Peer};
 use crate::message::Grant;
 use crate::time::Time;
 
-/// Where a chunk is in its life.
+/// The phase of a chunk's life cycle.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Phase {
-    /// The master is asked for a grant.
+    /// Waiting for a grant from the master.
     #[default]
     Opening,
     /// Records may be sent.
     Writing,
-    /// The master is asked to seal it.
+    /// Waiting for the master to seal it.
     Sealing,
 }
 
-/// One chunk under way. Offsets are in bytes of the chunk.
+/// One chunk in progress. Offsets are relative to the chunk.
 #[derive(Debug, Default)]
 pub(super) struct Stream {
     pub(super) ordinal: u32,
     pub(super) phase: Phase,
     pub(super) grant: Option<Grant>,
-    /// Where its first byte lies in the file: known when all earlier chunks' lengths are, which is when it gets its first record.
+    /// The file offset of its first byte. Set when the lengths of all earlier chunks are known, just before
+    /// its first record.
     pub(super) base: Option<u64>,
     pub(super) records: u64,
     pub(super) sent: u64,
     pub(super) committed: u64,
-    /// What every member is READY for.
+    /// The length that every replica has acknowledged as READY.
     pub(super) everywhere: u64,
-    /// Since when the oldest record waits, or the last commit.
+    /// When the oldest uncommitted record was sent, or the last commit arrived.
     pub(super) waiting_since: Time,
-    /// When to ask the master, and whether that happened.
+    /// When to send the request to the master, and whether it was sent.
     pub(super) due: Time,
     pub(super) asked: bool,
     pub(super) attempt: u32,
@@ -42,7 +43,7 @@ impl Stream {
         Stream { ordinal, waiting_since: due, due, ..Stream::default() }
     }
 
-    /// The node that records go to.
+    /// Returns the address to which records are sent.
     pub(super) fn primary(&self) -> Option<&Address> {
         self.grant.as_ref()?.addresses.first()
     }
@@ -51,7 +52,7 @@ impl Stream {
         matches!(peer, Peer::Dial(address) if self.primary() == Some(address))
     }
 
-    /// Bytes that may still be sent into it.
+    /// Returns the number of bytes that the chunk can still accept.
     pub(super) fn room(&self) -> u64 {
         match (&self.grant, self.phase) {
             (Some(grant), Phase::Writing) => grant.capacity.saturating_sub(self.sent),
@@ -59,7 +60,8 @@ impl Stream {
         }
     }
 
-    /// Whether it takes nothing more and its length is known before its seal: the seal keeps all that is committed.
+    /// Returns whether the final length is known before the seal: the chunk accepts no more data, and a seal
+    /// retains all committed bytes.
     pub(super) fn is_settled(&self) -> bool {
         self.phase == Phase::Sealing && self.committed == self.sent
     }
@@ -69,7 +71,7 @@ impl Stream {
         self.phase == Phase::Writing && self.room() == 0 && self.committed == self.sent
     }
 
-    /// Has the master asked for the seal at `due`.
+    /// Schedules the seal request for `due`.
     pub(super) fn seal(&mut self, due: Time) {
         self.phase = Phase::Sealing;
         self.asked = false;
@@ -77,7 +79,7 @@ impl Stream {
         self.due = due;
     }
 
-    /// A seal that waits for the slowest member waits no longer.
+    /// Stops delaying the seal for the slowest replica.
     pub(super) fn hasten(&mut self, now: Time) {
         if self.phase == Phase::Sealing && !self.asked && self.attempt == 0 {
             self.due = self.due.min(now);

@@ -1,4 +1,5 @@
-//! What a writer does next, after anything happened: takes bytes, sends them, and has chunks opened, sealed and put together.
+//! Drives a writer after every event: accepts and sends data, opens and seals chunks, and completes the
+//! upload.
 
 use super::Writer;
 use super::chunk_stream::{Phase, Stream};
@@ -10,11 +11,11 @@ use crate::id::Peer;
 use crate::message::{AppendMessage, MasterRequest};
 use crate::payload::Payload;
 
-/// Chunks under way at once: one draining into its seal, one being written, one being opened.
+/// The maximum number of chunks in progress: one being sealed, one being written and one being opened.
 const STREAMS: usize = 3;
 
 impl Writer {
-    /// Does everything that can be done now.
+    /// Makes all progress that is currently possible.
     pub(super) fn pump(&mut self, cx: &mut Context<'_>) {
         if self.failed.is_some() || self.completing {
             return;
@@ -47,7 +48,7 @@ impl Writer {
         }
     }
 
-    /// Sends what the first unfinished chunk takes.
+    /// Sends as much data as the first unfinished chunk accepts.
     fn send_records(&mut self, cx: &mut Context<'_>) {
         let Some(index) = self.streams.iter().position(|s| s.phase == Phase::Writing) else { return };
         if !self.streams.iter().take(index).all(Stream::is_settled) {
@@ -58,7 +59,8 @@ impl Writer {
         let Some(primary) = stream.primary().cloned() else { return };
         let window = cx.config.write_window_bytes.max(1);
         while stream.room() > 0 && self.buffer.sent() - self.buffer.acked() < window {
-            // A blocked writer will send no more until this is acknowledged, so nothing is worth waiting for.
+            // A blocked caller writes no more until this is acknowledged, so there is no point in waiting for
+            // a full frame.
             let flush = self.closing.is_some()
                 || self.buffer.sent() == self.buffer.acked()
                 || !self.waiting.is_empty();
@@ -83,8 +85,9 @@ impl Writer {
         }
     }
 
-    /// Has chunks sealed that are full, or all of them when the file ends. The quorum has all bytes then, and what is on its way to others still
-    /// arrives; `settle_ms` is for who would rather wait for them.
+    /// Schedules the seal of full chunks, or of all chunks at the end of the file. The quorum has all bytes
+    /// by then, and data in flight to the other replicas still arrives. `settle_ms` optionally delays the
+    /// seal for them.
     fn retire(&mut self, cx: &mut Context<'_>) {
         let ends = self.closing.is_some() && self.buffer.held() == 0 && self.waiting.is_empty();
         for stream in &mut self.streams {
@@ -95,7 +98,7 @@ impl Writer {
         }
     }
 
-    /// Wants another chunk if there are bytes that none has room for.
+    /// Adds a chunk if the open ones have no room for the buffered data.
     fn extend(&mut self, cx: &mut Context<'_>) {
         let certain = self.streams.iter().all(|s| s.phase == Phase::Writing || s.is_settled());
         let room: u64 = self.streams.iter().map(Stream::room).sum();
@@ -110,9 +113,9 @@ impl Writer {
         self.next_ordinal += 1;
     }
 
-    /// Asks the master for what is due.
+    /// Sends the open and seal requests that are due.
     fn ask(&mut self, cx: &mut Context<'_>) {
-        // Also at the deadline itself there is one attempt, so that the master can say why not.
+        // Allow one attempt even at the deadline, so that the error carries the master's reason.
         let deadline = (self.progress + cx.patience()).max(cx.now + ms(cx.config.request_timeout_ms.max(1)));
         for stream in &mut self.streams {
             if stream.asked || stream.due > cx.now {
@@ -138,7 +141,7 @@ impl Writer {
         }
     }
 
-    /// A file whose last chunk is committed needs one request more: the master seals the chunk and makes the file visible.
+    /// Once the last chunk is committed, sends a single request that seals it and makes the file visible.
     fn finish(&mut self, cx: &mut Context<'_>) {
         let ends = self.closing.is_some() && self.buffer.held() == 0 && self.waiting.is_empty();
         let (Some(last), 1) = (self.streams.front(), self.streams.len()) else { return };

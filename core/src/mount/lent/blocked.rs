@@ -10,7 +10,7 @@ use crate::error::MasterError;
 use crate::message::MasterRequest;
 use crate::time::Time;
 
-/// Whether a lack of space holds a queue up.
+/// Whether a lack of space is blocking the queue.
 #[derive(Debug, Default)]
 pub(super) struct Shortage {
     /// The master's response to the last renewal, if it says that the cluster is full.
@@ -27,7 +27,7 @@ impl Holding {
         let is_short = self.shortage.error.is_some() && self.queue.done() < self.queue.end();
         let is_behind = is_short && (self.shortage.is_behind || self.queue.is_late(now));
         if is_behind && !self.shortage.is_behind {
-            // Requests that made the memory forget these files are still waiting behind the queue.
+            // The requests that invalidated these files in memory are still waiting behind the queue.
             self.queue.changed_files().for_each(|file| self.memory.remember(file));
         }
         self.shortage.is_behind = is_behind;
@@ -43,7 +43,8 @@ impl Holding {
 }
 
 impl Lent {
-    /// Answers a call, passes it on ahead of the queue, rejects it, or has it wait for free space.
+    /// Serves a call from memory, forwards it ahead of the queue, rejects it, or makes it wait for free
+    /// space.
     pub(super) fn take_while_blocked(&mut self, now: Time, mut call: Call) {
         let at = self.time_of_change(now);
         let Some(Holding { memory, queue, identity, shortage, .. }) = &mut self.holding else { return };

@@ -1,4 +1,5 @@
-//! What is borrowed, and when: each new directory, and one that is there once programs change names quickly.
+//! Decides when to request a delegation: for each new directory, and for an existing one after a burst of
+//! namespace changes.
 
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -16,29 +17,31 @@ use crate::mount::split_numbered;
 use crate::reached;
 use crate::time::{Span, Time, UnixMs};
 
-/// A directory that is there is borrowed at so many changes of names within [`STREAK`]. After a loan that did not pay it takes twice as many, but no more
-/// than a program makes that waits for each.
+/// An existing directory is requested after this many namespace changes within [`STREAK`]. The threshold
+/// doubles after an unprofitable delegation, up to a rate that a program can still reach with synchronous
+/// changes.
 const FEWEST_CHANGES: u32 = 3;
 const MOST_CHANGES: u32 = 96;
 const STREAK: Span = Span::from_ms(1_000);
 
-/// A loan has paid with so many steps, and one more for so many names that were listed.
+/// A delegation was profitable if it carried `STEPS_THAT_PAY` steps, plus one for every `NAMES_FOR_A_STEP`
+/// names listed.
 const STEPS_THAT_PAY: u64 = 8;
 const NAMES_FOR_A_STEP: u64 = 100;
 
-/// Changes of names that were asked for lately.
+/// Counts the recent namespace changes that went to the master.
 #[derive(Debug, Default)]
 pub(super) struct Streak {
     since: Time,
     changes: u32,
     doublings: u32,
-    /// The next one is enough.
+    /// The next change triggers a request, regardless of the count.
     climbs: bool,
     not_before: Time,
 }
 
 impl Streak {
-    /// Counts one more. Returns whether its directory is to be borrowed.
+    /// Counts a change. Returns whether to request a delegation on its directory.
     fn count(&mut self, now: Time) -> bool {
         if now >= self.since + STREAK {
             (self.since, self.changes) = (now, 0);
@@ -52,35 +55,36 @@ impl Streak {
         self.doublings = if has_paid { 0 } else { most.min(self.doublings + 1) };
     }
 
-    /// A change of a file has no answer, and may yet arrive.
+    /// Suspends requests because a change of a file got no response and may still be applied.
     pub(super) fn doubt(&mut self, now: Time) {
         self.not_before = now + LONGEST_PAUSE;
     }
 
-    /// Loans have gone back.
+    /// Adjusts the threshold after the delegations were returned.
     pub(super) fn ended(&mut self, holding: &Holding) {
         if let Some(listed) = holding.memory.listed() {
             self.judge(holding.queue.end() >= STEPS_THAT_PAY + listed / NAMES_FOR_A_STEP);
         }
     }
 
-    /// A directory on loan is removed. Who has emptied it goes on with its neighbours.
+    /// Records the removal of a delegated directory. A program that has emptied it is likely to continue with
+    /// its siblings.
     pub(super) fn removed(&mut self, holding: &Holding) {
         self.climbs = holding.queue.end() >= STEPS_THAT_PAY;
     }
 }
 
-/// A request for a loan.
+/// A request for a delegation.
 #[derive(Debug)]
 pub(super) struct Borrowing {
-    /// What waits for it.
+    /// The call that is waiting for it.
     call: Call,
     holder: FileId,
     sent: Time,
     is_new: bool,
 }
 
-/// The directory in which a call changes a name.
+/// Returns the directory in which a call changes a name.
 fn changed_directory(request: &ClientRequest) -> Option<FileId> {
     let ClientRequest::Master(
         MasterRequest::MakeNode { path, .. }
@@ -94,7 +98,8 @@ fn changed_directory(request: &ClientRequest) -> Option<FileId> {
 }
 
 impl Lent {
-    /// Has a call carried out that memory does not answer, under a new loan if one is worth it.
+    /// Executes a call that cannot be served from memory, first requesting a delegation if that is
+    /// worthwhile.
     pub(super) fn ask(&mut self, now: Time, call: Call) {
         let takes_more =
             |holding: &Holding| holding.state == State::Answers && holding.identity == call.identity;
@@ -107,7 +112,7 @@ impl Lent {
         };
         let host = String::from(host);
         if self.streak.count(now) {
-            // No loan lies in another.
+            // Delegations never nest.
             if let Some(holding) =
                 self.holding.as_mut().filter(|holding| holding.memory.has_loans_in(directory))
             {
@@ -133,7 +138,7 @@ impl Lent {
         if let Some(file) = memory::changed_file(&call.request) {
             self.changing.insert(call.id, file);
             self.changed_meanwhile.extend(self.is_borrowing.then_some(file));
-            // It may have been borrowed while the call waited.
+            // The file may have been delegated while the call waited.
             self.holding.iter_mut().for_each(|holding| holding.memory.forget(file));
         }
         self.out.push_back(Out::Call(call.id, call.identity, call.request));
@@ -155,7 +160,7 @@ impl Lent {
         self.is_borrowing = false;
         match result {
             Ok(ClientResponse::Master(MasterReply::Changed(changed))) => self.on_lent(now, asked, *changed),
-            // The masters know no loans.
+            // The masters do not support delegations.
             Err(ClientError::Master(MasterError::Protocol(_))) => {
                 self.paused_until = now + LONGEST_PAUSE;
                 self.pass_on(asked.call);

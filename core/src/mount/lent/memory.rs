@@ -1,4 +1,5 @@
-//! All that is in directories on loan, and the answers that the master would give there. Where there is any doubt that the master would agree, there is no answer.
+//! The in-memory copy of the delegated trees, which produces the responses that the master would give. If
+//! there is any doubt that the master would agree, it produces none and the call goes to the master.
 
 mod contents;
 mod names;
@@ -20,61 +21,64 @@ use crate::message::{
 use crate::mount::split_numbered;
 use crate::time::UnixMs;
 
-/// With more the loans go back.
+/// The delegations are returned when either limit is reached.
 const MOST_NODES: usize = 100_000;
 const MOST_LOANS: usize = 256;
 
-/// What is to stay for longer is open, and whoever closes it needs the number that the trash gives it.
+/// A longer retention means that the deleted file is open. Closing it needs its trash id, which only the
+/// master can assign.
 const LONGEST_KEEP_MS: u64 = 60_000;
 
 const SET_GROUP: u16 = 0o2000;
 
 #[derive(Debug)]
 struct Node {
-    /// With its name for a path.
+    /// `path` holds only the name.
     status: FileStatus,
-    /// A file that was changed by asking is known by its name only.
+    /// False once the file was changed through the master. Only its name is then valid.
     is_known: bool,
     parent: FileId,
     names: BTreeMap<String, FileId>,
-    /// Of a directory, by how many bytes paths below it may be longer. Of a file, how many more edits it takes.
+    /// For a directory, how many more bytes a path below it may have. For a file, how many more edits it
+    /// accepts.
     room: usize,
 }
 
 #[derive(Debug)]
 pub(super) struct Memory {
-    /// Whose new files are. Only root gives any to somebody else.
+    /// The owner of new files. Only root may change ownership.
     user: String,
     group: String,
-    /// How files are to be stored, as the mount says it and as the master has made of it.
+    /// The storage options as requested by the mount, and as resolved by the master.
     options: (StorageOptions, StorageOptions),
     nodes: BTreeMap<FileId, Node>,
-    /// The directories that were borrowed, by where they are.
+    /// The delegated top directories, by parent and name.
     loans: BTreeMap<FileId, BTreeMap<String, FileId>>,
-    /// Nothing that was made here has a lower number.
+    /// A lower bound for the ids created under these delegations.
     first: FileId,
-    /// The numbers of files and contents that were there before their loan.
+    /// The ids of files and contents that existed before their delegation.
     old: BTreeSet<FileId>,
 }
 
 pub(super) enum Answer {
-    /// Nothing changes.
+    /// The result of a call that changes nothing.
     Known(ClientResult),
     Done {
         response: ClientResponse,
         entry: Entry,
-        /// Nobody must have them again after a crash, so its program waits for the log.
+        /// The change removes permissions, which must not reappear after a crash, so the caller waits for the
+        /// commit.
         takes_rights: bool,
     },
     NoRoom,
 }
 
-/// What a call has to wait for that gets no answer here.
+/// What a call must wait for if it cannot be served from memory.
 pub(super) enum Reach {
     Apart,
-    /// For all that was done before it.
+    /// The commit of all earlier changes.
     Behind,
-    /// For the end of the loans.
+    /// The return of the delegations.
     Names,
 }
 
@@ -107,7 +111,7 @@ pub(super) fn read_file(request: &ClientRequest) -> Option<FileId> {
     }
 }
 
-/// The file whose bytes or attributes a call changes.
+/// Returns the file whose data or attributes a call changes.
 pub(super) fn changed_file(request: &ClientRequest) -> Option<FileId> {
     match request {
         ClientRequest::Edit { file, .. }
@@ -118,7 +122,7 @@ pub(super) fn changed_file(request: &ClientRequest) -> Option<FileId> {
     }
 }
 
-/// The directory and the one name of a path.
+/// Splits a numbered path with exactly one ordinary name into its directory and that name.
 fn place(path: &str) -> Option<(FileId, &str)> {
     let (directory, rest) = split_numbered(path)?;
     let name = rest.strip_prefix('/')?;
@@ -137,7 +141,7 @@ fn refused(error: MasterError) -> Option<Answer> {
     Some(Answer::Known(Err(ClientError::Master(error))))
 }
 
-/// The number from which on a step takes its own, and its time.
+/// The first id that a step may allocate, and its timestamp.
 type Turn = (FileId, UnixMs);
 
 fn done(
@@ -163,19 +167,19 @@ impl Memory {
             || self.loans.values().map(BTreeMap::len).sum::<usize>() >= MOST_LOANS
     }
 
-    /// Whether a step may be about the file or content with this number.
+    /// Returns whether a step may refer to the file or content with this id.
     pub(super) fn may_have(&self, number: FileId) -> bool {
         number >= self.first || self.old.contains(&number)
     }
 
-    /// A file is changed by asking.
+    /// Invalidates a file's attributes because it is being changed through the master.
     pub(super) fn forget(&mut self, file: FileId) {
         if let Some(node) = self.nodes.get_mut(&file) {
             node.is_known = false;
         }
     }
 
-    /// Takes [`Memory::forget`] back for a file whose change was never sent.
+    /// Undoes [`Memory::forget`] for a file whose change was never sent.
     pub(super) fn remember(&mut self, file: FileId) {
         self.nodes.entry(file).and_modify(|node| node.is_known = true);
     }
@@ -184,7 +188,8 @@ impl Memory {
         self.user == "root"
     }
 
-    /// A node that the user may reach. Directories that don't give their owner all rights are left to the master.
+    /// Returns a node if the user can reach it. Directories that do not give their owner full permissions are
+    /// left to the master.
     fn reachable(&self, id: FileId) -> Option<&Node> {
         let node = self.nodes.get(&id)?;
         let mut above =
@@ -192,26 +197,27 @@ impl Memory {
         (self.is_root() || above.all(|directory| directory.status.mode & 0o700 == 0o700)).then_some(node)
     }
 
-    /// A directory in which the user may do everything.
+    /// Returns a directory if the user has full permissions on it.
     fn directory(&self, id: FileId) -> Option<&Node> {
         self.reachable(id)
             .filter(|node| node.status.directory && (self.is_root() || node.status.mode & 0o700 == 0o700))
     }
 
-    /// A place in such a directory, and what is there.
+    /// Resolves a path in such a directory to the directory's id, the name and the existing node, if any.
     fn at<'a>(&self, path: &'a str) -> Option<(FileId, &'a str, Option<&Node>)> {
         let (id, name) = place(path)?;
         let directory = self.directory(id).filter(|directory| name.len() < directory.room)?;
         Some((id, name, directory.names.get(name).and_then(|id| self.nodes.get(id))))
     }
 
-    /// The borrowed directory at a path.
+    /// Returns the delegated top directory at a path.
     fn loan_at(&self, path: &str) -> Option<&Node> {
         let (parent, name) = place(path)?;
         self.nodes.get(self.loans.get(&parent)?.get(name)?)
     }
 
-    /// The answer to a call, if there is one here. A change takes numbers from `number` on; without one it has to wait.
+    /// Serves a call from memory if possible. A change allocates ids from `number` onwards, and has to wait
+    /// if that is `None`.
     pub(super) fn answer(
         &mut self,
         request: &ClientRequest,
@@ -324,7 +330,7 @@ impl Memory {
         )
     }
 
-    /// Has a name lead to a node, or to none. Returns to which it led.
+    /// Points a name at a node, or removes it. Returns the node that it referred to before.
     fn put(&mut self, directory: FileId, name: &str, node: Option<FileId>, at: UnixMs) -> Option<FileId> {
         let Node { names, status, .. } = self.nodes.get_mut(&directory)?;
         let before = match node {
@@ -348,7 +354,7 @@ impl Memory {
         done(told(MasterReply::Trashed(TrashId(0))), turn, change, &[parent])
     }
 
-    /// Of a file: what is below a directory might get too long a path.
+    /// Renames a file. Directories are left to the master, because paths below them could become too long.
     fn rename(
         &mut self,
         turn: Turn,
@@ -371,7 +377,7 @@ impl Memory {
         let node = self.nodes.get_mut(&moved)?;
         (node.parent, node.status.path) = (new, new_name.into());
         let change = LentChange::Move { from: from.into(), to: to.into(), keep_ms };
-        // If this is lost, who syncs the file at the new name has the replaced one.
+        // Include the replaced file: if this step is lost, a sync of the new name refers to that one.
         let files: Vec<FileId> = [moved, old, new].into_iter().chain(replaced).collect();
         done(told(MasterReply::Trashed(TrashId(0))), turn, change, &files)
     }
@@ -380,7 +386,7 @@ impl Memory {
         matches!(request, ClientRequest::Master(MasterRequest::Unlink { path, .. }) if self.loan_at(path).is_some())
     }
 
-    /// Whether a change names something that is here.
+    /// Returns whether a change refers to anything in the delegated trees.
     fn is_named_by(&self, request: &ClientRequest) -> bool {
         let has = |id: &FileId| self.nodes.contains_key(id);
         let enters =
@@ -395,8 +401,9 @@ impl Memory {
         }
     }
 
-    /// What a call has to wait for that is to be asked for. What it may change of a file is forgotten. Whatever else it does to loans, such as moving
-    /// a directory above them, the master knows, and calls them back.
+    /// Returns what a call must wait for before it goes to the master, and invalidates a file that it may
+    /// change. The master detects any other conflict, such as moving an ancestor directory, and recalls the
+    /// delegations.
     pub(super) fn reach(&mut self, request: &ClientRequest) -> Reach {
         let unless_apart = |is_near: bool| if is_near { Reach::Behind } else { Reach::Apart };
         match request {
@@ -417,7 +424,7 @@ impl Memory {
                 };
                 unless_apart(split_numbered(path).is_none_or(is_near))
             }
-            // Signs of life must not wait.
+            // Keep-alives must not wait.
             ClientRequest::Master(
                 MasterRequest::TestLock { .. } | MasterRequest::ClusterStatus | MasterRequest::Masters,
             )

@@ -1,7 +1,8 @@
-//! What programs were told and the log does not have yet. It gathers for a moment; then bytes go into a pack, and steps follow in their order, each when its
-//! bytes are there.
+//! The write-back queue: changes that were acknowledged to applications but are not committed yet. Steps are
+//! batched briefly. Their data then goes into a pack, and the steps follow in order, each once its data is
+//! stored.
 //!
-//! Steps are counted, and the master passes over those that it has: so a request can be sent again, whatever became of it.
+//! Steps are numbered and the master skips those that it already has, so any request can safely be resent.
 
 use alloc::collections::{BTreeSet, VecDeque};
 use alloc::string::{String, ToString};
@@ -18,31 +19,32 @@ use crate::message::{
 use crate::reached;
 use crate::time::{Span, Time};
 
-/// Programs wait when so much is not in the log, or something for so long.
+/// Applications block when the queue holds this many steps, or a step of this age.
 const MOST_ENTRIES: usize = 10_000;
 const OLDEST: Span = Span::from_ms(5_000);
 
-/// Unless somebody waits, steps gather for so long. Sent one by one, each small file would take four syncs on other machines.
+/// How long steps are batched unless a caller is waiting. Sent one by one, each small file would cost four
+/// syncs on other machines.
 const GATHER: Span = Span::from_ms(25);
 
-/// A pack that has so much is followed by another one: its chunks can't be freed before it ends.
+/// The size at which a pack is replaced by a new one, because its chunks cannot be freed until it ends.
 const PACK_BYTES: u64 = 256 << 20;
 
-/// The most numbers that one step takes.
+/// The maximum number of ids that one step allocates.
 pub(super) const MOST_NUMBERS: u64 = 64;
 
-/// What has failed is tried again after this time.
+/// The delay before retrying after a failure.
 const AGAIN: Span = Span::from_ms(200);
 
-/// A step, and what belongs to it.
+/// A step with its data.
 #[derive(Debug)]
 pub(super) struct Entry {
     pub(super) step: Step,
-    /// Those of each edit that has a piece.
+    /// The data of each edit that has a piece.
     pub(super) bytes: Vec<Bytes>,
-    /// How many numbers it takes.
+    /// The number of ids that it allocates.
     pub(super) numbers: u64,
-    /// What would not be as programs believe, if it were lost.
+    /// The nodes whose state would differ from what applications saw if the step were lost.
     pub(super) files: Vec<FileId>,
 }
 
@@ -50,18 +52,18 @@ pub(super) struct Entry {
 struct Queued {
     entry: Entry,
     since: Time,
-    /// Pieces that are not in the pack yet.
+    /// The number of pieces not yet stored in the pack.
     missing: usize,
 }
 
-/// What a call is for.
+/// The purpose of a call made by the queue.
 #[derive(Debug)]
 pub(super) enum Errand {
     Begin,
     Open,
-    /// Into this pack, for this step, the piece with this number.
+    /// Appends a piece: the pack, the step number and the piece's index.
     Append(FileId, u64, usize),
-    /// With the bytes in this pack.
+    /// Sends steps whose data is in this pack.
     Send(FileId),
     Nothing,
 }
@@ -76,18 +78,19 @@ enum PackState {
     Beginning,
     Begun(Pack),
     Opening,
-    /// With how many bytes went into it.
+    /// Includes the number of bytes appended so far.
     Open(FileId, HandleId, u64),
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Queue {
     holder: FileId,
-    /// How new files are stored, as the loan says: another leader may have other defaults.
+    /// The storage options of new files, fixed by the delegation because another leader may have other
+    /// defaults.
     options: StorageOptions,
     entries: VecDeque<Queued>,
     bytes: usize,
-    /// How many steps came before these, of how many the bytes went into the pack, and how many have gathered for long enough.
+    /// Step counts: committed, with data sent to the pack, and due for sending.
     done: u64,
     appended: u64,
     due: u64,
@@ -109,7 +112,7 @@ impl Queue {
         Queue { holder, options, numbers, ..Queue::default() }
     }
 
-    /// From which number on the next step takes its own; `None` if it has to wait.
+    /// Returns the first id that the next step may allocate, or `None` if it has to wait.
     pub(super) fn room(&self) -> Option<FileId> {
         let is_full = self.entries.len() >= MOST_ENTRIES
             || self.bytes >= MAX_QUEUED_BYTES
@@ -130,7 +133,7 @@ impl Queue {
         self.entries.push_back(Queued { missing: entry.bytes.len(), entry, since: now });
     }
 
-    /// For a step that takes no numbers.
+    /// Returns the id for a step that allocates none.
     pub(super) fn next_number(&self) -> FileId {
         FileId(self.next_number)
     }
@@ -170,17 +173,17 @@ impl Queue {
         self.entries.front().is_some_and(|oldest| now >= oldest.since + OLDEST)
     }
 
-    /// How many steps are in the log.
+    /// Returns the number of committed steps.
     pub(super) fn done(&self) -> u64 {
         self.done
     }
 
-    /// How many there were.
+    /// Returns the total number of steps, committed or queued.
     pub(super) fn end(&self) -> u64 {
         self.done + self.entries.len() as u64
     }
 
-    /// Whether nothing is left to wait for of so many steps.
+    /// Returns whether none of the first `end` steps is still queued.
     pub(super) fn has_sent(&self, end: u64) -> bool {
         end <= self.done || self.entries.is_empty()
     }
@@ -189,7 +192,7 @@ impl Queue {
         self.is_sending
     }
 
-    /// What went wrong last.
+    /// Describes the latest failure.
     pub(super) fn trouble(&self) -> Option<String> {
         self.trouble.as_ref().map(|error| match error {
             // The argument is the mount's own step, not anything that a user gave.
@@ -210,12 +213,12 @@ impl Queue {
         self.due.saturating_sub(self.done) as usize
     }
 
-    /// Nothing is sent any more. Returns the files and directories that the remaining steps name.
+    /// Discards the queue. Returns the files and directories that the remaining steps name.
     pub(super) fn give_up(&mut self) -> BTreeSet<FileId> {
         core::mem::take(&mut self.entries).into_iter().flat_map(|queued| queued.entry.files).collect()
     }
 
-    /// The calls that end the pack. Bytes that are still needed go into another one.
+    /// Returns the calls that end the pack. Data that is still needed goes into another one.
     pub(super) fn end_pack(&mut self) -> Vec<Wish> {
         if let PackState::Open(pack, handle, _) = self.pack {
             self.pack = PackState::None;
@@ -228,7 +231,8 @@ impl Queue {
         core::mem::take(&mut self.ending)
     }
 
-    /// What can be done now. `is_awaited`: somebody waits for it.
+    /// Returns the calls that can be made now. `is_awaited` skips the batching delay because a caller is
+    /// waiting.
     pub(super) fn wishes(&mut self, now: Time, is_awaited: bool) -> Vec<Wish> {
         if is_awaited || self.gathers_until().is_some_and(|until| now >= until) {
             self.due = self.end();
@@ -274,7 +278,7 @@ impl Queue {
         }
     }
 
-    /// One request is under way at a time, and meanwhile the next one gathers.
+    /// Builds the next request. One is in flight at a time, and further steps accumulate meanwhile.
     fn send(&mut self) -> Option<Wish> {
         // A file whose data was dropped must not stay in the cluster, empty, while its deletion waits behind other data.
         if self.has_discarded && self.entries.iter().any(|queued| queued.missing > 0) {
@@ -305,7 +309,7 @@ impl Queue {
         Some((Errand::Send(pack), Ok(ClientRequest::Master(request))))
     }
 
-    /// A call has its answer. An error: the master takes no further step.
+    /// Handles the result of a call. An error means that the master accepts no further steps.
     pub(super) fn on_reply(&mut self, now: Time, errand: Errand, result: ClientResult) -> Result<(), ()> {
         use MasterError::{InvalidArgument, NotAdmitted, PermissionDenied, UploadGone};
         self.is_sending &= !matches!(errand, Errand::Send(_));
@@ -375,7 +379,8 @@ impl Queue {
     }
 
     fn on_appended(&mut self, step: u64, piece: usize, offset: u64) {
-        // A request that nobody answered may have carried it out with the bytes in an earlier pack.
+        // A request that got no response may already have committed the step, with its data in an earlier
+        // pack.
         let Some(queued) = step.checked_sub(self.done).and_then(|place| self.entries.get_mut(place as usize))
         else {
             return;

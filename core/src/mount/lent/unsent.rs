@@ -17,7 +17,7 @@ use crate::message::{Edit, FileKind, LentChange};
 pub enum QueueReport {
     /// Every acknowledged change is committed.
     Empty,
-    /// Changes are on their way.
+    /// Changes are being sent.
     Pending,
     /// Changes are still queued, and the mount should save this copy of them.
     Copy(Unsent),

@@ -1,4 +1,5 @@
-//! Reading ahead for a kernel that does not: for users who are not root it asks for 128 KiB at a time, and waits for each.
+//! Read-ahead for mounts whose kernel does none: for users other than root, it requests 128 KiB at a time and
+//! waits for each.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -13,12 +14,13 @@ use super::failed_reads::FailedReads;
 use crate::{FileReader, Result};
 
 const BLOCK: u64 = 1 << 20;
-/// So many blocks are fetched before anybody asks.
+/// The maximum number of blocks to prefetch.
 const AHEAD: u64 = 4;
-/// A kernel that asks for more at once reads ahead itself. And the reads of one that does not may overtake each other by so much.
+/// A kernel that requests more than this does its own read-ahead. Also the distance by which sequential reads
+/// may be reordered.
 const SHORT: u64 = 256 << 10;
 
-/// Blocks of all files together.
+/// Limits the prefetched blocks of all files together.
 static BLOCKS: Semaphore = Semaphore::const_new(64);
 
 #[derive(Debug)]
@@ -50,7 +52,7 @@ impl Source {
     }
 }
 
-/// Reads of one content that follow each other.
+/// The read-ahead state for sequential reads of one content.
 #[derive(Debug, Default)]
 pub(super) struct Ahead {
     reader: Weak<FileReader>,
@@ -59,17 +61,17 @@ pub(super) struct Ahead {
     failed: Arc<FailedReads>,
 }
 
-/// Makes a read part of a run, or the beginning of another one. Returns the blocks that are worth having now.
+/// Extends the sequential run with a read, or starts a new run. Returns the blocks to keep or prefetch.
 fn follow(run: &mut Range<u64>, read: Range<u64>) -> Range<u64> {
     let follows = read.start.abs_diff(run.end) <= SHORT && read.end - read.start <= SHORT;
     *run = if follows { run.start..run.end.max(read.end) } else { read.clone() };
-    // No more is guessed than was read.
+    // Never prefetch more than the run has already read.
     let ahead = AHEAD.min((run.end - run.start) / BLOCK);
     if follows && ahead > 0 { read.start / BLOCK..read.start / BLOCK + 1 + ahead } else { 0..0 }
 }
 
 impl File {
-    /// Reads what is stored, and for a mount begins to fetch what follows.
+    /// Reads stored data. For a mount, also starts read-ahead.
     pub(super) async fn read_on(
         &self,
         reader: &Arc<FileReader>,
@@ -89,7 +91,7 @@ impl File {
         source.read(read).await
     }
 
-    /// Makes `reader`'s content the one that is followed. If it was another one, a new run begins at `offset`.
+    /// Switches read-ahead to `reader`'s content. If that is a change, a new run starts at `offset`.
     fn source(&self, reader: &Arc<FileReader>, offset: u64) -> Source {
         let mut ahead = self.ahead.lock().unwrap_or_else(PoisonError::into_inner);
         if !Weak::ptr_eq(&ahead.reader, &Arc::downgrade(reader)) {
@@ -101,7 +103,7 @@ impl File {
         Source { reader: reader.clone(), failed: ahead.failed.clone(), timeout: self.timeout() }
     }
 
-    /// The blocks that have these bytes, if all are here or on their way.
+    /// Returns the blocks that cover this range, if all of them are cached or being fetched.
     fn blocks_of(&self, source: &Source, read: Range<u64>) -> Option<Vec<(u64, Arc<Block>)>> {
         let (reader, mut ahead) = (&source.reader, self.ahead.lock().unwrap_or_else(PoisonError::into_inner));
         if !Weak::ptr_eq(&ahead.reader, &Arc::downgrade(reader)) {
@@ -122,7 +124,7 @@ impl File {
         let numbers = read.start / BLOCK..read.end.div_ceil(BLOCK);
         let found = numbers.map(|number| Some((number, ahead.blocks.get(&number)?.clone()))).collect();
         if read.end == reader.len() {
-            // Who has read all may keep the file open for long.
+            // Free the blocks at the end of the file, which may stay open for a long time.
             ahead.blocks.clear();
         }
         found
@@ -146,7 +148,7 @@ async fn cut(source: &Source, blocks: Vec<(u64, Arc<Block>)>, read: Range<u64>) 
 mod tests {
     use super::*;
 
-    /// How many blocks are wanted after reads of this length at these places.
+    /// Returns the largest read-ahead window, in blocks, for reads of this length at these positions.
     fn wanted(length: u64, places: impl Iterator<Item = u64>) -> Option<usize> {
         let mut run = 0..0;
         places.map(|place| follow(&mut run, place * length..(place + 1) * length).count()).max()

@@ -14,7 +14,7 @@ use crate::Result;
 
 /// A retry gets at least this much time, unless the timeout itself is shorter.
 pub(super) const MIN_RETRY_TIMEOUT: Duration = Duration::from_secs(1);
-/// The most failures that are remembered for one file.
+/// The maximum number of failures remembered for one file.
 const MAX_FAILURES: usize = 64;
 
 /// The ranges of an open file whose reads have recently timed out.

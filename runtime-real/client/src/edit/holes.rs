@@ -1,5 +1,6 @@
-//! Where a file has holes. A hole is one piece of zeros, again and again. Nobody notes which pieces are such, so what a file has more than once is read:
-//! only what was seen to be zeros is called a hole.
+//! Finds the holes of a file. A hole is stored as one block of zeros that is referenced repeatedly, and
+//! nothing marks such blocks. Repeated extents are therefore read, and only verified zeros are reported as a
+//! hole.
 
 use std::collections::HashMap;
 use std::sync::PoisonError;
@@ -11,12 +12,12 @@ use cairn_core::message::{ExtentPlan, MasterReply, MasterRequest};
 use super::{File, PIECE_BYTES, TRIES};
 use crate::Result;
 
-/// So many parts of chunks are remembered.
+/// The maximum number of zero ranges remembered.
 const MOST: usize = 256;
-/// What is no hole shows in its first bytes, as a rule.
+/// The size of the first read. Data that is not a hole usually shows that in its first bytes.
 const FIRST_BYTES: u64 = 4_096;
 
-/// Parts of chunks that are zeros, from where to where. They never change.
+/// Ranges of chunks that are known to be zeros, as start and end offsets. They never change.
 #[derive(Debug, Default)]
 pub(super) struct Zeros(Vec<(ChunkId, u64, u64)>);
 
@@ -26,8 +27,8 @@ fn part(extent: &ExtentPlan) -> (ChunkId, u64, u64) {
 
 #[doc(hidden)]
 impl File {
-    /// Where the next hole begins from `offset` on, or with `is_hole` false the next data. The file's end counts as a hole. `None` if there is no such
-    /// place.
+    /// Returns the offset of the next hole at or after `offset`, or of the next data if `is_hole` is false.
+    /// The end of the file counts as a hole. Returns `None` if there is no such offset.
     pub async fn seek(&self, offset: u64, is_hole: bool) -> Result<Option<u64>> {
         self.sync().await?;
         for _ in 0..TRIES {
@@ -36,7 +37,7 @@ impl File {
                 found => return found,
             }
         }
-        // It changes all the time, or is in the trash. To call all of it data is never wrong.
+        // The file keeps changing or is in the trash. Reporting all of it as data is always valid.
         let end = self.state().end();
         Ok((offset < end).then_some(if is_hole { end } else { offset }))
     }
@@ -58,7 +59,7 @@ impl File {
             let before = at;
             for extent in &extents {
                 let (chunk, from, to) = part(extent);
-                // What is appended, and not sealed yet, may be missing between them.
+                // Appended data that is not sealed yet may be missing between the extents.
                 if !(extent.file_offset..extent.file_offset + extent.length).contains(&at) {
                     continue;
                 }

@@ -1,5 +1,9 @@
-//! A file of a mount. Programs don't open theirs again after an error, so none stays. What they have written at a place is kept while the cluster is
-//! full or away, for they write on behind it, and zeros would stand in its place. What has to be given up is counted, so that they can be told.
+//! The behaviour of a [`File`] in a mount. Applications do not reopen a file after an error, so errors are
+//! not permanent here.
+//!
+//! Positioned writes are retained while the cluster is full or unreachable: applications keep writing after
+//! them, and dropping them would leave zeros. Discarded writes are counted, so that the mount can report the
+//! loss.
 
 use std::time::SystemTime;
 
@@ -14,22 +18,22 @@ use crate::Result;
 
 #[derive(Debug)]
 pub(super) struct Mounted {
-    /// The masters take the times of writes.
+    /// The masters accept the timestamps of writes.
     stamps: bool,
-    /// How often something was given up, and why the last time.
+    /// How many times writes were discarded, and the latest cause.
     losses: (u64, Option<ClientError>),
-    /// The writes that were last given up because a lock or a delegation had ended. A write-back mount saves them.
+    /// The writes last discarded because a lock or a delegation had ended. A write-back mount saves them.
     discarded: Vec<(Option<u64>, Bytes)>,
 }
 
-/// What is known of a file, at one moment.
+/// A point-in-time view of an open file.
 #[derive(Clone, Copy, Debug)]
 pub struct Sight {
-    /// The content and the length that are stored.
+    /// The stored content id and length.
     pub stored: (FileId, u64),
-    /// When they were written, if through this `File`.
+    /// When that version was written, if it was through this `File`.
     pub stamp: Option<SystemTime>,
-    /// When the last was written of what is held, and the length with that.
+    /// The time of the last buffered write, and the length including all buffered writes.
     pub held: Option<(SystemTime, u64)>,
 }
 
@@ -38,7 +42,7 @@ impl State {
         self.mounted.as_ref().is_some_and(|mounted| mounted.stamps)
     }
 
-    /// Gives up what can't be sent again after an error.
+    /// Discards the writes that cannot be resent after this error.
     pub(super) fn go_on(&mut self, error: &ClientError) {
         use MasterError::{Busy, NotEnoughServers, QuorumLost, Unavailable, UploadGone};
         let may_pass = match error {
@@ -74,13 +78,15 @@ fn drop_all(held: &mut WriteBuffer) -> bool {
 
 #[doc(hidden)]
 impl File {
-    /// Makes it a file of a mount. `stamps`: the masters take the times of writes.
+    /// Switches the file to mount behaviour. `stamps` says whether the masters accept the timestamps of
+    /// writes.
     pub fn mounted(self, stamps: bool) -> File {
         self.state().mounted = Some(Mounted { stamps, losses: (0, None), discarded: Vec::new() });
         self
     }
 
-    /// What is known of it now that the master has told of this content and length: no read ends before.
+    /// Records a content id and length reported by the master, so that no later read ends earlier, and
+    /// returns the current view.
     pub fn sight(&self, told: (FileId, u64)) -> Sight {
         let mut state = self.state();
         if told > state.stored {
@@ -90,8 +96,8 @@ impl File {
         Sight { stored: state.stored, stamp: state.stamp, held }
     }
 
-    /// Takes a write at a place or at the end, and sends nothing. `is_begun`: its rest may follow, and it is not sent without that or
-    /// [`File::finish_write`].
+    /// Buffers a positioned write or an append without sending it. With `is_begun`, the write is partial and
+    /// is held back until its remainder or [`File::finish_write`].
     pub fn hold(&self, offset: Option<u64>, bytes: &[u8], is_begun: bool) {
         let mut state = self.state();
         if is_begun {
@@ -102,23 +108,23 @@ impl File {
         state.note_held(true);
     }
 
-    /// No rest follows the write that was begun.
+    /// Marks the partial write as complete.
     pub fn finish_write(&self) {
         self.state().held.finish();
     }
 
-    /// How many full batches are held.
+    /// Returns the buffer's size in full batches.
     pub fn weight(&self) -> usize {
         self.state().held.weight()
     }
 
-    /// Whether something is held that could not be sent.
+    /// Returns whether the buffer holds writes that failed to send.
     pub fn is_stuck(&self) -> bool {
         let state = self.state();
         state.failed.is_some() && state.held.due() > 0 && state.unsent.is_some()
     }
 
-    /// How often something that was written had to be given up, and why the last time.
+    /// Returns how many times writes were discarded, and the latest cause.
     pub fn losses(&self) -> (u64, Option<ClientError>) {
         self.state().mounted.as_ref().map(|mounted| mounted.losses.clone()).unwrap_or_default()
     }
@@ -130,7 +136,7 @@ impl File {
         discarded.chain(state.held.writes()).collect()
     }
 
-    /// Gives up what is held because it could not be sent.
+    /// Discards the buffered writes if sending them has failed.
     pub async fn give_up(&self) {
         let _turn = self.turn.lock().await;
         let mut state = self.state();
@@ -139,13 +145,14 @@ impl File {
         }
     }
 
-    /// Reads as [`File::read_at`] does, but sends only what goes to the end: nobody knows where that is before.
+    /// Like [`File::read_at`], but overlays buffered writes instead of syncing them. Only appends force a
+    /// sync, because their offsets are unknown until then.
     pub async fn read_through(&self, offset: u64, length: usize) -> Result<Bytes> {
         if self.state().held.has_appends() {
-            // If they are given up, that is for who wrote them to hear.
+            // If the appends are discarded, the error goes to their writer, not to this reader.
             let _ = self.sync().await;
         }
-        // In this order: what is not held any more is stored.
+        // Check the buffer first: whatever has left it is already stored.
         let (parts, reach) = self.state().held.within(offset, length);
         let stored = match self.recall(offset, length) {
             Some(stored) => stored,
@@ -162,14 +169,15 @@ impl File {
         Ok(bytes.freeze())
     }
 
-    /// What is stored there, if it was written through this mount a short while ago.
+    /// Returns the stored bytes from the cache, if this mount wrote them recently.
     fn recall(&self, offset: u64, length: usize) -> Option<Bytes> {
         let (content, end) = Some(self.state()).filter(|state| state.looked.elapsed() < KNOWN)?.stored;
         let range = (offset, end.min(offset.saturating_add(length as u64)));
         self.cluster.recent().read(&self.cluster.identity().user, content, range)
     }
 
-    /// Cuts all away, without sending what is held: that is how room is made.
+    /// Truncates the file to zero without sending buffered writes, so that it can free space in a full
+    /// cluster.
     pub async fn clear(&self) -> Result<()> {
         let _turn = self.turn.lock().await;
         let done = |state: &mut State| {
@@ -179,7 +187,8 @@ impl File {
         self.change(Vec::from([FileEdit::Cut { length: 0 }]), SystemTime::now(), done).await.map(drop)
     }
 
-    /// Adds zeros if it has fewer than `length` bytes. Nothing is cut that others have added meanwhile.
+    /// Extends the file with zeros to at least `length` bytes. It never truncates data that other clients
+    /// have added.
     pub async fn grow(&self, length: u64) -> Result<()> {
         let _turn = self.sent().await?;
         let (_, from) = self.look().await?;

@@ -1,6 +1,7 @@
-//! What a mount has just stored, for its programs that read it back: the kernel keeps only pages that one write has filled.
+//! Caches data that a mount has just stored, for applications that read it back. The kernel only caches pages
+//! that a single write filled completely.
 //!
-//! Under one number of a content bytes are only added, so nothing here is ever out of date.
+//! Under one content id bytes are only appended, so entries never become stale.
 
 use std::collections::BTreeMap;
 
@@ -9,12 +10,12 @@ use cairn_core::client::FileEdit;
 use cairn_core::id::FileId;
 
 const MOST_BYTES: usize = 64 << 20;
-/// So much at once is a stream, which would push all else out.
+/// A larger batch is treated as streaming and is not cached, because it would evict everything else.
 const STREAM_BYTES: usize = 4 << 20;
-/// What it takes to keep a part, however short it is.
+/// The memory overhead charged for each cached range.
 const PART_BYTES: usize = 512;
 
-/// By the number of the content: the oldest goes first.
+/// Keyed by content id. The oldest content is evicted first.
 #[derive(Debug, Default)]
 pub(crate) struct Recent {
     contents: BTreeMap<FileId, Content>,
@@ -23,9 +24,9 @@ pub(crate) struct Recent {
 
 #[derive(Debug)]
 struct Content {
-    /// Who wrote it. Whether others may read it, only the master knows.
+    /// The user who wrote it. Only the master knows whether other users may read it.
     user: String,
-    /// By offset; none overlaps another.
+    /// Non-overlapping ranges, by offset.
     parts: BTreeMap<u64, Bytes>,
     weight: usize,
 }
@@ -47,14 +48,15 @@ impl Content {
                 self.parts.insert(end, part.slice((end - at) as usize..));
             }
         }
-        // They may be the beginning of a larger buffer.
+        // Copy the bytes, which may be a slice that keeps a larger buffer alive.
         self.parts.insert(offset, Bytes::copy_from_slice(bytes));
         self.weight += bytes.len() + PART_BYTES;
     }
 }
 
 impl Recent {
-    /// One record has made these edits, and `content` of a file that was `before`. What goes to the end began at `end`.
+    /// Caches the edits of one log record, which changed a file's content id from `before` to `content`.
+    /// Appends started at `end`.
     pub(super) fn stored(
         &mut self,
         user: &str,
@@ -62,7 +64,7 @@ impl Recent {
         mut end: u64,
         edits: &[FileEdit],
     ) {
-        // Of another content nothing is known: others may have written in between.
+        // If the content id changed, drop the earlier data: other clients may have written in between.
         let known = self.take(before).filter(|known| before == content && known.user == user);
         let written = edits.iter().filter_map(|edit| match edit {
             FileEdit::Write { offset, data } => Some((*offset, data)),
@@ -96,7 +98,7 @@ impl Recent {
         self.contents.remove(&content).inspect(|taken| self.weight -= taken.weight)
     }
 
-    /// These bytes of a content, if all of them are here.
+    /// Returns a range of a content, if all of it is cached.
     pub(super) fn read(&self, user: &str, content: FileId, (mut from, to): (u64, u64)) -> Option<Bytes> {
         let known = self.contents.get(&content).filter(|known| known.user == user)?;
         let mut bytes = BytesMut::new();

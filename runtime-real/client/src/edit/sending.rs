@@ -1,4 +1,4 @@
-//! How what was written gets to the cluster, and what becomes of it if it doesn't.
+//! Sends a [`File`]'s buffered writes to the cluster, and handles failures.
 
 use std::time::SystemTime;
 
@@ -16,8 +16,8 @@ impl State {
     }
 }
 
-/// Bytes for the end that are on their way. If nobody waits for the answer, nobody knows whether they are there, and sent again they could be there
-/// twice.
+/// Guards an append in flight. If its future is dropped, the outcome is unknown and resending could duplicate
+/// the data, so the guard records a failure.
 struct Unanswered<'a>(Option<&'a File>);
 
 impl Drop for Unanswered<'_> {
@@ -30,7 +30,7 @@ impl Drop for Unanswered<'_> {
 }
 
 impl File {
-    /// Sends what was written up to now. Returns the turn for another change.
+    /// Sends all writes buffered so far. Returns the lock that allows the next change.
     pub(super) fn sent(&self) -> Boxed<'_, MutexGuard<'_, ()>> {
         Box::pin(self.send_due())
     }
@@ -41,7 +41,7 @@ impl File {
         let mut due = {
             let state = self.state();
             state.check()?;
-            // Whoever had the turn has tried for both.
+            // If an attempt failed while this call waited for the lock, it covered these writes too.
             state.failed.clone().filter(|_| state.failures > failures).map_or(Ok(state.held.due()), Err)?
         };
         let mut is_again = false;
@@ -59,7 +59,8 @@ impl File {
                 state.note_held(false);
             };
             let mut sent = self.change(edits, written, stored).await.map(drop);
-            // Somebody else has cut the file. What is refused may be sent again, but not with bytes for the end: they could be there twice.
+            // Another client has truncated the file. A rejected batch can be resent, unless it has appends,
+            // which could be duplicated.
             let is_cut = matches!(sent, Err(ClientError::Master(MasterError::InvalidArgument(_))));
             if is_cut && is_placed && !std::mem::replace(&mut is_again, true) {
                 sent = self.look().await.map(drop);
@@ -69,7 +70,8 @@ impl File {
         Ok(turn)
     }
 
-    /// Changes the file, in the caller's turn. `done` follows in one step with the news of its length. Returns where the first bytes are.
+    /// Applies edits. The caller must hold `turn`. `done` runs atomically with the update of the length.
+    /// Returns the offset of the first bytes written.
     pub(super) async fn change(
         &self,
         mut edits: Vec<FileEdit>,

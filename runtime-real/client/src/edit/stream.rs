@@ -1,4 +1,4 @@
-//! A file that is changed, behind tokio's traits.
+//! Implements tokio's I/O traits for an editable [`File`].
 
 use std::io::{self, SeekFrom};
 use std::pin::Pin;
@@ -15,12 +15,12 @@ use crate::Result;
 
 type Doing<T> = JoinHandle<Result<T>>;
 
-/// What a task of ours has done.
+/// Converts the result of a spawned task.
 fn done<T>(doing: std::result::Result<Result<T>, JoinError>) -> io::Result<T> {
     doing.map_err(io::Error::other)?.map_err(io::Error::from)
 }
 
-/// Waits for a task, if there is one, and forgets it.
+/// Waits for a task, if there is one, and clears it.
 fn poll_done<T>(doing: &mut Option<Doing<T>>, cx: &mut Context<'_>) -> Poll<io::Result<Option<T>>> {
     let Some(task) = doing else { return Poll::Ready(Ok(None)) };
     let ended = ready!(Pin::new(task).poll(cx));
@@ -28,12 +28,12 @@ fn poll_done<T>(doing: &mut Option<Doing<T>>, cx: &mut Context<'_>) -> Poll<io::
     Poll::Ready(done(ended).map(Some))
 }
 
-/// A [`File`] as a stream with a position, for what reads and writes through tokio's traits. `flush` and `shutdown` sync the file; an error of a write
-/// shows with the next operation.
+/// Wraps a [`File`] with a position, and implements tokio's read, write and seek traits. `flush` and
+/// `shutdown` sync the file. A write error is returned by the next operation.
 pub struct FileStream {
     file: Arc<File>,
     position: u64,
-    /// From where, and what.
+    /// The read in flight and its offset.
     reading: Option<(u64, Doing<Bytes>)>,
     writing: Option<Doing<()>>,
     syncing: Option<Doing<()>>,
@@ -47,12 +47,12 @@ impl std::fmt::Debug for FileStream {
 }
 
 impl FileStream {
-    /// Begins at the file's first byte.
+    /// Creates a stream positioned at the start of the file.
     pub fn new(file: Arc<File>) -> FileStream {
         FileStream { file, position: 0, reading: None, writing: None, syncing: None, seeking: None }
     }
 
-    /// Waits for the write that was begun last.
+    /// Waits for the write in flight.
     fn poll_written(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         poll_done(&mut self.writing, cx).map_ok(drop)
     }
@@ -66,14 +66,14 @@ impl AsyncRead for FileStream {
     ) -> Poll<io::Result<()>> {
         ready!(self.poll_written(cx))?;
         let (file, at, length) = (self.file.clone(), self.position, into.remaining());
-        // One that was given up before a seek is of no use.
+        // Discard a read that was cancelled before a seek.
         self.reading.take_if(|(from, _)| *from != at);
         let (_, reading) = self
             .reading
             .get_or_insert_with(|| (at, tokio::spawn(async move { file.read_at(at, length).await })));
         let read = ready!(Pin::new(reading).poll(cx));
         self.reading = None;
-        // Whoever gave a wait up may come back with less room.
+        // A caller that cancelled a read may retry with a smaller buffer.
         let bytes = done(read)?;
         let taken = bytes.len().min(into.remaining());
         into.put_slice(&bytes[..taken]);

@@ -1,4 +1,5 @@
-//! As whom the cluster is asked, and for how long programs wait for it.
+//! Requests to the cluster on behalf of FUSE calls: which identity they use, and how long applications wait
+//! for them.
 
 use std::pin::{Pin, pin};
 use std::sync::atomic::Ordering;
@@ -14,30 +15,33 @@ use super::Kernel;
 use super::words::errno;
 use crate::process;
 
-/// Who asks how the mounted directory is, or how full the cluster, hears within this time: `df` asks all mounts, and must not hang.
+/// The timeout for the root's attributes and for `statfs`: `df` queries all mounts and must not hang.
 pub(super) const SOON: Duration = Duration::from_secs(3);
-/// What an error says that came since too few chunkservers take bytes. If they are there, their disks are full.
+/// The text of an error caused by too few writable chunkservers. If enough of them are up, their disks are
+/// full.
 const NOT_ENOUGH: &str = "not enough chunkservers";
-/// The kernel tells of a call's first signal only, and not which it is. After that it is looked up so often.
+/// How often to poll for fatal signals. The kernel only reports a call's first signal, and not which one it
+/// is.
 const WATCH: Duration = Duration::from_millis(100);
 
-/// What the cluster says.
+/// The result of a request to the cluster.
 pub(super) type Answer<T> = std::result::Result<T, ClientError>;
 
-/// Work for a task. It is boxed, since each type of future would have a type of task compiled for it.
+/// A future to spawn. It is boxed so that the task code is not compiled once per future type.
 type Work<T> = Pin<Box<dyn Future<Output = Answer<T>> + Send>>;
 
-/// Whom a mount serves.
+/// The users that a mount serves.
 pub(super) enum Serves {
-    /// Every user of this machine, each as who they are.
+    /// Every local user, each under their own identity.
     Everybody,
-    /// The account that has mounted it, which had these groups then.
+    /// The user who mounted it, with the groups that they had at the time.
     Account(Vec<String>),
-    /// Whom settings or a certificate name.
+    /// The identity given by the settings or a certificate.
     Named,
 }
 
-/// Waits until the thread that asks is about to die. No other signal ends a call: on a disk none does, so few programs try again.
+/// Waits until the calling thread has a fatal signal pending. Other signals do not interrupt a call: they do
+/// not on a local disk, so few programs retry.
 async fn death(context: &RequestContext) {
     let _ = context.interruptible(std::future::pending::<()>()).await;
     while !process::is_dying(context.pid()) {
@@ -46,7 +50,7 @@ async fn death(context: &RequestContext) {
 }
 
 impl Kernel {
-    /// The cluster, asked as whoever asks the kernel.
+    /// Returns a cluster handle with the identity of the calling process.
     pub(super) async fn cluster(&self, context: &RequestContext) -> Cluster {
         let cluster = &self.masters.cluster;
         let (ids, besides) = match (&self.serves, context.uid().zip(context.gid())) {
@@ -61,7 +65,8 @@ impl Kernel {
         cluster.with_identity(identity)
     }
 
-    /// Waits for work that the cluster has a part in, unless nobody answers there, or whoever asks dies.
+    /// Waits for work that involves the cluster, unless the cluster is unreachable or the calling thread is
+    /// killed.
     async fn wait_for(
         &self,
         context: &RequestContext,
@@ -77,7 +82,7 @@ impl Kernel {
         });
         match tokio::time::timeout(patience, &mut answered).await {
             Ok(answered) => answered,
-            // They may be back, and this one thing takes long.
+            // The masters may be back, and only this operation is slow.
             Err(_) => match tokio::time::timeout(SOON, self.masters.cluster.ping()).await {
                 Ok(Ok(())) => answered.await,
                 _ => Err(Errno::EIO),
@@ -85,7 +90,7 @@ impl Kernel {
         }
     }
 
-    /// What the cluster answers, or that nobody does.
+    /// Waits for a request's result, and records whether the cluster was unreachable.
     pub(super) async fn answer<T: Send>(
         &self,
         context: &RequestContext,
@@ -102,7 +107,7 @@ impl Kernel {
         Ok(answer)
     }
 
-    /// Asks the master as whoever asks the kernel.
+    /// Sends a request to the master under the caller's identity.
     pub(super) async fn ask(
         &self,
         context: &RequestContext,
@@ -111,7 +116,7 @@ impl Kernel {
         self.answer(context, self.cluster(context).await.master(request)).await
     }
 
-    /// The same where the answer is how a file is.
+    /// Like `ask`, for a request that returns a file's status.
     pub(super) async fn status(
         &self,
         context: &RequestContext,
@@ -120,7 +125,7 @@ impl Kernel {
         self.answer(context, self.cluster(context).await.file_status(request)).await
     }
 
-    /// Does something to its end, even if whoever asked for it dies.
+    /// Runs work to completion, even if the calling thread is killed.
     pub(super) async fn to_its_end<T: Send + 'static>(
         &self,
         context: &RequestContext,
@@ -130,7 +135,7 @@ impl Kernel {
         self.answer(context, async { task.await.unwrap_or(Err(ClientError::Closed)) }).await
     }
 
-    /// The same with an open file.
+    /// Runs work on an open file to completion, and converts its error to an errno.
     pub(super) async fn on_file<T: Send + 'static>(
         &self,
         context: &RequestContext,
@@ -143,9 +148,9 @@ impl Kernel {
         }
     }
 
-    /// Whether something failed since the cluster has no space.
+    /// Returns whether the error was caused by a full cluster.
     async fn is_full(&self, error: &ClientError) -> bool {
-        // Whatever gave up in the end says what it waited for.
+        // A timeout's message includes what the operation was waiting for.
         if !error.to_string().contains(NOT_ENOUGH) {
             return false;
         }
@@ -156,7 +161,7 @@ impl Kernel {
         live > 0 && live >= usize::from(status.quorum)
     }
 
-    /// How the cluster is.
+    /// Returns the cluster's status.
     pub(super) async fn figures(&self, context: &RequestContext) -> Result<ClusterStatus> {
         self.answer(context, self.masters.cluster.status()).await?.map_err(|error| errno(&error))
     }

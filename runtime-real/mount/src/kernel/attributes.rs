@@ -1,4 +1,4 @@
-//! Attributes, extended ones too, and who may do what.
+//! File attributes, extended attributes and permission checks.
 
 use std::ffi::OsStr;
 use std::time::{Duration, SystemTime};
@@ -17,28 +17,28 @@ use crate::files::is_missing;
 use crate::later::Changes;
 use crate::locked;
 
-/// The mode of a file that runs as whoever starts it, if that is another one.
+/// Returns the file's mode without its set-user-ID and set-group-ID bits, if it has any.
 fn without_set_id(known: &Known) -> Option<u16> {
-    // Without the group's right to run it, the group's bit means something else.
+    // Without group execute permission, the set-group-ID bit has another meaning.
     let bits = if known.mode & 0o010 == 0 { 0o4000 } else { 0o6000 };
     (!known.directory && known.mode & bits != 0).then_some(known.mode & !bits)
 }
 
 impl Kernel {
-    /// Notes what the master has said of a file. Returns the latest that is known.
+    /// Records a status from the master. Returns the latest known attributes.
     pub(super) async fn seen(&self, number: u64, status: &FileStatus) -> Known {
         let seen = Known::of(status, self.owners.of(status).await);
         locked(&self.nodes).seen(number, seen)
     }
 
-    /// How a file is now, without what is not sent.
+    /// Fetches a file's current attributes, without unsent changes.
     pub(super) async fn look(
         &self,
         context: &RequestContext,
         number: INodeNo,
         handle: Option<FileHandle>,
     ) -> Result<Known> {
-        // An open file can be given to somebody who could not have opened it.
+        // Use the opener's identity: a descriptor can be passed to a user who could not have opened the file.
         let open = handle.and_then(|handle| self.files.at(handle.0));
         let cluster = match open.or_else(|| self.files.find(number.0, |_| true)) {
             Some(open) => open.file.cluster.clone(),
@@ -55,7 +55,8 @@ impl Kernel {
         };
         match answer {
             Ok(status) => Ok(self.seen(number.0, &status).await),
-            // Somebody else has deleted or replaced it. For who has it open or works in it, it is what it was.
+            // Another client deleted or replaced it. An open file or a working directory keeps its last known
+            // attributes.
             Err(error) if is_missing(&error) => {
                 let mut nodes = locked(&self.nodes);
                 let is_in_use = nodes.handles(number.0) > 0 || self.stale.is_again(context.pid(), file);
@@ -98,7 +99,7 @@ impl Kernel {
             return Ok(AttrResponse::new(BELIEVED, attributes(number.0, &known)));
         }
         self.settle_attributes(context, number).await?;
-        // A file that is given away must not run as its new owner, however lately another machine has set that.
+        // A file must not run as its new owner after `chown`, even if another host set the bit a moment ago.
         if drops_set_id && wanted.mode.is_none() && (changes.size.is_none() || self.has_set_id(number)) {
             wanted.mode = without_set_id(&self.look(context, number, handle).await?);
         }
@@ -117,7 +118,7 @@ impl Kernel {
         Ok(AttrResponse::new(BELIEVED, attributes(number.0, &known)))
     }
 
-    /// All but the length, as masters take it.
+    /// Converts all changes except the size to the form that the masters accept.
     async fn in_names(&self, changes: &SetAttr) -> Changes {
         let owner = changes.uid.map(|id| (id, account::user_name(id).unwrap_or_else(|| id.to_string())));
         let group = match changes.gid {
@@ -125,7 +126,7 @@ impl Kernel {
             None => None,
         };
         let modified = match changes.mtime {
-            // A change of the size sets it by itself.
+            // A size change already sets the modification time.
             Some(TimeOrNow::Now) if changes.size.is_some() => None,
             Some(TimeOrNow::Now) => Some(UnixMs::from(SystemTime::now())),
             Some(TimeOrNow::SpecificTime(at)) => Some(UnixMs::from(at).min(UnixMs(NOW.0 - 1))),
@@ -134,7 +135,7 @@ impl Kernel {
         Changes { mode: changes.mode.map(|mode| mode.bits() & 0o7777), owner, group, modified }
     }
 
-    /// Has attributes wait, if they may. Returns how the file is with them.
+    /// Defers attribute changes if that is allowed. Returns the attributes with them applied.
     async fn set_later(&self, context: &RequestContext, number: INodeNo, wanted: &Changes) -> Option<Known> {
         let made = self.files.sound(number.0).into_iter().find(|file| locked(&file.later).is_allowed)?;
         let identity = self.cluster(context).await.identity();
@@ -146,7 +147,7 @@ impl Kernel {
         self.known(number.0)
     }
 
-    /// Sends the attributes that wait, before the master is asked for something that depends on them.
+    /// Sends deferred attributes, before a request that depends on them.
     pub(super) async fn settle_attributes(&self, context: &RequestContext, number: INodeNo) -> Result<()> {
         let waits = self.files.sound(number.0).iter().any(|file| locked(&file.later).is_waiting());
         if waits { self.settle(context, number.0).await } else { Ok(()) }
@@ -159,7 +160,7 @@ impl Kernel {
         wanted: Changes,
         is_touch: bool,
     ) -> Result<Known> {
-        // What is sent later would be a later change, or be refused to who wrote it.
+        // Flush first: data sent afterwards would reset the time, or be rejected for its writer.
         if wanted.modified.is_some()
             || wanted.owner.is_some()
             || self.is_written_by_others(context, number.0).await
@@ -170,7 +171,7 @@ impl Kernel {
         let mut set = self.status(context, wanted.request(file)).await?;
         let is_denied = matches!(set, Err(ClientError::Master(MasterError::PermissionDenied { .. })));
         if is_denied && is_touch && self.masters.are_current() {
-            // `touch` takes no more than the right to write, and then the master's clock counts.
+            // `touch` only needs write permission, in which case the master's clock is used.
             set = self.status(context, Changes { modified: Some(NOW), ..wanted }.request(file)).await?;
         }
         Ok(self.seen(number.0, &set.map_err(|error| self.refusal(context, &error, &[file]))?).await)
@@ -180,7 +181,7 @@ impl Kernel {
         locked(&self.nodes).known(number.0).is_some_and(|known| without_set_id(&known).is_some())
     }
 
-    /// A program that somebody changes runs as its owner no more.
+    /// Clears the set-user-ID and set-group-ID bits of a file that is being written.
     pub(super) async fn drop_set_id(&self, context: &RequestContext, number: INodeNo) -> Result<()> {
         if self.has_set_id(number)
             && let Some(mode) = without_set_id(&self.look(context, number, None).await?)
@@ -201,7 +202,7 @@ impl Kernel {
         }
     }
 
-    /// Whether who asks may read, write or run a file, as far as its permission bits tell.
+    /// Checks the caller's access to a file against its permission bits.
     pub(super) async fn check_access(
         &self,
         context: &RequestContext,
@@ -215,7 +216,7 @@ impl Kernel {
         let has = match () {
             () if identity.user == "root" => 6 | u16::from(status.directory || mode & 0o111 != 0),
             () if identity.user == status.owner => mode >> 6,
-            // In a closed cluster only the master knows the groups of its members.
+            // In a secure cluster, only the master knows a user's groups.
             () if identity.groups.is_empty() => mode >> 3 | mode,
             () if identity.groups.contains(&status.group) => mode >> 3,
             () => mode,
@@ -224,7 +225,7 @@ impl Kernel {
         if has & wanted == wanted { Ok(()) } else { Err(Errno::EACCES) }
     }
 
-    /// How a file is for who asks, whatever its name is now.
+    /// Fetches a file's status by id, under the caller's identity.
     pub(super) async fn status_of(&self, context: &RequestContext, number: INodeNo) -> Result<FileStatus> {
         let file = self.file(number);
         let found = self.status(context, MasterRequest::StatFile { file }).await?;
@@ -243,7 +244,7 @@ impl Kernel {
         if !self.cluster(context).await.identity().groups.is_empty() {
             return Ok(());
         }
-        // The master is asked for something that takes the permission.
+        // The groups are unknown here, so probe with requests that need the permission.
         let mut trials = Vec::new();
         if wanted.contains(AccessFlags::R_OK) {
             trials.push(match status.directory {

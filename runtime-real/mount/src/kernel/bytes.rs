@@ -1,4 +1,4 @@
-//! The bytes of open files: read, written, synced, cut and searched for holes.
+//! Data operations on open files: read, write, sync, truncate, allocate and seek for holes.
 
 use std::sync::Arc;
 
@@ -22,13 +22,14 @@ impl Kernel {
         let (handle, files, thread) = (self.handle(handle)?, self.files.clone(), context.pid());
         let _busy =
             (!handle.how.is_direct).then(|| self.pages.busy(handle.file.number, context.request_id().0));
-        // The kernel takes a short answer for the file's end, or fills it up with zeros.
+        // Update the length first: the kernel treats a short read as the end of the file, or pads it with
+        // zeros.
         self.known(handle.file.number);
         let reading = async move { files.read(thread, &handle.file, offset, size).await };
         self.on_file(context, Box::pin(reading)).await.map(ReadResponse::new).map_err(of_bytes)
     }
 
-    /// `flags`: those of the call, or none if the kernel writes what was mapped.
+    /// `flags` are the file's open flags, or `None` if the kernel is writing back mapped pages.
     pub(super) async fn write_bytes(
         &self,
         context: &RequestContext,
@@ -46,7 +47,7 @@ impl Kernel {
         let has = |flag: i32| flags.is_some_and(|flags| flags.0 & flag != 0);
         let place = Some(offset).filter(|_| !has(libc::O_APPEND));
         let is_direct = handle.how.is_direct && flags.is_some();
-        // What goes through the kernel's pages it syncs by itself, after all parts of the write.
+        // The kernel itself syncs writes that go through the page cache, after all their parts.
         let is_sync = is_direct && (has(libc::O_DSYNC) || self.mode == CommitMode::Sync);
         let _busy = (!is_direct).then(|| self.pages.busy(number, context.request_id().0));
         let writing = async move { files.write((thread, &handle), place, &data, is_sync).await };
@@ -58,13 +59,13 @@ impl Kernel {
         if !is_direct {
             self.cached(number, |cached| cached.written(offset..end));
         } else if self.files.find(number, |other| other.how.reads && !other.how.is_direct).is_some() {
-            // The kernel is about to take the file for longer.
+            // The kernel is about to increase the file's length, so invalidate stale pages first.
             self.tell_known(number).await;
         }
         Ok(length)
     }
 
-    /// Sends what was written to a file, whoever did.
+    /// Sends all users' buffered writes to a file.
     pub(super) async fn settle(&self, context: &RequestContext, number: u64) -> Result<()> {
         if self.files.sound(number).iter().all(|file| !file.is_ahead()) {
             return Ok(());
@@ -85,7 +86,7 @@ impl Kernel {
         self.after_sending(number, self.on_file(context, Box::pin(syncing)).await).map_err(of_bytes)
     }
 
-    /// Waits until the log has what was done to a directory. The mounted one stands for everything.
+    /// Waits until a directory's changes are committed. For the mount's root, waits for all changes.
     pub(super) async fn sync_directory(&self, context: &RequestContext, number: INodeNo) -> Result<()> {
         let (cluster, directory) =
             (self.masters.cluster.clone(), (number.0 != ROOT).then(|| self.file(number)));
@@ -93,7 +94,7 @@ impl Kernel {
         self.on_file(context, Box::pin(settling)).await.map_err(of_bytes)
     }
 
-    /// The kernel may keep bytes that never arrived.
+    /// Invalidates the page cache after a failed send, because it may hold data that was never stored.
     pub(super) fn after_sending(&self, number: u64, sent: Result<()>) -> Result<()> {
         sent.inspect_err(|_| self.cached(number, |cached| cached.spoil()))
     }
@@ -109,7 +110,7 @@ impl Kernel {
         let may_write = |open: &Handle| {
             open.how.writes && open.file.check().is_ok() && open.file.cluster.identity() == identity
         };
-        // For `O_TRUNC` the kernel names no handle.
+        // For `O_TRUNC` the kernel passes no handle.
         let open = handle.and_then(|handle| self.files.at(handle.0));
         if let Some(open) = open.or_else(|| self.files.find(number.0, may_write)) {
             return self.cut(context, &open, size).await;
@@ -124,7 +125,7 @@ impl Kernel {
         cut
     }
 
-    /// Gives an open file this length.
+    /// Sets the length of an open file.
     pub(super) async fn cut(&self, context: &RequestContext, handle: &Arc<Handle>, size: u64) -> Result<()> {
         let (file, files, thread) = (handle.file.clone(), self.files.clone(), context.pid());
         if size > file.longest {
@@ -142,7 +143,8 @@ impl Kernel {
         Ok(())
     }
 
-    /// `fallocate`. Nothing can be reserved, for each write takes new space; it is refused if the space is not there now.
+    /// Implements `fallocate`. Space cannot be reserved, because every write takes new space, but the call
+    /// fails if there is not enough now.
     pub(super) async fn allocate(
         &self,
         context: &RequestContext,
@@ -188,13 +190,13 @@ impl Kernel {
                 let seeking = async move { file.seek(offset, is_hole).await };
                 self.on_file(context, Box::pin(seeking)).await.map_err(of_bytes)?
             }
-            // To call all of it data is never wrong.
+            // Reporting the whole file as data is always valid.
             false => {
                 let end = self.known(file.number).map_or(0, |known| known.length);
                 (offset < end).then_some(if is_hole { end } else { offset })
             }
         };
-        // Who is told of bytes goes on to read them.
+        // The caller is likely to read the data next, so the kernel needs the current length.
         self.tell_known(handle.file.number).await;
         found.ok_or(Errno::ENXIO)
     }

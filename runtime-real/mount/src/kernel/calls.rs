@@ -1,4 +1,4 @@
-//! The list of the kernel's questions.
+//! Implements the FUSE operations by dispatching them to the other modules.
 
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
@@ -24,7 +24,7 @@ use crate::locked;
 
 impl AsyncFilesystem for Kernel {
     async fn init(&self, config: &mut KernelConfig) -> std::io::Result<()> {
-        // Each is worth having by itself, and older kernels lack some.
+        // Request each capability separately, because older kernels lack some.
         for wanted in [
             InitFlags::FUSE_AUTO_INVAL_DATA,
             InitFlags::FUSE_PARALLEL_DIROPS,
@@ -33,7 +33,8 @@ impl AsyncFilesystem for Kernel {
             InitFlags::FUSE_POSIX_LOCKS,
             InitFlags::FUSE_FLOCK_LOCKS,
             InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP,
-            // Else it asks for the file's capabilities before each write, and for its mode before each `chown`.
+            // Without this, the kernel requests the file's capabilities before each write, and its mode
+            // before each `chown`.
             InitFlags::FUSE_HANDLE_KILLPRIV_V2,
         ] {
             let _ = config.add_capabilities(wanted);
@@ -73,7 +74,8 @@ impl AsyncFilesystem for Kernel {
         handle: Option<FileHandle>,
         kill_suid_gid: bool,
     ) -> Result<AttrResponse> {
-        // For `fallocate`, and a `chown` to nobody in particular, the kernel asks to change nothing.
+        // The kernel sends an empty change for `fallocate` and for `chown(-1, -1)`, which must still clear
+        // the set-ID bits.
         let SetAttr { mode, uid, gid, size, atime, mtime, .. } = &changes;
         let is_empty =
             mode.is_none() && uid.or(*gid).is_none() && size.is_none() && atime.or(*mtime).is_none();
@@ -310,7 +312,7 @@ impl AsyncFilesystem for Kernel {
         if is_loss_attribute(number, name) {
             return self.describe_loss(context).await;
         }
-        // The kernel asks for others before writes.
+        // The kernel requests attributes of other namespaces before writes.
         if !words::is_xattr(name) {
             return Err(Errno::ENODATA);
         }
@@ -372,7 +374,8 @@ impl AsyncFilesystem for Kernel {
         non_blocking: bool,
     ) -> Result<()> {
         let place = LockPlace { whole: true, from: 0, to: u64::MAX };
-        // The kernel's owner is an address: it is another one's as soon as the file is closed, and perhaps before that is told.
+        // Use the handle as the owner. The kernel's owner is an address, which can be reused as soon as the
+        // file is closed, even before the release arrives.
         let lock = Lock { owner: handle.0, process: pid, kind: kind_of(lock_type), place };
         self.lock(context, (number, handle), lock, non_blocking).await
     }

@@ -1,4 +1,4 @@
-//! Open directories.
+//! Opens and lists directories.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,7 +15,7 @@ use super::words::{BELIEVED, errno};
 use crate::files::is_missing;
 use crate::locked;
 
-/// Entries of one page.
+/// The number of entries per page.
 const PAGE: u32 = 1_000;
 
 pub(super) type Directory = Arc<tokio::sync::Mutex<OpenDirectory>>;
@@ -23,9 +23,9 @@ pub(super) type Directory = Arc<tokio::sync::Mutex<OpenDirectory>>;
 #[derive(Default)]
 pub(super) struct OpenDirectory {
     listing: Listing,
-    /// Its first page came with the opening, and nobody has read it.
+    /// The first page was fetched on open and has not been read yet.
     unread: bool,
-    /// When the present page was asked for, and how often names had been changed here then.
+    /// When the current page was requested, and the mount's count of namespace changes at that time.
     as_of: Option<(Instant, u64)>,
 }
 
@@ -76,17 +76,17 @@ impl Kernel {
         number: INodeNo,
     ) -> Result<OpenResponse> {
         let mut open = OpenDirectory::default();
-        // `df` opens what is mounted, and must not wait.
+        // `df` opens the mount's root and must not block.
         if number.0 != ROOT {
             if !self.masters.are_current() {
-                // Its name may lead to another directory by now.
+                // Its path may refer to another directory by now.
                 self.look(context, number, None).await?;
             }
-            // Whether it may be read shows now, and most who open it read it.
+            // Fetch the first page now: it checks read permission, and most callers go on to read it.
             match self.page(context, (number, &mut open), None).await? {
                 Ok(()) => open.unread = true,
                 Err(error) if !is_missing(&error) => return Err(errno(&error)),
-                // One that was deleted can be opened by who is in it.
+                // A deleted directory can still be opened as a working directory.
                 Err(_) if self.stale.is_again(context.pid(), self.file(number)) => {}
                 Err(_) => return Err(Errno::ESTALE),
             }
@@ -97,8 +97,8 @@ impl Kernel {
         Ok(OpenResponse::new(FileHandle(handle), FopenFlags::empty()))
     }
 
-    /// Calls `add` with each entry from `offset` on, until that says that there is no room. The first two places are `.` and `..`. With `is_plus` the
-    /// kernel takes each for the answer to a question for its name.
+    /// Calls `add` with each entry from `offset` onwards, until it reports that the buffer is full. The first
+    /// two entries are `.` and `..`. With `is_plus`, the kernel counts each entry as a lookup.
     pub(super) async fn list(
         &self,
         context: &RequestContext,
@@ -115,7 +115,7 @@ impl Kernel {
             )
         };
         let mut open = directory.lock().await;
-        // Whoever begins anew wants to see what is there now. A `rewinddir` before the first read looks like none.
+        // A rewind must show the current entries. A `rewinddir` before the first read cannot be detected.
         if offset == 0 && (!std::mem::take(&mut open.unread) || self.is_old(open.as_of)) {
             open.listing.rewind();
         }
@@ -137,7 +137,7 @@ impl Kernel {
                     );
                     return Err(Errno::ESTALE);
                 }
-                // What is here already need not wait for more.
+                // Return the entries already added instead of waiting for the next page.
                 Step::Ask(_) if any => return Ok(()),
                 Step::Ask(after) => after,
                 Step::Entries(entries) => {

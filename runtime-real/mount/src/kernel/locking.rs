@@ -1,4 +1,5 @@
-//! `flock` and `fcntl`. Who takes a lock sees what others have written before, and who lets it go has sent all.
+//! `flock` and `fcntl` locks. Acquiring a lock makes earlier writes by other clients visible, and releasing
+//! one first flushes all writes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +15,7 @@ use super::words::of_bytes;
 use crate::files::{Files, Handle};
 use crate::locks::{Locks, Owner};
 
-/// Who waits for a lock asks again after this time at first, then after longer ones.
+/// The first and the maximum interval at which a blocked caller retries a lock.
 const AGAIN: Duration = Duration::from_millis(5);
 const LONGEST: Duration = Duration::from_millis(200);
 
@@ -26,20 +27,21 @@ pub(super) fn kind_of(lock: LockType) -> LockKind {
     }
 }
 
-/// All that these calls have for trouble with a server.
+/// Maps a cluster error to `ENOLCK`, the only errno that lock calls have for a server failure.
 fn no_lock(error: ClientError) -> Errno {
     tracing::warn!("a lock: {error}");
     Errno::ENOLCK
 }
 
-/// Locks of a file were taken or let go: what is written to it counts only while those last that are left.
+/// Updates a file's open handles after its locks changed, so that writes succeed only while the remaining
+/// locks are held.
 async fn guard(files: &Files, locks: &Locks, file: FileId) {
     for open in files.sound(file.0) {
         open.guard(locks.guard(file)).await;
     }
 }
 
-/// One try, in the file's turn.
+/// Makes one attempt to set a lock, serialized with the file's other lock operations.
 async fn try_lock(
     files: Arc<Files>,
     locks: Arc<Locks>,
@@ -50,7 +52,8 @@ async fn try_lock(
     let owner = Owner { file, id: lock.owner, whole: lock.place.whole };
     let mut set = locks.set(file, handle, lock).await;
     if owner.whole && matches!(set, Ok(false)) {
-        // As on a disk `flock` lets go of what it had: else two who share a lock and want it alone would wait for each other.
+        // As on a local disk, a failed `flock` conversion releases the old lock. Otherwise two holders of a
+        // shared lock would deadlock upgrading it.
         set = locks.free(owner).await.map(|()| false);
     }
     guard(&files, &locks, file).await;
@@ -58,7 +61,7 @@ async fn try_lock(
 }
 
 impl Kernel {
-    /// What is in the way of a lock.
+    /// Returns the lock that conflicts with this one, if any.
     pub(super) async fn test_lock(
         &self,
         context: &RequestContext,
@@ -79,7 +82,7 @@ impl Kernel {
         Ok(Some(LockResponse::new(found.place.from, found.place.to, kind, found.process)))
     }
 
-    /// Takes a lock, changes it or lets it go.
+    /// Acquires, converts or releases a lock.
     pub(super) async fn lock(
         &self,
         context: &RequestContext,
@@ -90,7 +93,7 @@ impl Kernel {
         let (handle, file, thread) = (self.handle(id)?, self.file(number), context.pid());
         let owner = Owner { file, id: lock.owner, whole: lock.place.whole };
         let mut sent = Ok(());
-        // Others may get in.
+        // Flush first if this call may let other clients acquire the lock.
         if lock.kind == LockKind::Free
             || self.locks.has(owner) && (lock.kind == LockKind::Shared || owner.whole)
         {
@@ -107,24 +110,25 @@ impl Kernel {
             match self.to_its_end(context, Box::pin(trying)).await?.map_err(no_lock)? {
                 true => break,
                 false if non_blocking => return Err(Errno::EAGAIN),
-                // Here any signal ends the wait, as on a disk. No answer is under way that could grant the lock afterwards.
+                // Any signal interrupts this wait, as on a local disk. No request is in flight that could
+                // still grant the lock.
                 false => context.interruptible(tokio::time::sleep(pause)).await?,
             }
             pause = (pause * 2).min(LONGEST);
         }
         if lock.kind != LockKind::Free {
-            // What the kernel keeps may be older than what others have written under theirs.
+            // The page cache may predate what other clients wrote under their locks.
             let seen = self.look(context, number, Some(id)).await?;
             self.tell(number.0, seen, true).await;
         }
         sent
     }
 
-    /// Lets go of all that owners have of a file, in its turn.
+    /// Flushes a file and releases these owners' locks on it. The caller must hold the file's turn.
     pub(super) async fn let_go(&self, handle: &Handle, owners: &[Owner]) -> Answer<()> {
         let mut done = Ok(());
         match handle.file.is_stuck() {
-            // It was tried just now.
+            // A flush has just failed.
             true => handle.file.give_up().await,
             false => done = handle.file.send_or_give_up(0).await,
         }

@@ -1,4 +1,5 @@
-//! The kernel's questions, and answers in its words. Only this folder knows `fuser`: `calls` has the list of questions, and who answers each.
+//! Handles FUSE requests. Only this module depends on `fuser`; `calls` lists the operations and their
+//! handlers.
 
 mod asking;
 mod attributes;
@@ -34,13 +35,13 @@ use directories::Directory;
 use pages::Pages;
 use stale::Stale;
 
-/// So much is read before anybody asks, where reads follow each other.
+/// The kernel's read-ahead size for sequential reads.
 const READ_AHEAD_KIB: &str = "4096";
 
 pub(crate) struct Kernel {
     masters: Arc<Masters>,
     serves: Serves,
-    /// What is deleted goes to the trash.
+    /// Deleted files go to the trash.
     keeps: bool,
     mode: CommitMode,
     write_back: Option<Arc<WriteBack>>,
@@ -48,13 +49,14 @@ pub(crate) struct Kernel {
     files: Arc<Files>,
     locks: Arc<Locks>,
     directories: Mutex<HashMap<u64, Directory>>,
-    /// How often programs here have changed names.
+    /// The number of namespace changes made through this mount.
     changes: AtomicU64,
     stale: Stale,
     pages: Pages,
     owners: Owners,
     notifier: Arc<OnceLock<Notifier>>,
-    /// Nobody answered lately. Who asks now is told soon: a path has many parts, and each would wait for all of the timeout.
+    /// The cluster was recently unreachable, so calls fail fast. Otherwise each component of a path would
+    /// wait for the full timeout.
     is_away: AtomicBool,
 }
 
@@ -117,7 +119,7 @@ impl Kernel {
         self.write_back.clone()
     }
 
-    /// Mounts it, and serves it on a thread of its own, which tells in the end how that went.
+    /// Mounts the file system and serves it on its own thread, which passes the final result to `tell`.
     pub(crate) fn mount(
         self,
         at: &Path,
@@ -141,11 +143,12 @@ impl Kernel {
         }
         if options.everybody {
             config.acl = SessionACL::All;
-            // The kernel may answer one user from what another one was told.
+            // Have the kernel check permissions, because it may serve one user from entries cached for
+            // another.
             config.mount_options.push(MountOption::DefaultPermissions);
         }
         let notifier = self.notifier.clone();
-        // Once it is mounted nobody answers for it before it is served.
+        // Resolve the path first: between mounting and serving, any access to it blocks.
         let place = at.canonicalize()?;
         let mut session = Session::new(AsyncAdapter::with_runtime(self, runtime), at, &config)?;
         read_ahead(&place);
@@ -157,13 +160,13 @@ impl Kernel {
         Ok(unmounter)
     }
 
-    /// The cluster's number for what the kernel knows by its own.
+    /// Returns the cluster's id for an inode number.
     fn file(&self, number: INodeNo) -> FileId {
         self.masters.naming().file(number.0)
     }
 }
 
-/// Has the kernel read further ahead than 128 KiB in what was just mounted at a place, if this process may say so.
+/// Raises the read-ahead of a new mount above the default of 128 KiB, if this process is permitted to.
 fn read_ahead(place: &Path) {
     let mounts = std::fs::read("/proc/self/mountinfo").unwrap_or_default();
     let escaped = |c: char| if " \t\n\\".contains(c) { format!("\\{:03o}", c as u8) } else { c.to_string() };

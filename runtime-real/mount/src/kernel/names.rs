@@ -1,4 +1,5 @@
-//! Names: what they lead to, and how they come and go. Each is named by its directory's number.
+//! Namespace operations: lookup, create, link, unlink and rename. Each name is relative to its directory's
+//! inode.
 
 use std::ffi::OsStr;
 use std::sync::atomic::Ordering;
@@ -15,45 +16,46 @@ use super::words::{entry, is_past};
 use crate::files::ELSEWHERE;
 use crate::{loans, locked};
 
-/// What has no name any more stays for so long for this machine, if it has it open. It goes when the last program here has closed it.
+/// How long an unlinked file is retained if this host has it open. It is purged earlier, when the last local
+/// handle closes.
 const HERE_MS: u64 = 7 * 24 * 3_600_000;
 
 /// A name in a directory.
 pub(super) type Name<'a> = (INodeNo, &'a str);
 
-/// The cluster's names are text.
+/// Converts a name to UTF-8, which the cluster requires.
 pub(super) fn text(name: &OsStr) -> Result<&str> {
     name.to_str().ok_or(Errno::EINVAL)
 }
 
 impl Kernel {
-    /// What masters are asked for a directory by.
+    /// Returns the path by which to refer to a directory in a request.
     pub(super) fn path(&self, directory: INodeNo) -> Result<String> {
         self.masters.naming().directory(&locked(&self.nodes), directory.0).ok_or(Errno::ESTALE)
     }
 
-    /// The same for a name in it.
+    /// Returns the path by which to refer to a name in a request.
     pub(super) fn child(&self, (parent, name): Name<'_>) -> Result<String> {
         self.masters.naming().child(&locked(&self.nodes), parent.0, name).ok_or(Errno::ESTALE)
     }
 
-    /// The same for one that is to come or go.
+    /// Like `child`, for a name that is to be created or removed. Fails inside snapshots.
     fn changeable(&self, (parent, name): Name<'_>) -> Result<String> {
         let there = locked(&self.nodes).at(parent.0, name);
         match () {
             () if is_past(self.file(parent)) => Err(Errno::EROFS),
-            // The list of snapshots itself.
+            // The `.snapshot` directory itself.
             () if there.is_some_and(|there| is_past(self.file(INodeNo(there)))) => Err(Errno::EROFS),
             () => self.child((parent, name)),
         }
     }
 
-    /// What is listed of directories from before may be out of date.
+    /// Marks the directory pages fetched so far as possibly outdated.
     fn names_changed(&self) {
         self.changes.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// The kernel hears of a name that leads to this file.
+    /// Records a successful lookup and builds the reply for the kernel.
     pub(super) async fn found(&self, (parent, name): Name<'_>, status: &FileStatus) -> EntryResponse {
         let seen = Known::of(status, self.owners.of(status).await);
         let known = locked(&self.nodes).found(status.node.0, parent.0, name, seen);
@@ -61,7 +63,7 @@ impl Kernel {
         entry(status.node.0, &known, self.is_guess(status.node.0, &known))
     }
 
-    /// What has a name.
+    /// Looks up a name at the master.
     pub(super) async fn at(&self, context: &RequestContext, (parent, name): Name<'_>) -> Result<FileStatus> {
         let request = MasterRequest::Stat { path: self.child((parent, name))? };
         let found = self.status(context, request).await?;
@@ -72,20 +74,20 @@ impl Kernel {
         };
         let directory = self.file(parent);
         let was_there = crate::files::is_missing(&error) && locked(&self.nodes).vanished(parent.0, name);
-        // Of a name that it knew, the kernel takes any refusal for a reason to ask anew. And who is about to make one does not try again after this
-        // question, but after the next.
+        // For a name that it had cached, the kernel repeats the lookup after any error. A call that is about
+        // to create the name does not retry after this lookup, only after the next request.
         if is_gone(&error, directory) && (was_there || !self.is_in_successor(context, (parent, name)).await?)
         {
             return Err(Errno::ENOENT);
         }
         match self.refusal(context, &error, &[directory]) {
-            // There can be no such name.
+            // An invalid name cannot exist.
             Errno::EINVAL => Err(Errno::ENOENT),
             other => Err(other),
         }
     }
 
-    /// Whether a name is in another directory that has the path of a deleted one now.
+    /// Returns whether the name exists in a new directory that has taken over the path of a deleted one.
     async fn is_in_successor(&self, context: &RequestContext, (parent, name): Name<'_>) -> Result<bool> {
         let Some(path) = locked(&self.nodes).child(parent.0, name) else { return Ok(false) };
         Ok(self.ask(context, MasterRequest::Stat { path }).await?.is_ok())
@@ -95,7 +97,7 @@ impl Kernel {
         Ok(self.found(name, &self.at(context, name).await?).await)
     }
 
-    /// Makes a file of any kind where nothing is.
+    /// Creates a file of any type. The name must not exist.
     pub(super) async fn make(
         &self,
         context: &RequestContext,
@@ -122,7 +124,8 @@ impl Kernel {
         let mut status = made.map_err(|error| self.refusal(context, &error, &[self.file(parent)]))?;
         self.names_changed();
         if status.node.0 == 0 {
-            // Masters recall an answer of before their start without the number. It is that of the content while that is the first.
+            // A response that a master remembers from before its restart lacks the node id. A new file's node
+            // id equals its content id.
             status.node = status.id;
         }
         Ok(status)
@@ -134,7 +137,7 @@ impl Kernel {
         name: Name<'_>,
         mode: u16,
     ) -> Result<EntryResponse> {
-        // Before the path is made, which is by number from then on.
+        // Check this before building the path, so that the path is numbered whenever this is true.
         let is_numbered = self.masters.are_current();
         let path = self.changeable(name)?;
         if is_numbered {
@@ -147,7 +150,7 @@ impl Kernel {
         self.find(context, name).await
     }
 
-    /// Gives a file one more name.
+    /// Creates a hard link.
     pub(super) async fn add_name(
         &self,
         context: &RequestContext,
@@ -166,7 +169,7 @@ impl Kernel {
         Ok(self.found(to, &FileStatus { node: file, ..status }).await)
     }
 
-    /// What becomes of a file whose name goes.
+    /// Returns how long to retain a file that is being unlinked. `None` is the normal trash period.
     fn keep_ms(&self, number: Option<u64>) -> Option<u64> {
         match number {
             Some(number) if !self.files.of(number).is_empty() => Some(HERE_MS),
@@ -175,7 +178,7 @@ impl Kernel {
         }
     }
 
-    /// A name that led to this file is gone.
+    /// Schedules the purge of a file that was unlinked while open.
     fn lose_name(&self, cluster: &Cluster, number: Option<u64>, keep_ms: Option<u64>, entry: TrashId) {
         if let Some(number) = number.filter(|_| entry.0 != 0 && keep_ms == Some(HERE_MS)) {
             self.files.unlink(number, cluster, entry);
@@ -203,7 +206,7 @@ impl Kernel {
         Ok(())
     }
 
-    /// Renames something, over what is there with `replace`.
+    /// Renames a file or directory. With `replace`, an existing target is replaced.
     pub(super) async fn give_name(
         &self,
         context: &RequestContext,
@@ -218,7 +221,7 @@ impl Kernel {
             (nodes.at(old.0, old.1), nodes.at(new.0, new.1))
         };
         if let Some(moved) = moved {
-            // Else a crash could leave an empty file in the place of a good one.
+            // Flush first, or a crash could leave an empty file in place of a good one.
             self.settle(context, moved).await?;
             if replaced.is_some() {
                 self.files.check_whole(moved).or(Err(Errno::EIO))?;

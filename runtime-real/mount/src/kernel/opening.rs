@@ -1,4 +1,4 @@
-//! Files are opened and closed.
+//! Opens, creates and closes files.
 
 use std::sync::Arc;
 
@@ -14,16 +14,16 @@ use crate::files::{Handle, How, is_missing};
 use crate::locks::Owner;
 use crate::{CommitMode, locked};
 
-/// Among the flags of a file that is opened to be run.
+/// The open flag that the kernel sets for a file that is being executed.
 const TO_RUN: i32 = 0x20;
-/// So often a name is tried that others make and remove meanwhile.
+/// How many times to try a name that other clients keep creating and removing.
 const TRIES: u32 = 10;
 
 fn how(flags: OpenFlags) -> How {
     How {
         reads: flags.acc_mode() != OpenAccMode::O_WRONLY,
         writes: flags.acc_mode() != OpenAccMode::O_RDONLY,
-        // Where bytes go that are added is known once they are there, so the kernel can't keep them.
+        // The offset of an append is only known once it is stored, so the kernel cannot cache it.
         is_direct: flags.0 & libc::O_APPEND != 0,
     }
 }
@@ -37,7 +37,7 @@ fn needs(flags: OpenFlags) -> AccessFlags {
 }
 
 fn opened(id: u64, how: How) -> OpenResponse {
-    // What is out of date was dropped.
+    // Stale pages were already invalidated.
     let flags = if how.is_direct { FopenFlags::FOPEN_DIRECT_IO } else { FopenFlags::empty() };
     OpenResponse::new(FileHandle(id), flags | FopenFlags::FOPEN_KEEP_CACHE)
 }
@@ -47,7 +47,7 @@ impl Kernel {
         self.files.at(handle.0).ok_or(Errno::EBADF)
     }
 
-    /// A handle for a file that was looked at just now.
+    /// Creates a handle from a fresh status.
     pub(super) async fn handle_for(
         &self,
         context: &RequestContext,
@@ -58,7 +58,7 @@ impl Kernel {
         let opening = self.files.open(cluster, status, how, self.masters.are_current());
         let (id, handle) =
             self.answer(context, opening).await?.map_err(|error| self.refusal(context, &error, &[file]))?;
-        // Locks are a process's, through whichever handle it writes.
+        // Locks belong to the process, whichever handle it writes through.
         handle.file.guard(self.locks.guard(file)).await;
         Ok((id, handle))
     }
@@ -79,12 +79,13 @@ impl Kernel {
         let seen = self.seen(number.0, &status).await;
         let (id, handle) = self.handle_for(context, status, how(flags)).await?;
         locked(&self.nodes).opened(number.0);
-        // Whoever opens it sees what others have written since.
+        // Close-to-open consistency: an open sees what other clients have written.
         self.tell(number.0, seen, true).await;
         Ok(opened(id, handle.how))
     }
 
-    /// A file that is to be opened, if the name that the kernel believes is still its own. `None` if it is wanted whatever its name.
+    /// Returns the status of a file being opened if the kernel's cached name still refers to it. Returns
+    /// `None` if the caller wants this inode regardless of its name.
     async fn still_named(&self, context: &RequestContext, number: INodeNo) -> Result<Option<FileStatus>> {
         let place = locked(&self.nodes).place(number.0);
         if let Some((parent, name)) = place {
@@ -97,7 +98,7 @@ impl Kernel {
                 _ => {}
             }
         }
-        // The kernel looks the name up again, and opens what is there.
+        // `ESTALE` makes the kernel look the name up again and open the current file.
         if self.stale.opens_again(context.pid(), self.file(number)) { Ok(None) } else { Err(Errno::ESTALE) }
     }
 
@@ -122,7 +123,7 @@ impl Kernel {
         Ok((entry(number, &known, false), opened(id, handle.how)))
     }
 
-    /// A regular file with this name, and whether it is new.
+    /// Creates or finds a regular file with this name, and returns whether it is new.
     async fn make_or_find(
         &self,
         context: &RequestContext,
@@ -132,13 +133,13 @@ impl Kernel {
     ) -> Result<(FileStatus, bool)> {
         for _ in 0..TRIES {
             match self.make(context, name, mode, (FileKind::Regular, String::new())).await {
-                // Somebody else was faster.
+                // Another client created it first.
                 Err(Errno::EEXIST) if flags.0 & libc::O_EXCL == 0 => {}
                 made => return Ok((made?, true)),
             }
             match self.at(context, name).await {
                 Ok(status) if status.directory => return Err(Errno::EISDIR),
-                // Links are for the kernel to follow.
+                // The kernel has to follow links itself.
                 Ok(status) if status.kind != FileKind::Regular => break,
                 Ok(status) => {
                     return self.check_access(context, &status, needs(flags)).await.map(|()| (status, false));
@@ -150,7 +151,7 @@ impl Kernel {
         Err(Errno::ESTALE)
     }
 
-    /// A process closes one of its descriptors.
+    /// Handles `flush`: a process closes one of its descriptors.
     pub(super) async fn close(
         &self,
         context: &RequestContext,
@@ -166,7 +167,7 @@ impl Kernel {
             let sending = async move { handle.tell(handle.file.send(thread).await) };
             sent = self.on_file(context, Box::pin(sending)).await;
         }
-        // Whoever closes any handle lets go of all that the process has of the file.
+        // Closing any descriptor releases all of the process's `fcntl` locks on the file.
         let _turn = self.locks.turn(owner.file).await;
         if self.locks.has(owner) {
             sent = sent.and(self.let_go(&handle, &[owner]).await.map_err(|error| errno(&error)));
@@ -174,7 +175,7 @@ impl Kernel {
         self.after_sending(number, sent).map_err(of_bytes)
     }
 
-    /// Nobody has a handle any more.
+    /// Handles `release`: the last reference to a handle is gone.
     pub(super) async fn release_file(&self, number: INodeNo, id: FileHandle) {
         let Some(handle) = self.files.at(id.0) else { return };
         let file = self.file(number);
@@ -183,7 +184,7 @@ impl Kernel {
         let mut sent = if owners.is_empty() { Ok(()) } else { self.let_go(&handle, &owners).await };
         drop(turn);
         if handle.how.writes && !handle.file.is_stuck() {
-            // What was mapped may have been written after the last close.
+            // Mapped pages may have been written after the last close.
             sent = sent.and(handle.file.send(0).await);
         }
         let is_another = |other: &Handle| {
@@ -194,7 +195,7 @@ impl Kernel {
             write_back.note_closed(&handle.file);
         }
         if handle.file.is_stuck() && is_last_writer {
-            // `close` has failed, and nobody expects it to arrive.
+            // `close` has failed, so the data must not arrive later.
             handle.file.give_up().await;
         }
         if handle.file.losses().0 > 0 || handle.file.check().is_err() {

@@ -1,5 +1,5 @@
-//! A file's length has one memory: what the kernel is told, what reads return and what the kernel keeps are brought together here. See
-//! [`Cached`](cairn_core::mount::Cached).
+//! Keeps the length reported to the kernel, the results of reads and the page cache consistent with each
+//! other. See [`Cached`](cairn_core::mount::Cached).
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Mutex;
@@ -13,26 +13,27 @@ use super::Kernel;
 use crate::locked;
 use crate::turns::Turns;
 
-/// For so long a question for attributes waits for a file's last byte.
+/// How long an attribute request waits for a file's last byte.
 const LAST_BYTE: Duration = Duration::from_secs(1);
-/// For so long an answer that the kernel has ignored is good for its next question.
+/// How long attributes that the kernel ignored can be reused for its next request.
 const FRESH: Duration = Duration::from_millis(100);
-/// For so long it is waited for a moment in which nobody reads a file.
+/// How long to wait for a moment with no page I/O on a file.
 const IDLE: Duration = Duration::from_millis(100);
 
-/// Something to tell the kernel; boxed, so that one type of task does for all.
+/// A notification for the kernel. It is boxed so that one task type serves all of them.
 type News = Box<dyn FnOnce(&Notifier) -> std::io::Result<()> + Send>;
 
 #[derive(Default)]
 pub(super) struct Pages {
     turns: Turns,
-    /// When the kernel has last dropped bytes of files. It ignores the answer that made it, and asks again.
+    /// When each file's pages were last invalidated. The kernel ignores the reply that caused it, and repeats
+    /// the request.
     dropped: Mutex<HashMap<u64, Instant>>,
-    /// The reads and writes for whose answers the kernel holds pages: file and request.
+    /// The reads and writes for which the kernel holds locked pages, as inode and request id.
     busy: Mutex<BTreeSet<(u64, u64)>>,
 }
 
-/// One of those.
+/// Removes an entry from `busy` when dropped.
 pub(super) struct Busy<'a>(&'a Pages, (u64, u64));
 
 impl Drop for Busy<'_> {
@@ -47,8 +48,9 @@ impl Pages {
         Busy(self, (number, request))
     }
 
-    /// Waits until the kernel holds no pages of a file, or at least none of those that it holds now. In the kernel nothing ends such a wait but the
-    /// answer, so a mount that is killed in it never ends.
+    /// Waits until the kernel holds no locked pages of a file, or at least none of those that it holds now.
+    /// An invalidation waits uninterruptibly for such pages, so a mount killed during that wait would never
+    /// exit.
     async fn await_idle(&self, number: u64) {
         let busy =
             |up_to| locked(&self.busy).range((number, 0)..=(number, up_to)).next_back().map(|busy| busy.1);
@@ -60,7 +62,7 @@ impl Pages {
 }
 
 impl Kernel {
-    /// What was seen of a file, with what was written here since. No read ends before that length from now on.
+    /// Returns a file's attributes including local writes. No later read ends before that length.
     pub(super) fn with_written(&self, number: u64, seen: Known) -> Known {
         let files = self.files.sound(number);
         let mut nodes = locked(&self.nodes);
@@ -73,13 +75,13 @@ impl Kernel {
         known
     }
 
-    /// The same of what is known already.
+    /// Like `with_written`, starting from the cached attributes.
     pub(super) fn known(&self, number: u64) -> Option<Known> {
         let known = locked(&self.nodes).known(number)?;
         Some(self.with_written(number, known))
     }
 
-    /// The same if it was seen a moment ago, and the kernel did not listen.
+    /// Returns the cached attributes if they were just reported and the kernel ignored them.
     pub(super) fn ignored(&self, number: u64) -> Option<Known> {
         let dropped = locked(&self.pages.dropped).remove(&number)?;
         (dropped.elapsed() < FRESH).then(|| locked(&self.nodes).known(number))?
@@ -89,14 +91,17 @@ impl Kernel {
         locked(&self.nodes).cached(number).map(note);
     }
 
-    /// What to tell the kernel of a file that was seen, which has dropped what does not fit that. `is_strict`: somebody opens or locks it.
+    /// Invalidates stale pages and returns the attributes to report to the kernel. `is_strict` is set on open
+    /// and lock.
     ///
-    /// This waits for pages. So it is not for questions during which the kernel holds some: reads, writes through them, and changes of the length.
+    /// This waits for locked pages, so it must not be called for requests during which the kernel holds some:
+    /// reads, writes through the page cache, and size changes.
     pub(super) async fn tell(&self, number: u64, seen: Known, is_strict: bool) -> Known {
         self.prepare(number, seen, is_strict, true).await
     }
 
-    /// Whether a length has bytes that go to the end and are not sent. Others may get there first, and then it ends within a record of theirs.
+    /// Returns whether a length includes unsent appends. Another client may append first, and the length
+    /// would then end inside its record.
     pub(super) fn is_guess(&self, number: u64, told: &Known) -> bool {
         let stored = locked(&self.nodes).known(number);
         stored.is_some_and(|stored| stored.length != told.length) && self.is_appended_to(number)
@@ -106,11 +111,11 @@ impl Kernel {
         self.files.find(number, |handle| handle.how.writes && handle.how.is_direct).is_some()
     }
 
-    /// `may_send`: somebody is about to read, which sends what goes to the end anyway.
+    /// `may_send` is set if a read is about to follow, which would flush the appends anyway.
     async fn prepare(&self, number: u64, seen: Known, is_strict: bool, may_send: bool) -> Known {
         let outdated = |known: &Known| {
             let mut nodes = locked(&self.nodes);
-            // Whoever is the first to open it comes by here.
+            // A file without handles needs nothing now, because its first open comes through here.
             let handles = Some(nodes.handles(number)).filter(|handles| *handles > 0 && !known.directory)?;
             let cached = nodes.cached(number)?;
             let is_awaited = known.length > cached.length() && (handles > 1 || !is_strict);
@@ -135,18 +140,19 @@ impl Kernel {
         known
     }
 
-    /// The same when the master was not asked: so the kernel's next question is for the master.
+    /// Like `tell`, but from cached attributes, so the kernel's next request still goes to the master.
     pub(super) async fn tell_known(&self, number: u64) {
         let Some(known) = locked(&self.nodes).known(number) else { return };
         self.prepare(number, known, false, false).await;
         locked(&self.pages.dropped).remove(&number);
     }
 
-    /// Gives the kernel a file's last byte, and with it the length. Programs hear the answer that it ignores, and their reads would end before.
+    /// Stores a file's last byte in the page cache, which updates the kernel's length. Applications do see
+    /// the reply that the kernel ignores, and their reads would otherwise end early.
     async fn extend(&self, number: u64, (content, length): (FileId, u64), sends: bool) {
         let Some(handle) = self.files.find(number, |handle| handle.how.reads) else { return };
         let file = handle.file.clone();
-        // What is written at a place here the kernel knows of.
+        // The kernel already knows about local positioned writes.
         let is_same = || {
             let sight = handle.file.sight(Default::default());
             (sends || sight.held.is_none()) && sight.stored.0 == content

@@ -1,5 +1,6 @@
-//! Files that are gone, though the kernel still believes a name that led to them. Told so (`ESTALE`), it looks all names of the path up again and tries
-//! once more. If it comes back with the same file, no name was to blame: that is a working directory, or was opened before.
+//! Handles files that are gone while the kernel still caches a name for them. On `ESTALE`, the kernel looks
+//! up the whole path again and retries once. If it comes back with the same inode, no cached name was at
+//! fault: the file is a working directory or was already open.
 
 use std::collections::HashMap;
 use std::sync::Mutex;
@@ -13,27 +14,28 @@ use super::Kernel;
 use super::words::{BELIEVED, errno};
 use crate::locked;
 
-/// The second try comes within this time.
+/// The kernel's retry arrives within this time.
 const AGAIN: Duration = Duration::from_secs(10);
 
-/// Threads that were told so.
+/// The threads that recently got `ESTALE`.
 #[derive(Default)]
 pub(super) struct Stale(Mutex<HashMap<u32, StaleAnswer>>);
 
 struct StaleAnswer {
     at: Instant,
     of: FileId,
-    /// While an `open` is tried again: what it has looked up last. If that is gone again, it was there all the same. For any later call it was not.
+    /// During the retry of an `open`, the file that it last looked up. If that is deleted again, it still
+    /// existed during this call, though not for later calls.
     opens: Option<FileId>,
 }
 
 impl Stale {
-    /// Whether a thread tries for the second time. Else it is to be told now.
+    /// Returns whether this is the thread's retry. If not, records that it is getting `ESTALE` now.
     pub(super) fn is_again(&self, thread: u32, file: FileId) -> bool {
         self.tries(thread, file, None)
     }
 
-    /// The same for one that opens the file.
+    /// Like `is_again`, for a thread that is opening the file.
     pub(super) fn opens_again(&self, thread: u32, file: FileId) -> bool {
         self.tries(thread, file, Some(file))
     }
@@ -50,24 +52,24 @@ impl Stale {
         is_again
     }
 
-    /// A thread has looked a name up, and this file had it, or none.
+    /// Records the result of a thread's lookup.
     pub(super) fn has_found(&self, thread: u32, file: Option<FileId>) {
         locked(&self.0).entry(thread).and_modify(|told| told.opens = told.opens.and(file));
     }
 
-    /// Its call is over, and the next name that is out of date is another story.
+    /// Records that the thread's call has finished, so that the next stale name starts afresh.
     pub(super) fn is_over(&self, thread: u32) {
         locked(&self.0).remove(&thread);
     }
 }
 
-/// Whether it says that the file is gone which was named by this number.
+/// Returns whether the error says that the file with this id no longer exists.
 pub(super) fn is_gone(error: &ClientError, file: FileId) -> bool {
     matches!(error, ClientError::Master(MasterError::NotFound(what)) if *what == file.to_string())
 }
 
 impl Kernel {
-    /// What programs are told of the refusal of a request that named these files by number.
+    /// Returns the errno for a rejected request that named these files by id.
     pub(super) fn refusal(&self, context: &RequestContext, error: &ClientError, named: &[FileId]) -> Errno {
         match named.iter().find(|file| is_gone(error, **file)) {
             Some(gone) if !self.stale.is_again(context.pid(), *gone) => Errno::ESTALE,

@@ -1,4 +1,4 @@
-//! Errors and attributes in the kernel's words.
+//! Converts errors to errno values, and attributes to their FUSE form.
 
 use std::ffi::OsStr;
 use std::time::{Duration, SystemTime};
@@ -9,11 +9,11 @@ use cairn_core::mount::Known;
 use fuser::asynchronous::EntryResponse;
 use fuser::{Errno, FileAttr, FileType, Generation, INodeNo};
 
-/// For so long the kernel believes what it was told of a name and a file.
+/// How long the kernel caches names and attributes.
 pub(super) const BELIEVED: Duration = Duration::from_secs(1);
 const BLOCK: u64 = 512;
 
-/// What programs are told of an error. What they can't tell apart is in the log.
+/// Maps an error to an errno. Errors that the errno does not describe are also logged.
 pub(super) fn errno(error: &ClientError) -> Errno {
     let ClientError::Master(refused) = error else {
         if let ClientError::Stale(_) = error {
@@ -23,7 +23,6 @@ pub(super) fn errno(error: &ClientError) -> Errno {
         return Errno::EIO;
     };
     match refused {
-        // There can be no such file either.
         MasterError::NotFound(_) => Errno::ENOENT,
         MasterError::InvalidPath { reason, .. } if reason.contains("longer") => Errno::ENAMETOOLONG,
         MasterError::InvalidPath { .. } => Errno::EINVAL,
@@ -31,17 +30,17 @@ pub(super) fn errno(error: &ClientError) -> Errno {
         MasterError::IsADirectory(_) => Errno::EISDIR,
         MasterError::AlreadyExists(_) => Errno::EEXIST,
         MasterError::NotEmpty(_) => Errno::ENOTEMPTY,
-        // Locks have ended under which it was to be written.
+        // The locks that guarded the write have expired.
         MasterError::Taken { term: 0, .. } => Errno::ESTALE,
         MasterError::Taken { .. } => Errno::EBUSY,
-        // Only these ask for more than permission bits.
+        // Only these operations need more than permission bits.
         MasterError::PermissionDenied { needs, .. }
             if needs.contains("owner") || needs.starts_with("root") =>
         {
             Errno::EPERM
         }
         MasterError::PermissionDenied { .. } | MasterError::NotAdmitted(_) => Errno::EACCES,
-        // Older masters have to be understood, too, and they have only words for these.
+        // Older masters must be supported too, and they only distinguish these cases by their text.
         MasterError::InvalidArgument(why) if why.contains("which nobody could name") => Errno::ENAMETOOLONG,
         MasterError::InvalidArgument(why) if why.contains("which nobody changes") => Errno::EROFS,
         MasterError::InvalidArgument(why) if why.contains("has snapshots") => Errno::EBUSY,
@@ -58,7 +57,8 @@ pub(super) fn errno(error: &ClientError) -> Errno {
     }
 }
 
-/// The same for `read`, `write`, `fsync` and `close`, whose callers know of no names and permissions.
+/// Maps an errno to one that `read`, `write`, `fsync` and `close` may return. Their callers do not expect
+/// name or permission errors.
 pub(super) fn of_bytes(error: Errno) -> Errno {
     match error {
         Errno::ENOENT => Errno::ESTALE,
@@ -70,7 +70,7 @@ pub(super) fn of_bytes(error: Errno) -> Errno {
     }
 }
 
-/// Whether it is in a snapshot, or a list of them.
+/// Returns whether a file is in a snapshot, or is a list of snapshots.
 pub(super) fn is_past(file: FileId) -> bool {
     file.of_present() != file
 }
@@ -111,7 +111,8 @@ pub(super) fn attributes(number: u64, known: &Known) -> FileAttr {
         size: known.length,
         blocks: match known {
             Known { directory: true, .. } => 0,
-            // `cp` and `tar` look for holes only where blocks are missing. How many are, nobody has counted.
+            // `cp` and `tar` only look for holes if blocks are missing. The real count is unknown, so report
+            // one fewer.
             Known { is_sparse: true, .. } => (known.length / BLOCK).saturating_sub(1).max(1),
             _ => known.length.div_ceil(BLOCK),
         },
@@ -121,7 +122,7 @@ pub(super) fn attributes(number: u64, known: &Known) -> FileAttr {
         crtime: modified,
         kind: file_type(known),
         perm: known.mode,
-        // Of a directory it would count those in it, and 1 says that nobody has counted.
+        // For a directory this would count its subdirectories; 1 means that they are not counted.
         nlink: known.names,
         uid: known.owner.0,
         gid: known.owner.1,
@@ -131,22 +132,24 @@ pub(super) fn attributes(number: u64, known: &Known) -> FileAttr {
     }
 }
 
-/// Major and minor number as the kernel packs them.
+/// Encodes a major and minor number as the kernel does.
 fn device((major, minor): (u32, u32)) -> u32 {
     (minor & 0xff) | (major << 8) | ((minor & !0xff) << 12)
 }
 
-/// The other way round.
+/// Decodes a device number into its major and minor number.
 pub(super) fn major_minor(device: u32) -> (u32, u32) {
     ((device >> 8) & 0xfff, (device & 0xff) | ((device >> 12) & 0xfff00))
 }
 
-/// What the kernel hears of a name. If that may be out of date, it is to ask for the name before it uses it.
+/// Builds the reply to a lookup. An entry that may be outdated gets a TTL of zero, so the kernel revalidates
+/// it before use.
 pub(super) fn entry(number: u64, known: &Known, is_old: bool) -> EntryResponse {
     let name = if is_old { Duration::ZERO } else { BELIEVED };
-    // What is in a snapshot shows another number than the kernel has for it, and only a question for its attributes can tell that.
+    // A file in a snapshot shows an `st_ino` that differs from its inode number, and only `getattr` can
+    // report that.
     let file = if is_past(FileId(number)) { Duration::ZERO } else { name };
-    // Numbers are never used again.
+    // Inode numbers are never reused.
     EntryResponse::new(file, name, attributes(number, known), Generation(0))
 }
 

@@ -1,4 +1,5 @@
-//! Bytes and attributes of files on loan. Only lengths and times are kept: who reads bytes asks the cluster.
+//! Writes and attribute changes of delegated files. Only lengths and times are kept in memory; data is always
+//! read from the cluster.
 
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -13,11 +14,11 @@ use crate::mount::lent::queue::{Entry, MOST_NUMBERS};
 use crate::payload::MAX_BATCH;
 use crate::time::UnixMs;
 
-/// Longer files, and those that are changed more often, gain nothing: the time goes into their bytes.
+/// Larger files, and files with more edits, gain nothing from a delegation because data transfer dominates.
 const LONGEST: u64 = 4 << 20;
 pub(super) const MOST_EDITS: usize = 1_000;
 
-/// A file while one call changes it.
+/// A file's state while one call edits it.
 struct Editing {
     status: FileStatus,
     turn: Turn,
@@ -26,7 +27,7 @@ struct Editing {
 }
 
 impl Editing {
-    /// So many bytes take the place of those in a range. What only gets longer is the same content.
+    /// Replaces a range with `length` bytes. A pure append keeps the content id.
     fn splice(&mut self, (from, to): (u64, u64), length: u64) {
         if from < to {
             self.status.id = FileId(self.turn.0.0 + self.numbers);

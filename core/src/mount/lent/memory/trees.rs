@@ -1,4 +1,4 @@
-//! What a loan brings.
+//! Loads the tree listing that comes with a delegation.
 
 use alloc::collections::{BTreeMap, VecDeque};
 
@@ -7,7 +7,8 @@ use crate::id::FileId;
 use crate::message::{FileStatus, Loan, StorageOptions};
 
 impl Memory {
-    /// A directory is on loan. `None` if it is unlike the others, or its names are missing: then nothing must be answered any more.
+    /// Adds a newly delegated tree. Returns `None` if its options differ from the others' or its listing is
+    /// incomplete. The mount must then stop serving from memory.
     pub(in crate::mount::lent) fn borrowed(
         &mut self,
         asked: StorageOptions,
@@ -25,7 +26,8 @@ impl Memory {
             let (id, mut names) = (status.node, BTreeMap::new());
             if status.directory {
                 for entry in below.by_ref().take(status.length as usize) {
-                    // Who edits a file has to know its parts, so one that was there is edited by asking.
+                    // Editing a file requires knowing its extents, so existing files are edited through the
+                    // master.
                     let room = if entry.directory { room.saturating_sub(entry.path.len() + 1) } else { 0 };
                     names.insert(entry.path.clone(), entry.node);
                     due.push_back((entry, id, room));
@@ -39,12 +41,12 @@ impl Memory {
         (self.options == (asked, loan.options) && loan.group == self.group).then_some(())
     }
 
-    /// About how many names were listed, if any directory was there before its loan.
+    /// Returns roughly how many names were listed, if any directory existed before its delegation.
     pub(in crate::mount::lent) fn listed(&self) -> Option<u64> {
         Some(self.old.len() as u64).filter(|listed| *listed > 0)
     }
 
-    /// Whether a directory has one that was borrowed.
+    /// Returns whether a directory is the parent of a delegated directory.
     pub(in crate::mount::lent) fn has_loans_in(&self, directory: FileId) -> bool {
         self.loans.contains_key(&directory)
     }
