@@ -136,7 +136,7 @@ impl Appender {
         let most = MAX_BATCH.min(self.target.chunk_bytes);
         if bytes.is_empty() || bytes.len() as u64 > most {
             let text = format!(
-                "{}: a record has 1 to {most} bytes, this one {}; write longer ones in parts",
+                "{}: a record must be 1 to {most} bytes long, not {}; split longer records",
                 self.target.path,
                 bytes.len()
             );
@@ -284,7 +284,7 @@ impl Appender {
                 self.fail(cx, error);
             }
             (Ok(reply), phase) => {
-                let text = format!("unexpected answer with the tail {phase:?}: {reply:?}");
+                let text = format!("unexpected response in tail state {phase:?}: {reply:?}");
                 self.fail(cx, ClientError::Master(MasterError::Protocol(text)));
             }
         }
@@ -299,7 +299,7 @@ impl Appender {
         if cx.now >= self.progress + cx.patience()
             && let Some(why) = self.trouble.take()
         {
-            return self.fail(cx, ClientError::WriteRefused(format!("no chunkserver takes it: {why}")));
+            return self.fail(cx, ClientError::WriteRefused(format!("no chunkserver accepts the append: {why}")));
         }
         if let Some(before) = self.fruitless.checked_sub(1) {
             let due = cx.now + pause(before, cx.config.retry_ms, cx.rng);
@@ -358,7 +358,7 @@ impl Appender {
         match self.batch.as_ref().is_some_and(|batch| batch.sent)
             || matches!(self.phase, Phase::Ending { .. })
         {
-            true => ClientError::Timeout(format!("the last records may have been appended, or not: {why}")),
+            true => ClientError::Timeout(format!("the last records may or may not have been appended: {why}")),
             false => ClientError::WriteRefused(why),
         }
     }
@@ -444,7 +444,7 @@ impl Appender {
         if self.batch.is_some() {
             cx.note(
                 Level::Debug,
-                format!("{}: its tail {} is to be sealed: {why}", self.target.path, grant.chunk),
+                format!("{}: sealing tail {}: {why}", self.target.path, grant.chunk),
             );
             self.trouble = Some(why);
             self.phase = Phase::Ending { grant, due: cx.now, asked: false };

@@ -55,7 +55,7 @@ impl Client {
                 Err(ClientError::Master(MasterError::InvalidArgument(text)))
             }
             Ok(MasterReply::Status(status)) => Ok(status),
-            Ok(reply) => Err(unexpected("the opening for appends", &reply)),
+            Ok(reply) => Err(unexpected("opening a file for append", &reply)),
             Err(error) => Err(error),
         };
         match status {
@@ -81,7 +81,7 @@ impl Client {
     ) {
         match result {
             Ok(MasterReply::Taken(term)) => self.add_appender(now, call, identity, status, term, fx),
-            Ok(reply) => fx.reply(call, Err(unexpected("the taking of a file", &reply))),
+            Ok(reply) => fx.reply(call, Err(unexpected("a request for exclusive access", &reply))),
             Err(error) => fx.reply(call, Err(error)),
         }
     }

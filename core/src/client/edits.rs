@@ -182,7 +182,7 @@ impl Client {
         let Begun { file, chunk_bytes, alone } = match result {
             Ok(MasterReply::Pack(begun)) => begun,
             Ok(reply) => {
-                return self.fail_pack(now, number, &unexpected("the beginning of a pack", &reply), fx);
+                return self.fail_pack(now, number, &unexpected("opening a pack", &reply), fx);
             }
             Err(error) => return self.fail_pack(now, number, &error, fx),
         };
@@ -190,7 +190,7 @@ impl Client {
         let writer = WriterId(self.rng.u64() | 1);
         let Some(pack) = self.packs.packs.get_mut(&number) else { return };
         let term = ExclusiveWriter::NONE;
-        let target = Target { handle, path: "what was changed".into(), file, term, writer, chunk_bytes };
+        let target = Target { handle, path: "edited data".into(), file, term, writer, chunk_bytes };
         self.appenders.insert(handle, Appender::new(target, pack.identity.clone(), None, now));
         let record_bytes = MAX_BATCH.min(chunk_bytes).max(1);
         pack.open = Some(Open { file, handle, record_bytes, appended: 0 });
@@ -345,7 +345,7 @@ impl Client {
         let jobs = core::mem::replace(&mut pack.jobs, rest);
         let result = match result {
             Ok(MasterReply::Edited { edits }) => Ok(edits),
-            Ok(reply) => Err(unexpected("changes of files", &reply)),
+            Ok(reply) => Err(unexpected("file edits", &reply)),
             Err(error) => Err(error),
         };
         let mut edits = match result {

@@ -135,7 +135,7 @@ impl Follower {
             }
             Err(error) => self.reply(cx, Err(error)),
             Ok(reply) => {
-                let error = MasterError::Protocol(alloc::format!("unexpected answer: {reply:?}"));
+                let error = MasterError::Protocol(alloc::format!("unexpected response: {reply:?}"));
                 self.reply(cx, Err(ClientError::Master(error)));
             }
         }

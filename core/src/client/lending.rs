@@ -63,7 +63,7 @@ impl Client {
                     let (handle, file, chunk_bytes) = (self.next_handle(), pack.file, pack.chunk_bytes);
                     let (term, writer) = (ExclusiveWriter::NONE, WriterId(self.rng.u64() | 1));
                     let target =
-                        Target { handle, path: "what was written".into(), file, term, writer, chunk_bytes };
+                        Target { handle, path: "written data".into(), file, term, writer, chunk_bytes };
                     self.appenders.insert(handle, Appender::new(target, identity, None, now));
                     wanted.reply(call, Ok(ClientResponse::Appending { handle, file, length: 0, term: 0 }));
                 }

@@ -102,12 +102,12 @@ impl Client {
         let mut into = Metrics::new();
         let recoveries = self.recoveries + self.writers.values().map(|w| w.recoveries).sum::<u64>();
         let all = [
-            (Gauge, "cairn_client_requests", "Requests to the master under way.", self.requests.len() as u64),
+            (Gauge, "cairn_client_requests", "Requests to the master in flight.", self.requests.len() as u64),
             (Gauge, "cairn_client_writers", "Files being written.", self.writers.len() as u64),
             (Gauge, "cairn_client_appenders", "Files being appended to.", self.appenders.len() as u64),
-            (Gauge, "cairn_client_reads", "Reads under way.", self.reads.len() as u64),
-            (Gauge, "cairn_client_locations", "Locations kept.", self.sources.cache.len() as u64),
-            (Counter, "cairn_client_requests_resent", "Requests sent again.", self.requests.resent),
+            (Gauge, "cairn_client_reads", "Reads in flight.", self.reads.len() as u64),
+            (Gauge, "cairn_client_locations", "Cached extent locations.", self.sources.cache.len() as u64),
+            (Counter, "cairn_client_requests_resent", "Requests that were resent.", self.requests.resent),
             (Counter, "cairn_client_chunks_given_up", "Chunks sealed before they were full.", recoveries),
             (
                 Counter,
@@ -511,7 +511,7 @@ impl Client {
                 self.add_writer(now, handle, upload, identity);
                 Ok(ClientResponse::Created { handle, chunk_bytes: options.chunk_bytes, upload })
             }
-            Ok(reply) => Err(unexpected("the creation", &reply)),
+            Ok(reply) => Err(unexpected("creating a file", &reply)),
             Err(error) => Err(error),
         };
         fx.reply(call, response);
@@ -545,7 +545,7 @@ impl Client {
                 self.sources.cache.insert(plan);
                 Ok(ClientResponse::Opened { handle, length, file })
             }
-            Ok(reply) => Err(unexpected("a question for locations", &reply)),
+            Ok(reply) => Err(unexpected("a location request", &reply)),
             Err(error) => Err(error),
         };
         fx.reply(call, response);
@@ -607,7 +607,7 @@ impl Client {
 }
 
 pub(super) fn unexpected(to: &str, reply: &MasterReply) -> ClientError {
-    ClientError::Master(MasterError::Protocol(format!("unexpected answer to {to}: {reply:?}")))
+    ClientError::Master(MasterError::Protocol(format!("unexpected response to {to}: {reply:?}")))
 }
 
 impl Client {
@@ -644,7 +644,7 @@ impl Machine for Client {
             Sleeper::Follower(_) => (at, "a follower is due"),
             Sleeper::Pack(_) => (at, "a pack is due"),
         });
-        let loans = self.lent.as_ref().and_then(|lent| lent.next_wake()).map(|at| (at, "loans are due"));
+        let loans = self.lent.as_ref().and_then(|lent| lent.next_wake()).map(|at| (at, "a delegation is due"));
         request.into_iter().chain(sleeper).chain(loans).min()
     }
 }

@@ -122,7 +122,7 @@ impl ReadCall {
         let plan = match result {
             Ok(MasterReply::Located(plan)) => plan,
             Ok(reply) => {
-                let text = format!("unexpected answer to a question for locations: {reply:?}");
+                let text = format!("unexpected response to a location request: {reply:?}");
                 return self.fail(cx, sources, ClientError::Master(MasterError::Protocol(text)));
             }
             Err(ClientError::Timeout(text)) => {
@@ -145,12 +145,12 @@ impl ReadCall {
         }
         if wanted >= plan.length {
             reached!("client.end_was_unknown");
-            let text = format!("when {} was opened nobody could tell its length; read it again", self.path);
+            let text = format!("the length of {} was unknown when it was opened; read it again", self.path);
             return self.fail(cx, sources, ClientError::Timeout(text));
         }
         let covers = |e: &ExtentPlan| (e.file_offset..e.file_offset + e.length).contains(&wanted);
         if !plan.extents.iter().any(covers) {
-            let text = format!("{}: the master names no extent for offset {wanted}", self.path);
+            let text = format!("{}: the master returned no extent for offset {wanted}", self.path);
             return self.fail(cx, sources, ClientError::Master(MasterError::Protocol(text)));
         }
         sources.cache.insert(plan);
@@ -228,7 +228,7 @@ impl ReadCall {
                 self.done.insert(piece.at, payload.bytes);
             }
             Ok(payload) => {
-                let text = format!("{from} sent {} bytes at {}", payload.len(), payload.offset);
+                let text = format!("{from} unexpectedly sent {} bytes at offset {}", payload.len(), payload.offset);
                 self.fail_over(cx, sources, (index, read), text, true);
             }
             Err(error) if is_decode => {
@@ -277,7 +277,7 @@ impl ReadCall {
                 let late = late.map(|flight| (flight.read, flight.replica.address.clone()));
                 let Some((read, address)) = late else { break };
                 reached!("client.read_timed_out");
-                let text = format!("{address} did not answer for {} ms", cx.config.read_timeout_ms);
+                let text = format!("{address} did not respond for {} ms", cx.config.read_timeout_ms);
                 self.fail_over(cx, sources, (index, read), text, true);
                 if cx.now >= self.progress + Span(cx.patience().0 / 2) {
                     // A connection to a peer that lost power reports no error. Use the rest of the timeout
@@ -489,7 +489,7 @@ impl ReadCall {
         if let Some(flight) = piece.direct.last() {
             let (chunk, tried) = (piece.extent.chunk.chunk, (piece.tried.len() + piece.direct.len()) as u32);
             let waited = cx.now.since(flight.began).as_ms();
-            let last = format!("{} did not answer for {waited} ms", flight.replica.address);
+            let last = format!("{} did not respond for {waited} ms", flight.replica.address);
             self.trouble.get_or_insert(ClientError::Unreadable { chunk, tried, last });
         }
         self.start_over(cx, sources, index);
@@ -504,7 +504,7 @@ impl ReadCall {
         if piece.extent.replicas.is_empty() {
             if !matches!(self.trouble, Some(ClientError::NoReplica(_))) {
                 let text =
-                    format!("{}: no chunkserver that has {} is there", self.path, piece.extent.chunk.chunk);
+                    format!("{}: no chunkserver that holds {} is available", self.path, piece.extent.chunk.chunk);
                 cx.note(Level::Info, text);
             }
             self.trouble = Some(ClientError::NoReplica(piece.extent.chunk.chunk));

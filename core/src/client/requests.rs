@@ -327,7 +327,7 @@ impl Requests {
         // The queue is ordered by arrival, so the oldest entries expire first.
         while let Some(late) = self.queue.pop_front_if(|queued| queued.deadline <= cx.now) {
             let text =
-                format!("not begun within {} ms: other changes come first", cx.config.operation_deadline_ms);
+                format!("not started within {} ms: queued behind other changes", cx.config.operation_deadline_ms);
             given_up.push((late.then, Err(ClientError::Timeout(text))));
         }
         while let Some(&(at, request)) = self.timers.first() {
@@ -369,10 +369,10 @@ impl Requests {
         reached!("client.request_gave_up");
         let why = match &pending.last_error {
             Some(error) => error.to_string(),
-            None => String::from("no answer"),
+            None => String::from("no response"),
         };
         let text =
-            format!("master did not answer within {} ms, last: {why}", cx.config.operation_deadline_ms);
+            format!("master did not respond within {} ms, last error: {why}", cx.config.operation_deadline_ms);
         Some((pending.then, Err(ClientError::Timeout(text))))
     }
 

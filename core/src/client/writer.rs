@@ -134,7 +134,7 @@ impl Writer {
                 self.fail(cx, error);
             }
             (Ok(reply), phase) => {
-                let text = format!("unexpected answer while {phase:?} chunk {ordinal}: {reply:?}");
+                let text = format!("unexpected response for chunk {ordinal} in phase {phase:?}: {reply:?}");
                 self.fail(cx, ClientError::Master(MasterError::Protocol(text)));
             }
         }
@@ -231,7 +231,7 @@ impl Writer {
                 self.answer_close(cx, Ok(ClientResponse::Status(status)), false);
             }
             Ok(reply) => {
-                let text = format!("unexpected answer to the completion: {reply:?}");
+                let text = format!("unexpected response to completing the upload: {reply:?}");
                 self.answer_close(cx, Err(ClientError::Master(MasterError::Protocol(text))), false);
             }
             Err(ClientError::Master(_)) if !self.streams.is_empty() => {
@@ -385,7 +385,7 @@ impl Writer {
         let stream = &mut self.streams[index];
         let Some(grant) = &stream.grant else { return };
         let culprit = culprit.or(grant.members.first().map(|m| m.server));
-        cx.note(Level::Warn, format!("{} is sealed early: {why}", grant.chunk));
+        cx.note(Level::Warn, format!("sealing {} early: {why}", grant.chunk));
         if let Some(server) = culprit {
             self.avoid.retain(|(s, until)| *s != server && *until > cx.now);
             self.avoid.push((server, cx.now + cx.patience()));
@@ -418,7 +418,7 @@ impl Writer {
             ClientError::Master(_) | ClientError::WriteRefused(_) if self.is_offered => {
                 // A delayed copy of the `CompleteUpload` request may still be executed.
                 reached!("client.offer_outstanding");
-                ClientError::Timeout(format!("the file may appear, or not: {error}"))
+                ClientError::Timeout(format!("the file may or may not have been created: {error}"))
             }
             error => error,
         };

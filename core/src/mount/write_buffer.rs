@@ -198,7 +198,7 @@ mod tests {
                 FileEdit::Append { data } => put(file, None, &data),
                 FileEdit::Grow { length, .. } => put(file, Some(length), &[]),
                 FileEdit::Write { offset, data } => {
-                    assert!(offset as usize <= file.len(), "the master refuses that");
+                    assert!(offset as usize <= file.len(), "the master rejects a write beyond the end");
                     put(file, Some(offset), &data);
                 }
                 other => panic!("{other:?}"),

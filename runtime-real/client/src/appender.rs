@@ -98,7 +98,7 @@ impl IntoFuture for OpenAppend {
                     ending: None,
                     is_closed: false,
                 }),
-                other => unreachable!("{other:?} in answer to OpenAppend"),
+                other => unreachable!("unexpected response to OpenAppend: {other:?}"),
             }
         })
     }
@@ -108,7 +108,7 @@ type Answer = oneshot::Receiver<Result<ClientResponse>>;
 
 /// An append in flight. Await it to get the file offset at which the record was committed.
 #[derive(Debug)]
-#[must_use = "whether the record was appended shows here"]
+#[must_use = "await it to learn whether the record was appended"]
 pub struct Appending(Answer);
 
 impl Future for Appending {
@@ -117,7 +117,7 @@ impl Future for Appending {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<u64>> {
         match ready!(Pin::new(&mut self.0).poll(cx)).unwrap_or(Err(ClientError::Closed)) {
             Ok(ClientResponse::Appended { offset }) => Poll::Ready(Ok(offset)),
-            Ok(other) => unreachable!("{other:?} in answer to Append"),
+            Ok(other) => unreachable!("unexpected response to Append: {other:?}"),
             Err(error) => Poll::Ready(Err(error)),
         }
     }

@@ -239,7 +239,7 @@ impl Cluster {
     pub async fn master(&self, request: MasterRequest) -> Result<MasterReply> {
         match self.call(ClientRequest::Master(request)).await? {
             ClientResponse::Master(reply) => Ok(reply),
-            other => unreachable!("{other:?} in answer to a master request"),
+            other => unreachable!("unexpected response to a master request: {other:?}"),
         }
     }
 

@@ -112,7 +112,7 @@ impl File {
             return Err(ClientError::Master(MasterError::InvalidArgument(text)));
         }
         if status.node.0 == 0 {
-            let text = "the masters are of an earlier release, which can't change files";
+            let text = "the masters run an earlier release that does not support editing files";
             return Err(ClientError::Master(MasterError::Protocol(text.into())));
         }
         // The exact length of a file that is being appended to needs a request for that file.
@@ -244,7 +244,7 @@ impl File {
     pub async fn write_at(&self, offset: u64, bytes: impl Into<Bytes>) -> Result<()> {
         let bytes = bytes.into();
         if offset.checked_add(bytes.len() as u64).is_none() {
-            let text = format!("{} bytes at {offset} are beyond the end of any file", bytes.len());
+            let text = format!("writing {} bytes at offset {offset} exceeds the maximum file size", bytes.len());
             return Err(ClientError::Master(MasterError::InvalidArgument(text)));
         }
         self.write(|held| held.write(Some(offset), &bytes)).await

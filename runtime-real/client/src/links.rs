@@ -71,7 +71,7 @@ impl Cluster {
             path = target_of(&from, now)
                 .ok_or_else(|| ClientError::Master(MasterError::NotFound(way.clone())))?;
         }
-        let text = format!("{named} leads through too many links, or in a circle");
+        let text = format!("{named}: too many links in the path, or a cycle");
         Err(ClientError::Master(MasterError::InvalidArgument(text)))
     }
 
@@ -84,7 +84,8 @@ impl Cluster {
             return Ok(());
         }
         let text = format!(
-            "{path} is a link that {} has made where everybody can: name {} itself, if you mean that",
+            "{path} is a link created by {} in a world-writable directory; \
+            use its target {} directly if you trust it",
             link.owner, link.notes
         );
         Err(ClientError::Master(MasterError::InvalidArgument(text)))

@@ -21,7 +21,7 @@ impl Cluster {
         loop {
             let request = MasterRequest::ListMembers { after, limit: PAGE };
             let MasterReply::Members { members, more, .. } = as_member.master(request).await? else {
-                unreachable!("only members answer ListMembers")
+                unreachable!("unexpected response to ListMembers")
             };
             after = members.last().map(|last| last.name.clone()).filter(|_| more);
             let found = members.into_iter().find(|member| member.name == name);

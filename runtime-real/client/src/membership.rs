@@ -47,7 +47,7 @@ pub fn identity(options: &ClientOptions) -> Result<Option<Identity>, String> {
 }
 
 fn missing(file: &Path) -> String {
-    format!("{}: there is no identity; make one with `cairn join`", file.display())
+    format!("{}: there is no identity; create one with `cairn join`", file.display())
 }
 
 /// Loads this user's settings, using the identity in `file` if given. If no masters are configured, uses
@@ -123,6 +123,6 @@ pub async fn join(invitation: &Invitation, server: Option<ServerId>) -> Result<A
         MasterReply::Joined { proof, certificate, authority, .. } => {
             Ok(Admission { proof, key, certificate, authority })
         }
-        other => Err(ClientError::Master(MasterError::Protocol(format!("{other:?} in answer to Join")))),
+        other => Err(ClientError::Master(MasterError::Protocol(format!("unexpected response to Join: {other:?}")))),
     }
 }

@@ -98,7 +98,7 @@ impl Cluster {
     ) -> Result<ClassProgress> {
         match self.master(MasterRequest::CheckClass { path: path.into(), after }).await? {
             MasterReply::ClassProgress(progress) => Ok(progress),
-            other => unreachable!("{other:?} in answer to CheckClass"),
+            other => unreachable!("unexpected response to CheckClass: {other:?}"),
         }
     }
 
@@ -127,7 +127,7 @@ impl Cluster {
     ) -> Result<(Vec<SnapshotStatus>, Vec<ScheduleStatus>)> {
         match self.master(MasterRequest::ListSnapshots { path }).await? {
             MasterReply::Snapshots { snapshots, schedules } => Ok((snapshots, schedules)),
-            other => unreachable!("{other:?} in answer to ListSnapshots"),
+            other => unreachable!("unexpected response to ListSnapshots: {other:?}"),
         }
     }
 
@@ -136,7 +136,7 @@ impl Cluster {
     pub async fn weigh_snapshots(&self, path: impl Into<String>, names: &[String]) -> Result<u64> {
         match self.master(MasterRequest::WeighSnapshots { path: path.into(), names: names.to_vec() }).await? {
             MasterReply::Weight { bytes } => Ok(bytes),
-            other => unreachable!("{other:?} in answer to WeighSnapshots"),
+            other => unreachable!("unexpected response to WeighSnapshots: {other:?}"),
         }
     }
 
@@ -144,7 +144,7 @@ impl Cluster {
     pub async fn users(&self, chunk: ChunkId) -> Result<ChunkUsers> {
         match self.master(MasterRequest::FindUsers { chunk }).await? {
             MasterReply::Users(users) => Ok(users),
-            other => unreachable!("{other:?} in answer to FindUsers"),
+            other => unreachable!("unexpected response to FindUsers: {other:?}"),
         }
     }
 
@@ -157,7 +157,7 @@ impl Cluster {
     async fn list_classes(&self, path: Option<String>) -> Result<Vec<ClassStatus>> {
         match self.master(MasterRequest::ListClasses { path }).await? {
             MasterReply::Classes { classes } => Ok(classes),
-            other => unreachable!("{other:?} in answer to ListClasses"),
+            other => unreachable!("unexpected response to ListClasses: {other:?}"),
         }
     }
 
@@ -170,7 +170,7 @@ impl Cluster {
     pub async fn delete(&self, path: impl Into<String>, recursive: bool) -> Result<TrashId> {
         match self.master(MasterRequest::Delete { path: path.into(), recursive }).await? {
             MasterReply::Trashed(entry) => Ok(entry),
-            other => unreachable!("{other:?} in answer to Delete"),
+            other => unreachable!("unexpected response to Delete: {other:?}"),
         }
     }
 
@@ -203,7 +203,7 @@ impl Cluster {
                 Ok(MasterReply::Deleted { files }) => {
                     answers.extend(files.into_iter().zip(&step).map(|(file, asked)| file.at(&asked.path)));
                 }
-                Ok(other) => unreachable!("{other:?} in answer to DeleteFiles"),
+                Ok(other) => unreachable!("unexpected response to DeleteFiles: {other:?}"),
                 Err(error) if answers.is_empty() => return Err(error),
                 Err(error) => {
                     let error = match error {
@@ -222,7 +222,7 @@ impl Cluster {
     /// or [`MasterError::NotFound`]. See [`Cluster::delete_files`].
     pub async fn delete_if(&self, path: impl Into<String>, file: FileId) -> Result<TrashId> {
         let mut answers = self.delete_files([(path, Some(file))]).await?;
-        Ok(answers.pop().unwrap_or_else(|| unreachable!("one answer for one file"))?)
+        Ok(answers.pop().unwrap_or_else(|| unreachable!("one result per file"))?)
     }
 
     /// Lists the restorable entries of the trash, page by page, oldest first.
@@ -240,7 +240,7 @@ impl Cluster {
     ) -> Result<String> {
         match self.master(MasterRequest::Restore { entry, path: path.into(), to }).await? {
             MasterReply::Restored(path) => Ok(path),
-            other => unreachable!("{other:?} in answer to Restore"),
+            other => unreachable!("unexpected response to Restore: {other:?}"),
         }
     }
 
@@ -305,7 +305,7 @@ impl Cluster {
     pub async fn status(&self) -> Result<ClusterStatus> {
         match self.master(MasterRequest::ClusterStatus).await? {
             MasterReply::Cluster(status) => Ok(status),
-            other => unreachable!("{other:?} in answer to ClusterStatus"),
+            other => unreachable!("unexpected response to ClusterStatus: {other:?}"),
         }
     }
 
@@ -344,7 +344,7 @@ impl Cluster {
     pub async fn strays(&self, after: Option<ChunkId>) -> Result<(Vec<Stray>, Option<ChunkId>)> {
         match self.master(MasterRequest::ListStrays { after, limit: FSCK_PAGE }).await? {
             MasterReply::Strays { strays, next } => Ok((strays, next)),
-            other => unreachable!("{other:?} in answer to ListStrays"),
+            other => unreachable!("unexpected response to ListStrays: {other:?}"),
         }
     }
 
@@ -354,7 +354,7 @@ impl Cluster {
         Box::pin(async move {
             match self.master(request).await? {
                 MasterReply::Status(status) => Ok(status),
-                other => unreachable!("{other:?} in answer to a question for a file"),
+                other => unreachable!("unexpected response instead of a file status: {other:?}"),
             }
         })
     }
@@ -386,7 +386,7 @@ impl Listing {
                 self.after = entries.last().map(|entry| entry.path.clone());
                 Ok(Some(entries))
             }
-            other => unreachable!("{other:?} in answer to List"),
+            other => unreachable!("unexpected response to List: {other:?}"),
         }
     }
 
@@ -420,7 +420,7 @@ impl TrashListing {
                 self.after = entries.last().map(|entry| entry.id);
                 Ok(Some(entries))
             }
-            other => unreachable!("{other:?} in answer to ListTrash"),
+            other => unreachable!("unexpected response to ListTrash: {other:?}"),
         }
     }
 
@@ -455,7 +455,7 @@ impl FsckScan {
                 self.after = next;
                 Ok(Some(findings))
             }
-            other => unreachable!("{other:?} in answer to Fsck"),
+            other => unreachable!("unexpected response to Fsck: {other:?}"),
         }
     }
 

@@ -96,7 +96,7 @@ impl CairnStore {
                 return Ok((reader, status));
             }
         }
-        Err(generic(format!("{path} is replaced all the time")))
+        Err(generic(format!("cannot open {path}: it keeps being replaced")))
     }
 
     /// Lists the files and subdirectories of one directory. A missing directory is empty.
@@ -199,7 +199,7 @@ impl ObjectStore for CairnStore {
         let replace = match options.mode {
             PutMode::Overwrite => true,
             PutMode::Create => false,
-            PutMode::Update(_) => return Err(not_implemented("put_opts of a certain version")),
+            PutMode::Update(_) => return Err(not_implemented("put_opts with a specific version")),
         };
         let failure = |error| failure(location, error);
         let mut writer = self.create(location, replace).await?;
@@ -223,7 +223,7 @@ impl ObjectStore for CairnStore {
 
     async fn get_opts(&self, location: &Path, options: GetOptions) -> object_store::Result<GetResult> {
         if options.version.is_some() {
-            return Err(not_implemented("get_opts of a certain version"));
+            return Err(not_implemented("get_opts with a specific version"));
         }
         let (mut reader, status) = self.open(location).await?;
         let meta = meta(location.clone(), &status);

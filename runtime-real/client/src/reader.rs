@@ -53,7 +53,7 @@ impl std::fmt::Debug for FileReader {
 impl FileReader {
     pub(super) fn new(cluster: Cluster, opened: ClientResponse) -> FileReader {
         let ClientResponse::Opened { handle, length, file: id } = opened else {
-            unreachable!("{opened:?} in answer to Open")
+            unreachable!("unexpected response to Open: {opened:?}")
         };
         FileReader {
             cluster,
@@ -207,7 +207,7 @@ fn data(
 ) -> Result<Vec<Bytes>> {
     match answer.unwrap_or(Err(ClientError::Closed))? {
         ClientResponse::Data(parts) => Ok(parts),
-        other => unreachable!("{other:?} in answer to Read"),
+        other => unreachable!("unexpected response to Read: {other:?}"),
     }
 }
 
@@ -248,7 +248,7 @@ impl AsyncSeek for FileReader {
             SeekFrom::Current(by) => self.position.checked_add_signed(by),
         };
         let target = target
-            .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "seek before the file's beginning"))?;
+            .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "cannot seek before the start of the file"))?;
         self.seek_to(target);
         Ok(())
     }

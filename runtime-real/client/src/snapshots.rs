@@ -74,7 +74,7 @@ impl Cluster {
         let request = MasterRequest::DeleteWithSnapshots { path: path.clone(), recursive, dry_run: false };
         match self.master(request).await {
             Ok(MasterReply::Trashed(entry)) => Ok(entry),
-            Ok(other) => unreachable!("{other:?} in answer to DeleteWithSnapshots"),
+            Ok(other) => unreachable!("unexpected response to DeleteWithSnapshots: {other:?}"),
             Err(error) if is_unsupported(&error) => fallback::delete(self, &path, recursive).await,
             Err(error) => Err(error),
         }
@@ -101,7 +101,7 @@ impl Cluster {
     ) -> Result<BorrowedSnapshot> {
         let pack = match self.master(MasterRequest::BeginPack { options: StorageOptions::default() }).await? {
             MasterReply::Pack(pack) => pack.file,
-            other => unreachable!("{other:?} in answer to BeginPack"),
+            other => unreachable!("unexpected response to BeginPack: {other:?}"),
         };
         let (path, name, cluster) = (path.into(), name.into(), self.clone());
         let keeper = tokio::spawn(async move {
@@ -182,7 +182,7 @@ impl Differences {
                         return Ok(Some(differences));
                     }
                 }
-                Ok(other) => unreachable!("{other:?} in answer to DiffSnapshots"),
+                Ok(other) => unreachable!("unexpected response to DiffSnapshots: {other:?}"),
                 Err(ClientError::Master(MasterError::Changed(_)))
                     if after.is_some_and(|place| place.line == 0 || self.to.is_some()) =>
                 {

@@ -26,8 +26,8 @@ impl Cluster {
         match tokio::time::timeout(ANSWERS_WITHIN, asked).await {
             Ok(answer) => answer.map(drop),
             Err(_) => Err(ClientError::Timeout(match self.silent_for(Duration::ZERO) {
-                Some((master, why)) => format!("the master at {master} does not answer: {why}"),
-                None => "no master answers".into(),
+                Some((master, why)) => format!("the master at {master} does not respond: {why}"),
+                None => "no master responds".into(),
             })),
         }
     }

@@ -88,7 +88,7 @@ impl IntoFuture for CreateFile {
                     status: None,
                     failed: None,
                 }),
-                other => unreachable!("{other:?} in answer to Create"),
+                other => unreachable!("unexpected response to Create: {other:?}"),
             }
         })
     }
@@ -237,7 +237,7 @@ impl FileWriter {
                 self.status = Some(status.clone());
                 Poll::Ready(Ok(status))
             }
-            Ok(other) => unreachable!("{other:?} in answer to Close"),
+            Ok(other) => unreachable!("unexpected response to Close: {other:?}"),
             Err(error) => {
                 self.failed = Some(error.clone());
                 Poll::Ready(Err(error))

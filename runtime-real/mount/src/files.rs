@@ -105,7 +105,7 @@ impl OpenFile {
     /// Fails if the file has lost its locks or its delegated changes.
     pub(crate) fn check(&self) -> Result<()> {
         match self.is_lost.load(Ordering::Relaxed) {
-            true => Err(ClientError::Stale("what was known of a file whose locks or loan have ended".into())),
+            true => Err(ClientError::Stale("a file whose locks or delegation have ended".into())),
             false => Ok(()),
         }
     }
@@ -223,7 +223,7 @@ impl OpenFile {
             if sent.is_ok() && locked(&open.later).is_due() {
                 sent = open.send(0).await;
             }
-            sent.unwrap_or_else(|error| tracing::warn!("sending what was written: {error}"));
+            sent.unwrap_or_else(|error| tracing::warn!("cannot flush buffered writes: {error}"));
             open.is_sending.store(false, Ordering::Relaxed);
         });
     }
@@ -424,7 +424,7 @@ impl Files {
             tokio::time::sleep(ELSEWHERE.saturating_sub(since.elapsed())).await;
             if let Err(error) = cluster.purge_trash(&[entry]).await {
                 // The trash entry expires on its own after a few days.
-                tracing::warn!("freeing what was deleted while it was open: {error}");
+                tracing::warn!("cannot purge a file that was deleted while open: {error}");
             }
         });
     }

@@ -85,10 +85,10 @@ pub enum MountError {
     #[error(transparent)]
     Cluster(#[from] ClientError),
     /// The masters do not support mounts.
-    #[error("the masters are of an earlier release; upgrade them first")]
+    #[error("the masters run an earlier release that does not support mounts; upgrade them first")]
     Outdated,
     /// The path to mount is not a directory.
-    #[error("{0} is no directory of the cluster")]
+    #[error("{0} is not a directory in the cluster")]
     NotADirectory(String),
     /// The kernel rejected the mount.
     #[error("{}: {error}{hint}", .at.display())]
@@ -213,10 +213,12 @@ fn hint(error: &std::io::Error) -> &'static str {
     let has_device = Path::new("/dev/fuse").exists();
     match error.kind() {
         _ if !has_device => {
-            "; this machine has no /dev/fuse: `modprobe fuse` brings it, in a container `--device /dev/fuse`"
+            "; /dev/fuse is missing: run `modprobe fuse`, or start the container with \
+            `--device /dev/fuse`"
         }
         std::io::ErrorKind::NotFound | std::io::ErrorKind::PermissionDenied => {
-            "; users who are not root mount with `fusermount3` of the package fuse3, and a container needs `--device /dev/fuse --cap-add SYS_ADMIN`"
+            "; non-root users need `fusermount3` from the package fuse3, and a container needs \
+            `--device /dev/fuse --cap-add SYS_ADMIN`"
         }
         _ => "",
     }
@@ -227,7 +229,7 @@ impl Mounted {
     pub async fn unmounted(&self) -> Result<(), String> {
         match self.ended.clone().wait_for(Option::is_some).await {
             Ok(end) => end.clone().unwrap_or(Ok(())),
-            Err(_) => Err("its thread is gone".to_owned()),
+            Err(_) => Err("the FUSE thread exited unexpectedly".to_owned()),
         }
     }
 
@@ -244,7 +246,7 @@ impl Mounted {
             let mut ended =
                 asked.map_err(|end| end.to_string()).and_then(|done| done.map_err(|error| error.to_string()));
             if ended.is_ok() {
-                let in_use = || Err("it is still in use, and ends now for those who use it".to_owned());
+                let in_use = || Err("the mount is still in use; programs that use it lose access now".to_owned());
                 ended = tokio::time::timeout(IN_USE, self.unmounted()).await.unwrap_or_else(|_| in_use());
             }
             self.flush().await.and(ended)

@@ -17,7 +17,7 @@ pub(crate) async fn call(cluster: &Cluster, call: LoanCall) -> Result<()> {
 pub(crate) async fn begin(cluster: &Cluster) -> Result<()> {
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let host: String = name.chars().filter(|c| c.is_ascii_graphic()).collect();
-    let host = if host.is_empty() { "a machine without a name".to_owned() } else { host };
+    let host = if host.is_empty() { "unnamed host".to_owned() } else { host };
     call(cluster, LoanCall::Begin { host, options: cluster.storage() }).await
 }
 

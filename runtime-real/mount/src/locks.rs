@@ -53,7 +53,7 @@ impl Locks {
                 locked(&self.held).heard(pack.file, since);
                 Ok(pack.file)
             }
-            other => unreachable!("{other:?} in answer to BeginPack"),
+            other => unreachable!("unexpected response to BeginPack: {other:?}"),
         }
     }
 
@@ -62,7 +62,7 @@ impl Locks {
         let holder = self.holder().await?;
         match self.cluster.master(MasterRequest::TestLock { holder, file, lock }).await? {
             MasterReply::Lock(lock) => Ok(lock),
-            other => unreachable!("{other:?} in answer to TestLock"),
+            other => unreachable!("unexpected response to TestLock: {other:?}"),
         }
     }
 

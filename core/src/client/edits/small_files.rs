@@ -100,7 +100,7 @@ impl Client {
                 }
                 Ok(ClientResponse::Created { handle, chunk_bytes, upload: UploadId(0) })
             }
-            Ok(reply) => Err(unexpected("the creation", &reply)),
+            Ok(reply) => Err(unexpected("creating a file", &reply)),
             Err(error) => Err(error),
         };
         fx.reply(call, response);
@@ -152,7 +152,7 @@ impl Client {
         let asked = draft.asked.unwrap_or_default();
         let upload = match result {
             Ok(MasterReply::Upload { upload, .. }) => upload,
-            Ok(reply) => return refuse(asked, &unexpected("the creation", &reply), fx),
+            Ok(reply) => return refuse(asked, &unexpected("creating a file", &reply), fx),
             Err(error) => return refuse(asked, &error, fx),
         };
         self.add_writer(now, handle, upload, draft.identity);
@@ -208,5 +208,5 @@ fn refuse(asked: Vec<Asked>, error: &ClientError, fx: &mut Fx) {
 
 /// Returns the error for a small file that can no longer be packed because authentication was enabled.
 pub(super) fn was_closed() -> ClientError {
-    ClientError::Master(MasterError::Busy("the cluster was closed meanwhile: store the file again".into()))
+    ClientError::Master(MasterError::Busy("authentication was just enabled on the cluster; store the file again".into()))
 }

@@ -19,5 +19,5 @@ fn chunkservers_that_know_no_logs_end_in_a_refusal() {
     let refused = cluster.ask(ClientRequest::Append { handle, record, expected: None });
     assert!(matches!(refused, Err(ClientError::WriteRefused(_))), "{refused:?}");
     let tails = cluster.count(|m| matches!(body(m), Some(MasterRequest::OpenTail { .. })));
-    assert!(tails < 200, "{tails} tails were opened for nothing");
+    assert!(tails < 200, "{tails} tails were opened in vain");
 }

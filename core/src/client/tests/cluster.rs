@@ -163,7 +163,7 @@ impl Cluster {
             }
             self.turn();
         }
-        panic!("{call} was never answered");
+        panic!("{call} never completed");
     }
 
     /// Delivers one message, or advances to the next wake if there is none.
@@ -171,7 +171,7 @@ impl Cluster {
         if let Some((to, message)) = self.wire.pop_front() {
             return self.deliver(to, message);
         }
-        let (at, _) = self.client.next_wake().expect("the client waits for nothing");
+        let (at, _) = self.client.next_wake().expect("the client has no timer set");
         self.now = self.now.max(at);
         self.feed(Input::Wake);
     }
@@ -263,19 +263,19 @@ impl Cluster {
                 Effect::Send { to, message } => self.wire.push_back((to, message)),
                 Effect::Reply { call, response } => {
                     let again = self.answers.insert(call, response);
-                    assert!(again.is_none(), "{call} was answered twice");
+                    assert!(again.is_none(), "{call} completed twice");
                 }
                 Effect::Note { level, text } => {
                     assert_ne!(level, crate::machine::Level::Alarm, "{text}");
                 }
                 Effect::Close { peer } => self.dead.retain(|address| peer != Peer::Dial(address.clone())),
-                other => panic!("a client does not want {other:?}"),
+                other => panic!("unexpected effect from a client: {other:?}"),
             }
         }
     }
 
     fn deliver(&mut self, to: Peer, message: Message) {
-        let Peer::Dial(address) = &to else { panic!("a client dials") };
+        let Peer::Dial(address) = &to else { panic!("a client only uses outgoing connections") };
         let fate = if self.dead.contains(address) { Fate::Lost } else { (self.script)(address, &message) };
         self.sent.push((address.clone(), message.clone()));
         if matches!(fate, Fate::Broken | Fate::BrokenAfter) {

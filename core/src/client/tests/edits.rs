@@ -87,7 +87,7 @@ fn a_client_does_nothing_while_it_waits_for_a_pack() {
     while calls.iter().any(|call| !cluster.answers.contains_key(call)) {
         cluster.turn();
         turns += 1;
-        assert!(turns < 300, "it turns round and round at {}", cluster.now);
+        assert!(turns < 300, "the client is spinning at {}", cluster.now);
     }
     assert!(cluster.now.0 > 6_000_000_000, "{}", cluster.now);
     assert_eq!(lengths(&cluster.edited), [3, 3]);
@@ -133,7 +133,7 @@ fn each_call_gets_its_own_answers_whatever_was_refused_to_others() {
     assert_eq!(
         cluster.sent.iter().map(|(_, message)| of_record(message)).max(),
         Some(8),
-        "one record has all"
+        "one request contains all edits"
     );
 }
 

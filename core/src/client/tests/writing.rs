@@ -64,7 +64,7 @@ fn a_lost_primary_is_avoided_and_the_writer_goes_on_at_the_sealed_length() {
         });
         cluster.seal_keeps = keeps;
         closed_with(cluster.put("/a", &data, 64), 250);
-        assert_eq!(cluster.stored("/a"), data, "a seal that keeps {keeps} % of what was in doubt");
+        assert_eq!(cluster.stored("/a"), data, "a seal that retains {keeps} % of the uncommitted bytes");
         assert!(avoids(&cluster, 1));
     }
 }
@@ -192,7 +192,7 @@ fn a_grant_that_never_works_ends_in_a_refusal() {
     let refused = cluster.put("/a", &bytes(10), 10);
     assert!(matches!(refused, Err(ClientError::WriteRefused(_))), "{refused:?}");
     let opens = cluster.count(|m| matches!(body(m), Some(MasterRequest::OpenChunk { .. })));
-    assert!(opens < 200, "{opens} chunks were opened for nothing");
+    assert!(opens < 200, "{opens} chunks were opened in vain");
 }
 
 #[test]
@@ -257,7 +257,7 @@ fn no_more_changes_are_under_way_than_a_master_remembers() {
     let calls: Vec<_> = (0..200).map(|n| cluster.call(mkdir(n))).collect();
     let asked = |m: &Message| matches!(body(m), Some(MasterRequest::Mkdir { .. }));
     cluster.drain();
-    assert_eq!(cluster.count(asked), 48, "as long as none of them has its answer");
+    assert_eq!(cluster.count(asked), 48, "while none of them has completed");
     for call in calls {
         let answer = cluster.settle(call);
         assert!(matches!(answer, Ok(ClientResponse::Master(_))), "{answer:?}");

@@ -177,7 +177,7 @@ impl Lent {
     fn on_lent(&mut self, now: Time, asked: Borrowing, Changed { numbers, clock, loan, .. }: Changed) {
         let Some(loan @ Loan { holder, .. }) = loan else {
             let error =
-                MasterError::Protocol("the master has neither lent a directory nor refused to".into());
+                MasterError::Protocol("the master neither granted nor rejected the delegation".into());
             return self.out.push_back(Out::Reply(asked.call.id, Err(ClientError::Master(error))));
         };
         let status = loan.status.clone();

@@ -50,7 +50,7 @@ impl File {
                 MasterRequest::LocateFile { file: reader.id(), offset: at, length: reader.len() - at };
             let extents = match self.cluster.master(request).await? {
                 MasterReply::Located(plan) => plan.extents,
-                other => unreachable!("{other:?} in answer to LocateFile"),
+                other => unreachable!("unexpected response to LocateFile: {other:?}"),
             };
             let mut uses: HashMap<(ChunkId, u64), u32> = HashMap::new();
             for (chunk, from, _) in extents.iter().map(part) {

@@ -23,7 +23,7 @@ struct Unanswered<'a>(Option<&'a File>);
 impl Drop for Unanswered<'_> {
     fn drop(&mut self) {
         if let Some(file) = self.0 {
-            let text = "bytes were added at the end, and nobody waited for the answer";
+            let text = "an append was cancelled in flight, so its outcome is unknown";
             file.state().fail(&ClientError::Timeout(text.into()));
         }
     }
@@ -109,7 +109,7 @@ impl File {
                 done(&mut state);
                 Ok(offset)
             }
-            other => unreachable!("{other:?} in answer to Edit"),
+            other => unreachable!("unexpected response to Edit: {other:?}"),
         }
     }
 }

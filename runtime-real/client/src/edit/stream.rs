@@ -118,7 +118,7 @@ impl AsyncSeek for FileStream {
                 SeekFrom::Current(by) => position.checked_add_signed(by),
                 SeekFrom::End(by) => file.len().await?.checked_add_signed(by),
             };
-            let text = "a place before the file's beginning";
+            let text = "cannot seek before the start of the file";
             place.ok_or_else(|| ClientError::Master(MasterError::InvalidArgument(text.into())))
         }));
         Ok(())

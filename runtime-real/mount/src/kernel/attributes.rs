@@ -269,7 +269,7 @@ impl Kernel {
         let file = self.file(number);
         match self.ask(context, MasterRequest::Xattrs { file }).await? {
             Ok(MasterReply::Xattrs { attributes }) => Ok(attributes),
-            Ok(other) => unreachable!("{other:?} in answer to Xattrs"),
+            Ok(other) => unreachable!("unexpected response to Xattrs: {other:?}"),
             Err(error) => Err(self.refusal(context, &error, &[file])),
         }
     }

@@ -59,7 +59,7 @@ impl Kernel {
                 open.listing.take(entries, more);
                 open.as_of = as_of;
             }
-            other => unreachable!("{other:?} in answer to List"),
+            other => unreachable!("unexpected response to List: {other:?}"),
         }))
     }
 

@@ -29,7 +29,7 @@ pub(super) fn kind_of(lock: LockType) -> LockKind {
 
 /// Maps a cluster error to `ENOLCK`, the only errno that lock calls have for a server failure.
 fn no_lock(error: ClientError) -> Errno {
-    tracing::warn!("a lock: {error}");
+    tracing::warn!("lock request failed: {error}");
     Errno::ENOLCK
 }
 

@@ -198,7 +198,7 @@ impl Kernel {
         let request = MasterRequest::Unlink { path, directory, keep_ms };
         match self.answer(context, cluster.master(request)).await? {
             Ok(MasterReply::Trashed(entry)) => self.lose_name(&cluster, number, keep_ms, entry),
-            Ok(other) => unreachable!("{other:?} in answer to Unlink"),
+            Ok(other) => unreachable!("unexpected response to Unlink: {other:?}"),
             Err(error) => return Err(self.refusal(context, &error, &[self.file(name.0)])),
         }
         locked(&self.nodes).unlinked(name.0.0, name.1);
@@ -231,7 +231,7 @@ impl Kernel {
         let request = MasterRequest::Move { from: path, to: new_path, replace, keep_ms };
         match self.answer(context, cluster.master(request)).await? {
             Ok(MasterReply::Trashed(entry)) => self.lose_name(&cluster, replaced, keep_ms, entry),
-            Ok(other) => unreachable!("{other:?} in answer to Move"),
+            Ok(other) => unreachable!("unexpected response to Move: {other:?}"),
             Err(error) => return Err(self.refusal(context, &error, &[self.file(from.0), self.file(to.0)])),
         }
         if moved != replaced || moved.is_none() {

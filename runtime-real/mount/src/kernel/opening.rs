@@ -204,7 +204,7 @@ impl Kernel {
         if handle.how.writes {
             locked(&handle.file.later).is_allowed = false;
         }
-        sent.unwrap_or_else(|error| tracing::warn!("closing a file: {error}"));
+        sent.unwrap_or_else(|error| tracing::warn!("cannot close a file cleanly: {error}"));
         self.known(number.0);
         self.files.close(id.0);
         locked(&self.nodes).closed(number.0);

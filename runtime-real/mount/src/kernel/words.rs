@@ -64,7 +64,7 @@ pub(super) fn of_bytes(error: Errno) -> Errno {
         Errno::ENOENT => Errno::ESTALE,
         Errno::ENOSPC | Errno::EFBIG | Errno::EINTR | Errno::ESTALE | Errno::EIO => error,
         other => {
-            tracing::warn!("an open file can't be used: {}", std::io::Error::from_raw_os_error(other.code()));
+            tracing::warn!("I/O on an open file failed: {}", std::io::Error::from_raw_os_error(other.code()));
             Errno::EIO
         }
     }
