@@ -1,4 +1,5 @@
-//! Lists the kept plans, so that storms can be made of them, and the texts of defects.
+//! Embeds the regression plans, which the `kept` profile varies, and the definitions of the hand-written
+//! mutants.
 
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
@@ -22,7 +23,7 @@ fn main() -> io::Result<()> {
     )
 }
 
-/// The files of one kind, in order.
+/// Returns the sorted paths of the files in `directory` that have `extension`.
 fn files(directory: &Path, extension: &str) -> io::Result<Vec<PathBuf>> {
     println!("cargo::rerun-if-changed={}", directory.display());
     let mut files = Vec::new();

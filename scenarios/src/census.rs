@@ -1,5 +1,5 @@
-//! What storms make use of, over all runs of this process: which requests somebody sends, which records masters write, and which marks are
-//! reached. What nobody uses, nobody checks.
+//! Coverage of all simulation runs in this process: which requests are sent, which log records the masters
+//! write, and which coverage marks are reached. Code that no run uses is not checked.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -12,11 +12,11 @@ use cairn_core::message::{MasterRequest, Message};
 use crate::cluster::Cluster;
 use crate::profile::Profile;
 
-/// The storms of CI: which, from which seed on, and how many.
+/// The sweeps that CI runs: profile, first seed and number of seeds.
 pub const CI: &[(Profile, u64, u64)] =
     &[(Profile::All, 1_000, 24), (Profile::Short, 1, 100), (Profile::Kept, 1, 100), (Profile::Cold, 1, 12)];
 
-/// Requests and records that no storm of CI has, and why that may be.
+/// Requests and log records that CI's runs need not reach, each with the reason.
 pub const UNREACHED: &[(&str, &str)] = &[
     ("record.Adopt", "earlier releases wrote it; `catalog::tests` has it"),
     ("record.BorrowSnapshot", BORROWED),
@@ -50,7 +50,7 @@ fn count(what: &'static str, name: &'static str) {
     *USED.lock().unwrap_or_else(PoisonError::into_inner).entry((what, name)).or_default() += 1;
 }
 
-/// Counts the requests that masters are sent.
+/// Counts the requests that are sent to masters.
 pub(crate) fn watch(cluster: &Cluster) {
     cluster.world.observe_messages(|_, _, _, message| {
         if let Message::MasterRequest { body, .. } = message {
@@ -66,7 +66,7 @@ pub(crate) fn record(op: u8) {
     }
 }
 
-/// All requests, records and marks by name, and how often each was used.
+/// Returns the use count of every request, record and coverage mark, by name.
 pub fn all() -> BTreeMap<String, u64> {
     let used = USED.lock().unwrap_or_else(PoisonError::into_inner);
     let kinds = [("request", MasterRequest::NAMES), ("record", Command::NAMES)];
@@ -77,7 +77,7 @@ pub fn all() -> BTreeMap<String, u64> {
     counts.chain(marks).collect()
 }
 
-/// What of all that was never used, and has no test of its own either.
+/// Returns the names in `all` that were never used and have no directed test.
 pub fn missed(all: &BTreeMap<String, u64>) -> Vec<&str> {
     let is_missed =
         |(name, count): &(&String, &u64)| **count == 0 && !mark::DIRECTED.contains(&name.as_str());

@@ -1,4 +1,5 @@
-//! A whole cluster in a simulated world: started from a shape, struck by role, asked in few words.
+//! A cluster in a simulated world: starts the nodes that a shape describes, resolves fault targets by role,
+//! and offers queries for checkers and tests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -26,36 +27,35 @@ use crate::shape::{ServerShape, Shape};
 /// The first master's name and address.
 pub const MASTER: &str = "master";
 
-/// A checker's question is answered or given up within this time.
+/// Timeout for a checker's requests.
 pub(crate) const ANSWER_WITHIN: Span = Span::from_ms(30_000);
 
-/// Inputs of a run at the most, far above what any storm takes: a run that exceeds it grows without bound.
+/// Maximum number of inputs in a run. It is far above what any run needs, so exceeding it indicates unbounded
+/// growth.
 const INPUTS_MAX: u64 = 20_000_000;
 
-/// Messages, disk operations and wakings under way at once.
+/// Maximum number of pending messages, disk operations and timers.
 const EVENTS_MAX: usize = 1_000_000;
 
-/// Bytes of a kept trace.
+/// Maximum size of a recorded trace, in bytes.
 const TRACE_MAX: usize = 4 << 30;
 
-/// A file: server, volume and path.
+/// The location of a file: server, volume and path.
 pub(crate) type Place = (String, u16, String);
 
 /// A running cluster.
 #[derive(Clone)]
 pub struct Cluster {
-    /// Where it runs.
     pub world: World,
-    /// What it is like.
+    /// The cluster's topology and settings.
     pub shape: Arc<Shape>,
-    /// Its clients.
     pub clients: Vec<ClientHandle>,
     pub(crate) link: Link,
-    /// For checkers of chunkservers.
+    /// Change tracking for the chunkserver checkers.
     pub(crate) changes: Changes,
-    /// What several masters have agreed on.
+    /// What the Raft group has committed.
     pub(crate) decided: Decided,
-    /// How operators said that files are to be kept.
+    /// The storage classes that operators have requested.
     pub(crate) said: Said,
     memory: Arc<Mutex<Memory>>,
 }
@@ -68,24 +68,26 @@ struct Memory {
     cued_chunk: Option<ChunkId>,
     power_cuts: BTreeMap<String, Time>,
     disk_errors: BTreeSet<String>,
-    /// When clocks were last set ahead.
+    /// When each node's clock last jumped ahead.
     jumps: BTreeMap<String, Time>,
-    /// Under which boot the latest journal of each volume was begun: as long as that lasts, it has no holes.
+    /// Each volume's latest journal and the boot in which it was created. The journal has no holes as long as
+    /// that boot lasts.
     journal_boots: BTreeMap<(String, u16), (Arc<str>, BootId)>,
-    /// When a journal's end flipped, and the boot in which it is told from a torn write.
+    /// When a bit near the end of a node's journal was flipped, and the boot during which that can be
+    /// distinguished from a torn write.
     torn_journals: BTreeMap<String, (Time, Option<BootId>)>,
     struck: bool,
-    /// Servers that joined later: their racks.
+    /// The racks of the servers that joined later.
     joined: Vec<String>,
     /// Clients that serve mounts.
     hosts: Vec<String>,
-    /// Records of the operation log that a master has removed, since it has a checkpoint of them.
+    /// Operation log records that a master has removed because a checkpoint covers them.
     removed_log: Records,
-    /// Masters without which an operator has had the cluster go on.
+    /// Masters that an operator has abandoned by forcing the cluster to continue without them.
     given_up: BTreeSet<String>,
 }
 
-/// The world that suits a shape.
+/// Returns the simulation options for a shape.
 pub fn options(shape: &Shape) -> Options {
     Options {
         link: link(shape),
@@ -101,7 +103,7 @@ pub fn options(shape: &Shape) -> Options {
     }
 }
 
-/// What the volumes of all chunkservers are on.
+/// Returns the medium of every chunkserver volume.
 fn media(shape: &Shape) -> BTreeMap<(String, u16), Medium> {
     let of = |(i, server): (usize, &ServerShape)| {
         let media: Vec<Medium> = server.media.clone();
@@ -110,7 +112,7 @@ fn media(shape: &Shape) -> BTreeMap<(String, u16), Medium> {
     shape.servers.iter().enumerate().flat_map(of).collect()
 }
 
-/// How a shape's disks behave while nothing is wrong with them.
+/// Returns the behavior of a shape's disks while no fault is active.
 pub(crate) fn disk(shape: &Shape) -> DiskFaults {
     DiskFaults { slow_factor: shape.disk_slow_factor, ..DiskFaults::default() }
 }
@@ -120,9 +122,9 @@ fn link(shape: &Shape) -> Link {
 }
 
 impl Cluster {
-    /// Starts master, chunkservers and clients; none of them is ready yet.
+    /// Starts the masters, chunkservers and clients, without waiting until they are ready.
     pub async fn start(world: &World, shape: &Shape) -> Cluster {
-        // Where users restore what they deleted, a full disk must not end what was promised of the trash.
+        // If users restore deleted files, a full disk must not cut the trash retention short.
         let master = MasterConfig { trash_yields: !keeps_trash(shape), ..shape.master.clone() };
         found(world, shape, &master).await;
         let masters: Vec<String> = (0..shape.masters).map(master_name).collect();
@@ -146,7 +148,8 @@ impl Cluster {
         let (seen, disks) = (memory.clone(), world.clone());
         world.observe_disks(move |_, node, request| match request {
             DiskRequest::Remove(path) if is_master(node) && is_log_segment(&path.name) => {
-                // A later leader may have replaced records of this segment, in any later segment, and may still replace what is not applied.
+                // A later leader may have replaced this segment's records in any later segment, and may still
+                // replace those that are not applied.
                 let applied = disks.inspect(node, Master::applied_index).unwrap_or(0);
                 let mut segments = log_segments(&disks, node);
                 segments.retain(|(name, _)| name.as_str() >= &*path.name);
@@ -175,22 +178,22 @@ impl Cluster {
         }
     }
 
-    /// Records that no master's disk has to have any more.
+    /// Returns the log records that may no longer be on any master's disk.
     pub(crate) fn removed_log(&self) -> Records {
         lock(&self.memory).removed_log.clone()
     }
 
-    /// An operator has the cluster go on without these masters.
+    /// Records that an operator forced the cluster to continue without these masters.
     pub(crate) fn note_given_up(&self, masters: &[String]) {
         lock(&self.memory).given_up.extend(masters.iter().cloned());
     }
 
-    /// Masters without which the cluster goes on, since it was last asked.
+    /// Returns the masters that were abandoned since the last call.
     pub(crate) fn take_given_up(&self) -> BTreeSet<String> {
         std::mem::take(&mut lock(&self.memory).given_up)
     }
 
-    /// Waits until the master serves and counts all chunkservers as live; whether that came within the time.
+    /// Waits until the master is serving and considers all chunkservers live. Returns false on timeout.
     pub async fn until_ready(&self, within: Span) -> bool {
         let Some(client) = self.clients.first() else { return false };
         let start = self.world.now();
@@ -211,7 +214,7 @@ impl Cluster {
         (0..self.server_count()).map(server_name).collect()
     }
 
-    /// Chunkservers, those that joined later among them.
+    /// Returns the number of chunkservers, including those that joined later.
     pub fn server_count(&self) -> usize {
         self.shape.servers.len() + lock(&self.memory).joined.len()
     }
@@ -224,25 +227,25 @@ impl Cluster {
         self.world.start_chunkserver(&server_name(i), rack, 1, config, &self.masters());
     }
 
-    /// A chunkserver's process, as it would be if it began now with these settings.
+    /// Builds the state machine that a chunkserver would have if it started now with `config`.
     pub(crate) fn process(&self, name: &str, birth: &Birth, config: &ChunkserverConfig) -> Chunkserver {
         let masters = self.masters().iter().map(|name| Address::new(name)).collect();
         let config = config.clone();
         Chunkserver::new(birth.chunkserver("", self.volumes(name), config, masters))
     }
 
-    /// Starts a client that no fault strikes, for somebody who is not root.
+    /// Starts a client for an unprivileged user. No fault targets it.
     pub fn start_stranger(&self, identity: Identity) -> ClientHandle {
         self.world.start_client("stranger", self.shape.client.clone(), identity, &self.masters())
     }
 
-    /// Starts a client that no fault strikes, for those who follow files.
+    /// Starts a client for readers that follow growing files. No fault targets it.
     pub fn start_follower(&self) -> ClientHandle {
         let identity = Identity { user: "root".into(), groups: Vec::new() };
         self.world.start_client("follower", self.shape.client.clone(), identity, &self.masters())
     }
 
-    /// Starts a client for a mount. What strikes all nodes, or parts them, strikes it too.
+    /// Starts a client for a mount. Partitions and faults that affect all nodes affect it too.
     pub(crate) fn start_host(&self, name: &str, identity: Identity) -> ClientHandle {
         lock(&self.memory).hosts.push(name.to_owned());
         self.world.start_client(name, self.shape.client.clone(), identity, &self.masters())
@@ -261,7 +264,7 @@ impl Cluster {
         first.chain(lock(&self.memory).joined.iter().cloned()).collect()
     }
 
-    /// The rack of a server that was there from the start.
+    /// Returns the rack of one of the initial servers.
     pub(crate) fn rack_of(&self, server: &str) -> Option<&str> {
         let place = self.shape.servers.iter().enumerate().find(|(i, _)| server_name(*i) == server);
         place.map(|(_, shape)| shape.rack.as_str())
@@ -273,7 +276,7 @@ impl Cluster {
         self.masters().into_iter().chain(self.server_names()).chain(clients).collect()
     }
 
-    /// Data directories of a node.
+    /// Returns the number of a node's volumes.
     pub fn volumes(&self, node: &str) -> u16 {
         match node.strip_prefix("cs").and_then(|i| i.parse::<usize>().ok()) {
             Some(i) if i >= self.server_count() => 0,
@@ -282,17 +285,17 @@ impl Cluster {
         }
     }
 
-    /// The grant that a client got last.
+    /// Returns the grant that was most recently sent to a client.
     pub fn last_grant(&self) -> Option<Grant> {
         lock(&self.memory).last_grant.clone()
     }
 
-    /// The node that plays a role now, or the first chunkserver if there is none.
+    /// Returns the node that currently has the role, or the first chunkserver if none has.
     pub fn resolve(&self, target: &Target) -> String {
         self.find(target).unwrap_or_else(|| server_name(0))
     }
 
-    /// The chunks of the file at `path`, uploads to it included, in order of their granting.
+    /// Returns the chunks of the file at `path` and of uploads to that path, in the order they were granted.
     fn chunks_at(&self, path: &str) -> Vec<ChunkId> {
         let is_it = |found: Option<String>| {
             found.is_some_and(|found| {
@@ -306,12 +309,13 @@ impl Cluster {
         chunks.unwrap_or_default()
     }
 
-    /// The node that plays a role now; `None` if the file that it hangs on, or a copy of it, is not there.
+    /// Returns the node that currently has the role, or `None` if the file or replica that defines the role
+    /// does not exist.
     pub fn find(&self, target: &Target) -> Option<String> {
         let member = |place: usize| {
             let grant = self.last_grant();
             let mut addresses = grant.map(|g| g.addresses).unwrap_or_default();
-            // A master that just started may not know yet where a member is.
+            // A master that has just started may not know a replica's address yet.
             addresses.retain(|a| self.volumes(&a.0) > 0);
             let place = place.min(addresses.len().saturating_sub(1));
             addresses.get(place).map_or_else(|| server_name(0), |a| a.0.to_string())
@@ -368,7 +372,7 @@ impl Cluster {
         places
     }
 
-    /// Whether harm of such a kind was ever done to a node's disks.
+    /// Returns whether damage that matches `how` was ever injected into a node's disks.
     pub(crate) fn was_harmed(&self, node: &str, how: impl Fn(&Damage) -> bool) -> bool {
         self.world.damage_injected().iter().any(|damage| damage.node == node && how(damage))
     }
@@ -377,19 +381,19 @@ impl Cluster {
         lock(&self.memory).power_cuts.insert(node.to_owned(), self.world.now());
     }
 
-    /// When a strike last took a node's power.
+    /// Returns the time of a node's last injected power loss.
     pub(crate) fn power_cut_at(&self, node: &str) -> Option<Time> {
         lock(&self.memory).power_cuts.get(node).copied()
     }
 
-    /// A cue that is about no chunk leaves the last one that was.
+    /// Records the node and chunk of a cue. A cue without a chunk leaves the previous chunk in place.
     pub(crate) fn note_cued(&self, node: String, chunk: Option<ChunkId>) {
         let mut memory = lock(&self.memory);
         memory.cued = Some(node);
         memory.cued_chunk = chunk.or(memory.cued_chunk);
     }
 
-    /// The chunk that the last cue was about which a strike waited for.
+    /// Returns the chunk of the last cue that a fault waited for.
     pub(crate) fn cued_chunk(&self) -> Option<ChunkId> {
         lock(&self.memory).cued_chunk
     }
@@ -402,31 +406,32 @@ impl Cluster {
         lock(&self.memory).jumps.insert(node.to_owned(), self.world.now());
     }
 
-    /// Whether a strike ever set a node's clock ahead.
+    /// Returns whether a fault ever set a node's clock ahead.
     pub(crate) fn clock_jumped(&self, node: &str) -> bool {
         lock(&self.memory).jumps.contains_key(node)
     }
 
-    /// When a strike last set a master's clock ahead.
+    /// Returns when a fault last set any master's clock ahead.
     pub(crate) fn masters_jumped_at(&self) -> Option<Time> {
         lock(&self.memory).jumps.iter().filter(|(node, _)| is_master(node)).map(|(_, at)| *at).max()
     }
 
-    /// A node gives a journal its name.
+    /// Records that a node has given a new journal its final name.
     pub(crate) fn note_journal(&self, node: &str, path: &DiskPath) {
         let boot = self.world.boot(node);
         let begun = (path.name.clone(), boot);
         lock(&self.memory).journal_boots.insert((node.to_owned(), path.volume), begun);
     }
 
-    /// Under which boot a journal was begun, if it is its volume's latest.
+    /// Returns the boot in which a journal was created, if it is its volume's latest.
     pub(crate) fn journal_boot(&self, node: &str, volume: u16, path: &str) -> Option<BootId> {
         let memory = lock(&self.memory);
         let (latest, boot) = memory.journal_boots.get(&(node.to_owned(), volume))?;
         (**latest == *path).then_some(*boot)
     }
 
-    /// A bit of a node's journal flipped near its end: `holed`, as no process leaves it that dies.
+    /// Records a bit flip near the end of a node's journal. `holed` means that the result differs from
+    /// anything that a process crash can leave.
     pub(crate) fn note_torn_journal(&self, node: &str, volume: u16, path: &str, holed: bool) {
         let boot = self.journal_boot(node, volume, path).filter(|_| holed);
         let now = self.world.now();
@@ -435,7 +440,8 @@ impl Cluster {
         torn.insert(node.to_owned(), (now, boot));
     }
 
-    /// Whether a bit of a node's journal flipped since then, so near to its end that it can't be told from a torn write.
+    /// Returns whether a bit of a node's journal was flipped after `since`, so close to the end that it is
+    /// indistinguishable from a torn write.
     pub(crate) fn is_journal_torn(&self, node: &str, since: Time) -> bool {
         let torn = lock(&self.memory).torn_journals.get(node).copied();
         torn.is_some_and(|(at, told_in)| at >= since && told_in != Some(self.world.boot(node)))
@@ -445,7 +451,7 @@ impl Cluster {
         lock(&self.memory).struck = true;
     }
 
-    /// Whether anything has gone wrong yet.
+    /// Returns whether any fault has been injected yet.
     pub(crate) fn was_struck(&self) -> bool {
         lock(&self.memory).struck
     }
@@ -455,12 +461,12 @@ impl Cluster {
     }
 }
 
-/// What a mutex guards; a panic elsewhere fails the run by itself.
+/// Locks a mutex and ignores poisoning, because the panic that caused it already fails the run.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Who may do everything.
+/// Returns the superuser's identity.
 pub fn root() -> Identity {
     Identity { user: "root".into(), groups: vec!["root".into()] }
 }
@@ -475,14 +481,15 @@ pub fn client_name(i: usize) -> String {
     format!("client{i}")
 }
 
-/// Where a chunk's bytes lie on a volume.
+/// Returns the path of a chunk's data file within a volume.
 pub fn chunk_path(cluster: ClusterId, chunk: ChunkId) -> String {
     let mut text = [0; 36];
     let uuid = ChunkUuid::new(cluster, chunk).encode(&mut text);
     ["chunks/", &uuid[34..], "/chunk-", uuid].concat()
 }
 
-/// The records of a journal or a segment of the operation log; `None` if it is just being made, or its header is damaged.
+/// Scans the records of a journal or an operation log segment. Returns `None` if the file is still being
+/// created or its header is corrupt.
 pub(crate) fn scan(file: &[u8]) -> Option<Scan> {
     let mut scan = Scan::new(FileHeader::decode(file).ok()?.first_index);
     scan.feed(file.get(HEADER_BYTES as usize..).unwrap_or_default());
@@ -497,12 +504,12 @@ pub(crate) fn log_segments(world: &World, master: &str) -> Vec<(String, u64)> {
     segments
 }
 
-/// Whether a process has just begun, and does not know whose volumes it has.
+/// Returns whether a chunkserver has just started and has not yet read its server id from its volumes.
 pub(crate) fn is_new(server: &Chunkserver) -> bool {
     server.server().0 == 0
 }
 
-/// What a sidecar's path ends with beyond its chunk's.
+/// The suffix that turns a chunk file's path into its sidecar's path.
 pub(crate) const SIDECAR: &str = ".meta";
 
 /// The path of the sidecar of the chunk file at `path`.
@@ -520,28 +527,29 @@ pub(crate) fn is_journal(path: &str) -> bool {
     path.starts_with("journal-")
 }
 
-/// The chunk whose bytes or sidecar are at `path` on a volume.
+/// Returns the chunk whose data file or sidecar is at `path`.
 pub(crate) fn chunk_of_either(path: &str) -> Option<ChunkId> {
     chunk_of(path.strip_suffix(SIDECAR).unwrap_or(path))
 }
 
-/// The chunk that a file on a volume is of, wherever it lies: a move may be in the page cache only.
+/// Returns the chunk that a file belongs to, in any directory: a rename may so far exist only in the page
+/// cache.
 pub(crate) fn chunk_of_any(path: &str) -> Option<ChunkId> {
     let (_, name) = path.rsplit_once('/')?;
     chunk_named(name.split_once('.').map_or(name, |(name, _)| name))
 }
 
-/// Whether what is at `path` on a volume was put aside.
+/// Returns whether `path` is in the quarantine directory.
 pub(crate) fn is_quarantined(path: &str) -> bool {
     path.starts_with("quarantine/")
 }
 
-/// Whether what is at `path` on a volume is to be purged.
+/// Returns whether `path` is a quarantined file that will be purged.
 pub(crate) fn is_purged(path: &str) -> bool {
     is_quarantined(path) && !path.ends_with(".keep")
 }
 
-/// The chunk whose sidecar is at `path` on a volume, to be purged.
+/// Returns the chunk whose sidecar is at `path`, if that sidecar will be purged.
 pub(crate) fn purged_sidecar(path: &str) -> Option<ChunkId> {
     let is_sidecar = is_purged(path) && path.contains(SIDECAR);
     if is_sidecar { chunk_of_any(path) } else { None }

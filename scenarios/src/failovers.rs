@@ -1,4 +1,5 @@
-//! For how long nobody can change anything when the leader of several masters dies, or can't do its work.
+//! Measures how long writes are unavailable when the leader of a highly available cluster crashes or cannot
+//! do its work.
 
 use cairn_core::message::MasterRequest;
 use cairn_core::time::Span;
@@ -10,33 +11,33 @@ use crate::parallel;
 use crate::shape::Shape;
 use crate::workload::perform::master;
 
-/// Deaths in one world.
+/// The number of leader failures per simulation.
 const IN_A_WORLD: u64 = 50;
 
-/// Everybody is there again so long after a death; the next one comes within as much time.
+/// Time for all nodes to recover after a failure. The next failure follows within the same time again.
 const PAUSE: Span = Span::from_ms(5_000);
 
-/// A leader that has not been replaced by then will not be.
+/// A leader that has not been replaced after this time is assumed never to be.
 const GIVEN_UP: Span = Span::from_ms(60_000);
 
-/// How a leader ends, or becomes of no use.
+/// How a leader fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Death {
-    /// Its process dies, and its connections with it.
+    /// Its process crashes, which closes its connections.
     Process,
-    /// Its machine loses power: nobody hears of that.
+    /// Its machine loses power, and its peers are not notified.
     Machine,
     /// Its disk hangs.
     Disk,
     /// No chunkserver reaches it, while they reach the other masters.
     Servers,
-    /// The same of clients.
+    /// No client reaches it, while they reach the other masters.
     Clients,
 }
 
 impl Death {
-    /// All of them.
+    /// All kinds of failure.
     pub const EACH: [Death; 5] =
         [Death::Process, Death::Machine, Death::Disk, Death::Servers, Death::Clients];
 
@@ -76,25 +77,22 @@ impl Death {
     }
 }
 
-/// Times until the first change that was asked for after a death was made, in simulated milliseconds.
+/// Times from a leader's failure until the next metadata change completes, in simulated milliseconds.
 #[derive(Clone, Debug, Serialize)]
 pub struct Gaps {
     /// How the leaders died.
     pub death: Death,
-    /// How many did.
+    /// The number of failures.
     pub deaths: usize,
-    /// Half of the times are no longer.
     pub median_ms: u64,
-    /// All but one in a hundred are no longer.
     pub p99_ms: u64,
-    /// None is longer.
     pub longest_ms: u64,
 }
 
-/// Lets at least `deaths` leaders of `masters` masters die, in `jobs` worlds at once.
+/// Fails the leader of `masters` masters at least `deaths` times, in `jobs` parallel simulations.
 ///
 /// # Errors
-/// A world ended early, and why.
+/// A simulation ended early.
 pub fn measure(masters: usize, death: Death, deaths: u64, jobs: usize) -> Result<Gaps, String> {
     let world = |seed: u64| -> Result<Vec<Span>, String> {
         let shape = Shape { masters, ..Shape::default() };

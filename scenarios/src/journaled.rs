@@ -1,4 +1,4 @@
-//! Bytes of chunks that only a journal has on stable storage.
+//! Reconstructs chunk bytes that are durable only in a journal.
 
 use std::ops::Range;
 
@@ -7,8 +7,8 @@ use cairn_core::id::ChunkId;
 
 use crate::cluster::{Cluster, is_journal, scan};
 
-/// A range of a chunk as a start after the harshest power cut would have it: what the file has, and what the volume's journal has to
-/// write into it. `None` if something is missing.
+/// Returns a range of a chunk as recovery would find it after losing all unsynced data: the durable part of
+/// the file, plus what the volume's journal would replay into it. Returns `None` if any byte is missing.
 pub(crate) fn durable_bytes(
     cluster: &Cluster,
     node: &str,
@@ -34,7 +34,8 @@ pub(crate) fn durable_bytes(
     })
 }
 
-/// Bytes of a chunk that a journal has, with their places (`docs/internals/on-disk-format.md#journals`, op 9).
+/// Returns the bytes of a chunk that a journal contains, with their offsets
+/// (`docs/internals/on-disk-format.md#journals`, op 9).
 fn logged_bytes(journal: &[u8], chunk: ChunkId) -> Vec<(u64, Vec<u8>)> {
     let mut found = Vec::new();
     let Some(mut scan) = scan(journal) else { return found };

@@ -1,7 +1,8 @@
-//! Stories, storms and checkers: what users do to Cairn, what goes wrong meanwhile, and what must hold.
+//! Simulation testing for Cairn: workloads, fault injection and invariant checkers.
 //!
-//! All of it runs in the simulated world of `runtime-sim`: a `plan::Plan` is drawn from a seed, `run::run` carries it out
-//! and checks it. What needs no simulator is [`workload`], which storms over real processes share.
+//! Everything runs in the simulated world of `runtime-sim`. A seed generates a `plan::Plan`, and `run::run`
+//! executes and checks it. The parts that need no simulator are in [`workload`], which chaos runs on real
+//! processes also use.
 
 pub mod census;
 pub mod checker;

@@ -1,4 +1,4 @@
-//! The masters of a cluster: one, or several with one log, of which one leads.
+//! Starts and inspects the masters of a simulated cluster: a single one, or a Raft group.
 
 use std::collections::BTreeMap;
 
@@ -15,9 +15,9 @@ use crate::cluster::{Cluster, MASTER, log_segments, root, scan};
 use crate::shape::Shape;
 use crate::workload::perform::master;
 
-/// Masters that were given up run for so long beside the cluster.
+/// How long abandoned masters keep running next to the cluster before they are wiped.
 const GIVEN_UP_FOR: Span = Span::from_ms(5_000);
-/// A master may not be ready yet to take others in.
+/// Attempts to add a master. The leader may not be ready for that at first.
 const TRIES: usize = 20;
 
 /// Records of a log by their index: op and payload.
@@ -33,7 +33,7 @@ pub(crate) fn is_master(node: &str) -> bool {
     node.starts_with(MASTER)
 }
 
-/// Starts a shape's masters: the first one makes the cluster, and takes the others in.
+/// Starts a shape's masters. The first one creates the cluster and adds the others.
 pub(crate) async fn found(world: &World, shape: &Shape, config: &MasterConfig) {
     let count = shape.masters;
     world.start_master(MASTER, config.clone());
@@ -52,7 +52,7 @@ pub(crate) async fn found(world: &World, shape: &Shape, config: &MasterConfig) {
     let all_vote = |status: ClusterStatus| {
         status.masters.len() == count && status.masters.iter().all(|master| master.votes)
     };
-    // What could not be done in this time shows in all that follows.
+    // A failure to finish in this time shows up in the later checks.
     for _ in 0..200 {
         if health::status(&client).await.is_ok_and(all_vote) {
             break;
@@ -60,15 +60,15 @@ pub(crate) async fn found(world: &World, shape: &Shape, config: &MasterConfig) {
         world.sleep(Span::from_ms(50)).await;
     }
     world.kill(client.name());
-    // Its settings named nobody to join while there was nobody.
+    // The founder had no masters to join at first. From now on it restarts like the others.
     world.set_joins(MASTER, true);
 }
 
-/// Masters that were given up start anew on blank disks, and are taken in again.
+/// Restarts abandoned masters on blank disks and adds them to the cluster again.
 pub(crate) async fn take_in_again(cluster: &Cluster) {
     let (world, given_up) = (&cluster.world, cluster.take_given_up());
     let Some(client) = cluster.clients.first().filter(|_| !given_up.is_empty()) else { return };
-    // They find out by themselves what became of them.
+    // Give them time to discover that they were abandoned.
     world.sleep(GIVEN_UP_FOR).await;
     for name in &given_up {
         world.kill_and_wipe(name, 0);
@@ -91,12 +91,12 @@ impl Cluster {
         (0..self.shape.masters).map(master_name).collect()
     }
 
-    /// The master that leads now; the first one while nobody does.
+    /// Returns the current leader, or the first master while there is none.
     pub fn leader(&self) -> String {
         self.leads().unwrap_or_else(|| MASTER.to_owned())
     }
 
-    /// Who leads now. One that was deposed and has not heard of it does not count.
+    /// Returns the current leader, ignoring a deposed leader that has not noticed yet.
     fn leads(&self) -> Option<String> {
         if self.shape.masters == 1 {
             return Some(MASTER.to_owned());
@@ -108,27 +108,27 @@ impl Cluster {
         leads.map(|(_, name)| name)
     }
 
-    /// Looks at the master that leads, between two inputs; `None` while nobody does.
+    /// Inspects the leader between two inputs. Returns `None` while there is no leader.
     pub fn master<R>(&self, look: impl FnOnce(&Master) -> R) -> Option<R> {
         self.master_called(&self.leads()?, look)
     }
 
-    /// The same of its catalog.
+    /// Inspects the leader's catalog.
     pub(crate) fn catalog<R>(&self, look: impl FnOnce(&Catalog) -> R) -> Option<R> {
         self.master(|master| look(master.catalog()))
     }
 
-    /// Looks at one of the masters between two inputs; `None` while it is down.
+    /// Inspects a master between two inputs. Returns `None` while it is down.
     pub fn master_called<R>(&self, name: &str, look: impl FnOnce(&Master) -> R) -> Option<R> {
         self.world.inspect(name, look)
     }
 
-    /// A master's whole operation log as it would survive now: with what a checkpoint has made needless, and without what another leader's
-    /// records took the place of.
+    /// Returns a master's whole durable operation log, including the records that a checkpoint has made
+    /// obsolete, and excluding those that another leader's records replaced.
     pub(crate) fn records(&self, master: &str) -> Records {
         let (mut records, complete_from) =
             read_segments(&self.world, master, &log_segments(&self.world, master));
-        // Segments are removed in any order, so there may be older ones than those that are gone.
+        // Segments are removed in any order, so some that remain may be older than removed ones.
         let last = records.last_key_value().map_or(u64::MAX, |(index, _)| *index);
         for (index, record) in self.removed_log().into_iter().take_while(|(index, _)| *index < last) {
             if index < complete_from || !records.contains_key(&index) {
@@ -152,9 +152,9 @@ pub(crate) fn read_segments(world: &World, master: &str, segments: &[(String, u6
     (records, complete_from)
 }
 
-/// Adds a segment's records, which take the place of whatever there is from the first one on.
+/// Adds a segment's records, which replace all existing records from the segment's first index on.
 pub(crate) fn read_records(segment: &[u8], records: &mut Records) {
-    // A segment that is just being made says nothing yet; a damaged one shows in what is missing.
+    // A segment that is still being created has no records. A corrupt one shows up as missing records.
     let Some(mut scan) = scan(segment) else { return };
     while let Some((index, op, payload)) = scan.next_record() {
         records.split_off(&index);

@@ -1,4 +1,5 @@
-//! What storms take and give back: they make millions of small things, and half of a gigabyte comes and goes with each run.
+//! Configures the allocator. Each run makes millions of small allocations, and allocates and frees about half
+//! a gigabyte.
 
 use std::ffi::{c_int, c_long};
 use std::sync::Once;
@@ -11,16 +12,17 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// `mi_option_purge_delay` of mimalloc.h, which the crate does not name.
 const PURGE_DELAY: c_int = 15;
 
-/// Has memory kept from one run to the next, in large pages where the kernel has them. Measured on 2026-12-17: a fifth more
-/// inputs a CPU-second. A delay instead would not do: the allocator asks madsim's clock, like everybody here.
+/// Makes the allocator retain memory between runs, in large pages if the kernel has them. This yields about
+/// 20% more inputs per CPU second. A purge delay would not work, because the allocator also reads madsim's
+/// clock.
 #[allow(unsafe_code, reason = "the allocator's options can be set only so, or by the environment")]
 pub(crate) fn keep() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
         for (option, value) in [(PURGE_DELAY, -1), (mi_option_large_os_pages, 1)] {
             let value: c_long = value;
-            // SAFETY: the function takes any value at any time. It sets a number that other threads may be reading: either value is
-            // good for them.
+            // SAFETY: the function accepts any value at any time. It sets a number that other threads may be
+            // reading, and both the old and the new value are valid for them.
             unsafe { mi_option_set(option, value) };
         }
     });

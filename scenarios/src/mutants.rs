@@ -1,4 +1,4 @@
-//! Checks the checkers: every planted defect must be caught.
+//! Verifies the checkers: they must detect every hand-written mutant.
 
 use runtime_sim::TraceMode;
 use serde::Serialize;
@@ -10,34 +10,33 @@ use crate::profile::Profile;
 use crate::run::run;
 use crate::violation::Violation;
 
-/// What became of one defect.
+/// The result for one mutant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Verdict {
-    /// The defect.
+    /// The mutant's name.
     pub defect: String,
-    /// The seed that caught it, under which storm, and what was found; `None`: it got away.
+    /// The run that detected the mutant; `None` if it survived.
     pub caught: Option<Catch>,
-    /// Runs that it took.
+    /// The number of runs needed.
     pub runs: u64,
 }
 
-/// How a defect was caught.
+/// The run that detected a mutant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Catch {
-    /// The seed.
     pub seed: u64,
-    /// The storm.
     pub profile: Profile,
-    /// The first thing found.
+    /// The first violation.
     pub violation: Violation,
 }
 
-/// Hunts one defect with at most `seeds` seeds, one after the other. A run that breaks a promise without it, too, does not count.
-/// `storm`: of this kind only, instead of the defect's own.
+/// Runs up to `seeds` seeds in sequence until one detects the mutant. A run that also fails without the
+/// mutant does not count. If a profile is passed, it replaces the mutant's own and is the only one used.
 pub fn hunt(defect: Defect, storm: Option<Profile>, first: u64, seeds: u64) -> Verdict {
     let own = storm.unwrap_or_else(|| defect.profile());
     let mut verdict = Verdict { defect: defect.name().into(), caught: None, runs: 0 };
-    // Half of the seeds are for its own storm, the rest for the general one. What only kept plans show that one hardly ever meets.
+    // Use half of the seeds for the mutant's own profile and the rest for `all`, except that `all` hardly
+    // ever hits what only regression plans expose.
     let one_kind = matches!(own, Profile::All | Profile::Kept) || storm.is_some();
     let own_seeds = if one_kind { seeds } else { seeds.div_ceil(2) };
     let storms = (first..first + own_seeds)
@@ -57,8 +56,8 @@ pub fn hunt(defect: Defect, storm: Option<Profile>, first: u64, seeds: u64) -> V
     verdict
 }
 
-/// Hunts `defects`, `jobs` of them at once; `progress` is told of each verdict as it comes. The verdicts are in the
-/// order of the defects, and depend neither on the number of jobs nor on each other.
+/// Tests `defects`, `jobs` at a time, and calls `progress` with each verdict. The verdicts are in the order
+/// of the mutants, and depend neither on the number of jobs nor on each other.
 pub fn hunt_all(
     defects: &[Defect],
     storm: Option<Profile>,
@@ -74,7 +73,7 @@ pub fn hunt_all(
     })
 }
 
-/// The median number of runs that it took to catch what storms caught; 0 if they caught nothing.
+/// Returns the median number of runs needed for the detected mutants, or 0 if none was detected.
 pub fn median_runs(verdicts: &[Verdict]) -> u64 {
     let mut runs: Vec<u64> = verdicts.iter().filter(|v| v.caught.is_some()).map(|v| v.runs).collect();
     runs.sort_unstable();

@@ -1,13 +1,13 @@
-//! Work on several things at once.
+//! A parallel map on scoped threads.
 
 use std::sync::Mutex;
 
 use crate::cluster::lock;
 
-/// Does `work` for each item, `jobs` of them at once. The results are in the order of the items.
+/// Applies `work` to each item on `jobs` threads. The results are in the order of the items.
 ///
 /// # Panics
-/// Work that panics ends the caller, too.
+/// If `work` panics.
 pub(crate) fn each<T, R: Send>(
     items: impl IntoIterator<Item = T, IntoIter: Send>,
     jobs: usize,

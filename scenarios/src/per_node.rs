@@ -1,13 +1,14 @@
-//! What checkers keep of each node. It is looked up at every input, so names are compared only where they can be the same.
+//! Per-node state for checkers. It is looked up on every input, so the lookup compares the names' addresses
+//! before their contents.
 
-/// Something for each of a few nodes.
+/// A map from a few node names to values.
 #[derive(Clone, Debug)]
 pub(crate) struct PerNode<T>(Vec<Slot<T>>);
 
 #[derive(Clone, Debug)]
 struct Slot<T> {
     node: String,
-    /// Where the name lay that it was asked for last: the world has each name but once.
+    /// The address of the name in the last lookup. The world stores each name only once.
     address: usize,
     value: T,
 }
@@ -19,7 +20,7 @@ impl<T> Default for PerNode<T> {
 }
 
 impl<T: Default> PerNode<T> {
-    /// What is kept of a node, made if there is nothing yet.
+    /// Returns a node's value, inserting the default if there is none.
     pub(crate) fn of(&mut self, node: &str) -> &mut T {
         let address = node.as_ptr() as usize;
         let is_it = |kept: &Slot<T>| kept.address == address && kept.node == node;
@@ -33,7 +34,7 @@ impl<T: Default> PerNode<T> {
         &mut kept.value
     }
 
-    /// What is kept of a node, if anything is.
+    /// Returns a node's value, if any.
     pub(crate) fn get(&self, node: &str) -> Option<&T> {
         self.0.iter().find(|kept| kept.node == node).map(|kept| &kept.value)
     }

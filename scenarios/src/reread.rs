@@ -1,24 +1,25 @@
-//! Journals and operation logs, read as `docs/internals/on-disk-format.md` has them: a scan that overlooks damage must not excuse itself.
+//! An independent parser for journals and operation logs, following `docs/internals/on-disk-format.md`.
+//! Checkers use it so that a production scan that overlooks corruption cannot excuse itself.
 
 use cairn_core::log::{FileHeader, HEADER_BYTES, MAX_RECORD, OP_GROUP, RECORD_OVERHEAD};
 
-/// A group's op and the length of its payload: operation logs of version 2 also say what was decided.
+/// The op and payload length of a batch header. Version 2 operation logs also store the commit index.
 const GROUPS: [[u8; 5]; 2] = [[OP_GROUP, 16, 0, 0, 0], [OP_GROUP, 24, 0, 0, 0]];
 
 fn begins_group(rest: &[u8]) -> bool {
     GROUPS.iter().any(|group| rest.starts_with(group))
 }
 
-/// How a sound file ends.
+/// How an uncorrupted file ends.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Ending {
-    /// The last valid record is a group's, or nothing was written yet.
+    /// The last valid record is a batch header, or the file has no records.
     pub(crate) is_marked: bool,
-    /// More than the beginning of a write is invalid.
+    /// The invalid tail is more than the truncated start of a write.
     pub(crate) is_holed: bool,
 }
 
-/// `None` if the file is just being made or is damaged.
+/// Returns how the file ends, or `None` if it is still being created or is corrupt.
 pub(crate) fn ending(file: &[u8]) -> Option<Ending> {
     FileHeader::decode(file).ok()?;
     let records = records(file);
@@ -31,12 +32,13 @@ pub(crate) fn ending(file: &[u8]) -> Option<Ending> {
     (!was_durable).then_some(Ending { is_marked, is_holed })
 }
 
-/// Up to where the groups of a file say that it was durable: rot before that can be told from a torn write.
+/// Returns the offset up to which the file's batch headers declare it durable. Corruption before it is
+/// distinguishable from a torn write.
 pub(crate) fn told_durable(file: &[u8]) -> u64 {
     groups(file, HEADER_BYTES as usize).max().unwrap_or(0)
 }
 
-/// Where valid records begin and end, up to the first that is none.
+/// Returns the start and end of each valid record, up to the first invalid one.
 pub(crate) fn records(file: &[u8]) -> Vec<(usize, usize)> {
     let mut next = HEADER_BYTES as usize;
     std::iter::from_fn(|| {
@@ -47,7 +49,7 @@ pub(crate) fn records(file: &[u8]) -> Vec<(usize, usize)> {
     .collect()
 }
 
-/// The durable ends that valid groups name, wherever they begin.
+/// Returns the durable ends declared by valid batch headers at any offset from `from` on.
 fn groups(file: &[u8], from: usize) -> impl Iterator<Item = u64> {
     (from..file.len()).filter(|at| begins_group(&file[*at..]) && record(file, *at).is_some()).map(|at| {
         let named = file[at + GROUPS[0].len()..].first_chunk().copied();
@@ -65,7 +67,8 @@ fn record(file: &[u8], at: usize) -> Option<usize> {
     (hasher.finalize().to_le_bytes() == *crc).then(|| at + body.len() + crc.len())
 }
 
-/// How long the record is with which `rest` begins, as far as it can tell; what is no record has no length.
+/// Returns the length that the record at the start of `rest` declares: 0 if its header is invalid, and `None`
+/// if the header is incomplete.
 fn length(rest: &[u8]) -> Option<usize> {
     let payload = u32::from_le_bytes(*rest.get(1..)?.first_chunk()?) as usize;
     let is_one = payload <= MAX_RECORD && (rest[0] != OP_GROUP || begins_group(rest));
@@ -78,7 +81,8 @@ mod tests {
 
     use super::*;
 
-    /// Three groups, each written when the one before was durable, and the mark of an idle log.
+    /// Builds three batches, each written after the previous one was durable, and the end marker of an idle
+    /// log.
     fn log() -> Vec<u8> {
         let mut file = FileHeader { kind: LogKind::Journal, owner: 7, first_index: 1 }.encode().to_vec();
         for (first_index, records) in [(1, 2), (3, 1), (4, 3), (7, 0)] {

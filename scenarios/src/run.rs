@@ -1,4 +1,5 @@
-//! One run: plan, chaos, healing, convergence, checks.
+//! Executes one plan: runs the workload with faults, heals the cluster, waits for convergence, and runs the
+//! final checks.
 
 use std::time::Duration;
 
@@ -31,53 +32,51 @@ use crate::workload::perform::perform;
 use crate::workload::shared;
 use crate::{census, hosts, masters, memory, nemesis};
 
-/// A blank cluster must serve within this time.
+/// A new cluster must be serving within this time.
 const START_WITHIN: Span = Span::from_ms(30_000);
 
-/// Users with desks go on for so long when the storm is over.
+/// The POSIX workload continues for this long after fault injection ends.
 const AFTER_STORM: Span = Span::from_ms(2_000);
 
-/// What a run came to.
+/// The result of a run.
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// The plan's seed.
     pub seed: u64,
-    /// Broken promises; none means that all held.
+    /// Invariant violations; empty if the run passed.
     pub violations: Vec<Violation>,
-    /// Figures.
     pub figures: Figures,
     /// Hash over the trace.
     pub trace_hash: u64,
-    /// The trace, if it was to be kept.
+    /// The trace, if it was requested.
     pub trace: String,
-    /// The events, if they were to be kept.
+    /// The recorded events, if they were requested.
     pub record: Option<Record>,
-    /// What was injected.
+    /// Counts of the injected faults.
     pub faults: FaultCounts,
-    /// Processor time.
+    /// CPU time used.
     pub cpu: Duration,
 }
 
-/// How much happened in a run.
+/// Statistics of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct Figures {
-    /// Inputs that machines handled.
+    /// Inputs handled by the state machines.
     pub inputs: u64,
     /// Simulated milliseconds.
     pub simulated_ms: u64,
-    /// Operations that users finished with success.
+    /// Operations that succeeded.
     pub done: u64,
-    /// Operations refused for a reason that the model knows.
+    /// Operations rejected for a reason that the model expects.
     pub refused: u64,
     /// Operations that failed without a change.
     pub failed: u64,
-    /// Changes of unknown fate.
+    /// Changes with an unknown outcome.
     pub unknown: u64,
-    /// Calls on shared names whose answers were put in order.
+    /// Calls on shared names that were linearized.
     pub ordered: u64,
-    /// Shared objects whose histories were too large to be judged.
+    /// Shared objects whose histories were too large to check.
     pub undecided: u64,
-    /// Records in files to which many appended.
+    /// Records in files with concurrent appenders.
     pub records: u64,
 }
 
@@ -86,7 +85,7 @@ pub fn run(plan: &Plan, defect: Option<Defect>, trace: TraceMode) -> Report {
     run_watched(plan, defect, trace, |_| {})
 }
 
-/// Runs a plan; `watch` may set observers up once the cluster is started.
+/// Runs a plan. `watch` can install observers once the cluster has started.
 pub fn run_watched(
     plan: &Plan,
     defect: Option<Defect>,
@@ -99,7 +98,7 @@ pub fn run_watched(
     let violations = Violations::default();
     let found = violations.clone();
     let outcome = runtime_sim::run(plan.seed, options, async move |world| {
-        // The run has a thread of its own, and it ends with it.
+        // Each run has its own thread, so the mutant need not be disabled afterwards.
         switch(defect);
         let broken = found.clone();
         broken.none_during(story(world, told, found, watch)).await.unwrap_or_default()
@@ -168,7 +167,7 @@ async fn story(world: World, plan: Plan, violations: Violations, watch: impl FnO
         return Figures::default();
     }
     if plan.parts_histories() {
-        // Users may rightly be told less than before, if nobody is there who knows more.
+        // If no running node remembers the earlier history, users may legitimately see older state.
         violations.heed_only(&[decided::NAME]);
     }
     let shared_names = shared::names(plan.users.iter().flatten());
@@ -224,7 +223,7 @@ async fn story(world: World, plan: Plan, violations: Violations, watch: impl FnO
         return figures;
     }
     progress.over();
-    // It only looks, and what it found is among the violations.
+    // The watchdog only observes, and has already reported its findings as violations.
     let _ = watchdog.await;
     locks::check(&cluster, programs, &violations).await;
     let mut hosts = hosts.await;
@@ -232,20 +231,21 @@ async fn story(world: World, plan: Plan, violations: Violations, watch: impl FnO
     hosts::check(&mut hosts, &violations).await;
     logs::check_followers(&cluster, followers, &ledger, &violations).await;
     bounds::check_clients(&cluster, &violations);
-    // Whoever walked away from a half-written file left its client running, which rightly keeps the upload alive.
+    // A user that abandoned a half-written file left its client running, which correctly keeps the upload
+    // alive.
     for client in &cluster.clients {
         world.kill_and_restart(client.name());
     }
     convergence::check(&cluster, &violations).await;
     settle(&cluster, &mut all_files, &violations).await;
-    // In half of the runs those of users stay, and are read again when everybody was down.
+    // In half of the runs the users' snapshots are retained, and are read again after the full outage.
     let are_dropped = plan.seed.is_multiple_of(2);
     if are_dropped {
         drop_snapshots(&cluster, &mut all_files, &violations).await;
     }
     snapshots::check(&cluster, &plan, &made, are_dropped, &violations).await;
     if cluster.master(|master| master.catalog().has_classes()) == Some(true) {
-        // What those had follows its class only now.
+        // Data that was in those snapshots follows its storage class only now.
         convergence::check(&cluster, &violations).await;
     }
     cleaned::check(&cluster, &violations).await;
@@ -254,8 +254,9 @@ async fn story(world: World, plan: Plan, violations: Violations, watch: impl FnO
     }
     figures.records = logs::check(&cluster, &ledger, &violations).await;
     identical::check(&cluster, &violations);
-    // Several masters answer for their log together: what is older or ends early on one disk the others have, and a single one that is
-    // stopped or started anew changes who leads, and so what the others were told.
+    // Several masters are jointly responsible for the log: if one disk is outdated or truncated, the others
+    // have the rest. Stopping or restarting one also changes the leader, and with it what the others have
+    // received.
     let alone = plan.shape.masters == 1;
     if alone {
         log_agreement::check(&cluster, &violations);
@@ -267,7 +268,7 @@ async fn story(world: World, plan: Plan, violations: Violations, watch: impl FnO
     once::check(&cluster, &violations);
     let mut judgement = linearizability::check(&cluster, &shared_names, &recorder, &violations).await;
     if !violations.any() {
-        // What was promised must also be there after everybody went down at once.
+        // Everything acknowledged must also survive a simultaneous outage of all nodes.
         let stranger = cluster.start_stranger(permissions::stranger());
         let drawn = (&mut Rng::stream(plan.seed, permissions::NAME), plan.keeps_trash());
         let guarded = permissions::prepare(&cluster.clients[0], &stranger, drawn, &violations).await;
@@ -310,7 +311,7 @@ async fn story(world: World, plan: Plan, violations: Violations, watch: impl FnO
     figures
 }
 
-/// Makes the directory in which users meet, before anything goes wrong.
+/// Creates the shared directory before any fault is injected.
 async fn make_shared_directory(cluster: &Cluster, violations: &Violations) {
     let Some(client) = cluster.clients.first() else { return };
     let outcome = perform(client, &Operation::Mkdir { path: shared::ROOT.to_owned(), parents: true }).await;
@@ -319,25 +320,25 @@ async fn make_shared_directory(cluster: &Cluster, violations: &Violations) {
     }
 }
 
-/// Where a user's doings are noted.
+/// The observers and settings of one user.
 struct Watched {
     user: usize,
     recorder: Recorder,
     progress: Progress,
     ledger: Ledger,
     violations: Violations,
-    /// Whatever was deleted is in the trash to the end.
+    /// Whether deleted files stay in the trash until the end of the run.
     keeps_trash: bool,
-    /// How files on a desk are stored.
+    /// Storage options for the files of the POSIX workload.
     storage: Storage,
-    /// Then work at desks ends: everything else has its share of the time.
+    /// The POSIX workload stops at this time, to leave time for the rest of the run.
     calm_from: Time,
 }
 
-/// What may be there of a user's: at home, and on desks.
+/// The models of a user's possible files: in the home directory, and in the POSIX workload.
 type Files = (Model, Editor);
 
-/// One user's life. Returns what may be there now.
+/// Runs one user's steps, and returns the models of the resulting files.
 async fn user(world: World, client: ClientHandle, steps: Vec<Step>, watched: Watched) -> (Files, Figures) {
     let Watched { user, recorder, progress, ledger, violations, keeps_trash, storage, calm_from } = watched;
     let who = format!("user{user}@{}", client.name());
@@ -384,7 +385,7 @@ async fn user(world: World, client: ClientHandle, steps: Vec<Step>, watched: Wat
             }
             _ if matches!(step.operation, Operation::Deed(_)) => {}
             Outcome::Broken(text) => violations.add("no-wrong-bytes", text),
-            // What others do meanwhile no single user's model can know.
+            // A single user's model cannot know about concurrent changes by others.
             _ if shared || is_log(&step.operation) => {}
             outcome => {
                 violations.add_err("namespace", model.learn(&step.operation, &outcome));
@@ -394,7 +395,7 @@ async fn user(world: World, client: ClientHandle, steps: Vec<Step>, watched: Wat
     ((model, editor), figures)
 }
 
-/// Compares everything that can be read with what may be there.
+/// Reads all files and compares them with the models.
 async fn settle(cluster: &Cluster, all_files: &mut [Files], violations: &Violations) {
     let Some(client) = cluster.clients.first() else { return };
     for (user, (model, editor)) in all_files.iter_mut().enumerate() {
@@ -403,7 +404,7 @@ async fn settle(cluster: &Cluster, all_files: &mut [Files], violations: &Violati
     }
 }
 
-/// Has everybody give up the snapshots of their own.
+/// Deletes every user's snapshots.
 async fn drop_snapshots(cluster: &Cluster, all_files: &mut [Files], violations: &Violations) {
     let Some(client) = cluster.clients.first() else { return };
     for (_, editor) in all_files {
@@ -411,8 +412,8 @@ async fn drop_snapshots(cluster: &Cluster, all_files: &mut [Files], violations: 
     }
 }
 
-/// Takes the power, or under relaxed durability only the processes, from the whole cluster at once. Whether everybody is ready
-/// again in time.
+/// Cuts the power of all masters and chunkservers at once or, with `gently` (relaxed durability), only kills
+/// their processes. Returns whether the cluster is ready again in time.
 async fn everybody_down(cluster: &Cluster, gently: bool) -> bool {
     let world = &cluster.world;
     let nodes: Vec<String> = cluster.server_names().into_iter().chain(cluster.masters()).collect();

@@ -1,4 +1,5 @@
-//! What one run's cluster is like: drawn anew for each seed, so that no single choice hides a bug.
+//! The shape of a cluster: its topology and settings. Each seed generates a new one, so that no fixed choice
+//! can hide a bug.
 
 use std::collections::BTreeSet;
 
@@ -11,44 +12,40 @@ use serde::{Deserialize, Serialize};
 
 use crate::workload::operation::Storage;
 
-/// A cluster's make-up.
+/// A cluster's topology and settings.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Shape {
-    /// Masters with one log; without the field there is one alone.
+    /// The number of masters. If absent, there is one.
     #[serde(default = "one", skip_serializing_if = "is_one")]
     pub masters: usize,
-    /// Only the first of them writes checkpoints, and cuts its log.
+    /// Whether only the first master writes checkpoints and truncates its log.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lone_checkpoints: bool,
-    /// Chunkservers.
     pub servers: Vec<ServerShape>,
-    /// Client machines.
+    /// The number of client machines.
     pub clients: usize,
-    /// Users, spread over the clients.
+    /// The number of users, spread over the clients.
     pub users: usize,
-    /// Ways of storing files that are used.
+    /// The storage options that files use.
     pub storages: Vec<Storage>,
-    /// Settings.
     pub master: MasterConfig,
-    /// Settings.
     pub chunkserver: ChunkserverConfig,
-    /// Settings.
     pub client: ClientConfig,
-    /// Least time of a message in microseconds.
+    /// Minimum message latency, in microseconds.
     pub latency_us: u64,
-    /// Added to it at the most.
+    /// Maximum additional latency, in microseconds.
     pub jitter_us: u64,
-    /// Clocks drift by up to so much.
+    /// Maximum clock drift, in parts per million.
     pub drift_ppm: u32,
-    /// How many times slower than the fastest disks are: the slower, the more is under way when something goes wrong.
+    /// The slowdown factor of all disks. With slower disks, more operations are in flight when a fault hits.
     pub disk_slow_factor: u32,
-    /// Chunkservers serve only who brings a token of the master; without the field, everybody.
+    /// Set for a secure cluster, whose chunkservers require an access token from the master.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub members: Option<MembersShape>,
 }
 
-/// A cluster with members.
+/// The settings of a secure cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct MembersShape {
@@ -64,28 +61,27 @@ fn is_one(masters: &usize) -> bool {
     *masters == 1
 }
 
-/// A chunkserver's make-up.
+/// A chunkserver's rack and volumes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ServerShape {
-    /// Its rack.
     pub rack: String,
-    /// Data directories.
+    /// The number of volumes.
     pub volumes: u16,
-    /// What they are on; spinning disks if it is not said.
+    /// The medium of each volume. If absent, all are HDDs.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub media: Vec<Medium>,
 }
 
 impl ServerShape {
-    /// One with spinning disks in the rack of that number.
+    /// Returns a server with HDDs in the rack with this number.
     pub fn new(rack: u64, volumes: u16) -> ServerShape {
         ServerShape { rack: format!("rack{rack}"), volumes, media: Vec::new() }
     }
 }
 
 impl Default for Shape {
-    /// Three servers in three racks with daemons' own settings, and disks that fill up late.
+    /// Three servers in three racks, with the daemons' default settings except for small free-space reserves.
     fn default() -> Shape {
         Shape {
             masters: 1,
@@ -107,27 +103,27 @@ impl Default for Shape {
 }
 
 impl Shape {
-    /// The first way in which files are stored.
+    /// Returns the first storage options.
     pub(crate) fn storage(&self) -> Storage {
         self.storages.first().copied().unwrap_or_default()
     }
 
-    /// The racks of the servers that are there from the start.
+    /// Returns the racks of the initial servers.
     pub(crate) fn racks(&self) -> BTreeSet<&str> {
         self.servers.iter().map(|server| &*server.rack).collect()
     }
 
-    /// Draws one.
+    /// Generates a random shape.
     pub fn draw(rng: &mut Rng) -> Shape {
         let servers = 3 + rng.below(5) as usize;
         let racks = 1 + rng.below(3);
         let volumes_max = 1 + rng.below(3);
-        // Tiny chunks make for many grants and seals.
+        // Tiny chunks cause many grants and seals.
         let chunk_bytes = 4096 * if rng.chance(1, 5) { 2 + rng.below(6) } else { 8 + rng.below(56) };
         let storages = storages(rng, servers as u8, chunk_bytes);
         let frame_bytes = 4096 << rng.below(3);
         let client = client(rng, frame_bytes);
-        // Answers may come much sooner than disks do anything.
+        // On a fast network, responses arrive much sooner than disk operations complete.
         let is_near = rng.chance(1, 4);
         let mut shape = Shape {
             servers: (0..servers as u64)
@@ -146,14 +142,15 @@ impl Shape {
             ..Shape::default()
         };
         shape.chunkserver.lazy_sync_ms = 50 + rng.below(3_000);
-        // Most worlds have files that the journal takes whole; others have the syncs of each file.
+        // In most worlds small writes go into the journal. In the others each chunk file is synced.
         shape.chunkserver.small_write_bytes = [0, 700, 64 << 10][shape.chunkserver.lazy_sync_ms as usize % 3];
         shape.chunkserver.lazy_sync_bytes = if rng.chance(1, 4) { 2 << 20 } else { 64 << 20 };
         shape
     }
 
-    /// How many servers may lose what they hold without an acknowledged byte being lost: none if a file may be
-    /// acknowledged by one server alone, else one, since a seal makes sure of two holders only (chunk protocol, rule 7).
+    /// Returns how many servers may lose their data without losing acknowledged bytes. That is none if a
+    /// write quorum is 1, and otherwise one, because a seal guarantees only two replicas (chunk protocol,
+    /// rule 7).
     pub fn victims_max(&self) -> usize {
         usize::from(self.storages.iter().all(|s| s.quorum >= 2))
     }
@@ -216,12 +213,12 @@ fn master(rng: &mut Rng, chunk_bytes: u64) -> MasterConfig {
         step_budget: 8 + rng.below(60) as u32,
         ..MasterConfig::default()
     };
-    // Not drawn, so that the rest of a plan stays what it was.
+    // Derived instead of drawn, so that it consumes no random numbers and existing seeds keep their plans.
     MasterConfig { checkpoint_bytes: config.log_segment_bytes * 2, ..config }
 }
 
-/// The smallest window of a chunkserver that holds all that such a client may have under way: a member that lags behind the others
-/// has no room to spare.
+/// Returns the smallest chunkserver window that holds everything such a client can have in flight. A lagging
+/// replica then has no room to spare.
 pub(crate) fn least_window(client: &ClientConfig) -> u64 {
     client.write_window_bytes + u64::from(client.frame_bytes)
 }
@@ -267,7 +264,7 @@ fn client(rng: &mut Rng, frame_bytes: u32) -> ClientConfig {
 mod tests {
     use super::*;
 
-    /// What a storm finds must be possible in a real cluster.
+    /// A bug that the simulator finds must be possible in a real cluster.
     #[test]
     fn every_shape_has_settings_that_daemons_take() {
         for seed in 0..10_000 {

@@ -1,4 +1,4 @@
-//! Many runs at once, each on a thread of its own, summed up.
+//! Runs many seeds in parallel, each on its own thread, and aggregates the results.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -15,42 +15,39 @@ use crate::run::{Report, run};
 use crate::violation::Violation;
 use crate::{census, parallel};
 
-/// What to run.
+/// The parameters of a sweep.
 #[derive(Clone, Copy, Debug)]
 pub struct Sweep {
     /// The first seed.
     pub first: u64,
-    /// How many seeds.
+    /// The number of seeds.
     pub seeds: u64,
-    /// How many at once.
+    /// The number of parallel runs.
     pub jobs: usize,
-    /// Which storm.
     pub profile: Profile,
 }
 
-/// A seed that broke a promise.
+/// A seed that violated an invariant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Failing {
-    /// The seed.
     pub seed: u64,
-    /// What was broken.
     pub violations: Vec<Violation>,
-    /// The command that shows it again.
+    /// The command that replays the run.
     pub replay: String,
 }
 
-/// What a sweep came to.
+/// The results of a sweep.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Summary {
     /// Seeds that were run.
     pub runs: u64,
-    /// Seeds that broke a promise, in order.
+    /// The failing seeds, in order.
     pub failing: Vec<Failing>,
-    /// Inputs that machines handled.
+    /// Inputs handled by the state machines.
     pub inputs: u64,
     /// The seeds with the fewest inputs, and how many they have.
     pub smallest: Vec<(u64, u64)>,
-    /// Runs of so many inputs that their speed is no accident of their start.
+    /// The number of runs long enough that startup does not distort their speed.
     pub long_runs: u64,
     /// Median over the long runs of inputs for each second of processor time.
     pub inputs_per_cpu_second: u64,
@@ -58,42 +55,42 @@ pub struct Summary {
     pub done: u64,
     /// Users' operations that failed without effect.
     pub failed: u64,
-    /// Changes whose fate users were not told.
+    /// Changes with an unknown outcome.
     pub unknown: u64,
-    /// Calls on shared names that were put in order.
+    /// Calls on shared names that were linearized.
     pub ordered: u64,
-    /// Records in files to which many appended.
+    /// Records in files with concurrent appenders.
     pub records: u64,
-    /// Histories of shared names that were too large to be judged.
+    /// Histories of shared names that were too large to check.
     pub undecided: u64,
-    /// Simulated seconds.
+    /// Total simulated time, in seconds.
     pub simulated_seconds: u64,
     /// Processor time in milliseconds.
     pub cpu_ms: u64,
-    /// Hours that clusters lived for each hour of processor time.
+    /// Simulated cluster-hours per CPU hour.
     pub cluster_hours_per_cpu_hour: u64,
     /// The seeds that took longest, with their processor time in milliseconds.
     pub slowest: Vec<(u64, u64)>,
-    /// The most memory that the process ever held, in MiB.
+    /// The process's peak memory use, in MiB.
     pub peak_memory_mib: u64,
-    /// Memory that the process held after each tenth of the runs, in MiB: a sweep that remembered its runs would grow.
+    /// Memory use after each tenth of the runs, in MiB. Growth indicates a leak between runs.
     pub memory_mib: Vec<u64>,
-    /// What was injected, by kind.
+    /// Counts of the injected faults, by kind.
     pub faults: BTreeMap<String, u64>,
     /// Requests, records and rare branches, and how often each was reached in this process.
     pub marks: BTreeMap<String, u64>,
     /// Wall time in milliseconds.
     pub wall_ms: u64,
-    /// The source that was run.
+    /// The commit that was run.
     pub commit: String,
 }
 
-/// Runs all seeds; `progress` is told of every report.
+/// Runs all seeds, and calls `progress` with each report.
 pub fn sweep(what: Sweep, progress: impl Fn(&Report) + Sync) -> Summary {
     sweep_traced(what, TraceMode::Off, progress)
 }
 
-/// Runs all seeds with their trace hashed or kept; `progress` is told of every report.
+/// Runs all seeds with their traces hashed or recorded, and calls `progress` with each report.
 pub fn sweep_traced(what: Sweep, trace: TraceMode, progress: impl Fn(&Report) + Sync) -> Summary {
     let started = Instant::now();
     let sum = Mutex::new(Sum { seeds: what.seeds, ..Sum::default() });
@@ -110,7 +107,7 @@ pub fn replay_command(seed: u64, profile: Profile) -> String {
     format!("cargo run --release -p scenarios --bin cairn-sim -- replay --seed {seed} --profile {profile}")
 }
 
-/// The commit of the source, asked of git; "unknown" outside of a repository.
+/// Returns the current git commit, or "unknown" outside a repository.
 pub fn commit() -> String {
     let asked = std::process::Command::new("git").args(["rev-parse", "--short=12", "HEAD"]).output();
     match asked {
@@ -119,16 +116,17 @@ pub fn commit() -> String {
     }
 }
 
-/// Inputs of a long run, at the least.
+/// Minimum number of inputs of a long run.
 pub const LONG_RUN: u64 = 30_000;
 
-/// Slowest and smallest seeds kept.
+/// The number of slowest and of smallest seeds to report.
 const EXTREMES: usize = 5;
 
-/// How often memory is looked at in one sweep.
+/// The number of memory samples per sweep.
 const LOOKS: u64 = 10;
 
-/// A figure of this process's memory in MiB (`VmHWM`: the most ever held, `VmRSS`: held now); 0 where the kernel does not tell.
+/// Returns a memory statistic of this process in MiB (`VmHWM`: peak, `VmRSS`: current), or 0 if the kernel
+/// does not report it.
 fn memory_mib(figure: &str) -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix(figure)?.strip_prefix(':'));
@@ -138,7 +136,7 @@ fn memory_mib(figure: &str) -> u64 {
 #[derive(Default)]
 struct Sum {
     summary: Summary,
-    /// How many runs there will be.
+    /// The total number of runs.
     seeds: u64,
     simulated_ms: u64,
     cpu: Duration,

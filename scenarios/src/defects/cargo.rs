@@ -1,4 +1,4 @@
-//! Builds the copy with all defects, and goes on in it.
+//! Builds the copy of the sources that contains all mutants, and runs commands in it.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -14,11 +14,13 @@ use super::copy::{planted, workspace, write};
 use super::plant::Planted;
 use super::{Defect, changes, complaints};
 
-/// The copy that has the known defects, and which package of it can switch them on.
+/// The name of the copy that contains the hand-written mutants, and the cargo arguments for the package that
+/// can enable them.
 const DEFECTS: &str = "source";
 const PACKAGE: &[&str] = &["--package", "scenarios", "--features", "planted"];
 
-/// Goes on in the copy's `cairn-sim`, which is built first, with the same arguments. Returns only if that can't be done.
+/// Builds the copy's `cairn-sim` and replaces this process with it, passing the same arguments. Returns only
+/// on failure.
 pub fn hand_over() -> anyhow::Error {
     match build_program() {
         Ok(program) => {
@@ -29,20 +31,20 @@ pub fn hand_over() -> anyhow::Error {
     }
 }
 
-/// Builds the copy's `cairn-sim`, and returns where it is.
+/// Builds the copy's `cairn-sim` and returns its path.
 ///
 /// # Errors
-/// A defect does not fit the sources, or does not compile.
+/// A mutant does not apply to the sources, or does not compile.
 pub fn build_program() -> anyhow::Result<PathBuf> {
     build(&[&["build", "--bin", "cairn-sim"], PACKAGE].concat())?;
     let profile = if cfg!(debug_assertions) { "debug" } else { "release" };
     Ok(directory().join("build").join(profile).join("cairn-sim"))
 }
 
-/// For each defect whether the test that it names passes without it, and fails with it.
+/// Returns, for each mutant, whether the test that it names passes without it and fails with it.
 ///
 /// # Errors
-/// A defect does not fit the sources, or does not compile.
+/// A mutant does not apply to the sources, or does not compile.
 pub fn try_named_tests(defects: &[Defect]) -> anyhow::Result<Vec<bool>> {
     let built = build(&["test", "--no-run", "--package", "cairn-core", "--lib"])?;
     let (_, program) = built.executables.first().context("the tests of core were not built")?;
@@ -58,7 +60,7 @@ pub fn try_named_tests(defects: &[Defect]) -> anyhow::Result<Vec<bool>> {
     defects.iter().map(is_caught).collect()
 }
 
-/// Runs the tests that need defects, in the copy. Returns only if that can't be done.
+/// Runs the tests that need mutants, in the copy. Returns only on failure.
 pub fn test() -> anyhow::Error {
     match build(&[&["test", "--no-run"], PACKAGE].concat()) {
         Ok(_) => {
@@ -69,12 +71,12 @@ pub fn test() -> anyhow::Error {
     }
 }
 
-/// Where copies of the sources, and what is built of them, are.
+/// Returns the directory for the copies of the sources and their build output.
 fn directory() -> PathBuf {
     workspace().join("target/planted")
 }
 
-/// Cargo in the copy called `copy`.
+/// Returns a cargo command that runs in the copy named `copy`.
 fn cargo(copy: &str, arguments: &[&str]) -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.args(arguments);
@@ -85,25 +87,25 @@ fn cargo(copy: &str, arguments: &[&str]) -> Command {
     command
 }
 
-/// What cargo made of a copy.
+/// The result of building a copy.
 #[derive(Debug, Default)]
 pub struct Built {
     /// Programs and tests, with the names of their targets.
     pub executables: Vec<(String, PathBuf)>,
-    /// What the compiler complained about, each with the number of the change in whose body that is.
+    /// Compiler errors, each with the number of the mutant whose function body caused it.
     pub errors: Vec<(Option<u32>, String)>,
-    /// Whether all of it could be built.
+    /// Whether the build succeeded.
     pub is_whole: bool,
 }
 
-/// Writes a copy called `copy` with these sources in it, and has cargo build what `arguments` say.
+/// Writes a copy named `copy` that contains the mutated `sources`, and runs cargo in it with `arguments`.
 ///
 /// # Errors
-/// Something can't be written, or cargo can't be started.
+/// A file cannot be written, or cargo cannot be started.
 pub fn compile(copy: &str, sources: &BTreeMap<&str, Planted>, arguments: &[&str]) -> anyhow::Result<Built> {
     let directory = directory();
     fs::create_dir_all(&directory).with_context(|| format!("making {}", directory.display()))?;
-    // Whoever comes meanwhile waits, and finds it built.
+    // A concurrent process waits here, and then finds the copy already built.
     let lock = File::create(directory.join("lock")).context("locking the copy")?;
     lock.lock().context("locking the copy")?;
     let mut command = cargo(copy, arguments);
@@ -132,7 +134,7 @@ pub fn compile(copy: &str, sources: &BTreeMap<&str, Planted>, arguments: &[&str]
     Ok(built)
 }
 
-/// Writes the copy with all defects and has cargo build it.
+/// Writes the copy with all hand-written mutants and builds it.
 fn build(arguments: &[&str]) -> anyhow::Result<Built> {
     let (_, changes) = changes();
     let Ok(sources) = planted(&changes) else {
@@ -152,7 +154,7 @@ fn build(arguments: &[&str]) -> anyhow::Result<Built> {
     Ok(built)
 }
 
-/// A line of cargo's, as far as it matters here.
+/// The relevant fields of a line of cargo's JSON output.
 #[derive(Default, Deserialize)]
 struct Line {
     #[serde(default)]
@@ -182,7 +184,7 @@ struct Span {
     is_primary: bool,
 }
 
-/// The change in whose body an error is.
+/// Returns the number of the mutant whose function body contains the error.
 fn blamed(message: &Message, sources: &BTreeMap<&str, Planted>) -> Option<u32> {
     let mut spans: Vec<&Span> = message.spans.iter().collect();
     spans.sort_by_key(|span| !span.is_primary);

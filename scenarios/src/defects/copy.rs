@@ -1,4 +1,4 @@
-//! A copy of the workspace's sources with changes planted in them.
+//! Writes a copy of the workspace's sources with mutants inserted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -6,16 +6,17 @@ use std::{fs, io};
 
 use super::plant::{Change, Planted, plant};
 
-/// Where the sources are that this program was built from.
+/// Returns the root of the workspace that this program was built from.
 pub fn workspace() -> &'static Path {
     let package = Path::new(env!("CARGO_MANIFEST_DIR"));
     package.parent().unwrap_or(package)
 }
 
-/// What is no source. Cargo finds the workspace's settings above the copy.
+/// Directories that are not copied. Cargo finds the workspace's `.cargo` settings in a parent directory of
+/// the copy.
 const LEFT_OUT: &[&str] = &["target", ".git", ".cargo"];
 
-/// The module that planted functions ask.
+/// Path and source of the module that tells mutated functions which mutant is enabled.
 const SWITCH: (&str, &str) = (
     "core/src/planted.rs",
     "//! Which planted change is on in this thread.
@@ -43,22 +44,22 @@ pub fn plant(number: u32) {
 ",
 );
 
-/// The root of the crate that has it.
+/// The root of the crate that contains that module.
 const ROOT: &str = "core/src/lib.rs";
 
-/// A change that can't be planted.
+/// A change that cannot be applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Complaint {
-    /// Its place in the list.
+    /// Index in the list of changes.
     pub change: usize,
-    /// Why not, and what to do.
+    /// The reason, and how to fix it.
     pub why: String,
 }
 
-/// Plants `changes` in the workspace's sources; each source that has some, by its path.
+/// Applies `changes` to the workspace's sources in memory, and returns each mutated file by its path.
 ///
 /// # Errors
-/// Some can't be planted.
+/// Some changes cannot be applied.
 pub fn planted<'a>(changes: &[Change<'a>]) -> Result<BTreeMap<&'a str, Planted>, Vec<Complaint>> {
     let mut by_file: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
     for (i, change) in changes.iter().enumerate() {
@@ -84,11 +85,11 @@ pub fn planted<'a>(changes: &[Change<'a>]) -> Result<BTreeMap<&'a str, Planted>,
     if complaints.is_empty() { Ok(planted) } else { Err(complaints) }
 }
 
-/// Makes `to` the workspace with these sources in it, and returns whether it was another one. What is the same already is not
-/// written, so that little is built anew.
+/// Updates `to` to be a copy of the workspace with the mutated sources, and returns whether anything changed.
+/// Unchanged files are not rewritten, which keeps rebuilds small.
 ///
 /// # Errors
-/// Something can't be read or written.
+/// A file cannot be read or written.
 pub fn write(to: &Path, planted: &BTreeMap<&str, Planted>) -> io::Result<bool> {
     let workspace = workspace();
     let (mut files, mut differs) = (BTreeSet::new(), false);
@@ -99,7 +100,7 @@ pub fn write(to: &Path, planted: &BTreeMap<&str, Planted>) -> io::Result<bool> {
             None => fs::read(workspace.join(file))?,
         };
         if file == Path::new(ROOT) {
-            // Bodies that are there many times warn many times.
+            // Duplicated function bodies would repeat every warning.
             bytes.splice(0..0, *b"#![allow(warnings)]\n");
             bytes.extend_from_slice(b"pub mod planted;\n");
         }

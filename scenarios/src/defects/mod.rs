@@ -1,5 +1,6 @@
-//! Planted defects: bugs that the checkers must catch. The product has no trace of them: they are texts in `scenarios/defects/`,
-//! which a copy of the sources is built with (`copy`, `cargo`). Only there can they be switched on.
+//! Hand-written mutants: deliberate bugs that the checkers must detect. They are not part of the product.
+//! They are defined in `scenarios/defects/` and compiled into a copy of the sources (`copy`, `cargo`), and
+//! can be enabled only in that copy.
 
 pub mod cargo;
 pub mod copy;
@@ -16,51 +17,51 @@ use crate::profile::Profile;
 
 include!(concat!(env!("OUT_DIR"), "/defects.rs"));
 
-/// Whether this program has the defects in it.
+/// Whether this build contains the mutants.
 pub const PLANTED: bool = cfg!(feature = "planted");
 
-/// All texts. What is wrong with one of them stops whoever asks; the tests read them all.
+/// All mutant definitions. A malformed one causes a panic on first use; the tests parse them all.
 static TEXTS: LazyLock<Vec<Text<'static>>> = LazyLock::new(|| {
     let read = FILES.iter().map(|(file, text)| text::parse(file, text).unwrap_or_else(|why| panic!("{why}")));
     read.flatten().collect()
 });
 
-/// One deliberate bug, known by name to `cairn-sim mutants`.
+/// A hand-written mutant, which `cairn-sim mutants` identifies by name.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Defect(u16);
 
 impl Defect {
-    /// All of them.
+    /// Returns all mutants.
     pub fn all() -> impl ExactSizeIterator<Item = Defect> {
         (0..TEXTS.len() as u16).map(Defect)
     }
 
-    /// Those that storms have to catch.
+    /// Returns the mutants that simulation runs must detect.
     pub fn of_storms() -> impl Iterator<Item = Defect> {
         Defect::all().filter(|defect| defect.test().is_none())
     }
 
-    /// The defect called `name`.
+    /// Looks up a mutant by name.
     pub fn by_name(name: &str) -> Option<Defect> {
         Defect::all().find(|defect| defect.name() == name)
     }
 
-    /// Its name on the command line.
+    /// Returns the name used on the command line.
     pub fn name(self) -> &'static str {
         self.text().name
     }
 
-    /// What is wrong with it, in a sentence.
+    /// Returns a one-sentence description of the bug.
     pub fn about(self) -> &'static str {
         self.text().about
     }
 
-    /// The storm under which it shows soonest.
+    /// Returns the fault profile that exposes the mutant fastest.
     pub fn profile(self) -> Profile {
         self.text().storm.and_then(|storm| storm.parse().ok()).unwrap_or(Profile::All)
     }
 
-    /// The test of `core` that fails by it, if no storm can show it.
+    /// Returns the `core` test that detects the mutant, if no simulation run can.
     pub fn test(self) -> Option<&'static str> {
         self.text().test
     }
@@ -69,7 +70,7 @@ impl Defect {
         &TEXTS[usize::from(self.0)]
     }
 
-    /// The number that switches it on: none has 0.
+    /// Returns the number that enables the mutant. 0 means no mutant.
     fn number(self) -> u32 {
         u32::from(self.0) + 1
     }
@@ -85,10 +86,10 @@ impl fmt::Debug for Defect {
     }
 }
 
-/// Switches a defect on, or all off, in the machines of this thread.
+/// Enables one mutant, or disables all, for the state machines on this thread.
 ///
 /// # Panics
-/// In a program that has none: see [`cargo::hand_over`].
+/// If this build contains no mutants: see [`cargo::hand_over`].
 pub fn switch(defect: Option<Defect>) {
     let number = defect.map_or(0, Defect::number);
     #[cfg(feature = "planted")]
@@ -97,7 +98,7 @@ pub fn switch(defect: Option<Defect>) {
     assert_eq!(number, 0, "defects are only in the copy that `cairn-sim mutants --build` makes");
 }
 
-/// All hunks in the order of their defects, and the changes that they are.
+/// Returns all hunks in the order of their mutants, and the corresponding changes.
 fn changes() -> (Vec<&'static Hunk<'static>>, Vec<Change<'static>>) {
     let numbered = |defect: Defect| defect.text().hunks.iter().map(move |hunk| (hunk, defect.number()));
     let change = |(hunk, number): (&'static Hunk<'static>, u32)| {
@@ -106,7 +107,8 @@ fn changes() -> (Vec<&'static Hunk<'static>>, Vec<Change<'static>>) {
     Defect::all().flat_map(numbered).map(change).unzip()
 }
 
-/// What is wrong with the texts, each with its place and what to do: none if they fit the sources.
+/// Returns the problems with the mutant definitions, each with its location and a remedy. The list is empty
+/// if all apply to the sources.
 pub fn complaints() -> Vec<String> {
     let (hunks, changes) = changes();
     let told = |complaint: Complaint| {
@@ -132,7 +134,7 @@ mod tests {
     use super::*;
     use crate::plan::PlanFile;
 
-    /// What keeps the texts honest when code changes.
+    /// Keeps the mutant definitions in step with the code.
     #[test]
     fn every_planted_defect_fits_the_sources() {
         let complaints = complaints();

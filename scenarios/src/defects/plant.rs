@@ -1,7 +1,7 @@
-//! Plants changes in a source: each function that some of them concern gets a body for each number before its own, behind a
-//! switch.
+//! Inserts mutants into a source file. Each affected function gets one mutated copy of its body per mutant,
+//! placed before the original body behind a run-time switch.
 //!
-//! Sources are formatted by rustfmt, so a function is found by its indentation, and nothing has to be parsed.
+//! The sources are formatted by rustfmt, so functions can be found by indentation, without parsing.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -9,22 +9,22 @@ use std::ops::Range;
 /// A change within one function.
 #[derive(Clone, Copy, Debug)]
 pub struct Change<'a> {
-    /// The number that switches it on; changes of one number are made together.
+    /// The number that enables the change. Changes with the same number are enabled together.
     pub number: u32,
     /// The source's path within the workspace.
     pub file: &'a str,
-    /// Whole lines without their indentation, as they stand there exactly once.
+    /// The lines to replace, whole and without indentation. They must occur exactly once in the file.
     pub old: &'a [&'a str],
-    /// What takes their place.
+    /// The replacement lines.
     pub new: &'a [&'a str],
 }
 
-/// A source with its changes.
+/// A source file with its mutants inserted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Planted {
     /// The new text.
     pub text: String,
-    /// Which of its lines, counted from 1, belong to which number.
+    /// The line ranges, counted from 1, that belong to each mutant number.
     pub lines: Vec<(Range<usize>, u32)>,
 }
 
@@ -35,7 +35,7 @@ impl Planted {
     }
 }
 
-/// Lines, counted from 0, that others take the place of.
+/// A range of lines, counted from 0, and its replacement.
 #[derive(Debug, PartialEq, Eq)]
 struct Edit<'a> {
     lines: Range<usize>,
@@ -45,10 +45,11 @@ struct Edit<'a> {
 /// The lines between those that open and close a function's body.
 type Body = (usize, usize);
 
-/// Plants `changes`, all of one source. `switch` is the path of the function that is asked whether a number is on.
+/// Inserts `changes`, which all belong to one source file. `switch` is the path of the function that tests
+/// whether a number is enabled.
 ///
 /// # Errors
-/// The places in `changes` of those that can't be planted, and why not.
+/// Returns the index of each change that cannot be applied, with the reason.
 pub fn plant(source: &str, switch: &str, changes: &[Change<'_>]) -> Result<Planted, Vec<(usize, String)>> {
     let lines: Vec<&str> = source.lines().collect();
     let mut bodies: BTreeMap<Body, BTreeMap<u32, Vec<Edit<'_>>>> = BTreeMap::new();
@@ -84,10 +85,10 @@ pub fn plant(source: &str, switch: &str, changes: &[Change<'_>]) -> Result<Plant
     Ok(planted)
 }
 
-/// Where the lines of a change stand, without those that stay.
+/// Locates a change in the source, and strips its unchanged context lines.
 fn find<'a>(lines: &[&str], change: &Change<'a>) -> Result<Edit<'a>, String> {
     let (old, new) = (change.old, change.new);
-    // Empty lines say nothing.
+    // Empty lines are ignored.
     let there: Vec<(usize, &str)> = lines
         .iter()
         .enumerate()
@@ -165,7 +166,7 @@ fn indentation(line: &str) -> usize {
     line.len() - line.trim_start().len()
 }
 
-/// Whether a function begins here.
+/// Returns whether a function starts on this line.
 fn is_function(line: &str) -> bool {
     let words = line.trim_start();
     let visible =
@@ -175,7 +176,7 @@ fn is_function(line: &str) -> bool {
     })
 }
 
-/// Lines `body` with `edits`, which are in their order.
+/// Returns the lines of `body` with `edits` applied. The edits must be sorted.
 fn changed<'a>(lines: &[&'a str], body: Range<usize>, edits: &[Edit<'a>]) -> Vec<&'a str> {
     let mut changed = Vec::new();
     let mut from = body.start;

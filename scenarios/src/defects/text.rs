@@ -1,38 +1,37 @@
-//! What a file of `scenarios/defects/` says. The format is described there, in the README.
+//! Parses the mutant definitions in `scenarios/defects/`. The README in that folder describes the format.
 
 use std::fmt;
 
-/// One defect, as it is written down.
+/// The definition of one mutant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Text<'a> {
-    /// Its name on the command line.
+    /// The name used on the command line.
     pub name: &'a str,
-    /// What is wrong with it, in a sentence.
+    /// A one-sentence description of the bug.
     pub about: &'a str,
-    /// The storm under which it shows soonest, if that is not the general one.
+    /// The fault profile that exposes the mutant fastest, unless that is `all`.
     pub storm: Option<&'a str>,
-    /// The test of `core` that fails by it, if no storm can show it.
+    /// The `core` test that detects the mutant, if no simulation run can.
     pub test: Option<&'a str>,
-    /// Where it stands.
+    /// Location of the definition.
     pub at: Place<'a>,
-    /// What it changes.
     pub hunks: Vec<Hunk<'a>>,
 }
 
-/// Lines of a source, and what a tired engineer would have written instead.
+/// Source lines and their buggy replacement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hunk<'a> {
-    /// Where it stands.
+    /// Location of the hunk in the definition file.
     pub at: Place<'a>,
     /// The source's path within the workspace.
     pub file: &'a str,
     /// Whole lines without their indentation.
     pub old: Vec<&'a str>,
-    /// What stands there instead.
+    /// The replacement lines.
     pub new: Vec<&'a str>,
 }
 
-/// A line of a text.
+/// A line in a definition file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Place<'a> {
     /// The file's path within the workspace.
@@ -47,10 +46,10 @@ impl fmt::Display for Place<'_> {
     }
 }
 
-/// Reads the defects of `file`.
+/// Parses the mutants defined in `file`.
 ///
 /// # Errors
-/// The place of the first line that can't be understood, and what should stand there.
+/// Returns the location of the first malformed line, and what was expected there.
 pub fn parse<'a>(file: &'a str, text: &'a str) -> Result<Vec<Text<'a>>, String> {
     let mut texts: Vec<Text<'a>> = Vec::new();
     let mut goes_on = false;

@@ -1,4 +1,4 @@
-//! What users asked before a promise was found broken, and what they were told.
+//! Lists the calls that users made before a violation was found, with their results.
 
 use runtime_sim::record::{Happening, HappeningId, Record, What};
 
@@ -6,13 +6,13 @@ use super::focus::Focus;
 use super::subject::Subjects;
 use super::words::words;
 
-/// Users' calls told with the story of a chunk, and without one.
+/// The number of user calls to show with, and without, a chunk's history.
 const ASKED: (usize, usize) = (4, 40);
 
-/// Calls that change nothing that a name shows.
+/// Calls on file contents, which change nothing in the namespace.
 const OF_BYTES: [&str; 3] = ["Read ", "Write ", "Release "];
 
-/// What the client whose answer led to the finding was asked last, and what it answered.
+/// Returns the last calls and results of the client whose response revealed the violation.
 pub fn asked(record: &Record, subjects: &Subjects, focus: &Focus) -> Vec<(HappeningId, String)> {
     let Some(Happening { what: What::Broken { .. }, cause: Some(cause), .. }) =
         record.happenings.get(focus.event as usize)
@@ -23,7 +23,7 @@ pub fn asked(record: &Record, subjects: &Subjects, focus: &Focus) -> Vec<(Happen
     else {
         return Vec::new();
     };
-    // The cluster's state is what checkers ask for, not users.
+    // Only checkers request the cluster status, not users.
     if words(record, subjects, &record.happenings[*cause as usize]).starts_with("Cluster ") {
         return Vec::new();
     }

@@ -1,4 +1,5 @@
-//! The state of each chunk as it changes: what each replica has, what of it a power cut would leave, what the master knows.
+//! Records each chunk's state over time: what each replica holds, how much of it would survive a power loss,
+//! and what the master knows.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -12,16 +13,14 @@ use runtime_sim::record::HappeningId;
 
 use crate::cluster::{chunk_path, lock};
 
-/// A replica at one time.
+/// The state of a replica at one point in time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Replica {
-    /// Its version.
     pub version: u32,
-    /// Its state.
     pub state: ReplicaState,
-    /// Bytes that arrived.
+    /// Bytes received.
     pub staged: u64,
-    /// Bytes promised.
+    /// Bytes acknowledged with READY.
     pub ready: u64,
     /// Bytes that the server knows to be committed.
     pub committed: u64,
@@ -29,33 +28,32 @@ pub struct Replica {
     pub durable: u64,
 }
 
-/// What the master's catalog says of a chunk at one time.
+/// A chunk's catalog entry at one point in time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Its version.
     pub version: u32,
-    /// Its length once sealed.
+    /// The length, once sealed.
     pub sealed: Option<u64>,
-    /// Members while open, in order.
+    /// The replicas of an open chunk, in pipeline order.
     pub members: Vec<ServerId>,
-    /// How many of them must hold a record, while open.
+    /// The write quorum of an open chunk.
     pub quorum: u8,
-    /// What READY promises, while open.
+    /// The durability mode of an open chunk.
     pub durability: Durability,
     /// Good replicas that the master knows of, once sealed.
     pub good: u8,
-    /// Replicas wanted.
+    /// The replication target.
     pub goal: u8,
-    /// Its file's path.
+    /// The path of the chunk's file.
     pub file: Option<String>,
 }
 
 /// A change of a chunk's state.
 #[derive(Clone, Debug)]
 pub struct Change<T> {
-    /// The last event before it was seen.
+    /// The last event before the change was observed.
     pub after: HappeningId,
-    /// What it is now; `None`: not there.
+    /// The new state; `None` if absent.
     pub now: Option<T>,
 }
 
@@ -72,7 +70,7 @@ pub struct Chronicle {
 }
 
 impl Chronicle {
-    /// Follows all chunkservers and the master of a world that keeps its events.
+    /// Starts observing the chunkservers and the master of a world that records its events.
     pub fn watch(world: &World) -> Arc<Mutex<Chronicle>> {
         let chronicle = Arc::new(Mutex::new(Chronicle::default()));
         let (seen, told) = (chronicle.clone(), world.clone());
@@ -93,7 +91,7 @@ impl Chronicle {
                     durable: 0,
                 };
                 replica.durable = match seen.now(view.chunk, name) {
-                    // What is sealed stays as it is.
+                    // A sealed replica does not change.
                     Some(before)
                         if before.state == ReplicaState::Sealed
                             && before == (Replica { durable: before.durable, ..replica }) =>
@@ -128,7 +126,7 @@ impl Chronicle {
         }
     }
 
-    /// What a server has of a chunk now.
+    /// Returns a server's current replica of a chunk.
     fn now(&self, chunk: ChunkId, server: &str) -> Option<Replica> {
         self.replicas.get(&chunk)?.get(server)?.last()?.now
     }
@@ -173,7 +171,7 @@ impl Chronicle {
         }
     }
 
-    /// What each server had of a chunk when event `at` was over.
+    /// Returns each server's replica of a chunk as of the end of event `at`.
     pub fn holders(&self, chunk: ChunkId, at: HappeningId) -> Vec<(&str, Replica)> {
         (self.replicas.get(&chunk).into_iter().flatten())
             .filter_map(|(server, changes)| {
@@ -183,7 +181,8 @@ impl Chronicle {
             .collect()
     }
 
-    /// A chunk that was not as it should be when event `at` was over: open, not at its goal, or left over.
+    /// Returns a chunk that had not converged by the end of event `at`: open, off its replication target, or
+    /// orphaned.
     pub fn unsettled(&self, at: HappeningId) -> Option<ChunkId> {
         let settled = |chunk: ChunkId| match self.entry(chunk, at) {
             Some(entry) => entry.sealed.is_some() && entry.good == entry.goal,
@@ -192,7 +191,7 @@ impl Chronicle {
         self.replicas.keys().chain(self.entries.keys()).copied().find(|chunk| !settled(*chunk))
     }
 
-    /// What the master's catalog said of a chunk when event `at` was over.
+    /// Returns a chunk's catalog entry as of the end of event `at`.
     pub fn entry(&self, chunk: ChunkId, at: HappeningId) -> Option<&Entry> {
         let last = self.entries.get(&chunk)?.iter().rev().find(|change| change.after <= at)?;
         last.now.as_ref()

@@ -1,6 +1,8 @@
-//! A run as compact data for the page: columns instead of objects, texts as templates and their numbers, times as steps.
+//! Encodes a run compactly for the HTML page: columns instead of objects, texts as templates plus numbers,
+//! and times as deltas.
 //!
-//! Wake-ups that led to nothing are left out, and of very long runs what is far from the focus. `page/model.js` reads what this writes.
+//! Wake-ups without effects are omitted, and so are events far from the focus in very long runs.
+//! `page/model.js` reads this format.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,109 +15,110 @@ use super::story::{Step, count, story};
 use super::words::words;
 use crate::plan::Plan;
 
-/// Events before the focus that a page holds in full.
+/// The number of events before the focus that a page includes in full.
 const EVENTS_MAX: usize = 110_000;
 
 /// Everything that the page shows.
 #[derive(Clone, Debug, Serialize)]
 pub struct Data {
-    /// What was run.
     pub head: Head,
-    /// Broken promises.
+    /// Invariant violations.
     pub broken: Vec<Broken>,
     /// Nodes, in order of their lanes.
     pub nodes: Vec<String>,
-    /// Paths.
+    /// File paths.
     pub files: Vec<String>,
-    /// How many events of the run are left out.
+    /// The number of omitted events.
     pub left_out: usize,
     /// Texts, with U+0001 for each number.
     pub templates: Vec<String>,
     /// Events, by column.
     pub events: Events,
-    /// Chunks that anything is known of.
+    /// All chunks with any known state.
     pub chunks: Vec<Chunk>,
-    /// What was wrong with nodes: node, part, text, from and until in nanoseconds, cause or -1.
+    /// Fault conditions of nodes: node, component, text, start and end in nanoseconds, cause or -1.
     pub conditions: Vec<(u16, String, String, u64, u64, i64)>,
     /// Where to look first: event, chunk or -1, file or -1.
     pub focus: (u32, i64, i64),
-    /// What happened there.
+    /// The narrative of what happened to the focus.
     pub story: Vec<Step>,
 }
 
-/// What was run.
+/// Identifies the run.
 #[derive(Clone, Debug, Serialize)]
 pub struct Head {
-    /// The seed, in words: a browser's numbers are too short for some.
+    /// The seed as a string, because JavaScript numbers cannot represent every `u64`.
     pub seed: String,
-    /// The source that was run.
+    /// The commit that was run.
     pub commit: String,
-    /// Facts about the cluster and the storm: name and value.
+    /// Facts about the cluster and the run: name and value.
     pub facts: Vec<(String, String)>,
-    /// Commands that go on from here: what for, and the command.
+    /// Suggested follow-up commands: purpose and command line.
     pub commands: Vec<(String, String)>,
 }
 
-/// A broken promise.
+/// An invariant violation.
 #[derive(Clone, Debug, Serialize)]
 pub struct Broken {
-    /// Who found it.
+    /// The checker that found it.
     pub checker: String,
-    /// What was found.
+    /// The checker's message.
     pub text: String,
     /// Number in `docs/internals/testing/invariants.md`; empty if it is not there.
     pub number: String,
-    /// What must hold.
+    /// The statement of the invariant.
     pub promise: String,
-    /// When it must.
+    /// When the invariant must hold.
     pub when: String,
-    /// Its event.
+    /// The event of the violation, or -1.
     pub id: i64,
 }
 
-/// Columns of equal length: the event's place is its id.
+/// Columns of equal length. An event's index is its id.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Events {
-    /// Nanoseconds since the event before.
+    /// Nanoseconds since the previous event.
     pub after: Vec<u64>,
-    /// A character for each event: its place in `nodes` as `'1'` and so on, or `'0'`.
+    /// One character per event: its index in `nodes`, counted from `'1'`, or `'0'` for no node.
     pub node: String,
-    /// A character for each event: `'0'` wake, `'1'` arrival, `'2'` disk end, `'3'` call, `'4'` connection lost, `'5'`
-    /// sending, `'6'` disk operation, `'7'` answer, `'8'` note, `'9'` world, `':'` broken promise.
+    /// One character per event: `'0'` wake-up, `'1'` message received, `'2'` disk completion, `'3'` call,
+    /// `'4'` connection lost, `'5'` message sent, `'6'` disk operation, `'7'` response, `'8'` log message,
+    /// `'9'` fault, `':'` violation.
     pub kind: String,
-    /// How many places before it its cause is; 0: none.
+    /// The distance back to the event's cause; 0 if it has none.
     pub cause: Vec<u32>,
     /// The other node, as in `node`.
     pub peer: String,
     /// The chunk's number, or 0.
     pub chunk: Vec<u64>,
-    /// Place in `files`, or -1.
+    /// Index in `files`, or -1.
     pub file: Vec<i64>,
-    /// Place in `templates`.
+    /// Index in `templates`.
     pub text: Vec<u32>,
-    /// The text's numbers, separated by spaces; events by bars.
+    /// The numbers of each text, separated by spaces. Events are separated by `|`.
     pub numbers: String,
-    /// For an answer, its call.
+    /// Maps each response to its call.
     pub calls: BTreeMap<u32, u32>,
 }
 
-/// A replica from an event on: the event, state (empty: not there), version, staged, ready, committed, durable.
+/// A replica's state from an event on: event, state (empty if absent), version, staged, ready, committed,
+/// durable.
 pub type ReplicaState = (u32, String, u32, u64, u64, u64, u64);
 
 /// A chunk's state over time.
 #[derive(Clone, Debug, Serialize)]
 pub struct Chunk {
-    /// Its number.
     pub id: u64,
-    /// Its files, in `files`.
+    /// The chunk's files, as indexes into `files`.
     pub files: Vec<u32>,
     /// Changes on each node.
     pub replicas: BTreeMap<String, Vec<ReplicaState>>,
-    /// What the master knows: event, words.
+    /// The master's view: event and description.
     pub master: Vec<(u32, String)>,
 }
 
-/// Which events are kept, and their new places; of others, the place of the last one before.
+/// Returns which events are included, and their new indexes. An omitted event gets the index of the last
+/// included one before it.
 fn renumber(run: &Run) -> (Vec<bool>, Vec<u32>) {
     let happenings = &run.record.happenings;
     let mut kept: Vec<bool> = happenings.iter().map(|h| !matches!(h.what, What::Woken { .. })).collect();
@@ -124,7 +127,8 @@ fn renumber(run: &Run) -> (Vec<bool>, Vec<u32>) {
             kept[cause as usize] = true;
         }
     }
-    // Of a run too long for one page, only what is near the focus in time or is about it.
+    // If the run is too long for one page, keep only the events that are close to the focus in time or
+    // concern it.
     let far = (run.focus.event as usize).saturating_sub(EVENTS_MAX);
     for (at, happening) in happenings.iter().enumerate().take(far) {
         let about = run.subjects.about[at];
@@ -142,7 +146,7 @@ fn renumber(run: &Run) -> (Vec<bool>, Vec<u32>) {
 }
 
 impl Data {
-    /// Packs a run.
+    /// Encodes a run.
     pub fn of(run: &Run, plan: &Plan, head: Head) -> Data {
         let (kept, places) = renumber(run);
         let place = |id: HappeningId| places.get(id as usize).copied().unwrap_or(0);
@@ -297,7 +301,7 @@ fn events(run: &Run, kept: &[bool], places: &[u32]) -> (Events, Vec<String>) {
     for (at, happening) in run.record.happenings.iter().enumerate().filter(|(at, _)| kept[*at]) {
         let place = places[at];
         let (kind, peer) = kind(&happening.what);
-        // What an arrival says stands with its sending.
+        // A received message has the same text as its send event, so it is not repeated.
         let repeats =
             matches!(happening.what, What::Received { message: None, .. }) && happening.cause.is_some();
         let text = if repeats { String::new() } else { words(&run.record, &run.subjects, happening) };
@@ -331,7 +335,7 @@ fn events(run: &Run, kept: &[bool], places: &[u32]) -> (Events, Vec<String>) {
     (out, listed)
 }
 
-/// A number as one character, from `'0'` on.
+/// Encodes a number as one character, counted from `'0'`.
 fn digit(number: u16) -> char {
     char::from_u32(u32::from('0') + u32::from(number)).unwrap_or('0')
 }
@@ -352,7 +356,7 @@ fn kind(what: &What) -> (u16, Option<u16>) {
     }
 }
 
-/// Takes the numbers out of a text, checksums included; most texts differ in nothing else.
+/// Splits a text into a template and its numbers, including checksums. Most texts differ only in those.
 fn split(text: &str) -> (String, String) {
     let (mut template, mut numbers) = (String::new(), Vec::new());
     let mut rest = text;

@@ -1,20 +1,21 @@
-//! The lines of a trace that concern a node, a chunk, a file or a client. What happens to the world stays in: it is why.
+//! Selects the trace lines that concern a node, chunk, file or client. Injected faults are always included,
+//! because they explain the rest.
 
 use cairn_core::id::ChunkId;
 use runtime_sim::record::{Happening, Record, What};
 
 use super::subject::{FileNumber, Subjects};
 
-/// What to keep; everything that is `None` keeps all.
+/// The lines to keep. A field that is `None` matches everything.
 #[derive(Clone, Debug, Default)]
 pub struct Filter {
-    /// Only of or with this node.
+    /// Events of this node, and messages to or from it.
     pub node: Option<String>,
     /// Only about this chunk.
     pub chunk: Option<ChunkId>,
     /// Only about this file or directory.
     pub file: Option<String>,
-    /// Only of or with this client.
+    /// Events of this client, and messages to or from it.
     pub client: Option<usize>,
     /// Only from this simulated second on.
     pub from: Option<f64>,
@@ -22,15 +23,15 @@ pub struct Filter {
     pub until: Option<f64>,
 }
 
-/// What a filter can't find in a run.
+/// A filter refers to something that does not occur in the run.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unknown {
     /// No such node.
     #[error("no node is called {name}; there are {}", known.join(", "))]
     Node {
-        /// What was asked for.
+        /// The requested name.
         name: String,
-        /// What there is.
+        /// The names of all nodes.
         known: Vec<String>,
     },
     /// The run never names the path.
@@ -42,7 +43,7 @@ pub enum Unknown {
 }
 
 impl Filter {
-    /// Whether it keeps everything.
+    /// Returns whether the filter matches everything.
     pub fn is_empty(&self) -> bool {
         self.node.is_none()
             && self.chunk.is_none()
@@ -52,7 +53,7 @@ impl Filter {
             && self.until.is_none()
     }
 
-    /// The lines of `trace` that pass.
+    /// Returns the matching lines of `trace`.
     pub fn lines<'a>(
         &self,
         trace: &'a str,
@@ -94,7 +95,7 @@ impl Filter {
     }
 }
 
-/// Whether an event is of a node or between it and another.
+/// Returns whether an event happened on `node` or has it as its peer.
 fn concerns(happening: &Happening, node: u16) -> bool {
     let other = match &happening.what {
         What::Received { from, .. } => *from,

@@ -1,4 +1,4 @@
-//! Where to look first: the event, the chunk and the file that a broken promise speaks of.
+//! Chooses what the page shows first: the event, chunk and file that a violation refers to.
 
 use std::collections::BTreeMap;
 
@@ -9,13 +9,13 @@ use runtime_sim::record::{HappeningId, Record, What};
 use super::chronicle::Chronicle;
 use super::subject::{FileNumber, Subjects, chunks_in};
 
-/// Checkers that speak of the cluster as a whole.
+/// Checkers whose violations concern the whole cluster.
 const OF_ALL: [&str; 5] = ["bounds", "convergence", "health", "leaks", "replication"];
 
-/// What a page shows at first.
+/// The initial selection of a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Focus {
-    /// Where the promise was found broken, or the run's last event.
+    /// The event at which the violation was found, or the run's last event.
     pub event: HappeningId,
     /// The chunk concerned.
     pub chunk: Option<ChunkId>,
@@ -24,7 +24,7 @@ pub struct Focus {
 }
 
 impl Focus {
-    /// Of the first broken promise; of a run that held, what had most trouble.
+    /// Focuses on the first violation or, if the run passed, on the chunk with the most unusual events.
     pub fn of(record: &Record, subjects: &Subjects, chronicle: &Chronicle) -> Focus {
         let broken = record.happenings.iter().enumerate().find_map(|(id, happening)| match &happening.what {
             What::Broken { text, checker } => Some((id as HappeningId, text, checker)),
@@ -32,7 +32,7 @@ impl Focus {
         });
         let trouble = trouble(record, subjects);
         let worst = |among: &[ChunkId]| {
-            // The latest among equals: what failed is more often new than old.
+            // Break ties in favor of the newest chunk, which is more likely to be the one that failed.
             among.iter().copied().max_by_key(|chunk| (trouble.get(chunk).copied().unwrap_or(0), *chunk))
         };
         let Some((event, text, checker)) = broken else {
@@ -55,7 +55,7 @@ impl Focus {
     }
 }
 
-/// How often each chunk went through something out of the ordinary.
+/// Returns a weighted count of each chunk's unusual events.
 fn trouble(record: &Record, subjects: &Subjects) -> BTreeMap<ChunkId, u32> {
     let mut all: BTreeMap<ChunkId, u32> = BTreeMap::new();
     for (happening, about) in record.happenings.iter().zip(&subjects.about) {

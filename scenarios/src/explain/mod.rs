@@ -1,8 +1,8 @@
-//! A run explained: one page for somebody who has never seen the code, and the trace of only what concerns them.
+//! Explains a run with an HTML page that needs no knowledge of the code, and with filtered traces.
 //!
-//! [`Run::of`] carries a plan out with all its events kept ([`runtime_sim::record`]). `subject` tells what each event is
-//! about, `chronicle` how each chunk's state changed, `focus` where to look first, `story` what happened there. `data`
-//! packs all this for the page, `page` is the page.
+//! [`Run::of`] executes a plan and records all its events ([`runtime_sim::record`]). `subject` determines
+//! what each event is about, `chronicle` tracks each chunk's state, `focus` chooses what to show first, and
+//! the narrative describes what happened there. `data` encodes all this, and `page` assembles the HTML.
 
 pub mod asked;
 pub mod chronicle;
@@ -29,14 +29,13 @@ use chronicle::Chronicle;
 use focus::Focus;
 use subject::Subjects;
 
-/// A run with all that can be told of it.
+/// A finished run with its analysis.
 #[derive(Clone, Debug)]
 pub struct Run {
-    /// What it came to.
     pub report: Report,
-    /// Its events.
+    /// The recorded events.
     pub record: Record,
-    /// What they are about.
+    /// What each event is about.
     pub subjects: Subjects,
     /// States of chunks.
     pub chronicle: Chronicle,
@@ -63,7 +62,7 @@ impl Run {
     }
 }
 
-/// A panic is a broken promise too: of the input that was being handled.
+/// Records a panic as a violation, caused by the input that was being handled.
 fn note_panic(report: &Report, record: &mut Record) {
     let inputs = |what: &What| {
         matches!(
@@ -90,8 +89,8 @@ fn note_panic(report: &Report, record: &mut Record) {
     }
 }
 
-/// What a user found broken comes from the answer that the user got last; what the story looked for by itself has no
-/// other cause either.
+/// Gives each violation without a cause the last response to a user as its cause. That is where users detect
+/// violations, and the test's own checks have no better cause.
 fn answers_as_causes(record: &mut Record) {
     let mut answer = None;
     for id in 0..record.happenings.len() {

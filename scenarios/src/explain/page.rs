@@ -1,4 +1,4 @@
-//! The page: one HTML file with everything in it, which may load nothing from anywhere.
+//! Assembles the page: one self-contained HTML file that must not load any other resource.
 
 use super::data::Data;
 
@@ -13,14 +13,14 @@ const SCRIPTS: [&str; 6] = [
     include_str!("page/main.js"),
 ];
 
-/// Puts the page together.
+/// Renders the page.
 pub fn page(data: &Data) -> Result<String, serde_json::Error> {
     let json = serde_json::to_string(data)?;
-    // Within a script element only these could end it or start a comment.
+    // Only these characters could end the script element or start a comment in it.
     let json = json.replace('<', "\\u003c").replace('\u{2028}', "\\u2028").replace('\u{2029}', "\\u2029");
     let outcome = if data.broken.is_empty() { "all promises held" } else { "a promise was broken" };
     let title = format!("Seed {}: {outcome}", data.head.seed);
-    // The data goes in last: whatever it says is not looked at again.
+    // Substitute the data last, so that placeholders inside it are not expanded.
     Ok(FRAME
         .replace("{{title}}", &title)
         .replace("{{style}}", STYLE)

@@ -1,8 +1,9 @@
-//! The promise behind a checker's name, as the page tells it.
+//! Looks up the invariant behind a checker's name, for display on the page.
 
 use crate::workload::invariant::{Invariant, invariants, watched_by};
 
-/// What `checker` watches over; `None` for what is not in the table, such as panics. A promise about others says them.
+/// Returns the invariant that `checker` verifies, or `None` if the table has none, as for panics. An
+/// invariant that refers to others is expanded with their text.
 pub fn promise(checker: &str) -> Option<Invariant> {
     let mut found = watched_by(checker)?;
     let mut words = found.sentence.split(' ');

@@ -1,5 +1,6 @@
-//! What happened to one chunk, step by step, in sentences. Steps that look wrong by themselves are marked: an
-//! acknowledgement that too few replicas hold, a read of harmed bytes, a seal below what was acknowledged.
+//! Narrates what happened to one chunk, step by step. Steps that are suspicious in themselves are
+//! highlighted: an acknowledgement without a quorum, a read of corrupt bytes, or a seal below the
+//! acknowledged length.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,43 +21,42 @@ use super::words::{shorten, words};
 use crate::cluster::SIDECAR;
 use crate::masters::is_master;
 
-/// Steps kept of a long story: so many of its beginning and of its end.
+/// The number of steps to keep from the start and from the end of a long narrative.
 const KEPT: (usize, usize) = (40, 120);
 
-/// What was sent so shortly before the end may have been under way still.
+/// A message sent this close to the end of the run may still have been in flight.
 const UNDER_WAY: Span = Span::from_ms(1_000);
 
-/// Names listed in one step.
+/// Maximum number of names listed in one step.
 const NAMES: usize = 6;
 
 /// How a step is shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Tone {
-    /// As it should be.
+    /// Normal behavior.
     Plain,
-    /// Something goes wrong from outside.
+    /// An injected fault or its direct effect.
     Fault,
-    /// This looks like the mistake.
+    /// Probably the bug.
     Odd,
-    /// The promise is found broken.
+    /// The invariant violation.
     Broken,
 }
 
-/// One step.
+/// One step of the narrative.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Step {
-    /// Its event.
+    /// The step's event.
     pub id: HappeningId,
-    /// How it is shown.
     pub tone: Tone,
-    /// A sentence.
     pub text: String,
-    /// What the replicas hold then; empty where it adds nothing.
+    /// The state of the replicas at this step; empty if it is not relevant.
     pub holds: String,
 }
 
-/// The story of the focus: of its chunk, or else of what the user asked who found the promise broken.
+/// Returns the narrative for the focus: the history of its chunk or, without a chunk, the calls of the user
+/// that detected the violation.
 pub fn story(record: &Record, subjects: &Subjects, chronicle: &Chronicle, focus: &Focus) -> Vec<Step> {
     let mut teller = Teller::new(record, subjects, chronicle);
     let asked = asked(record, subjects, focus);
@@ -87,7 +87,7 @@ pub fn story(record: &Record, subjects: &Subjects, chronicle: &Chronicle, focus:
     steps
 }
 
-/// Records on their way, told in one step.
+/// A writer's consecutive records, summarized in one step.
 #[derive(Clone, Debug)]
 struct Stream {
     id: HappeningId,
@@ -97,7 +97,7 @@ struct Stream {
     acknowledged: u64,
 }
 
-/// Steps of one kind, told in one sentence.
+/// Similar steps, summarized in one sentence.
 #[derive(Clone, Debug)]
 struct List {
     id: HappeningId,
@@ -107,7 +107,7 @@ struct List {
     after: String,
 }
 
-/// A number with its noun.
+/// Formats a number with its noun in singular or plural.
 pub(super) fn count(number: u64, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
@@ -120,13 +120,13 @@ struct Teller<'a> {
     stream: Option<Stream>,
     list: Option<List>,
     grant: Option<Grant>,
-    /// Nodes that have to do with the chunk.
+    /// Nodes involved with the chunk.
     nodes: BTreeSet<NodeNumber>,
-    /// Bytes of the chunk that were flipped at rest, and where.
+    /// The node and offset of each byte of the chunk that was corrupted at rest.
     harmed: BTreeSet<(NodeNumber, u64)>,
-    /// What writers were told is committed.
+    /// The length that was acknowledged to writers as committed.
     acknowledged: u64,
-    /// The most that each node promised.
+    /// The greatest length that each node acknowledged.
     promised: BTreeMap<NodeNumber, u64>,
     sealed: Option<u64>,
     short: bool,
@@ -163,7 +163,7 @@ impl<'a> Teller<'a> {
         self.steps.push(Step { id, tone, text, holds: String::new() });
     }
 
-    /// Says at the last step what the replicas hold then.
+    /// Adds the current state of the replicas to the last step.
     fn holds(&mut self, chunk: Option<ChunkId>) {
         let (Some(chunk), Some(step)) = (chunk, self.steps.last_mut()) else { return };
         let said = self.chronicle.holders(chunk, step.id).into_iter().map(|(server, r)| {
@@ -173,7 +173,7 @@ impl<'a> Teller<'a> {
         step.holds = said.collect::<Vec<_>>().join("; ");
     }
 
-    /// Ends what was being gathered.
+    /// Emits the pending summary steps.
     fn flush(&mut self) {
         if let Some(stream) = self.stream.take() {
             let Stream { id, writer, records, sent, acknowledged } = stream;
@@ -193,13 +193,13 @@ impl<'a> Teller<'a> {
         }
     }
 
-    /// Tells a step at once.
+    /// Emits a step immediately.
     fn step(&mut self, id: HappeningId, tone: Tone, text: String) {
         self.flush();
         self.push(id, tone, text);
     }
 
-    /// Tells a step together with those before it that read the same.
+    /// Adds a step, merging it with the preceding steps that have the same wording.
     fn item(&mut self, id: HappeningId, tone: Tone, before: &str, name: String, after: &str) {
         if let Some(list) = &mut self.list
             && (list.tone, list.before.as_str(), list.after.as_str()) == (tone, before, after)
@@ -225,7 +225,7 @@ impl<'a> Teller<'a> {
     fn tell(&mut self, id: HappeningId, happening: &Happening, chunk: ChunkId) {
         let about = self.subjects.about[id as usize];
         match &happening.what {
-            // Several masters: who decides from here on.
+            // With several masters, show each change of leader.
             What::Noted { text } if text.contains("serving cluster-") && self.masters() > 1 => {
                 let name = self.name(happening.node).to_owned();
                 self.step(id, Tone::Plain, format!("{name} leads."));
@@ -241,7 +241,7 @@ impl<'a> Teller<'a> {
                     self.received(id, happening, message);
                 }
             }
-            // To remove what is not there is no trouble.
+            // Removing a file that does not exist is not a failure.
             What::DiskEnded { result: Err(error), .. } if *error != DiskError::NotFound => {
                 let what = happening.cause.map(|cause| &self.record.happenings[cause as usize]);
                 let what = what.map_or_else(String::new, |what| words(self.record, self.subjects, what));
@@ -259,7 +259,7 @@ impl<'a> Teller<'a> {
         }
     }
 
-    /// A fault that strikes someone concerned.
+    /// Narrates a fault that affects a node involved with the chunk.
     fn world(&mut self, id: HappeningId, text: &str, harms: bool) {
         let struck: Vec<_> = (self.nodes.iter().copied())
             .filter(|node| {
@@ -273,7 +273,8 @@ impl<'a> Teller<'a> {
         {
             self.harmed.extend(struck.iter().map(|node| (*node, byte)));
         }
-        // A strike as planned names roles; what it did to whom follows in words.
+        // Skip the line for the planned fault, which names roles. A later line describes the effect on each
+        // node.
         if (harms || !struck.is_empty()) && !text.contains('{') {
             let text = shorten(text, |_| None);
             let (text, tone) = match text.split_once(" starts under ") {
@@ -372,7 +373,7 @@ impl<'a> Teller<'a> {
         self.item(id, Tone::Plain, &format!("The master {verb} "), other, &format!(" {what}."));
     }
 
-    /// An acknowledgement: do enough members hold it?
+    /// Narrates an acknowledgement, and highlights it if no quorum holds the bytes.
     fn committed(&mut self, id: HappeningId, own: &str, other: &str, end: u64, chunk: ChunkId) {
         if let Some(grant) = &self.grant {
             let held = |replica: &super::chronicle::Replica| match grant.durability {
@@ -399,7 +400,7 @@ impl<'a> Teller<'a> {
         stream.acknowledged = stream.acknowledged.max(end);
     }
 
-    /// A seal: does it keep what was acknowledged?
+    /// Narrates a seal, and highlights it if it loses acknowledged bytes.
     fn sealed(&mut self, id: HappeningId, length: u64, version: u32) {
         if self.sealed.is_none() {
             let seals = format!("The master seals the chunk with {length} bytes (version {version})");
@@ -415,7 +416,7 @@ impl<'a> Teller<'a> {
         }
     }
 
-    /// Leave to write; the same again tells nothing.
+    /// Narrates a grant, unless it repeats the previous one.
     fn granted(&mut self, id: HappeningId, own: &str, grant: &Grant) {
         if self.grant.as_ref().is_some_and(|known| known.version == grant.version) {
             return;
@@ -476,7 +477,7 @@ impl<'a> Teller<'a> {
             }
             Message::FromServer(FromServer::CopyDone { error, .. }) => match error {
                 None => {
-                    // What was harmed there went to quarantine.
+                    // The corrupt replica on that node was quarantined.
                     self.harmed.retain(|(node, _)| Some(*node) != from);
                     self.item(id, Tone::Plain, "Copies are done on ", sender, ".");
                 }

@@ -1,5 +1,5 @@
-//! What each event of a run is about: its chunk, its files, whom it concerns. Replies are told from their requests, disk
-//! operations from their paths or from the input that led to them.
+//! Determines the chunk and the files that each event of a run is about. Replies inherit them from their
+//! requests, and disk operations from their paths or from the input that caused them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,50 +9,49 @@ use cairn_core::id::{ChunkId, ChunkUuid, HandleId, RequestId, ServerId, UploadId
 use cairn_core::message::{Edit, FromServer, MasterReply, MasterRequest, Message, ReadMessage, ToServer};
 use runtime_sim::record::{Happening, HappeningId, NodeNumber, Record, What};
 
-/// A file's place in [`Subjects::files`].
+/// An index into [`Subjects::files`].
 pub type FileNumber = u32;
 
 /// What one event is about.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct About {
-    /// The chunk.
     pub chunk: Option<ChunkId>,
-    /// The file; of a rename also the other name.
+    /// The file and, for a rename, its other name.
     pub files: [Option<FileNumber>; 2],
 }
 
 /// What all events of a run are about.
 #[derive(Clone, Debug, Default)]
 pub struct Subjects {
-    /// By event.
+    /// Indexed by event.
     pub about: Vec<About>,
-    /// Arrival of each sending, end of each disk operation.
+    /// The receive event of each sent message, and the completion of each disk operation.
     pub outcome: Vec<Option<HappeningId>>,
-    /// Paths, in order of being heard of.
+    /// Paths, in order of first appearance.
     pub files: Vec<String>,
     /// Which node a chunkserver's id belongs to.
     pub servers: BTreeMap<ServerId, NodeNumber>,
     /// Files that were written to or read from each chunk.
     pub chunks: BTreeMap<ChunkId, BTreeSet<FileNumber>>,
-    /// Which chunks a file consisted of when the master was asked: the event, the file, its chunks.
+    /// The chunks of a file as the master reported them: event, file, chunks.
     pub located: Vec<(HappeningId, FileNumber, Vec<ChunkId>)>,
 }
 
-/// What the walk over the events remembers.
+/// State of the pass over the events.
 #[derive(Default)]
 struct Walk {
     found: Subjects,
     numbers: BTreeMap<String, FileNumber>,
     uploads: BTreeMap<UploadId, FileNumber>,
-    /// Each client's requests: their sendings and what they are about.
+    /// Each client's requests: their send events and their subjects.
     requests: BTreeMap<(NodeNumber, RequestId), (Vec<HappeningId>, About)>,
-    /// Asker, server, number of a read.
+    /// Keyed by reader, server and read number.
     reads: BTreeMap<(NodeNumber, NodeNumber, u64), About>,
     handles: BTreeMap<(NodeNumber, HandleId), About>,
 }
 
 impl Subjects {
-    /// Walks over the run.
+    /// Analyzes a recorded run.
     pub fn of(record: &Record) -> Subjects {
         let mut walk = Walk::default();
         walk.found.outcome = vec![None; record.happenings.len()];
@@ -74,7 +73,7 @@ impl Subjects {
         self.files.iter().position(|known| known == path).map(|at| at as FileNumber)
     }
 
-    /// The path of the run that a text speaks of first; a whole path before its beginning.
+    /// Returns the known path that occurs first in `text`, preferring a full path to its prefix.
     pub fn file_in(&self, text: &str) -> Option<FileNumber> {
         let ends = |rest: &str| !rest.starts_with(|c: char| c.is_alphanumeric() || c == '/' || c == '_');
         let first =
@@ -84,7 +83,8 @@ impl Subjects {
         found.min().map(|(_, _, number)| number as FileNumber)
     }
 
-    /// The chunks of a file as the master told them last before `until`, or else all that were written for it.
+    /// Returns the file's chunks as the master last reported them before `until`, or else all chunks that
+    /// were written for it.
     pub fn chunks_of(&self, file: FileNumber, until: HappeningId) -> Vec<ChunkId> {
         let told = self
             .located
@@ -166,7 +166,7 @@ impl Walk {
         }
     }
 
-    /// A chunk, with its file if it has only one.
+    /// Returns a chunk as a subject, with its file if it has exactly one.
     fn about_chunk(&self, chunk: ChunkId) -> About {
         let files = self.found.chunks.get(&chunk);
         let file = files.filter(|files| files.len() == 1).and_then(|files| files.first().copied());
@@ -223,7 +223,7 @@ impl Walk {
         }
     }
 
-    /// A message on its way; a reply tells more of its request.
+    /// Returns the subject of a message. A reply can also refine the subject of its request.
     fn message(
         &mut self,
         id: HappeningId,
@@ -300,7 +300,7 @@ impl Walk {
         }
     }
 
-    /// A request was about this chunk, as its answer shows.
+    /// Attributes a request's events to the chunk that its reply names.
     fn learn(&mut self, sendings: &[HappeningId], chunk: ChunkId) {
         for sending in sendings {
             let arrival = self.found.outcome[*sending as usize];

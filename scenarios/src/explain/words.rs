@@ -1,4 +1,4 @@
-//! An event in one line of text, with nodes by name and chunks by number instead of their long identifiers.
+//! Formats an event as one line, with node names and chunk numbers in place of long identifiers.
 
 use cairn_core::client::{ClientRequest, ClientResponse, ClientResult};
 use cairn_core::disk::DiskOk;
@@ -9,7 +9,7 @@ use runtime_sim::record::{Happening, Record, What};
 
 use super::subject::Subjects;
 
-/// What an event says. A message's arrival says what its sending said.
+/// Formats an event. A received message has the same text as its send event.
 pub fn words(record: &Record, subjects: &Subjects, happening: &Happening) -> String {
     let text = match &happening.what {
         What::Woken { reason } => format!("wakes: {reason}"),
@@ -43,7 +43,7 @@ pub fn words(record: &Record, subjects: &Subjects, happening: &Happening) -> Str
     })
 }
 
-/// What a user asks for.
+/// Formats a user's call.
 fn call(request: &ClientRequest) -> String {
     match request {
         ClientRequest::As { identity, request } => format!("{} as {}", call(request), identity.user),
@@ -70,7 +70,7 @@ fn call(request: &ClientRequest) -> String {
     }
 }
 
-/// What a user is told.
+/// Formats the result of a user's call.
 fn answer(response: &ClientResult) -> String {
     match response {
         Ok(ClientResponse::Done) => "Done".into(),
@@ -91,7 +91,7 @@ fn answer(response: &ClientResult) -> String {
     }
 }
 
-/// Puts names for long identifiers: `chunk-7` for a chunk's file name, a node's name for its server's id.
+/// Replaces long identifiers: a chunk's file name with `chunk-7`, and a server id with its node's name.
 pub fn shorten<'a>(text: &str, node: impl Fn(ServerId) -> Option<&'a str>) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;

@@ -1,4 +1,4 @@
-//! Steps in words: what a counterexample is printed as.
+//! Formats the steps of a counterexample.
 
 use std::fmt::Write as _;
 
@@ -7,7 +7,7 @@ use super::step::{Explorer, Fate, Next, Step};
 use super::world::Local;
 
 impl Explorer {
-    /// A node's name.
+    /// Returns a node's name, with its position in the pipeline.
     pub(super) fn name(&self, node: usize) -> String {
         let name = &self.world.names[node].0;
         match self.members.iter().position(|member| *member == node) {
@@ -18,7 +18,7 @@ impl Explorer {
         }
     }
 
-    /// A step in words, and what the node did.
+    /// Describes a step and its effects.
     pub(super) fn describe(&mut self, state: &State, next: &Next) -> String {
         let mut text = match &next.step {
             Step::Deliver { conn, up } => {

@@ -1,8 +1,8 @@
-//! A disk that can be forked: what processes see beside what a power cut leaves.
+//! A disk model that can be forked. It tracks both what processes see and what a power loss leaves.
 //!
-//! A file and a directory each have a cached and a durable side. A sync makes durable what was there *when it was issued*. A
-//! killed process leaves the cached side; a power cut leaves, for each file and each directory on its own, either side. Writes
-//! are not torn: those of an explored scope are smaller than a sector.
+//! Each file and directory has a cached state and a durable state. A sync makes durable what existed *when it
+//! was issued*. A process crash leaves the cached state. A power loss leaves either state, independently for
+//! each file and directory. Writes are never torn, because those in a model are smaller than a sector.
 
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
@@ -12,10 +12,10 @@ use bytes::Bytes;
 use cairn_core::disk::{DiskError, DiskOk, DiskRequest, DiskResult, Entry};
 use cairn_core::payload::Payload;
 
-/// Bytes free on every volume, as far as machines are told.
+/// The free space, in bytes, that every volume reports.
 const FREE: u64 = 1 << 40;
 
-/// What a name stands for.
+/// The target of a directory entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Name {
     Directory,
@@ -30,7 +30,7 @@ struct File {
     durable: Arc<Vec<u8>>,
 }
 
-/// One node's only data directory.
+/// A node's single volume.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Disk {
     files: BTreeMap<u32, File>,
@@ -39,7 +39,7 @@ pub(super) struct Disk {
     next: u32,
 }
 
-/// What a sync found when it was issued.
+/// The state that a sync captured when it was issued.
 #[derive(Clone, Debug)]
 pub(super) enum Snapshot {
     Nothing,
@@ -62,7 +62,7 @@ impl Hash for Snapshot {
     }
 }
 
-/// What a power cut keeps or loses as a whole.
+/// A unit that a power loss keeps or loses atomically.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Unit {
     File(u32),
@@ -91,13 +91,13 @@ impl Disk {
         self.files.get_mut(&id).ok_or(DiskError::NotFound)
     }
 
-    /// What is in a file, as processes see it.
+    /// Returns a file's contents as processes see them.
     pub(super) fn contents(&self, name: &str) -> Option<&[u8]> {
         let id = self.id(name).ok()?;
         self.files.get(&id).map(|file| file.cached.as_slice())
     }
 
-    /// Names of all files whose name begins so.
+    /// Returns the names of all files that start with `prefix`.
     pub(super) fn find(&self, prefix: &str) -> Vec<Arc<str>> {
         let files = self
             .names
@@ -106,7 +106,7 @@ impl Disk {
         files.map(|(name, _)| name.clone()).collect()
     }
 
-    /// What a sync that is issued now will make durable.
+    /// Captures what a sync issued now will make durable.
     pub(super) fn snapshot(&self, request: &DiskRequest) -> Snapshot {
         match request {
             DiskRequest::Sync(path) => match self.id(&path.name) {
@@ -122,7 +122,8 @@ impl Disk {
         }
     }
 
-    /// Whether a request shows or changes nothing that the order of operations could matter to.
+    /// Returns whether a request changes nothing, so that its order relative to other operations need not be
+    /// explored.
     pub(super) fn is_plain(&self, request: &DiskRequest) -> bool {
         match request {
             DiskRequest::Read { .. }
@@ -135,7 +136,7 @@ impl Disk {
         }
     }
 
-    /// Carries a request out.
+    /// Executes a request.
     pub(super) fn perform(&mut self, request: &DiskRequest, snapshot: &Snapshot) -> DiskResult {
         match request {
             DiskRequest::MakeDir(path) => self.make_directory(&path.name),
@@ -234,7 +235,7 @@ impl Disk {
         self.files.retain(|id, _| named(names, *id) || named(durable, *id));
     }
 
-    /// What a power cut may keep or lose.
+    /// Returns the units that a power loss may keep or lose.
     pub(super) fn unsynced(&self) -> Vec<Unit> {
         let files = self.files.iter().filter(|(_, file)| file.cached != file.durable);
         let mut units: Vec<Unit> = files.map(|(id, _)| Unit::File(*id)).collect();
@@ -249,7 +250,7 @@ impl Disk {
         units
     }
 
-    /// The power fails: of what was not synced only `kept` is left.
+    /// Simulates a power loss. Of the unsynced state, only `kept` survives.
     pub(super) fn cut(&mut self, kept: &[Unit]) {
         for (id, file) in &mut self.files {
             if kept.contains(&Unit::File(*id)) {
@@ -269,13 +270,13 @@ impl Disk {
         self.forget_nameless();
     }
 
-    /// Everything is synced.
+    /// Makes everything durable.
     pub(super) fn settle(&mut self) {
         let all = self.unsynced();
         self.cut(&all);
     }
 
-    /// The first byte of a file rots. Whether there is one.
+    /// Corrupts the first byte of a file. Returns false if the file is missing or empty.
     pub(super) fn rot(&mut self, name: &str) -> bool {
         let Ok(file) = self.file(name) else { return false };
         for side in [&mut file.cached, &mut file.durable] {
@@ -287,7 +288,7 @@ impl Disk {
     }
 }
 
-/// Files count by content and names, not by when they were made.
+/// Identifies files by their names and contents, not by their order of creation.
 impl Hash for Disk {
     fn hash<H: Hasher>(&self, state: &mut H) {
         let mut labels: BTreeMap<u32, usize> = BTreeMap::new();

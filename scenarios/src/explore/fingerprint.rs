@@ -1,10 +1,11 @@
-//! 128-bit fingerprints: two lanes of folded multiplication. The same on every machine, so that counts of states are too.
+//! 128-bit fingerprints, computed with two lanes of folded multiplication. They are the same on every
+//! machine, so state counts are reproducible.
 
 use std::hash::{BuildHasherDefault, Hash, Hasher};
 
 const LANES: [u64; 2] = [0x9e37_79b9_7f4a_7c15, 0xd1b5_4a32_d192_ed03];
 
-/// Two lanes that see every word.
+/// Two hash lanes, each of which absorbs every word.
 #[derive(Clone)]
 struct Lanes([u64; 2]);
 
@@ -63,7 +64,7 @@ pub(super) fn fingerprint(value: &(impl Hash + ?Sized)) -> u128 {
     u128::from(lanes.0[0]) << 64 | u128::from(lanes.0[1])
 }
 
-/// Takes a fingerprint as it is: it is mixed already.
+/// A hasher that passes a fingerprint through unchanged, because it is already well mixed.
 #[derive(Default)]
 pub(super) struct AsItIs(u64);
 

@@ -1,4 +1,5 @@
-//! What must hold in every state. Numbers in brackets are those of `docs/internals/testing/invariants.md`.
+//! The invariants that the model checker verifies in every state. Numbers in parentheses refer to
+//! `docs/internals/testing/invariants.md`.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,19 +14,19 @@ use super::step::Explorer;
 use super::writer::content;
 use crate::cluster::SIDECAR;
 
-/// The chunk that every scope is about: the first that the master gives out.
+/// The chunk that every model writes: the first that the master grants.
 pub(super) const CHUNK: ChunkId = ChunkId(1);
 
-/// A broken promise.
+/// An invariant violation.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
 pub struct Broken {
-    /// Which.
+    /// The invariant's name.
     pub invariant: &'static str,
-    /// With the numbers that broke it.
+    /// The values that violate it.
     pub text: String,
 }
 
-/// What servers would still have after the worst, by node state.
+/// Caches, by node state, the bytes that a server would still hold after the worst crash.
 #[derive(Default)]
 pub(super) struct Holdings(HashMap<u32, Option<Arc<[u8]>>, Direct>);
 
@@ -34,13 +35,14 @@ fn broken(invariant: &'static str, text: String) -> Option<Broken> {
 }
 
 impl Explorer {
-    /// Length and checksum that the master's log has the chunk sealed at, if the master is up.
+    /// Returns the sealed length and checksum in the master's log, if the master is up.
     pub(super) fn logged(&self, state: &State) -> Option<(u32, u32)> {
         let sealed = self.world.node(state.nodes[MASTER]).master()?.catalog().sealed(CHUNK)?;
         Some((sealed.length as u32, sealed.crc))
     }
 
-    /// The bytes that a server still promises after a power cut that keeps nothing unsynced (under `async`: after a kill).
+    /// Returns the acknowledged bytes that a server would still have after losing all unsynced data (in
+    /// `async` mode: after a process crash).
     fn holding(&self, holdings: &mut Holdings, state: &State, server: usize) -> Option<Arc<[u8]>> {
         let number = state.nodes[server];
         if let Some(held) = holdings.0.get(&number) {
@@ -58,7 +60,7 @@ impl Explorer {
         held
     }
 
-    /// What a recovered server would vote with.
+    /// Returns the bytes that a recovered server would report in its vote.
     fn promised(&self, node: &Node) -> Option<Arc<[u8]>> {
         let replica = node.server()?.replicas().find(|r| r.chunk == CHUNK)?;
         if replica.state == ReplicaState::Damaged {
@@ -71,7 +73,7 @@ impl Explorer {
         Some(Arc::from(bytes.get(..replica.ready as usize)?))
     }
 
-    /// The first promise that is broken.
+    /// Returns the first violation in `state`.
     pub(super) fn check(&self, holdings: &mut Holdings, state: &State) -> Option<Broken> {
         let acked: Vec<(u8, u64)> = self.acknowledged(state).collect();
         if acked.len() > 1 {
@@ -151,7 +153,7 @@ impl Explorer {
         None
     }
 
-    /// Whether the process that runs is the one that the grant names.
+    /// Returns whether the server's running process is the one that the grant names.
     fn was_granted_to(&self, state: &State, server: usize, node: &Node) -> bool {
         let writer = self.world.node(state.nodes[self.servers() + 1]).writer();
         let grant = writer.and_then(|writer| writer.grant.as_ref());
@@ -160,7 +162,7 @@ impl Explorer {
         member.is_none_or(|member| member.process == node.process())
     }
 
-    /// A replica that is not what the log and the grant say.
+    /// Finds a replica that contradicts the log or the grant.
     fn odd_replica(&self, state: &State, sealed: Option<(u64, u32)>) -> Option<Broken> {
         for server in 1..=self.servers() {
             let node = self.world.node(state.nodes[server]);

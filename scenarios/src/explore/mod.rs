@@ -1,9 +1,11 @@
-//! Exhaustive exploration of small scopes: the production machines themselves, over every order of deliveries and disk
-//! completions and every place of a bounded number of faults. Design and limits: `docs/internals/testing/model-checking.md`.
+//! A model checker. It runs the production state machines in small models, with every order of message
+//! deliveries and disk completions and every placement of a bounded number of faults. For the design and its
+//! limits, see `docs/internals/testing/model-checking.md`.
 //!
-//! Where to look: `scope` lists what is explored; `start` builds the state that it begins from; `step` says what can happen,
-//! `take` what that makes of a state, `describe` says it in words; `node` runs one machine with its disk, `prompt` with a disk
-//! that keeps nobody waiting; `invariant` what must hold; `search` goes breadth first.
+//! `scope` lists the models and `start` builds the initial state. `step` enumerates the possible steps,
+//! `take` applies one, and `describe` formats it. `node` runs one state machine with its disk, and `prompt`
+//! does so with a disk that completes operations immediately. `invariant` checks each state, and `search` is
+//! the breadth-first search.
 
 #![expect(
     clippy::disallowed_types,

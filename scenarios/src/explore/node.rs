@@ -1,4 +1,5 @@
-//! One node: a production machine (or a scripted writer), its disk, and its disk operations under way.
+//! One node of a model: a production state machine or a scripted writer, its disk, and its in-flight disk
+//! operations.
 
 use std::collections::VecDeque;
 use std::hash::{Hash, Hasher};
@@ -17,22 +18,22 @@ use cairn_core::time::{Span, Time, UnixMs, WallClock};
 use super::disk::{Disk, Snapshot};
 use super::writer::{Act, Writer};
 
-/// Time stands still here, but for the master's ticks.
+/// Time is frozen, except for the master's ticks.
 const NOW: Time = Time(1_000_000_000);
-/// Longer than any repetition or grace of the master's.
+/// Longer than any of the master's retry intervals and grace periods.
 const TICK: Span = Span::from_ms(2_500);
-/// What must never come due.
+/// A timeout that must never expire.
 const NEVER_MS: u64 = 1 << 40;
 
-/// How machines are built.
+/// Builds the state machines.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Maker {
-    /// Whether the master waits for votes beyond the needed ones.
+    /// Whether the master waits for more votes than it needs.
     pub(super) patient: bool,
 }
 
 impl Maker {
-    /// The master. Everything periodic is so far away that it never happens.
+    /// Builds the master, with intervals large enough that no periodic work ever runs.
     pub(super) fn master(self) -> Master {
         let config = MasterConfig {
             heartbeat_ms: NEVER_MS,
@@ -60,7 +61,7 @@ impl Maker {
         })
     }
 
-    /// A chunkserver's process.
+    /// Builds a chunkserver.
     pub(super) fn server(self, name: &str, boot: u64, process: u64) -> Chunkserver {
         let config = ChunkserverConfig {
             small_write_bytes: 0,
@@ -99,7 +100,7 @@ pub(super) enum Machine {
     Down,
 }
 
-/// A disk operation under way.
+/// An in-flight disk operation.
 #[derive(Clone, Debug)]
 struct Pending {
     op: OpId,
@@ -107,42 +108,41 @@ struct Pending {
     snapshot: Snapshot,
 }
 
-/// A node.
 #[derive(Clone, Debug)]
 pub(super) struct Node {
     pub(super) machine: Machine,
     pub(super) disk: Disk,
     pending: Vec<Pending>,
-    /// How many processes and boots there were.
+    /// The number of processes, and of boots, so far.
     process: u64,
     boot: u64,
     ticks: u64,
 }
 
-/// What happens to a node.
+/// An input to a node.
 #[derive(Clone, Debug)]
 pub(super) enum Happening {
     Message(Peer, Message),
     Lost(Peer),
-    /// The operation under way at this place ends.
+    /// The in-flight operation at this index completes.
     Completed(usize),
-    /// A chunkserver's time to talk to the master again has come.
+    /// A chunkserver's timer for contacting the master fires.
     Wake,
     /// Time passes at the master.
     Tick,
     Act(Act),
 }
 
-/// What a node did thereupon.
+/// The effects of an input.
 #[derive(Debug, Default)]
 pub(super) struct Reaction {
     pub(super) sends: Vec<(Peer, Message)>,
     pub(super) closes: Vec<Peer>,
-    /// It panicked or gave up.
+    /// Set if the state machine panicked or halted.
     pub(super) fault: Option<String>,
 }
 
-/// Names of operations differ between equal nodes: their order counts.
+/// Operation ids differ between equivalent nodes, so only the order of operations is hashed.
 impl Hash for Node {
     fn hash<H: Hasher>(&self, state: &mut H) {
         let Node { machine, disk, pending, process, boot, ticks } = self;
@@ -153,13 +153,13 @@ impl Hash for Node {
     }
 }
 
-/// Operations of which each only starts the next one, so that to the rest of the machine it makes no difference how far they
-/// are: they are completed in one step. A death in between is explored all the same.
+/// A sequence of disk operations in which each only starts the next. The rest of the state machine cannot
+/// observe its progress, so it completes in one step. Crashes within it are still explored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Chain {
-    /// A group of a journal or of the master's log, and its sync.
+    /// The write of a batch to a journal or to the master's log, and its sync.
     Group,
-    /// A sidecar: from its write in staging to the cut of surplus bytes.
+    /// A sidecar, from its write in the staging directory to the truncation of surplus bytes.
     Sidecar,
 }
 
@@ -191,7 +191,7 @@ impl Node {
         Node { machine, disk: Disk::default(), pending: Vec::new(), process: 1, boot: 1, ticks: 0 }
     }
 
-    /// What is under way on the disk.
+    /// Returns the in-flight disk operations.
     pub(super) fn under_way(&self) -> impl ExactSizeIterator<Item = &DiskRequest> {
         self.pending.iter().map(|pending| &pending.request)
     }
@@ -200,12 +200,12 @@ impl Node {
         matches!(self.machine, Machine::Down)
     }
 
-    /// Which of its processes this is.
+    /// Returns the id of the node's current process.
     pub(super) fn process(&self) -> ProcessId {
         ProcessId(self.process)
     }
 
-    /// The server, if that is what it is and it is up.
+    /// Returns the chunkserver, if this node is one and is up.
     pub(super) fn server(&self) -> Option<&Chunkserver> {
         match &self.machine {
             Machine::Server(server) => Some(server),
@@ -227,7 +227,7 @@ impl Node {
         }
     }
 
-    /// Whether a chunkserver has something to say to the master.
+    /// Returns whether the node needs to contact the master.
     pub(super) fn wants_master(&self) -> bool {
         match &self.machine {
             Machine::Server(server) => server.next_wake().is_some_and(|(at, _)| at <= NOW),
@@ -236,7 +236,8 @@ impl Node {
         }
     }
 
-    /// Lets something happen. A panic of the machine is a fault of it. A chain of operations runs on to its end.
+    /// Handles an input and runs a chain of disk operations to its end. A panic is reported as a fault of the
+    /// state machine.
     pub(super) fn happen(&mut self, happening: Happening) -> Reaction {
         let chain = match &happening {
             Happening::Completed(at) => Chain::of(&self.pending[*at].request),
@@ -256,7 +257,8 @@ impl Node {
         next.is_some_and(|next| chain.is_some_and(|chain| chain.goes_on_with(&next.request)))
     }
 
-    /// The node as it is, and at each place within a chain that has begun: it may die there.
+    /// Returns the crash points: the current node, and the node at each position within a chain that has
+    /// started.
     fn places_to_die(&self) -> Vec<Node> {
         let mut places = vec![self.clone()];
         let count = self.pending.len();
@@ -294,14 +296,15 @@ impl Node {
         }
     }
 
-    /// The disks that the process's death may leave, operations under way done or not; with `power` also what of the unsynced
-    /// is left. Each comes with a name.
+    /// Returns each state that a crash can leave, with a description. In-flight operations may or may not
+    /// have completed, and with `power` unsynced data may or may not survive.
     pub(super) fn deaths(&self, power: bool) -> Vec<(String, Node)> {
         self.places_to_die().iter().flat_map(|place| place.deaths_here(power)).collect()
     }
 
     fn deaths_here(&self, power: bool) -> Vec<(String, Node)> {
-        // A sync under way makes nothing visible; a power cut that keeps everything is as if it had been carried out.
+        // An in-flight sync has no visible effect, and a power loss that keeps everything is equivalent to
+        // its completion.
         let writes: Vec<&Pending> =
             self.pending.iter().filter(|p| matches!(p.snapshot, Snapshot::Nothing)).collect();
         let mut deaths = Vec::new();
@@ -331,13 +334,14 @@ impl Node {
         deaths
     }
 
-    /// The node after its death with this disk.
+    /// Returns the crashed node with this disk.
     fn dead(&self, disk: Disk, power: bool) -> Node {
         let (process, boot) = (self.process + 1, self.boot + u64::from(power));
         Node { machine: Machine::Down, disk, pending: Vec::new(), process, boot, ticks: self.ticks }
     }
 
-    /// The node after a power cut that kept nothing unsynced, or after a kill that carried nothing more out.
+    /// Returns the node after a power loss that kept no unsynced data, or after a crash that completed no
+    /// further operation.
     pub(super) fn bare(&self, power: bool) -> Node {
         let mut disk = self.disk.clone();
         if power {
@@ -346,12 +350,12 @@ impl Node {
         self.dead(disk, power)
     }
 
-    /// The same, with another disk in its place.
+    /// Returns the node with its disk replaced by a blank one.
     pub(super) fn with_blank_disk(&self) -> Node {
         Node { disk: Disk::default(), ..self.clone() }
     }
 
-    /// A new process. Recovery runs to its end.
+    /// Starts a new process and runs its recovery to completion.
     pub(super) fn restarted(&self, maker: Maker, name: &str) -> (Node, Reaction) {
         let mut node = self.clone();
         node.machine = node.fresh(maker, name);
@@ -366,7 +370,8 @@ impl Node {
         }
     }
 
-    /// What is left of the disk when a new process dies after each number of its operations, none of them synced or all.
+    /// Returns the states left when a new process crashes after each number of disk operations. A power loss
+    /// keeps no unsynced data, and a process crash keeps all.
     pub(super) fn restarts_cut_short(&self, maker: Maker, name: &str, power: bool) -> Vec<(usize, Node)> {
         let mut left = Vec::new();
         let mut node = self.clone();
@@ -383,7 +388,8 @@ impl Node {
     }
 }
 
-/// Gives a machine its input, and then the ends of those disk operations whose order can't matter, or of `all`.
+/// Feeds a state machine its input, and then completes the disk operations whose order is irrelevant, or with
+/// `all` every one.
 fn react<M: cairn_core::machine::Machine>(
     machine: &mut M,
     now: Time,

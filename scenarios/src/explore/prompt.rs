@@ -1,8 +1,8 @@
-//! Prompt disks: what a node asks of its disk ends before anything else happens to the node.
+//! Prompt disks: a node's disk operations complete before the node receives any other input.
 //!
-//! Most events of a small scope are ends of disk operations, and most orders of them make no difference. Where all of them would
-//! be too many, a budget says how many operations are slow, and whatever else the disk does is a part of the step that asked
-//! for it. Deaths are explored at every place within.
+//! Most events in a small model are disk completions, and most of their orders are equivalent. If exploring
+//! all orders is too expensive, a budget limits how many operations are slow. All other operations complete
+//! within the step that issued them. Crashes are still explored at every point within that step.
 
 use super::node::{Happening, Node, Reaction};
 
@@ -15,8 +15,9 @@ impl Reaction {
 }
 
 impl Node {
-    /// Lets something happen, and then all that it asks of the disk, in that order, but for the operation `slow` (counted from
-    /// 1; 0 for none). Also how many operations there were, a chain counting as one.
+    /// Handles an input and then completes the disk operations that it issues, in order, except for operation
+    /// number `slow` (counted from 1; 0 for none). Also returns the number of operations, with a chain
+    /// counting as one.
     pub(super) fn happen_promptly(&mut self, happening: Happening, slow: u8) -> (Reaction, u8) {
         let mut held = self.held_by(&happening);
         let mut operations = 0;
@@ -32,12 +33,12 @@ impl Node {
         (reaction, operations)
     }
 
-    /// How many operations stay under way whatever is asked for now.
+    /// Returns how many operations stay in flight regardless of what this input issues.
     fn held_by(&self, happening: &Happening) -> usize {
         self.under_way().len() - usize::from(matches!(happening, Happening::Completed(_)))
     }
 
-    /// What the process may leave behind if it dies on the way, and what it had sent until then.
+    /// Returns each state that a crash during this step can leave, with the messages sent up to then.
     pub(super) fn deaths_within(
         mut self,
         happening: Happening,

@@ -1,7 +1,7 @@
-//! What is under way in one direction of a connection. States are copied by the hundred million, so it holds its few messages
-//! itself.
+//! The messages in flight in one direction of a connection. States are copied hundreds of millions of times,
+//! so the queue stores its few messages inline.
 
-/// Messages by number, the first one first.
+/// Interned message numbers, oldest first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Queue {
     len: u8,
@@ -10,7 +10,7 @@ pub(super) struct Queue {
 }
 
 impl Queue {
-    /// No scope has more under way in one direction.
+    /// No model has more messages in flight in one direction.
     const MOST: usize = 7;
 
     pub(super) fn push(&mut self, message: u32) {
@@ -19,7 +19,7 @@ impl Queue {
         self.len += 1;
     }
 
-    /// Takes the first message, which must be there.
+    /// Removes the first message, which must exist.
     pub(super) fn take(&mut self) -> u32 {
         let first = self[0];
         self.messages.copy_within(1.., 0);

@@ -1,32 +1,32 @@
-//! What is explored to the end: small clusters, short scripts, and how much may go wrong.
+//! The models that are checked exhaustively: small clusters, short scripts and a budget of faults.
 
 use cairn_core::id::Durability;
 
 use super::state::Budget;
 use super::writer::Script;
 
-/// One scope.
+/// One model.
 #[derive(Clone, Copy, Debug)]
 pub struct Scope {
-    /// Its name on the command line.
+    /// The name used on the command line.
     pub name: &'static str,
-    /// In one sentence.
+    /// A one-line description.
     pub about: &'static str,
     pub(super) replication: u8,
-    /// Servers that are not members of the chunk.
+    /// The number of servers that are not in the chunk's grant.
     pub(super) spares: u8,
     pub(super) quorum: u8,
     pub(super) durability: Durability,
     pub(super) writers: &'static [Script],
     pub(super) budget: Budget,
-    /// Restarts may be cut short by another death.
+    /// Whether another crash may interrupt a restart.
     pub(super) die_in_recovery: bool,
-    /// The master waits for votes beyond the needed ones, until a long time passes.
+    /// Whether the master waits for more votes than it needs, until its next tick.
     pub(super) patient: bool,
     /// Restarted servers send heartbeats, which give them a lease.
     pub(super) heartbeats: bool,
-    /// Disk operations end, in the order in which they were asked for, before anything else happens to their node, but for as
-    /// many slow ones as the budget has. Deaths at every place within are explored.
+    /// Whether disk operations complete, in issue order, before their node receives any other input, except
+    /// for the slow ones that the budget allows. Crashes are explored at every point in between.
     pub(super) prompt: bool,
 }
 
@@ -55,7 +55,7 @@ const ALONE: Scope = Scope { replication: 1, quorum: 1, ..BASE };
 const PAIR: Scope = Scope { replication: 2, ..BASE };
 const TRIO: Scope = Scope { prompt: true, ..BASE };
 
-/// All scopes, smallest first.
+/// All models, smallest first.
 pub const SCOPES: &[Scope] = &[
     Scope {
         name: "alone-kill",
@@ -216,7 +216,7 @@ pub const SCOPES: &[Scope] = &[
 ];
 
 impl Scope {
-    /// The scope called `name`.
+    /// Looks up a model by name.
     pub fn by_name(name: &str) -> Option<&'static Scope> {
         SCOPES.iter().find(|scope| scope.name == name)
     }

@@ -1,4 +1,4 @@
-//! Breadth first, so that the first counterexample is a shortest one.
+//! Searches the state space breadth first, so that the first counterexample is a shortest one.
 
 use std::collections::HashSet;
 use std::time::Instant;
@@ -12,45 +12,45 @@ use super::state::State;
 use super::step::Explorer;
 use crate::defects::{Defect, switch};
 
-/// A shortest way to a broken promise.
+/// A shortest path to a violation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Counterexample {
-    /// What is broken at its end.
+    /// The violation at the end of the path.
     pub broken: Broken,
-    /// Each step in words.
+    /// A description of each step.
     pub steps: Vec<String>,
 }
 
-/// What an exploration came to.
+/// The result of checking a model.
 #[derive(Clone, Debug, Serialize)]
 pub struct Outcome {
-    /// The scope's name.
+    /// The model's name.
     pub scope: &'static str,
-    /// Different states met.
+    /// The number of distinct states visited.
     pub states: u64,
-    /// Steps taken from them.
+    /// The number of steps taken.
     pub transitions: u64,
-    /// Steps from the start to the farthest of them.
+    /// The number of steps from the initial state to the farthest one.
     pub depth: u32,
-    /// Different states of single nodes.
+    /// The number of distinct states of single nodes.
     pub node_states: u64,
-    /// Whether every state was met that can be reached within the scope's bounds.
+    /// Whether every state reachable within the model's bounds was visited.
     pub exhausted: bool,
     /// How long it took, in milliseconds.
     pub wall_ms: u64,
-    /// The first broken promise, if there is one.
+    /// The first violation, if any.
     pub counterexample: Option<Counterexample>,
 }
 
-/// Every state met, and how it was reached first.
+/// All visited states, and how each was first reached.
 #[derive(Default)]
 struct Seen {
     fingerprints: HashSet<u128, Direct>,
-    /// Parent and the step's place among the parent's.
+    /// Each state's parent, and the index of the step among the parent's successors.
     parents: Vec<(u32, u16)>,
 }
 
-/// States of one depth, one after the other.
+/// The encoded states of one depth, stored contiguously.
 #[derive(Default)]
 struct Level {
     words: Vec<u32>,
@@ -69,7 +69,7 @@ impl Level {
     }
 }
 
-/// Explores a scope to its end, to the first broken promise, or until `limit` states were met.
+/// Explores a model until it is exhausted, an invariant is violated, or `limit` states have been visited.
 pub fn explore(scope: &Scope, defect: Option<Defect>, limit: u64) -> Outcome {
     let started = Instant::now();
     switch(defect);
@@ -97,7 +97,7 @@ pub fn explore(scope: &Scope, defect: Option<Defect>, limit: u64) -> Outcome {
     outcome
 }
 
-/// The state and its step that broke something.
+/// A violation, with its state and, if a step caused it, that step.
 type Found = (u32, Option<u16>, Broken);
 
 fn run(
@@ -152,7 +152,7 @@ fn run(
     None
 }
 
-/// The steps that lead to a state, in words.
+/// Describes the steps that lead to a state.
 fn retrace(explorer: &mut Explorer, start: State, seen: &Seen, at: u32, last: Option<u16>) -> Vec<String> {
     let mut places: Vec<u16> = last.into_iter().collect();
     let mut at = at;
@@ -164,7 +164,7 @@ fn retrace(explorer: &mut Explorer, start: State, seen: &Seen, at: u32, last: Op
     let mut state = start;
     let mut steps = Vec::new();
     for place in places.into_iter().rev() {
-        // A state's steps are named by place in the order of its words.
+        // Step indexes refer to the state's canonical encoding, so re-encode it first.
         let mut words = Vec::new();
         state.encode(&mut words);
         state = State::decode(&words);

@@ -1,4 +1,5 @@
-//! Where exploration begins: registered servers, an upload, and the grant of its first chunk in the writers' hands.
+//! Builds a model's initial state: the servers are registered, an upload exists, and the writers hold the
+//! grant for its first chunk.
 
 use cairn_core::disk::DiskRequest;
 use cairn_core::id::Address;
@@ -11,12 +12,11 @@ use super::step::{Explorer, Step};
 use super::world::{Local, World};
 use super::writer::Writer;
 
-/// The directory of the chunk's files; it exists beforehand, as in a cluster that has been written to.
+/// The directory of the chunk's files. It exists from the start, as in a cluster that already holds data.
 const DIRECTORY: &str = "chunks/01";
 
 impl Explorer {
-    /// The explorer of a scope, and the state that it starts from. Up to there everything happens in the only order in which
-    /// nothing waits.
+    /// Returns a model's explorer and initial state. The setup runs in one fixed order, without delays.
     pub(super) fn start(scope: Scope) -> (Explorer, State) {
         let servers = usize::from(scope.replication + scope.spares);
         let mut names = vec!["master".to_owned()];
@@ -47,7 +47,7 @@ impl Explorer {
         (explorer, state)
     }
 
-    /// A server's disk after its very first start.
+    /// Returns a server with its disk as it is after the first start.
     fn formatted(&self, node: usize) -> Node {
         let name = &self.world.names[node].0;
         let (mut first, _) = Node::new(Machine::Down).restarted(self.world.maker, name);
@@ -58,7 +58,7 @@ impl Explorer {
         first.bare(false)
     }
 
-    /// The upload and the grant.
+    /// Creates the upload and obtains the grant.
     fn begin(&mut self, state: State) -> State {
         let first = self.servers() + 1;
         let Scope { replication, quorum, durability, .. } = self.scope;
@@ -87,7 +87,7 @@ impl Explorer {
         state
     }
 
-    /// Lets everything happen that is under way, the first thing first.
+    /// Completes all in-flight messages and operations, in order.
     fn drain(&mut self, mut state: State) -> State {
         for _ in 0..10_000 {
             let acts = |step: &Step| matches!(step, Step::Own { local: Local::Act(_), .. });

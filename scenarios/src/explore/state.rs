@@ -1,40 +1,42 @@
-//! A global state, small enough to keep millions of: numbers of node states and messages, not the things themselves.
+//! A global state. It holds only the numbers of interned node states and messages, so that millions fit in
+//! memory.
 
 use smallvec::SmallVec;
 
 use super::queue::Queue;
 
-/// The master's place among the nodes; servers and then writers follow.
+/// The master's index among the nodes. The servers follow, and then the writers.
 pub(super) const MASTER: usize = 0;
 
-/// How much may still go wrong.
+/// The remaining number of faults of each kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Budget {
-    /// Processes of servers killed.
+    /// Process crashes of servers.
     pub(super) kills: u8,
     /// Power cuts of servers.
     pub(super) cuts: u8,
-    /// Disks that come back blank, or with a rotten byte.
+    /// Disks that come back blank or with a corrupt byte.
     pub(super) losses: u8,
-    /// Kills and power cuts of the master.
+    /// Process crashes and power losses of the master.
     pub(super) master: u8,
-    /// Connections reset.
+    /// Connection resets.
     pub(super) resets: u8,
-    /// Messages of which a copy comes at any later time.
+    /// Messages that are duplicated, with the copy delivered at any later time.
     pub(super) late: u8,
-    /// Long times that pass at the master.
+    /// Advances of the master's clock.
     pub(super) ticks: u8,
-    /// Disk operations that stay under way while other things happen, where disks are prompt otherwise.
+    /// Disk operations that stay in flight across other events, in models with prompt disks.
     pub(super) slow: u8,
 }
 
-/// A connection. Each direction is a queue; a broken one still delivers what is under way, or tells of the break.
+/// A connection, with one queue per direction. A broken connection may still deliver its in-flight messages
+/// before it reports the break.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Conn {
-    /// Who dialled.
+    /// The node that opened the connection.
     pub(super) from: u8,
     pub(super) to: u8,
-    /// Counts the connections of these two.
+    /// Numbers the connections between these two nodes.
     pub(super) serial: u8,
     pub(super) from_open: bool,
     pub(super) to_open: bool,
@@ -44,7 +46,7 @@ pub(super) struct Conn {
 }
 
 impl Conn {
-    /// How the dialled side calls it.
+    /// Returns the id under which the accepting side knows the connection.
     pub(super) fn id(&self) -> u64 {
         100 * (u64::from(self.from) + 1) + u64::from(self.serial)
     }
@@ -53,7 +55,7 @@ impl Conn {
         if up { &self.up } else { &self.down }
     }
 
-    /// Who receives in this direction.
+    /// Returns the receiving node in this direction.
     pub(super) fn receiver(&self, up: bool) -> usize {
         usize::from(if up { self.from } else { self.to })
     }
@@ -68,12 +70,12 @@ impl Conn {
 pub(super) struct Late {
     pub(super) from: u8,
     pub(super) to: u8,
-    /// The receiver had dialled.
+    /// Whether the receiver opened the connection.
     pub(super) up: bool,
     pub(super) message: u32,
 }
 
-/// Everything.
+/// The state of the whole model.
 #[derive(Debug, PartialEq, Eq, Default)]
 pub(super) struct State {
     pub(super) nodes: SmallVec<[u32; 8]>,
@@ -82,15 +84,15 @@ pub(super) struct State {
     pub(super) left: Budget,
     /// Disks lost so far.
     pub(super) lost: u8,
-    /// Those among them that were lost before anybody asked for the seal: no vote may rest on them.
+    /// How many of those were lost before the seal was requested. No vote may rely on them.
     pub(super) lost_early: u8,
-    /// Length and checksum that the chunk was first seen sealed at.
+    /// The length and checksum of the chunk's first observed seal.
     pub(super) sealed: Option<(u32, u32)>,
-    /// Connections so far: from, to, how many.
+    /// The number of connections so far: from, to, count.
     serials: SmallVec<[(u8, u8, u8); 8]>,
 }
 
-/// By memory, not part by part: this is what exploration does most.
+/// Copies memory in bulk instead of element by element, because cloning dominates the search.
 impl Clone for State {
     fn clone(&self) -> State {
         let State { nodes, conns, late, left, lost, lost_early, sealed, serials } = self;
@@ -111,7 +113,7 @@ fn word(bytes: [u8; 4]) -> u32 {
     u32::from_le_bytes(bytes)
 }
 
-/// Reads a state back.
+/// A cursor for decoding a state.
 struct Words<'a>(std::slice::Iter<'a, u32>);
 
 impl Words<'_> {
@@ -125,7 +127,8 @@ impl Words<'_> {
 }
 
 impl State {
-    /// Appends the state's words. Equal states have equal words, whatever order connections came in.
+    /// Appends the state's canonical encoding. Equal states encode equally, regardless of the order of their
+    /// connections.
     pub(super) fn encode(&mut self, into: &mut Vec<u32>) {
         self.conns.sort_unstable();
         self.late.sort_unstable();
@@ -192,7 +195,7 @@ impl State {
         State { nodes, conns, late, left, lost, lost_early, sealed, serials }
     }
 
-    /// The dialler's connection that it believes in.
+    /// Returns the connection that `from` opened to `to` and still considers open.
     pub(super) fn dialled(&self, from: usize, to: usize) -> Option<usize> {
         self.conns.iter().position(|c| usize::from(c.from) == from && usize::from(c.to) == to && c.from_open)
     }
@@ -202,7 +205,7 @@ impl State {
         self.conns.iter().position(|c| usize::from(c.to) == at && c.to_open && c.id() == id)
     }
 
-    /// A new connection; `refused` if nobody listens.
+    /// Opens a connection. `refused` means that the peer is not listening.
     pub(super) fn dial(&mut self, from: usize, to: usize, refused: bool) -> usize {
         let (from, to) = (from as u8, to as u8);
         let serial = match self.serials.iter_mut().find(|(f, t, _)| (*f, *t) == (from, to)) {
@@ -228,7 +231,7 @@ impl State {
         self.conns.len() - 1
     }
 
-    /// Sends on a connection; what is sent on a broken one is lost.
+    /// Sends a message. Messages sent on a broken connection are lost.
     pub(super) fn push(&mut self, conn: usize, up: bool, message: u32) {
         let conn = &mut self.conns[conn];
         if conn.broken || !conn.is_open_at(up) {
@@ -237,7 +240,7 @@ impl State {
         if up { conn.up.push(message) } else { conn.down.push(message) }
     }
 
-    /// One side is done with a connection.
+    /// Closes one side of a connection.
     pub(super) fn close(&mut self, at: usize, dialler: bool) {
         let conn = &mut self.conns[at];
         conn.broken = true;
@@ -253,7 +256,8 @@ impl State {
         }
     }
 
-    /// A node's process died: nothing reaches it any more; what it sent may still arrive.
+    /// Closes the connections of a crashed node. Nothing reaches it any more, but messages that it sent may
+    /// still arrive.
     pub(super) fn die(&mut self, node: usize) {
         let mut at = 0;
         while at < self.conns.len() {

@@ -1,5 +1,5 @@
-//! Every step that can be taken from a state. The order of steps is fixed, so that a step is named by
-//! its place in it.
+//! Enumerates the steps that are possible in a state. Their order is fixed, so a step can be identified by
+//! its index.
 
 use super::scope::Scope;
 use super::state::{MASTER, State};
@@ -9,39 +9,39 @@ use super::writer::Act;
 /// Connections of late copies are numbered from here.
 pub(super) const LATE_CONNS: u32 = 10_000;
 
-/// A step.
+/// A transition of the model.
 #[derive(Clone, Debug)]
 pub(super) enum Step {
-    /// The first message under way in a direction arrives.
+    /// The first in-flight message in one direction arrives.
     Deliver { conn: usize, up: bool },
     /// A side learns that its connection broke.
     Lost { conn: usize, dialler: bool },
-    /// A node does something by itself, or an operation of its disk ends.
+    /// A node acts spontaneously, or one of its disk operations completes.
     Own { node: usize, local: Local },
     /// A connection breaks.
     Reset { conn: usize },
-    /// The network keeps a copy.
+    /// The network keeps a copy of a message for late delivery.
     HoldBack { conn: usize, up: bool },
     /// The copy arrives.
     Late { at: usize },
     /// A node's process dies.
     Die { node: usize, power: bool, variant: usize },
-    /// It comes back.
+    /// A crashed node restarts.
     Return { node: usize, variant: usize },
 }
 
-/// How what happens to a node goes on, if its disk is prompt.
+/// How a step continues on a node with a prompt disk.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Fate {
-    /// All operations of its disk end.
+    /// All disk operations complete.
     Plain,
-    /// All but one, counted from 1.
+    /// All complete except this one, counted from 1.
     Slow(u8),
-    /// The process dies on the way.
+    /// The process crashes during the step.
     Dies { power: bool, variant: usize },
 }
 
-/// A state that follows.
+/// A successor state.
 pub(super) struct Next {
     pub(super) step: Step,
     pub(super) fate: Fate,
@@ -49,7 +49,7 @@ pub(super) struct Next {
     pub(super) fault: Option<std::sync::Arc<str>>,
 }
 
-/// A scope and all that was met in it.
+/// A model and everything interned while exploring it.
 pub(super) struct Explorer {
     pub(super) scope: Scope,
     pub(super) world: World,
@@ -68,7 +68,7 @@ impl Explorer {
         node != MASTER && node <= self.servers()
     }
 
-    /// All that can happen next, but for what goes wrong.
+    /// Returns all possible steps other than faults.
     pub(super) fn ordinary(&mut self, state: &State) -> Vec<Step> {
         let mut steps = Vec::new();
         for (at, conn) in state.conns.iter().enumerate() {
@@ -105,7 +105,7 @@ impl Explorer {
         steps
     }
 
-    /// What can go wrong next.
+    /// Returns all possible faults.
     pub(super) fn wrongs(&mut self, state: &State) -> Vec<Step> {
         let mut steps = Vec::new();
         let left = state.left;

@@ -1,7 +1,8 @@
-//! What a step makes of a state.
+//! Applies a step to a state.
 //!
-//! A step is taken in two halves: what it takes away (the message from its queue, the budget), and what then happens to one
-//! node. The second half also has variants: an operation of that node's disk stays under way, or the process dies within it.
+//! A step has two phases. The first consumes something (a message from its queue, or budget), and the second
+//! delivers an input to one node. The second phase has variants: one of that node's disk operations stays in
+//! flight, or the process crashes partway.
 
 use std::sync::Arc;
 
@@ -12,11 +13,11 @@ use super::step::{Explorer, Fate, LATE_CONNS, Next, Step};
 use super::world::{Done, Local, Variant, World};
 use super::writer::Act;
 
-/// What happens to which node.
+/// A node and its input.
 type Event = (usize, Local);
 
 impl Explorer {
-    /// All states that follow.
+    /// Returns all successor states.
     pub(super) fn successors(&mut self, state: &State) -> Vec<Next> {
         let mut all = Vec::new();
         for step in self.ordinary(state) {
@@ -35,7 +36,7 @@ impl Explorer {
         all
     }
 
-    /// What else can come of something that happens to a node whose disk is prompt.
+    /// Returns the other possible outcomes of an input to a node with a prompt disk.
     fn fates(&mut self, state: &State, node: usize, local: Local) -> Vec<Fate> {
         let number = state.nodes[node];
         let mut fates = Vec::new();
@@ -59,7 +60,7 @@ impl Explorer {
         self.end_step(next, step, event, Fate::Plain)
     }
 
-    /// The first half.
+    /// Runs the first phase.
     fn begin_step(&mut self, next: &mut State, step: &Step) -> Option<Event> {
         match *step {
             Step::Deliver { conn, up } => Some(self.receive(next, conn, up)),
@@ -101,7 +102,7 @@ impl Explorer {
         }
     }
 
-    /// The second half.
+    /// Runs the second phase.
     fn end_step(&mut self, mut next: State, step: Step, event: Option<Event>, fate: Fate) -> Next {
         let mut fault = None;
         if let Some((node, local)) = event {
@@ -142,7 +143,8 @@ impl Explorer {
         (receiver, Local::Message { peer, message })
     }
 
-    /// A writer does something, and the first message that it sends arrives at once: it might as well have done so later.
+    /// Performs a writer's action and delivers its first message at once. A later delivery would be
+    /// equivalent to a later action.
     fn act(&mut self, next: &mut State, writer: usize, act: Act) -> Option<Event> {
         let done = self.world.happen(next.nodes[writer], Local::Act(act), 0);
         let first = done.sends.first().copied();
@@ -154,8 +156,8 @@ impl Explorer {
         (now && next.left.late == 0).then(|| self.receive(next, conn, false))
     }
 
-    /// A server that came back dials the master at once, if nothing can come of dialling later: what it says may still be under
-    /// way for any time.
+    /// Connects a restarted server to the master at once, if connecting later cannot lead to other states:
+    /// its messages can still be delayed arbitrarily.
     fn dial_at_once(&mut self, next: &mut State, node: usize) {
         let Budget { master, resets, .. } = self.scope.budget;
         let sure = master == 0 && resets == 0 && !self.members.is_empty();
@@ -166,7 +168,8 @@ impl Explorer {
         }
     }
 
-    /// Writers learn at once that a connection broke: they do nothing about it that they could not do anyway.
+    /// Closes the writers' broken connections at once. A break enables no action that a writer could not take
+    /// anyway.
     fn hang_up(&self, next: &mut State) {
         let servers = self.servers();
         let gone = |c: &super::state::Conn| usize::from(c.from) > servers && c.broken && c.from_open;
@@ -202,7 +205,7 @@ impl Explorer {
         }
     }
 
-    /// What a node did takes effect: at once, in its order.
+    /// Applies a node's effects immediately and in order.
     fn react(&mut self, state: &mut State, node: usize, done: Done) -> Option<Arc<str>> {
         state.nodes[node] = done.node;
         for (peer, message) in done.sends {
@@ -231,7 +234,8 @@ impl Explorer {
         done.fault
     }
 
-    /// Sends to who dialled. A writer is told at once: being told earlier only makes more demands of the others.
+    /// Sends to the node that opened the connection. A writer receives the message at once, because an
+    /// earlier acknowledgement only makes the invariants stricter.
     fn answer(&mut self, state: &mut State, node: usize, conn: usize, message: u32) {
         let c = &state.conns[conn];
         let to = usize::from(c.from);
@@ -243,14 +247,15 @@ impl Explorer {
         }
     }
 
-    /// Whether a message would change nothing that is explored, whenever it came: it is left out.
+    /// Returns whether a message cannot affect the explored behavior, whenever it arrives. Such messages are
+    /// dropped.
     fn changes_nothing(&self, state: &State, from: usize, peer: u32, message: u32) -> bool {
         use cairn_core::message::ReplicaState::{Fenced, Open};
         if self.members.is_empty() {
             return false;
         }
         match self.world.message(message) {
-            // Where replicas are matters to readers, repair and collection, which are not explored.
+            // Replica locations matter only to reads, repair and garbage collection, which are not explored.
             Message::FromServer(FromServer::ReplicaChanged(report)) => !matches!(report.state, Open | Fenced),
             Message::FromServer(FromServer::BlockReport { replicas, .. }) => {
                 !replicas.iter().any(|report| matches!(report.state, Open | Fenced))
@@ -264,13 +269,13 @@ impl Explorer {
         }
     }
 
-    /// If a writer is at the other end: how much it was told is committed.
+    /// If the peer is a writer, returns the length that was acknowledged to it.
     fn writer_behind(&self, state: &State, from: usize, peer: u32) -> Option<u64> {
         let conn = &state.conns[state.inbound(from, World::target(peer).err()?)?];
         Some(self.world.node(state.nodes[usize::from(conn.from)]).writer()?.acked)
     }
 
-    /// As whom a late copy comes; `None` while it can't.
+    /// Returns the peer that a late copy appears to come from, or `None` while it cannot be delivered.
     pub(super) fn late_peer(&self, state: &State, late: Late) -> Option<u32> {
         let (from, to) = (usize::from(late.from), usize::from(late.to));
         if self.world.node(state.nodes[to]).is_down() {

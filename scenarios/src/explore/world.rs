@@ -1,5 +1,5 @@
-//! All node states and messages met so far, and what follows from what. Each local step is taken once and remembered: nodes
-//! are deterministic, so the same node state given the same input always does the same.
+//! Interns node states and messages, and memoizes local steps. Nodes are deterministic, so each pair of node
+//! state and input is evaluated only once.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,10 +12,10 @@ use super::node::{Happening, Maker, Node, Reaction};
 use super::writer::Act;
 use crate::cluster::SIDECAR;
 
-/// Peers that dial are counted from here; the others are connections.
+/// Numbers of dialled peers start here. Smaller numbers are inbound connections.
 const DIALLED: u32 = 1 << 24;
 
-/// What happens to a node, in numbers.
+/// An input to a node, with its peer and message interned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Local {
     Message { peer: u32, message: u32 },
@@ -26,29 +26,29 @@ pub(super) enum Local {
     Act(Act),
 }
 
-/// What came of it.
+/// The result of a local step.
 #[derive(Clone, Debug)]
 pub(super) struct Done {
     pub(super) node: u32,
     pub(super) sends: Vec<(u32, u32)>,
     pub(super) closes: Vec<u32>,
     pub(super) fault: Option<Arc<str>>,
-    /// Operations that a prompt disk carried out.
+    /// The number of operations that a prompt disk completed.
     pub(super) operations: u8,
 }
 
-/// A variant of a node's death or return.
+/// One way in which a node can crash or restart.
 #[derive(Clone, Debug)]
 pub(super) struct Variant {
     pub(super) name: Arc<str>,
     pub(super) done: Done,
-    /// The disk was lost with it.
+    /// Whether the disk was lost or corrupted.
     pub(super) loss: bool,
-    /// It died again on the way: killed (`false`) or by a power cut.
+    /// Set if the node crashed again during recovery: killed (`false`) or by a power loss (`true`).
     pub(super) died: Option<bool>,
 }
 
-/// What there is besides global states.
+/// The interning and memoization tables.
 #[derive(Default)]
 struct Tables {
     nodes: Vec<Arc<Node>>,
@@ -61,7 +61,7 @@ struct Tables {
     returns: HashMap<(u32, u32), Arc<[Variant]>, Direct>,
 }
 
-/// The nodes' names, and everything met so far.
+/// The nodes' names, and all states and messages seen so far.
 pub(super) struct World {
     pub(super) names: Vec<Address>,
     pub(super) maker: Maker,
@@ -75,7 +75,7 @@ impl World {
         World { names, maker, prompt, tables: Tables::default() }
     }
 
-    /// How many different nodes were met.
+    /// Returns the number of distinct node states.
     pub(super) fn node_count(&self) -> usize {
         self.tables.nodes.len()
     }
@@ -127,7 +127,7 @@ impl World {
         }
     }
 
-    /// The node behind a dialled peer's number, or the connection's.
+    /// Decodes a peer number into the dialled node (`Ok`) or the connection id (`Err`).
     pub(super) fn target(number: u32) -> Result<usize, u64> {
         number.checked_sub(DIALLED).map(|node| node as usize).ok_or(u64::from(number))
     }
@@ -143,7 +143,8 @@ impl World {
         Done { node: self.intern(node), sends, closes, fault, operations: 0 }
     }
 
-    /// What a node does when something happens to it. On a prompt disk the operation `slow`, counted from 1, stays under way.
+    /// Returns the result of an input to a node. With a prompt disk, operation number `slow`, counted from 1,
+    /// stays in flight.
     pub(super) fn happen(&mut self, node: u32, local: Local, slow: u8) -> Done {
         if let Some(done) = self.tables.done.get(&(node, local, slow)) {
             return done.clone();
@@ -170,7 +171,7 @@ impl World {
         }
     }
 
-    /// The ways in which a node's process can die while its prompt disk carries out what follows from something.
+    /// Returns the ways in which a node can crash while its prompt disk completes the operations of an input.
     pub(super) fn deaths_within(&mut self, node: u32, local: Local, power: bool) -> Arc<[Variant]> {
         if let Some(deaths) = self.tables.deaths_within.get(&(node, local, power)) {
             return deaths.clone();
@@ -199,7 +200,8 @@ impl World {
         variants
     }
 
-    /// The ways in which it can come back: as it was, with its disk blank or rotten, or dead again on the way.
+    /// Returns the ways in which a node can restart: unchanged, with a blank or corrupt disk, or crashing
+    /// again during recovery.
     pub(super) fn returns(&mut self, node: u32, at: usize, chunk_file: Option<&str>) -> Arc<[Variant]> {
         if let Some(returns) = self.tables.returns.get(&(node, at as u32)) {
             return returns.clone();
@@ -252,7 +254,8 @@ impl World {
     }
 }
 
-/// Whether the network may hold a copy of this back: what the protocol's rules must withstand.
+/// Returns whether the network may deliver a late copy of this message. The protocol's rules must tolerate
+/// that.
 pub(super) fn may_come_late(message: &Message) -> bool {
     match message {
         Message::Append(AppendMessage::Committed { .. } | AppendMessage::Failed { .. }) => false,

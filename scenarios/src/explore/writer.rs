@@ -1,7 +1,7 @@
-//! Scripted writers: what a client's stream does to one chunk, reduced to its choices.
+//! Scripted writers: a client's stream to one chunk, reduced to its choices.
 //!
-//! A writer opens the chunk that it was granted and sends its records at once. Sending them again, opening again and asking for
-//! the seal happen at any time, each as often as the scope allows. What it was told is committed is what must never be lost.
+//! A writer opens its granted chunk and sends its records at once. It may resend, reopen and request the seal
+//! at any time, as often as the model allows. Bytes that were acknowledged to it must never be lost.
 
 use std::sync::Arc;
 
@@ -17,22 +17,22 @@ use crate::cluster::root;
 /// Bytes of one record.
 pub(super) const RECORD: u64 = 8;
 
-/// What a writer can do of its own accord.
+/// A spontaneous action of a writer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Act {
     /// Open the chunk and send all records.
     Start,
-    /// Send what is not acknowledged again, on the same connection.
+    /// Resend the unacknowledged records on the same connection.
     Resend,
-    /// Open again, on whatever connection there is, and send everything again.
+    /// Reopen the chunk on the current connection, and resend everything.
     Reopen,
-    /// Ask the master to seal the chunk; also again, after the connection broke.
+    /// Ask the master to seal the chunk, or retry that after the connection broke.
     Seal,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Stage {
-    /// Before the scope begins: asks for the upload, then for the chunk.
+    /// During setup: requests the upload and then the chunk.
     Asking,
     /// Has the grant.
     Ready,
@@ -41,17 +41,16 @@ enum Stage {
     Sealed(SealedChunk),
 }
 
-/// One writer.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Writer {
-    /// 0 is the upload's client, others have the same grant.
+    /// Writer 0 owns the upload. The others share its grant.
     pub(super) number: u8,
     records: u8,
     stage: Stage,
     started: bool,
     upload: UploadId,
     pub(super) grant: Option<Arc<Grant>>,
-    /// Bytes that it was told are committed.
+    /// The length that was acknowledged to the writer as committed.
     pub(super) acked: u64,
     resends: u8,
     reopens: u8,
@@ -76,7 +75,7 @@ pub(super) struct Script {
     pub(super) resends: u8,
     pub(super) reopens: u8,
     pub(super) seals: bool,
-    /// Sends its last record first, as if the others had been lost on the way.
+    /// Sends the last record first, as if the others had been lost in transit.
     pub(super) backwards: bool,
 }
 
@@ -123,8 +122,9 @@ impl Writer {
         self.stage = Stage::Ready;
     }
 
-    /// What it could do now, apart from asking for the seal again. It may stream after it asked for the seal and was answered:
-    /// what it sends arrives at once, and stands for what it sent before and what travelled for long.
+    /// Returns the writer's possible actions, other than retrying the seal. It may still send records after
+    /// the seal was requested and confirmed. They arrive at once, and model records that were sent earlier
+    /// and delayed.
     pub(super) fn acts(&self) -> impl Iterator<Item = Act> {
         let granted = self.stage != Stage::Asking;
         [
@@ -137,12 +137,12 @@ impl Writer {
         .filter_map(|(can, act)| can.then_some(act))
     }
 
-    /// Whether it waits for an answer of the master.
+    /// Returns whether the writer is waiting for the master's response.
     pub(super) fn is_sealing(&self) -> bool {
         self.stage == Stage::Sealing
     }
 
-    /// What it was told the chunk was sealed as.
+    /// Returns the seal that the master reported to the writer.
     pub(super) fn sealed(&self) -> Option<SealedChunk> {
         match self.stage {
             Stage::Sealed(sealed) => Some(sealed),
@@ -150,7 +150,7 @@ impl Writer {
         }
     }
 
-    /// Does it.
+    /// Performs an action and returns the messages to send.
     pub(super) fn act(&mut self, act: Act) -> Vec<(Peer, Message)> {
         let Some(grant) = self.grant.clone() else { return Vec::new() };
         match act {
@@ -174,7 +174,8 @@ impl Writer {
         }
     }
 
-    /// It is told at once what is committed, but acts as if it had not heard: its answers may be on the way.
+    /// Sends all records. The writer ignores the acknowledgements that it has seen, because in reality they
+    /// could still be in flight.
     fn stream(&self, grant: &Grant, open: bool) -> Vec<(Peer, Message)> {
         let to = Peer::Dial(grant.addresses[0].clone());
         let writer = WriterId(u64::from(self.number) + 1);
@@ -202,7 +203,7 @@ impl Writer {
         sends
     }
 
-    /// Takes a message.
+    /// Handles a message.
     pub(super) fn on_message(&mut self, message: &Message) -> Vec<(Peer, Message)> {
         match message {
             Message::Append(AppendMessage::Committed { end, .. }) => self.acked = self.acked.max(*end),

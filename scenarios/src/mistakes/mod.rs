@@ -1,5 +1,6 @@
-//! Mistakes that nobody chose: changes of one line, made by rule wherever a source allows it (`rules`), and planted many at once as the
-//! known defects are. A quick test or a storm has to notice each that makes a difference (`trial`).
+//! Generated mutants: one-line changes, derived by rule wherever the source allows (`rules`) and compiled in
+//! bulk like the hand-written mutants. A unit test or a simulation run should detect each one that changes
+//! behavior (`trial`).
 
 mod rules;
 mod trial;
@@ -17,40 +18,40 @@ use crate::defects::cargo::{Built, compile};
 use crate::defects::copy::{planted, workspace};
 use crate::defects::plant::{Change, Planted};
 
-/// Tests and texts for people are no places for mistakes.
+/// Tests and formatting code are not mutated.
 const LEFT_OUT: &[&str] = &["tests", "tests.rs", "fuzz.rs", "display.rs", "model_tests.rs"];
 
-/// How often what does not compile is taken out before somebody has to look.
+/// Maximum number of rounds of removing mutants that do not compile.
 const ROUNDS: usize = 12;
 
-/// A line that is wrong.
+/// A generated one-line mutant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Mistake {
-    /// The source.
+    /// The source file.
     pub file: String,
-    /// The line's number there.
+    /// The line number.
     pub line: usize,
-    /// What stands there.
+    /// The original line.
     pub old: String,
-    /// What would; `None`: it is left out.
+    /// The mutated line; `None` if the line is removed.
     pub new: Option<String>,
-    /// The lines above it that make it the only one of its kind, and itself.
+    /// The line, preceded by enough context to make it unique in the file.
     #[serde(skip)]
     window: Vec<String>,
 }
 
 impl Mistake {
-    /// The window with the mistake in it.
+    /// Returns the window with the mutation applied.
     fn wrong(&self) -> Vec<&str> {
         let above = self.window.len() - 1;
         self.window[..above].iter().map(String::as_str).chain(self.new.as_deref()).collect()
     }
 }
 
-/// `count` of all mistakes that could be made in these files and folders, drawn evenly.
+/// Samples `count` mutants uniformly from all that these files and folders allow.
 ///
 /// # Errors
-/// Something can't be read.
+/// A source cannot be read.
 pub fn draw(places: &[PathBuf], count: usize, seed: u64) -> anyhow::Result<Vec<Mistake>> {
     let mut all = Vec::new();
     for place in places {
@@ -75,7 +76,7 @@ pub fn draw(places: &[PathBuf], count: usize, seed: u64) -> anyhow::Result<Vec<M
     Ok(drawn)
 }
 
-/// All mistakes that could be made in a source, or in those of a folder.
+/// Adds all possible mutants of a source file or folder to `found`.
 fn read(place: &Path, found: &mut Vec<Mistake>) -> anyhow::Result<()> {
     let at = workspace().join(place);
     if at.is_dir() {
@@ -104,7 +105,7 @@ fn read(place: &Path, found: &mut Vec<Mistake>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A line and those above it, as many as it takes for them to stand there once.
+/// Returns a line with as many preceding lines as are needed to make the sequence unique.
 fn window(lines: &[&str], line: usize) -> Option<Vec<String>> {
     let there: Vec<&str> = lines.iter().copied().filter(|line| !line.is_empty()).collect();
     let place = lines[..line].iter().filter(|line| !line.is_empty()).count();
@@ -114,20 +115,20 @@ fn window(lines: &[&str], line: usize) -> Option<Vec<String>> {
     })
 }
 
-/// A copy of the sources that has some mistakes, each behind its place in the list, counted from 1.
+/// A built copy of the sources with generated mutants. Each is enabled by its position in the list, counted
+/// from 1.
 #[derive(Debug)]
 pub struct Copy {
-    /// Those that compile.
+    /// The mutants that compile.
     pub mistakes: Vec<Mistake>,
-    /// What was built.
     built: Built,
 }
 
 impl Copy {
-    /// Plants the first `count` mistakes that compile, and builds `cairn-sim` and the tests of the machines.
+    /// Inserts the first `count` mutants that compile, and builds `cairn-sim` and the state machines' tests.
     ///
     /// # Errors
-    /// The sources can't be built.
+    /// The sources cannot be built.
     pub fn build(mut mistakes: Vec<Mistake>, count: usize, told: impl Fn(&str)) -> anyhow::Result<Copy> {
         for _ in 0..ROUNDS {
             let texts: Vec<(Vec<&str>, Vec<&str>)> =
@@ -168,11 +169,11 @@ impl Copy {
     }
 }
 
-/// Builds `cairn-sim` and the tests of the machines, or as much of that as compiles.
+/// Builds `cairn-sim` and the state machines' tests, stopping at the first step that fails.
 fn build_all(sources: &BTreeMap<&str, Planted>, only_check: bool) -> anyhow::Result<Built> {
     let machines = ["--package", "cairn-core", "--package", "cairn-consensus"];
     let steps = [
-        // This says quickest what does not compile.
+        // The fastest way to find what does not compile.
         [&["check"], &machines[..]].concat(),
         ["build", "--package", "scenarios", "--bin", "cairn-sim"].to_vec(),
         [&["test", "--no-run"], &machines[..]].concat(),

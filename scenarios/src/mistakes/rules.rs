@@ -1,17 +1,18 @@
-//! One-line mistakes by rule: where a source could be wrong, and how.
+//! The rules that generate one-line mutants.
 //!
-//! Sources are formatted by rustfmt, so lines and spaces tell enough, and nothing has to be parsed. What does not compile is found out later.
+//! The sources are formatted by rustfmt, so the rules can match lines and spaces without parsing. Mutants
+//! that do not compile are removed later.
 
-/// A line that could be wrong.
+/// A possible mutation of one line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Slip {
-    /// Its place in the source, counted from 0.
+    /// The line's index, counted from 0.
     pub(super) line: usize,
-    /// What it would be; `None`: it is left out.
+    /// The mutated line; `None` if the line is removed.
     pub(super) new: Option<String>,
 }
 
-/// What people mix up.
+/// Commonly confused operators and methods.
 const TURNED: &[(&str, &str)] = &[
     (" < ", " <= "),
     (" <= ", " < "),
@@ -33,14 +34,14 @@ const TURNED: &[(&str, &str)] = &[
 const BY_ONE: &[(&str, &str)] =
     &[(" + 1", ""), (" - 1", ""), ("..=", ".."), ("_add(1)", "_add(0)"), ("_sub(1)", "_sub(0)")];
 
-/// Lines that begin so are no statements that could be forgotten.
+/// Lines with these prefixes are not removable statements.
 const NO_STATEMENT: &[&str] =
     &["let ", "return", "break", "continue", "use ", "const ", "static ", "type ", "//", "#", "}", ")"];
 
-/// Lines with one of these change nothing that anybody sees.
+/// Lines that contain one of these do not affect behavior.
 const IDLE: &[&str] = &["reached!(", "assert", "note(", "trace"];
 
-/// All of them in a source, without its tests.
+/// Returns all possible mutations of a source file, excluding its tests.
 pub(super) fn slips(source: &str) -> Vec<Slip> {
     let mut found = Vec::new();
     let mut is_shown = true;
@@ -50,7 +51,7 @@ pub(super) fn slips(source: &str) -> Vec<Slip> {
             break;
         }
         if text.starts_with("fn ") || text.contains(" fn ") {
-            // What people read is judged by other tests.
+            // Formatting code is covered by other tests.
             is_shown = text.contains("fn fmt(");
         }
         if is_shown
@@ -72,10 +73,10 @@ pub(super) fn slips(source: &str) -> Vec<Slip> {
     found
 }
 
-/// The line with the first `old` in it replaced that stands in no text.
+/// Replaces the first `old` in the line that is outside a string literal.
 fn replaced(line: &str, old: &str, new: &str) -> Option<String> {
     let (at, _) = line.match_indices(old).find(|(at, _)| !is_in_text(line, *at))?;
-    // `x + 10` has no 1 to forget.
+    // The `+ 1` in `x + 10` is not an off-by-one candidate.
     let is_number = old.ends_with('1')
         && line[at + old.len()..].starts_with(|next: char| next.is_ascii_digit() || next == '_');
     (!is_number).then(|| format!("{}{new}{}", &line[..at], &line[at + old.len()..]))
@@ -93,7 +94,7 @@ fn without_condition(line: &str) -> Option<String> {
     (!is_in_text(line, at)).then(|| format!("{}{}", &line[..at], &operand[end_of(operand)..]))
 }
 
-/// Where an operand ends that begins here.
+/// Returns the length of the operand at the start of the string.
 fn end_of(operand: &str) -> usize {
     let mut depth = 0;
     for (at, character) in operand.char_indices() {
@@ -112,7 +113,7 @@ fn end_of(operand: &str) -> usize {
     operand.len()
 }
 
-/// A check that is forgotten.
+/// Disables a check by replacing its condition with `false`.
 fn never(line: &str) -> Option<String> {
     let condition = line.strip_prefix("if ")?.strip_suffix(" {")?;
     (!condition.contains("let ")).then(|| "if false {".to_owned())

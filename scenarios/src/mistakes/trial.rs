@@ -1,4 +1,4 @@
-//! Whether anybody notices a mistake: the machines' own tests, or storms.
+//! Tests whether the state machines' unit tests or simulation runs detect each generated mutant.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -12,58 +12,59 @@ use crate::defects::copy::workspace;
 use crate::parallel;
 use crate::profile::Profile;
 
-/// Processor time of one test program or storm, in seconds, and memory of a process, in KiB: a mistake may lead in circles.
+/// Limits on the CPU time, in seconds, and the memory, in KiB, of one test program or run. A mutant may loop
+/// forever.
 const SECONDS_MAX: u32 = 90;
 const MEMORY_MAX: u64 = 8 << 20;
 
-/// How mistakes are tried.
+/// Settings for testing mutants.
 #[derive(Clone, Copy, Debug)]
 pub struct Trial {
     /// The first seed.
     pub first: u64,
-    /// Storms for each mistake at the most.
+    /// Maximum number of runs per mutant.
     pub seeds: u64,
-    /// Which storms; `None`: several masters for what they decide on, `cold` for parity, else the general ones.
+    /// The fault profile. `None` means `masters` for consensus code, `cold` for erasure coding, and otherwise
+    /// `all`.
     pub profile: Option<Profile>,
-    /// Mistakes at once.
+    /// The number of mutants tested in parallel.
     pub jobs: usize,
 }
 
-/// What became of a mistake.
+/// The result for one mutant.
 #[derive(Clone, Debug, Serialize)]
 pub struct Verdict {
-    /// The mistake.
     pub mistake: Mistake,
     /// The test that failed.
     pub test: Option<String>,
-    /// The seed that broke a promise, and which.
+    /// The seed that violated an invariant, and the checker that found it.
     pub storm: Option<(u64, String)>,
-    /// Storms that were run.
+    /// The number of runs.
     pub runs: u64,
-    /// How many of them went otherwise than without the mistake.
+    /// The number of runs whose trace differed from the unmutated one.
     pub differed: u64,
 }
 
 impl Verdict {
-    /// Whether anybody noticed it.
+    /// Returns whether a test or a run detected the mutant.
     pub fn is_caught(&self) -> bool {
         self.test.is_some() || self.storm.is_some()
     }
 
-    /// Whether it makes any difference, as far as that was seen.
+    /// Returns whether the mutant was observed to change behavior.
     pub fn matters(&self) -> bool {
         self.is_caught() || self.differed > 0
     }
 }
 
-/// What one storm comes to: its hash, and the promise that it broke.
+/// The result of one run: its trace hash, and the checker that failed.
 type Run = (String, Option<String>);
 
 impl Trial {
-    /// Tries all mistakes of a copy; `progress` is told of each verdict as it comes.
+    /// Tests all mutants of a copy, and calls `progress` with each verdict.
     ///
     /// # Errors
-    /// Something is wrong without any mistake, or can't be started.
+    /// A test or run fails without any mutant, or cannot be started.
     pub fn of(self, copy: &Copy, progress: impl Fn(&Verdict) + Sync) -> anyhow::Result<Vec<Verdict>> {
         let mut profiles: Vec<Profile> =
             copy.mistakes.iter().map(|mistake| self.profile_of(mistake)).collect();
@@ -86,7 +87,7 @@ impl Trial {
             let mut verdict =
                 Verdict { mistake: (*mistake).clone(), test, storm: None, runs: 0, differed: 0 };
             let own = self.profile_of(mistake);
-            // A storm that breaks a promise anyway tells nothing.
+            // Skip the runs that violate an invariant even without a mutant.
             let clean = storms
                 .iter()
                 .zip(&right)
@@ -115,18 +116,18 @@ impl Trial {
     }
 }
 
-/// Which tests are meant for a source: those of which part of the core, and whether those of consensus, too.
+/// Returns the tests for a source file: the module of `core`, and whether the consensus tests apply too.
 fn place_of(file: &str) -> (&str, bool) {
     let within = file.strip_prefix("core/src/").and_then(|rest| rest.split_once('/'));
     (within.map_or("", |(folder, _)| folder), is_of_masters(file))
 }
 
-/// Whether a source has to do with what several masters decide on.
+/// Returns whether a source file is consensus code.
 fn is_of_masters(file: &str) -> bool {
     file.contains("/raft/") || file.contains("/consensus/")
 }
 
-/// Runs a program of the copy with a mistake switched on, and no longer than it may take.
+/// Runs a program of the copy with a mutant enabled, under CPU and memory limits.
 fn ask(copy: &Copy, program: &Path, number: u32, arguments: &[&str]) -> anyhow::Result<Output> {
     let limited = format!("ulimit -t {SECONDS_MAX}; ulimit -v {MEMORY_MAX}; exec \"$0\" \"$@\"");
     Command::new("sh")
@@ -144,7 +145,7 @@ fn ask(copy: &Copy, program: &Path, number: u32, arguments: &[&str]) -> anyhow::
         .with_context(|| format!("starting {}", program.display()))
 }
 
-/// One storm.
+/// Executes one simulation run.
 fn run(copy: &Copy, number: u32, (profile, seed): (Profile, u64)) -> anyhow::Result<Run> {
     let seed = seed.to_string();
     let arguments = ["hashes", "--first", &seed, "--seeds", "1", "--jobs", "1", "--profile", profile.name()];
@@ -160,7 +161,7 @@ fn run(copy: &Copy, number: u32, (profile, seed): (Profile, u64)) -> anyhow::Res
     })
 }
 
-/// The first test that fails, of those that are meant for a place.
+/// Returns the first failing test among those selected by `place_of`.
 fn failing_test(
     copy: &Copy,
     number: u32,

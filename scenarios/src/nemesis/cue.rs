@@ -1,4 +1,5 @@
-//! Moments that a strike can wait for: the narrow gaps between a message and what must be durable before its answer.
+//! Cues: events that a fault can wait for, in order to hit the narrow window between a message and the write
+//! that must be durable before its response.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
@@ -16,14 +17,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::lock;
 
-/// Something that arrives somewhere. The node where it does is `Target::Cued`; of damage, finished uploads and new runs, the
-/// node that tells it.
+/// The arrival of a message. `Target::Cued` is its receiver, except for `Damage`, `Finish` and `NewRun`,
+/// where it is the sender.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Cue {
     /// A chunkserver is told to open a chunk.
     Open,
-    /// A chunkserver gets bytes.
+    /// A chunkserver receives data.
     Data,
     /// A chunkserver is told to fence.
     Fence,
@@ -33,46 +34,46 @@ pub enum Cue {
     Seal,
     /// A chunkserver is told to copy.
     Copy,
-    /// A chunkserver is told to copy a chunk of which it once got bytes from a writer.
+    /// A chunkserver is told to copy a chunk for which it earlier received data from a writer.
     CopyOver,
-    /// The master gets a change of the namespace.
+    /// The master receives a namespace change.
     Change,
     /// The master is told that an upload is finished.
     Finish,
-    /// A client gets leave to write a chunk.
+    /// A client receives a grant.
     Grant,
     /// A client is told that bytes are committed.
     Committed,
     /// A chunkserver is told to complete a shorter replica.
     Complete,
-    /// A chunkserver is told to drop a replica that is one too many.
+    /// A chunkserver is told to drop a surplus replica.
     Drop,
-    /// A chunkserver is told to drop a replica of a chunk that no file has any more.
+    /// A chunkserver is told to drop a replica of an unreferenced chunk.
     Reclaim,
     /// A chunkserver is told to drop the chunk that it was told to seal last.
     DropLast,
     /// A chunkserver is told that it is registered.
     Registered,
-    /// A client gets bytes that it reads.
+    /// A client receives the response to a read.
     Read,
     /// The master is told that a replica is damaged.
     Damage,
-    /// A master hears another one.
+    /// A master receives a Raft message.
     Letter,
-    /// A chunkserver is asked whether a chunk that is to be coded is synced.
+    /// A chunkserver is asked whether a chunk that is about to be erasure-coded is synced.
     Confirm,
-    /// A chunkserver is told to make parity, or a lost member.
+    /// A chunkserver is told to compute a parity shard or reconstruct a lost shard.
     Derive,
-    /// A chunkserver is told to try parity.
+    /// A chunkserver is told to verify parity.
     Try,
-    /// The master is told how a trial or that question came out.
+    /// The master receives the result of a parity verification or of `Confirm`.
     Checked,
-    /// A chunkserver is the first to be told of the run of a master that has begun to lead.
+    /// The first chunkserver learns that a new leader has taken over.
     NewRun,
 }
 
 impl Cue {
-    /// All that come in every cluster.
+    /// The cues that occur in every cluster.
     pub const EACH: [Cue; 18] = [
         Cue::Open,
         Cue::Data,
@@ -94,11 +95,12 @@ impl Cue {
         Cue::Damage,
     ];
 
-    /// Orders that a chunkserver carries out on its disk. Completions are rare, and few servers get one.
+    /// Orders that a chunkserver executes on its disk. `Complete` is listed twice because it is rare and few
+    /// servers receive it.
     pub(crate) const ORDERS: [Cue; 7] =
         [Cue::Fence, Cue::Seal, Cue::Copy, Cue::CopyOver, Cue::Drop, Cue::Complete, Cue::Complete];
 
-    /// The steps of a group's life.
+    /// The steps in the life cycle of a stripe.
     pub(crate) const OF_GROUPS: [Cue; 6] =
         [Cue::Confirm, Cue::Derive, Cue::Derive, Cue::Try, Cue::Checked, Cue::Drop];
 
@@ -107,10 +109,10 @@ impl Cue {
         matches!(self, Cue::Letter | Cue::Vote | Cue::Change | Cue::Checked | Cue::NewRun)
     }
 
-    /// How long a strike waits for it.
+    /// Returns how long a fault waits for this cue.
     pub(crate) fn patience(self) -> Span {
         match self {
-            // It is waited for from the moment that its cause is struck.
+            // The wait starts as soon as the fault that causes the cue is injected.
             Cue::CopyOver | Cue::Damage | Cue::Registered | Cue::DropLast | Cue::NewRun => {
                 Span::from_ms(8_000)
             }
@@ -120,7 +122,7 @@ impl Cue {
         }
     }
 
-    /// Whether a message is the cue, and which chunk it is about.
+    /// Returns `Some` if the message matches the cue, with the chunk that it concerns, if any.
     fn is(self, message: &Message) -> Option<Option<ChunkId>> {
         match (self, message) {
             (
@@ -181,10 +183,10 @@ impl Cue {
     }
 }
 
-/// Where a cue came, and which chunk it was about.
+/// The node at which a cue occurred, and the chunk that it concerned.
 pub(crate) type Came = (String, Option<ChunkId>);
 
-/// Sees cues as they come.
+/// Observes messages and wakes the faults that wait for a cue.
 #[derive(Clone, Debug, Default)]
 pub struct Stagehand(Arc<Mutex<Waiting>>);
 
@@ -192,11 +194,11 @@ pub struct Stagehand(Arc<Mutex<Waiting>>);
 struct Waiting {
     next: u64,
     all: BTreeMap<u64, Wait>,
-    /// Who got bytes of a chunk from a writer.
+    /// The nodes that received each chunk's data from a writer.
     written: BTreeMap<ChunkId, BTreeSet<String>>,
-    /// What each chunkserver was told to seal last.
+    /// The chunk that each chunkserver was last told to seal.
     sealed: BTreeMap<String, ChunkId>,
-    /// The runs of which a chunkserver was told.
+    /// The master runs that have been announced to any chunkserver.
     runs: BTreeSet<(u64, UnixMs)>,
 }
 
@@ -208,7 +210,7 @@ struct Wait {
     waker: Option<Waker>,
 }
 
-/// A place in the waiting room: left when it is dropped.
+/// A registered wait, which is removed on drop.
 struct Ticket<'a>(&'a Stagehand, u64);
 
 impl Drop for Ticket<'_> {
@@ -259,7 +261,7 @@ impl Stagehand {
         hand
     }
 
-    /// Waits for a cue, if told so at one node only; where it came, and the chunk that it was about.
+    /// Waits for a cue, at the node `at` if one is given.
     pub(crate) async fn wait(&self, cue: Cue, at: Option<String>) -> Came {
         let ticket = {
             let mut waiting = self.lock();

@@ -1,4 +1,4 @@
-//! Disks fail, fill up and crawl.
+//! Injects disk faults: errors, full disks, hangs and slowness.
 
 use cairn_core::chunkserver::Chunkserver;
 use runtime_sim::DiskFaults;
@@ -21,7 +21,7 @@ pub(super) fn strike(fault: &Fault, cluster: &Cluster) -> Undo {
                 ..normal
             }
         }
-        // It is no excuse for anything: what is there can be read, and nothing is lost.
+        // A full disk excuses no violation: existing data stays readable, and nothing is lost.
         Fault::FullDisk { .. } => DiskFaults { capacity_bytes: 1, ..normal },
         Fault::StuckSync { names: true, .. } => DiskFaults { stuck_dir_syncs: true, ..normal },
         Fault::StuckSync { .. } => DiskFaults { stuck_syncs: true, ..normal },
@@ -40,12 +40,12 @@ pub(super) fn strike(fault: &Fault, cluster: &Cluster) -> Undo {
     };
     set(cluster, &node, faults);
     let restarts = match fault {
-        // What could not be read may be read again, by the same process too.
+        // Read errors are transient, so the same process can retry.
         Fault::DiskErrors { write_per_million: 0, sync_per_million: 0, .. } => {
             return at_the_end(move |cluster| set_normal(cluster, &node));
         }
         Fault::UnnamedCopy { .. } => true,
-        // Of errors that spare journals nobody notices anything, unless a volume went out of use.
+        // Errors that spare the journals need no restart, unless a volume went out of service.
         Fault::DiskErrors { chunks_only: true, .. } => false,
         _ => had_errors(cluster, &node),
     };
@@ -59,10 +59,10 @@ fn volume_away(cluster: &Cluster, node: String) -> Undo {
     at_the_end(move |cluster| set_normal(cluster, &node))
 }
 
-/// Of a million reads: none succeeds.
+/// An error rate, per million, at which every read fails.
 const ALL: u32 = 1_000_000;
 
-/// Starts a server again that can read nothing on one of its volumes any more.
+/// Makes every read on one of a server's volumes fail, and restarts the server.
 pub(crate) fn hide_volume(cluster: &Cluster, node: &str, volume: u16) {
     cluster.note_disk_errors(node);
     let unreadable = DiskFaults { read_errors_per_million: ALL, ..normal(cluster, node) };
@@ -70,12 +70,12 @@ pub(crate) fn hide_volume(cluster: &Cluster, node: &str, volume: u16) {
     start_again(cluster, node);
 }
 
-/// Whether a server can read nothing on a volume now.
+/// Returns whether every read on a volume currently fails.
 pub(crate) fn is_hidden(cluster: &Cluster, node: &str, volume: u16) -> bool {
     cluster.world.disk_faults(node, volume).read_errors_per_million == ALL
 }
 
-/// Nothing else may have ended it.
+/// Restarts a node, killing it first if it is still up.
 pub(super) fn start_again(cluster: &Cluster, node: &str) {
     if cluster.world.is_up(node) {
         cluster.world.kill(node);
@@ -83,13 +83,14 @@ pub(super) fn start_again(cluster: &Cluster, node: &str) {
     cluster.world.restart(node);
 }
 
-/// Lists hang beside any other trouble, and as long as that was drawn.
+/// Returns a node's normal disk behavior. Stuck listings are preserved, because they are independent of other
+/// faults and have their own duration.
 fn normal(cluster: &Cluster, node: &str) -> DiskFaults {
     let stuck_lists = cluster.world.disk_faults(node, 0).stuck_lists;
     DiskFaults { stuck_lists, ..cluster::disk(&cluster.shape) }
 }
 
-/// What every other list of a directory shows is told late, or not any more.
+/// Starts or stops delaying the result of every second directory listing.
 pub(crate) fn hang_lists(cluster: &Cluster, node: &str, stuck_lists: bool) {
     for volume in 0..cluster.volumes(node) {
         let faults = cluster.world.disk_faults(node, volume);
@@ -101,13 +102,13 @@ fn set_normal(cluster: &Cluster, node: &str) {
     set(cluster, node, normal(cluster, node));
 }
 
-/// Ends what is wrong with a node's disks, and starts it again if it `restarts` or has a volume out of use.
+/// Ends a node's disk faults, and restarts it if `restarts` is set or one of its volumes is out of service.
 pub(crate) fn restore(cluster: &Cluster, node: &str, restarts: bool) {
     set_normal(cluster, node);
     let out_of_use = |server: &Chunkserver| server.failed_volumes().next().is_some();
     if restarts || !is_master(node) && cluster.world.inspect(node, out_of_use).unwrap_or(false) {
-        // An operator replaces the cable, or frees space for a volume that needs some to start, and starts the server
-        // again.
+        // Models an operator replacing the cable, or freeing the space that a volume needs to start, and
+        // restarting the server.
         start_again(cluster, node);
     }
 }

@@ -1,357 +1,317 @@
-//! What goes wrong, as data: as it stands in a plan, and what a cluster has to expect of it.
+//! The faults that a plan can contain, and what harm each may do to a cluster.
 
 use serde::{Deserialize, Serialize};
 
 use super::Target;
 
-/// Something that goes wrong. Until the end of its strike, unless it is over at once.
+/// A fault. It lasts until its injection ends, unless it is instantaneous.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum Fault {
-    /// The process dies, and is started again at the end.
+    /// The process crashes, and restarts at the end.
     Kill {
-        /// Whose.
         target: Target,
     },
-    /// A master is told to end, and is started again at the end.
+    /// A master shuts down gracefully, and restarts at the end.
     Stop {
-        /// Which.
         target: Target,
     },
-    /// The machine loses power, and is started again at the end.
+    /// The machine loses power, and restarts at the end.
     PowerCut {
-        /// Which.
         target: Target,
     },
     /// The process freezes.
     Pause {
-        /// Whose.
         target: Target,
     },
-    /// The clock's rate changes, for good.
+    /// The clock's rate changes permanently.
     Drift {
-        /// Whose.
         target: Target,
-        /// Parts per million.
+        /// The drift in parts per million.
         ppm: i32,
     },
-    /// The clock jumps ahead, at once.
+    /// The clock jumps ahead. Instantaneous.
     Jump {
-        /// Whose.
         target: Target,
-        /// By how many milliseconds.
         ahead_ms: u64,
     },
     /// The process is slow: each input takes time.
     SlowNode {
-        /// Whose.
         target: Target,
         /// Microseconds for each input.
         each_us: u64,
     },
     /// The network splits in two.
     Split {
-        /// Bit `i` says on which side node `i` is: the master, then servers, then clients.
+        /// Bit `i` selects the side of node `i`. Masters come first, then servers, then clients.
         mask: u64,
-        /// Only from the first side to the second.
+        /// Blocks only the direction from the first side to the second.
         one_way: bool,
     },
     /// A node is cut off.
     Isolate {
-        /// Which.
         target: Target,
     },
-    /// Two nodes can't hear each other; everybody else hears both.
+    /// Two nodes cannot reach each other, but all other nodes reach both.
     Cut {
-        /// One.
         target: Target,
-        /// The other.
         other: Target,
-        /// Only what the first says is not heard.
+        /// Blocks only the direction from `target` to `other`.
         one_way: bool,
     },
-    /// Connections between two nodes break, at once.
+    /// The connections between two nodes are reset. Instantaneous.
     Reset {
-        /// One.
         target: Target,
-        /// The other.
         other: Target,
     },
     /// All links of a node are slow and lossy.
     BadLink {
-        /// Whose.
         target: Target,
         /// Microseconds for each message.
         latency_us: u64,
-        /// Lost packets, sent again later.
+        /// The rate of lost packets, which are retransmitted later.
         loss_per_million: u32,
     },
     /// Frames to and from a node arrive with a bit flipped.
     Garble {
-        /// Whose.
         target: Target,
-        /// How many.
+        /// The rate of corrupted frames.
         per_million: u32,
     },
-    /// What one node sends another over the connections that they have stands still; new connections pass.
+    /// Existing connections from one node to another stall. New connections work.
     Stall {
-        /// Who sends.
+        /// The sender.
         target: Target,
-        /// Who does not hear.
+        /// The receiver.
         other: Target,
     },
-    /// As a stall; after a while the sender loses the connections, and may dial anew. At the end all that it had sent still
-    /// arrives.
+    /// A stall after which the sender abandons its connections and may reconnect. At the end, everything that
+    /// it had sent still arrives.
     Zombie {
-        /// Who sends.
+        /// The sender.
         target: Target,
-        /// Who hears late.
+        /// The receiver.
         other: Target,
         /// When the sender gives up, in milliseconds.
         after_ms: u64,
     },
-    /// How a chunk was opened is said to a server again, over a new connection without answers: of the cue's chunk, if the
-    /// cue is the target, else of one of the latest chunks opened there.
+    /// The messages that opened a chunk are replayed to a server over a new connection whose responses are
+    /// discarded. The chunk is the cue's if the target is `Cued`, and otherwise one recently opened on that
+    /// server.
     Replay {
-        /// Who hears it.
+        /// The receiver.
         target: Target,
-        /// How many chunks further back than the latest.
+        /// How many chunks before the most recent one.
         back: usize,
-        /// How many records are said again too.
+        /// The number of records to replay as well.
         records: usize,
-        /// How long that connection stands afterwards, in milliseconds.
+        /// How long the connection stays open afterwards, in milliseconds.
         linger_ms: u64,
     },
-    /// Somebody without rights tries to read and to open chunks, with what others showed there and with what was never given out.
+    /// An unauthorized peer tries to read and open chunks, with tokens that others presented there and with
+    /// forged ones.
     Intruder {
-        /// Where.
         target: Target,
     },
-    /// The master is asked again for changes that it was asked for, in their order; nobody waits for the answers.
+    /// Earlier change requests are sent to the master again, in order. The responses are ignored.
     RepeatCall {
-        /// How many changes further back than the latest the first of them is.
+        /// How many requests before the most recent one to start.
         back: usize,
-        /// How many there are.
+        /// The number of requests.
         #[serde(default = "one")]
         count: usize,
     },
-    /// A client calls the replica bad that a server's scrubber is looking at, whatever is there.
+    /// A client reports as corrupt the replica that a server is scrubbing, whatever its state.
     Complaint {
-        /// Whose.
         target: Target,
     },
-    /// Records to and from a node are said twice in a row.
+    /// Records to and from a node are duplicated.
     Repeats {
-        /// Whose.
         target: Target,
-        /// How many.
+        /// The rate of duplicated records.
         per_million: u32,
     },
-    /// Records to and from a node are left out, and those behind them come.
+    /// Records to and from a node are dropped, while later ones arrive.
     Omits {
-        /// Whose.
         target: Target,
-        /// How many.
+        /// The rate of dropped records.
         per_million: u32,
     },
-    /// The process dies, or its machine loses power, when one of its next disk operations is carried out and before it is
-    /// told so; it is started again at the end.
+    /// The process crashes, or its machine loses power, after one of its next disk operations takes effect
+    /// and before it sees the completion. It restarts at the end.
     CrashPoint {
-        /// Whose.
         target: Target,
-        /// Which of the disk operations that end from now on: 1, 2, …
+        /// The operation, counted from 1 among those that complete from now on.
         operation: u64,
-        /// Whether the power goes too.
+        /// Whether the machine also loses power.
         power: bool,
-        /// Only those count that make a name: of a file, a directory, or by renaming.
+        /// Counts only operations that create a name: creating a file or directory, or renaming.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         naming: bool,
     },
-    /// Processes of many die at once, or lose power, and are started again at the end.
+    /// Many nodes crash or lose power at once, and restart at the end.
     Outage {
-        /// Only the servers of this rack; `None`: everyone, the master and clients too.
+        /// Only the servers of this rack. `None` means all nodes, including masters and clients.
         rack: Option<String>,
-        /// Whether the power goes too.
+        /// Whether the machines also lose power.
         power: bool,
     },
-    /// Bits of chunk files, sidecars and journals rot, at once.
+    /// Bits flip in chunk files, sidecars and journals. Instantaneous.
     Flip {
-        /// Whose.
         target: Target,
-        /// How many.
+        /// The number of bits.
         bits: u32,
-        /// Only of the youngest chunk that is there, or of the ends of journals.
+        /// Only in the server's newest chunk, or near the ends of journals.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         youngest: bool,
-        /// Only of journals.
+        /// Only in journals.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         journals: bool,
     },
-    /// An operator removes a chunk's file, or its sidecar, under the running server, at once.
+    /// An operator removes a chunk file or its sidecar while the server is running. Instantaneous.
     Remove {
-        /// Whose.
         target: Target,
     },
-    /// A sector of a chunk file, or of its sidecar, can't be read any more.
+    /// A sector of a chunk file or sidecar becomes unreadable.
     BadSector {
-        /// Whose.
         target: Target,
     },
-    /// The process dies, a volume is emptied, the process is started again at the end.
+    /// The process crashes and a volume is erased. The process restarts at the end.
     Wipe {
-        /// Whose.
         target: Target,
-        /// Which, modulo the volumes that there are.
+        /// The volume, modulo the number of volumes.
         volume: u16,
-        /// Whether its machine lost power: nobody hears that the process is over.
+        /// Whether the machine loses power, so that its peers are not notified of the crash.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         power: bool,
     },
-    /// A sector of a chunk file, sidecar or journal was written to the wrong place, at once.
+    /// A sector of a chunk file, sidecar or journal is written to the wrong place. Instantaneous.
     Misdirect {
-        /// Whose.
         target: Target,
     },
-    /// The master dies, a bit of its log rots, and it is started again: it must refuse to. At the end the log is restored from
-    /// a copy.
+    /// The master crashes, a bit of its log flips, and it is restarted. It must refuse to start. At the end
+    /// the log is restored from a backup.
     LogRot,
-    /// The master dies, a bit of its newest checkpoint rots, and it is started again: the one before it and the log have everything.
+    /// The master crashes, a bit of its newest checkpoint flips, and it is restarted. The previous checkpoint
+    /// and the log contain everything.
     CheckpointRot,
-    /// One of several masters dies, a bit of its log, a checkpoint or its vote rots, and it is started again at the end: the others have
-    /// what it lacks then.
+    /// One of several masters crashes, and a bit of its log, a checkpoint or its vote flips. It restarts at
+    /// the end, and the others have what it lost.
     MasterRot {
-        /// Which.
         target: Target,
     },
-    /// Masters come back on disks as these are now. At the end so many of them are started on copies that are made now; what was acknowledged
-    /// since is on the disk of another one.
+    /// Masters restart on outdated disks. The disks are copied now and restored at the end. Everything
+    /// acknowledged in between is on another master's disk.
     OldDisks {
-        /// How many.
+        /// The number of masters that are rolled back.
         masters: usize,
-        /// Whether half of the chunkservers go back, too, as if all were on one host.
+        /// Whether half of the chunkservers are rolled back too, as if all ran on one host.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         servers: bool,
-        /// One is started so many milliseconds later than the others.
+        /// One master starts this many milliseconds later than the others.
         late_ms: u64,
     },
-    /// All masters are down, and an operator has the cluster go on with one of them, which has everything. The others are switched on at the
-    /// end.
+    /// All masters go down, and an operator forces the cluster to continue with one that has the complete
+    /// log. The others restart at the end.
     GivenUp,
-    /// All masters are down. The first one is started on a blank disk, with the settings with which it founded the cluster; the others are
-    /// started at the end.
+    /// All masters go down. The first restarts on a blank disk, with the settings with which it created the
+    /// cluster. The others restart at the end.
     BlankFounder,
-    /// Somebody makes many small changes.
+    /// A client makes many small metadata changes.
     Busy {
-        /// How many.
         changes: usize,
     },
-    /// A master can't sync what it takes from another one.
+    /// A master's sync of a checkpoint that it receives from another master hangs.
     StuckCopy {
-        /// Which.
         target: Target,
     },
-    /// The first sync of the name fails that a master gives to what it took from another one. At the end it is started again.
+    /// The first sync of the name that a master gives to a received checkpoint fails. The master restarts at
+    /// the end.
     UnnamedCopy {
-        /// Which.
         target: Target,
     },
-    /// A new server with blank volumes joins, for good.
+    /// A new server with blank volumes joins permanently.
     AddServer {
-        /// Its rack.
         rack: String,
     },
-    /// An operator says that files are to have another number of replicas, and to be on SSDs or anywhere.
+    /// An operator changes the storage class or replication target of files.
     SetClass {
-        /// Which ones: a file, or all in this directory; without the field all that there are.
+        /// A file, or a directory with all its files. If absent, all files.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         path: Option<String>,
-        /// How many.
+        /// The replication target.
         replicas: u8,
-        /// Whether they are to be on SSDs.
+        /// Whether the files must be on SSDs.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         hot: bool,
-        /// Whether they are to be coded.
+        /// Whether the files are to be erasure-coded.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         cold: bool,
-        /// At what age, if not at the cluster's.
+        /// The age at which they are erasure-coded, if not the cluster's default.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         after_ms: Option<u64>,
-        /// Takes back what was said of them instead.
+        /// Clears the setting instead.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         back: bool,
     },
-    /// Somebody makes a snapshot of all that there is, and reads it: see [`crate::checker::snapshots`].
+    /// A client takes a snapshot of everything and reads it: see [`crate::checker::snapshots`].
     Snapshot,
-    /// A person has the master make snapshots of everything by itself: so many are kept.
+    /// An operator sets a snapshot retention schedule for everything, with the number of snapshots to retain
+    /// per period.
     KeepSnapshots {
-        /// Of hours.
         hourly: u8,
-        /// Of days.
         daily: u8,
-        /// Of weeks.
         weekly: u8,
     },
     /// The wall clocks of all masters are wrong.
     WrongTime {
-        /// By so many hours.
         ahead_hours: i64,
     },
-    /// A program locks files in turns with others: see [`crate::checker::locks`].
+    /// A client competes with others for file locks: see [`crate::checker::locks`].
     Locks,
-    /// Programs work through mounts on several hosts: see [`crate::hosts`].
+    /// Applications use mounts on several hosts: see [`crate::hosts`].
     Hosts,
-    /// An operator has a server emptied to take it away, and keeps it at the end.
+    /// An operator drains a server, and cancels the drain at the end.
     Drain {
-        /// Which.
         target: Target,
     },
-    /// Syncs hang.
+    /// Disk syncs hang.
     StuckSync {
-        /// Whose.
         target: Target,
-        /// Whether only those of directories do.
+        /// Whether only directory syncs hang.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         names: bool,
     },
-    /// What every other list of a directory shows is told late.
+    /// The result of every second directory listing is delayed.
     StuckList {
-        /// Whose.
         target: Target,
     },
     /// Disk operations fail.
     DiskErrors {
-        /// Whose.
         target: Target,
-        /// Reads.
         read_per_million: u32,
-        /// Writes.
         write_per_million: u32,
-        /// Syncs.
         sync_per_million: u32,
-        /// Only where chunks are; journals and the rest of the disk are spared.
+        /// Only in the chunk directories. Journals and the rest of the disk are spared.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         chunks_only: bool,
     },
-    /// The process dies and starts again, and can read nothing on the volume where the chunk of the cue lies.
+    /// The process restarts, and every read fails on the volume that holds the cue's chunk.
     VolumeAway {
-        /// Whose.
         target: Target,
     },
-    /// No byte fits on the disks any more.
+    /// The disks are full.
     FullDisk {
-        /// Whose.
         target: Target,
     },
-    /// Whole volumes can't be synced; each file by itself can.
+    /// Syncs of whole volumes fail, while syncs of single files succeed.
     FailedVolumeSync {
-        /// Whose.
         target: Target,
     },
-    /// Disks crawl.
+    /// The disks are slow.
     SlowDisk {
-        /// Whose.
         target: Target,
-        /// How many times slower.
+        /// The slowdown factor.
         factor: u32,
     },
 }
@@ -360,7 +320,7 @@ fn one() -> usize {
     1
 }
 
-/// Everyone whom a fault names, as references of its own kind.
+/// Collects a fault's targets, as shared or mutable references to match `$fault`.
 macro_rules! named {
     ($fault:expr) => {
         match $fault {
@@ -421,22 +381,23 @@ macro_rules! named {
 }
 
 impl Fault {
-    /// Who is struck first of all. What strikes everybody has the master stand for them.
+    /// Returns the primary target. Faults without a target return the master.
     pub fn target(&self) -> &Target {
         self.targets().first().copied().unwrap_or(&Target::Master)
     }
 
-    /// Everyone who is named.
+    /// Returns all targets.
     pub fn targets(&self) -> Vec<&Target> {
         named!(self)
     }
 
-    /// The same, to be changed.
+    /// Returns all targets, mutably.
     pub fn targets_mut(&mut self) -> Vec<&mut Target> {
         named!(self)
     }
 
-    /// Whether a server may lose bytes that count towards a quorum. `relaxed`: page caches count.
+    /// Returns whether a server may lose bytes that count towards a quorum. If `relaxed`, bytes in the page
+    /// cache count.
     pub fn loses_data(&self, relaxed: bool) -> bool {
         match self {
             Fault::Flip { .. }
@@ -449,14 +410,14 @@ impl Fault {
                 relaxed && !target.is_master()
             }
             Fault::FailedVolumeSync { .. } => relaxed,
-            // What can't be read now is still there.
+            // Data that is temporarily unreadable is not lost.
             Fault::DiskErrors { write_per_million: 0, sync_per_million: 0, .. } => false,
             Fault::DiskErrors { target, .. } => relaxed && !target.is_master(),
             _ => false,
         }
     }
 
-    /// Whether it may harm bytes at rest so that only reading them tells.
+    /// Returns whether the fault may corrupt data at rest in a way that only a read detects.
     pub fn rots(&self) -> bool {
         matches!(
             self,
@@ -464,12 +425,14 @@ impl Fault {
         )
     }
 
-    /// Whether masters find disks of other days: another one has everything, and must not lose anything.
+    /// Returns whether masters restart on outdated or blank disks. Another master has the complete log, and
+    /// must not lose any of it.
     pub fn replaces_disks(&self) -> bool {
         matches!(self, Fault::OldDisks { .. } | Fault::GivenUp | Fault::BlankFounder)
     }
 
-    /// Whether two histories may be acknowledged, one after the other: nobody who is there remembers the first.
+    /// Returns whether two histories may be acknowledged in succession, because no running node remembers the
+    /// first.
     pub fn parts_histories(&self) -> bool {
         matches!(self, Fault::OldDisks { servers: true, .. })
     }

@@ -1,5 +1,5 @@
-//! Messages come late or again: connections stall, senders give them up, writers and callers repeat themselves, or complain of
-//! what is sound.
+//! Injects late and repeated messages: stalled and abandoned connections, replayed writes and requests, and
+//! false reports of corruption.
 
 use cairn_core::chunkserver::Chunkserver;
 use cairn_core::message::MasterRequest;
@@ -26,10 +26,10 @@ pub(super) fn strike(fault: &Fault, cluster: &Cluster) -> Undo {
         Fault::Replay { target, back, records, linger_ms } => {
             let node = cluster.resolve(target);
             let chunk = cluster.cued_chunk().filter(|_| *target == super::Target::Cued);
-            // Nothing was said to it yet: nothing can come again.
+            // If nothing has been sent to the server yet, there is nothing to replay.
             let _ = world.replay_writer(&node, chunk, *back, *records, Span::from_ms(*linger_ms));
         }
-        // Where everybody may do everything there is nobody to keep out.
+        // An insecure cluster has no access control to test.
         Fault::Intruder { target } if cluster.shape.members.is_some() => {
             world.intrude(&cluster.resolve(target));
         }

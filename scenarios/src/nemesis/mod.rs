@@ -1,4 +1,4 @@
-//! What goes wrong, as data, and how it is done to a cluster. One file for each place where things go wrong.
+//! Fault definitions and their injection into a cluster. Each family of faults has its own module.
 
 mod cue;
 mod disk;
@@ -25,7 +25,7 @@ use cairn_core::time::Span;
 use crate::cluster::Cluster;
 
 impl Fault {
-    /// Begins it. Returns what has to be done at its end.
+    /// Injects the fault, and returns the action that ends it.
     fn strike(&self, cluster: &Cluster) -> Undo {
         if let Some(missing) = self.targets().into_iter().find(|target| cluster.find(target).is_none()) {
             cluster.world.note(format_args!("skipped: there is no {missing:?} now"));
@@ -42,7 +42,7 @@ impl Fault {
             | Fault::SlowNode { .. }
             | Fault::CrashPoint { .. }
             | Fault::Outage { .. } => process::strike(self, cluster),
-            // Whoever does it has their own time.
+            // These run as separate tasks, on their own schedule.
             Fault::Snapshot | Fault::Locks | Fault::Hosts => None,
             Fault::AddServer { .. }
             | Fault::SetClass { .. }
@@ -87,7 +87,7 @@ impl Fault {
     }
 }
 
-/// Has a client ask for something; nobody waits for the answer.
+/// Sends a request from a client without waiting for the response.
 fn ask_master(cluster: &Cluster, request: MasterRequest) {
     let Some(client) = cluster.clients.first().cloned() else { return };
     cluster.world.spawn(async move {
@@ -95,7 +95,7 @@ fn ask_master(cluster: &Cluster, request: MasterRequest) {
     });
 }
 
-/// What has to be done at the end of a fault, if anything.
+/// The action that ends a fault, if it needs one.
 type Undo = Option<Box<dyn FnOnce(&Cluster) + Send>>;
 
 fn at_the_end(undo: impl FnOnce(&Cluster) + Send + 'static) -> Undo {
@@ -106,7 +106,7 @@ fn restart_at_the_end(nodes: Vec<String>) -> Undo {
     at_the_end(move |cluster| nodes.iter().for_each(|node| cluster.world.restart(node)))
 }
 
-/// Ends everything that goes wrong, and starts whatever is down.
+/// Ends all faults and restarts all nodes that are down.
 pub fn heal(cluster: &Cluster) {
     let world = &cluster.world;
     world.heal_all();
@@ -117,7 +117,7 @@ pub fn heal(cluster: &Cluster) {
         world.resume(&node);
         world.restart(&node);
     }
-    // A volume that met an error stays out of use until its server is started again.
+    // A volume that had an error stays out of service until its server restarts.
     for server in cluster.server_names().into_iter().chain(cluster.masters()) {
         if disk::had_errors(cluster, &server) {
             disk::start_again(cluster, &server);

@@ -1,4 +1,4 @@
-//! The network splits, resets, slows and garbles; records come twice, or are left out.
+//! Injects network faults: partitions, resets, slow links, corrupt frames, and duplicated or dropped records.
 
 use runtime_sim::Link;
 
@@ -50,7 +50,7 @@ fn part(cluster: &Cluster, a: Vec<String>, b: Vec<String>, one_way: bool) -> Und
     at_the_end(move |cluster| cluster.world.heal(&a, &b))
 }
 
-/// Makes all links of a node alike.
+/// Applies `link` to all links of a node.
 fn set_links(cluster: &Cluster, node: &str, link: Link) {
     for other in cluster.node_names() {
         if other != node {

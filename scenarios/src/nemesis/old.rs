@@ -1,5 +1,5 @@
-//! Masters find disks of other days: set back to what was there some time ago, blank, or given up since. What was acknowledged is always on a
-//! disk that stays as it is, so nothing of it may be missing in the end.
+//! Restarts masters on outdated disks: rolled back, blank, or abandoned in the meantime. Everything
+//! acknowledged is always on one untouched disk, so none of it may be missing in the end.
 
 use cairn_core::client::ClientRequest;
 use cairn_core::error::ClientError;
@@ -13,11 +13,11 @@ use crate::checker::halts::ADOPTION_REFUSED;
 use crate::checker::older_log::Copy;
 use crate::cluster::{Cluster, MASTER};
 
-/// What fills the log for others.
+/// The directory whose changes fill the log.
 const BUSY: &str = "/busy";
-/// So many changes are asked for at once.
+/// The number of concurrent changes.
 const AT_ONCE: usize = 8;
-/// Whoever goes on with the log that it has has written that down by then.
+/// A master that is forced to continue with its own log has recorded that within this time.
 const ACCEPTS_WITHIN: Span = Span::from_ms(12_000);
 
 pub(super) fn strike(fault: &Fault, cluster: &Cluster) -> Undo {
@@ -37,7 +37,7 @@ pub(super) fn strike(fault: &Fault, cluster: &Cluster) -> Undo {
             let masters = cluster.masters();
             masters.iter().for_each(|name| cluster.world.kill(name));
             cluster.world.wipe_volume(MASTER, 0);
-            // Its settings are those of its first day.
+            // Use the settings of its first start.
             cluster.world.set_joins(MASTER, false);
             cluster.world.restart(MASTER);
             restart_at_the_end(masters)
@@ -50,15 +50,15 @@ pub(super) fn strike(fault: &Fault, cluster: &Cluster) -> Undo {
     }
 }
 
-/// What the disks of some nodes had some time ago.
+/// Earlier copies of some nodes' disks.
 type Disks = Vec<(String, Copy)>;
 
-/// Has the disks of `count` masters go back, and those of `servers`. A few masters do so while the others run. If these could not go on without
-/// them, all are down at once, and the disk of one that has everything stays as it is.
+/// Rolls back the disks of `count` masters and of `servers`. A minority of masters is rolled back while the
+/// others keep running. Otherwise all masters go down at once, and one with the complete log keeps its disk.
 fn set_back(cluster: &Cluster, mut masters: Disks, count: usize, servers: Disks, late_ms: u64) {
     let world = &cluster.world;
     let mut rng = world.rng(&format!("old disks at {}", world.now().0));
-    // What it finds is told by those who look all the time.
+    // The continuous checkers report any violation that this finds.
     let _ = cluster.decided.learn(cluster);
     if !servers.is_empty() {
         cluster.decided.close();
@@ -72,7 +72,7 @@ fn set_back(cluster: &Cluster, mut masters: Disks, count: usize, servers: Disks,
         masters.iter().for_each(|(name, _)| world.kill(name));
         let has_all = |(name, _): &(String, Copy)| cluster.decided.is_on(world, name);
         let Some(kept) = masters.iter().position(has_all) else { return };
-        // The last one stays as it is.
+        // The last master keeps its disk.
         let kept = masters.remove(kept);
         masters.push(kept);
     }
@@ -84,7 +84,7 @@ fn set_back(cluster: &Cluster, mut masters: Disks, count: usize, servers: Disks,
     if are_few {
         down.truncate(count);
     }
-    // Half of the time the one that is late is the one that has everything.
+    // Half of the time, the late master is the one with the complete log.
     if rng.chance(1, 2) {
         rng.shuffle(&mut down);
     }
@@ -102,7 +102,8 @@ fn start_in(cluster: &Cluster, name: String, ms: u64) {
     });
 }
 
-/// All masters are down, and an operator has the cluster go on with one that has everything. The others are switched on later.
+/// Stops all masters and forces the cluster to continue with one that has the complete log. The others
+/// restart later.
 fn give_up(cluster: &Cluster) -> Undo {
     let (world, mut masters) = (cluster.world.clone(), cluster.masters());
     let _ = cluster.decided.learn(cluster);
@@ -121,7 +122,7 @@ fn give_up(cluster: &Cluster) -> Undo {
         world.eventually(ACCEPTS_WITHIN, has_ended).await;
         let is_refusal = |(node, why): &(String, String)| *node == survivor && why.contains(ADOPTION_REFUSED);
         if world.failures().last().is_some_and(is_refusal) {
-            // The others were switched on in time, and nobody was given up.
+            // The others restarted in time, so no master was abandoned.
             seen.take_given_up();
         }
         world.restart(&survivor);
@@ -129,7 +130,7 @@ fn give_up(cluster: &Cluster) -> Undo {
     restart_at_the_end(masters)
 }
 
-/// Somebody changes one thing again and again.
+/// Changes one directory's mode repeatedly, to fill the log.
 fn keep_busy(cluster: &Cluster, changes: usize) {
     let Some(client) = cluster.clients.first().cloned() else { return };
     let make = MasterRequest::Mkdir { path: BUSY.into(), parents: true, mode: 0o755 };

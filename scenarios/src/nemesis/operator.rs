@@ -1,4 +1,5 @@
-//! Operators add servers, and have them emptied.
+//! Injects operator actions: adding and draining servers, and changing storage classes, snapshot schedules
+//! and wall clocks.
 
 use cairn_core::chunkserver::Chunkserver;
 use cairn_core::message::{Keeping, MasterRequest, Schedule, StorageClass};
@@ -30,9 +31,9 @@ pub(super) fn strike(fault: &Fault, cluster: &Cluster) -> Undo {
         fault => {
             let node = cluster.resolve(fault.target());
             let server = cluster.world.inspect(&node, |machine: &Chunkserver| machine.server());
-            // One that is down, or has just begun, tells nobody who it is.
+            // The id of a server that is down or has just started is unknown.
             let server = server.filter(|server| server.0 != 0)?;
-            // Whether that was heard is seen when all is over.
+            // The final checks show whether the request took effect.
             ask_master(cluster, MasterRequest::Drain { server, draining: true });
             return at_the_end(move |cluster| {
                 ask_master(cluster, MasterRequest::Drain { server, draining: false })

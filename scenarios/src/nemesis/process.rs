@@ -1,4 +1,4 @@
-//! Processes die and freeze, machines lose power, clocks drift.
+//! Injects process crashes and pauses, power losses and clock faults.
 
 use cairn_core::master::MasterCall;
 use cairn_core::time::Span;
@@ -43,7 +43,7 @@ pub(super) fn strike(fault: &Fault, cluster: &Cluster) -> Undo {
     restart_at_the_end(vec![node])
 }
 
-/// The process dies, or its machine loses `power`.
+/// Kills the process or, with `power`, cuts the machine's power.
 pub(super) fn bring_down(cluster: &Cluster, node: &str, power: bool) {
     if power {
         cluster.note_power_cut(node);

@@ -1,4 +1,4 @@
-//! Bits rot, sectors die, volumes vanish.
+//! Injects damage to data at rest: bit flips, bad sectors, removed files and erased volumes.
 
 use std::ops::Range;
 
@@ -9,13 +9,14 @@ use super::{Fault, Undo, at_the_end, process, restart_at_the_end};
 use crate::cluster::{Cluster, MASTER, chunk_of_either, is_journal, is_log_segment, log_segments, sidecar};
 use crate::reread::{ending, records, told_durable};
 
-/// Bytes that count as the end of a journal: about the last groups.
+/// The number of bytes that count as the end of a journal: roughly the last few batches.
 const JOURNAL_END: u64 = 300;
 
-/// Bits of a record's op and length: whoever reads them wrong looks for the next record in the wrong place.
+/// The bits of a record's op and length. A flip there makes the reader look for the next record in the wrong
+/// place.
 const HEAD_BITS: u64 = 40;
 
-/// Chunks, their sidecars, and the journals that hold what was promised of unsealed ones.
+/// Matches chunk files, sidecars, and the journals that hold the acknowledged lengths of open chunks.
 fn may_rot(path: &str) -> bool {
     path.starts_with("chunks/") || is_journal(path)
 }
@@ -34,7 +35,7 @@ pub(super) fn strike(fault: &Fault, cluster: &Cluster) -> Undo {
             let last = cluster.chunk_files(&node).into_iter().max_by_key(|(.., chunk)| *chunk);
             let young = last.filter(|_| *youngest).map(|(_, path, ..)| path);
             for _ in 0..*bits {
-                // Without a file there is nothing to rot.
+                // If the server has no such file, nothing is corrupted.
                 let struck = world.flip_random_bit(&node, &mut rng, |path| match &young {
                     Some(young) => path.starts_with(young.as_str()),
                     None => may_rot(path),
@@ -50,7 +51,7 @@ pub(super) fn strike(fault: &Fault, cluster: &Cluster) -> Undo {
             let files = cluster.chunk_files(&node).into_iter();
             let (sealed, open): (Vec<_>, Vec<_>) =
                 files.partition(|(volume, path, ..)| is_sealed(*volume, path));
-            // Reports compare range by range: what comes last is the end of one.
+            // Block reports are compared range by range, and the last chunk is at the end of a range.
             let last = sealed.iter().max_by_key(|(.., chunk)| *chunk).filter(|_| rng.chance(1, 2));
             let youngest = open.iter().max_by_key(|(.., chunk)| *chunk).filter(|_| rng.chance(1, 2));
             if let Some((volume, path, ..)) = youngest {
@@ -107,7 +108,7 @@ pub(super) fn strike(fault: &Fault, cluster: &Cluster) -> Undo {
     None
 }
 
-/// Volume, path and length of those of a node's files that are chosen.
+/// Returns the volume, path and length of each of a node's files that `choose` accepts.
 fn files_of(cluster: &Cluster, node: &str, choose: fn(&str, u64) -> bool) -> Vec<(u16, String, u64)> {
     let on = |volume| {
         cluster.world.files(node, volume).into_iter().map(move |(path, length)| (volume, path, length))
@@ -115,8 +116,9 @@ fn files_of(cluster: &Cluster, node: &str, choose: fn(&str, u64) -> bool) -> Vec
     (0..cluster.volumes(node)).flat_map(on).filter(|(_, path, length)| choose(path, *length)).collect()
 }
 
-/// A bit of a master's log flips. The end of the last segment can't be told from a torn write; what lies before it can, the segment's header
-/// among it if anything follows that.
+/// Flips a bit of a master's log. The end of the last segment is spared, because a flip there is
+/// indistinguishable from a torn write. Everything before it is eligible, including the segment's header if
+/// anything follows it.
 fn rot_log(cluster: &Cluster, master: &str, rng: &mut Rng) {
     let world = &cluster.world;
     let mut logs = log_segments(world, master);
@@ -135,7 +137,7 @@ fn rot_log(cluster: &Cluster, master: &str, rng: &mut Rng) {
 fn rot_journal(cluster: &Cluster, node: &str, rng: &mut Rng, within: u64) {
     let world = &cluster.world;
     let journals = files_of(cluster, node, |path, _| is_journal(path));
-    // What is not durable yet does not rot.
+    // Bytes that are not durable yet cannot be corrupted, so try several times.
     for _ in 0..8 {
         let Some((volume, path, length)) = rng.pick(&journals) else { return };
         let range = length.saturating_sub(within)..*length;
@@ -146,7 +148,7 @@ fn rot_journal(cluster: &Cluster, node: &str, rng: &mut Rng, within: u64) {
     }
 }
 
-/// One of the bits of a range of a log's bytes; half of the time one that a record begins with.
+/// Picks a bit in a range of a log; half of the time, one in a record header.
 fn any_bit(log: &[u8], range: Range<u64>, rng: &mut Rng) -> u64 {
     let heads: Vec<u64> =
         records(log).into_iter().map(|(at, _)| at as u64).filter(|at| range.contains(at)).collect();
@@ -156,14 +158,15 @@ fn any_bit(log: &[u8], range: Range<u64>, rng: &mut Rng) -> u64 {
     }
 }
 
-/// Rot that can't be told from a torn write excuses what the next process makes of it.
+/// Records corruption that is indistinguishable from a torn write, so that checkers excuse how the next
+/// process handles it.
 fn note_if_torn(cluster: &Cluster, node: &str, volume: u16, path: &str) {
     if let Some(Some(end)) = cluster.world.with_file(node, volume, path, ending) {
         cluster.note_torn_journal(node, volume, path, end.is_holed);
     }
 }
 
-/// An operator restores the master's log from a copy, if it has to be.
+/// Restores the master's log from a backup if it is corrupt, as an operator would.
 pub(super) fn mend_log(cluster: &Cluster) {
     let world = &cluster.world;
     if world.damage_standing().iter().any(|damage| damage.node == MASTER) {

@@ -1,4 +1,4 @@
-//! Carries a plan's strikes out, each at its time, side by side.
+//! Injects a plan's faults concurrently, each at its scheduled time.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,7 +9,8 @@ use super::{Stagehand, Target};
 use crate::cluster::Cluster;
 use crate::plan::Strike;
 
-/// Strikes as planned until the time is over. What lasts longer is left to the healing.
+/// Injects the planned faults until `chaos_ms` have passed. Faults that last longer end when the cluster is
+/// healed.
 pub(crate) async fn storm(cluster: &Cluster, strikes: &[Strike], chaos_ms: u64) {
     let stagehand = Stagehand::watch(&cluster.world);
     let over = Arc::new(AtomicBool::new(false));

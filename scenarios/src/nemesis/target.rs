@@ -1,35 +1,34 @@
-//! Whom a fault strikes.
+//! The node that a fault targets.
 
 use serde::{Deserialize, Serialize};
 
-/// Who is struck, by role: found out at the time of the strike.
+/// A fault's target. A role is resolved to a node when the fault is injected.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum Target {
-    /// The master; of several the one that leads.
+    /// The master or, with several, the leader.
     Master,
-    /// This one of the masters, whoever leads.
+    /// The master with this index, whether or not it is the leader.
     MasterAt(usize),
-    /// This chunkserver.
+    /// The chunkserver with this index.
     Server(usize),
-    /// This client.
+    /// The client with this index.
     Client(usize),
     /// The primary of the chunk that was granted last.
     Primary,
-    /// Whoever got the message that the strike waited for.
+    /// The node at which the fault's cue occurred.
     Cued,
-    /// That chunk's member at this place of the pipeline, or its last one.
+    /// The replica at this position in the pipeline of the most recently granted chunk, or its last replica.
     Member(usize),
     /// The primary of the last chunk that was granted for the file at this path.
     PrimaryOf(String),
-    /// Who has a copy of a chunk of the file at this path.
+    /// A server with a replica of a chunk of the file at this path.
     Holder {
-        /// The file.
         path: String,
-        /// Which of its chunks, from 0; without it the last one.
+        /// The chunk's index in the file, from 0. If absent, the last chunk.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         chunk: Option<usize>,
-        /// Which of the holders, in order of their names, or the last one.
+        /// The index among those servers, sorted by name and clamped to the last.
         place: usize,
     },
 }

@@ -1,5 +1,5 @@
-//! Disks of several kinds, and operators who change how files are kept. Drawn last and from a stream of its own: all else in a plan stays what it
-//! is.
+//! Adds mixed disk media and storage class changes to a plan. They are generated last, from their own random
+//! stream, so the rest of the plan is unaffected.
 
 use cairn_core::message::Medium;
 use cairn_core::rng::Rng;
@@ -9,7 +9,7 @@ use crate::nemesis::Fault;
 use crate::shape::Shape;
 use crate::workload::generate::home;
 
-/// One cluster in four has them.
+/// Applies to one cluster in four.
 pub(super) fn draw(rng: &mut Rng, shape: &mut Shape, strikes: &mut Vec<Strike>, chaos_ms: u64) {
     if !rng.chance(1, 4) {
         return;
@@ -17,7 +17,7 @@ pub(super) fn draw(rng: &mut Rng, shape: &mut Shape, strikes: &mut Vec<Strike>, 
     for server in &mut shape.servers {
         let kinds = [Medium::Hdd, Medium::Ssd];
         server.media = (0..server.volumes).map(|_| kinds[rng.below(2) as usize]).collect();
-        // Who has lost a disk must have another one to know itself by.
+        // A server that loses a RAM volume needs another volume to retain its identity.
         if rng.chance(1, 2) && server.volumes > 1 {
             server.media.push(Medium::Ram);
             server.volumes += 1;
@@ -25,7 +25,7 @@ pub(super) fn draw(rng: &mut Rng, shape: &mut Shape, strikes: &mut Vec<Strike>, 
     }
     let of_all = 1 + rng.below(4);
     for number in 0..of_all + 6 {
-        // Fewer than two could be lost with one disk.
+        // With fewer than two replicas, losing one disk could lose data.
         let replicas = (2 + rng.below(3) as u8).min(shape.servers.len() as u8);
         let (hot, mut path, mut back) = (rng.chance(1, 2), None, false);
         if number >= of_all {

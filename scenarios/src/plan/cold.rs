@@ -1,4 +1,5 @@
-//! Cold data: five to eleven servers, operators who have files coded and take that back, and trouble at each step of a group's life.
+//! Generates plans for erasure coding: 5 to 11 servers, storage class changes that enable and disable it, and
+//! faults at each step in the life cycle of a stripe.
 
 use cairn_core::rng::Rng;
 
@@ -7,11 +8,13 @@ use crate::nemesis::{Cue, Fault, Target};
 use crate::shape::{ServerShape, Shape};
 use crate::workload::generate::{Step, home};
 
-/// Simulated milliseconds of a storm of cold data, and steps of a user in it: most of it comes when things have gone wrong (`checker/chunks/groups/losses.rs`).
+/// The duration of fault injection, in simulated milliseconds, and the number of steps per user. Most of the
+/// testing happens afterwards (`checker/chunks/groups/losses.rs`).
 pub(super) const CHAOS_MS: u64 = 10_000;
 const STEPS: usize = 25;
 
-/// Servers for every code, and files that survive the loss of any two.
+/// Gives the shape enough servers for each erasure code, and storage options that survive the loss of any
+/// two.
 pub(super) fn widen(rng: &mut Rng, shape: &mut Shape) {
     let (servers, racks) =
         ([5, 6, 7, 7, 8, 10, 11][rng.below(7) as usize], [1, 1, 2, 3, 4][rng.below(5) as usize]);
@@ -26,7 +29,7 @@ pub(super) fn shorten(users: &mut [Vec<Step>]) {
     users.iter_mut().for_each(|steps| steps.truncate(STEPS));
 }
 
-/// Everything is to be cold from early on, and some of it is not later.
+/// Makes all files cold early in the run, and reverts that for some of them later.
 pub(super) fn draw(rng: &mut Rng, shape: &mut Shape, strikes: &mut Vec<Strike>, chaos_ms: u64) {
     let master = &mut shape.master;
     (master.cold_after_ms, master.cold_least_bytes) = (rng.below(1_500), 4_096);

@@ -1,4 +1,5 @@
-//! Users who work on files as programs on a mount do. Drawn last and from streams of their own: all else in a plan stays what it is.
+//! Adds users of the POSIX workload, which work on files as applications on a mount do. They are generated
+//! last, from their own random streams, so the rest of the plan is unaffected.
 
 use cairn_core::rng::Rng;
 
@@ -7,7 +8,7 @@ use crate::profile::Profile;
 use crate::workload::desk::author::steps;
 use crate::workload::generate::{Habits, Step};
 
-/// Two in most of the general storms and of those that strike masters, and one in some short stories.
+/// Adds two such users to most `all` and `masters` runs, and one to some `cold` and `short` runs.
 pub(super) fn draw(
     seed: u64,
     profile: Profile,

@@ -1,4 +1,5 @@
-//! A plan in a file: printed, edited by hand, replayed, shrunk, kept as a regression.
+//! The JSON file format of plans, which are printed, edited by hand, replayed, shrunk and stored as
+//! regression tests.
 
 use std::path::{Path, PathBuf};
 
@@ -11,102 +12,97 @@ use crate::defects::Defect;
 /// The version of the file's format.
 pub const VERSION: u32 = 1;
 
-/// Characters in a line of a file, unless one value is longer.
+/// Maximum line length, unless a single value is longer.
 const WIDTH: usize = 160;
 
-/// A plan, and what is known of it.
+/// A plan with its metadata.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PlanFile {
-    /// Of the format: [`VERSION`].
+    /// The format version: [`VERSION`].
     pub version: u32,
-    /// What it shows, in words.
+    /// A description of what the plan shows.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub about: String,
-    /// The defect, by name, with which it breaks a promise; without the field the machines are the correct ones.
+    /// The mutant with which the plan violates an invariant. If absent, no mutant is enabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub defect: Option<String>,
-    /// The checker that notices.
+    /// The checker that detects the violation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checker: Option<String>,
-    /// In how many of twenty worlds it does: storms made of kept plans tell the rare ones more often.
+    /// The number of worlds, out of 20, in which the plan fails. The `kept` profile runs rarely failing plans
+    /// more often.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fails_in: Option<u64>,
-    /// The run.
     pub plan: Plan,
 }
 
-/// Why a plan can't be taken from a file.
+/// An error in loading a plan file.
 #[derive(Debug, Error)]
 pub enum PlanError {
     /// The file can't be read.
     #[error("{}: {reason}; name a file that `cairn-sim plan` or `cairn-sim shrink` wrote", path.display())]
     Unreadable {
-        /// The file.
         path: PathBuf,
-        /// Why.
         reason: std::io::Error,
     },
-    /// It is not a plan; the reason names line and column.
+    /// The file is not a valid plan. The reason gives the line and column.
     #[error("{}: {reason}; compare with what `cairn-sim plan --seed 1` prints", path.display())]
     Malformed {
-        /// The file.
         path: PathBuf,
-        /// Why.
         reason: serde_json::Error,
     },
-    /// It is of another format.
+    /// The file has an unsupported format version.
     #[error(
         "{}: line {line}: version {found}, but this program reads version {VERSION}; draw or shrink the plan again",
         path.display()
     )]
     Version {
-        /// The file.
         path: PathBuf,
-        /// Where the version stands.
+        /// The line of the version field.
         line: usize,
-        /// What it says.
+        /// The version found.
         found: u64,
     },
-    /// It is a plan that can't be carried out.
+    /// The plan cannot be executed.
     #[error("{}: {place}: {reason}", path.display())]
     Impossible {
-        /// The file.
         path: PathBuf,
-        /// The field.
+        /// The offending field.
         place: String,
-        /// Why not, and what would do.
+        /// The problem, and how to fix it.
         reason: String,
     },
 }
 
 impl PlanFile {
-    /// A plan of which nothing is known.
+    /// Wraps a plan without any metadata.
     pub fn new(plan: Plan) -> PlanFile {
         PlanFile { version: VERSION, about: String::new(), defect: None, checker: None, fails_in: None, plan }
     }
 
-    /// Reads and checks a file.
+    /// Reads and validates a plan file.
     ///
     /// # Errors
-    /// The file is not a plan, or its plan can't be carried out.
+    /// The file is not a plan, or the plan cannot be executed.
     pub fn load(path: &Path) -> Result<PlanFile, PlanError> {
         let text = std::fs::read_to_string(path)
             .map_err(|reason| PlanError::Unreadable { path: path.to_owned(), reason })?;
         PlanFile::parse(path, &text)
     }
 
-    /// As [`PlanFile::load`], of a text that stood in `path`.
+    /// Parses and validates `text`, which was read from `path`.
     ///
     /// # Errors
-    /// As there.
+    /// As for [`PlanFile::load`].
     pub fn parse(path: &Path, text: &str) -> Result<PlanFile, PlanError> {
         #[derive(Deserialize)]
         struct Head {
             version: u64,
         }
         let malformed = |reason| PlanError::Malformed { path: path.to_owned(), reason };
-        // The version first: a file of another format would fail at a field that says nothing.
+        // Check the version first, because a file in another format would fail at an arbitrary field with an
+        // unhelpful error.
         let head: Head = serde_json::from_str(text).map_err(malformed)?;
         if head.version != u64::from(VERSION) {
             let line = text.lines().position(|l| l.contains("\"version\"")).map_or(1, |i| i + 1);
@@ -121,14 +117,14 @@ impl PlanFile {
         Ok(file)
     }
 
-    /// The defect to plant.
+    /// Returns the mutant to enable.
     pub fn defect(&self) -> Option<Defect> {
         self.defect.as_deref().and_then(Defect::by_name)
     }
 
-    /// As it is written: readable JSON that ends in a newline, with a line for each step.
+    /// Formats the file as readable JSON, with one line per step and a final newline.
     pub fn to_json(&self) -> String {
-        // Every field is a number, a text or a list of such: nothing that JSON can't say.
+        // Serialization cannot fail: every field is a number, a string or a list of those.
         folded(&serde_json::to_string_pretty(self).unwrap_or_default())
     }
 
@@ -143,8 +139,8 @@ impl PlanFile {
     }
 }
 
-/// What a list or an object has stands on one line, if that is not longer than [`WIDTH`]. Else each item of a list has a line of its own, and the
-/// fields of an object share lines.
+/// Puts each list or object on one line if it fits in [`WIDTH`]. Otherwise each list item gets its own line,
+/// and an object's fields share lines.
 fn folded(pretty: &str) -> String {
     let (mut lines, mut opened): (Vec<String>, Vec<usize>) = Default::default();
     for line in pretty.lines() {
@@ -169,7 +165,7 @@ fn folded(pretty: &str) -> String {
     lines.join("\n") + "\n"
 }
 
-/// Puts what an object has behind its first line, the last one here.
+/// Appends an object's fields, several per line, after its opening line, which is the last in `lines`.
 fn share_lines(lines: &mut Vec<String>, inner: Vec<String>) {
     let depth = |line: &str| line.len() - line.trim_start().len();
     let (first, own) = (lines.len() - 1, depth(&lines[lines.len() - 1]) + 2);

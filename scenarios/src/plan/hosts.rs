@@ -1,4 +1,5 @@
-//! Programs that work through mounts. Drawn last and from a stream of its own: all else in a plan stays what it is.
+//! Adds applications that use mounts. They are generated last, from their own random stream, so the rest of
+//! the plan is unaffected.
 
 use cairn_core::rng::Rng;
 
@@ -6,7 +7,7 @@ use super::{Strike, insert};
 use crate::nemesis::Fault;
 use crate::profile::Profile;
 
-/// Half of the general storms and of those that strike masters have them, and a third of the short stories.
+/// Applies to half of the `all` and `masters` runs, and a third of the `short` runs.
 pub(super) fn draw(rng: &mut Rng, profile: Profile, strikes: &mut Vec<Strike>, chaos_ms: u64) {
     let has_any = match profile {
         Profile::All | Profile::Masters => rng.chance(1, 2),

@@ -1,5 +1,5 @@
-//! What once broke a promise, told again with changes: a kept plan of `scenarios/regressions/` in another world, perhaps with
-//! other times, on slower disks, or with one more trouble. Where one bug was, others are near.
+//! Generates variations of the regression plans in `scenarios/regressions/`: in another world, and possibly
+//! with other timing, slower disks or one more fault. Bugs tend to cluster.
 
 use std::path::Path;
 use std::sync::LazyLock;
@@ -12,16 +12,16 @@ use crate::shrink::WORLDS;
 
 include!(concat!(env!("OUT_DIR"), "/kept.rs"));
 
-/// What is kept, each as often as it is to be told.
+/// The regression plans, each repeated according to its weight.
 static STORIES: LazyLock<Vec<Plan>> = LazyLock::new(|| {
     let files = FILES.iter().filter_map(|text| PlanFile::parse(Path::new("a kept plan"), text).ok());
     files.flat_map(|file| vec![file.plan; times(file.fails_in)]).collect()
 });
 
-/// The rarest is told so many times as often as what fails in every world: more would be taken from all others.
+/// The maximum weight of a rarely failing plan. A higher one would take too many runs from the other plans.
 const MOST: usize = 5;
 
-/// How often a story is told for each time that one is told which fails in every world.
+/// Returns a plan's weight, relative to a plan that fails in every world.
 fn times(fails_in: Option<u64>) -> usize {
     fails_in.map_or(1, |worlds| (WORLDS.div_ceil(worlds.max(1)) as usize).min(MOST))
 }
@@ -41,24 +41,24 @@ pub(super) fn draw(seed: u64) -> Plan {
     plan
 }
 
-/// One change.
+/// Applies one random change.
 fn vary(plan: &Plan, rng: &mut Rng) -> Plan {
     let mut plan = plan.clone();
     match rng.below(5) {
         0 => {
-            // Everything sooner or later.
+            // Scale all fault times.
             let percent = 50 + rng.below(150);
             plan.strikes.iter_mut().for_each(|strike| strike.at_ms = strike.at_ms * percent / 100);
         }
         1 => {
-            // One thing for longer or shorter.
+            // Lengthen or shorten one fault.
             let place = rng.below(plan.strikes.len().max(1) as u64) as usize;
             if let Some(strike) = plan.strikes.get_mut(place) {
                 strike.for_ms = strike.for_ms * rng.below(300) / 100 + 1;
             }
         }
         2 => {
-            // One moment missed by a little.
+            // Shift one fault slightly relative to its cue.
             let place = rng.below(plan.strikes.len().max(1) as u64) as usize;
             if let Some(moment) = plan.strikes.get_mut(place).and_then(|strike| strike.cue.as_mut()) {
                 moment.after_us = moment.after_us * rng.below(300) / 100;

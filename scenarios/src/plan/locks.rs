@@ -1,11 +1,12 @@
-//! Programs that lock files in turns. Drawn from a stream of its own: all else in a plan stays what it is.
+//! Adds clients that compete for file locks. They come from their own random stream, so the rest of the plan
+//! is unaffected.
 
 use cairn_core::rng::Rng;
 
 use super::{Strike, insert};
 use crate::nemesis::Fault;
 
-/// One cluster in four has some, most of them at the same time.
+/// Adds several, mostly overlapping in time, to one cluster in four.
 pub(super) fn draw(rng: &mut Rng, strikes: &mut Vec<Strike>, chaos_ms: u64) {
     if !rng.chance(1, 4) {
         return;

@@ -1,4 +1,5 @@
-//! Clusters with members, and somebody who is none. Drawn last and from a stream of its own: all else in a plan stays what it is.
+//! Makes a cluster secure and adds an intruder. This is generated last, from its own random stream, so the
+//! rest of the plan is unaffected.
 
 use cairn_core::rng::Rng;
 
@@ -7,7 +8,8 @@ use crate::nemesis::{Fault, Target};
 use crate::profile::Profile;
 use crate::shape::{MembersShape, Shape};
 
-/// Half of all clusters have members; their keys change every few seconds, and an intruder comes several times.
+/// Makes half of all clusters secure, with token keys that rotate every few seconds and several intrusion
+/// attempts.
 pub(super) fn draw(
     rng: &mut Rng,
     profile: Profile,

@@ -1,5 +1,5 @@
-//! A run as data: what the cluster is like, what users do, what goes wrong. Drawn up front from independent random
-//! streams, so that taking a step away changes no other.
+//! A plan describes a run: the cluster, the users' operations and the faults. It is generated up front from
+//! independent random streams, so that removing one step changes no other.
 
 mod classes;
 mod cold;
@@ -28,83 +28,82 @@ use crate::workload::generate::{Habits, Step, home, steps};
 use crate::workload::operation::{Operation, Storage};
 use crate::workload::shared::{self, Sharing};
 
-/// A run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Plan {
-    /// Where it was drawn from, and what the world's own chances follow from.
+    /// The seed that generated the plan. It also determines the simulated world's own randomness.
     pub seed: u64,
-    /// Which kind of storm.
+    /// The fault profile.
     pub profile: Profile,
-    /// The cluster.
     pub shape: Shape,
-    /// Each user's steps: first those who keep to their homes, then those who meet in the shared directory, and last those with desks.
+    /// Each user's steps: first the users of home directories, then the users of the shared directory, and
+    /// last those of the POSIX workload.
     pub users: Vec<Vec<Step>>,
-    /// What goes wrong, in order of time.
+    /// The faults, ordered by time.
     pub strikes: Vec<Strike>,
-    /// How long things go wrong, in milliseconds.
+    /// The duration of fault injection, in milliseconds.
     pub chaos_ms: u64,
 }
 
-/// A fault and its time.
+/// A scheduled fault.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Strike {
-    /// Milliseconds after the users began.
+    /// Milliseconds after the start of the workload.
     pub at_ms: u64,
-    /// What it waits for then; gone if that takes longer than the cue's patience, one to eight seconds.
+    /// A cue to wait for from then on. The fault is skipped if the cue does not occur within its timeout of
+    /// one to eight seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cue: Option<Moment>,
     /// How long it lasts, in milliseconds.
     pub for_ms: u64,
-    /// What goes wrong.
     pub fault: Fault,
 }
 
-/// A moment that a strike waits for.
+/// The trigger of a fault: a cue and a delay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Moment {
-    /// What has to arrive somewhere.
+    /// The message to wait for.
     pub what: Cue,
     /// Only at this chunkserver.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at: Option<usize>,
-    /// How many microseconds after that the strike comes.
+    /// The delay from the cue to the fault, in microseconds.
     pub after_us: u64,
 }
 
 impl Strike {
-    /// When it is over at the latest, in milliseconds after the users began.
+    /// Returns the latest time at which the fault can end, in milliseconds after the start of the workload.
     fn ends_ms(&self) -> u64 {
         self.at_ms + self.for_ms + self.cue.map_or(0, |moment| moment.what.patience().as_ms()) + 1
     }
 }
 
 impl Moment {
-    /// When `what` arrives at chunkserver `place`, and a little later.
+    /// Returns a trigger that fires `after_us` after `what` arrives at chunkserver `place`.
     pub(crate) fn at(place: usize, what: Cue, after_us: u64) -> Moment {
         Moment { what, at: Some(place), after_us }
     }
 }
 
-/// Simulated milliseconds of a storm.
+/// The duration of fault injection in a full run, in simulated milliseconds.
 const CHAOS_MS: u64 = 40_000;
 
-/// So long masters are left to themselves when they have found old disks.
+/// Time for the masters to recover on their own after restarting on outdated disks.
 const AFTER_OLD_DISKS_MS: u64 = 12_000;
 
-/// Chunks of the largest file, so that tiny ones don't make runs long.
+/// Maximum number of chunks per file, so that tiny chunks do not make runs long.
 const CHUNKS_MAX: u64 = 24;
 
-/// Bytes per second of a scrubber that does not come round within a run.
+/// A scrub rate, in bytes per second, that is too low to complete a pass within a run.
 const IDLE_SCRUBBER: u64 = 64;
 
 pub(crate) fn keeps_trash(shape: &Shape) -> bool {
     shape.master.undelete_ms > CHAOS_MS * 10
 }
 
-/// Puts a strike in its place, behind others of its time.
+/// Inserts a fault in time order, after others with the same time.
 fn insert(strikes: &mut Vec<Strike>, strike: Strike) {
     let place = strikes.partition_point(|other| other.at_ms <= strike.at_ms);
     strikes.insert(place, strike);
@@ -174,7 +173,8 @@ impl Plan {
             strikes.clear();
         }
         suit_old_disks(&strikes, &mut shape, &mut users);
-        // Where nothing rots the scrubber has nothing to find: if it hardly comes round, others must find what is gone.
+        // Without corruption the scrubber is not needed. Slowing it down forces other mechanisms to find
+        // missing replicas.
         let rots = shape.is_relaxed() || strikes.iter().any(|strike| strike.fault.rots());
         if !rots && stream("scrubber").chance(1, 2) {
             shape.chunkserver.scrub_bytes_per_second = IDLE_SCRUBBER;
@@ -195,29 +195,29 @@ impl Plan {
         hosts::draw(&mut stream("hosts"), profile, &mut strikes, chaos_ms);
         let mut plan = Plan { seed, profile, shape, users, strikes, chaos_ms };
         if profile == Profile::OldDisks {
-            // What it leads to shows soon after it.
+            // The consequences of outdated disks appear soon after the fault.
             chaos_ms = (plan.strikes_end_ms() + AFTER_OLD_DISKS_MS).min(CHAOS_MS);
         }
         plan.chaos_ms = plan.strikes_end_ms().clamp(chaos_ms, CHAOS_MS);
         plan
     }
 
-    /// When the last thing that goes wrong is over at the latest.
+    /// Returns the latest time at which any fault can end.
     fn strikes_end_ms(&self) -> u64 {
         self.strikes.iter().map(Strike::ends_ms).max().unwrap_or(0)
     }
 
-    /// Whether the cluster may rightly end without anybody who serves.
+    /// Returns whether the cluster may legitimately end up without a serving master.
     pub(crate) fn parts_histories(&self) -> bool {
         self.strikes.iter().any(|strike| strike.fault.parts_histories())
     }
 
-    /// Whether what is deleted can still be restored at the end.
+    /// Returns whether deleted files can still be restored at the end of the run.
     pub(crate) fn keeps_trash(&self) -> bool {
         keeps_trash(&self.shape)
     }
 
-    /// A short, calm run of one user on three servers: for looking at.
+    /// Returns a short, fault-free plan with one user and three servers, whose trace is easy to read.
     pub fn tiny(seed: u64) -> Plan {
         let mut plan = Plan::draw(seed, Profile::Calm);
         plan.shape.servers = vec![ServerShape::new(0, 1); 3];

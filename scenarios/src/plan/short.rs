@@ -1,6 +1,7 @@
-//! Short stories: a few steps of one or two users while two or three things go wrong. A thousand run in the time of a dozen
-//! storms, and since little happens in each, servers come back beside it more often (`checker/servers/comeback`): what takes one rare
-//! coincidence shows here sooner, what takes many steps only in storms.
+//! Short plans: a few steps by one or two users during two or three faults. A thousand of them take as long
+//! as a dozen full runs. Because little happens in each, the crash-recovery check
+//! (`checker/servers/comeback`) runs more often. They find bugs that need one rare coincidence sooner, but
+//! not bugs that need many steps.
 
 use std::collections::BTreeSet;
 
@@ -9,10 +10,11 @@ use cairn_core::rng::Rng;
 use crate::workload::generate::Step;
 use crate::workload::operation::Operation;
 
-/// What an operation takes, roughly, in milliseconds.
+/// The approximate duration of an operation, in milliseconds.
 const OPERATION_MS: u64 = 100;
 
-/// Leaves one or two users a few steps each; about how many milliseconds they take.
+/// Reduces the workload to a few steps of one or two users, and returns its approximate duration in
+/// milliseconds.
 pub(crate) fn keep_few(users: &mut [Vec<Step>], rng: &mut Rng) -> u64 {
     let busy: Vec<usize> = (0..users.len()).filter(|user| !users[*user].is_empty()).collect();
     let mut chosen = BTreeSet::new();
@@ -28,7 +30,8 @@ pub(crate) fn keep_few(users: &mut [Vec<Step>], rng: &mut Rng) -> u64 {
     longest_ms
 }
 
-/// The beginning of a user's steps, which makes directories, and a few more: of one path, or one after the other.
+/// Returns a user's initial steps, which create directories, and a few more that are consecutive or concern
+/// one path.
 fn few(steps: &[Step], rng: &mut Rng) -> Vec<Step> {
     let making = steps.iter().take_while(|step| matches!(step.operation, Operation::Mkdir { .. })).count();
     let (start, rest) = steps.split_at(making);

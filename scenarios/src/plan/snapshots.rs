@@ -1,4 +1,5 @@
-//! Snapshots that somebody makes while users change files, and schedules for them. Drawn from streams of their own: all else in a plan stays what it is.
+//! Adds snapshots, taken while users change files, and snapshot schedules. They come from their own random
+//! streams, so the rest of the plan is unaffected.
 
 use cairn_core::rng::Rng;
 
@@ -8,7 +9,7 @@ use crate::shape::Shape;
 
 const HOUR_MS: u64 = 60 * 60 * 1000;
 
-/// One cluster in three has some.
+/// Adds snapshots to one cluster in three.
 pub(super) fn draw(rng: &mut Rng, strikes: &mut Vec<Strike>, chaos_ms: u64) {
     if !rng.chance(1, 3) {
         return;
@@ -19,7 +20,8 @@ pub(super) fn draw(rng: &mut Rng, strikes: &mut Vec<Strike>, chaos_ms: u64) {
     }
 }
 
-/// One cluster in eight makes some by itself, by clocks that are wrong now and then. One in eight looks at a few names and chunks at a time only.
+/// Gives one cluster in eight a snapshot schedule and wall clocks that are sometimes wrong. Independently,
+/// one in eight gets a tiny budget for background steps.
 pub(super) fn draw_schedules(rng: &mut Rng, shape: &mut Shape, strikes: &mut Vec<Strike>, chaos_ms: u64) {
     if rng.chance(1, 8) {
         shape.master.step_budget = 1 + rng.below(8) as u32;
@@ -28,7 +30,7 @@ pub(super) fn draw_schedules(rng: &mut Rng, shape: &mut Shape, strikes: &mut Vec
         return;
     }
     if keeps_trash(shape) {
-        // Each start of a master may take an hour of that for a time in which none ran.
+        // Each master restart may count up to an hour of a clock jump as downtime.
         shape.master.undelete_ms = 100 * 24 * HOUR_MS;
     }
     let mut add = |at_ms, for_ms, fault| insert(strikes, Strike { at_ms, cue: None, for_ms, fault });
@@ -39,7 +41,7 @@ pub(super) fn draw_schedules(rng: &mut Rng, shape: &mut Shape, strikes: &mut Vec
     for _ in 0..1 + rng.below(4) {
         let hours = [2, 30, 24 * 15, 24 * 365][rng.below(4) as usize];
         let ahead_hours = if rng.chance(1, 3) { -hours } else { hours };
-        // Clocks are right again before users stop.
+        // The clocks are corrected before the workload ends.
         let at_ms = rng.below(chaos_ms);
         add(at_ms, rng.below(chaos_ms - at_ms), Fault::WrongTime { ahead_hours });
     }

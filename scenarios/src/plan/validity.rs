@@ -1,13 +1,13 @@
-//! Which plans can be carried out, and which leave the cluster a chance.
+//! Checks whether a plan can be executed, and whether the cluster can be expected to survive it.
 
 use super::Plan;
 use crate::nemesis::{Fault, Target};
 
 impl Plan {
-    /// Whether it can be carried out: who is named exists, and strikes are in order of time.
+    /// Checks that the plan can be executed: all targets exist, and the faults are ordered by time.
     ///
     /// # Errors
-    /// The first field that makes no sense, and why.
+    /// Returns the first invalid field and the reason.
     pub fn check(&self) -> Result<(), (String, String)> {
         let no = |place: &str, reason: String| Err((place.to_owned(), reason));
         if self.shape.servers.is_empty() {
@@ -71,12 +71,13 @@ impl Plan {
         }
     }
 
-    /// Whether no more can be lost than the redundancy covers, so that every promise must hold.
+    /// Returns whether redundancy covers everything that the faults can destroy, so that all invariants must
+    /// hold.
     pub fn is_survivable(&self) -> bool {
         let mut losing: Vec<&Target> = self
             .strikes
             .iter()
-            // Whoever heard a cue that masters hear is a master, and has its log on stable storage.
+            // The target of a cue for masters is a master, whose log is on stable storage.
             .filter(|s| {
                 !(*s.fault.target() == Target::Cued && s.cue.is_some_and(|c| c.what.is_for_masters()))
             })
@@ -88,9 +89,10 @@ impl Plan {
         losing.dedup();
         let (masters, servers): (Vec<&Target>, Vec<&Target>) =
             losing.into_iter().partition(|target| target.is_master());
-        // Whoever leads may be another one each time.
+        // `Target::Master` may resolve to a different master each time.
         let masters_go_on = !masters.contains(&&Target::Master) && masters.len() * 2 < self.shape.masters;
-        // What one disk lacks another one must have. Of two such faults one may strike just that.
+        // Another master must have what one disk lacks, and a second such fault might hit exactly that
+        // master.
         let replacing = self.strikes.iter().filter(|s| s.fault.replaces_disks()).count();
         let masters_go_on = masters_go_on && (replacing == 0 || replacing == 1 && masters.is_empty());
         let outage = |fault: &Fault| matches!(fault, Fault::Outage { power: true, .. });
@@ -98,7 +100,7 @@ impl Plan {
         servers.len() <= self.shape.victims_max() && masters_go_on && !all_at_once
     }
 
-    /// Its steps: what users do and what goes wrong.
+    /// Returns the number of steps: operations plus faults.
     pub fn steps(&self) -> usize {
         self.strikes.len() + self.users.iter().map(Vec::len).sum::<usize>()
     }

@@ -1,4 +1,4 @@
-//! A plan in words: what was drawn.
+//! Formats a summary of a plan.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use super::Plan;
 use crate::nemesis::Fault;
 
 impl Plan {
-    /// The draw in a few lines: cluster, settings, storm.
+    /// Summarizes the cluster, its settings and the faults in a few lines.
     pub fn in_words(&self) -> String {
         let shape = &self.shape;
         let volumes: u32 = shape.servers.iter().map(|s| u32::from(s.volumes)).sum();
@@ -59,12 +59,12 @@ impl Plan {
 }
 
 impl Fault {
-    /// Its kind, as plans spell it.
+    /// Returns the fault's kind, as spelled in plan files.
     pub fn kind(&self) -> String {
         match serde_json::to_value(self) {
             Ok(serde_json::Value::Object(fields)) => fields.keys().next().cloned().unwrap_or_default(),
             Ok(serde_json::Value::String(kind)) => kind,
-            // Faults are written as one or the other.
+            // Unreachable: a fault is serialized as an object or a string.
             _ => String::new(),
         }
     }

@@ -1,16 +1,16 @@
-//! Trouble of clients whose answers are lost, or who make nothing of them.
+//! Fault patterns in which clients lose responses or misjudge them.
 
 use super::kind::Draw;
 use crate::nemesis::{Cue, Fault, Target};
 use crate::plan::{Moment, Strike};
 
-/// So rarely another client comes, however often that is drawn: nobody asks again for as long as it takes the master to forget
-/// who asks.
+/// Minimum interval between new clients, however often the pattern is drawn. It ensures that no client is
+/// still retrying by the time the master forgets it.
 const NEWCOMER_MS: u64 = 3_000;
 
 impl Draw<'_> {
-    /// One client after the other comes and goes, more than the master remembers, while the answers to one that stays are lost:
-    /// what that one asks again the master must not have forgotten.
+    /// More clients come and go than the master remembers, while the responses to one long-lived client are
+    /// lost. The master must still deduplicate that client's retries.
     pub(super) fn newcomers(&mut self) -> Vec<Strike> {
         let clients = self.shape.clients;
         if clients == 1 {
@@ -29,7 +29,7 @@ impl Draw<'_> {
         strikes
     }
 
-    /// A client's upload is finished, and it hears nothing of that for longer than it waits.
+    /// A client's upload completes, but the response is lost for longer than the client's deadline.
     pub(super) fn unheard(&mut self) -> Vec<Strike> {
         let lasts = self.shape.client.operation_deadline_ms + 100 + self.rng.below(1_000);
         let cue = Some(Moment { what: Cue::Finish, at: None, after_us: 0 });
@@ -37,7 +37,7 @@ impl Draw<'_> {
         vec![Strike { cue, ..self.strike(0, lasts, silence) }]
     }
 
-    /// A client whose own memory is bad says of one replica after the other that it is.
+    /// A client with faulty memory reports one healthy replica after another as corrupt.
     pub(super) fn complaints(&mut self) -> Vec<Strike> {
         let (target, count) = (self.server(), 2 + self.rng.below(10));
         let mut after = 0;

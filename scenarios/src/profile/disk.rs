@@ -1,11 +1,13 @@
-//! Trouble with disks that is made of several strikes: what can be read, written or synced for a while, and who finds out.
+//! Fault patterns for disks that consist of several faults: temporary read, write and sync errors, and
+//! crashes around their detection.
 
 use super::kind::Draw;
 use crate::nemesis::{Cue, Fault, Target};
 use crate::plan::{Moment, Strike};
 
 impl Draw<'_> {
-    /// Bits rot; half of the time the server dies when it has found out, and must not forget.
+    /// Flips bits. Half of the time the server crashes after detecting the corruption, and must not forget
+    /// it.
     pub(super) fn flip(&mut self) -> Vec<Strike> {
         let Some(target) = self.victim.cloned() else { return Vec::new() };
         let (bits, youngest) = (1 + self.rng.below(3) as u32, self.rng.chance(1, 2));
@@ -20,7 +22,8 @@ impl Draw<'_> {
         strikes
     }
 
-    /// A journal rots and is then read; half of the time the start that finds out is cut short, when it has just made a name.
+    /// Corrupts a journal and restarts the server so that it is read. Half of the time that recovery crashes
+    /// right after creating a name.
     pub(super) fn journal_rot(&mut self) -> Vec<Strike> {
         let Some(target) = self.victim.cloned() else { return Vec::new() };
         let youngest = self.rng.chance(1, 2);
@@ -36,15 +39,15 @@ impl Draw<'_> {
         strikes
     }
 
-    /// A server that is told to fence can't sync what it has.
+    /// A server's syncs fail when it is told to fence.
     pub(super) fn failed_fence(&mut self) -> Vec<Strike> {
         if self.shape.is_relaxed() {
             return self.failed_flush();
         }
-        // Half of the time what it has is not synced then: syncs hang since bytes came.
+        // Half of the time its data is still unsynced then, because syncs have hung since the data arrived.
         let place = self.rng.chance(1, 2).then(|| self.place());
         let errors = self.failing_syncs(Target::Cued);
-        // Bytes that were written and not yet synced are synced at once.
+        // A fence syncs unsynced bytes immediately.
         let after_us = if self.rng.chance(1, 2) { 0 } else { self.rng.below(100) };
         let cue = Some(Moment { what: Cue::Fence, at: place, after_us });
         let lasts = 5 + self.rng.below(100);
@@ -58,8 +61,8 @@ impl Draw<'_> {
         ]
     }
 
-    /// Under relaxed durability a failed sync is a loss, so only the victim's may fail: of chunks that wait to be made durable,
-    /// at any time, or about when that is due.
+    /// With relaxed durability a failed sync loses data, so only the victim's syncs may fail. They hit chunks
+    /// that await their lazy sync, either at a random time or about when that sync is due.
     fn failed_flush(&mut self) -> Vec<Strike> {
         let Some(target @ Target::Server(place)) = self.victim.cloned() else { return Vec::new() };
         let errors = self.failing_syncs(target);
@@ -73,17 +76,17 @@ impl Draw<'_> {
         vec![Strike { cue: Some(Moment::at(place, Cue::Seal, due_us)), ..self.strike(0, lasts, errors) }]
     }
 
-    /// Of a million operations so many fail: one in five or more, a fifth of the time all.
+    /// Returns a failure rate per million: at least one in five, and 100% a fifth of the time.
     fn one_in_five(&mut self) -> u32 {
         200_000 + self.rng.below(1_000_000).min(800_000) as u32
     }
 
-    /// One sync in five fails, or more; half of the time those of journals don't.
+    /// At least one sync in five fails. Half of the time journals are spared.
     pub(super) fn failing_syncs(&mut self, target: Target) -> Fault {
         sync_errors(target, self.one_in_five(), self.rng.chance(1, 2))
     }
 
-    /// One write in five fails, or more, and perhaps as many syncs.
+    /// At least one write in five fails, and possibly as many syncs.
     pub(super) fn failing_writes(&mut self, target: Target) -> Fault {
         let write_per_million = self.one_in_five();
         let sync_per_million = if self.rng.chance(1, 2) { write_per_million } else { 0 };
@@ -91,7 +94,7 @@ impl Draw<'_> {
         Fault::DiskErrors { target, read_per_million: 0, write_per_million, sync_per_million, chunks_only }
     }
 
-    /// A server starts, or goes on, while some of what it reads can't be read; a moment later all of it can.
+    /// Some of a server's reads fail for a moment, while it starts or while it runs.
     pub(super) fn passing_reads(&mut self) -> Vec<Strike> {
         if self.shape.is_relaxed() && self.rng.chance(1, 2) {
             return self.unread_and_cached();
@@ -108,8 +111,8 @@ impl Draw<'_> {
         vec![self.strike(0, lasts, errors), self.strike(1, down, Fault::Kill { target })]
     }
 
-    /// What a server has sealed in its page cache can't be read for a while, and the master can't tell it to drop what it takes for
-    /// damaged: it is to be written again when it is made durable.
+    /// A replica that is sealed but only in the page cache is temporarily unreadable, and the master cannot
+    /// order the server to drop it as corrupt. The server must rewrite it when it makes it durable.
     fn unread_and_cached(&mut self) -> Vec<Strike> {
         let place = self.place();
         let target = Target::Server(place);
@@ -124,10 +127,10 @@ impl Draw<'_> {
         ]
     }
 
-    /// A server dies while a chunk is written or sealed, and starts without the volume where it lies. It is given a copy of what was
-    /// sealed meanwhile; when it starts with that volume again it has two replicas, the first of which may be unsealed, or in the
-    /// page cache only. Half of the time it can't read some of their files then, and a moment later it can; or it can't move the
-    /// replica that is to go.
+    /// A server crashes while a chunk is written or sealed, and restarts without that chunk's volume. It then
+    /// receives a copy of the sealed chunk. When it restarts with the volume, it has two replicas, and the
+    /// first may be unsealed or only in the page cache. Half of the time some of their files are then briefly
+    /// unreadable. Otherwise it may be unable to move the replica that must be dropped.
     pub(super) fn volume_away(&mut self) -> Vec<Strike> {
         let servers = self.shape.servers.iter().enumerate();
         let places: Vec<usize> = servers.filter(|(_, server)| server.volumes > 1).map(|(i, _)| i).collect();
@@ -139,7 +142,7 @@ impl Draw<'_> {
         let repaired = self.shape.client.append_timeout_ms + self.shape.master.repair_delay_ms;
         let lasts = repaired + 500 + self.rng.below(4_000);
         let (again_us, down) = ((lasts + 1 + self.rng.below(1_500)) * 1_000, 5 + self.rng.below(50));
-        // Under relaxed durability failed writes and syncs are losses, so only the victim's may fail.
+        // With relaxed durability failed writes and syncs lose data, so only the victim's may fail.
         let may_lose = !self.shape.is_relaxed() || self.victim == Some(&target);
         let errors = if self.rng.chance(1, 2) {
             Some(failing_reads(target.clone(), self.one_in_five(), true))
@@ -161,7 +164,8 @@ impl Draw<'_> {
         strikes
     }
 
-    /// A disk has no room left, perhaps when its server is to write; its process may die meanwhile, and start on it.
+    /// A disk fills up, possibly just as its server receives an order to write. The process may crash and
+    /// restart on the full disk.
     pub(super) fn full_disk(&mut self) -> Vec<Strike> {
         let lasts = 200 + self.duration();
         if self.rng.chance(1, 4) {
@@ -182,7 +186,7 @@ impl Draw<'_> {
         strikes
     }
 
-    /// A blank disk is full when its volume is to become the cluster's.
+    /// A blank disk is full at the moment its volume is to join the cluster.
     fn full_and_blank(&mut self, place: usize, lasts: u64) -> Vec<Strike> {
         let target = Target::Server(place);
         let (volume, down) = (self.rng.below(4) as u16, 10 + self.rng.below(100));

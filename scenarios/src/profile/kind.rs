@@ -1,4 +1,4 @@
-//! What each kind of trouble is drawn as: one strike, or a few that belong together.
+//! Expands each kind of fault pattern into one fault or several related ones.
 
 use cairn_core::rng::Rng;
 
@@ -7,7 +7,7 @@ use crate::nemesis::{Cue, Fault, Target};
 use crate::plan::{Moment, Strike};
 use crate::shape::Shape;
 
-/// A kind of trouble.
+/// A kind of fault pattern.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Kill,
@@ -73,13 +73,15 @@ pub(super) enum Kind {
 }
 
 impl Kind {
-    /// Whether it needs a master without others: an operator restores its log from a copy, or it goes on without a checkpoint. Of several
-    /// masters whoever finds its log damaged is given what the others have ([`Trouble::Rot`]).
+    /// Returns whether the pattern needs a single master, whose log an operator restores or which falls back
+    /// to an older checkpoint. With several masters, one with a corrupt log catches up from the others
+    /// ([`Trouble::Rot`]).
     pub(super) fn needs_master_alone(self) -> bool {
         matches!(self, Kind::LogRot | Kind::CheckpointRot)
     }
 
-    /// What a storm of everything is made of. A rotten log is not in it: the master is rightly gone until it is mended.
+    /// The patterns of the `all` profile. `LogRot` is excluded, because the master is legitimately down until
+    /// its log is restored.
     pub(super) const EACH: [Kind; 58] = [
         Kind::Kill,
         Kind::KillClient,
@@ -142,17 +144,17 @@ impl Kind {
     ];
 }
 
-/// From what strikes are drawn.
+/// The context for generating faults.
 pub(super) struct Draw<'a> {
     pub(super) rng: &'a mut Rng,
     pub(super) shape: &'a Shape,
-    /// The one server that may lose what it holds.
+    /// The one server that may lose its data.
     pub(super) victim: Option<&'a Target>,
     pub(super) at_ms: u64,
 }
 
 impl Draw<'_> {
-    /// Strikes of this kind that the cluster must survive; none if there are none.
+    /// Generates faults of this kind that the cluster must survive. The result is empty if there are none.
     pub(super) fn strikes(mut self, kind: Kind) -> Vec<Strike> {
         let cued = if kind == Kind::Remove { self.removed_unsealed() } else { self.cued(kind) };
         match cued {
@@ -179,13 +181,14 @@ impl Draw<'_> {
     fn single(&mut self, cue: Option<Moment>, fault: Fault) -> Strike {
         let mut for_ms = self.duration();
         if matches!(cue, Some(Moment { what: Cue::Committed, .. })) && matches!(fault, Fault::Pause { .. }) {
-            // Its upload is given up meanwhile.
+            // Pause for long enough that the client's upload expires.
             for_ms += self.shape.master.upload_expiry_ms;
         }
         Strike { at_ms: self.at_ms, cue, for_ms, fault }
     }
 
-    /// A third of what ends a process, or cuts it off, waits for a moment at which that hurts.
+    /// Ties a third of the faults that stop or isolate a process to a cue, so that they hit at a critical
+    /// moment.
     fn cued(&mut self, kind: Kind) -> Option<(Moment, Fault)> {
         let target = Target::Cued;
         let relaxed = self.shape.is_relaxed();
@@ -207,24 +210,24 @@ impl Draw<'_> {
             return None;
         }
         let cues: &[Cue] = match kind {
-            // Disks that lag do so while bytes come in: the others go on without them.
+            // Slow a disk down while data arrives, so that the other replicas proceed without it.
             Kind::SlowDisk | Kind::StuckSync => &[Cue::Open, Cue::Data],
             Kind::DiskErrors => &Cue::ORDERS,
-            // What is read may be replaced meanwhile; what is written may be given up.
+            // While the client is paused, the file that it reads may be replaced, or its upload may expire.
             Kind::Pause => &[Cue::Read, Cue::Committed],
-            // The change is made, its answer is lost.
+            // The change is applied, but its response is lost.
             Kind::Reset => &[Cue::Change],
             _ => &Cue::EACH,
         };
         let mut moment = self.moment(cues)?;
         if kind == Kind::DiskErrors && self.rng.chance(1, 2) {
-            // What is to be written may have to be asked for first.
+            // The server may have to fetch the data before it writes.
             moment.after_us *= 10;
         }
         Some((moment, fault))
     }
 
-    /// A file goes when its stream is over, and before its seal is carried out.
+    /// Removes a chunk file after its stream has ended and before its seal is executed.
     fn removed_unsealed(&mut self) -> Option<(Moment, Fault)> {
         let target = self.victim.cloned()?;
         let Target::Server(at) = target else { return None };
@@ -235,21 +238,22 @@ impl Draw<'_> {
         Some((Moment { at: Some(at), ..moment }, Fault::Remove { target }))
     }
 
-    /// Within the next `most` disk operations, or, more rarely, when one of the next names is made.
+    /// Returns a crash within the next `most` disk operations or, less often, at one of the next operations
+    /// that create a name.
     pub(super) fn crash_point(&mut self, target: Target, most: u64, power: bool) -> Fault {
         let naming = self.rng.chance(1, 3);
         let operation = 1 + self.rng.below(if naming { 3 } else { most });
         Fault::CrashPoint { target, operation, power, naming }
     }
 
-    /// How long ago what is asked for again was asked first: a third of the time, perhaps before all that the master remembers
-    /// of a client.
+    /// Returns how far back a repeated request lies. A third of the time it may be older than anything the
+    /// master remembers of the client.
     fn back(&mut self) -> usize {
         let most = if self.rng.chance(1, 3) { 512 } else { 64 };
         self.rng.below(most) as usize
     }
 
-    /// One of the servers.
+    /// Returns a random server's index.
     pub(super) fn place(&mut self) -> usize {
         self.rng.below(self.shape.servers.len() as u64) as usize
     }
@@ -262,7 +266,7 @@ impl Draw<'_> {
         Target::Client(self.rng.below(self.shape.clients as u64) as usize)
     }
 
-    /// Those who hold a chunk that is being written deserve more than their share of trouble.
+    /// Returns a server, with a bias towards the replicas of the chunk that is being written.
     pub(super) fn holder(&mut self) -> Target {
         match self.rng.below(4) {
             0 => Target::Primary,
@@ -279,7 +283,7 @@ impl Draw<'_> {
         if self.rng.chance(1, 4) { self.client() } else { self.member() }
     }
 
-    /// Two between whom messages run.
+    /// Returns two nodes that exchange messages.
     fn pair(&mut self) -> (Target, Target) {
         match self.rng.below(8) {
             0..=2 => (self.client(), Target::Primary),
@@ -291,7 +295,7 @@ impl Draw<'_> {
         }
     }
 
-    /// The rack of one of the servers.
+    /// Returns a random server's rack.
     fn rack(&mut self) -> Option<String> {
         self.rng.pick(&self.shape.servers).map(|server| server.rack.clone())
     }
@@ -301,7 +305,8 @@ impl Draw<'_> {
         Fault::Outage { rack, power: !self.shape.is_relaxed() && self.rng.chance(2, 3) }
     }
 
-    /// Strikes of this kind, for which no moment was drawn so far; `None` if the cluster could not survive them.
+    /// Generates faults of this kind when no cue has been chosen yet. Returns `None` if the cluster could not
+    /// survive them.
     fn uncued(&mut self, kind: Kind) -> Option<Vec<Strike>> {
         let relaxed = self.shape.is_relaxed();
         let fault = match kind {
@@ -396,7 +401,7 @@ impl Draw<'_> {
             Kind::AddServer => Fault::AddServer { rack: self.rack()? },
             Kind::Drain => Fault::Drain { target: self.server() },
             Kind::Drift => {
-                // Nearly half of the margin that leases keep, or what clocks of real machines do.
+                // Either nearly half of the leases' safety margin, or the drift of real clocks.
                 let most = if self.rng.chance(1, 2) { 45_000 } else { 5_000 };
                 Fault::Drift { target: self.anyone(), ppm: self.rng.below(2 * most) as i32 - most as i32 }
             }

@@ -1,15 +1,15 @@
-//! Trouble of the master's log: what is on its way into it, and what never became durable.
+//! Fault patterns for the master's log: records that are in flight, and records that never became durable.
 
 use super::disk::sync_errors;
 use super::kind::Draw;
 use crate::nemesis::{Cue, Fault, Target};
 use crate::plan::{Moment, Strike};
 
-/// Of a million.
+/// An error rate, per million, at which every operation fails.
 const ALL: u32 = 1_000_000;
 
 impl Draw<'_> {
-    /// The master's power goes while a change is on its way into the log, or when it is back after a failed sync.
+    /// The master loses power while a change is being logged, or after it has restarted from a failed sync.
     pub(super) fn master_power(&mut self) -> Vec<Strike> {
         if self.rng.chance(1, 3) {
             return self.failed_syncs();
@@ -19,8 +19,9 @@ impl Draw<'_> {
         vec![Strike { cue, ..self.strike(0, down, Fault::PowerCut { target: Target::Master }) }]
     }
 
-    /// A sync of the log fails and takes what it should have saved for saved. The master is started again, reads all of it from the
-    /// page cache, and its power goes: again and again, so that each kind of write is struck, also what a new segment begins with.
+    /// A log sync fails, and the kernel marks the unsaved pages as clean. The master restarts, reads them
+    /// from the page cache, and then loses power. This repeats, to hit every kind of write, including the
+    /// start of a new segment.
     fn failed_syncs(&mut self) -> Vec<Strike> {
         let mut after = 0;
         let mut strikes = Vec::new();
@@ -35,7 +36,8 @@ impl Draw<'_> {
         strikes
     }
 
-    /// What a chunk is sealed as hangs on its way into the log until one of those who voted for it is dead, with all that it held.
+    /// A seal record hangs on its way into the log until one of the replicas that voted for it has been
+    /// wiped.
     pub(super) fn late_decision(&mut self, voter: usize) -> Vec<Strike> {
         let target = Target::Server(voter);
         let master = &self.shape.master;

@@ -1,4 +1,4 @@
-//! Trouble of several masters that agree on one log: who leads dies, can't be heard, or is slow, again and again.
+//! Fault patterns for a Raft group of masters: the leader repeatedly crashes, is cut off, or is slow.
 
 use cairn_core::rng::Rng;
 
@@ -6,7 +6,7 @@ use super::kind::{Draw, Kind};
 use crate::nemesis::{Cue, Fault, Target};
 use crate::plan::{Moment, Strike};
 
-/// A kind of trouble.
+/// A kind of fault pattern for masters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Trouble {
     Dies,
@@ -58,12 +58,12 @@ const EACH: [Trouble; 22] = [
     Trouble::OldLetters,
 ];
 
-/// How many masters a storm of this kind has.
+/// Draws the number of masters.
 pub(crate) fn count(rng: &mut Rng) -> usize {
     if rng.chance(1, 3) { 5 } else { 3 }
 }
 
-/// Much of what befalls masters, or a few things again and again, and a little of what befalls everybody.
+/// Selects many of the patterns for masters, or a few that then recur often, plus some general ones.
 pub(super) fn kinds(rng: &mut Rng) -> Vec<Kind> {
     let (some, of) = [(2, 3), (1, 4), (1, 8)][rng.below(3) as usize];
     let mut kinds: Vec<Kind> =
@@ -85,7 +85,8 @@ impl Draw<'_> {
         Target::MasterAt(self.rng.below(self.shape.masters as u64) as usize)
     }
 
-    /// When a master hears another one, or is asked for a change: something has to become durable before it answers.
+    /// Half of the time, returns a cue at which a master receives a Raft message or a change, and must
+    /// persist something before it responds.
     fn heard(&mut self) -> Option<Moment> {
         if self.rng.chance(1, 2) {
             self.moment(&[Cue::Letter, Cue::Letter, Cue::Change, Cue::Vote])
@@ -110,14 +111,14 @@ impl Draw<'_> {
             Trouble::Freezes => Fault::Pause { target },
             Trouble::Apart => Fault::Cut { target, other: self.numbered(), one_way: self.rng.chance(1, 2) },
             Trouble::Alone => Fault::Isolate { target },
-            // Nobody but the other masters, or all of them, can hear it.
+            // Cut the master off from the other masters only, in one or both directions.
             Trouble::HalfAlone => {
                 let others = (0..self.shape.masters).map(Target::MasterAt);
                 let one_way = self.rng.chance(1, 2);
                 let cuts = others.map(|other| Fault::Cut { target: target.clone(), other, one_way });
                 return cuts.map(|cut| self.strike(0, lasts, cut)).collect();
             }
-            // It hears the other masters, and none of those whom it is to serve.
+            // The leader reaches the other masters, but none of the chunkservers or none of the clients.
             Trouble::Unreached => {
                 let (servers, clients) = (self.shape.servers.len(), self.shape.clients);
                 let others: Vec<Target> = match self.rng.chance(1, 2) {
@@ -151,7 +152,7 @@ impl Draw<'_> {
         vec![self.strike(0, lasts, fault)]
     }
 
-    /// A process dies or a machine loses power, often while it writes down what another master waits for.
+    /// A master crashes or loses power, often while it persists something that another master is waiting for.
     fn ends(&mut self, trouble: Trouble, lasts: u64) -> Strike {
         let cue = self.heard();
         let target = if cue.is_some() { Target::Cued } else { self.master() };
@@ -164,7 +165,7 @@ impl Draw<'_> {
         Strike { cue, ..self.strike(0, lasts, fault) }
     }
 
-    /// Whoever leads dies, and then whoever leads after that.
+    /// Several successive leaders crash.
     fn leader_after_leader(&mut self) -> Vec<Strike> {
         let mut after = 0;
         let mut strikes = Vec::new();
@@ -178,7 +179,8 @@ impl Draw<'_> {
         strikes
     }
 
-    /// The leader hears no other master, and one client still hears the leader: what that one is told may be old by then.
+    /// The leader is cut off from the other masters while one client still reaches it. Its responses to that
+    /// client may be stale.
     fn minority(&mut self) -> Vec<Strike> {
         let lasts = 1_000 + self.rng.below(2_000);
         let masters = (0..self.shape.masters).map(Target::MasterAt);
@@ -187,7 +189,7 @@ impl Draw<'_> {
         others.map(cut).collect()
     }
 
-    /// All masters are down at once, and come back one after the other.
+    /// All masters go down at once and restart one by one.
     fn all_down(&mut self) -> Vec<Strike> {
         let (masters, power) = (self.shape.masters, self.rng.chance(1, 2));
         let strike = |i| {
@@ -199,7 +201,8 @@ impl Draw<'_> {
         (0..masters).map(strike).collect()
     }
 
-    /// All masters are down, and one stays so. Whom the others elect is lost before most chunkservers know of it.
+    /// All masters go down, and one stays down. The leader that the others elect fails before most
+    /// chunkservers know of it.
     fn short_run(&mut self) -> Vec<Strike> {
         let mut strikes = self.all_down();
         let late = self.rng.below(strikes.len() as u64) as usize;
@@ -208,7 +211,8 @@ impl Draw<'_> {
         strikes
     }
 
-    /// Whoever begins to lead after so long dies, hangs or is cut off as soon as one chunkserver knows.
+    /// The first leader elected after `after_ms` crashes, freezes or is isolated as soon as one chunkserver
+    /// knows of it.
     pub(super) fn lose_next_leader(&mut self, after_ms: u64) -> Strike {
         let target = Target::Cued;
         let fault = match self.rng.below(4) {
@@ -221,7 +225,8 @@ impl Draw<'_> {
         Strike { cue, ..self.strike(after_ms, lasts, fault) }
     }
 
-    /// A master gets letters when others have led since they were written. Half of the time it slept meanwhile.
+    /// A master receives Raft messages after the leadership has changed since they were sent. Half of the
+    /// time it was paused meanwhile.
     fn overtaken_letters(&mut self) -> Vec<Strike> {
         let (reader, lasts) = (self.numbered(), 1_500 + self.rng.below(5_000));
         let mut strikes = self.late_letters(&reader, 0, lasts);
@@ -235,7 +240,8 @@ impl Draw<'_> {
         strikes
     }
 
-    /// What masters write to one of them arrives at the end, after all that they wrote over later connections.
+    /// Delays the other masters' messages to `reader` until the end, after everything that they sent over
+    /// newer connections.
     pub(super) fn late_letters(&mut self, reader: &Target, after: u64, lasts: u64) -> Vec<Strike> {
         let writers = (0..self.shape.masters).map(Target::MasterAt).filter(|writer| writer != reader);
         let late = |target| {
@@ -245,8 +251,8 @@ impl Draw<'_> {
         writers.map(late).collect()
     }
 
-    /// What a master had is gone: its disk was replaced, or a bit of what it needs has rotted. Never that of more masters than the group can
-    /// do without: the last ones.
+    /// A master loses its state, because its disk is replaced or corrupted. Only the highest-numbered masters
+    /// are chosen, and never more than the Raft group can tolerate.
     fn lost(&mut self, trouble: Trouble) -> Strike {
         let most = (self.shape.masters as u64 - 1) / 2;
         let target = Target::MasterAt(self.shape.masters - 1 - self.rng.below(most) as usize);

@@ -1,4 +1,4 @@
-//! Kinds of storms: which faults are drawn, and how often.
+//! Fault profiles: which faults are generated, and how often.
 
 mod answers;
 mod disk;
@@ -22,53 +22,54 @@ use crate::nemesis::{Fault, Target};
 use crate::plan::Strike;
 use crate::shape::Shape;
 
-/// A kind of storm.
+/// A fault profile.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Profile {
-    /// Nothing goes wrong.
+    /// No faults.
     Calm,
-    /// Processes die and freeze.
+    /// Processes crash and freeze.
     Crashes,
     /// Machines lose power.
     Power,
-    /// The network splits, resets, slows and garbles.
+    /// Partitions, connection resets, slow links and corrupt frames.
     Partitions,
-    /// Messages come late, from connections given up long since, and come again.
+    /// Messages are duplicated, or arrive late from long-abandoned connections.
     Late,
-    /// Bits rot and volumes vanish.
+    /// Bits flip and volumes are erased.
     Flips,
-    /// Disks fail, fill up and crawl.
+    /// Disks fail, fill up and slow down.
     Disk,
     /// Operators remove files, replace disks, restart servers and add new ones.
     Operators,
-    /// Three or five masters with one log, and most of what goes wrong strikes them.
+    /// Three or five masters, with most faults aimed at them.
     Masters,
-    /// Three or five masters, whose disks are old, slow, blank or full.
+    /// Three or five masters, whose disks are outdated, slow, blank or full.
     OldDisks,
-    /// Chunkservers crawl, hang and fail to sync while writers come back to them.
+    /// Chunkservers are slow, hang and fail to sync while writers reconnect to them.
     Tired,
-    /// Files are coded on five to eleven servers, of which as many as a code survives are lost for good at the end.
+    /// Erasure coding on 5 to 11 servers. At the end, as many servers as the code tolerates are lost
+    /// permanently.
     Cold,
-    /// Two or three things of any kind, while users take a few steps.
+    /// Two or three faults of any kind during a few operations.
     Short,
-    /// Programs on mounts are the only users, and some kinds of trouble come now and then.
+    /// Applications on mounts are the only users, with occasional faults.
     Hosts,
-    /// What once broke a promise, with changes.
+    /// Variations of the regression plans.
     Kept,
-    /// Everything, in a mixture of its own for each seed.
+    /// All faults, in a different mix for each seed.
     #[default]
     All,
 }
 
-/// So few kinds of trouble are left among themselves.
+/// A selection of at most this many kinds is used as it is, without adding `Kind::Kill`.
 const FEW: usize = 8;
 
-/// Servers that join in one run.
+/// Maximum number of servers that join in one run.
 const JOINING_MAX: usize = 2;
 
 impl Profile {
-    /// All kinds.
+    /// All profiles.
     pub const EACH: [Profile; 16] = [
         Profile::Calm,
         Profile::Crashes,
@@ -88,7 +89,7 @@ impl Profile {
         Profile::All,
     ];
 
-    /// Its name on the command line.
+    /// Returns the name used on the command line.
     pub fn name(self) -> &'static str {
         match self {
             Profile::Calm => "calm",
@@ -110,7 +111,7 @@ impl Profile {
         }
     }
 
-    /// Draws what goes wrong within `chaos_ms`, in order of time.
+    /// Generates the faults within `chaos_ms`, ordered by time.
     pub fn strikes(self, rng: &mut Rng, shape: &Shape, chaos_ms: u64) -> Vec<Strike> {
         let victim =
             (shape.victims_max() > 0).then(|| Target::Server(rng.below(shape.servers.len() as u64) as usize));
@@ -134,7 +135,7 @@ impl Profile {
         if self == Profile::Hosts && shape.masters > 1 {
             kinds = masters::kinds(rng);
         }
-        // Programs on mounts take turns, so all wait when one does.
+        // Applications on mounts take turns, so one that is blocked stalls them all.
         let mean_ms = (400 + rng.below(2_000)) * if self == Profile::Hosts { 4 } else { 1 };
         let mut strikes = Vec::new();
         let mut at_ms = rng.below(2_000);
@@ -143,14 +144,14 @@ impl Profile {
             let drawn = Draw { rng, shape, victim: victim.as_ref(), at_ms }.strikes(kind);
             at_ms += 1 + rng.below(mean_ms * 2);
             if kind == Kind::Outage {
-                // While everybody is down there is nothing to strike.
+                // Schedule no faults while all nodes are down.
                 at_ms += drawn.iter().map(|strike| strike.for_ms).sum::<u64>();
             }
             strikes.extend(drawn);
         }
         strikes.retain(|strike| strike.at_ms < chaos_ms);
         if let Some(target) = victim.filter(|_| kinds.contains(&Kind::Remove) && rng.chance(1, 2)) {
-            // What is lost last no restart finds.
+            // Remove a file at the very end, so that no restart can discover the loss.
             let (at_ms, fault) = (chaos_ms - 1, Fault::Remove { target });
             strikes.push(Strike { at_ms, cue: None, for_ms: 1, fault });
         }
@@ -159,7 +160,7 @@ impl Profile {
 
     fn kinds(self, rng: &mut Rng) -> Vec<Kind> {
         match self {
-            // What is kept has its strikes, and some kinds are stories.
+            // Regression plans bring their own faults, and the other profiles generate theirs separately.
             Profile::Calm | Profile::Kept | Profile::OldDisks | Profile::Tired => Vec::new(),
             Profile::Crashes => vec![
                 Kind::Kill,
@@ -263,7 +264,8 @@ impl Profile {
                 kinds
             }
             Profile::All | Profile::Hosts => {
-                // Many kinds at once hide each other's traces; a few, again and again, reach what is deep.
+                // Many kinds at once mask each other's effects. A few kinds, repeated often, reach deeper
+                // states.
                 let (some, of) = [(2, 3), (2, 3), (1, 4), (1, 12)][rng.below(4) as usize];
                 let mut kinds: Vec<Kind> = Kind::EACH.into_iter().filter(|_| rng.chance(some, of)).collect();
                 if kinds.len() > FEW || kinds.is_empty() {
@@ -275,13 +277,13 @@ impl Profile {
     }
 }
 
-/// One more trouble of any kind that loses nothing.
+/// Generates one more fault pattern of any kind that loses no data.
 pub(crate) fn another(rng: &mut Rng, shape: &Shape, within_ms: u64) -> Vec<Strike> {
     let kind = rng.pick(&Kind::EACH).copied();
     few(kind.as_slice(), rng, shape, None, within_ms)
 }
 
-/// One trouble of each kind, at any time; each goes on as long as it was drawn to.
+/// Generates one pattern of each kind at a random time, without truncating its duration.
 fn few(kinds: &[Kind], rng: &mut Rng, shape: &Shape, victim: Option<&Target>, within_ms: u64) -> Vec<Strike> {
     let mut strikes = Vec::new();
     for kind in kinds {
@@ -291,7 +293,7 @@ fn few(kinds: &[Kind], rng: &mut Rng, shape: &Shape, victim: Option<&Target>, wi
     in_order(strikes)
 }
 
-/// Without servers beyond those that may join.
+/// Sorts the faults by time, and drops those that add more than `JOINING_MAX` servers.
 fn in_order(mut strikes: Vec<Strike>) -> Vec<Strike> {
     let mut joining = 0;
     strikes.retain(|strike| {

@@ -1,5 +1,6 @@
-//! One story for each run of masters whose disks are old, slow, blank or full. All else is calm, so that everything has to heal by itself, and
-//! what was acknowledged has to be there; only where chunkservers forget, too, may the cluster end with nobody who serves.
+//! One scenario per run, in which the masters' disks are outdated, slow, blank or full. There are no other
+//! faults, so the cluster must recover on its own and retain everything that it acknowledged. It may end
+//! without a serving master only if chunkservers are rolled back too.
 
 use super::kind::Draw;
 use crate::nemesis::{Fault, Target};
@@ -8,22 +9,22 @@ use crate::shape::Shape;
 use crate::workload::generate::Step;
 use crate::workload::operation::Operation;
 
-/// What befalls the masters.
+/// A scenario for the masters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Story {
-    /// One disk of several is old, while the leader hangs.
+    /// A minority of the disks is outdated, while the leader hangs.
     Few,
-    /// Most disks are old, and one of the masters comes late.
+    /// A majority of the disks is outdated, and one master starts late.
     Most,
-    /// So are those of half of the chunkservers.
+    /// As `Most`, and the disks of half of the chunkservers are outdated too.
     Host,
-    /// Whom they elect is lost before most chunkservers know.
+    /// The new leader fails before most chunkservers know of it.
     ShortRun,
-    /// What masters wrote before one of them went back arrives after that.
+    /// Raft messages sent before a master was rolled back arrive afterwards.
     OldLetters,
-    /// A master is given what it lacks, and has not synced it when others lead.
+    /// A master receives a checkpoint, and has not synced it when the leadership changes.
     StuckCopy,
-    /// Or it can't sync its name.
+    /// As `StuckCopy`, but the sync of the checkpoint's name fails.
     UnnamedCopy,
     GivenUp,
     BlankFounder,
@@ -54,7 +55,7 @@ const EACH: [Story; 20] = [
     Story::FullLeader,
 ];
 
-/// Draws what happens.
+/// Generates the faults of a random scenario.
 pub(super) fn strikes(draw: &mut Draw<'_>) -> Vec<Strike> {
     draw.at_ms = 1_000 + draw.rng.below(4_000);
     match *draw.rng.pick(&EACH).unwrap_or(&Story::Few) {
@@ -75,7 +76,7 @@ pub(super) fn strikes(draw: &mut Draw<'_>) -> Vec<Strike> {
         Story::StuckCopy => draw.copy(|target| Fault::StuckCopy { target }),
         Story::UnnamedCopy => draw.copy(|target| Fault::UnnamedCopy { target }),
         Story::GivenUp => {
-            // A part of the time they are on again when the one that goes on has hardly begun to.
+            // Half of the time the other masters return just after the survivor has begun to take over.
             let off = if draw.rng.chance(1, 2) {
                 200 + draw.rng.below(2_000)
             } else {
@@ -103,11 +104,12 @@ pub(super) fn strikes(draw: &mut Draw<'_>) -> Vec<Strike> {
     }
 }
 
-/// Leaves users what suits the story.
+/// Adapts the settings and the workload to the scenario.
 pub(crate) fn suit(strikes: &[Strike], shape: &mut Shape, users: &mut [Vec<Step>]) {
     let has = |is: fn(&Fault) -> bool| strikes.iter().any(|strike| is(&strike.fault));
     if has(|fault| matches!(fault, Fault::StuckCopy { .. } | Fault::UnnamedCopy { .. })) {
-        // The first master's log is soon too short for whoever was away. The others still have all of theirs.
+        // The first master soon truncates its log beyond what an absent master needs. The others keep their
+        // whole logs.
         (shape.master.log_segment_bytes, shape.master.checkpoint_bytes) = (2_048, 4_096);
         shape.lone_checkpoints = true;
     }
@@ -116,13 +118,13 @@ pub(crate) fn suit(strikes: &[Strike], shape: &mut Shape, users: &mut [Vec<Step>
         shape.master.accept_backup_hold_ms = 2_000;
     }
     if has(Fault::parts_histories) {
-        // Chunks that were stored since would be on too few disks.
+        // Otherwise chunks stored since the copy would be on too few disks.
         shape.servers.iter_mut().for_each(|server| server.volumes = 1);
         users.iter_mut().for_each(|steps| steps.retain_mut(|step| is_of_names(&mut step.operation)));
     }
 }
 
-/// Whether a step is about names alone, with files made empty.
+/// Returns whether a step affects only the namespace, after making any file that it creates empty.
 fn is_of_names(operation: &mut Operation) -> bool {
     match operation {
         Operation::Put { content, .. } => content.length = 0,
@@ -133,19 +135,20 @@ fn is_of_names(operation: &mut Operation) -> bool {
 }
 
 impl Draw<'_> {
-    /// One that hardly ever leads at that time: the first one does from the start.
+    /// Returns a master that is very likely a follower, because the first master leads from the start.
     fn follower(&mut self) -> Target {
         Target::MasterAt(1 + self.rng.below(self.shape.masters as u64 - 1) as usize)
     }
 
-    /// What was acknowledged while another master hung is only on the leader's disk and on one that goes back. Then the leader hangs, too.
+    /// Changes acknowledged while another master hung are only on the leader's disk and on one that is rolled
+    /// back. Then the leader hangs too.
     fn few(&mut self) -> Vec<Strike> {
         let age = 10_000 + self.rng.below(6_000);
         let count = if self.shape.masters > 3 { 1 + self.rng.below(2) as usize } else { 1 };
         let old = Fault::OldDisks { masters: count, servers: false, late_ms: self.rng.below(1_000) };
         let mut strikes = vec![self.strike(0, age, old)];
         if self.rng.chance(2, 3) {
-            // Of five, two may hang.
+            // Two of five masters may hang.
             for i in 0..self.shape.masters / 2 {
                 let hangs = Fault::Pause { target: Target::MasterAt(1 + i) };
                 strikes.push(self.strike(1_000, age - 900, hangs));
@@ -158,7 +161,7 @@ impl Draw<'_> {
         strikes
     }
 
-    /// Most masters come back old.
+    /// A majority of the masters restart on outdated disks.
     fn most(&mut self, servers: bool) -> Vec<Strike> {
         let age = 10_000 + self.rng.below(6_000);
         let late_ms = if self.rng.chance(1, 4) { 0 } else { 1_000 + self.rng.below(9_000) };
@@ -166,8 +169,9 @@ impl Draw<'_> {
         vec![self.strike(0, age, old)]
     }
 
-    /// A master was away, and takes what it lacks from the first one. That one goes, and the others go on with the log that they have. They go,
-    /// too, when the copy is there: what was acknowledged since must be on the disk of who took it.
+    /// A master returns and receives a checkpoint from the first master. That one goes down, and the others
+    /// continue with their logs. Once the checkpoint has arrived they go down too, so everything acknowledged
+    /// since must be on the receiver's disk.
     fn copy(&mut self, fault: fn(Target) -> Fault) -> Vec<Strike> {
         let last = Target::MasterAt(self.shape.masters - 1);
         let away = 3_000 + self.rng.below(3_000);

@@ -1,4 +1,4 @@
-//! Trouble that is made of several strikes, one after the other or waiting for each other.
+//! Fault patterns that consist of several faults, in sequence or linked by cues.
 
 use super::disk::sync_errors;
 use super::kind::Draw;
@@ -6,7 +6,7 @@ use crate::nemesis::{Cue, Fault, Target};
 use crate::plan::{Moment, Strike};
 
 impl Draw<'_> {
-    /// A process that dies again and again, soon after each start.
+    /// A process crashes repeatedly, soon after each start.
     pub(super) fn crash_loop(&mut self) -> Vec<Strike> {
         let target = if self.rng.chance(1, 3) { Target::Master } else { self.server() };
         let mut after = 0;
@@ -50,7 +50,7 @@ impl Draw<'_> {
             .collect()
     }
 
-    /// A chunk's opening comes so late that the chunk is fenced before.
+    /// A chunk's open message arrives so late that the chunk has already been fenced.
     pub(super) fn late_open(&mut self) -> Vec<Strike> {
         let (what, target, other) = match self.rng.below(3) {
             0 => (Cue::Open, Target::Cued, Target::Member(1 + self.rng.below(2) as usize)),
@@ -66,7 +66,7 @@ impl Draw<'_> {
         vec![Strike { cue, ..self.strike(0, for_ms, fault) }]
     }
 
-    /// A chunk's opening comes again: at once, after a fence or a seal, or after its server was started again.
+    /// A chunk's open message is replayed: at once, after a fence or seal, or after its server has restarted.
     pub(super) fn replay(&mut self) -> Vec<Strike> {
         let (records, linger_ms) = (self.rng.below(9) as usize, self.rng.below(2_000));
         let back = if self.rng.chance(1, 2) { 0 } else { self.rng.below(3) as usize };
@@ -88,7 +88,7 @@ impl Draw<'_> {
                 vec![self.strike(0, down, Fault::Kill { target }), self.strike(down + registered, 1, again)]
             }
             _ => {
-                // Nobody is left who would have the chunks that were being written fenced.
+                // After a full outage, no writer is left to have the open chunks fenced.
                 let all = Fault::Outage { rack: None, power: !self.shape.is_relaxed() };
                 let written = Moment { what: Cue::Data, at: None, after_us: self.rng.below(400) };
                 let mut strikes = vec![Strike { cue: Some(written), ..self.strike(0, down, all) }];
@@ -103,8 +103,9 @@ impl Draw<'_> {
         }
     }
 
-    /// A process dies when it has just made a name, or soon after, and its machine loses power when it is back: what the
-    /// first one left to the page cache is gone. Half of the time the names are those of what goes into the quarantine.
+    /// A process crashes at or soon after creating a name, and its machine loses power once it has restarted.
+    /// Whatever the first process left in the page cache is lost. Half of the time the names are those of
+    /// files being quarantined.
     pub(super) fn two_crashes(&mut self) -> Vec<Strike> {
         if self.shape.is_relaxed() {
             return Vec::new();
@@ -123,9 +124,10 @@ impl Draw<'_> {
         ]
     }
 
-    /// A server comes back when its chunks have been copied: there are too many replicas then, and after a while the master
-    /// orders some of them to be dropped. Such orders are carried out late, or hang on their way into the log while another
-    /// server loses what it has; or another one was just started again when they are to be given, and its lists hang.
+    /// A server returns after its chunks were re-replicated, so the master eventually orders surplus replicas
+    /// to be dropped. Those orders are executed late, or hang on their way into the log while another server
+    /// loses its data. Alternatively, another server has just restarted when they are due, and its directory
+    /// listings hang.
     pub(super) fn returns(&mut self) -> Vec<Strike> {
         let away = Fault::Kill { target: self.server() };
         let patience = self.shape.master.dead_after_ms;
@@ -154,8 +156,8 @@ impl Draw<'_> {
         strikes
     }
 
-    /// Of three members one hears nothing, one has its disks replaced, and one is cut off: the two that are left know
-    /// nothing of what was committed.
+    /// Of three replicas, one receives nothing, one has its disk replaced, and one is isolated. The two
+    /// reachable ones know nothing of what was committed.
     pub(super) fn blank_member(&mut self) -> Vec<Strike> {
         let Some(Target::Server(at)) = self.victim.cloned() else { return Vec::new() };
         let lasts = 1_000 + self.rng.below(4_000);
@@ -173,15 +175,16 @@ impl Draw<'_> {
         ]
     }
 
-    /// Of three members two can't hear the master; the third has voted when it loses what it had, its journal, or, under
-    /// `async`, its power. It comes back as another incarnation before one of the others votes: its vote counts no more.
+    /// Two of three replicas cannot reach the master. The third votes, and then loses its data, its journal
+    /// or, in `async` mode, its power. It returns as a new incarnation before either of the others votes, so
+    /// its vote no longer counts.
     pub(super) fn lost_vote(&mut self) -> Vec<Strike> {
         let Some(Target::Server(at)) = self.victim.cloned() else { return Vec::new() };
         if self.rng.chance(1, 3) {
             return self.late_decision(at);
         }
         let gives_up = self.shape.client.append_timeout_ms;
-        // Longer than its time-out no seal waits: the next one begins without votes.
+        // A seal waits no longer than its timeout, and the next attempt starts without votes.
         let lasts = gives_up + 100 + self.rng.below(self.shape.master.seal_timeout_ms);
         let mut others = vec![Target::Primary, Target::Member(1), Target::Member(2)];
         others.remove(self.rng.below(3) as usize);
@@ -202,7 +205,7 @@ impl Draw<'_> {
         if self.shape.is_relaxed() && self.rng.chance(1, 2) {
             strike(0, down, Fault::PowerCut { target });
         } else if self.rng.chance(1, 2) {
-            // Its disks stay, and what it promised on them is void.
+            // Its disks remain, but the lengths that it acknowledged on them are void.
             strike(0, 1, Fault::Flip { target: target.clone(), bits: 1, youngest: false, journals: true });
             strike(500, down, Fault::Kill { target });
         } else {
@@ -212,8 +215,8 @@ impl Draw<'_> {
         strikes
     }
 
-    /// A server is told to drop a chunk, mostly the one that it sealed last, and its syncs hang until what it dropped has been in the
-    /// quarantine for long enough: its journal may not be durable when the drop goes on.
+    /// A server is told to drop a chunk, usually the one that it sealed last, and its syncs hang until the
+    /// quarantine period has passed. Its journal may not be durable when the drop proceeds.
     pub(super) fn hung_drop(&mut self) -> Vec<Strike> {
         if !self.shape.is_relaxed() && self.rng.chance(1, 3) {
             return self.cut_and_dropped();
@@ -225,9 +228,10 @@ impl Draw<'_> {
         vec![Strike { cue, ..self.strike(0, lasts, hangs) }]
     }
 
-    /// A member that the master can't reach has more than the others. It is back when the chunk was copied, is cut to what the
-    /// others have, and told to drop it; its syncs hang before its journal knows of either, and its power goes when one of the
-    /// chunk's files is moved away, and perhaps not the other.
+    /// A replica that the master cannot reach is longer than the others. It returns after the chunk was
+    /// re-replicated, is truncated to the sealed length, and is told to drop the chunk. Its syncs hang before
+    /// its journal records either step, and it loses power when perhaps only one of the chunk's two files has
+    /// been moved.
     fn cut_and_dropped(&mut self) -> Vec<Strike> {
         let place = self.place();
         let target = Target::Server(place);
@@ -252,9 +256,10 @@ impl Draw<'_> {
         strikes
     }
 
-    /// A member dies while it is written to, comes back with less than the others, and is told to copy what they have: so
-    /// slowly that somebody else is told, too, and what it has is to be dropped. Whatever lists showed meanwhile is old news. Or
-    /// its disks fail over the copy, perhaps the one whose journal is to forget what it has.
+    /// A replica's server crashes during a write, returns with a shorter replica, and is told to copy the
+    /// chunk. The copy is so slow that another server is told too, and the first must drop its replica.
+    /// Directory listings made meanwhile are stale. Alternatively, its disks fail during the copy, possibly
+    /// the one whose journal must forget the old replica.
     pub(super) fn stale_copy(&mut self) -> Vec<Strike> {
         let place = self.place();
         let target = Target::Server(place);
@@ -278,8 +283,8 @@ impl Draw<'_> {
         ]
     }
 
-    /// A member that the master can't reach has more than the others, or has synced less; it learns late what the chunk was
-    /// sealed as, and dies over it, or fails to sync.
+    /// A replica that the master cannot reach is longer than the others, or has synced less. It learns of the
+    /// seal late, and crashes or fails to sync while executing it.
     pub(super) fn outrun(&mut self) -> Vec<Strike> {
         let place = self.place();
         let target = Target::Server(place);
@@ -304,7 +309,7 @@ impl Draw<'_> {
         }
         let after = lasts.saturating_sub(100);
         if fails {
-            // The sync that hung succeeds, the one for what was written since does not; the next time it does.
+            // The hung sync succeeds, the sync of later writes fails, and its retry succeeds.
             let errors = sync_errors(target, 500_000, true);
             let fails_for = 5 + self.rng.below(100);
             strikes.push(Strike { cue: cued(Cue::Seal, 0), ..self.strike(after, fails_for, errors) });
@@ -318,7 +323,8 @@ impl Draw<'_> {
         strikes
     }
 
-    /// A server that could not reach the master dies when it can again: what it had said arrives when its successor is there.
+    /// A server that was cut off from the master crashes just after the partition heals. Its earlier messages
+    /// arrive when its next process is running.
     pub(super) fn last_words(&mut self) -> Vec<Strike> {
         let target = self.server();
         let beat = self.shape.master.heartbeat_ms;

@@ -1,11 +1,11 @@
-//! Chunkservers that hardly get on: a disk that crawls, a process that hardly runs, volumes that can't be synced. Nobody may wait for them for
-//! long, and what they promised before counts.
+//! Fault patterns for slow chunkservers: a very slow disk, a starved process, or volumes that cannot be
+//! synced. No other node may wait long for them, and their earlier acknowledgements remain binding.
 
 use super::kind::Draw;
 use crate::nemesis::{Cue, Fault, Target};
 use crate::plan::{Moment, Strike};
 
-/// Draws what goes wrong within `chaos_ms`.
+/// Generates the faults within `chaos_ms`.
 pub(super) fn strikes(draw: &mut Draw<'_>, chaos_ms: u64) -> Vec<Strike> {
     let mut strikes = Vec::new();
     draw.at_ms = draw.rng.below(2_000);
@@ -24,7 +24,7 @@ pub(super) fn strikes(draw: &mut Draw<'_>, chaos_ms: u64) -> Vec<Strike> {
 }
 
 impl Draw<'_> {
-    /// For long enough that others notice.
+    /// Slows a disk down for long enough that other nodes notice.
     fn crawling_disk(&mut self) -> Vec<Strike> {
         let (factor, lasts) = (20 + self.rng.below(380) as u32, 1_000 + self.rng.below(8_000));
         let target = self.server();
@@ -37,9 +37,10 @@ impl Draw<'_> {
         vec![self.strike(0, lasts, Fault::SlowNode { target, each_us })]
     }
 
-    /// What the sync of a whole volume should have saved, and what is written after it, has to outlast a power cut.
+    /// Data that a failed volume sync should have saved, and data written afterwards, must survive a power
+    /// loss.
     fn unsynced_volume(&mut self) -> Vec<Strike> {
-        // Under relaxed durability that is a loss.
+        // With relaxed durability this loses data.
         let target = match self.victim {
             _ if !self.shape.is_relaxed() => self.server(),
             Some(victim) => victim.clone(),
@@ -53,7 +54,8 @@ impl Draw<'_> {
         strikes
     }
 
-    /// A writer loses its connection to a primary whose own disk lags: what it sends again may be under way there still.
+    /// A writer loses its connection to a primary whose disk lags, so the records that it resends may still
+    /// be in flight there.
     fn comes_again(&mut self) -> Vec<Strike> {
         let lags = Fault::StuckSync { target: Target::Primary, names: false };
         let lasts = 300 + self.rng.below(1_500);

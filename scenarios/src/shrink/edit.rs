@@ -1,15 +1,15 @@
-//! What can be taken out of a plan.
+//! Edits that remove steps from a plan.
 
 use std::ops::Range;
 
 use crate::plan::Plan;
 
-/// Users' operations.
+/// Returns the number of user operations.
 pub(super) fn operations(plan: &Plan) -> usize {
     plan.users.iter().map(Vec::len).sum()
 }
 
-/// Without some strikes.
+/// Removes a range of faults.
 pub(super) fn without_strikes(plan: &Plan, range: Range<usize>) -> Plan {
     let mut plan = plan.clone();
     let mut i = 0;
@@ -20,7 +20,7 @@ pub(super) fn without_strikes(plan: &Plan, range: Range<usize>) -> Plan {
     plan
 }
 
-/// Without some operations, counted over all users.
+/// Removes a range of operations, counted across all users.
 pub(super) fn without_operations(plan: &Plan, range: Range<usize>) -> Plan {
     let mut plan = plan.clone();
     let mut i = 0;
@@ -29,7 +29,7 @@ pub(super) fn without_operations(plan: &Plan, range: Range<usize>) -> Plan {
         steps.retain_mut(|step| {
             i += 1;
             let stays = !range.contains(&(i - 1));
-            // What stays keeps its time, as far as that hangs on pauses.
+            // Carry removed pauses over, so that the remaining steps keep their timing as far as possible.
             if stays {
                 step.pause_ms += std::mem::take(&mut owed_ms);
             } else {
@@ -41,7 +41,7 @@ pub(super) fn without_operations(plan: &Plan, range: Range<usize>) -> Plan {
     plan
 }
 
-/// One user alone.
+/// Removes the steps of all other users.
 pub(super) fn only_user(plan: &Plan, user: usize) -> Plan {
     let mut plan = plan.clone();
     for (i, steps) in plan.users.iter_mut().enumerate() {
@@ -52,14 +52,14 @@ pub(super) fn only_user(plan: &Plan, user: usize) -> Plan {
     plan
 }
 
-/// Without one user.
+/// Removes one user's steps.
 pub(super) fn without_user(plan: &Plan, user: usize) -> Plan {
     let mut plan = plan.clone();
     plan.users[user].clear();
     plan
 }
 
-/// The first `1/part` of the time and of each user's steps.
+/// Keeps the first `1/part` of the time and of each user's steps.
 pub(super) fn beginning(plan: &Plan, part: usize) -> Plan {
     let mut plan = plan.clone();
     for steps in &mut plan.users {

@@ -1,9 +1,9 @@
-//! From a plan that breaks a promise to the smallest one that still does: delta debugging
-//! (A. Zeller, R. Hildebrandt, "Simplifying and isolating failure-inducing input", 2002) over a plan's lists, then simpler
-//! values in what is left.
+//! Shrinks a failing plan to a minimal one that still fails. It applies delta debugging (A. Zeller, R.
+//! Hildebrandt, "Simplifying and isolating failure-inducing input", 2002) to the plan's lists, and then
+//! simplifies the remaining values.
 //!
-//! A run with a step less draws other chances, so that a failure may vanish although nothing that it needs was removed.
-//! A candidate that holds is therefore tried in several worlds: the same plan with other seeds.
+//! Removing a step changes the run's random choices, so a failure can vanish although nothing that it needs
+//! was removed. A candidate that passes is therefore tried in several worlds: the same plan with other seeds.
 
 mod edit;
 mod oracle;
@@ -20,85 +20,87 @@ use crate::plan::{Plan, PlanFile};
 use crate::violation::Violation;
 use oracle::Oracle;
 
-/// How much may be spent.
+/// The budget for shrinking.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Runs. The result depends on them alone, not on jobs.
+    /// Maximum number of runs. The result depends on this, but not on `jobs`.
     pub runs: u64,
-    /// Wall time; with it the result depends on the machine's speed.
+    /// A wall-time limit, which makes the result depend on the machine's speed.
     pub within: Option<Duration>,
-    /// Runs at once.
+    /// The number of parallel runs.
     pub jobs: usize,
 }
 
-/// How far it has come.
+/// A progress report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
     /// Runs so far.
     pub runs: u64,
-    /// Faults left.
+    /// The number of faults that remain.
     pub strikes: usize,
-    /// Users' operations left.
+    /// The number of user operations that remain.
     pub operations: usize,
-    /// Chunkservers left.
+    /// The number of chunkservers that remain.
     pub servers: usize,
-    /// What is being tried.
+    /// The current strategy.
     pub trying: &'static str,
 }
 
-/// What is left.
+/// The result of shrinking.
 #[derive(Clone, Debug)]
 pub struct Shrunk {
-    /// The smallest plan, with its defect and the checker that notices.
+    /// The smallest plan, with its mutant and the checker that fails.
     pub file: PlanFile,
-    /// What that checker says of it.
+    /// That checker's violation.
     pub violation: Violation,
-    /// Runs that it took.
+    /// The number of runs used.
     pub runs: u64,
     /// In how many of [`WORLDS`] worlds it fails.
     pub fails_in: u64,
-    /// Whether nothing more could be removed, rather than the budget having run out.
+    /// Whether shrinking ended because nothing more could be removed, and not because the budget ran out.
     pub is_minimal: bool,
-    /// Whether that was the time, not the runs.
+    /// Whether the time limit was reached before the run limit.
     pub out_of_time: bool,
-    /// Candidates that broke a promise without the defect, too, as they were and what they broke: none of them was taken.
+    /// Rejected candidates that also failed without the mutant, with their violations.
     pub suspects: Vec<(Plan, Violation)>,
 }
 
-/// The part of all runs that small plans drawn at random may take each time: what fails in every world needs none of them.
+/// Each round of random sampling may use the run budget divided by this. A plan that fails in every world
+/// needs no sampling.
 const SAMPLES_PART: u64 = 4;
 
-/// Steps beyond which a plan can hardly be minimal.
+/// A plan with more steps than this is unlikely to be minimal.
 const SMALL: usize = 10;
 
-/// Steps up to which a run is so short that it can be tried in more worlds than one.
+/// A plan with at most this many steps is cheap enough to try in several worlds.
 const SHORT: usize = 60;
 
-/// Worlds in which a plan is tried that is to take the best one's place, and in how many of them to fail is enough.
+/// The number of worlds in which a new best plan is tried, and the number of failures that counts as
+/// reliable.
 const STEADY_WORLDS: u64 = 10;
 const STEADY: u64 = 4;
 
-/// How many times as many worlds a step of a larger plan is tried in before it stays.
+/// Maximum multiplier for the number of worlds tried before a larger plan is accepted as minimal.
 const MOST_PATIENCE: u64 = 8;
 
-/// Worlds in which the result is tried.
+/// The number of worlds in which the final plan is tried.
 pub const WORLDS: u64 = 20;
 
-/// Nothing to shrink.
+/// The plan cannot be shrunk.
 #[derive(Debug, Error)]
 pub enum ShrinkError {
-    /// The plan breaks nothing.
+    /// The plan violates no invariant.
     #[error("all promises hold in this run; find a seed that breaks one with `cairn-sim sweep` or `mutants`")]
     Holds,
-    /// It breaks a promise without the defect, too.
+    /// The plan also fails without the mutant.
     #[error("this run breaks a promise without the defect, too ({0}); shrink it without --defect")]
     FailsWithoutDefect(Violation),
 }
 
-/// Shrinks `plan`, which must break a promise with `defect` planted and hold without it.
+/// Shrinks `plan`, which must fail with `defect` enabled and pass without it.
 ///
 /// # Errors
-/// It does not.
+/// The plan does not meet that condition.
 pub fn shrink(
     plan: &Plan,
     defect: Option<Defect>,
@@ -126,13 +128,13 @@ pub fn shrink(
         search.thin("fewer faults", |plan| plan.strikes.len(), edit::without_strikes);
         search.thin("fewer operations", edit::operations, edit::without_operations);
         if search.best.steps() > SMALL {
-            // Stuck on the way down: a smaller plan may be beside it.
+            // The search is stuck in a local minimum, so try random samples.
             search.jump(plan, &mut rng);
             while search.cut_at_random(&mut rng) {}
         }
         search.simplify();
         if search.best == before && !search.is_spent() {
-            // What needs luck may have had none.
+            // A failure that needs luck may just have been unlucky, so retry in more worlds.
             is_minimal = before.steps() <= SMALL || search.patience >= MOST_PATIENCE;
             search.patience *= 2;
         }
@@ -157,7 +159,8 @@ impl Search<'_> {
         self.oracle.runs >= self.limits.runs || self.deadline.is_some_and(|at| Instant::now() >= at)
     }
 
-    /// Worlds in which a candidate is tried: the smaller the plan, the cheaper a run and the more a step matters.
+    /// Returns the number of worlds in which to try a candidate. In a smaller plan, runs are cheaper and each
+    /// step matters more.
     fn worlds(&self) -> u64 {
         let worlds = match self.best.steps() {
             0..=12 => 6,
@@ -167,7 +170,7 @@ impl Search<'_> {
         worlds * self.patience
     }
 
-    /// Takes the first candidate that still fails in one of so many worlds; its number.
+    /// Adopts the first candidate that still fails in one of `worlds` worlds, and returns its index.
     fn take_first(&mut self, worlds: u64, trying: &'static str, candidates: &[Plan]) -> Option<usize> {
         let survivable = self.best.is_survivable();
         for world in 0..worlds {
@@ -192,7 +195,8 @@ impl Search<'_> {
                 && let left = self.limits.runs - self.oracle.runs
                 && let Some((i, plan)) = self.oracle.first_failing(&tried[from..], left, self.deadline)
             {
-                // A plan that gets rarer with every step that is taken out can soon not be made smaller at all.
+                // Reject candidates that fail less reliably. A plan that gets flakier with each removal soon
+                // cannot be shrunk further.
                 let steady = self.steadiness(&plan);
                 if steady >= self.steady {
                     (self.best, self.steady) = (plan, steady);
@@ -204,8 +208,8 @@ impl Search<'_> {
         None
     }
 
-    /// In how many other worlds a plan fails, as far as that matters; of a long one that would take too long, so it passes for as
-    /// steady as the best one.
+    /// Returns in how many other worlds a plan fails, up to `STEADY`. Testing a long plan would take too
+    /// long, so it is assumed to be as reliable as the best one.
     fn steadiness(&mut self, plan: &Plan) -> u64 {
         if plan.steps() > SHORT {
             return self.steady;
@@ -213,7 +217,7 @@ impl Search<'_> {
         self.oracle.fails_in(plan, 1..1 + STEADY_WORLDS).min(STEADY)
     }
 
-    /// Tries small plans cut at random out of `whole`; whether one of them fails.
+    /// Tries small random samples of `whole`, and returns whether one fails.
     fn jump(&mut self, whole: &Plan, rng: &mut Rng) -> bool {
         let steps = self.best.steps();
         let count = self.limits.runs / SAMPLES_PART;
@@ -222,7 +226,8 @@ impl Search<'_> {
         self.take_first(1, "small samples", &samples).is_some()
     }
 
-    /// Takes many steps out at once, wherever they stand: some can only go together. Whether that succeeded.
+    /// Removes many random steps at once, because some can only be removed together. Returns whether that
+    /// succeeded.
     fn cut_at_random(&mut self, rng: &mut Rng) -> bool {
         let count = self.limits.runs / SAMPLES_PART;
         let mut samples: Vec<Plan> = (0..count).map(|_| sample::thinned(&self.best, rng)).collect();
@@ -230,7 +235,7 @@ impl Search<'_> {
         self.take_first(1, "random cuts", &samples).is_some()
     }
 
-    /// First of all the cuts that leave least, while runs are long.
+    /// Tries the largest cuts first, while runs are still long.
     fn cut_boldly(&mut self) {
         loop {
             let plan = &self.best;

@@ -1,4 +1,5 @@
-//! Whether a candidate still fails as the first run did: the same checker complains with the defect, none without it.
+//! Decides whether a candidate still fails like the original run: the same checker fails with the mutant, and
+//! none fails without it.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -13,7 +14,7 @@ use crate::plan::Plan;
 use crate::run::run;
 use crate::violation::Violation;
 
-/// Suspects kept; one is enough to begin with.
+/// Maximum number of suspects to retain. One is enough to start investigating.
 const SUSPECTS: usize = 5;
 
 #[derive(Debug)]
@@ -21,13 +22,13 @@ pub(super) struct Oracle {
     defect: Option<Defect>,
     wanted: Violation,
     jobs: usize,
-    /// So far.
+    /// The number of runs so far.
     pub(super) runs: u64,
-    /// Candidates that fail without the defect, too.
+    /// Candidates that also fail without the mutant.
     pub(super) suspects: Vec<(Plan, Violation)>,
 }
 
-/// What one candidate's runs told.
+/// The outcome of testing one candidate.
 enum Finding {
     Holds,
     Fails,
@@ -45,7 +46,7 @@ impl Oracle {
         Ok(Oracle { defect, wanted, jobs, runs: 2, suspects: Vec::new() })
     }
 
-    /// The first of `candidates` that fails, however many are run at once.
+    /// Returns the first of `candidates` that fails, independently of the number of parallel jobs.
     pub(super) fn first_failing(
         &mut self,
         candidates: &[(usize, Plan)],
@@ -54,7 +55,7 @@ impl Oracle {
     ) -> Option<(usize, Plan)> {
         let candidates = &candidates[..candidates.len().min(runs_left as usize)];
         let failing = AtomicUsize::new(usize::MAX);
-        // Those before the first failure that is known have to be run: one of them may fail as well.
+        // Candidates before the earliest known failure must still run, because one of them may fail too.
         let is_due =
             |i: &usize| *i <= failing.load(Ordering::SeqCst) && deadline.is_none_or(|at| Instant::now() < at);
         let told = parallel::each((0..candidates.len()).take_while(is_due), self.jobs, |i| {
@@ -64,7 +65,7 @@ impl Oracle {
             }
             answer
         });
-        // What was run beyond the first failure depends on the jobs, and so does not count.
+        // Runs after the first failure depend on the number of jobs, so they are not counted.
         for ((number, plan), told) in candidates.iter().zip(told) {
             match told {
                 Finding::Holds => self.runs += 1,
@@ -83,12 +84,12 @@ impl Oracle {
         None
     }
 
-    /// What is found in `plan`.
+    /// Returns the violation that `plan` causes.
     pub(super) fn judge(&self, plan: &Plan) -> Violation {
         first_violation(plan, self.defect).unwrap_or_else(|| self.wanted.clone())
     }
 
-    /// In how many of these worlds the same checker complains.
+    /// Returns in how many of these worlds the same checker fails.
     pub(super) fn fails_in(&mut self, plan: &Plan, worlds: Range<u64>) -> u64 {
         self.runs += worlds.end - worlds.start;
         let fails = |world: u64| {

@@ -1,18 +1,18 @@
-//! Small plans cut at random out of a large one. Removing steps one by one, a failure that needs luck is lost at every step;
-//! a few steps by themselves often need less luck than all together, and a short run can be tried a hundred times in the
-//! time of one long one.
+//! Draws small random samples from a large plan. When steps are removed one by one, a failure that needs luck
+//! can be lost at every step. A few steps alone often need less luck than the whole plan, and a hundred short
+//! runs take as long as one long run.
 
 use cairn_core::rng::Rng;
 
 use super::edit;
 use crate::plan::{Plan, Strike, short};
 
-/// A plan of a few of `plan`'s steps, in a world of its own.
+/// Returns a plan with a few of `plan`'s steps and a new seed.
 pub(super) fn sample(plan: &Plan, rng: &mut Rng) -> Plan {
     let mut small = plan.clone();
     small.seed = rng.u64() >> 16;
     let longest_ms = short::keep_few(&mut small.users, rng);
-    // What is left of the strikes comes while what is left of the operations goes on.
+    // Schedule the remaining faults during the remaining operations.
     if rng.chance(1, 2) {
         neighbours(&mut small.strikes, longest_ms, rng);
     } else {
@@ -23,7 +23,7 @@ pub(super) fn sample(plan: &Plan, rng: &mut Rng) -> Plan {
     small
 }
 
-/// A few strikes, each at a time of its own.
+/// Keeps a few random faults, each at a new random time.
 fn strangers(strikes: &mut Vec<Strike>, longest_ms: u64, rng: &mut Rng) {
     let keep = rng.below(5);
     while strikes.len() as u64 > keep {
@@ -36,7 +36,7 @@ fn strangers(strikes: &mut Vec<Strike>, longest_ms: u64, rng: &mut Rng) {
     }
 }
 
-/// A few strikes that came one after the other, as far apart as they were: they may have been drawn together.
+/// Keeps a few consecutive faults with their spacing, because they may belong to one pattern.
 fn neighbours(strikes: &mut Vec<Strike>, longest_ms: u64, rng: &mut Rng) {
     let count = (1 + rng.below(6) as usize).min(strikes.len());
     let from = rng.below((strikes.len() - count) as u64 + 1) as usize;
@@ -51,12 +51,12 @@ fn neighbours(strikes: &mut Vec<Strike>, longest_ms: u64, rng: &mut Rng) {
     }
 }
 
-/// The plan without some of its steps, each as likely to go as any other, in a world of its own.
+/// Returns the plan with a new seed and a uniformly random subset of its steps removed.
 pub(super) fn thinned(plan: &Plan, rng: &mut Rng) -> Plan {
     let part = 2 + rng.below(7);
     let (strikes, operations) = (plan.strikes.len(), edit::operations(plan));
     let mut thin = Plan { seed: rng.u64() >> 16, ..plan.clone() };
-    // From the last to the first: what is removed moves what follows.
+    // Iterate backwards, because a removal shifts the later indexes.
     for i in (0..strikes).rev().filter(|_| rng.chance(1, part)).collect::<Vec<_>>() {
         thin = edit::without_strikes(&thin, i..i + 1);
     }

@@ -1,4 +1,5 @@
-//! Simpler values in what is left: a smaller cluster, shorter times, smaller files, plainer faults.
+//! Simplifies the values in a shrunk plan: a smaller cluster, shorter times, smaller files and simpler
+//! faults.
 
 use super::{Search, edit};
 use crate::nemesis::Target;
@@ -6,13 +7,14 @@ use crate::plan::{Plan, Strike};
 use crate::workload::generate::Step;
 use crate::workload::operation::{Operation, Storage};
 
-/// Worlds in which simpler values are tried: a plan that needs a value is as short with it.
+/// The number of worlds in which a simpler value is tried. A few suffice, because a rejected simplification
+/// does not make the plan longer.
 const WORLDS: u64 = 2;
 
-/// A change that makes a plan simpler; `None` if there is nothing to change.
+/// A simplification, which returns `None` if there is nothing to change.
 type Edit = fn(&Plan) -> Option<Plan>;
 
-/// All of them, those that make runs cheaper first.
+/// All simplifications, starting with those that make runs cheaper.
 const EDITS: [(&str, Edit); 15] = [
     ("shorter chaos", |p| edited(p, shorten_chaos)),
     ("half the chaos", |p| edited(p, |p| p.chaos_ms /= 2)),
@@ -42,7 +44,7 @@ fn edited(plan: &Plan, edit: impl Fn(&mut Plan)) -> Option<Plan> {
 impl Search<'_> {
     pub(super) fn simplify(&mut self) {
         for (trying, edit) in EDITS {
-            // Each as long as it goes on.
+            // Repeat each simplification for as long as the plan still fails.
             while let Some(plan) = edit(&self.best)
                 && self.take_first(WORLDS, trying, &[plan]).is_some()
             {}
@@ -56,7 +58,7 @@ impl Search<'_> {
         }
     }
 
-    /// A server less, or a user's place taken by another.
+    /// Tries to remove a server, or to move a user into an idle user's slot.
     fn shape_once(&mut self) -> Option<usize> {
         let plan = &self.best;
         let mut candidates: Vec<Plan> =
@@ -89,7 +91,7 @@ impl Search<'_> {
     }
 }
 
-/// Chaos ends with the last strike.
+/// Ends fault injection with the last fault.
 fn shorten_chaos(plan: &mut Plan) {
     let end = plan.strikes.iter().map(|s| s.at_ms + s.for_ms + 1).max().unwrap_or(0);
     plan.chaos_ms = plan.chaos_ms.min(end);
@@ -101,7 +103,7 @@ fn hurry(plan: &mut Plan) {
     plan.users.iter_mut().flatten().for_each(|s| s.pause_ms /= 2);
 }
 
-/// All files stored in one way, made from the first.
+/// Gives all files the same storage options, derived from the first.
 fn store_alike(plan: &mut Plan, make: impl Fn(&Storage) -> Storage) {
     let Some(one) = plan.shape.storages.first().map(make) else { return };
     plan.shape.storages = vec![one];
@@ -124,7 +126,7 @@ fn without_server(plan: &Plan, gone: usize) -> Plan {
     plan
 }
 
-/// The last user, in the place of one that does nothing; a last one that does nothing goes.
+/// Moves the last user into the slot of an idle one, or removes the last user if that is the idle one.
 fn moved_up(plan: &Plan, to: usize) -> Plan {
     let mut plan = plan.clone();
     let last = plan.users.len() - 1;
@@ -163,7 +165,7 @@ fn lengths(plan: &mut Plan, change: fn(u32) -> u32) {
     plan.users.iter_mut().flatten().for_each(|step| length_of(&mut step.operation, change));
 }
 
-/// Only ever shorter.
+/// Changes a file's length, but never increases it.
 fn length_of(operation: &mut Operation, change: fn(u32) -> u32) {
     if let Operation::Put { content, .. } | Operation::Abandon { content, .. } = operation {
         content.length = content.length.min(change(content.length));
@@ -216,7 +218,7 @@ mod tests {
     #[test]
     fn an_idle_user_gives_its_place_away() {
         let mut plan = edit::without_user(&Plan::draw(1, Profile::All), 0);
-        // Those who meet in the shared directory have no homes.
+        // Users of the shared directory have no home directories.
         plan.users.truncate(plan.shape.users);
         let moved = moved_up(&plan, 0);
         assert_eq!(moved.users.len(), plan.users.len() - 1);

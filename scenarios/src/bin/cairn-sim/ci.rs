@@ -1,4 +1,4 @@
-//! `cairn-sim ci`: the storms that every change has to survive.
+//! `cairn-sim ci`: runs the fixed set of seeds that every change must pass.
 
 use std::io::Write as _;
 
@@ -9,12 +9,13 @@ use crate::{shared, sweep};
 
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
-    /// Runs at once [default: one for each processor].
+    /// Number of parallel runs [default: one per CPU].
     #[arg(long)]
     jobs: Option<usize>,
 }
 
-/// Whether every promise held, and all that nobody uses has its reason.
+/// Returns whether all invariants held. Fails if a request or record type went unused and `UNREACHED` gives
+/// no reason.
 pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
     let mut held = true;
     for &(profile, first, seeds) in CI {

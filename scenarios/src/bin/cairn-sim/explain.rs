@@ -1,4 +1,4 @@
-//! `cairn-sim explain`: one run as a page for a browser.
+//! `cairn-sim explain`: writes an HTML page that explains one run.
 
 use std::io::Write as _;
 use std::path::PathBuf;
@@ -19,7 +19,7 @@ pub(crate) struct Arguments {
     output: Option<PathBuf>,
 }
 
-/// Writes the page, whether promises held or not.
+/// Writes the page, whether or not the invariants held.
 pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
     let file = a.which.load()?;
     let run = Run::of(&file.plan, shared::planted(file.defect())?);

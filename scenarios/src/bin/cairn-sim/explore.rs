@@ -1,4 +1,4 @@
-//! `cairn-sim explore`: every order of events of a small scope.
+//! `cairn-sim explore`: checks every order of events in small models.
 
 use std::io::Write as _;
 
@@ -9,24 +9,24 @@ use crate::shared;
 
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
-    /// Only this scope [default: all].
+    /// Check only this model [default: all].
     #[arg(long)]
     scope: Option<String>,
-    /// End a scope after so many different states.
+    /// Stop checking a model after this many distinct states.
     #[arg(long, default_value_t = 100_000_000)]
     states: u64,
-    /// Plant this defect: a counterexample is then what is expected.
+    /// Enable this mutant; the command then succeeds only if it finds a counterexample.
     #[arg(long)]
     defect: Option<String>,
     /// Print the outcomes as JSON.
     #[arg(long)]
     json: bool,
-    /// List the scopes and what is in them.
+    /// List the models with their descriptions.
     #[arg(long)]
     list: bool,
 }
 
-/// Whether all went as it must: no promise broken, or with a planted defect one that is.
+/// Returns whether the outcome is as expected: no counterexample without a mutant, and one with a mutant.
 pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
     if a.list {
         for scope in SCOPES {

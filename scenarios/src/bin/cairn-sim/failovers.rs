@@ -1,4 +1,4 @@
-//! `cairn-sim failovers`: how long a cluster is without a leader that can do its work.
+//! `cairn-sim failovers`: measures how long writes are unavailable after the leader fails.
 
 use std::io::Write as _;
 
@@ -8,21 +8,21 @@ use crate::shared;
 
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
-    /// How many leaders die in each way.
+    /// Number of leader failures of each kind.
     #[arg(long, default_value_t = 1_000)]
     deaths: u64,
-    /// How many masters there are.
+    /// Number of masters.
     #[arg(long, default_value_t = 3, value_parser = clap::builder::RangedU64ValueParser::<usize>::new().range(3..=9))]
     masters: usize,
-    /// Worlds at once [default: one for each processor].
+    /// Number of parallel simulations [default: one per CPU].
     #[arg(long)]
     jobs: Option<usize>,
-    /// Print the figures as JSON.
+    /// Print the results as JSON.
     #[arg(long)]
     json: bool,
 }
 
-/// Always true: a measure, and no test.
+/// Always returns true, because this is a measurement and not a test.
 pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
     let mut all = Vec::new();
     for death in Death::EACH {

@@ -1,4 +1,4 @@
-//! `cairn-sim hashes`: what two builds, or two machines, can be compared by.
+//! `cairn-sim hashes`: prints trace hashes, for comparing builds or machines.
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -12,21 +12,21 @@ use crate::shared;
 
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
-    /// How many seeds.
+    /// Number of seeds.
     #[arg(long, default_value_t = 20)]
     seeds: u64,
     /// The first seed.
     #[arg(long, default_value_t = 1)]
     first: u64,
-    /// Runs at once [default: one for each processor].
+    /// Number of parallel runs [default: one per CPU].
     #[arg(long)]
     jobs: Option<usize>,
-    /// Which storm.
+    /// The fault profile.
     #[arg(long, default_value_t)]
     profile: Profile,
 }
 
-/// Always true: what the hashes are compared with is elsewhere.
+/// Always returns true; the caller compares the hashes.
 pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
     let what = Sweep { first: a.first, seeds: a.seeds, jobs: shared::jobs(a.jobs), profile: a.profile };
     let hashes = Mutex::new(BTreeMap::new());

@@ -1,4 +1,4 @@
-//! Storms over simulated clusters, from the command line. One file for each subcommand.
+//! The simulator's command line. Each subcommand has its own module.
 
 mod ci;
 mod explain;
@@ -18,7 +18,8 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
-/// Runs Cairn's real machines in a simulated world in which everything goes wrong, and checks every promise.
+/// Runs Cairn's production state machines in a deterministic simulation, injects faults, and checks all
+/// invariants.
 #[derive(Parser)]
 #[command(name = "cairn-sim", version)]
 struct Arguments {
@@ -28,27 +29,28 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Run many seeds; each is another cluster, workload and storm.
+    /// Run many seeds, each with a different cluster, workload and set of faults.
     Sweep(sweep::Arguments),
-    /// Run the storms that every change has to survive, and tell what none of them reaches.
+    /// Run the fixed set of seeds that CI uses, and report what they do not cover.
     Ci(ci::Arguments),
-    /// Run one seed and print its whole trace, then what was broken.
+    /// Run one seed and print its trace, followed by any violations.
     Replay(replay::Arguments),
     /// Print the plan of a seed as JSON that `replay --plan` takes.
     Plan(plan::Arguments),
-    /// Remove faults and operations from a run that breaks a promise until a minimal plan is left.
+    /// Reduce a failing run to a minimal plan by removing faults and operations.
     Shrink(shrink::Arguments),
-    /// Run once and write a page that explains what happened, for a browser.
+    /// Run one seed and write an HTML page that explains what happened.
     Explain(explain::Arguments),
-    /// Print the hash of each seed's trace: the same on every machine, in every build, with any number of jobs.
+    /// Print the hash of each seed's trace, which is independent of the machine, the build and the number of
+    /// jobs.
     Hashes(hashes::Arguments),
-    /// Explore small scopes to the end: the real machines, in every order of events.
+    /// Run the model checker: try every order of events in small models of the production state machines.
     Explore(explore::Arguments),
-    /// Let leaders of several masters die, and print for how long nobody could change anything.
+    /// Kill the leaders of highly available clusters, and print how long writes were unavailable.
     Failovers(failovers::Arguments),
-    /// Plant each known defect and see whether the checkers catch it.
+    /// Enable each hand-written mutant and check that the checkers detect it.
     Mutants(mutants::Arguments),
-    /// Plant mistakes by rule, one line each, and see whether tests or storms notice them.
+    /// Generate one-line mutants and check whether unit tests or simulation runs detect them.
     Mistakes(mistakes::Arguments),
 }
 
@@ -57,9 +59,9 @@ fn main() -> ExitCode {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::from(1),
         Err(error) => {
-            // A reader that went away has seen enough; but what was not run is no success.
+            // A broken pipe needs no message, but an incomplete run must not count as a success.
             if !is_broken_pipe(&error) {
-                // The terminal may be gone; there is nobody else to tell.
+                // If stderr is closed too, the error cannot be reported.
                 let _ = writeln!(std::io::stderr(), "cairn-sim: {error:#}");
             }
             ExitCode::from(2)
@@ -71,7 +73,7 @@ fn is_broken_pipe(error: &anyhow::Error) -> bool {
     error.chain().filter_map(|cause| cause.downcast_ref::<Error>()).any(|e| e.kind() == ErrorKind::BrokenPipe)
 }
 
-/// Whether all went as it must.
+/// Runs a subcommand and returns whether its checks passed.
 fn execute(command: Command) -> anyhow::Result<bool> {
     match command {
         Command::Sweep(arguments) => sweep::execute(arguments),

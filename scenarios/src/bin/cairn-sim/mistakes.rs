@@ -1,4 +1,4 @@
-//! `cairn-sim mistakes`: whether anybody would notice if a line were wrong.
+//! `cairn-sim mistakes`: mutation testing with generated one-line mutants.
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -11,38 +11,38 @@ use crate::shared;
 
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
-    /// Sources and folders in which lines are to be wrong, such as core/src/client.
+    /// Source files and folders to mutate, such as core/src/client.
     #[arg(required = true)]
     places: Vec<PathBuf>,
-    /// How many mistakes.
+    /// Number of mutants.
     #[arg(long, default_value_t = 100)]
     count: usize,
-    /// Another draw of mistakes.
+    /// Seed that selects the sample of mutants.
     #[arg(long, default_value_t = 1)]
     draw: u64,
-    /// Storms for each mistake at the most.
+    /// Maximum number of simulation runs per mutant.
     #[arg(long, default_value_t = 16)]
     seeds: u64,
     /// The first seed.
     #[arg(long, default_value_t = 1)]
     first: u64,
-    /// Which storm [default: that of several masters for what they decide on, `cold` for parity, else the general one].
+    /// The fault profile [default: `masters` for consensus code, `cold` for erasure coding, otherwise `all`].
     #[arg(long)]
     profile: Option<Profile>,
-    /// Mistakes tried at once [default: one for each processor].
+    /// Number of mutants to test in parallel [default: one per CPU].
     #[arg(long)]
     jobs: Option<usize>,
     /// Print the verdicts as JSON.
     #[arg(long)]
     json: bool,
-    /// Only list the mistakes.
+    /// Only list the mutants.
     #[arg(long)]
     list: bool,
 }
 
-/// Always true: how many are noticed is a figure.
+/// Always returns true, because the detection rate is a measurement.
 pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
-    // Some will not compile.
+    // Draw extra mutants, because some will not compile.
     let mistakes = draw(&a.places, a.count.saturating_mul(3).div_ceil(2), a.draw)?;
     let mut out = std::io::stdout();
     if a.list {
@@ -57,7 +57,7 @@ pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
     let trial = Trial { first: a.first, seeds: a.seeds, profile: a.profile, jobs: shared::jobs(a.jobs) };
     let verdicts = trial.of(&copy, |verdict| {
         if !a.json {
-            // A closed pipe shows when the table is printed.
+            // A closed pipe is reported when the table is printed.
             let _ = print_verdict(verdict);
         }
     })?;

@@ -1,4 +1,4 @@
-//! `cairn-sim mutants`: planted defects.
+//! `cairn-sim mutants`: mutation testing with the hand-written mutants.
 
 use std::io::Write as _;
 
@@ -11,31 +11,31 @@ use crate::shared;
 
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
-    /// Seeds for each defect at the most.
+    /// Maximum number of seeds per mutant.
     #[arg(long, default_value_t = 1_000)]
     seeds: u64,
     /// The first seed.
     #[arg(long, default_value_t = 1)]
     first: u64,
-    /// Defects hunted at once [default: one for each processor].
+    /// Number of mutants to test in parallel [default: one per CPU].
     #[arg(long)]
     jobs: Option<usize>,
-    /// Only these defects.
+    /// Test only these mutants.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
-    /// Only under this storm [default: for half of the seeds the defect's own, then the general one].
+    /// Use only this fault profile [default: the mutant's own profile for half of the seeds, then `all`].
     #[arg(long)]
     profile: Option<Profile>,
     /// Print the verdicts as JSON.
     #[arg(long)]
     json: bool,
-    /// List the defects, and say which don't fit the sources.
+    /// List the mutants, and report those that no longer apply to the sources.
     #[arg(long)]
     list: bool,
-    /// Only build the copy of the sources that has the defects.
+    /// Only build the copy of the sources that contains the mutants.
     #[arg(long, conflicts_with = "list")]
     build: bool,
-    /// Run the tests that defects name, and without --only all that need planted defects.
+    /// Run the unit tests that mutants name and, without --only, all other tests that need mutants.
     #[arg(long, conflicts_with_all = ["list", "build"])]
     tests: bool,
 }
@@ -47,7 +47,7 @@ struct Summary {
     median_runs: u64,
 }
 
-/// Whether every defect was caught.
+/// Returns whether every mutant was detected.
 pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
     if a.list {
         return list();
@@ -72,7 +72,7 @@ pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
     }
     let verdicts = hunt_all(&defects, a.profile, a.first, a.seeds, shared::jobs(a.jobs), |verdict| {
         if !a.json {
-            // A closed pipe shows when the summary is printed.
+            // A closed pipe is reported when the summary is printed.
             let _ = print_verdict(verdict);
         }
     });
@@ -86,7 +86,8 @@ pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
     Ok(caught == defects.len())
 }
 
-/// Whether each defect makes its test fail. Without any: all that name one, and then the simulator's tests.
+/// Returns whether each mutant makes its named test fail. If `only` is empty, checks every mutant that names
+/// a test and then runs the simulator's tests.
 fn tests(only: Vec<Defect>) -> anyhow::Result<bool> {
     let all: Vec<Defect> = Defect::all().filter(|defect| defect.test().is_some()).collect();
     let defects = if only.is_empty() { &all } else { &only };
@@ -101,7 +102,7 @@ fn tests(only: Vec<Defect>) -> anyhow::Result<bool> {
     }
 }
 
-/// Whether all of them fit the sources.
+/// Lists the mutants and returns whether all of them apply to the sources.
 fn list() -> anyhow::Result<bool> {
     let mut out = std::io::stdout().lock();
     for defect in Defect::all() {

@@ -1,4 +1,4 @@
-//! `cairn-sim plan`: a run as data.
+//! `cairn-sim plan`: writes the plan of a seed as JSON.
 
 use std::io::Write as _;
 use std::path::PathBuf;
@@ -11,13 +11,13 @@ use crate::shared;
 
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
-    /// The seed.
+    /// The seed that generates the plan.
     #[arg(long)]
     seed: u64,
-    /// Which storm.
+    /// The fault profile.
     #[arg(long, default_value_t)]
     profile: Profile,
-    /// Plant this defect when the plan is replayed.
+    /// Enable this mutant when the plan is replayed.
     #[arg(long)]
     defect: Option<String>,
     /// Write the plan to this file.
@@ -25,7 +25,7 @@ pub(crate) struct Arguments {
     output: Option<PathBuf>,
 }
 
-/// Always true: nothing can be broken by a plan that is not carried out.
+/// Always returns true, because the plan is not run.
 pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
     if let Some(name) = &a.defect {
         shared::defect_called(name)?;

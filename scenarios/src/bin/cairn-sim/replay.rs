@@ -1,4 +1,4 @@
-//! `cairn-sim replay`: one run, in full.
+//! `cairn-sim replay`: runs one seed or plan and prints its trace.
 
 use std::io::Write as _;
 
@@ -21,30 +21,30 @@ pub(crate) struct Arguments {
     filter: Only,
 }
 
-/// Which lines to print. What is done to the world is always among them.
+/// Filters for the trace. Injected faults are always printed.
 #[derive(clap::Args)]
 struct Only {
-    /// Only lines of this node and of its conversations.
+    /// Print only the events of this node and the messages to or from it.
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
-    /// Only lines about this chunk.
+    /// Print only the lines about this chunk.
     #[arg(long, value_name = "NUMBER")]
     chunk: Option<u64>,
-    /// Only lines about this file or directory.
+    /// Print only the lines about this file or directory.
     #[arg(long, value_name = "PATH")]
     file: Option<String>,
-    /// Only lines of this client and of its conversations.
+    /// Print only the events of this client and the messages to or from it.
     #[arg(long, value_name = "NUMBER")]
     client: Option<usize>,
-    /// Only lines from this simulated second on.
+    /// Print only the lines from this simulated second on.
     #[arg(long, value_name = "SECOND")]
     from: Option<f64>,
-    /// Only lines until this simulated second.
+    /// Print only the lines up to this simulated second.
     #[arg(long, value_name = "SECOND")]
     to: Option<f64>,
 }
 
-/// Whether every promise held.
+/// Returns whether all invariants held.
 pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
     let file = a.which.load()?;
     let Only { node, chunk, file: path, client, from, to } = a.filter;

@@ -1,4 +1,4 @@
-//! What several subcommands need.
+//! Helpers and arguments shared by several subcommands.
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ use scenarios::defects::{Defect, PLANTED, cargo};
 use scenarios::plan::{Plan, PlanFile};
 use scenarios::profile::Profile;
 
-/// Runs at once: as many as asked for, or one for each processor.
+/// Returns the requested number of parallel jobs, or by default one per CPU.
 pub(crate) fn jobs(asked: Option<usize>) -> usize {
     asked.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from))
 }
@@ -20,7 +20,7 @@ pub(crate) fn print_json<T: serde::Serialize>(value: &T) -> anyhow::Result<()> {
     writeln!(out).context("writing the result")
 }
 
-/// The defect called `name`.
+/// Looks up a mutant by name.
 pub(crate) fn defect_called(name: &str) -> anyhow::Result<Defect> {
     Defect::by_name(name).with_context(|| {
         let names: Vec<_> = Defect::all().map(|d| d.name()).collect();
@@ -28,7 +28,7 @@ pub(crate) fn defect_called(name: &str) -> anyhow::Result<Defect> {
     })
 }
 
-/// What is to be planted, by a program that can.
+/// Returns `defect`, after switching to the build that contains the mutants if one is requested.
 pub(crate) fn planted(defect: Option<Defect>) -> anyhow::Result<Option<Defect>> {
     if defect.is_some() {
         need_defects()?;
@@ -36,38 +36,38 @@ pub(crate) fn planted(defect: Option<Defect>) -> anyhow::Result<Option<Defect>> 
     Ok(defect)
 }
 
-/// Goes on in the program that has the defects, unless this is it.
+/// Re-executes the command in the build that contains the mutants, unless this is that build.
 pub(crate) fn need_defects() -> anyhow::Result<()> {
     if PLANTED { Ok(()) } else { Err(cargo::hand_over()) }
 }
 
-/// Writes a file whole.
 pub(crate) fn write_file(path: &Path, text: &str) -> anyhow::Result<()> {
     std::fs::write(path, text).with_context(|| format!("writing {}", path.display()))
 }
 
-/// Which run is meant: a seed's, or one whose plan is in a file.
+/// Selects a run, either by seed or by plan file.
 #[derive(clap::Args)]
 pub(crate) struct Which {
-    /// The seed.
+    /// The seed that generates the run.
     #[arg(long)]
     seed: Option<u64>,
-    /// Which storm.
+    /// The fault profile.
     #[arg(long, default_value_t)]
     profile: Profile,
-    /// Run the plan in this file, with the defect that it names.
+    /// Run the plan in this file, with the mutant that it names.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["seed", "profile"])]
     plan: Option<PathBuf>,
-    /// Plant this defect; `none` takes a file's defect away.
+    /// Enable this mutant; `none` disables the mutant that the plan file names.
     #[arg(long)]
     defect: Option<String>,
-    /// Run the same story in another world: a plan is told to fail in so many of 20.
+    /// Run the same plan in another world, which has different latencies and other random details. Failure
+    /// rates refer to worlds 0 to 19.
     #[arg(long, value_name = "NUMBER", default_value_t = 0)]
     world: u64,
 }
 
 impl Which {
-    /// The plan, and the defect's name with it.
+    /// Loads or generates the plan, together with the name of its mutant.
     pub(crate) fn load(&self) -> anyhow::Result<PlanFile> {
         let mut file = match (&self.plan, self.seed) {
             (Some(path), _) => PlanFile::load(path)?,
@@ -83,7 +83,7 @@ impl Which {
         Ok(file)
     }
 
-    /// The same as arguments of a command.
+    /// Formats the selection as command-line arguments.
     pub(crate) fn to_arguments(&self) -> String {
         let mut text = match (&self.plan, self.seed) {
             (Some(path), _) => format!("--plan {}", path.display()),

@@ -1,4 +1,4 @@
-//! `cairn-sim shrink`: from a red seed to a minimal plan.
+//! `cairn-sim shrink`: reduces a failing run to a minimal plan.
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -17,28 +17,28 @@ use crate::shared::{self, Which};
 pub(crate) struct Arguments {
     #[command(flatten)]
     which: Which,
-    /// Hunt these defects (`all`: each one there is) with so many --seeds each, and shrink every catch.
+    /// Find a failing seed for each of these mutants (or `all`) within --seeds runs, and shrink it.
     #[arg(long, value_delimiter = ',', value_name = "DEFECTS", conflicts_with_all = ["seed", "plan", "defect"])]
     mutants: Vec<String>,
-    /// Seeds for each defect, with --mutants.
+    /// Maximum number of seeds per mutant, with --mutants.
     #[arg(long, default_value_t = 40)]
     seeds: u64,
-    /// Runs to spend; the result depends on this number, never on --jobs.
+    /// Maximum number of runs; the result depends on this number, never on --jobs.
     #[arg(long, default_value_t = 2_000)]
     runs: u64,
-    /// Minutes to spend at most; the result then depends on the machine's speed.
+    /// Time limit in minutes; the result then depends on the machine's speed.
     #[arg(long)]
     minutes: Option<f64>,
-    /// Runs at once [default: one for each processor].
+    /// Number of parallel runs [default: one per CPU].
     #[arg(long)]
     jobs: Option<usize>,
-    /// Write the minimal plan here [default: shrunk-SEED.json, with the defect's name if there is one]; with --mutants a
-    /// directory for all of them.
+    /// Write the minimal plan here [default: shrunk-SEED.json, with the mutant's name if there is one]; with
+    /// --mutants, the directory for all plans.
     #[arg(short, long, value_name = "FILE")]
     output: Option<PathBuf>,
 }
 
-/// Whether a minimal plan was written.
+/// Returns whether a minimal plan was written.
 pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
     let limits = a.limits()?;
     if !a.mutants.is_empty() {
@@ -86,7 +86,7 @@ fn watched(file: &PlanFile, limits: Limits) -> Result<Shrunk, ShrinkError> {
     shrunk
 }
 
-/// Whether all were caught and shrunk.
+/// Returns whether every mutant was detected and its run shrunk.
 fn mutants(a: &Arguments, limits: Limits) -> anyhow::Result<bool> {
     let directory = a.output.clone().unwrap_or_else(|| "shrunk".into());
     std::fs::create_dir_all(&directory).with_context(|| format!("making {}", directory.display()))?;
@@ -139,7 +139,7 @@ fn mutants(a: &Arguments, limits: Limits) -> anyhow::Result<bool> {
     Ok(all_steps.len() == defects.len())
 }
 
-/// Keeps a plan that broke a promise without its defect, too.
+/// Saves the first candidate plan that also violated an invariant without the mutant.
 fn keep_suspect(shrunk: &Shrunk, path: &Path) -> anyhow::Result<()> {
     let Some((plan, violation)) = shrunk.suspects.first() else { return Ok(()) };
     let mut file = PlanFile::new(plan.clone());

@@ -1,4 +1,4 @@
-//! `cairn-sim sweep`: many seeds.
+//! `cairn-sim sweep`: runs many seeds and prints a summary.
 
 use std::io::Write as _;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,40 +13,42 @@ use crate::shared;
 
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
-    /// How many seeds.
+    /// Number of seeds.
     #[arg(long, default_value_t = 100)]
     seeds: u64,
     /// The first seed.
     #[arg(long, default_value_t = 1)]
     first: u64,
-    /// Runs at once [default: one for each processor].
+    /// Number of parallel runs [default: one per CPU].
     #[arg(long)]
     jobs: Option<usize>,
-    /// Which storm: calm, crashes, power, partitions, late, flips, disk, operators, masters, old-disks, tired, cold, short, hosts, kept or all.
+    /// The fault profile: calm, crashes, power, partitions, late, flips, disk, operators, masters, old-disks,
+    /// slow, cold, short, hosts, kept or all.
     #[arg(long, default_value_t)]
     profile: Profile,
     /// Print the summary as JSON.
     #[arg(long)]
     json: bool,
-    /// Print how often each mark was reached, not only the rarest.
+    /// Print the counts of all coverage marks, not only the rarest.
     #[arg(long)]
     marks: bool,
-    /// Fail if a mark is not reached; always so for 2,000 seeds of the general storm and more.
+    /// Fail if a coverage mark is not reached; implied by 2,000 or more seeds of the profile `all`.
     #[arg(long)]
     require_marks: bool,
 }
 
-/// So many seeds of the general storm must reach every mark.
+/// A sweep of at least this many seeds of the profile `all` must reach every coverage mark.
 const MARKS_AFTER: u64 = 2_000;
 
-/// So many marks are told of, those that were reached least often.
+/// The number of least-reached coverage marks that the summary lists.
 const RAREST: usize = 12;
 
-/// A sweep of so many seeds says in a log, where there is no bar, after each of so many parts how far it is.
+/// Without a progress bar, a sweep of at least `LONG_SWEEP` seeds logs its progress after each of `PARTS`
+/// equal fractions.
 const LONG_SWEEP: u64 = 100;
 const PARTS: u64 = 10;
 
-/// Whether every promise held.
+/// Returns whether all invariants held.
 pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
     let what = Sweep { first: a.first, seeds: a.seeds, jobs: shared::jobs(a.jobs), profile: a.profile };
     let demanding = a.require_marks || a.profile == Profile::All && a.seeds >= MARKS_AFTER;
@@ -67,7 +69,7 @@ pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
     Ok(summary.failing.is_empty())
 }
 
-/// Runs storms and prints how they went. Whether every promise held.
+/// Runs a sweep, prints its summary, and returns whether all invariants held.
 pub(crate) fn told(what: Sweep) -> anyhow::Result<bool> {
     let summary = watched(what);
     print_summary(&summary, what.profile, RAREST)?;
@@ -86,7 +88,8 @@ fn watched(what: Sweep) -> Summary {
         if !report.violations.is_empty() {
             failing.fetch_add(1, Ordering::Relaxed);
             let first = report.violations.first().map_or("a promise", |violation| violation.checker.as_str());
-            // A bar without a terminal swallows lines, and whoever reads a log wants them while the sweep goes on.
+            // Without a terminal the progress bar discards lines, but a log should show failures while the
+            // sweep is running.
             bar.suspend(|| drop(writeln!(std::io::stderr(), "seed {} broke {first}", report.seed)));
         }
         let failing = failing.load(Ordering::Relaxed);
