@@ -18,31 +18,31 @@ pub const CI: &[(Profile, u64, u64)] =
 
 /// Requests and log records that CI's runs need not reach, each with the reason.
 pub const UNREACHED: &[(&str, &str)] = &[
-    ("record.Adopt", "earlier releases wrote it; `catalog::tests` has it"),
+    ("record.Adopt", "only earlier releases wrote it; covered by `catalog::tests`"),
     ("record.BorrowSnapshot", BORROWED),
-    ("record.ForgetServer", "a server has to be away for days; `master::tests::service` has it"),
+    ("record.ForgetServer", "a server must be offline for days; covered by `master::tests::service`"),
     ("record.Invite", MEMBERS),
     ("record.Join", MEMBERS),
     ("record.Revoke", MEMBERS),
-    ("record.SetMemoryOnly", "each simulated chunkserver has a disk; `master::tests::classes` has it"),
-    ("record.SetModified", "programs use SetAttributes; `catalog::tests` has it"),
-    ("record.SkipChunkIds", "needs `--accept-backup` during a partition; `directed::split_brain` has it"),
-    ("record.Tell", "a clock has to be right for an hour; `catalog::tests::members` has it"),
-    ("request.AddMaster", "every storm with several masters begins with it, before anything is counted"),
-    ("request.AskCleaning", "only daemons heed it; `cli::secure` has it"),
+    ("record.SetMemoryOnly", "every simulated chunkserver has a disk; covered by `master::tests::classes`"),
+    ("record.SetModified", "clients use SetAttributes; covered by `catalog::tests`"),
+    ("record.SkipChunkIds", "needs `--accept-backup` during a partition; covered by `directed::split_brain`"),
+    ("record.Tell", "a clock must be correct for an hour; covered by `catalog::tests::members`"),
+    ("request.AddMaster", "sent at the start of every run with several masters, before counting begins"),
+    ("request.AskCleaning", "only the daemons act on it; covered by `cli::secure`"),
     ("request.BorrowSnapshot", BORROWED),
-    ("request.CheckClass", "the checker of classes looks at the disks; `master::tests::classes` has it"),
+    ("request.CheckClass", "the storage class checker inspects the disks; covered by `master::tests::classes`"),
     ("request.Invite", MEMBERS),
     ("request.Join", MEMBERS),
-    ("request.ListClasses", "the checker of classes asks the catalog itself"),
+    ("request.ListClasses", "the storage class checker reads the catalog directly"),
     ("request.ListMembers", MEMBERS),
-    ("request.RemoveMaster", "lost masters are taken out in storms of old disks, of which CI has a few"),
+    ("request.RemoveMaster", "lost masters are removed in outdated-disk runs, of which CI has only a few"),
     ("request.Revoke", MEMBERS),
-    ("request.SetModified", "programs use SetAttributes; `catalog::tests` has it"),
+    ("request.SetModified", "clients use SetAttributes; covered by `catalog::tests`"),
 ];
 const BORROWED: &str =
-    "only `cairn cp --at-once` asks; `catalog::tests::restores` and `cli::snapshots` have it";
-const MEMBERS: &str = "members of simulated clusters have joined before; `cli::invitations` has others join";
+    "only `cairn cp --at-once` sends it; covered by `catalog::tests::restores` and `cli::snapshots`";
+const MEMBERS: &str = "simulated principals have already joined; covered by `cli::invitations`";
 
 static USED: Mutex<BTreeMap<(&str, &str), u64>> = Mutex::new(BTreeMap::new());
 

@@ -125,13 +125,13 @@ async fn gaps(world: &World, shape: &Shape, death: Death, count: u64) -> Result<
         death.strike(&cluster, &leader);
         while death == Death::Servers && cluster.leader() == leader {
             if world.now().since(died) > GIVEN_UP {
-                return Err(format!("{leader} still leads without chunkservers after 60 s"));
+                return Err(format!("{leader} is still the leader after 60 s without chunkservers"));
             }
             world.sleep(Span::from_ms(10)).await;
         }
         let path = format!("/after-{round}");
         let change = MasterRequest::Mkdir { path, parents: false, mode: 0o755 };
-        master(&cluster.clients[0], change).await.map_err(|error| format!("death {round}: {error}"))?;
+        master(&cluster.clients[0], change).await.map_err(|error| format!("failure {round}: {error}"))?;
         gaps.push(world.now().since(died));
         death.undo(&cluster, &leader);
     }

@@ -15,7 +15,7 @@ const PURGE_DELAY: c_int = 15;
 /// Makes the allocator retain memory between runs, in large pages if the kernel has them. This yields about
 /// 20% more inputs per CPU second. A purge delay would not work, because the allocator also reads madsim's
 /// clock.
-#[allow(unsafe_code, reason = "the allocator's options can be set only so, or by the environment")]
+#[allow(unsafe_code, reason = "allocator options can be set only by this call or the environment")]
 pub(crate) fn keep() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {

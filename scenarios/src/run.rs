@@ -279,7 +279,7 @@ async fn story(world: World, plan: Plan, violations: Violations, watch: impl FnO
         let trashed = trash::prepare(&cluster, &violations).await;
         let older = if alone { older_log::prepare(&cluster, plan.seed) } else { None };
         if !everybody_down(&cluster, plan.shape.is_relaxed()).await {
-            violations.add(progress::NAME, "not everybody is ready again after all went down at once");
+            violations.add(progress::NAME, "the cluster is not ready again after a full outage");
         }
         let restarted = cluster.world.now();
         halts::check(&cluster, &violations);
@@ -316,7 +316,7 @@ async fn make_shared_directory(cluster: &Cluster, violations: &Violations) {
     let Some(client) = cluster.clients.first() else { return };
     let outcome = perform(client, &Operation::Mkdir { path: shared::ROOT.to_owned(), parents: true }).await;
     if outcome != Outcome::Done {
-        violations.add(progress::NAME, format!("{} can't be made: {}", shared::ROOT, outcome.brief()));
+        violations.add(progress::NAME, format!("cannot create {}: {}", shared::ROOT, outcome.brief()));
     }
 }
 

@@ -55,7 +55,7 @@ pub fn try_named_tests(defects: &[Defect]) -> anyhow::Result<Vec<bool>> {
     };
     let is_caught = |defect: &Defect| match defect.test() {
         Some(test) => Ok(passes(test, 0)? && !passes(test, defect.number())?),
-        None => bail!("{} names no test; without --tests storms hunt it", defect.name()),
+        None => bail!("{} names no test; omit --tests to detect it by simulation", defect.name()),
     };
     defects.iter().map(is_caught).collect()
 }
@@ -104,13 +104,13 @@ pub struct Built {
 /// A file cannot be written, or cargo cannot be started.
 pub fn compile(copy: &str, sources: &BTreeMap<&str, Planted>, arguments: &[&str]) -> anyhow::Result<Built> {
     let directory = directory();
-    fs::create_dir_all(&directory).with_context(|| format!("making {}", directory.display()))?;
+    fs::create_dir_all(&directory).with_context(|| format!("creating {}", directory.display()))?;
     // A concurrent process waits here, and then finds the copy already built.
     let lock = File::create(directory.join("lock")).context("locking the copy")?;
     lock.lock().context("locking the copy")?;
     let mut command = cargo(copy, arguments);
     if write(&directory.join(copy), sources).context("copying the sources")? {
-        writeln!(std::io::stderr(), "building a copy of the sources with changes planted")?;
+        writeln!(std::io::stderr(), "building a copy of the sources with mutants inserted")?;
     } else {
         command.arg("--quiet");
     }
@@ -118,7 +118,7 @@ pub fn compile(copy: &str, sources: &BTreeMap<&str, Planted>, arguments: &[&str]
         .arg("--message-format=json")
         .stdout(Stdio::piped())
         .spawn()
-        .context("starting cargo, which builds the copy")?;
+        .context("starting cargo to build the copy")?;
     let told = running.stdout.take().context("cargo has no output")?;
     let mut built = Built::default();
     for line in BufReader::new(told).lines() {
@@ -138,7 +138,7 @@ pub fn compile(copy: &str, sources: &BTreeMap<&str, Planted>, arguments: &[&str]
 fn build(arguments: &[&str]) -> anyhow::Result<Built> {
     let (_, changes) = changes();
     let Ok(sources) = planted(&changes) else {
-        bail!("some defects don't fit the sources; mend these texts:\n{}", complaints().join("\n"));
+        bail!("some mutants do not apply to the sources; update their definitions:\n{}", complaints().join("\n"));
     };
     let built = compile(DEFECTS, &sources, arguments)?;
     let mut err = std::io::stderr().lock();

@@ -95,7 +95,7 @@ pub fn switch(defect: Option<Defect>) {
     #[cfg(feature = "planted")]
     cairn_core::planted::plant(number);
     #[cfg(not(feature = "planted"))]
-    assert_eq!(number, 0, "defects are only in the copy that `cairn-sim mutants --build` makes");
+    assert_eq!(number, 0, "mutants exist only in the copy that `cairn-sim mutants --build` builds");
 }
 
 /// Returns all hunks in the order of their mutants, and the corresponding changes.
@@ -117,7 +117,7 @@ pub fn complaints() -> Vec<String> {
     };
     let names = Defect::all().filter(|defect| Defect::by_name(defect.name()) != Some(*defect));
     let mut all: Vec<String> = names
-        .map(|defect| format!("{}: another defect is called {}", defect.text().at, defect.name()))
+        .map(|defect| format!("{}: another mutant is already named {}", defect.text().at, defect.name()))
         .collect();
     let storms = Defect::all().filter_map(|defect| {
         let why = defect.text().storm?.parse::<Profile>().err()?;
@@ -138,7 +138,7 @@ mod tests {
     #[test]
     fn every_planted_defect_fits_the_sources() {
         let complaints = complaints();
-        assert!(complaints.is_empty(), "mend these texts:\n{}", complaints.join("\n"));
+        assert!(complaints.is_empty(), "update these mutant definitions:\n{}", complaints.join("\n"));
     }
 
     #[test]
@@ -148,7 +148,7 @@ mod tests {
             kept.map(|file| file.unwrap().path()).filter(|path| path.extension() == Some("json".as_ref()));
         let unknown: Vec<String> =
             plans.filter_map(|path| Some(PlanFile::load(&path).err()?.to_string())).collect();
-        let ways = "rename it there, or in scenarios/defects";
-        assert!(unknown.is_empty(), "no text has these names; {ways}:\n{}", unknown.join("\n"));
+        let ways = "rename them in the plans or in scenarios/defects";
+        assert!(unknown.is_empty(), "plans name unknown mutants; {ways}:\n{}", unknown.join("\n"));
     }
 }

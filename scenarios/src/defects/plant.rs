@@ -97,7 +97,7 @@ fn find<'a>(lines: &[&str], change: &Change<'a>) -> Result<Edit<'a>, String> {
         .collect();
     let stands = |window: &&[(usize, &str)]| window.iter().map(|(_, line)| line).eq(old);
     let Some(last) = old.len().checked_sub(1) else {
-        return Err("it names no line that stands there; add one that stays".into());
+        return Err("it quotes no existing line; add a context line".into());
     };
     let found: Vec<&[(usize, &str)]> = there.windows(old.len()).filter(stands).collect();
     let window = match &found[..] {
@@ -105,16 +105,16 @@ fn find<'a>(lines: &[&str], change: &Change<'a>) -> Result<Edit<'a>, String> {
         [] => {
             let missing = old.iter().find(|line| !there.iter().any(|(_, there)| there == *line));
             return Err(match missing {
-                Some(line) => format!("there is no line `{line}`; write down what stands there today"),
+                Some(line) => format!("there is no line `{line}`; quote the current source"),
                 None => {
-                    "its lines don't stand one after the other; write down what stands there today".into()
+                    "its lines are not consecutive; quote the current source".into()
                 }
             });
         }
         several => {
             let places: Vec<String> = several.iter().map(|window| (window[0].0 + 1).to_string()).collect();
             return Err(format!(
-                "its lines stand there more than once (lines {}); add one that stays",
+                "its lines occur more than once (lines {}); add a context line",
                 places.join(", ")
             ));
         }
@@ -145,7 +145,7 @@ fn body(lines: &[&str], changed: &Range<usize>) -> Result<Body, String> {
     });
     let Some((first, open, close)) = around else {
         return Err(format!(
-            "line {} is in no function with a body; choose another place",
+            "line {} is in no function body; choose another place",
             changed.start + 1
         ));
     };
@@ -156,7 +156,7 @@ fn body(lines: &[&str], changed: &Range<usize>) -> Result<Body, String> {
     {
         let name = lines[first].trim();
         return Err(format!(
-            "a `const fn`, or one that returns `impl …`, can't have two bodies: `{name}`; choose another place"
+            "cannot mutate a `const fn` or one that returns `impl …`: `{name}`; choose another place"
         ));
     }
     Ok((open + 1, close))
@@ -273,10 +273,10 @@ self.full = true;
     fn what_can_not_be_planted_is_told_with_a_way_out() {
         let told =
             |old: &[&str], new: &[&str]| plant(SOURCE, "is", &[change(1, old, new)]).unwrap_err().remove(0).1;
-        assert_eq!(told(&["gone();"], &[]), "there is no line `gone();`; write down what stands there today");
-        assert!(told(&["true", "}", "}"], &[]).contains("one after the other"));
+        assert_eq!(told(&["gone();"], &[]), "there is no line `gone();`; quote the current source");
+        assert!(told(&["true", "}", "}"], &[]).contains("not consecutive"));
         assert!(told(&["}"], &[]).contains("more than once (lines 9, 13, 17, 21, 22)"));
-        assert!(told(&[], &["x();"]).contains("add one that stays"));
+        assert!(told(&[], &["x();"]).contains("add a context line"));
         assert_eq!(told(&["true"], &["true"]), "it changes nothing");
         assert!(told(&["7"], &["8"]).contains("`const fn size() -> u8 {`"));
         assert!(told(&["&mut self,"], &["self,"]).contains("line 5 is in no function"));

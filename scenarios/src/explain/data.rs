@@ -208,7 +208,7 @@ fn facts(plan: &Plan, run: &Run) -> Vec<(String, String)> {
         .map(|s| {
             let durability = if s.relaxed { "in page caches (async)" } else { "on disk (sync)" };
             format!(
-                "{} replicas, {} must hold a record {durability}, chunks of {} KiB",
+                "{} replicas, write quorum {} {durability}, chunks of {} KiB",
                 s.replication,
                 s.quorum,
                 s.chunk_bytes >> 10
@@ -285,7 +285,7 @@ fn entry_words(run: &Run, entry: Option<&super::chronicle::Entry>) -> String {
                 })
                 .collect();
             format!(
-                "open v{} on {} · {} must hold a record{file}",
+                "open v{} on {} · write quorum {}{file}",
                 entry.version,
                 names.join(", "),
                 entry.quorum

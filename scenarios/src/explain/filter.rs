@@ -27,7 +27,7 @@ pub struct Filter {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unknown {
     /// No such node.
-    #[error("no node is called {name}; there are {}", known.join(", "))]
+    #[error("unknown node {name}; choose one of {}", known.join(", "))]
     Node {
         /// The requested name.
         name: String,
@@ -35,7 +35,7 @@ pub enum Unknown {
         known: Vec<String>,
     },
     /// The run never names the path.
-    #[error("the run never names {0}; replay it without --file to see which paths it does")]
+    #[error("the run never uses {0}; replay it without --file to see its paths")]
     File(String),
     /// The run never grants the chunk.
     #[error("the run has no {0}; replay it without --chunk to see which chunks it has")]

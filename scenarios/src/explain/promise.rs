@@ -26,7 +26,7 @@ mod tests {
 
     #[test]
     fn a_promise_about_others_says_them() {
-        let about_others = promise("convergence").expect("it has a row").sentence;
+        let about_others = promise("convergence").expect("the table lists this checker").sentence;
         assert!(about_others.contains("Every sealed chunk meets its replication target"), "{about_others}");
         assert_eq!(promise("panic"), None);
     }

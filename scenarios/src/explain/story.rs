@@ -71,7 +71,7 @@ pub fn story(record: &Record, subjects: &Subjects, chronicle: &Chronicle, focus:
         }
         if let What::Broken { text, checker } = &happening.what {
             teller.flush();
-            let text = format!("The checker “{checker}” finds the promise broken: {text}");
+            let text = format!("The checker “{checker}” reports a violation: {text}");
             teller.push(id, Tone::Broken, text);
             teller.holds(focus.chunk);
         }
@@ -179,9 +179,9 @@ impl<'a> Teller<'a> {
             let Stream { id, writer, records, sent, acknowledged } = stream;
             let sends = format!("{writer} sends {}, up to byte {sent}", count(records, "record"));
             let told = match (records, acknowledged) {
-                (0, end) => format!("{writer} hears that bytes up to {end} are committed."),
+                (0, end) => format!("{writer} learns that bytes up to {end} are committed."),
                 (_, 0) => format!("{sends}; none is acknowledged yet."),
-                (_, end) => format!("{sends}, and hears that those up to {end} are committed."),
+                (_, end) => format!("{sends}, and learns that those up to {end} are committed."),
             };
             self.push(id, Tone::Plain, told);
         }
@@ -228,7 +228,7 @@ impl<'a> Teller<'a> {
             // With several masters, show each change of leader.
             What::Noted { text } if text.contains("serving cluster-") && self.masters() > 1 => {
                 let name = self.name(happening.node).to_owned();
-                self.step(id, Tone::Plain, format!("{name} leads."));
+                self.step(id, Tone::Plain, format!("{name} becomes the leader."));
             }
             What::World { .. } if about.chunk.is_some_and(|other| other != chunk) => {}
             What::World { text } => self.world(id, text, about.chunk == Some(chunk)),
@@ -252,7 +252,7 @@ impl<'a> Teller<'a> {
                 let text = words(self.record, self.subjects, happening);
                 if text.starts_with("Alarm") || text.starts_with("Warn") {
                     let name = self.name(happening.node).to_owned();
-                    self.step(id, Tone::Plain, format!("{name} notes: {text}"));
+                    self.step(id, Tone::Plain, format!("{name} logs: {text}"));
                 }
             }
             _ => {}
@@ -278,7 +278,7 @@ impl<'a> Teller<'a> {
         if (harms || !struck.is_empty()) && !text.contains('{') {
             let text = shorten(text, |_| None);
             let (text, tone) = match text.split_once(" starts under ") {
-                Some((name, _)) => (format!("{name} starts again."), Tone::Plain),
+                Some((name, _)) => (format!("{name} restarts."), Tone::Plain),
                 None if text.ends_with("goes on") || text.starts_with("heal ") => {
                     (format!("{text}."), Tone::Plain)
                 }
@@ -321,29 +321,29 @@ impl<'a> Teller<'a> {
                 self.item(
                     id,
                     Tone::Plain,
-                    &format!("The master answers that the chunk is sealed with {} bytes: to ", sealed.length),
+                    &format!("The master reports the chunk as sealed at {} bytes to ", sealed.length),
                     other,
                     ".",
                 );
             }
             Message::MasterReply { result: Err(error), .. } => {
-                self.step(id, Tone::Plain, format!("The master refuses {other}: {error}."));
+                self.step(id, Tone::Plain, format!("The master rejects a request from {other}: {error}."));
             }
             Message::ToServer(order) => self.ordered(id, other, order),
             Message::Read(ReadMessage::Reply { result: Err(error), .. }) => {
-                self.item(id, Tone::Plain, "Reads are refused: ", format!("{own} to {other} ({error})"), ".");
+                self.item(id, Tone::Plain, "Reads are rejected: ", format!("{own} to {other} ({error})"), ".");
             }
             Message::Read(ReadMessage::Reply { result: Ok(payload), .. }) => {
                 let range = payload.offset..payload.end();
                 if self.harmed.iter().any(|(node, byte)| Some(*node) == from && range.contains(byte)) {
                     let text = format!(
-                        "{own} answers {other} with bytes {} to {}, in which a bit was flipped at rest.",
+                        "{own} returns to {other} bytes {} to {}, in which a bit was flipped at rest.",
                         payload.offset,
                         payload.end()
                     );
                     self.step(id, Tone::Odd, text);
                 } else {
-                    self.item(id, Tone::Plain, "Reads are answered: ", format!("{own} to {other}"), ".");
+                    self.item(id, Tone::Plain, "Reads succeed: ", format!("{own} to {other}"), ".");
                 }
             }
             _ => {}
@@ -353,18 +353,18 @@ impl<'a> Teller<'a> {
     fn ordered(&mut self, id: HappeningId, other: String, order: &ToServer) {
         let (verb, what) = match order {
             ToServer::Fence { version, .. } => {
-                ("asks", format!("to take no more bytes under version {} and to vote (fence)", version.0))
+                ("asks", format!("to stop accepting writes under version {} and to vote (fence)", version.0))
             }
             ToServer::Complete { length, .. } => {
-                ("asks", format!("to fetch what is missing up to byte {length} (complete)"))
+                ("asks", format!("to fetch the missing bytes up to {length} (complete)"))
             }
             ToServer::Seal { sealed, .. } => {
                 self.sealed(id, sealed.length, sealed.version.0);
                 ("tells", format!("that the chunk is sealed with {} bytes", sealed.length))
             }
             ToServer::Copy { sealed, .. } => ("asks", format!("to copy the chunk ({} bytes)", sealed.length)),
-            ToServer::Derive { .. } => ("asks", "to make the chunk out of its group".into()),
-            ToServer::Verify { .. } => ("asks", "to check its replica".into()),
+            ToServer::Derive { .. } => ("asks", "to reconstruct the chunk from its stripe".into()),
+            ToServer::Verify { .. } => ("asks", "to verify its replica".into()),
             ToServer::Drop { reason, .. } => {
                 ("tells", format!("to drop its replica ({reason:?})").to_lowercase())
             }
@@ -389,7 +389,8 @@ impl<'a> Teller<'a> {
             if holding < needed && !self.short && self.sealed.is_none() {
                 self.short = true;
                 let text = format!(
-                    "{own} tells {other} that bytes up to {end} are committed, but then {few} of the members held them; {needed} must."
+                    "{own} tells {other} that bytes up to {end} are committed, but {few} of the \
+            replicas held them; the quorum is {needed}."
                 );
                 self.step(id, Tone::Odd, text);
                 self.holds(Some(chunk));
@@ -425,7 +426,8 @@ impl<'a> Teller<'a> {
         let (first, rest) = places.split_first().unwrap_or((&"nobody", &[]));
         let rest = if rest.is_empty() { String::new() } else { format!(", {}", rest.join(", ")) };
         let text = format!(
-            "The master lets {own} write {} under version {} on {first} (primary){rest}: {} of them must hold a record before it is acknowledged ({}).",
+            "The master lets {own} write {} under version {} on {first} (primary){rest}, \
+            with a write quorum of {} ({}).",
             grant.chunk, grant.version.0, grant.quorum, grant.durability
         );
         self.step(id, Tone::Plain, text);
@@ -462,14 +464,14 @@ impl<'a> Teller<'a> {
                     Vote::Absent => format!("{sender} never had it"),
                     Vote::Damaged => format!("{sender} is damaged and does not count"),
                     Vote::Superseded { version } => format!("{sender} is at version {} already", version.0),
-                    Vote::OtherIncarnation => format!("{sender} is not the one that was asked"),
+                    Vote::OtherIncarnation => format!("{sender} is a different incarnation"),
                 };
                 match vote {
                     Vote::Prefix { length, .. } if *length < promised => {
                         self.step(
                             id,
                             Tone::Odd,
-                            format!("{said}, says its vote, but it had promised {promised}."),
+                            format!("{said} according to its vote, but it had acknowledged {promised}."),
                         );
                     }
                     _ => self.item(id, Tone::Plain, "Votes reach the master: ", said, "."),
@@ -479,7 +481,7 @@ impl<'a> Teller<'a> {
                 None => {
                     // The corrupt replica on that node was quarantined.
                     self.harmed.retain(|(node, _)| Some(*node) != from);
-                    self.item(id, Tone::Plain, "Copies are done on ", sender, ".");
+                    self.item(id, Tone::Plain, "Copies complete on ", sender, ".");
                 }
                 Some(error) => self.step(id, Tone::Plain, format!("{sender} could not copy: {error}.")),
             },

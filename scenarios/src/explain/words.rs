@@ -63,7 +63,7 @@ fn call(request: &ClientRequest) -> String {
         ClientRequest::Flush { handle } => format!("Flush {handle}"),
         ClientRequest::Follow { handle, offset, .. } => format!("Follow {handle} at={offset}"),
         ClientRequest::Fetch(plan) => format!("Fetch {} parts={}", plan.file, plan.extents.len()),
-        ClientRequest::Loans(asked) => format!("Loans {asked:?}"),
+        ClientRequest::Loans(asked) => format!("Delegations {asked:?}"),
         ClientRequest::Age => "Age".into(),
         ClientRequest::OpenFile { file } => format!("OpenFile {file}"),
         ClientRequest::Edit { file, edits, .. } => format!("Edit {file} changes={}", edits.len()),

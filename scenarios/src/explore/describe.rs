@@ -25,7 +25,7 @@ impl Explorer {
                 let c = &state.conns[*conn];
                 let message = self.world.message(c.queue(*up)[0]).to_string();
                 format!(
-                    "{} takes from {}: {message}",
+                    "{} receives from {}: {message}",
                     self.name(c.receiver(*up)),
                     self.name(c.receiver(!*up))
                 )
@@ -45,7 +45,7 @@ impl Explorer {
                     }
                     Local::Act(act) => format!("{name} decides to {act:?}"),
                     Local::Tick => format!("a long time passes at {name}"),
-                    _ => format!("{name} dials the master again"),
+                    _ => format!("{name} reconnects to the master"),
                 }
             }
             Step::Reset { conn } => {
@@ -64,7 +64,7 @@ impl Explorer {
             Step::Late { at } => {
                 let late = state.late[*at];
                 let message = self.world.message(late.message).to_string();
-                format!("FAULT: late, {} takes: {message}", self.name(usize::from(late.to)))
+                format!("FAULT: {} receives a late copy of: {message}", self.name(usize::from(late.to)))
             }
             Step::Die { node, power, variant } => {
                 let how = if *power { "loses power" } else { "is killed" };
@@ -74,17 +74,17 @@ impl Explorer {
             }
             Step::Return { node, variant } => {
                 let variant = self.variant(state, *node, *variant).name;
-                format!("{} starts again {variant}", self.name(*node)).trim_end().to_owned()
+                format!("{} restarts {variant}", self.name(*node)).trim_end().to_owned()
             }
         };
         match next.fate {
             Fate::Plain => {}
             Fate::Slow(at) => {
-                let _ = write!(text, "; the disk's operation {at} stays under way");
+                let _ = write!(text, "; disk operation {at} stays in flight");
             }
             Fate::Dies { power, .. } => {
                 let how = if power { "power fails" } else { "process is killed" };
-                let _ = write!(text, "\n        FAULT: on the way its {how}");
+                let _ = write!(text, "\n        FAULT: during this step its {how}");
             }
         }
         self.describe_effects(state, next, &mut text);
@@ -116,7 +116,7 @@ impl Explorer {
             for request in after.under_way().map(ToString::to_string) {
                 match old.iter().position(|known| *known == request) {
                     Some(known) => drop(old.remove(known)),
-                    None => drop(write!(text, "\n        {} asks its disk to {request}", self.name(at))),
+                    None => drop(write!(text, "\n        {} issues the disk operation {request}", self.name(at))),
                 }
             }
         }

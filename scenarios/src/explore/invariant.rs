@@ -90,8 +90,8 @@ impl Explorer {
             let wanted = self.scope.quorum.saturating_sub(state.lost);
             if held < wanted {
                 let text =
-                    format!("{end} bytes were acknowledged; {held} members hold them durably, {wanted} must");
-                return broken("acknowledged bytes are durable on W members (3)", text);
+                    format!("{end} bytes were acknowledged; {held} replicas hold them durably, {wanted} must");
+                return broken("acknowledged bytes are durable on W replicas (3)", text);
             }
         }
         self.check_seal(holdings, state)
@@ -114,15 +114,15 @@ impl Explorer {
     fn check_seal(&self, holdings: &mut Holdings, state: &State) -> Option<Broken> {
         let first = state.sealed;
         if first.is_some() && !self.world.node(state.nodes[MASTER]).is_down() && self.logged(state) != first {
-            let text = format!("it was settled as {first:?}, the log now says {:?}", self.logged(state));
-            return broken("what a chunk was sealed as never changes (4)", text);
+            let text = format!("it was first sealed as {first:?}, but the log now says {:?}", self.logged(state));
+            return broken("a chunk's seal never changes (4)", text);
         }
         for number in &state.nodes[self.servers() + 1..] {
             let told = self.world.node(*number).writer().and_then(|writer| writer.sealed());
             if let Some(told) = told.filter(|told| Some((told.length as u32, told.crc)) != first) {
                 return broken(
-                    "what a writer was told is what was logged (4)",
-                    format!("told {told:?}, logged {first:?}"),
+                    "the seal reported to a writer matches the log (4)",
+                    format!("reported {told:?}, logged {first:?}"),
                 );
             }
         }
@@ -136,7 +136,7 @@ impl Explorer {
                 let text = format!(
                     "{end} bytes of writer {writer} were acknowledged, the chunk is sealed at {length}"
                 );
-                return broken("acknowledged bytes are in what was sealed (1)", text);
+                return broken("the sealed chunk contains all acknowledged bytes (1)", text);
             }
         }
         let wanted = if length == 0 {
@@ -147,8 +147,8 @@ impl Explorer {
         let same = |held: &[u8]| held.get(..length as usize).is_some_and(|held| crc32fast::hash(held) == crc);
         let held = self.holders(holdings, state, same);
         if held < wanted {
-            let text = format!("{length} bytes were sealed; {held} members hold them durably, {wanted} must");
-            return broken("what was sealed is durable on min(W, 2) members (5)", text);
+            let text = format!("{length} bytes were sealed; {held} replicas hold them durably, {wanted} must");
+            return broken("sealed bytes are durable on min(W, 2) replicas (5)", text);
         }
         None
     }
@@ -177,7 +177,7 @@ impl Explorer {
                 continue;
             }
             if Some((replica.ready, replica.crc)) != sealed {
-                let text = format!("{} has {replica:?}, logged is {sealed:?}", self.name(server));
+                let text = format!("{} has {replica:?}, but the log says {sealed:?}", self.name(server));
                 return broken("sealed replicas are identical (5)", text);
             }
             let file = node.disk.find(&self.chunk_files).into_iter().find(|name| !name.ends_with(SIDECAR));
@@ -186,7 +186,7 @@ impl Explorer {
                 && (bytes.len() as u64 != replica.ready || crc32fast::hash(bytes) != replica.crc)
             {
                 let text = format!(
-                    "{} is sealed at {} bytes, its file has others",
+                    "{} is sealed at {} bytes, but its file has different contents",
                     self.name(server),
                     replica.ready
                 );

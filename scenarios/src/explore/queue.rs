@@ -14,7 +14,7 @@ impl Queue {
     const MOST: usize = 7;
 
     pub(super) fn push(&mut self, message: u32) {
-        assert!(self.len() < Queue::MOST, "a scope has more messages under way than a queue holds");
+        assert!(self.len() < Queue::MOST, "a model has more messages in flight than a queue holds");
         self.messages[self.len()] = message;
         self.len += 1;
     }
@@ -54,7 +54,7 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "more messages under way")]
+    #[should_panic(expected = "more messages in flight")]
     fn a_full_queue_drops_nothing_in_silence() {
         let mut queue = Queue::default();
         (0..8).for_each(|message| queue.push(message));

@@ -67,7 +67,7 @@ pub const SCOPES: &[Scope] = &[
     },
     Scope {
         name: "spare",
-        about: "N=1 W=1, and a server that is no member: one record, nothing goes wrong, the seal at any time",
+        about: "N=1 W=1 and a spare server: one record, no faults, the seal at any time",
         spares: 1,
         ..ALONE
     },
@@ -79,12 +79,12 @@ pub const SCOPES: &[Scope] = &[
     },
     Scope {
         name: "pair-calm",
-        about: "N=2 W=2: one record, nothing goes wrong, the seal at any time",
+        about: "N=2 W=2: one record, no faults, the seal at any time",
         ..PAIR
     },
     Scope {
         name: "pair-one",
-        about: "N=2 W=1: one record, nothing goes wrong, the seal at any time",
+        about: "N=2 W=1: one record, no faults, the seal at any time",
         quorum: 1,
         ..PAIR
     },
@@ -110,7 +110,8 @@ pub const SCOPES: &[Scope] = &[
     },
     Scope {
         name: "pair-disk",
-        about: "N=2 W=2: one record, one server dies, its disk comes back whole, blank, or with a rotten chunk or journal",
+        about: "N=2 W=2: one record, one crash; the disk returns intact, blank, or with a corrupt \
+            chunk or journal",
         budget: Budget { kills: 1, losses: 1, ..NOTHING },
         ..PAIR
     },
@@ -122,7 +123,7 @@ pub const SCOPES: &[Scope] = &[
         heartbeats: true,
         ..ALONE
     },
-    Scope { name: "calm", about: "N=3 W=2: one record, nothing goes wrong, the seal at any time", ..BASE },
+    Scope { name: "calm", about: "N=3 W=2: one record, no faults, the seal at any time", ..BASE },
     Scope {
         name: "pair-cut",
         about: "N=2 W=1: one record, one power cut of a server",
@@ -171,7 +172,7 @@ pub const SCOPES: &[Scope] = &[
     },
     Scope {
         name: "trio-calm",
-        about: "N=3 W=2, prompt disks: one record, nothing goes wrong, the seal at any time",
+        about: "N=3 W=2, prompt disks: one record, no faults, the seal at any time",
         ..TRIO
     },
     Scope {
@@ -189,7 +190,7 @@ pub const SCOPES: &[Scope] = &[
     },
     Scope {
         name: "trio-loss",
-        about: "N=3 W=2, prompt disks: one record, one server is killed, its disk comes back whole, blank or rotten",
+        about: "N=3 W=2, prompt disks: one record, one kill; the disk returns intact, blank or corrupt",
         budget: Budget { kills: 1, losses: 1, ..NOTHING },
         ..TRIO
     },
@@ -208,7 +209,8 @@ pub const SCOPES: &[Scope] = &[
     },
     Scope {
         name: "trio",
-        about: "N=3 W=2, prompt disks: two writers, one record each, one server is killed, its disk comes back whole, blank or rotten",
+        about: "N=3 W=2, prompt disks: two writers, one record each, one kill; the disk returns \
+            intact, blank or corrupt",
         writers: &[ONE, RIVAL],
         budget: Budget { kills: 1, losses: 1, ..NOTHING },
         ..TRIO

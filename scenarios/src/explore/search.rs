@@ -123,7 +123,7 @@ fn run(
                 let place = place as u16;
                 if let Some(fault) = successor.fault {
                     let broken =
-                        Broken { invariant: "machines never give up (panic, halt)", text: fault.to_string() };
+                        Broken { invariant: "state machines never panic or halt", text: fault.to_string() };
                     return Some((number, Some(place), broken));
                 }
                 let before = next.words.len();

@@ -53,7 +53,7 @@ impl Explorer {
         let (mut first, _) = Node::new(Machine::Down).restarted(self.world.maker, name);
         let directory = cairn_core::disk::DiskPath::new(0, DIRECTORY);
         let made = first.disk.perform(&DiskRequest::MakeDir(directory), &Snapshot::Nothing);
-        assert!(made.is_ok(), "a directory can be made");
+        assert!(made.is_ok(), "creating a directory succeeds");
         first.disk.settle();
         first.bare(false)
     }
@@ -93,10 +93,10 @@ impl Explorer {
             let acts = |step: &Step| matches!(step, Step::Own { local: Local::Act(_), .. });
             let Some(step) = self.ordinary(&state).into_iter().find(|step| !acts(step)) else { return state };
             let next = self.take(&state, step);
-            assert!(next.fault.is_none(), "a start without faults fails: {:?}", next.fault);
+            assert!(next.fault.is_none(), "the fault-free setup failed: {:?}", next.fault);
             state = next.state;
         }
-        panic!("the start does not come to rest");
+        panic!("the setup does not quiesce");
     }
 }
 

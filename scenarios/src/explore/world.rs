@@ -218,7 +218,7 @@ impl World {
                 let mut rotten = down.clone();
                 if !file.ends_with(SIDECAR) && rotten.disk.rot(&file) {
                     let (back, reaction) = rotten.restarted(maker, &name);
-                    let how = format!("with a rotten byte in {file}");
+                    let how = format!("with a corrupt byte in {file}");
                     self.add_variant(&mut variants, &how, back, reaction, (true, None));
                 }
             }

@@ -59,7 +59,7 @@ pub fn draw(places: &[PathBuf], count: usize, seed: u64) -> anyhow::Result<Vec<M
         read(place, &mut all)?;
         if all.len() == before {
             bail!(
-                "{}: nothing could be wrong there; name sources, or folders that have some",
+                "{}: nothing to mutate; name source files, or folders that contain some",
                 place.display()
             );
         }
@@ -158,14 +158,14 @@ impl Copy {
                 }
             };
             told(&format!(
-                "{} of {} mistakes don't compile, and are left out",
+                "skipping {} of {} mutants, which do not compile",
                 refused.len(),
                 mistakes.len()
             ));
             let mut place = 0..;
             mistakes.retain(|_| !refused.contains(&place.next().unwrap_or_default()));
         }
-        bail!("after {ROUNDS} rounds there are still mistakes that don't compile; draw others with --draw")
+        bail!("some mutants still do not compile after {ROUNDS} rounds; try another --draw")
     }
 }
 

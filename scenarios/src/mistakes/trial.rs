@@ -78,7 +78,7 @@ impl Trial {
         let right: Vec<Run> = right.into_iter().collect::<Result<_, _>>()?;
         for place in copy.mistakes.iter().map(|mistake| place_of(&mistake.file)).collect::<BTreeSet<_>>() {
             if let Some(text) = failing_test(copy, 0, place)? {
-                bail!("{text} fails without any mistake; mend that first");
+                bail!("{text} fails without any mutant; fix that first");
             }
         }
         let numbered: Vec<(u32, &Mistake)> = (1..).zip(&copy.mistakes).collect();
@@ -155,9 +155,9 @@ fn run(copy: &Copy, number: u32, (profile, seed): (Profile, u64)) -> anyhow::Res
     Ok(match words.next() {
         Some(hash) => (hash.to_owned(), words.next().map(str::to_owned)),
         None if number == 0 => {
-            bail!("seed {seed} does not end: {}", String::from_utf8_lossy(&output.stderr))
+            bail!("seed {seed} does not finish: {}", String::from_utf8_lossy(&output.stderr))
         }
-        None => (String::new(), Some("no end".into())),
+        None => (String::new(), Some("did not finish".into())),
     })
 }
 
@@ -176,7 +176,7 @@ fn failing_test(
         let text = String::from_utf8_lossy(&output.stdout);
         let failed = text.lines().find_map(|line| line.strip_prefix("test ")?.strip_suffix(" ... FAILED"));
         if !output.status.success() {
-            return Ok(Some(failed.unwrap_or("a test does not end").to_owned()));
+            return Ok(Some(failed.unwrap_or("a test does not finish").to_owned()));
         }
     }
     Ok(None)

@@ -132,7 +132,7 @@ impl PlanFile {
         if let Some(name) = &self.defect
             && Defect::by_name(name).is_none()
         {
-            let reason = format!("no defect {name}; `cairn-sim mutants --list` names them");
+            let reason = format!("unknown mutant {name}; see `cairn-sim mutants --list`");
             return Err(("defect".into(), reason));
         }
         self.plan.check().map_err(|(place, reason)| (format!("plan.{place}"), reason))
@@ -217,7 +217,7 @@ mod tests {
         );
         assert!(told("{").contains("line 1"));
         let said = told(&good.replacen("\"version\": 1,", "\"version\": 1, \"defect\": \"none-such\",", 1));
-        assert_eq!(said, "p.json: defect: no defect none-such; `cairn-sim mutants --list` names them");
+        assert_eq!(said, "p.json: defect: unknown mutant none-such; see `cairn-sim mutants --list`");
         let missing = PlanFile::load(Path::new("/nowhere/p.json")).unwrap_err();
         assert!(matches!(missing, PlanError::Unreadable { .. }), "{missing}");
     }

@@ -14,7 +14,7 @@ include!(concat!(env!("OUT_DIR"), "/kept.rs"));
 
 /// The regression plans, each repeated according to its weight.
 static STORIES: LazyLock<Vec<Plan>> = LazyLock::new(|| {
-    let files = FILES.iter().filter_map(|text| PlanFile::parse(Path::new("a kept plan"), text).ok());
+    let files = FILES.iter().filter_map(|text| PlanFile::parse(Path::new("a regression plan"), text).ok());
     files.flat_map(|file| vec![file.plan; times(file.fails_in)]).collect()
 });
 
@@ -84,7 +84,7 @@ mod tests {
     #[test]
     fn kept_plans_have_settings_that_daemons_take_and_lose_no_more_than_is_covered() {
         for text in FILES {
-            let file = PlanFile::parse(Path::new("a kept plan"), text).unwrap();
+            let file = PlanFile::parse(Path::new("a regression plan"), text).unwrap();
             let shape = &file.plan.shape;
             let refused = [
                 shape.master.validate(),

@@ -35,12 +35,12 @@ impl Plan {
         let mut last = 0;
         for (i, strike) in self.strikes.iter().enumerate() {
             if strike.at_ms < last {
-                let reason = format!("{} ms comes before the strike above; order them by time", strike.at_ms);
+                let reason = format!("{} ms is earlier than the previous fault; order the faults by time", strike.at_ms);
                 return no(&format!("strikes[{i}].at_ms"), reason);
             }
             last = strike.at_ms;
             if matches!(&strike.fault, Fault::Stop { target } if !target.is_master()) {
-                return no(&format!("strikes[{i}].fault"), "only a master can be told to end".into());
+                return no(&format!("strikes[{i}].fault"), "only a master can be stopped gracefully".into());
             }
             if strike.fault.replaces_disks() && self.shape.masters < 3 {
                 return no(&format!("strikes[{i}].fault"), "it needs at least 3 masters".into());

@@ -15,7 +15,7 @@ impl Plan {
             .iter()
             .map(|s| {
                 format!(
-                    "{} replicas of which {} must hold a byte {}, chunks of {} bytes",
+                    "{} replicas, write quorum {} {}, chunks of {} bytes",
                     s.replication,
                     s.quorum,
                     if s.relaxed { "in memory" } else { "on disk" },
@@ -31,9 +31,9 @@ impl Plan {
         format!(
             "cluster   {}, {} with {}, {}; {}, {}\n\
              files     {}\n\
-             network   {} to {} µs for a message, clocks up to {} ppm off, disks {} times as slow as the fastest\n\
+             network   {} to {} µs per message, clock drift up to {} ppm, disk slowdown {}x\n\
              settings  heartbeat {} ms, dead after {} ms, lease {} ms, frames of {} bytes\n\
-             storm     {}, {} s: {}\n\
+             faults    {}, {} s: {}\n\
              users     {} operations\n",
             count(shape.masters, "master"),
             count(shape.servers.len(), "chunkserver"),
@@ -52,7 +52,7 @@ impl Plan {
             shape.client.frame_bytes,
             self.profile,
             self.chaos_ms as f64 / 1e3,
-            if faults.is_empty() { "nothing goes wrong".to_owned() } else { faults.join(", ") },
+            if faults.is_empty() { "none".to_owned() } else { faults.join(", ") },
             self.steps() - self.strikes.len(),
         )
     }
@@ -88,7 +88,7 @@ mod tests {
             "{words}"
         );
         assert!(
-            words.contains("storm     calm, 2 s: nothing goes wrong\nusers     5 operations\n"),
+            words.contains("faults    calm, 2 s: none\nusers     5 operations\n"),
             "{words}"
         );
         assert_eq!(Fault::PowerCut { target: Target::Master }.kind(), "power-cut");

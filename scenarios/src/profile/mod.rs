@@ -316,7 +316,7 @@ impl FromStr for Profile {
     fn from_str(text: &str) -> Result<Profile, String> {
         Profile::EACH.into_iter().find(|p| p.name() == text).ok_or_else(|| {
             let names: Vec<_> = Profile::EACH.iter().map(|p| p.name()).collect();
-            format!("no such profile; there are {}", names.join(", "))
+            format!("unknown profile; choose one of {}", names.join(", "))
         })
     }
 }

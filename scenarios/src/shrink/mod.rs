@@ -90,10 +90,10 @@ pub const WORLDS: u64 = 20;
 #[derive(Debug, Error)]
 pub enum ShrinkError {
     /// The plan violates no invariant.
-    #[error("all promises hold in this run; find a seed that breaks one with `cairn-sim sweep` or `mutants`")]
+    #[error("this run violates no invariant; find a failing seed with `cairn-sim sweep` or `mutants`")]
     Holds,
     /// The plan also fails without the mutant.
-    #[error("this run breaks a promise without the defect, too ({0}); shrink it without --defect")]
+    #[error("this run also fails without the mutant ({0}); shrink it without --defect")]
     FailsWithoutDefect(Violation),
 }
 
@@ -249,7 +249,7 @@ impl Search<'_> {
             cuts.extend(users.clone().map(|u| edit::only_user(plan, u)));
             cuts.extend(users.map(|u| edit::without_user(plan, u)));
             cuts.retain(|cut| cut.steps() < plan.steps());
-            if self.take_first(self.worlds(), "bold cuts", &cuts).is_none() {
+            if self.take_first(self.worlds(), "large cuts", &cuts).is_none() {
                 return;
             }
         }

@@ -22,13 +22,13 @@ const EDITS: [(&str, Edit); 15] = [
     ("one client", |p| edited(p, |p| p.shape.clients = 1)),
     ("one volume each", |p| edited(p, |p| p.shape.servers.iter_mut().for_each(|s| s.volumes = 1))),
     ("one rack", |p| edited(p, |p| p.shape.servers.iter_mut().for_each(|s| s.rack = "rack0".into()))),
-    ("one way of storing", |p| edited(p, |p| store_alike(p, |first| *first))),
+    ("one set of storage options", |p| edited(p, |p| store_alike(p, |first| *first))),
     ("three replicas", |p| {
         edited(p, |p| store_alike(p, |first| Storage { replication: 3, quorum: 2, ..*first }))
     }),
     ("synced files", |p| edited(p, |p| store_alike(p, |first| Storage { relaxed: false, ..*first }))),
-    ("true clocks", |p| edited(p, |p| p.shape.drift_ppm = 0)),
-    ("an even network", |p| edited(p, |p| (p.shape.latency_us, p.shape.jitter_us) = (100, 0))),
+    ("no clock drift", |p| edited(p, |p| p.shape.drift_ppm = 0)),
+    ("no network jitter", |p| edited(p, |p| (p.shape.latency_us, p.shape.jitter_us) = (100, 0))),
     ("fast disks", |p| edited(p, |p| p.shape.disk_slow_factor = 1)),
     ("flat directories", |p| edited(p, |p| paths(p, flat))),
     ("half of all lengths", |p| edited(p, |p| lengths(p, |n| n / 2))),
@@ -73,7 +73,7 @@ impl Search<'_> {
         let edits: [fn(&mut Strike); 3] = [|s| s.cue = None, |s| s.for_ms = 20, |s| s.for_ms /= 2];
         let with = |edit: fn(&mut Strike)| edited(&self.best, |plan| edit(&mut plan.strikes[i]));
         let candidates: Vec<Plan> = edits.into_iter().filter_map(with).collect();
-        self.take_first(WORLDS, "plainer faults", &candidates)
+        self.take_first(WORLDS, "simpler faults", &candidates)
     }
 
     fn plainer_step(&mut self, i: usize) -> Option<usize> {
@@ -87,7 +87,7 @@ impl Search<'_> {
             edited(&self.best, |plan| plan.users.iter_mut().flatten().nth(i).into_iter().for_each(edit))
         };
         let candidates: Vec<Plan> = edits.into_iter().filter_map(with).collect();
-        self.take_first(WORLDS, "plainer operations", &candidates)
+        self.take_first(WORLDS, "simpler operations", &candidates)
     }
 }
 
@@ -195,7 +195,7 @@ mod tests {
                 while let Some(next) = edit(&plan) {
                     plan = next;
                     times += 1;
-                    assert!(times < 100, "{name} goes on for ever");
+                    assert!(times < 100, "{name} does not terminate");
                 }
             }
         }

@@ -28,15 +28,15 @@ pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
         missed.iter().partition(|name| name.starts_with("request.") || name.starts_with("record."));
     let reason = |name: &str| UNREACHED.iter().find(|(excused, _)| *excused == name).map(|(_, why)| *why);
     let mut out = std::io::stdout().lock();
-    writeln!(out, "{} of {} requests, records and marks reached", used.len() - missed.len(), used.len())?;
+    writeln!(out, "{} of {} requests, records and coverage marks reached", used.len() - missed.len(), used.len())?;
     for name in &kinds {
-        writeln!(out, "  not {name}: {}", reason(name).unwrap_or("nobody knows why"))?;
+        writeln!(out, "  not reached: {name}: {}", reason(name).unwrap_or("no reason given"))?;
     }
-    writeln!(out, "  marks that take more storms, of which 2,000 have to reach them: {}", marks.join(", "))?;
+    writeln!(out, "  coverage marks not reached here (a sweep of 2,000 seeds must reach them): {}", marks.join(", "))?;
     let unknown: Vec<&str> = kinds.into_iter().filter(|name| reason(name).is_none()).collect();
     if !unknown.is_empty() {
         anyhow::bail!(
-            "no storm has {}: let a simulated user do it, or give the reason in scenarios/src/census.rs",
+            "no run uses {}: add it to the workload, or give a reason in scenarios/src/census.rs",
             unknown.join(", ")
         );
     }

@@ -26,17 +26,17 @@ pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
     let arguments = a.which.to_arguments();
     let command =
         |verb: &str| format!("cargo run --release -p scenarios --bin cairn-sim -- {verb} {arguments}");
-    let mut commands = vec![("See this run's trace".to_owned(), command("replay"))];
+    let mut commands = vec![("Print this run's trace".to_owned(), command("replay"))];
     if let Some(chunk) = run.focus.chunk {
         commands.push((
-            "Only what concerns its chunk".to_owned(),
+            "Print only the lines about this chunk".to_owned(),
             command("replay") + &format!(" --chunk {}", chunk.0),
         ));
     }
     if !run.report.violations.is_empty() {
         commands.push(("Find the smallest plan that still fails".to_owned(), command("shrink")));
     }
-    let facts = file.defect().map(|defect| ("Bug planted".to_owned(), defect.name().to_owned()));
+    let facts = file.defect().map(|defect| ("Mutant".to_owned(), defect.name().to_owned()));
     let head = Head {
         seed: file.plan.seed.to_string(),
         commit: commit(),
@@ -49,7 +49,7 @@ pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
     let mut out = std::io::stdout().lock();
     match run.report.violations.first() {
         Some(violation) => writeln!(out, "{violation}")?,
-        None => writeln!(out, "all promises held")?,
+        None => writeln!(out, "all invariants held")?,
     }
     writeln!(out, "{}: {} events, {} KiB", output.display(), run.record.happenings.len(), text.len() >> 10)?;
     Ok(true)

@@ -37,7 +37,7 @@ pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
     let scopes: Vec<&Scope> = match &a.scope {
         Some(name) => vec![Scope::by_name(name).with_context(|| {
             let names: Vec<_> = SCOPES.iter().map(|scope| scope.name).collect();
-            format!("no scope {name}; there are {}", names.join(", "))
+            format!("unknown model {name}; choose one of {}", names.join(", "))
         })?],
         None => SCOPES.iter().collect(),
     };
@@ -77,16 +77,16 @@ fn print(o: &Outcome) -> anyhow::Result<()> {
         o.node_states,
         o.states as f64 / seconds.max(1e-3),
         match (&o.counterexample, o.exhausted) {
-            (Some(_), _) => "a promise is broken",
-            (None, true) => "exhausted, all promises held",
-            (None, false) => "NOT exhausted, all promises held so far",
+            (Some(_), _) => "invariant violated",
+            (None, true) => "exhausted, all invariants held",
+            (None, false) => "NOT exhausted, all invariants held so far",
         }
     )?;
     if let Some(counterexample) = &o.counterexample {
         for (i, step) in counterexample.steps.iter().enumerate() {
             writeln!(out, "{:>4}. {step}", i + 1)?;
         }
-        writeln!(out, "broken: {}: {}", counterexample.broken.invariant, counterexample.broken.text)?;
+        writeln!(out, "violation: {}: {}", counterexample.broken.invariant, counterexample.broken.text)?;
     }
     Ok(())
 }

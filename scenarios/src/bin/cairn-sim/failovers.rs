@@ -29,15 +29,15 @@ pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
         let gaps = measure(a.masters, death, a.deaths, shared::jobs(a.jobs)).map_err(anyhow::Error::msg)?;
         if !a.json {
             let what = match death {
-                Death::Process => "the leader's process dies",
-                Death::Machine => "its machine loses power",
-                Death::Disk => "its disk hangs",
-                Death::Servers => "no chunkserver reaches it",
-                Death::Clients => "no client reaches it",
+                Death::Process => "leader's process crashes",
+                Death::Machine => "leader loses power",
+                Death::Disk => "leader's disk hangs",
+                Death::Servers => "cut off from chunkservers",
+                Death::Clients => "cut off from clients",
             };
             writeln!(
                 std::io::stdout(),
-                "{what:26} {} times: no change for {} ms (median), {} ms (99 %), {} ms (longest)",
+                "{what:26} {} times: writes unavailable for {} ms (median), {} ms (p99), {} ms (max)",
                 gaps.deaths,
                 gaps.median_ms,
                 gaps.p99_ms,

@@ -47,7 +47,7 @@ pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
     let mut out = std::io::stdout();
     if a.list {
         for mistake in mistakes.iter().take(a.count) {
-            let new = mistake.new.as_deref().unwrap_or("(left out)");
+            let new = mistake.new.as_deref().unwrap_or("(removed)");
             writeln!(out, "{}:{}: {}\n    {new}", mistake.file, mistake.line, mistake.old)?;
         }
         return Ok(true);
@@ -74,13 +74,13 @@ fn print_verdict(verdict: &Verdict) -> std::io::Result<()> {
     let mut out = std::io::stdout().lock();
     let noticed = match (test, storm) {
         (None, None) if *differed == 0 => "no difference".to_owned(),
-        (None, None) => "NOT NOTICED".to_owned(),
+        (None, None) => "NOT DETECTED".to_owned(),
         (test, storm) => {
             let storm = storm.as_ref().map(|(seed, broken)| format!("seed {seed}: {broken}"));
             test.iter().cloned().chain(storm).collect::<Vec<_>>().join(", ")
         }
     };
-    writeln!(out, "{}:{}: {noticed}; {differed} of {runs} storms differed", mistake.file, mistake.line)?;
+    writeln!(out, "{}:{}: {noticed}; {differed} of {runs} runs differed", mistake.file, mistake.line)?;
     writeln!(out, "    - {}", mistake.old)?;
     if let Some(new) = &mistake.new {
         writeln!(out, "    + {new}")?;
@@ -99,7 +99,7 @@ fn print_table(places: &[PathBuf], verdicts: &[Verdict]) -> std::io::Result<()> 
     writeln!(
         out,
         "\n{:36} {:>8} {:>7} {:>8} {:>8} {:>8}",
-        "folder", "mistakes", "matter", "by tests", "by storms", "noticed"
+        "folder", "mistakes", "matter", "by tests", "by sim", "noticed"
     )?;
     let all = verdicts.iter().collect();
     for (folder, verdicts) in folders.into_iter().chain([(Path::new("all"), all)]) {

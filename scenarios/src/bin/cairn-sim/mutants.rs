@@ -133,13 +133,13 @@ fn print_summary(summary: &Summary) -> anyhow::Result<()> {
         summary.verdicts.iter().filter(|v| v.caught.is_none()).map(|v| v.defect.as_str()).collect();
     writeln!(
         out,
-        "{} of {} defects caught (median {} runs)",
+        "{} of {} mutants caught (median {} runs)",
         summary.caught,
         summary.verdicts.len(),
         summary.median_runs
     )?;
     if !escaped.is_empty() {
-        writeln!(out, "escaped: {}", escaped.join(", "))?;
+        writeln!(out, "survived: {}", escaped.join(", "))?;
     }
     Ok(())
 }

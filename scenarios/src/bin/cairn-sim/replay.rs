@@ -63,12 +63,12 @@ pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
     let which = a.which.to_arguments();
     writeln!(out, "{}{which}, commit {}, trace {:016x}", file.plan.in_words(), commit(), report.trace_hash)?;
     for violation in &report.violations {
-        writeln!(out, "broken promise: {violation}")?;
+        writeln!(out, "invariant violated: {violation}")?;
     }
     if report.violations.is_empty() {
-        writeln!(out, "all promises held")?;
+        writeln!(out, "all invariants held")?;
         if file.checker.is_some() {
-            writeln!(out, "what this plan is about may show in another world: --world 1 to {}", WORLDS - 1)?;
+            writeln!(out, "the plan's violation may appear in another world: try --world 1 to {}", WORLDS - 1)?;
         }
     } else {
         writeln!(out, "shrink: cairn-sim shrink {which}\nexplain: cairn-sim explain {which}")?;

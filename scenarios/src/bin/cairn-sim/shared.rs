@@ -24,7 +24,7 @@ pub(crate) fn print_json<T: serde::Serialize>(value: &T) -> anyhow::Result<()> {
 pub(crate) fn defect_called(name: &str) -> anyhow::Result<Defect> {
     Defect::by_name(name).with_context(|| {
         let names: Vec<_> = Defect::all().map(|d| d.name()).collect();
-        format!("no defect {name}; there are {}", names.join(", "))
+        format!("unknown mutant {name}; choose one of {}", names.join(", "))
     })
 }
 
@@ -72,7 +72,7 @@ impl Which {
         let mut file = match (&self.plan, self.seed) {
             (Some(path), _) => PlanFile::load(path)?,
             (None, Some(seed)) => PlanFile::new(Plan::draw(seed, self.profile)),
-            (None, None) => anyhow::bail!("which run? Give --seed N, or --plan FILE"),
+            (None, None) => anyhow::bail!("no run selected: pass --seed N or --plan FILE"),
         };
         match self.defect.as_deref() {
             Some("none") => file.defect = None,

@@ -89,7 +89,7 @@ fn watched(file: &PlanFile, limits: Limits) -> Result<Shrunk, ShrinkError> {
 /// Returns whether every mutant was detected and its run shrunk.
 fn mutants(a: &Arguments, limits: Limits) -> anyhow::Result<bool> {
     let directory = a.output.clone().unwrap_or_else(|| "shrunk".into());
-    std::fs::create_dir_all(&directory).with_context(|| format!("making {}", directory.display()))?;
+    std::fs::create_dir_all(&directory).with_context(|| format!("creating {}", directory.display()))?;
     let mut defects = Vec::new();
     for name in &a.mutants {
         if name == "all" {
@@ -122,7 +122,7 @@ fn mutants(a: &Arguments, limits: Limits) -> anyhow::Result<bool> {
                     shrunk.runs,
                     shrunk.fails_in,
                     shrunk.violation.checker,
-                    if shrunk.suspects.is_empty() { "" } else { "; has suspects" }
+                    if shrunk.suspects.is_empty() { "" } else { "; some candidates also fail without the mutant" }
                 )?;
                 all_steps.push(plan.steps());
                 shrunk.file.about = format!("shrunk from --seed {} --profile {}", catch.seed, catch.profile);
@@ -134,7 +134,7 @@ fn mutants(a: &Arguments, limits: Limits) -> anyhow::Result<bool> {
     }
     all_steps.sort_unstable();
     if let Some(median) = all_steps.get(all_steps.len() / 2) {
-        writeln!(out, "{} of {} shrunk, {median} steps in the median", all_steps.len(), defects.len())?;
+        writeln!(out, "{} of {} shrunk, median {median} steps", all_steps.len(), defects.len())?;
     }
     Ok(all_steps.len() == defects.len())
 }
@@ -144,7 +144,7 @@ fn keep_suspect(shrunk: &Shrunk, path: &Path) -> anyhow::Result<()> {
     let Some((plan, violation)) = shrunk.suspects.first() else { return Ok(()) };
     let mut file = PlanFile::new(plan.clone());
     file.checker = Some(violation.checker.clone());
-    file.about = format!("a suspect, without any defect: {violation}");
+    file.about = format!("fails without any mutant: {violation}");
     shared::write_file(path, &file.to_json())
 }
 
@@ -154,16 +154,16 @@ fn print(shrunk: &Shrunk, before: (usize, usize), path: &Path) -> anyhow::Result
     let operations = plan.steps() - plan.strikes.len();
     writeln!(
         out,
-        "{} faults and {} operations became {} and {operations}, {} steps, in {} runs{}",
+        "reduced {} faults and {} operations to {} and {operations} ({} steps) in {} runs{}",
         before.0,
         before.1,
         plan.strikes.len(),
         plan.steps(),
         shrunk.runs,
         match (shrunk.is_minimal, shrunk.out_of_time) {
-            (true, _) => "; none of them can go",
-            (false, true) => "; there may be smaller ones: the time was spent (--minutes)",
-            (false, false) => "; there may be smaller ones: the runs were spent (--runs)",
+            (true, _) => "; no step can be removed",
+            (false, true) => "; a smaller plan may exist: the time limit was reached (--minutes)",
+            (false, false) => "; a smaller plan may exist: the run limit was reached (--runs)",
         }
     )?;
     for strike in &plan.strikes {
@@ -178,14 +178,14 @@ fn print(shrunk: &Shrunk, before: (usize, usize), path: &Path) -> anyhow::Result
     writeln!(out, "{}", shrunk.violation)?;
     writeln!(out, "fails in {} of {WORLDS} worlds", shrunk.fails_in)?;
     for (i, (_, violation)) in shrunk.suspects.iter().enumerate() {
-        writeln!(out, "note: candidate {i} broke a promise without the defect, too: {violation}")?;
+        writeln!(out, "note: candidate {i} also violated an invariant without the mutant: {violation}")?;
     }
     if !shrunk.suspects.is_empty() {
         let suspect = path.with_extension("suspect");
         keep_suspect(shrunk, &suspect)?;
         writeln!(
             out,
-            "      kept the first as {}: look whether the machines are to blame",
+            "      saved the first as {}: check whether it shows a real bug",
             suspect.display()
         )?;
     }

@@ -61,7 +61,8 @@ pub(crate) fn execute(a: Arguments) -> anyhow::Result<bool> {
     let missed = census::missed(&summary.marks);
     if demanding && !missed.is_empty() {
         anyhow::bail!(
-            "{} runs never reached {}: make the storms reach them, or tell a directed story and list them in mark::DIRECTED",
+            "{} runs never reached {}: extend the simulation to reach them, or write a directed \
+            test and list them in mark::DIRECTED",
             summary.runs,
             missed.join(", ")
         );
@@ -87,10 +88,10 @@ fn watched(what: Sweep) -> Summary {
     let summary = sweep(what, |report| {
         if !report.violations.is_empty() {
             failing.fetch_add(1, Ordering::Relaxed);
-            let first = report.violations.first().map_or("a promise", |violation| violation.checker.as_str());
+            let first = report.violations.first().map_or("an invariant", |violation| violation.checker.as_str());
             // Without a terminal the progress bar discards lines, but a log should show failures while the
             // sweep is running.
-            bar.suspend(|| drop(writeln!(std::io::stderr(), "seed {} broke {first}", report.seed)));
+            bar.suspend(|| drop(writeln!(std::io::stderr(), "seed {} violated {first}", report.seed)));
         }
         let failing = failing.load(Ordering::Relaxed);
         bar.set_message(format!("{failing} failing"));
@@ -137,17 +138,17 @@ fn print_summary(s: &Summary, profile: Profile, marks: usize) -> anyhow::Result<
     let memory: Vec<_> = s.memory_mib.iter().map(u64::to_string).collect();
     writeln!(
         out,
-        "  memory           {} MiB at the most; after each tenth of the runs {}",
+        "  memory           {} MiB peak; after each tenth of the runs {}",
         s.peak_memory_mib,
         memory.join(", ")
     )?;
-    writeln!(out, "  operations       {} done, {} failed, {} of unknown fate", s.done, s.failed, s.unknown)?;
+    writeln!(out, "  operations       {} done, {} failed, {} with unknown outcome", s.done, s.failed, s.unknown)?;
     writeln!(
         out,
-        "  shared names     {} calls put in order, {} histories undecided",
+        "  shared names     {} calls linearized, {} histories inconclusive",
         s.ordered, s.undecided
     )?;
-    writeln!(out, "  logs             {} records, each where its writer was told", s.records)?;
+    writeln!(out, "  logs             {} records, each at its acknowledged offset", s.records)?;
     let faults: Vec<_> = s.faults.iter().map(|(name, n)| format!("{n} {name}")).collect();
     writeln!(out, "  faults           {}", faults.join(", "))?;
     let missed = census::missed(&s.marks);
@@ -161,16 +162,16 @@ fn print_summary(s: &Summary, profile: Profile, marks: usize) -> anyhow::Result<
         writeln!(out, "  marks missed     {}", missed.join(", "))?;
     }
     for failing in &s.failing {
-        writeln!(out, "\nseed {} broke a promise (commit {}):", failing.seed, s.commit)?;
+        writeln!(out, "\nseed {} violated an invariant (commit {}):", failing.seed, s.commit)?;
         for violation in &failing.violations {
             writeln!(out, "  {violation}")?;
         }
         writeln!(out, "  replay: {}", failing.replay)?;
     }
     if s.failing.is_empty() {
-        writeln!(out, "all promises held")?;
+        writeln!(out, "all invariants held")?;
     } else {
-        writeln!(out, "\n{} of {} seeds broke a promise", s.failing.len(), s.runs)?;
+        writeln!(out, "\n{} of {} seeds violated an invariant", s.failing.len(), s.runs)?;
     }
     Ok(())
 }
