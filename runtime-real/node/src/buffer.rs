@@ -1,14 +1,14 @@
-//! Buffers for payloads: used again when their last reader drops them, so that large transfers neither zero pages nor fault
-//! them in anew.
+//! A pool of payload buffers. A buffer is reused once its last reference is dropped, so that large transfers
+//! avoid zeroing and faulting in new pages.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use cairn_core::payload::MAX_PAYLOAD;
 
-/// Smaller buffers are cheap enough to be allocated.
+/// Smaller buffers are cheap enough to allocate each time.
 const POOLED_FROM: usize = 128 * 1024;
-/// Free buffers kept: 32 MiB.
+/// Maximum number of free buffers retained (32 MiB).
 const KEPT: usize = 32;
 
 /// Free buffers of [`MAX_PAYLOAD`] bytes.
@@ -18,7 +18,7 @@ pub struct Pool {
 }
 
 impl Pool {
-    /// A buffer of `length` bytes whose contents are to be overwritten.
+    /// Returns a buffer of `length` bytes. It may hold old data, so the caller must overwrite it.
     pub fn take(self: &Arc<Pool>, length: usize) -> Buffer {
         if length < POOLED_FROM || length > MAX_PAYLOAD as usize {
             return Buffer { bytes: vec![0; length], length, pool: None };
@@ -36,7 +36,7 @@ impl Pool {
     }
 }
 
-/// A buffer that returns to its pool.
+/// A buffer that returns to its pool when dropped.
 #[derive(Debug)]
 pub struct Buffer {
     bytes: Vec<u8>,
@@ -45,7 +45,7 @@ pub struct Buffer {
 }
 
 impl Buffer {
-    /// All of it, to be filled.
+    /// Returns the whole buffer for writing.
     pub fn space(&mut self) -> &mut [u8] {
         &mut self.bytes[..self.length]
     }
@@ -55,7 +55,7 @@ impl Buffer {
         self.length = self.length.min(length);
     }
 
-    /// Its bytes, shared; `hold` lives as long as they do.
+    /// Converts the buffer into shared bytes. `hold` is dropped with their last reference.
     pub fn freeze<H: Send + 'static>(self, hold: H) -> Bytes {
         Bytes::from_owner(Guarded { buffer: self, _hold: hold })
     }

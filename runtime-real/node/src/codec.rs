@@ -1,10 +1,11 @@
-//! Messages that are encoded already, for gRPC: with one codec for all calls, what sends and receives them is compiled once.
+//! A gRPC codec for pre-encoded messages. All calls share it, so that tonic's send and receive code is
+//! compiled only once.
 
 use bytes::{Buf, BufMut, Bytes};
 use tonic::Status;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
-/// Takes and gives the bytes of whole messages.
+/// Passes whole messages through as bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Encoded;
 

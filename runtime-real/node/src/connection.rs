@@ -1,6 +1,7 @@
-//! One TCP connection of the data plane: frames in, frames out.
+//! Reads and writes the frames of one data-plane TCP connection.
 //!
-//! A payload is read straight into the buffer that will be written to disk or to the next server, and summed once, here.
+//! A payload is read directly into the buffer that is later written to disk or forwarded to the next server.
+//! Its checksums are computed once, here.
 
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
@@ -17,32 +18,33 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::buffer::Pool;
 
-/// Read ahead of what is asked for: prefixes, headers and acknowledgements come in one call.
+/// Size of the read buffer, so that prefixes, headers and acknowledgements need only one system call.
 const AHEAD_BYTES: usize = 16 * 1024;
-/// Frames and bytes of one vectored write.
+/// Limits on the frames and bytes of one vectored write.
 const BATCH_FRAMES: usize = 32;
 const BATCH_BYTES: usize = 2 * 1024 * 1024;
-/// A frame that was begun must be complete after so long, and a write must move on.
+/// A started frame must be complete, and a write must make progress, within this time.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// How long a payload waits for memory before its connection is given up. Below the time in which writers give a chunk up,
-/// so that servers which wait for each other's memory get free again.
+/// How long a payload waits for memory before its connection is closed. This is shorter than the writers'
+/// timeout for a chunk, so that it first breaks a deadlock between servers that wait for each other's memory.
 const BUDGET_PATIENCE: Duration = Duration::from_secs(5);
 
-/// Memory for payloads: of a whole node, and of each connection.
+/// Limits on payload memory, per node and per connection.
 #[derive(Clone, Debug)]
 pub struct Budget {
     pub pool: Arc<Pool>,
     all: Option<Arc<Semaphore>>,
     each: usize,
-    /// Whether the first frame may have no payload: whoever sends it is not known yet, and what opens a chunk has none.
+    /// Whether a payload in the first frame is rejected. The sender is not yet authenticated then, and a
+    /// frame that opens a chunk has no payload.
     is_wary: bool,
 }
 
 impl Budget {
-    /// Payloads of all connections take at most `all` bytes, those of one at most `each`, counted until the last user drops
-    /// them.
+    /// Limits payloads to `all` bytes over all connections, and to `each` bytes per connection. A payload
+    /// counts until its last reference is dropped.
     pub fn new(all: u64, each: u64) -> Budget {
-        // Below one frame nothing would ever fit.
+        // The limit must fit at least one frame.
         let bytes = |limit: u64| {
             limit.clamp(u64::from(cairn_core::payload::MAX_PAYLOAD), Semaphore::MAX_PERMITS as u64) as usize
         };
@@ -54,12 +56,13 @@ impl Budget {
         }
     }
 
-    /// No limit: for clients, who decide themselves how much they ask for and how long they keep it.
+    /// Returns a budget without limits, for clients, which control how much they request and how long they
+    /// keep it.
     pub fn unlimited() -> Budget {
         Budget { pool: Arc::default(), all: None, each: Semaphore::MAX_PERMITS, is_wary: false }
     }
 
-    /// The same memory, for somebody who has yet to say who they are.
+    /// Returns the same budget for a connection whose peer is not yet authenticated.
     pub fn wary(self) -> Budget {
         Budget { is_wary: true, ..self }
     }
@@ -80,8 +83,8 @@ pub enum Broken {
     Budget,
 }
 
-/// Serves a connection, set up as [`super::socket::tune`] does, until it breaks, or until `queue` ends and everything in it
-/// is written.
+/// Serves a connection that was configured by [`super::socket::tune`], until it fails, or until `queue` is
+/// closed and fully written.
 pub fn serve(
     stream: Stream,
     queue: mpsc::UnboundedReceiver<Message>,
@@ -122,7 +125,7 @@ impl<T> Drop for Aborting<T> {
     }
 }
 
-/// Delivers frames as messages until the stream ends or makes no sense.
+/// Delivers frames as messages until the stream ends or a frame is invalid.
 pub async fn read_frames(
     stream: impl AsyncRead + Unpin,
     budget: &Budget,
@@ -134,7 +137,7 @@ pub async fn read_frames(
     let mut is_wary = budget.is_wary;
     loop {
         let mut prefix = [0; PREFIX_BYTES];
-        // A connection may be idle for ever, but not in the middle of a frame.
+        // A connection may be idle indefinitely, but not in the middle of a frame.
         let got = stream.read(&mut prefix).await?;
         if got == 0 {
             return Err(Broken::Closed);
@@ -177,7 +180,7 @@ async fn read_frame(
 type Permits = [Option<OwnedSemaphorePermit>; 2];
 
 async fn permits(bytes: u32, budget: &Budget, own: &Arc<Semaphore>) -> Permits {
-    // The semaphores are never closed, so there is always a permit in the end.
+    // The semaphores are never closed, so acquiring cannot fail.
     let of_own = own.clone().acquire_many_owned(bytes).await.ok();
     let of_all = match &budget.all {
         Some(all) => all.clone().acquire_many_owned(bytes).await.ok(),
@@ -186,7 +189,7 @@ async fn permits(bytes: u32, budget: &Budget, own: &Arc<Semaphore>) -> Permits {
     [of_own, of_all]
 }
 
-/// Writes messages as frames until their queue ends.
+/// Writes messages as frames until the queue is closed.
 pub async fn write_frames(
     mut stream: impl AsyncWrite + Unpin,
     mut queue: mpsc::UnboundedReceiver<Message>,
@@ -199,7 +202,7 @@ pub async fn write_frames(
             length += put(&mut parts, &more)?;
         }
         write_all(&mut stream, &mut parts).await?;
-        // TLS keeps back what the kernel did not take at once.
+        // TLS buffers data that the kernel did not accept immediately.
         tokio::time::timeout(PATIENCE, stream.flush()).await.map_err(|_| Broken::Stuck)??;
     }
     tokio::time::timeout(PATIENCE, stream.shutdown()).await.map_err(|_| Broken::Stuck)??;

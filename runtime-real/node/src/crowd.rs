@@ -1,4 +1,5 @@
-//! How many connections there may be of those who have not proven who they are, and how many answers they may take at once.
+//! Limits the connections of unauthenticated peers, and the responses that they may receive concurrently. At
+//! a limit, the oldest connection is evicted, so idle peers cannot lock out one that authenticates promptly.
 
 use std::collections::{HashMap, VecDeque};
 use std::net::IpAddr;
@@ -10,15 +11,15 @@ use tokio_util::sync::CancellationToken;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Connections in all.
+    /// Maximum connections in total.
     pub all: usize,
-    /// Those from one address.
+    /// Maximum connections from one address.
     pub of_one: usize,
-    /// Answers that are being taken.
+    /// Maximum responses in progress.
     pub answers: usize,
 }
 
-/// Those at one port.
+/// The limiter of one listening port.
 #[derive(Clone, Debug)]
 pub struct Crowd {
     places: Arc<Mutex<Places>>,
@@ -30,29 +31,30 @@ struct Places {
     most: Limits,
     all: usize,
     next: u64,
-    /// By address, the oldest first.
+    /// The connections of each address, oldest first.
     each: HashMap<IpAddr, VecDeque<(u64, CancellationToken)>>,
 }
 
-/// One of them, until it has shown a key, or its place is needed for somebody else.
+/// The slot of one connection, held until it authenticates or is evicted.
 #[derive(Debug)]
 pub struct Place {
     crowd: Crowd,
     address: IpAddr,
     number: u64,
-    /// Cancelled when it is.
+    /// Cancelled on eviction.
     pub lost: CancellationToken,
     has_shown_key: AtomicBool,
 }
 
-/// An answer that is taken without a key. Until it is, its connection needs no place, and can't lose one.
+/// A response in progress to an unauthenticated peer. While it lasts, the connection occupies no slot and
+/// cannot be evicted.
 #[derive(Debug)]
 pub struct Taken {
     place: Arc<Place>,
     _one_of_all: OwnedSemaphorePermit,
 }
 
-/// IPv6 hosts have whole networks of addresses.
+/// Reduces an IPv6 address to its /64 prefix, because one host can use the whole prefix.
 fn host(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => IpAddr::V6((address.to_bits() >> 64 << 64).into()),
@@ -66,7 +68,7 @@ impl Crowd {
         Crowd { places: Arc::new(Mutex::new(places)), answers: Arc::new(Semaphore::new(most.answers)) }
     }
 
-    /// A place for a new connection.
+    /// Returns a slot for a new connection, evicting another if necessary.
     pub fn enter(&self, address: IpAddr) -> Place {
         let (address, mut places) = (host(address), self.lock());
         let (number, lost) = (places.next, CancellationToken::new());
@@ -75,7 +77,7 @@ impl Crowd {
         Place { crowd: self.clone(), address, number, lost, has_shown_key: AtomicBool::new(false) }
     }
 
-    /// The same, unless there are too many from there.
+    /// Like `enter`, but returns `None` if the address is at its limit.
     pub fn try_enter(&self, address: IpAddr) -> Option<Place> {
         let is_crowded = self.lock().is_crowded(host(address));
         (!is_crowded).then(|| self.enter(address))
@@ -91,8 +93,9 @@ impl Places {
         self.each.get(&address).is_some_and(|of_one| of_one.len() >= self.most.of_one)
     }
 
-    /// Where there are too many, the oldest loses its own: whoever shows a key at once gets through, however many others only wait, and
-    /// however many addresses they have.
+    /// Adds a connection. At a limit, it evicts the oldest connection of this address, or of the address that
+    /// has the most. A peer that authenticates promptly thus gets through, however many others idle and from
+    /// however many addresses.
     fn add(&mut self, address: IpAddr, number: u64, lost: &CancellationToken) {
         let crowded = match self.is_crowded(address) {
             true => self.each.get_mut(&address),
@@ -120,14 +123,14 @@ impl Places {
 }
 
 impl Place {
-    /// Gives it back for good: its connection has shown a key, and stays.
+    /// Releases the slot permanently, because the connection has authenticated.
     pub fn leave(&self) {
         let mut places = self.crowd.lock();
         self.has_shown_key.store(true, Ordering::Relaxed);
         places.remove(self.address, self.number);
     }
 
-    /// Has an answer taken without a key, unless too many are.
+    /// Begins a response to an unauthenticated peer. Returns `None` if too many are in progress.
     pub fn take(self: Arc<Self>) -> Option<Taken> {
         let one_of_all = self.crowd.answers.clone().try_acquire_owned().ok()?;
         self.crowd.lock().remove(self.address, self.number);
@@ -171,7 +174,7 @@ mod tests {
         let others = (0..MOST as u32).map(|n| IpAddr::from(n.to_be_bytes()));
         let mut others: Vec<Place> = others.filter_map(|address| crowd.try_enter(address)).collect();
         assert_eq!((others.len(), crowd.lock().all), (MOST, MOST));
-        // The greedy one gave its places up first, and it can't be told from the others any more.
+        // The greedy address was evicted first, until it had no more connections than the others.
         assert!(crowd.lock().each.get(&greedy).is_none_or(|of_one| of_one.len() <= 1));
         assert!(held[0].lost.is_cancelled());
         held.remove(0);
@@ -210,7 +213,7 @@ mod tests {
         let enter = |count: usize| (0..count).map(|_| crowd.enter(stranger)).collect::<Vec<_>>();
         drop(enter(2 * MOST_OF_ONE));
         assert!(!reader.lost.is_cancelled());
-        // After that it is one of those who only wait.
+        // After the response, the connection can be evicted again.
         drop(taken);
         drop(enter(MOST_OF_ONE));
         assert!(reader.lost.is_cancelled());

@@ -1,4 +1,4 @@
-//! Connections of the data plane that are dialled on demand.
+//! Opens outgoing data-plane connections on demand.
 
 use std::sync::Arc;
 
@@ -20,7 +20,8 @@ pub(super) struct Dialer {
 }
 
 impl Dialer {
-    /// Takes messages for `address`; they wait while the connection is being made. Answers go to `deliver`, and `lost` is told of its end.
+    /// Returns a sink for messages to `address`, which queue while the connection is established. Responses
+    /// go to `deliver`, and `lost` is called when the connection ends.
     pub(super) fn dial(
         &self,
         address: Address,
@@ -34,7 +35,7 @@ impl Dialer {
             let end = match membership.dial_server(&address.0, proven).await {
                 Ok(stream) => connection::serve(stream, waiting, budget, deliver).await,
                 Err(error) => {
-                    // Nobody else can tell: to the machine the other side is out of reach.
+                    // Log local resource exhaustion here: the state machine only sees an unreachable peer.
                     if socket::is_lack(&error) && lacking.is_news() {
                         tracing::warn!("can't connect to {address}: {error}");
                     }
@@ -50,10 +51,10 @@ impl Dialer {
     }
 }
 
-/// Takes messages for a connection that [`connection::serve`] serves from the other end of `queue`.
+/// Returns a sink that feeds `queue`, which [`connection::serve`] drains.
 pub fn sink(queue: mpsc::UnboundedSender<cairn_core::message::Message>) -> Sink {
     Box::new(move |message| {
-        // A connection that has ended takes nothing: the machine hears of its end separately.
+        // Messages to a closed connection are dropped. The state machine is notified of the close separately.
         let _ = queue.send(message);
     })
 }

@@ -1,19 +1,19 @@
-//! What a machine must be given because it can't take it from the air: seeds and identities.
+//! Random seeds and ids, which the deterministic state machines cannot generate themselves.
 
 use cairn_core::id::ProcessId;
 
-/// 64 bits that nobody can guess.
+/// Returns 64 cryptographically random bits.
 pub fn random_u64() -> u64 {
     let secret = cairn_trust::random_secret();
     u64::from_le_bytes(std::array::from_fn(|at| secret[at]))
 }
 
-/// A fresh process id. Two daemons in one operating system process are two processes to Cairn.
+/// Returns a new process id. Two daemons in one operating system process have different ids.
 pub fn process_id() -> ProcessId {
     ProcessId(random_u64())
 }
 
-/// This boot of the kernel, from its boot id. The page cache may live longer or shorter.
+/// Returns a hash of the kernel's boot id. The page cache may outlive a boot or be lost within one.
 pub fn kernel_boot() -> Option<u64> {
     let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
     Some(fnv1a(text.trim().as_bytes()))

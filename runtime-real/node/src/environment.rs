@@ -1,4 +1,5 @@
-//! A node's hands: its clock, its mailbox, and the way of each effect to disk, connections and callers.
+//! The tokio environment of a state machine: its clock, its mailbox, and the routing of its effects to disks,
+//! connections and callers.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -20,9 +21,9 @@ use super::membership::Membership;
 use super::outgoing::{Inbox, Outgoing};
 use super::silence::Silence;
 
-/// After so many inputs in a row, a due wake and the other tasks of the runtime get their turn.
+/// After this many consecutive inputs, a due timer and the runtime's other tasks get to run.
 const INPUTS_IN_A_ROW: u32 = 64;
-/// A wall clock that is off by less is not told anew.
+/// Smaller changes of the wall clock are not reported to the state machine.
 const CLOCK_STEP_MS: u64 = 20;
 
 /// The node's monotonic clock, starting at zero with the node.
@@ -38,7 +39,7 @@ impl Clock {
         tokio::time::Instant::from_std(self.0 + std::time::Duration::from_nanos(at.0))
     }
 
-    /// What turns this clock's times into those that users see.
+    /// Returns the mapping from this clock to wall-clock time.
     pub fn wall(self) -> WallClock {
         let unix = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
         let now = self.now().0 / 1_000_000;
@@ -46,10 +47,10 @@ impl Clock {
     }
 }
 
-/// Carries out disk operations; each is answered in the node's mailbox.
+/// Executes disk operations, and posts each result to the node's mailbox.
 type Disk = Box<dyn FnMut(&mut Vec<(OpId, DiskRequest)>) + Send>;
 
-/// Tells a machine whenever the wall clock was set or corrected, before anything that comes after it.
+/// Notifies the state machine of a wall-clock adjustment, before any later input.
 struct WallWatch<M: Machine> {
     told: WallClock,
     tell: fn(WallClock) -> M::Request,
@@ -70,10 +71,10 @@ pub struct Node<M: Machine> {
     events: mpsc::UnboundedReceiver<Event<M>>,
     in_a_row: u32,
     wall: Option<WallWatch<M>>,
-    /// What comes after the news of the clock.
+    /// The input that is held back while a clock update is delivered.
     held: Option<Next<M::Request>>,
     conns: HashMap<ConnId, (Option<SocketAddr>, Sink)>,
-    /// Whose input is being handled, if it came from another machine.
+    /// The remote address of the input being handled, if it came over the network.
     asker: Option<SocketAddr>,
     links: HashMap<Address, Link>,
     next_link: u64,
@@ -84,14 +85,15 @@ pub struct Node<M: Machine> {
     dialer: Dialer,
     control: Outgoing<Mailbox<M>>,
     warned: Repeats,
-    /// Hears of each thing that an operation waits for.
+    /// Receives `Info` messages, which say what an operation is waiting for.
     listener: Option<Listener>,
-    /// Keeps the audit trail.
+    /// Receives audit messages.
     auditor: Option<Listener>,
 }
 
 impl<M: Machine<Request: Send, Response: Send> + 'static> Node<M> {
-    /// One without a disk, which dials others as `membership`. Payloads that come back take their memory from `budget`.
+    /// Creates a node without a disk, which connects to others with the credentials in `membership`. Incoming
+    /// payloads count against `budget`.
     pub fn new(name: String, budget: Budget, membership: Membership) -> Node<M> {
         let (mailbox, events) = mailbox();
         Node {
@@ -118,36 +120,36 @@ impl<M: Machine<Request: Send, Response: Send> + 'static> Node<M> {
         }
     }
 
-    /// For how long its requests have gone without an answer.
+    /// Returns the tracker of how long this node's requests have gone unanswered.
     pub fn silence(&self) -> Silence {
         self.control.silence.clone()
     }
 
-    /// Has `disk` take its disk operations out of each batch.
+    /// Sets the executor that drains each batch of disk operations.
     pub fn with_disk(mut self, disk: Disk) -> Node<M> {
         self.disk = Some(disk);
         self
     }
 
-    /// Has `listener` told of each thing that an operation waits for.
+    /// Sets a callback for messages that say what an operation is waiting for.
     pub fn telling(mut self, listener: impl Fn(&str) + Send + 'static) -> Node<M> {
         self.listener = Some(Box::new(listener));
         self
     }
 
-    /// Has `auditor` told of everybody who was let in or refused.
+    /// Sets a callback for audit messages about accepted and rejected peers.
     pub fn audited(mut self, auditor: impl Fn(&str) + Send + 'static) -> Node<M> {
         self.auditor = Some(Box::new(auditor));
         self
     }
 
-    /// Has the machine follow the wall clock, which it knows as `told`.
+    /// Reports wall-clock adjustments to the state machine, whose current setting is `told`.
     pub fn following(mut self, told: WallClock, tell: fn(WallClock) -> M::Request) -> Node<M> {
         self.wall = Some(WallWatch { told, tell });
         self
     }
 
-    /// `next`, or before it the news that the wall clock was set.
+    /// Returns `next`, or a clock update first if the wall clock was adjusted.
     fn in_time(&mut self, next: Next<M::Request>) -> Next<M::Request> {
         let Some(watch) = &mut self.wall else { return next };
         let wall = self.clock.wall();
@@ -162,7 +164,8 @@ impl<M: Machine<Request: Send, Response: Send> + 'static> Node<M> {
         Next::Input(Input::Call { call, request })
     }
 
-    /// The machine's view of an event; `None` if it concerns the environment alone.
+    /// Converts an event into an input for the state machine. Returns `None` if it concerns only the
+    /// environment.
     fn admit(&mut self, event: Event<M>) -> Option<Next<M::Request>> {
         let input = match event {
             Event::Input(Input::Message { from, message }) => {
@@ -208,7 +211,7 @@ impl<M: Machine<Request: Send, Response: Send> + 'static> Node<M> {
         Some(Next::Input(input))
     }
 
-    /// The next thing from the mailbox, or the time.
+    /// Waits for the next mailbox event or for the timer.
     async fn wait(&mut self, wake: Option<Time>) -> Next<M::Request> {
         loop {
             if self.in_a_row < INPUTS_IN_A_ROW {
@@ -228,7 +231,8 @@ impl<M: Machine<Request: Send, Response: Send> + 'static> Node<M> {
             }
             self.in_a_row = 0;
             if wake.is_some_and(|at| at <= self.clock.now()) {
-                // A machine with much to do is due again at once. Whoever was answered meanwhile may have to run on this very thread.
+                // A busy state machine is due again immediately. Yield, because the callers that it has
+                // answered may need this thread.
                 tokio::task::yield_now().await;
                 return Next::Due;
             }
@@ -251,7 +255,7 @@ impl<M: Machine<Request: Send, Response: Send> + 'static> Node<M> {
         if let (Message::FromServer(FromServer::TurnedAway { peer, .. }), Some(from)) =
             (&mut message, self.asker)
         {
-            // The machine knows connections by numbers, which say nothing to whoever reads the audit trail.
+            // The state machine knows only a connection number. The audit log needs the address.
             *peer = from.to_string();
         }
         match to {
@@ -280,7 +284,7 @@ impl<M: Machine<Request: Send, Response: Send> + 'static> Node<M> {
     }
 
     fn note(&mut self, level: Level, text: &str) {
-        // What a machine tries again and again it also tells again and again.
+        // A state machine repeats its warning with every retry, so demote the repeats.
         let again = level == Level::Warn && self.warned.has(text, self.clock.now());
         let level = if again { Level::Debug } else { level };
         if let Some(listener) = self.listener.as_ref().filter(|_| level == Level::Info) {
@@ -323,7 +327,7 @@ impl<M: Machine<Request: Send, Response: Send> + 'static> Node<M> {
             }
             Effect::Reply { call, response } => {
                 if let Some(reply) = self.calls.remove(&call) {
-                    // The caller may have gone away; nobody else waits for the answer.
+                    // The caller may be gone.
                     let _ = reply.send(response);
                 }
             }
@@ -378,13 +382,13 @@ impl<M: Machine<Request: Send, Response: Send> + 'static> Environment<M> for Nod
 /// How a node ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum End {
-    /// It was stopped from outside.
+    /// It was stopped externally.
     Stopped,
-    /// Its machine halted by itself.
+    /// Its state machine halted.
     Halted { reason: String, failed: bool },
 }
 
-/// Runs `machine` to its end on a task of its own.
+/// Runs `machine` on its own task until it stops or halts.
 pub fn run<M>(mut machine: M, mut node: Node<M>) -> tokio::task::JoinHandle<End>
 where
     M: Machine + Send + Sync + 'static,
@@ -393,7 +397,7 @@ where
 {
     tokio::spawn(async move {
         let end = drive(&mut machine, &mut node).await;
-        // Ends connections and disk threads before anybody hears of the end.
+        // Close the connections and stop the disk threads before the end is reported.
         drop(node);
         match end {
             None => End::Stopped,
@@ -409,7 +413,7 @@ mod tests {
 
     use super::*;
 
-    /// Always has more to do.
+    /// A state machine whose timer is always due.
     struct Busy;
 
     impl Machine for Busy {
@@ -431,7 +435,7 @@ mod tests {
     fn a_machine_with_much_to_do_lets_others_run() {
         let (done, is_done) = channel();
         std::thread::spawn(move || {
-            // With one thread, as for whoever waits on the thread that the machine has.
+            // Use one thread, so that the caller competes with the state machine for it.
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
             runtime.block_on(async {
                 let node = Node::new("busy".into(), Budget::unlimited(), Membership::None);

@@ -1,5 +1,5 @@
-//! What every node has on tokio: a mailbox for its machine, its clock and its connections. For Cairn's own daemons and its client library;
-//! programs use `cairn-client`.
+//! The tokio runtime for Cairn's state machines: mailbox, clock and connections. This crate is internal to
+//! Cairn's daemons and client library; applications use `cairn-client`.
 #![allow(missing_docs, reason = "only this project uses it")]
 
 pub mod buffer;

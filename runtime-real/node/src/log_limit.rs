@@ -1,4 +1,4 @@
-//! What the log is told seldom: said again and again, it would hide all else.
+//! Rate limits for repeated log messages, which would otherwise drown out all others.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
@@ -7,28 +7,28 @@ use std::time::Duration;
 use cairn_core::time::{Span, Time};
 use tokio::time::Instant;
 
-/// While it lasts, a failure is told this often.
+/// A persistent failure is logged at this interval.
 const TOLD_EVERY: Duration = Duration::from_secs(60);
-/// For so long a line need not be said again.
+/// An identical line is suppressed for this long.
 const FRESH: Span = Span::from_ms(10 * 60 * 1000);
-/// Lines remembered at the most.
+/// Maximum number of lines remembered.
 const KEPT: usize = 4096;
 
-/// What the log was told of something that fails again and again: the first failure, one a minute while it lasts, and the end of it.
+/// Decides when to log a recurring failure: the first time, once a minute while it lasts, and when it ends.
 #[derive(Debug, Default)]
 pub struct Trouble(Mutex<Failures>);
 
 #[derive(Debug, Default)]
 struct Failures {
-    /// Since the last success.
+    /// Failures since the last success.
     count: u64,
     told: Option<Instant>,
-    /// The last word was that it fails.
+    /// Whether the last logged message reported a failure.
     stands: bool,
 }
 
 impl Trouble {
-    /// Whether a failure is to be told.
+    /// Records a failure, and returns whether to log it.
     pub fn is_news(&self) -> bool {
         let mut failures = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         failures.count += 1;
@@ -39,7 +39,7 @@ impl Trouble {
         news
     }
 
-    /// It has worked. Returns how many attempts had failed, if that is to be told.
+    /// Records a success. Returns the number of failed attempts if the recovery should be logged.
     pub fn over(&self) -> Option<u64> {
         let mut failures = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let count = std::mem::take(&mut failures.count);
@@ -47,14 +47,14 @@ impl Trouble {
     }
 }
 
-/// Lines and when they were written.
+/// Recently logged lines and their times.
 #[derive(Debug, Default)]
 pub(super) struct Repeats {
     written: HashMap<String, Time>,
 }
 
 impl Repeats {
-    /// Whether `line` was written lately; remembered as written now if not.
+    /// Returns whether `line` was logged recently. If not, records it as logged now.
     pub(super) fn has(&mut self, line: &str, now: Time) -> bool {
         let fresh = |written: Time| now < written + FRESH;
         if self.written.get(line).is_some_and(|written| fresh(*written)) {
@@ -63,7 +63,7 @@ impl Repeats {
         if self.written.len() >= KEPT {
             self.written.retain(|_, written| fresh(*written));
         }
-        // So many different lines are no repetition.
+        // This many distinct lines are not repeats, so start over.
         if self.written.len() >= KEPT {
             self.written.clear();
         }
@@ -102,7 +102,7 @@ mod tests {
         tokio::time::advance(Duration::from_secs(1)).await;
         assert!(trouble.is_news());
         assert_eq!([trouble.over(), trouble.over()], [Some(3), None]);
-        // A connection that comes and goes fills no log either.
+        // A flapping connection does not flood the log either.
         assert!(!trouble.is_news());
         assert_eq!(trouble.over(), None);
     }

@@ -1,8 +1,8 @@
-//! One mailbox for each node: the only way into its machine.
+//! A node's mailbox, the only way for inputs to reach its state machine.
 //!
-//! The queue has no bound of its own. What flows through it is bounded elsewhere: payload bytes by the data plane's
-//! budget, disk operations by the windows of the machines that ask for them, calls by their callers, who wait, and block reports by
-//! the sessions that bring them.
+//! The queue is unbounded, because each source is bounded elsewhere: payloads by the data plane's memory
+//! budget, disk operations by the windows of the state machines, calls by their waiting callers, and block
+//! reports by their sessions.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -17,19 +17,19 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::outgoing::Inbox;
 
-/// Takes messages towards the other end of a connection; dropped to close it.
+/// Sends messages to the other end of a connection. Dropping it closes the connection.
 pub type Sink = Box<dyn FnMut(Message) + Send>;
 
-/// Who is at the other end of a connection that was accepted.
+/// The peer of an accepted connection.
 #[derive(Clone, Debug, Default)]
 pub struct Caller {
-    /// What they have proven.
+    /// The peer's authenticated identity, if any.
     pub proof: Option<Arc<Proof>>,
-    /// Whence they came; nowhere if it is this process.
+    /// The peer's address, or `None` if it is in this process.
     pub from: Option<SocketAddr>,
 }
 
-/// What can come into a mailbox.
+/// An event in a mailbox.
 pub enum Event<M: Machine> {
     Input(Input<M::Request>),
     Call {
@@ -41,17 +41,17 @@ pub enum Event<M: Machine> {
         from: Option<SocketAddr>,
         sink: Sink,
     },
-    /// An outgoing data connection ended. `link` tells it from a later one to the same address.
+    /// An outgoing data connection ended. `link` distinguishes it from a later one to the same address.
     LinkLost {
         address: Address,
         link: u64,
     },
-    /// Dropped when it is reached.
+    /// A barrier: the sender is dropped when this event is dequeued.
     Reached(oneshot::Sender<()>),
     Stop,
 }
 
-/// The writing end, for connections, disks and callers.
+/// The sending end of a mailbox, used by connections, disks and callers.
 pub struct Mailbox<M: Machine> {
     sender: mpsc::UnboundedSender<Event<M>>,
     conns: Arc<AtomicU64>,
@@ -69,7 +69,7 @@ impl<M: Machine> fmt::Debug for Mailbox<M> {
     }
 }
 
-/// Both ends of a new mailbox.
+/// Creates a mailbox and its receiving end.
 pub(super) fn mailbox<M: Machine>() -> (Mailbox<M>, mpsc::UnboundedReceiver<Event<M>>) {
     let (sender, receiver) = mpsc::unbounded_channel();
     (Mailbox { sender, conns: Arc::new(AtomicU64::new(1)) }, receiver)
@@ -101,31 +101,31 @@ impl<M: Machine<Request: Send, Response: Send> + 'static> Inbox for Mailbox<M> {
 }
 
 impl<M: Machine> Mailbox<M> {
-    /// An outgoing data connection ended.
+    /// Reports that an outgoing data connection ended.
     pub(super) fn link_lost(&self, address: Address, link: u64) {
         self.put(Event::LinkLost { address, link });
     }
 
-    /// A disk operation ended.
+    /// Reports that a disk operation completed.
     pub fn disk_done(&self, op: OpId, result: cairn_core::disk::DiskResult) {
         self.put(Event::Input(Input::DiskDone { op, result }));
     }
 
-    /// Asks the machine; the answer fails when the node has ended.
+    /// Sends a call to the state machine. The receiver fails if the node has stopped.
     pub fn call(&self, request: M::Request) -> oneshot::Receiver<M::Response> {
         let (reply, answer) = oneshot::channel();
         self.put(Event::Call { request, reply });
         answer
     }
 
-    /// Ends the node's loop at once, as a crash would.
+    /// Stops the node's event loop without a clean shutdown, as a crash would.
     pub fn stop(&self) {
         self.put(Event::Stop);
     }
 
     fn put(&self, event: Event<M>) {
-        // A node that has ended reads nothing: dropping the event is all that can be done, and a call's dropped `reply`
-        // tells its caller.
+        // If the node has stopped, the event is dropped. A caller notices, because its `reply` is dropped
+        // too.
         let _ = self.sender.send(event);
     }
 }

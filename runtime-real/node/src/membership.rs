@@ -1,4 +1,4 @@
-//! As whom a node dials others.
+//! The credentials with which a node connects to others.
 
 use std::io;
 use std::sync::Arc;
@@ -10,27 +10,28 @@ use tokio::time::timeout;
 
 use super::socket;
 
-/// A handshake takes two round trips; who accepts a connection and says nothing for so long is given up.
+/// Timeout of the TLS handshake, which takes two round trips.
 const PROVEN_WITHIN: Duration = Duration::from_secs(10);
 
-/// What a node can show.
+/// How a node authenticates itself on outgoing connections.
 #[derive(Clone, Debug, Default)]
 pub enum Membership {
-    /// Nothing: it speaks in the clear.
+    /// No credentials: connections are unencrypted.
     #[default]
     None,
-    /// It is a member of a cluster, whose masters it speaks with in private.
+    /// A principal of a secure cluster, which connects to the masters with mutual TLS.
     Member(Credentials),
-    /// As of `Member`, towards masters that may not know yet that there are members: in the clear if they don't.
+    /// Like `Member`, but falls back to plaintext for masters that have not enabled authentication yet.
     Founder(Credentials),
-    /// It was invited by masters whose authority has this digest.
+    /// Holds an invitation from the masters whose certificate authority has this digest.
     Invited([u8; 32]),
-    /// Its identity can't be used, for this reason: it speaks with nobody, rather than in the clear.
+    /// The identity is unusable for this reason. Connections to masters fail instead of falling back to
+    /// plaintext.
     Unusable(Arc<str>),
 }
 
 impl Membership {
-    /// The credentials, if there are any.
+    /// Returns the credentials, if there are any.
     pub fn credentials(&self) -> Option<&Credentials> {
         match self {
             Membership::Member(credentials) | Membership::Founder(credentials) => Some(credentials),
@@ -56,7 +57,8 @@ impl Membership {
         }
     }
 
-    /// Connects to a chunkserver at `host:port`; in private if a `server` is to prove itself first.
+    /// Connects to a chunkserver at `host:port`. If `server` is given, uses TLS and verifies that the peer is
+    /// that server.
     pub async fn dial_server(&self, address: &str, server: Option<ServerId>) -> io::Result<Stream> {
         let Some(server) = server else { return socket::dial(address).await.map(Stream::Plain) };
         let Some(credentials) = self.credentials() else {

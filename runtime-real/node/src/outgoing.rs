@@ -1,4 +1,4 @@
-//! Outgoing control messages: a client's calls to masters, a chunkserver's session with one.
+//! Outgoing control messages: a client's calls to the masters, and a chunkserver's session with one of them.
 
 use std::collections::HashMap;
 use std::io;
@@ -33,38 +33,39 @@ use super::membership::Membership;
 use super::raft_stream::Post;
 use super::silence::Silence;
 
-/// A request unanswered for so long has an unknown fate.
+/// A request that is unanswered for this long has an unknown outcome.
 pub const DEADLINE: Duration = Duration::from_secs(60);
-/// How often a silent connection is pinged, and how long a ping may take: a dead peer is noticed after both.
+/// The ping interval and the ping timeout of an idle connection. A dead peer is detected after their sum.
 pub const KEEPALIVE: Duration = Duration::from_secs(5);
-/// The server gives up first, and says why.
+/// Longer than `DEADLINE`, so that the server times out first and reports the reason.
 const CALL_TIMEOUT: Duration = DEADLINE.saturating_add(Duration::from_secs(3));
-/// Messages waiting for the master; a session that falls further behind is given up.
+/// Maximum messages queued for the master. A session that falls further behind is closed.
 const MAX_QUEUED: usize = 16_384;
-/// What tonic says of an answer in plain HTTP.
+/// Part of tonic's error for a plain HTTP response.
 const NO_GRPC: &str = "grpc-status header missing";
 /// The call that opens a chunkserver's session.
 pub const SESSION_PATH: &str = "/cairn.v1.MasterSession/RegisterDataNode";
 
-/// Where a node's inputs go. Calls never block, and what they tell reaches the machine in the order of the calls.
+/// Receives a node's inputs. The methods never block, and inputs reach the state machine in the order of the
+/// calls.
 pub trait Inbox: Send + Sync + 'static {
     /// A message arrived.
     fn message(&self, from: Peer, message: Message);
     /// A connection ended.
     fn lost(&self, peer: Peer);
-    /// A connection from `caller` was accepted; `sink` carries answers to it.
+    /// A connection from `caller` was accepted; `sink` sends responses to it.
     fn new_conn(&self, caller: &Caller, sink: Sink) -> ConnId;
-    /// Ends once what was told before has been handled.
+    /// Resolves once all earlier inputs have been handled.
     fn handled(&self) -> oneshot::Receiver<()>;
 }
 
-/// One node's outgoing control messages. Dropped, it ends its sessions.
+/// Sends one node's control messages. Dropping it ends its sessions.
 pub struct Outgoing<I> {
     inbox: Arc<I>,
     membership: Membership,
     channels: HashMap<Address, Channel>,
     sessions: HashMap<Address, Session>,
-    /// Over all sessions with each master.
+    /// Limits the logging of connection failures per master, across sessions.
     reach: HashMap<Address, Arc<Trouble>>,
     post: Post,
     pub(super) silence: Silence,
@@ -78,12 +79,12 @@ struct Session {
 }
 
 impl<I: Inbox> Outgoing<I> {
-    /// Nothing is connected until something is sent.
+    /// Creates a sender without credentials. It connects lazily.
     pub fn new(inbox: I) -> Outgoing<I> {
         Outgoing::of(inbox, Membership::None)
     }
 
-    /// For a node that shows its `membership`.
+    /// Creates a sender that authenticates with `membership`.
     pub(super) fn of(inbox: I, membership: Membership) -> Outgoing<I> {
         Outgoing {
             inbox: Arc::new(inbox),
@@ -112,7 +113,7 @@ impl<I: Inbox> Outgoing<I> {
         }
     }
 
-    /// Ends the session with `address`: the machine closed it.
+    /// Ends the session with `address` at the state machine's request.
     pub fn close(&mut self, address: &Address) {
         self.sessions.remove(address);
     }
@@ -134,7 +135,8 @@ impl<I: Inbox> Outgoing<I> {
             self.sessions.remove(&address);
         }
         if !self.sessions.contains_key(&address) {
-            // Anything else is left over from a session whose end the machine has yet to hear of.
+            // Only a registration starts a session. Other messages belong to a session whose end the state
+            // machine has not seen yet.
             if !starts {
                 return;
             }
@@ -150,7 +152,7 @@ impl<I: Inbox> Outgoing<I> {
     }
 }
 
-/// A connection that is made when it is first used, and again when it broke.
+/// Returns a channel that connects on first use, and reconnects after a failure.
 pub fn channel(address: &Address, membership: &Membership) -> Result<Channel, Status> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .map_err(|error| Status::invalid_argument(format!("{address} is not an address: {error}")))?;
@@ -161,7 +163,7 @@ pub fn channel(address: &Address, membership: &Membership) -> Result<Channel, St
         .connect_with_connector_lazy(Dialled(address.clone(), membership.clone())))
 }
 
-/// Makes connections to one address, whose name is looked up each time: the master may have moved.
+/// Connects to one address. The name is resolved each time, because the master may have moved.
 struct Dialled(Address, Membership);
 
 impl Service<Uri> for Dialled {
@@ -179,7 +181,8 @@ impl Service<Uri> for Dialled {
     }
 }
 
-/// Not generic, as is [`dial`]: so their tasks are compiled with this package, not with each that uses it.
+/// Like [`dial`], this is not generic, so its task is compiled once in this crate instead of in every
+/// dependent one.
 fn call(
     address: Address,
     channel: Result<Channel, Status>,
@@ -241,7 +244,7 @@ async fn unary(channel: Channel, path: &'static str, request: Bytes) -> Result<B
     }
 }
 
-/// What a transport's failure means to the machine.
+/// Maps a transport failure to an error for the state machine.
 fn failure(status: &Status) -> MasterError {
     let text = match std::error::Error::source(status) {
         Some(cause) => root_cause(cause),
@@ -259,7 +262,7 @@ fn failure(status: &Status) -> MasterError {
     }
 }
 
-/// The operating system's word, or whatever else began it: each layer above repeats the one below.
+/// Returns the text of the innermost error, usually the operating system's. The outer layers only repeat it.
 pub fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
     let chain = std::iter::successors(Some(error), |error| error.source());
     chain.last().map_or_else(String::new, ToString::to_string)
@@ -280,7 +283,7 @@ fn dial(
             () = over.cancelled() => None,
             ended = converse(&address, channel, messages, &*inbox, &reach) => Some(ended),
         };
-        // Without an end of its own it has ended as this node wished.
+        // `None` means that this node closed the session.
         if let Some(ended) = ended {
             let why =
                 ended.map_or_else(|status| failure(&status).to_string(), |()| "it ended the session".into());
@@ -296,7 +299,7 @@ fn dial(
     session
 }
 
-/// One session, from its first message to its end.
+/// Runs one session until it ends.
 async fn converse(
     address: &Address,
     channel: Result<Channel, Status>,

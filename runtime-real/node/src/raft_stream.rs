@@ -1,5 +1,5 @@
-//! Letters to other masters: a stream to each, which ends with the first trouble and is begun again with a later letter. Letters may be lost,
-//! and their writers know that.
+//! Sends peer messages to the other masters, over one gRPC stream each. A stream ends at its first error, and
+//! a later message reopens it. Delivery is best effort; senders must tolerate loss.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -20,14 +20,14 @@ use super::codec::Encoded;
 use super::membership::Membership;
 use super::outgoing::{channel, root_cause};
 
-/// The call that carries letters.
+/// The RPC that carries peer messages.
 pub const LETTERS_PATH: &str = "/cairn.v1.MasterGroup/Write";
-/// Letters waiting for one master; what is more is lost.
+/// Maximum messages queued for one master. Further ones are dropped.
 const MOST_LETTERS: usize = 1_024;
-/// Who could not be reached is tried again after so long.
+/// Minimum interval between connection attempts to one master.
 const AGAIN_AFTER: Duration = Duration::from_millis(100);
 
-/// One master's letters to others.
+/// One master's outgoing streams to its peers.
 pub(super) struct Post {
     lines: HashMap<Address, Line>,
     membership: Membership,
@@ -45,7 +45,7 @@ impl Post {
         Post { lines: HashMap::new(), membership }
     }
 
-    /// Must be called on the tokio runtime.
+    /// Queues a message for a peer. Must be called on the tokio runtime.
     pub(super) fn write(&mut self, address: Address, letter: Bytes) {
         if let Some(line) = self.lines.get(&address).filter(|line| line.over.is_cancelled()) {
             if line.began.elapsed() < AGAIN_AFTER {
@@ -55,7 +55,7 @@ impl Post {
         }
         let line = self.lines.entry(address.clone()).or_insert_with(|| begin(address, &self.membership));
         let letter = proto::MasterLetter { letter: letter.into() }.encode_to_vec();
-        // Whoever does not keep up is written to again.
+        // If the queue is full, drop the message; it will be sent again.
         let _ = line.queue.try_send(letter.into());
     }
 }

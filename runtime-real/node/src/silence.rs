@@ -1,4 +1,4 @@
-//! For how long masters have left requests unanswered: what a user who waits wants to know.
+//! Tracks how long requests to the masters have gone unanswered, so that a waiting user can be told why.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -8,7 +8,7 @@ use cairn_core::id::Address;
 use cairn_core::masters::leader_named;
 use cairn_core::message::MasterReply;
 
-/// Shared by whoever asks masters and whoever tells the user of it.
+/// Shared between the code that sends requests and the code that reports the wait.
 #[derive(Clone, Debug, Default)]
 pub struct Silence {
     pending: Arc<Mutex<Option<Pending>>>,
@@ -26,20 +26,21 @@ impl Silence {
         self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A request is on its way to the master at `address`.
+    /// Records that a request was sent to the master at `address`.
     pub(super) fn asked(&self, address: &Address) {
         let begun =
             || Pending { since: Instant::now(), address: address.clone(), reason: "no answer".into() };
         self.lock().get_or_insert_with(begun);
     }
 
-    /// Any answer ends the silence, except one after which the request is repeated: that is its reason.
+    /// Records a response. It ends the wait unless the request will be retried, in which case its error
+    /// becomes the reason.
     pub(super) fn answered(&self, address: &Address, result: &Result<MasterReply, MasterError>) {
         let pending = &mut *self.lock();
         match result {
             Err(error @ (MasterError::Unavailable(reason) | MasterError::Busy(reason))) => {
                 if let Some(pending) = pending {
-                    // What is waited for is the word of the one that leads, not of whoever knows of it.
+                    // After a redirect, the wait is for the leader, not for the master that named it.
                     (pending.address, pending.reason) = match leader_named(error) {
                         Some(leader) if leader != *address => (leader, "no answer".into()),
                         _ => (address.clone(), reason.clone()),
@@ -51,7 +52,7 @@ impl Silence {
         }
     }
 
-    /// The master asked last and why it does not answer, once that has lasted for `patience`.
+    /// Returns the master last contacted and the reason for the wait, once the wait has lasted `patience`.
     pub fn after(&self, patience: Duration) -> Option<(Address, String)> {
         let pending = self.lock();
         let pending = pending.as_ref().filter(|pending| pending.since.elapsed() >= patience)?;

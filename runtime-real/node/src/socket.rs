@@ -1,4 +1,4 @@
-//! TCP connections of both planes: how long a silent one lives, and how a name becomes one.
+//! TCP setup for the control and data planes: name resolution, connection timeouts and dead-peer detection.
 
 use std::fmt;
 use std::io;
@@ -9,30 +9,31 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
-/// What was sent must be acknowledged by the other side's kernel after so long. Far above what a busy machine or a lossy
-/// network takes, far below the quarter of an hour for which Linux goes on by itself.
+/// The peer's kernel must acknowledge sent data within this time. It is far above the delays of a busy
+/// machine or a lossy network, and far below Linux's default of about 15 minutes.
 pub const UNACKNOWLEDGED: Duration = Duration::from_secs(30);
-/// An idle connection is asked after so long whether it lives, and then this often.
+/// TCP keepalive: the idle time before the first probe, and the interval between probes.
 const IDLE: Duration = Duration::from_secs(10);
 const IDLE_AGAIN: Duration = Duration::from_secs(5);
-/// What a name server may take: two questions of the usual resolver.
+/// Timeout of name resolution: two attempts of a typical resolver.
 const NAMED_WITHIN: Duration = Duration::from_secs(10);
-/// What one address may take to accept a connection: a lost packet is sent again after one second and after three.
+/// Connection timeout for one address. A lost SYN is retransmitted after one second and after three.
 const CONNECTED_WITHIN: Duration = Duration::from_secs(4);
-/// The next address of a name is tried beside the one before, which may yet answer (RFC 8305).
+/// Delay before the next address of a name is tried in parallel with the earlier ones (RFC 8305).
 const NEXT_AFTER: Duration = Duration::from_millis(250);
 
-/// Sends at once, and notices that the other side is gone.
+/// Disables Nagle's algorithm and enables dead-peer detection.
 pub fn tune(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let socket = socket2::SockRef::from(stream);
-    // Buffer sizes are left to the kernel: setting them switches its tuning off and is capped far below what it grows to.
+    // Leave buffer sizes to the kernel: setting them disables autotuning, and is capped far below what
+    // autotuning reaches.
     socket.set_tcp_keepalive(&socket2::TcpKeepalive::new().with_time(IDLE).with_interval(IDLE_AGAIN))?;
-    // Keepalive rests while anything is unacknowledged, which is when a peer that vanished is waited for.
+    // Keepalive is inactive while data is unacknowledged, so that case needs its own timeout.
     socket.set_tcp_user_timeout(Some(UNACKNOWLEDGED))
 }
 
-/// Connects to `host:port`. A name's addresses get their turns, and the name server takes none of their time.
+/// Connects to `host:port`, trying each address of the name. Name resolution has a separate timeout.
 pub async fn dial(address: &str) -> io::Result<TcpStream> {
     let late = || io::Error::new(io::ErrorKind::TimedOut, format!("no name server answered for {address:?}"));
     let found = timeout(NAMED_WITHIN, tokio::net::lookup_host(address)).await.map_err(|_| late())?;
@@ -40,7 +41,7 @@ pub async fn dial(address: &str) -> io::Result<TcpStream> {
     dial_first(&found).await
 }
 
-/// The first connection that any of `addresses` accepts; else why the first one did not.
+/// Returns the first successful connection to any of `addresses`, or else the first error.
 async fn dial_first(addresses: &[SocketAddr]) -> io::Result<TcpStream> {
     let mut waiting = addresses.iter().copied();
     let mut attempts = JoinSet::new();
@@ -81,12 +82,12 @@ async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-/// The operating system's word, with a cure where this process or machine lacks something.
+/// Adds a remedy to an operating system error if it indicates local resource exhaustion.
 pub fn explained(error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), Explained(error.to_string(), lack(error)))
 }
 
-/// Whether [`dial`] failed because this process or machine lacks something, whoever is dialled.
+/// Returns whether [`dial`] failed because of local resource exhaustion, regardless of the peer.
 pub fn is_lack(error: &io::Error) -> bool {
     let explained = error.get_ref().and_then(|inner| inner.downcast_ref::<Explained>());
     explained.is_some_and(|explained| explained.1.is_some())
@@ -106,7 +107,7 @@ impl fmt::Display for Explained {
 
 impl std::error::Error for Explained {}
 
-/// What is missing for another socket, and how to get it; `None` for errors of another kind.
+/// Describes the exhausted resource and the remedy. Returns `None` for other errors.
 pub fn lack(error: &io::Error) -> Option<&'static str> {
     use rustix::io::Errno;
     let errno = Errno::from_io_error(error)?;
@@ -129,7 +130,7 @@ mod tests {
 
     use super::*;
 
-    /// An address that lets whoever dials it wait: its queue of connections is full.
+    /// Returns an address at which connection attempts hang, because its accept queue is full.
     async fn silent() -> (SocketAddr, Vec<TcpStream>, TcpListener) {
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();

@@ -1,14 +1,15 @@
-//! Sums of chunks with vector instructions, where the processor has them. Finding that out takes `std` and using them `unsafe`, so it is not in `core`.
+//! SIMD multiply-accumulate in GF(2^8) for erasure coding. It is not in `core`, because CPU feature detection
+//! needs `std` and the intrinsics need `unsafe`.
 
 use cairn_core::code::Adder;
 
-/// What daemons and clients add with.
+/// Returns the fastest implementation, which daemons and clients use.
 pub fn quickest() -> Adder {
-    // Unoptimised, as this crate is in the profile `dev`, each instruction is a call of a function.
+    // In the unoptimised `dev` profile, every intrinsic is a function call, so SIMD is slower.
     vector().filter(|_| !cfg!(debug_assertions)).unwrap_or(Adder::PLAIN)
 }
 
-/// The way with vector instructions, if this processor has one.
+/// Returns the SIMD implementation, if this CPU supports one.
 pub fn vector() -> Option<Adder> {
     #[cfg(target_arch = "x86_64")]
     if is_x86_feature_detected!("avx2") {
@@ -27,11 +28,11 @@ mod avx2 {
 
     use cairn_core::code::{STRIDE, times};
 
-    /// Bytes of a register.
+    /// Register width in bytes.
     const WIDE: usize = 32;
 
-    /// For each factor its products with the lower half of a byte, and with the upper one. A shuffle looks up each half of a register in its own half
-    /// of the table, so the 16 products stand twice.
+    /// For each factor, its products with all low nibbles and all high nibbles. A shuffle works within each
+    /// 128-bit lane, so the 16 products are stored twice.
     static PRODUCTS: [[[u8; WIDE]; 2]; 256] = {
         let mut products = [[[0; WIDE]; 2]; 256];
         let mut i = 0;
@@ -46,7 +47,7 @@ mod avx2 {
 
     #[target_feature(enable = "avx2")]
     fn load(bytes: &[u8; WIDE]) -> __m256i {
-        // SAFETY: these are 32 bytes, and any alignment will do.
+        // SAFETY: the array is 32 bytes long, and the access needs no alignment.
         unsafe { _mm256_loadu_si256(bytes.as_ptr().cast()) }
     }
 
@@ -57,8 +58,9 @@ mod avx2 {
         let [lower, upper] = &PRODUCTS[usize::from(factor)];
         let (lower, upper, half) = (load(lower), load(upper), _mm256_set1_epi8(0x0f));
         for (sum, bytes) in sums.iter_mut().zip(wide) {
-            // `Adder::sum` takes a stride of each term in turn, which the processor does not foresee: fetching the next one doubles the speed.
-            // It is a hint, for which any address will do.
+            // `Adder::sum` alternates between its inputs one stride at a time, which defeats the hardware
+            // prefetcher. Prefetching the next stride doubles the speed. A prefetch is only a hint, so any
+            // address is allowed.
             _mm_prefetch::<_MM_HINT_T1>(bytes.as_ptr().wrapping_add(STRIDE).cast());
             let bytes = load(bytes);
             let low = _mm256_shuffle_epi8(lower, _mm256_and_si256(bytes, half));
@@ -81,7 +83,7 @@ mod tests {
     fn vector_instructions_give_the_bytes_of_the_plain_way_and_touch_no_others() {
         let Some(vector) = vector() else { return };
         let mut rng = Rng::new(1);
-        // Every value is in each 256 of them.
+        // Any 256 consecutive bytes contain every value.
         let bytes: Vec<u8> = (0..400).map(|i| (i * 37) as u8).collect();
         let before: Vec<u8> = (0..400).map(|_| rng.u64() as u8).collect();
         for factor in 0..=255 {

@@ -1,4 +1,5 @@
-//! The authority: one key, on every master, that signs who everybody is.
+//! The certificate authority: one key, present on every master, that signs the certificates of all
+//! principals.
 
 use std::path::Path;
 
@@ -13,13 +14,13 @@ use crate::file::{self, FileError, base64_text};
 use crate::identity::{Credentials, Identity, Key};
 use crate::{digest, name};
 
-/// What to do with an authority that can't be read.
+/// The remedy for an unreadable authority file.
 const CURE: &str = "take the file from another master or a backup; without any, `cairn-master secure --new-authority` \
                     makes a new one, and everybody joins again";
-/// A point on the curve P-256, uncompressed: the only kind of key that is certified.
+/// Length of an uncompressed P-256 point, the only kind of public key that is certified.
 const POINT_BYTES: usize = 65;
 
-/// Signs certificates, and is known by the digest of its own.
+/// Signs certificates. It is identified by the digest of its own certificate.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub struct Authority {
     #[serde(with = "base64_text")]
@@ -28,16 +29,16 @@ pub struct Authority {
     key: Vec<u8>,
 }
 
-/// Why nothing was signed.
+/// Why the authority could not be loaded or could not sign.
 #[derive(Debug, thiserror::Error)]
 pub enum AuthorityError {
-    /// The file.
+    /// The authority's file is unusable.
     #[error(transparent)]
     File(#[from] FileError),
-    /// What was to be certified is no public key.
+    /// The key to certify is not a valid public key.
     #[error("what is to be certified is not a key on the curve P-256")]
     Key,
-    /// The library's word.
+    /// An error from `rcgen`.
     #[error("can't sign: {0}")]
     Signature(#[from] rcgen::Error),
 }
@@ -48,7 +49,7 @@ impl std::fmt::Debug for Authority {
     }
 }
 
-/// The same for every authority: who signed is told by the key.
+/// Returns the CA parameters. They are the same for every authority; only the key differs.
 fn parameters() -> CertificateParams {
     let mut parameters = CertificateParams::default();
     parameters.distinguished_name = called("Cairn authority");
@@ -63,7 +64,7 @@ fn called(text: &str) -> DistinguishedName {
     name
 }
 
-/// Somebody's public key.
+/// The public key to certify.
 struct Point<'a>(&'a [u8]);
 
 impl PublicKeyData for Point<'_> {
@@ -77,44 +78,44 @@ impl PublicKeyData for Point<'_> {
 }
 
 impl Authority {
-    /// A new one, which nobody knows yet.
+    /// Generates a new authority.
     pub fn create() -> Result<Authority, AuthorityError> {
         let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let certificate = parameters().self_signed(&key)?;
         Ok(Authority { certificate: certificate.der().to_vec(), key: key.serialize_der() })
     }
 
-    /// Reads the file of an authority, if there is one.
+    /// Reads an authority's file. Returns `None` if it does not exist.
     pub fn load(path: &Path) -> Result<Option<Authority>, AuthorityError> {
         Ok(file::read(path, CURE)?)
     }
 
-    /// Writes it into a file that its owner alone can read.
+    /// Writes the authority to a file that only its owner can read.
     pub fn save(&self, path: &Path) -> Result<(), AuthorityError> {
         Ok(file::write(path, self)?)
     }
 
-    /// As bytes, for another master.
+    /// Serializes the authority for transfer to another master.
     pub fn to_bytes(&self) -> Vec<u8> {
         serde_json::to_vec(self).unwrap_or_default()
     }
 
-    /// What [`Authority::to_bytes`] made.
+    /// Parses the output of [`Authority::to_bytes`].
     pub fn from_bytes(bytes: &[u8]) -> Option<Authority> {
         serde_json::from_slice(bytes).ok()
     }
 
-    /// Its own certificate, by which members know each other.
+    /// Returns the root certificate, with which principals verify each other.
     pub fn certificate(&self) -> &[u8] {
         &self.certificate
     }
 
-    /// By what an invitation knows it.
+    /// Returns the digest that identifies this authority in invitations.
     pub fn digest(&self) -> [u8; 32] {
         digest(&self.certificate)
     }
 
-    /// Signs that the holder of `public_key` is `proof`.
+    /// Issues a certificate that binds `public_key` to the principal `proof`.
     pub fn certify(&self, public_key: &[u8], proof: &Proof) -> Result<Vec<u8>, AuthorityError> {
         if public_key.len() != POINT_BYTES || public_key[0] != 4 {
             return Err(AuthorityError::Key);
@@ -127,7 +128,7 @@ impl Authority {
         Ok(parameters.signed_by(&Point(public_key), &issuer)?.der().to_vec())
     }
 
-    /// Who a master is: a new key with each start, since every master can sign.
+    /// Issues credentials for a master. Each start uses a new key, since every master can sign.
     pub fn master(&self, proof: &Proof) -> Result<Credentials, AuthorityError> {
         let key = Key::generate()?;
         let certificate = self.certify(&key.public(), proof)?;

@@ -1,4 +1,4 @@
-//! Small files that hold keys: JSON, for their owner's eyes, there as a whole or not at all.
+//! Key files: small JSON files that only their owner can read, and that are replaced atomically.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -9,43 +9,38 @@ use rustix::fs::{Gid, Uid};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Far above what a certificate, a key and thousands of masters take.
+/// Far more than a certificate, a key and thousands of master addresses need.
 const MAX_BYTES: u64 = 1024 * 1024;
-/// The version that is written, and the only one there is.
+/// The only format version so far.
 const VERSION: u32 = 1;
 
-/// Why a file with a key can't be used.
+/// Why a key file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
-    /// The operating system's word.
+    /// An I/O error.
     #[error("{}: {error}", path.display())]
     Io {
-        /// The file.
         path: PathBuf,
-        /// What happened.
         error: io::Error,
     },
-    /// It is damaged, or another kind of file.
+    /// The file is corrupt or of another kind.
     #[error("{}: {what}; {cure}", path.display())]
     Content {
-        /// The file.
         path: PathBuf,
-        /// What is wrong.
+        /// A description of the problem.
         what: String,
-        /// What to do.
+        /// The suggested remedy.
         cure: &'static str,
     },
-    /// Others may read the key.
+    /// Other users have access to the key.
     #[error("{}: others may read this key (mode {mode:o}); `chmod 600` it, and join again if somebody did", path.display())]
     Open {
-        /// The file.
         path: PathBuf,
-        /// Its mode.
         mode: u32,
     },
 }
 
-/// What every such file begins with.
+/// Adds the format version to a file's content.
 #[derive(Serialize, serde::Deserialize)]
 struct Versioned<T> {
     version: u32,
@@ -53,7 +48,7 @@ struct Versioned<T> {
     content: T,
 }
 
-/// Reads `path`; `None` if there is none. `cure` says what to do if it makes no sense.
+/// Reads `path`, or returns `None` if it does not exist. `cure` is the remedy to suggest if it is invalid.
 pub(crate) fn read<T: DeserializeOwned>(path: &Path, cure: &'static str) -> Result<Option<T>, FileError> {
     let failed = |error| FileError::Io { path: path.to_owned(), error };
     let file = match File::open(path) {
@@ -77,8 +72,8 @@ pub(crate) fn read<T: DeserializeOwned>(path: &Path, cure: &'static str) -> Resu
     Ok(Some(read.content))
 }
 
-/// Writes `path`, in the place of what was there. After a crash there is the old file or the new one. It belongs to whom its directory
-/// does: root may be writing for a daemon that runs as somebody else.
+/// Replaces `path` atomically: a crash leaves the old file or the new one. When root writes it, the file gets
+/// the owner of its directory, because the daemon may run as another user.
 pub(crate) fn write(path: &Path, content: &impl Serialize) -> Result<(), FileError> {
     let failed = |error| FileError::Io { path: path.to_owned(), error };
     let text = serde_json::to_string_pretty(&Versioned { version: VERSION, content });
@@ -86,7 +81,7 @@ pub(crate) fn write(path: &Path, content: &impl Serialize) -> Result<(), FileErr
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(".new");
     let new = path.with_file_name(name);
-    // Whose mode and owner it had is not known.
+    // Remove any leftover, whose mode and owner are unknown.
     let _ = std::fs::remove_file(&new);
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new).map_err(failed)?;
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
@@ -111,7 +106,7 @@ fn give_to_owner_of(directory: &Path, file: &File) -> io::Result<()> {
     Ok(rustix::fs::fchown(file, Some(owner), Some(group))?)
 }
 
-/// Bytes in JSON.
+/// Serializes bytes as a base64 string.
 pub(crate) mod base64_text {
     use base64::Engine as _;
     use base64::prelude::BASE64_STANDARD;

@@ -1,4 +1,4 @@
-//! An identity: a key, and the authority's word for whose it is.
+//! A principal's identity: its private key and its certificate.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -12,10 +12,10 @@ use serde::{Deserialize, Serialize};
 use crate::file::{self, FileError, base64_text};
 use crate::{AuthorityError, Invitation, name, tls};
 
-/// What to do with an identity that can't be read.
+/// The remedy for an unreadable identity file.
 const CURE: &str = "ask for a new invitation, remove this file, and join again";
 
-/// A private key. It never leaves the account or the directory that it was made for.
+/// A private key. It never leaves the account or directory for which it was generated.
 pub struct Key(KeyPair);
 
 impl std::fmt::Debug for Key {
@@ -25,21 +25,21 @@ impl std::fmt::Debug for Key {
 }
 
 impl Key {
-    /// A new one.
+    /// Generates a P-256 key.
     pub fn generate() -> Result<Key, AuthorityError> {
         Ok(Key(KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?))
     }
 
-    /// The half that others may know: what is certified.
+    /// Returns the public key, which the authority certifies.
     pub fn public(&self) -> Vec<u8> {
         self.0.der_bytes().to_vec()
     }
 }
 
-/// What a member keeps in a file.
+/// The contents of a principal's identity file.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub struct Identity {
-    /// The masters of the cluster that it is good for, as they were when it was made.
+    /// The cluster's master addresses at the time of joining.
     pub masters: Vec<String>,
     #[serde(with = "base64_text")]
     pub(crate) certificate: Vec<u8>,
@@ -47,7 +47,7 @@ pub struct Identity {
     pub(crate) authority: Vec<u8>,
     #[serde(with = "base64_text")]
     pub(crate) key: Vec<u8>,
-    /// SHA-256 of the secret that it was made with: whoever is given another invitation is to join again.
+    /// SHA-256 of the invitation's secret. A principal that is given a different invitation must join again.
     #[serde(with = "base64_text")]
     pub(crate) invitation: Vec<u8>,
 }
@@ -59,43 +59,43 @@ impl std::fmt::Debug for Identity {
 }
 
 impl Identity {
-    /// Puts together what joining gave.
+    /// Assembles an identity from the result of joining.
     pub fn new(masters: Vec<String>, key: &Key, certificate: Vec<u8>, authority: Vec<u8>) -> Identity {
         Identity { masters, certificate, authority, key: key.0.serialize_der(), invitation: Vec::new() }
     }
 
-    /// Remembers by which invitation it was made.
+    /// Records the invitation with which this identity was created.
     pub fn made_with(self, invitation: &Invitation) -> Identity {
         Identity { invitation: crate::digest(&invitation.secret).to_vec(), ..self }
     }
 
-    /// Whether it was made by this invitation.
+    /// Returns whether this identity was created with `invitation`.
     pub fn is_made_with(&self, invitation: &Invitation) -> bool {
         self.invitation == crate::digest(&invitation.secret)
     }
 
-    /// Reads an identity, if there is one.
+    /// Reads an identity file. Returns `None` if it does not exist.
     pub fn load(path: &Path) -> Result<Option<Identity>, FileError> {
         file::read(path, CURE)
     }
 
-    /// Writes it into a file that its owner alone can read.
+    /// Writes the identity to a file that only its owner can read.
     pub fn save(&self, path: &Path) -> Result<(), FileError> {
         file::write(path, self)
     }
 
-    /// Whose it is, as its certificate says.
+    /// Returns the principal that the certificate names.
     pub fn proof(&self) -> Option<Proof> {
         tls::proof_of(&self.certificate)
     }
 
-    /// SHA-256 of its authority's certificate: identities with the same are of one cluster.
+    /// Returns the SHA-256 of the authority's certificate, which is the same for all identities of a cluster.
     pub fn authority_digest(&self) -> [u8; 32] {
         crate::digest(&self.authority)
     }
 }
 
-/// An identity in use: whoever has it can prove it, and knows the cluster's others.
+/// An identity prepared for TLS, with which a principal authenticates itself and verifies its peers.
 #[derive(Clone, Debug)]
 pub struct Credentials {
     identity: Arc<Identity>,
@@ -104,29 +104,29 @@ pub struct Credentials {
 }
 
 impl Credentials {
-    /// Fails for what no authority can have made.
+    /// Prepares an identity for use. Fails if its certificate or key is invalid.
     pub fn new(identity: Identity) -> Result<Credentials, String> {
         let proof = identity.proof().ok_or("its certificate does not say whose it is")?;
         let dials = tls::dialling(&identity).map_err(|error| error.to_string())?;
         Ok(Credentials { identity: Arc::new(identity), proof: Arc::new(proof), dials: Arc::new(dials) })
     }
 
-    /// Whose they are.
+    /// Returns the principal that these credentials authenticate.
     pub fn proof(&self) -> &Proof {
         &self.proof
     }
 
-    /// The identity.
+    /// Returns the underlying identity.
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
 
-    /// Proves to a master who this is, once it has proven that it is one.
+    /// Performs a mutual TLS handshake, verifying that the peer is a master.
     pub async fn to_master(&self, stream: tokio::net::TcpStream) -> std::io::Result<crate::Stream> {
         tls::connect(self.dials.clone(), name::MASTER.to_owned(), stream).await
     }
 
-    /// Proves to a chunkserver who this is, once it has proven that it is `server`.
+    /// Performs a mutual TLS handshake, verifying that the peer is the chunkserver `server`.
     pub async fn to_server(
         &self,
         server: ServerId,

@@ -1,4 +1,5 @@
-//! The line that lets somebody in: where the masters are, by what to know them, and a secret that is good for joining.
+//! Invitations: tokens that hold the master addresses, the digest that authenticates the masters, and a
+//! secret for joining.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,21 +8,23 @@ use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 
 const PREFIX: &str = "cairn1-";
-/// Far above any list of masters.
+/// Far more than any list of masters needs.
 const MAX_CHARACTERS: usize = 8 * 1024;
 
-/// `cairn1-…`: authority's digest (32 bytes), secret (32), the masters separated by commas, CRC32 (4), in URL-safe base64.
+/// Encoded as `cairn1-` followed by URL-safe base64 of: the authority's digest (32 bytes), the secret (32),
+/// the comma-separated masters, and a CRC32 (4).
 #[derive(Clone, PartialEq, Eq)]
 pub struct Invitation {
     /// The masters, each `host:port`.
     pub masters: Vec<String>,
-    /// SHA-256 of the certificate of the authority: who can't show it is no master of this cluster, and is told nothing.
+    /// SHA-256 of the authority's certificate. The secret is never sent to a peer whose certificate does not
+    /// chain to it.
     pub authority: [u8; 32],
-    /// What the master wants to hear.
+    /// The secret that the master checks.
     pub secret: [u8; 32],
 }
 
-/// Why text is no invitation.
+/// Why a string is not a valid invitation.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("this is no invitation: {0}; paste the whole of what `cairn invite` printed, from cairn1- on")]
 pub struct NotAnInvitation(&'static str);
@@ -45,7 +48,7 @@ impl FromStr for Invitation {
     type Err = NotAnInvitation;
 
     fn from_str(text: &str) -> Result<Invitation, NotAnInvitation> {
-        // Terminals and letters break long lines.
+        // Ignore whitespace, because terminals and email wrap long lines.
         if text.len() > MAX_CHARACTERS {
             return Err(NotAnInvitation("it is too long"));
         }

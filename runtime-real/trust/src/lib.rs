@@ -1,7 +1,9 @@
-//! Who is who in a cluster with members.
+//! Authentication for secure clusters: the certificate authority, identities, invitations and TLS.
 //!
-//! The masters are the authority. Whoever joins makes a key of their own, and the authority signs their name to it. Certificates have
-//! neither host names nor an end: a clock, a renamed machine or a forgotten renewal stops nobody. Who is still in says the master's log.
+//! The masters are the certificate authority. A joining principal generates its own key, and the authority
+//! certifies it under the principal's name. Certificates contain no host name and do not expire, so a wrong
+//! clock, a renamed machine or a missed renewal cannot cause an outage. Revocations are recorded in the
+//! master's log.
 
 mod authority;
 mod file;
@@ -22,16 +24,16 @@ pub use tls::{Doorman, Visitor, dial_to_join};
 
 use sha2::{Digest, Sha256};
 
-/// Random bytes for secrets, of the system's generator.
+/// Returns a secret from the system's secure random generator.
 pub fn random_secret() -> [u8; 32] {
     let mut bytes = [0; 32];
     let provider = tls::provider();
-    // Where the kernel has no randomness, no key can be made either: there is nothing to go on with.
+    // Without randomness no key can be generated, so there is no way to continue.
     provider.secure_random.fill(&mut bytes).expect("the system's random generator works");
     bytes
 }
 
-/// SHA-256.
+/// Returns the SHA-256 of `bytes`.
 pub fn digest(bytes: &[u8]) -> [u8; 32] {
     Sha256::digest(bytes).into()
 }

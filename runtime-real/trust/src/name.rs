@@ -1,17 +1,18 @@
-//! How a certificate says whose it is: for the cluster a URI with everything, for TLS a fixed name. Neither is ever looked up.
+//! The names in a certificate: a URI that describes the principal, and a fixed DNS name for TLS. Neither is
+//! ever resolved.
 
 use cairn_core::access::{Proof, Role};
 use cairn_core::id::ServerId;
 
-/// What TLS calls every master.
+/// The TLS server name of every master.
 pub(crate) const MASTER: &str = "master.cairn";
 
-/// What TLS calls a chunkserver.
+/// Returns the TLS server name of a chunkserver.
 pub(crate) fn of_server(server: ServerId) -> String {
     format!("{server}.cairn")
 }
 
-/// The name for TLS of whoever can be dialled.
+/// Returns the TLS server name of a principal, or `None` for users, which accept no connections.
 pub(crate) fn dialled(proof: &Proof) -> Option<String> {
     match proof.role {
         Role::User => None,
@@ -28,13 +29,14 @@ const fn word(role: Role) -> &'static str {
     }
 }
 
-/// `cairn:user/17/616e6e`: names are text of any kind, so their bytes are written as digits.
+/// Formats a principal as `cairn:user/17/616e6e`. The name is hex-encoded, because it can contain any
+/// character.
 pub(crate) fn uri(proof: &Proof) -> String {
     let name: String = proof.name.bytes().map(|byte| format!("{byte:02x}")).collect();
     format!("cairn:{}/{}/{name}", word(proof.role), proof.joined)
 }
 
-/// Reads what [`uri`] wrote.
+/// Parses the output of [`uri`].
 pub(crate) fn parse(uri: &str) -> Option<Proof> {
     let mut parts = uri.strip_prefix("cairn:")?.splitn(3, '/');
     let (role, joined, name) = (parts.next()?, parts.next()?, parts.next()?);

@@ -1,4 +1,5 @@
-//! The first invitation: a file in a master's directory, because whoever can write there is root anyway.
+//! The first invitation of a cluster. It is a file in a master's directory, because write access there
+//! already implies full control.
 
 use std::path::Path;
 
@@ -6,17 +7,17 @@ use serde::{Deserialize, Serialize};
 
 use crate::file::{self, FileError, base64_text};
 
-/// Lets whoever shows the secret join as root, once.
+/// Allows the holder of the secret to join as root, once.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RootInvitation {
     #[serde(with = "base64_text")]
     hash: Vec<u8>,
-    /// Until when, in milliseconds since the Unix epoch.
+    /// Expiry time, in milliseconds since the Unix epoch.
     pub until: u64,
 }
 
 impl RootInvitation {
-    /// For whoever shows `secret`.
+    /// Creates an invitation for the holder of `secret`.
     pub fn new(secret: &[u8; 32], until: u64) -> RootInvitation {
         RootInvitation { hash: crate::digest(secret).to_vec(), until }
     }

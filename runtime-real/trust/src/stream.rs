@@ -1,4 +1,4 @@
-//! A connection, in the clear or not.
+//! A connection that is either plain TCP or TLS.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -8,16 +8,17 @@ use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 
-/// rustls reads 4 KiB at a time: so much is read from the kernel at once of requests, and of chunks.
+/// Read buffer sizes for control and data connections. Without a buffer, rustls reads only 4 KiB per system
+/// call.
 pub(crate) const OF_REQUESTS: usize = 32 * 1024;
 pub(crate) const OF_CHUNKS: usize = 256 * 1024;
 
 /// A TCP connection, or TLS over one.
 #[derive(Debug)]
 pub enum Stream {
-    /// As TCP has it.
+    /// Unencrypted TCP.
     Plain(TcpStream),
-    /// Encrypted, and the other end has proven who it is.
+    /// TLS over TCP.
     Private(Box<TlsStream<BufReader<TcpStream>>>),
 }
 

@@ -1,4 +1,4 @@
-//! TLS 1.3 with certificates that say who somebody is in the cluster, not on which machine.
+//! TLS 1.3 with certificates that identify a principal of the cluster, not a host.
 
 use std::io;
 use std::sync::Arc;
@@ -23,22 +23,24 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 use crate::stream::{OF_CHUNKS, OF_REQUESTS};
 use crate::{Credentials, Identity, Stream, digest, name};
 
-/// The first byte of TLS. Neither HTTP/2 nor a data frame begins with it.
+/// The first byte of a TLS handshake. Neither HTTP/2 nor a data frame begins with it.
 const HANDSHAKE: u8 = 0x16;
 
-/// ring, by name: what the process takes for its default is nobody's business here.
+/// Returns the `ring` provider explicitly, independent of the process-wide default.
 #[expect(
     deprecated,
     reason = "ring has no keys against quantum computers; what has them needs another C library"
 )]
 pub(crate) fn provider() -> Arc<CryptoProvider> {
-    // All that is moved is encrypted: AES with keys of 128 bits is a third faster than with 256, and as much out of reach.
+    // All data is encrypted, so speed matters: AES-128 is a third faster than AES-256, and equally
+    // unbreakable in practice.
     let cipher_suites = vec![TLS13_AES_128_GCM_SHA256, TLS13_CHACHA20_POLY1305_SHA256];
     Arc::new(CryptoProvider { cipher_suites, ..rustls::crypto::ring::default_provider() })
 }
 
-/// Certificates don't expire: members are revoked. But they name years, from 1975 on, and a machine without a battery boots in 1970. So they are
-/// judged at a time at which all of them are good, whatever the clock shows.
+/// A fixed clock for certificate validation. Principals are revoked instead of expiring, but certificates
+/// still have a validity period that begins in 1975, and a machine without a clock battery boots in 1970. The
+/// fixed time lies within every certificate's period.
 #[derive(Debug)]
 struct Timeless;
 
@@ -60,7 +62,7 @@ fn chain(identity: &Identity) -> (Vec<CertificateDer<'static>>, PrivatePkcs8KeyD
     (chain, PrivatePkcs8KeyDer::from(identity.key.clone()))
 }
 
-/// How a member dials.
+/// Builds the TLS client configuration of a principal.
 pub(crate) fn dialling(identity: &Identity) -> Result<ClientConfig, rustls::Error> {
     let (chain, key) = chain(identity);
     ClientConfig::builder_with_details(provider(), Arc::new(Timeless))
@@ -69,7 +71,7 @@ pub(crate) fn dialling(identity: &Identity) -> Result<ClientConfig, rustls::Erro
         .with_client_auth_cert(chain, key.into())
 }
 
-/// Whose certificate it is. Says nothing about who signed it.
+/// Returns the principal that a certificate names, without verifying its signature.
 pub(crate) fn proof_of(certificate: &[u8]) -> Option<Proof> {
     let certificate = CertificateDer::from(certificate);
     let certificate = webpki::EndEntityCert::try_from(&certificate).ok()?;
@@ -89,11 +91,11 @@ pub(crate) async fn connect(
     Ok(Stream::Private(Box::new(TlsStream::Client(connected))))
 }
 
-/// What to do about a handshake that failed.
+/// Adds a likely cause and a remedy to a handshake error.
 fn explained(error: &io::Error) -> io::Error {
     let tls = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
     let cure = match tls {
-        // Authorities have one name.
+        // All authorities have the same name, so a foreign one shows up as a bad signature.
         Some(rustls::Error::InvalidCertificate(
             CertificateError::UnknownIssuer | CertificateError::BadSignature,
         )) => {
@@ -116,7 +118,7 @@ fn explained(error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{cure} ({error})"))
 }
 
-/// Knows a master by the digest of its authority alone.
+/// Verifies a master using only the digest of its certificate authority.
 #[derive(Debug)]
 struct Pinned([u8; 32]);
 
@@ -161,7 +163,7 @@ impl ServerCertVerifier for Pinned {
     }
 }
 
-/// A private connection to a master of the authority with this digest, by somebody without an identity.
+/// Connects with TLS, without a client certificate, to a master whose authority has this digest.
 pub async fn dial_to_join(authority: [u8; 32], stream: TcpStream) -> io::Result<Stream> {
     let config = ClientConfig::builder_with_details(provider(), Arc::new(Timeless))
         .with_protocol_versions(&[&TLS13])
@@ -172,18 +174,18 @@ pub async fn dial_to_join(authority: [u8; 32], stream: TcpStream) -> io::Result<
     connect(Arc::new(config), name::MASTER.to_owned(), stream).await
 }
 
-/// Who was let in at a port.
+/// How the peer of an accepted connection authenticated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Visitor {
-    /// Speaks in the clear, and proves nothing.
+    /// Plaintext, unauthenticated.
     Plain,
-    /// Came through TLS without a certificate.
+    /// TLS without a client certificate.
     Nameless,
-    /// A member.
+    /// TLS with a principal's certificate.
     Member(Arc<Proof>),
 }
 
-/// Answers at a port: finds out who comes.
+/// Accepts plaintext or TLS connections on one port, and identifies the peer.
 #[derive(Clone)]
 pub struct Doorman {
     acceptor: TlsAcceptor,
@@ -197,7 +199,8 @@ impl std::fmt::Debug for Doorman {
 }
 
 impl Doorman {
-    /// Answers as `credentials` say; `nameless`: whether those without a certificate may come, too.
+    /// Creates an acceptor that presents `credentials`. With `nameless`, it also accepts TLS peers without a
+    /// certificate.
     pub fn new(credentials: &Credentials, nameless: bool) -> Result<Doorman, String> {
         Doorman::configured(credentials.identity(), nameless).map_err(|error| error.to_string())
     }
@@ -211,12 +214,13 @@ impl Doorman {
             .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(verifier)
             .with_single_cert(chain, key.into())?;
-        // Those without a certificate come for requests only.
+        // Only the control port accepts peers without a certificate.
         let ahead = if nameless { OF_REQUESTS } else { OF_CHUNKS };
         Ok(Doorman { acceptor: Arc::new(config).into(), ahead })
     }
 
-    /// Waits for the first byte, and for the handshake if it begins one. The caller limits the time.
+    /// Waits for the first byte, and performs the TLS handshake if that byte begins one. The caller must
+    /// apply a timeout.
     pub async fn admit(&self, stream: TcpStream) -> io::Result<(Stream, Visitor)> {
         let mut first = [0];
         if stream.peek(&mut first).await? == 0 {
@@ -255,7 +259,8 @@ mod tests {
         Credentials::new(identity).unwrap()
     }
 
-    /// Who comes in at `door` when `dial` dials it, and what they hear.
+    /// Connects to `door` using `dial`. Returns the peer that the server identified and the byte that the
+    /// client received.
     async fn meet<F: Future<Output = io::Result<Stream>>>(
         door: Doorman,
         dial: impl FnOnce(TcpStream) -> F,
@@ -286,7 +291,7 @@ mod tests {
         let met = meet(control.clone(), |tcp| dial_to_join(authority.digest(), tcp)).await;
         assert_eq!((met.0.unwrap(), met.1.unwrap()), (Visitor::Nameless, b'!'));
 
-        // Somebody else at the address is found out before anything is said.
+        // The wrong peer at an address is detected before any data is sent.
         let said = |met: (io::Result<Visitor>, io::Result<u8>)| met.1.unwrap_err().to_string();
         let another = meet(data.clone(), |tcp| ann.to_server(ServerId(6), tcp)).await;
         assert!(said(another).contains("somebody else answers"));
@@ -296,7 +301,7 @@ mod tests {
         assert!(said(false_master).contains("not the master that invited you"));
         assert!(said(meet(control.clone(), |tcp| stranger.to_master(tcp)).await).contains("another cluster"));
 
-        // A certificate of another authority, and none at all where one is needed.
+        // The server rejects a certificate from another authority, and a missing one where it is required.
         let forced = member(&other, Role::User, "ann").identity().clone();
         let forced = Identity { authority: authority.certificate().to_vec(), ..forced };
         let forced = Credentials::new(forced).unwrap();

@@ -1,4 +1,5 @@
-//! Clusters to try things on that are closed from the beginning, and how clients of any get in.
+//! Sets up temporary clusters that are secure from the start, and connects clients to secure or insecure
+//! ones.
 
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -10,10 +11,11 @@ use cairn_trust::{Authority, Credentials, Identity, Invitation, RootInvitation, 
 use runtime_real::client::{Cluster, ClusterBuilder, membership};
 use runtime_real::daemon::{AUTHORITY, ROOT_INVITATION};
 
-/// Invitations hold for so long: as long as any trial.
+/// Validity of invitations: as long as the longest run.
 const VALID: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Where the masters are, and what a client proves to them: nothing in an open cluster, else that it is root, who may act for everybody.
+/// The master addresses and a client's credentials: none in an insecure cluster, otherwise normally those of
+/// root, which may act as any user.
 #[derive(Clone, Debug)]
 pub(crate) struct Entry {
     pub(crate) masters: Vec<String>,
@@ -21,18 +23,19 @@ pub(crate) struct Entry {
 }
 
 impl Entry {
-    /// Of an open cluster. An identity that this account has is for another one.
+    /// Returns the entry for an insecure cluster. It ignores this account's identity file, which belongs to
+    /// another cluster.
     pub(crate) fn open(masters: Vec<String>) -> Entry {
         Entry { masters, membership: Membership::None }
     }
 
-    /// A client to be.
+    /// Returns a client builder with these masters and credentials.
     pub(crate) fn client(&self) -> ClusterBuilder {
         Cluster::builder().masters(&self.masters).known_as(self.membership.clone())
     }
 }
 
-/// A cluster that gets members before its masters are started.
+/// The credentials of a secure cluster, created before its masters start.
 #[derive(Debug)]
 pub(crate) struct Founded {
     authority: [u8; 32],
@@ -40,7 +43,8 @@ pub(crate) struct Founded {
 }
 
 impl Founded {
-    /// Puts an authority into the directories of masters, that of the first one if it has one, and root's invitation: any of them may come to lead.
+    /// Writes a certificate authority and root's invitation into every master's directory, because any of
+    /// them may become the leader. Reuses the first directory's authority if there is one.
     pub(crate) fn new<P: AsRef<Path>>(directories: &[P]) -> Result<Founded> {
         let there = directories.first().map(|first| Authority::load(&first.as_ref().join(AUTHORITY)));
         let authority = match there.transpose()?.flatten() {
@@ -58,20 +62,20 @@ impl Founded {
         Ok(Founded { authority: authority.digest(), secret })
     }
 
-    /// Joins as root, once the first master runs.
+    /// Joins as root. The first master must be running.
     pub(crate) async fn enter(&self, masters: Vec<String>) -> Result<Identity> {
         let invitation = Invitation { masters, authority: self.authority, secret: self.secret };
         Ok(membership::join(&invitation, None).await?.identity(&invitation))
     }
 }
 
-/// The way in for whoever has this identity.
+/// Returns the entry for a client with this identity.
 pub(crate) fn entry(masters: Vec<String>, identity: Identity) -> Result<Entry> {
     let credentials = Credentials::new(identity).map_err(anyhow::Error::msg)?;
     Ok(Entry { masters, membership: Membership::Member(credentials) })
 }
 
-/// A line for chunkservers to join with.
+/// Returns an invitation for chunkservers.
 pub(crate) async fn invite_servers(entry: &Entry) -> Result<String> {
     let identity = entry.membership.credentials().context("an open cluster invites nobody")?.identity();
     let cluster = (entry.masters.clone(), identity.authority_digest());
@@ -79,7 +83,7 @@ pub(crate) async fn invite_servers(entry: &Entry) -> Result<String> {
     Ok(membership::invite(&client, cluster, Role::Server, Default::default(), VALID).await?.to_string())
 }
 
-/// Has root invite a user, and joins as that user.
+/// Invites a user as root, and joins as that user.
 pub(crate) async fn join_as_user(root: &Entry, name: &str) -> Result<Entry> {
     let identity = root.membership.credentials().context("an insecure cluster has no users")?.identity();
     let cluster = (root.masters.clone(), identity.authority_digest());

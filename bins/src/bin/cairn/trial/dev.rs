@@ -1,4 +1,5 @@
-//! `cairn dev`: a whole cluster in this process, on real sockets and real disks, to play with.
+//! `cairn dev`: runs a whole cluster in this process, on real sockets and disks, for experiments and
+//! development.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -22,11 +23,11 @@ use crate::mount;
 use crate::output::Output;
 use crate::trial::closed::{self, Entry, Founded};
 
-/// The file with the addresses of several masters.
+/// The file that lists the master addresses, if there are several masters.
 const MASTERS: &str = "masters";
-/// That with what proves that one is root, if the cluster is closed.
+/// The file with root's identity, if the cluster is secure.
 const IDENTITY: &str = "identity";
-/// A directory that is in use is waited for so long.
+/// How long to wait for a locked data directory.
 const LETS_GO_WITHIN: Duration = Duration::from_secs(3);
 
 pub(crate) async fn run(out: Output, args: DevArgs) -> Result<()> {
@@ -62,7 +63,7 @@ pub(crate) async fn run(out: Output, args: DevArgs) -> Result<()> {
         }
         let is_alone = masters.len() == 1;
         for master in masters {
-            // Of several, each would look for another one to lead.
+            // With several masters, a clean shutdown would make each try to transfer leadership.
             if is_alone {
                 master.shutdown().await;
             } else {
@@ -91,7 +92,7 @@ impl Running {
     }
 }
 
-/// Starts a cluster, says so, and returns why it failed, if it does.
+/// Starts a cluster and prints how to use it. Returns only if the cluster fails.
 async fn serve(out: Output, dir: &Path, args: &DevArgs, cluster: &mut Option<Running>) -> anyhow::Error {
     let cluster = cluster.insert(Running::default());
     match bring_up(cluster, dir, args).await.and_then(|()| greet(out, dir, args, cluster)) {
@@ -100,13 +101,14 @@ async fn serve(out: Output, dir: &Path, args: &DevArgs, cluster: &mut Option<Run
     }
 }
 
-/// Starts masters and chunkservers, and waits until chunks can be placed on all of these.
+/// Starts the masters and chunkservers, and waits until every chunkserver can accept chunks.
 async fn bring_up(cluster: &mut Running, dir: &Path, args: &DevArgs) -> Result<()> {
     let mut known = known_masters(dir)?;
     if let Some(first) = known.first_mut().filter(|_| !args.listen.ends_with(":0")) {
         first.clone_from(&args.listen);
     }
-    // What is there has a part of what was stored, whatever is asked for today.
+    // Start all daemons that already have a directory, even if fewer were requested: they hold part of the
+    // data.
     let count = args.masters.max(u16::try_from(known.len()).unwrap_or(u16::MAX));
     let chunkservers =
         (1..).take_while(|index| *index <= args.chunkservers || chunkserver(dir, *index).exists());
@@ -114,7 +116,7 @@ async fn bring_up(cluster: &mut Running, dir: &Path, args: &DevArgs) -> Result<(
     let directories: Vec<PathBuf> = (0..count).map(|index| dir.join(master_name(index))).collect();
     let founded = args.closed.then(|| Founded::new(&directories)).transpose()?;
     for index in 0..count {
-        // Where the others look for it.
+        // Reuse the address at which the other masters expect it.
         let listen = known.get(usize::from(index)).map(String::as_str);
         let listen = listen.unwrap_or(if index == 0 { &args.listen } else { "127.0.0.1:0" });
         let started = start_master(dir, args, (index, &known), chunkservers.len(), listen).await?;
@@ -122,7 +124,7 @@ async fn bring_up(cluster: &mut Running, dir: &Path, args: &DevArgs) -> Result<(
     }
     let masters = cluster.addresses();
     let entry = match founded {
-        // Another identity of this account is for another cluster.
+        // Ignore this account's identity file, which belongs to another cluster.
         None => Entry::open(masters.clone()),
         Some(founded) => {
             let file = dir.join(IDENTITY);
@@ -140,7 +142,8 @@ async fn bring_up(cluster: &mut Running, dir: &Path, args: &DevArgs) -> Result<(
     };
     let client = entry.client().connect();
     let line = if args.closed { Some(closed::invite_servers(&entry).await?) } else { None };
-    // Before masters are taken in: one that was here before changes nothing until chunkservers say that it has everything.
+    // Start the chunkservers before adding masters: a restarted master accepts no changes until chunkservers
+    // have confirmed its log.
     for index in chunkservers {
         cluster.servers.push(start_chunkserver(dir, index, &masters, line.clone()).await?);
     }
@@ -170,7 +173,7 @@ async fn bring_up(cluster: &mut Running, dir: &Path, args: &DevArgs) -> Result<(
     Ok(())
 }
 
-/// Serves S3, with a key that was drawn when this was done for the first time.
+/// Starts the S3 gateway. The access key is created on the first start and then reused.
 async fn serve_s3(cluster: Cluster, listen: &str) -> Result<(Gateway, AccessKey)> {
     let refused = |error| usage(format!("--s3 {listen}: {error}"));
     let listener = TcpListener::bind(listen).await.map_err(refused)?;
@@ -185,7 +188,8 @@ async fn serve_s3(cluster: Cluster, listen: &str) -> Result<(Gateway, AccessKey)
     Ok((gateway, key))
 }
 
-/// Where the masters of a cluster are that was here before: each knows the others by these addresses.
+/// Returns the master addresses of an existing cluster. They must not change, because the masters find each
+/// other by them.
 fn known_masters(dir: &Path) -> Result<Vec<String>> {
     match std::fs::read_to_string(dir.join(MASTERS)) {
         Ok(text) => Ok(text.lines().map(str::to_owned).collect()),
@@ -194,7 +198,7 @@ fn known_masters(dir: &Path) -> Result<Vec<String>> {
     }
 }
 
-/// Makes one cluster of masters that were started each on a directory of its own.
+/// Adds the other masters to the first one's Raft group, and waits until all are voters.
 async fn unite(client: &Cluster, masters: &[String]) -> Result<()> {
     for master in &masters[1..] {
         if !client.status().await?.masters.iter().any(|there| *there.address.0 == **master) {
@@ -217,7 +221,7 @@ fn default_dir() -> Result<PathBuf> {
         .ok_or_else(|| usage("neither XDG_DATA_HOME nor HOME is set; give --dir or --ephemeral"))
 }
 
-/// Refuses a directory with anything in it that `cairn dev` does not make.
+/// Rejects a directory that contains anything that `cairn dev` did not create.
 fn check_dir(dir: &Path) -> Result<()> {
     let fault = |what: String| usage(format!("{}: {what}", dir.display()));
     let entries = match std::fs::read_dir(dir) {
@@ -252,7 +256,8 @@ fn chunkserver(dir: &Path, index: u16) -> PathBuf {
     dir.join(format!("chunkserver-{index}"))
 }
 
-/// Starts a daemon. A process that was just killed may still be letting its directory go.
+/// Starts a daemon, retrying while its directory is locked: a process that was just killed may still hold the
+/// lock.
 async fn patiently<F>(mut start: impl FnMut() -> F) -> Result<Handle, StartError>
 where
     F: Future<Output = Result<Handle, StartError>>,
@@ -277,18 +282,18 @@ async fn start_master(
 ) -> Result<Handle> {
     let options = MasterOptions {
         data: make(dir.join(master_name(index)))?,
-        // Only the first one makes a cluster, and only once.
+        // Only the first master creates a cluster, and only once.
         join: index > 0 || !known.is_empty(),
         masters: known.to_vec(),
         listen: listen.to_owned(),
         closed: args.closed,
         http_listen: "127.0.0.1:0".into(),
-        // A playground restarts often and should be usable at once.
+        // A development cluster restarts often and should be usable immediately.
         tuning: MasterConfig {
             startup_grace_ms: 3_000,
             block_report_ms: 10_000,
             min_free_bytes: 64 * 1024 * 1024,
-            // No more replicas than there will ever be chunkservers to hold them.
+            // Do not require more replicas than there are chunkservers.
             replication: MasterConfig::default()
                 .replication
                 .min(u8::try_from(chunkservers).unwrap_or(u8::MAX)),
@@ -343,7 +348,7 @@ async fn wait_ready(daemon: &Handle) -> Result<()> {
     Err(usage(failed))
 }
 
-/// Waits for `work` as long as all daemons run.
+/// Waits for `work`, and fails early if a daemon fails.
 async fn unless_failed(cluster: &Running, work: impl Future<Output = Result<()>>) -> Result<()> {
     tokio::select! {
         biased;
@@ -384,7 +389,7 @@ fn greet(out: Output, dir: &Path, args: &DevArgs, cluster: &Running) -> Result<(
     let program = std::env::current_exe().context("own path")?;
     let program =
         if std::env::var_os("CARGO").is_some() { program.display().to_string() } else { "cairn".into() };
-    // An identity of this account is for another cluster, which commands would go to.
+    // If this account has an identity file, commands would go to that identity's cluster by default.
     let is_elsewhere = ClientOptions::default().identity_file().is_some();
     let mut export = String::new();
     if address != "127.0.0.1:7400" || is_elsewhere {

@@ -1,4 +1,4 @@
-//! Clusters to try things on: to play with, to measure, and to torment.
+//! Commands that start their own cluster: `dev`, `bench` and `chaos`.
 
 pub(crate) mod bench;
 pub(crate) mod chaos;

@@ -1,4 +1,4 @@
-//! A cluster of separate processes on loopback: what `chaos` kills and `bench` measures.
+//! Runs daemons as child processes, for `cairn chaos` and `cairn bench`.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -10,12 +10,12 @@ use cairn_core::id::Address;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use tokio::process::{Child, Command};
 
-/// One daemon, started from this very executable.
+/// One daemon, started from the current executable.
 #[derive(Debug)]
 pub(crate) struct Daemon {
     /// `master` or `cs1`, `cs2`, …
     pub(crate) name: String,
-    /// What execs it, if not this process itself.
+    /// An optional command prefix that execs the daemon.
     launcher: Vec<String>,
     arguments: Vec<String>,
     log: PathBuf,
@@ -24,20 +24,20 @@ pub(crate) struct Daemon {
 }
 
 impl Daemon {
-    /// A master whose directory is `dir/name`, on a port of its own that it keeps over restarts.
+    /// Configures a master with the directory `dir/name`, on a free port that it keeps across restarts.
     pub(crate) fn master(dir: &Path, name: &str, config: Option<&Path>) -> Result<Daemon> {
         let port = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
         Daemon::new(dir, name, &["master", "--listen", &format!("127.0.0.1:{port}")], config)?
             .in_directory(dir)
     }
 
-    /// Chunkserver number `index`, with its directory `dir/cs<index>`.
+    /// Configures chunkserver number `index`, with the directory `dir/cs<index>`.
     pub(crate) fn chunkserver(dir: &Path, index: u16, master: &str, config: Option<&Path>) -> Result<Daemon> {
         let arguments = ["chunkserver", "--listen", "127.0.0.1:0", "--master", master];
         Daemon::new(dir, &format!("cs{index}"), &arguments, config)?.in_directory(dir)
     }
 
-    /// An S3 gateway.
+    /// Configures an S3 gateway.
     pub(crate) fn gateway(dir: &Path, master: &str) -> Result<Daemon> {
         Daemon::new(dir, "gateway", &["gateway", "--listen", "127.0.0.1:0", "--master", master], None)
     }
@@ -56,25 +56,25 @@ impl Daemon {
         Ok(Daemon { name: name.into(), launcher: Vec::new(), arguments, log, ports, child: None })
     }
 
-    /// Makes a directory of its name in `dir`, and keeps its data there.
+    /// Creates a data directory in `dir`, named after the daemon.
     fn in_directory(self, dir: &Path) -> Result<Daemon> {
         let data = dir.join(&self.name);
         std::fs::create_dir_all(&data)?;
         self.on_volume(&data)
     }
 
-    /// Keeps its chunks in another directory, before it is started.
+    /// Sets the data directory.
     pub(crate) fn on_volume(self, volume: &Path) -> Result<Daemon> {
         Ok(self.with_argument("--data", &path(volume)?))
     }
 
-    /// Has another program exec it, before it is started.
+    /// Sets the command prefix that execs the daemon.
     pub(crate) fn launched_by(mut self, launcher: Vec<String>) -> Daemon {
         self.launcher = launcher;
         self
     }
 
-    /// Sets an argument on its command line, before it is started.
+    /// Sets or replaces a command-line option.
     pub(crate) fn with_argument(mut self, name: &str, value: &str) -> Daemon {
         match self.arguments.iter().position(|argument| argument == name) {
             Some(at) => self.arguments[at + 1] = value.into(),
@@ -83,46 +83,45 @@ impl Daemon {
         self
     }
 
-    /// Adds to its command line, before it is started.
+    /// Adds a command-line flag.
     pub(crate) fn with_flag(mut self, name: &str) -> Daemon {
         self.add_flag(name);
         self
     }
 
-    /// Adds to its command line, from its next start on.
+    /// Adds a command-line flag, which takes effect at the next start.
     pub(crate) fn add_flag(&mut self, name: &str) {
         self.arguments.push(name.into());
     }
 
-    /// Takes from its command line what [`Daemon::add_flag`] added, from its next start on.
+    /// Removes a flag that [`Daemon::add_flag`] added, with effect from the next start.
     pub(crate) fn drop_flag(&mut self, name: &str) {
         self.arguments.retain(|argument| argument != name);
     }
 
-    /// The address that the running process has bound.
+    /// Returns the address that the running process has bound.
     pub(crate) fn address(&self) -> Result<SocketAddr> {
         let text = std::fs::read_to_string(&self.ports)?;
         let address = text.lines().find_map(|line| line.strip_prefix("listen=")).unwrap_or_default();
         address.parse().with_context(|| format!("{}: {text:?} names no address", self.ports.display()))
     }
 
-    /// Whether the cluster knows the running process by this address.
+    /// Returns whether the running process listens on this address.
     pub(crate) fn is_at(&self, address: &Address) -> bool {
         self.address().is_ok_and(|own| own.to_string() == *address.0)
     }
 
-    /// The address given with `--listen`.
+    /// Returns the value of `--listen`.
     pub(crate) fn listen(&self) -> &str {
         let at = self.arguments.iter().position(|a| a == "--listen").map_or(0, |i| i + 1);
         &self.arguments[at]
     }
 
-    /// Whether its process lives.
     pub(crate) fn is_running(&mut self) -> bool {
         self.child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)))
     }
 
-    /// The process id while it lives.
+    /// Returns the process id, if the daemon is running.
     pub(crate) fn pid(&self) -> Option<u32> {
         self.child.as_ref().and_then(Child::id)
     }
@@ -153,7 +152,7 @@ impl Daemon {
             .spawn()
             .with_context(|| format!("starting {}", self.name))?;
         self.child = Some(child);
-        // A chunkserver that joins waits for a master that leads.
+        // A chunkserver that joins a secure cluster first waits for a leader.
         let deadline = Instant::now() + Duration::from_secs(60);
         while !self.ports.exists() {
             if !self.is_running() {
@@ -167,7 +166,7 @@ impl Daemon {
         Ok(())
     }
 
-    /// kill -9, and waits for the end; it may have ended before.
+    /// Sends SIGKILL and waits for the process to exit. Does nothing if it already has.
     pub(crate) async fn kill(&mut self) -> Result<()> {
         let is_running = self.is_running();
         if let Some(mut child) = self.child.take().filter(|_| is_running) {
@@ -176,13 +175,13 @@ impl Daemon {
         Ok(())
     }
 
-    /// The last line of its log: why it ended, if the command said so.
+    /// Returns the last line of the log, which normally says why the daemon exited.
     pub(crate) fn last_words(&self) -> Result<String> {
         let log = std::fs::read_to_string(&self.log)?;
         Ok(log.lines().next_back().unwrap_or_default().to_owned())
     }
 
-    /// Sends a signal to the process, if it lives.
+    /// Sends a signal to the process, if it is running.
     pub(crate) fn signal(&self, signal: Signal) -> Result<()> {
         match self.pid().and_then(|pid| Pid::from_raw(pid as i32)) {
             Some(pid) => kill_process(pid, signal).with_context(|| format!("signalling {}", self.name)),
@@ -190,11 +189,12 @@ impl Daemon {
         }
     }
 
-    /// Has the process stand still while `look` looks at its files: they are what a power cut would leave. It may be down.
+    /// Stops the process while `look` reads its files, so that they form a crash-consistent image. The
+    /// process may be down.
     pub(crate) async fn standing_still<T>(&self, look: impl FnOnce() -> T) -> Result<T> {
         let Some(pid) = self.pid().and_then(|pid| Pid::from_raw(pid as i32)) else { return Ok(look()) };
         self.signal(Signal::STOP)?;
-        // The signal is on its way to all threads; one that writes ends that first.
+        // Wait until all threads have stopped; a write in progress completes first.
         let ways =
             WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT | WaitIdOptions::NOHANG;
         while waitid(WaitId::Pid(pid), ways)?.is_none() {
@@ -205,7 +205,7 @@ impl Daemon {
         Ok(seen)
     }
 
-    /// Asks the process to end in good order and waits for it; says with what code it ended, `None` after a signal.
+    /// Sends SIGTERM and waits. Returns the exit code, or `None` if a signal ended the process.
     pub(crate) async fn shut_down(&mut self) -> Result<Option<i32>> {
         self.signal(Signal::TERM)?;
         let Some(mut child) = self.child.take() else { return Ok(None) };
@@ -219,20 +219,21 @@ impl Daemon {
     }
 }
 
-/// Peak resident memory of a process in bytes, from `/proc/PID/status`.
+/// Returns the peak resident memory of a process in bytes, from `/proc/PID/status`.
 pub(crate) fn peak_memory(pid: u32) -> Option<u64> {
     memory(pid, "VmHWM:")
 }
 
-/// The same of what is resident now.
+/// Returns the current resident memory of a process in bytes.
 pub(crate) fn resident_memory(pid: u32) -> Option<u64> {
     memory(pid, "VmRSS:")
 }
 
-/// Processor time that a process has used.
+/// Returns the CPU time that a process has used.
 pub(crate) fn processor_time(pid: u32) -> Option<Duration> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The name in parentheses may have anything in it; user and system time are the 12th and 13th fields after it.
+    // The name in parentheses may contain any character; user and system time are the 12th and 13th fields
+    // after it.
     let fields = stat.rsplit_once(')')?.1.split_whitespace().skip(11).take(2);
     let hundredths: u64 = fields.filter_map(|field| field.parse::<u64>().ok()).sum();
     Some(Duration::from_millis(hundredths * 10))

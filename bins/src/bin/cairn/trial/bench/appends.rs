@@ -1,4 +1,4 @@
-//! Records appended to one file: by many writers at once, and by one alone.
+//! Record append benchmark: many concurrent writers on one file, and a single writer.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -12,15 +12,16 @@ use super::{Figure, blocking, log_ceiling, median};
 use crate::args::StorageArgs;
 
 const LOG: &str = "/log";
-/// Bytes of a record.
+/// Record size in bytes.
 pub(super) const RECORD: usize = 256;
-/// Writers at once.
+/// Number of concurrent writers.
 const WRITERS: u32 = 64;
-/// Turns of the many and their ceiling. Odd.
+/// Rounds of the concurrent benchmark and its baseline. Odd, so that there is a median.
 const ROUNDS: u32 = 3;
-/// Turns of one writer and its ceiling: many short ones, since a single fdatasync feels whatever else the machine does.
+/// Rounds of the single-writer benchmark and its baseline. There are many short ones, because a single
+/// fdatasync is sensitive to other load on the machine.
 const TURNS: u32 = 20;
-/// Of so many records that the many append, one is appended alone.
+/// The single writer appends one record for every `ALONE` records of the concurrent writers.
 const ALONE: u32 = 20;
 
 pub(super) async fn measure(
@@ -34,7 +35,7 @@ pub(super) async fn measure(
     let appender = open(cluster, storage).await?;
     let count = records.div_ceil(ALONE);
     let (mut ours, mut bare) = (Vec::new(), Vec::new());
-    // In turns, so that both see the same noise.
+    // Alternate with the baseline, so that both see the same noise.
     for _ in 0..TURNS {
         let (dir, count) = (dir.clone(), count.div_ceil(TURNS) as usize);
         bare.extend(blocking(move || log_ceiling::alone(&dir, count, RECORD)).await?);
@@ -49,7 +50,7 @@ pub(super) async fn measure(
     Ok(figures)
 }
 
-/// Opens the file for one more writer, whose first record finds its way before anything is measured.
+/// Opens the file for a new writer, and appends one record to warm up its connections.
 async fn open(cluster: &Cluster, storage: StorageArgs) -> Result<FileAppender> {
     let appender = storage.apply_to_log(cluster.append(LOG)).durability(Durability::Sync).await?;
     appender.append(record()).await?;
@@ -60,7 +61,7 @@ pub(super) fn record() -> Bytes {
     Bytes::from_static(&[7; RECORD])
 }
 
-/// Many writers, each of which waits for its record before it sends the next.
+/// Measures the throughput of concurrent writers, each with one record in flight.
 async fn together(cluster: &Cluster, storage: StorageArgs, dir: &Path, records: u32) -> Result<Figure> {
     let each = records.div_ceil(WRITERS);
     let records = each * WRITERS;
@@ -93,7 +94,7 @@ async fn together(cluster: &Cluster, storage: StorageArgs, dir: &Path, records: 
     Ok(Figure::new(name, median(ours), "records/s").beside(median(bare)))
 }
 
-/// How long each of `count` records takes.
+/// Appends `count` records sequentially and returns the latency of each.
 async fn one_by_one(appender: &FileAppender, count: usize) -> Result<Vec<Duration>> {
     let mut times = Vec::with_capacity(count);
     while times.len() < count {
@@ -104,7 +105,7 @@ async fn one_by_one(appender: &FileAppender, count: usize) -> Result<Vec<Duratio
     Ok(times)
 }
 
-/// In microseconds: so many of a hundred are not longer.
+/// Returns the given percentile of `times`, in microseconds.
 pub(super) fn percentile(times: &mut [Duration], of_100: usize) -> f64 {
     times.sort_unstable();
     let place = (times.len() * of_100).div_ceil(100).saturating_sub(1);

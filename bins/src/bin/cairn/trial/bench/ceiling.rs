@@ -1,4 +1,4 @@
-//! What this machine can do at best with the same bytes and nothing else: the yardsticks of `cairn bench`.
+//! Baselines for `cairn bench`: minimal programs that move the same bytes on this machine without Cairn.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -14,8 +14,8 @@ use super::work::pieces;
 
 const BUFFER: usize = 1024 * 1024;
 
-/// Bytes a second of a bare relay client → A → B → C on loopback, each hop writing a file; with `sync`, each file is
-/// fdatasynced at the end.
+/// Returns the bytes per second of a plain TCP relay, client → A → B → C on loopback, in which each hop
+/// writes a file. With `sync`, each file is fdatasynced at the end.
 pub(super) fn relay(dir: &Path, bytes: u64, sync: bool) -> Result<f64> {
     std::fs::create_dir_all(dir)?;
     let mut hops = Vec::new();
@@ -69,7 +69,8 @@ fn hop(listener: &TcpListener, mut file: File, onward: Option<u16>, sync: bool) 
     Ok(())
 }
 
-/// Bytes a second of a bare TCP stream on loopback that sends a file from the page cache with read and write.
+/// Returns the bytes per second of a plain TCP stream on loopback that sends a file from the page cache with
+/// read and write.
 pub(super) fn stream(path: &Path, bytes: u64) -> Result<f64> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let port = listener.local_addr()?.port();
@@ -103,7 +104,7 @@ pub(super) fn stream(path: &Path, bytes: u64) -> Result<f64> {
     Ok(bytes as f64 / seconds)
 }
 
-/// Makes the file that [`stream`] reads.
+/// Creates the file that [`stream`] reads.
 pub(super) fn stream_file(dir: &Path, bytes: u64) -> Result<PathBuf> {
     std::fs::create_dir_all(dir)?;
     let path = dir.join("stream");
@@ -112,7 +113,8 @@ pub(super) fn stream_file(dir: &Path, bytes: u64) -> Result<PathBuf> {
     Ok(path)
 }
 
-/// Small files a second, each written to a temporary name, synced, renamed, its directory synced, three times over (RF 3).
+/// Returns the small files created per second. Each is written under a temporary name, synced and renamed,
+/// and its directory is synced, once for each of three replicas.
 pub(super) fn small_files(dir: &Path, count: u32, bytes: usize) -> Result<f64> {
     let dirs: Vec<_> = (0..3).map(|i| dir.join(format!("small-{i}"))).collect();
     for dir in &dirs {
@@ -137,7 +139,8 @@ pub(super) fn small_files(dir: &Path, count: u32, bytes: usize) -> Result<f64> {
     Ok(f64::from(count) / seconds)
 }
 
-/// Writes a second of `bytes` at these `offsets` of three files of `length` bytes, each of which is fdatasynced once at the end.
+/// Returns the writes per second when `bytes` are written at each of `offsets` in three files of `length`
+/// bytes. Each file is fdatasynced once, at the end.
 pub(super) fn scattered(dir: &Path, length: u64, offsets: &[u64], bytes: usize) -> Result<f64> {
     std::fs::create_dir_all(dir)?;
     let paths: Vec<_> = (0..3).map(|i| dir.join(format!("scattered-{i}"))).collect();

@@ -1,4 +1,5 @@
-//! `cairn bench cold`: the sum alone, and what a cluster of seven chunkservers does with cold data.
+//! `cairn bench cold`: measures Reed-Solomon arithmetic in isolation, then encoding, reads and repair on a
+//! cluster of seven chunkservers.
 
 use std::hint::black_box;
 use std::path::Path;
@@ -19,20 +20,20 @@ use crate::output::Output;
 use crate::trial::closed::Entry;
 use crate::trial::processes::Daemon;
 
-/// They have the code 4+2.
+/// Enough for the code 4+2.
 const SERVERS: u16 = 7;
 const TERMS: u64 = 4;
-/// Of the file: four groups.
+/// Chunks in the file: four stripes.
 const CHUNKS: u64 = 4 * TERMS;
-/// Chunkservers and clients add up so much of each term at a time.
+/// Chunkservers and clients encode or decode this many bytes of each shard at a time.
 const PIECE: usize = 1 << 20;
-/// Chunks are a multiple of it.
+/// Chunk sizes are a multiple of this.
 const UNIT: u64 = 64 * 1024;
 const PATH: &str = "/cold";
-/// Whatever is waited for comes within this time.
+/// Timeout for every wait.
 const WITHIN: Duration = Duration::from_secs(600);
 
-/// Pieces of chunks, each with its factor.
+/// Slices of chunks, each with its coefficient.
 type Terms<'a> = [(u8, &'a [u8])];
 
 pub(super) async fn measure(out: Output, dir: &Path, size: u64) -> Result<()> {
@@ -73,7 +74,8 @@ pub(super) async fn measure(out: Output, dir: &Path, size: u64) -> Result<()> {
     let busiest = servers.iter().max_by_key(|server| on(&server.address).len()).context("a chunkserver")?;
     let victim = daemons.iter_mut().find(|daemon| daemon.is_at(&busiest.address));
     let victim = victim.context("the process of a chunkserver")?;
-    // Who asks the master for a chunk that is away has it repaired; this reader knows all places by then.
+    // Asking the master for an unavailable chunk triggers its repair, so this reader fetches all locations
+    // before the failure.
     let reader = cluster.open(PATH).await?;
     let its = on(&busiest.address);
     let read_its = async || {
@@ -91,7 +93,8 @@ pub(super) async fn measure(out: Output, dir: &Path, size: u64) -> Result<()> {
     victim.kill().await?;
     row("read of a server's chunks while it is away, beside before", read_its().await?, Some(there));
 
-    // That one is repaired by itself; the second loss is timed, in which nobody reads.
+    // Let the cluster recover from that failure, then time the repair after a second one, with no reads in
+    // progress.
     victim.start().await?;
     let is_whole = |status: &ClusterStatus| {
         let members: u64 =
@@ -119,7 +122,7 @@ pub(super) async fn measure(out: Output, dir: &Path, size: u64) -> Result<()> {
     report(out, "BESIDE", &figures, &finish(daemons).await?)
 }
 
-/// Bytes of terms a second that one core adds up, and copies.
+/// Measures the input bytes per second that one core encodes, compared with a memory copy.
 fn sums(chunk: usize) -> Vec<Figure> {
     let terms: Vec<Vec<u8>> = (1..=TERMS as u8).map(|term| vec![term; chunk]).collect();
     let rate = |work: &dyn Fn(&Terms<'_>)| {
@@ -146,7 +149,7 @@ fn sums(chunk: usize) -> Vec<Figure> {
         .collect()
 }
 
-/// A cluster in which no budget and no waiting time is measured.
+/// Starts a cluster without rate limits or repair delays, which would distort the results.
 async fn start(dir: &Path) -> Result<(Vec<Daemon>, Cluster)> {
     let master = json!({ "tuning": {
         "heartbeat_ms": 100, "dead_after_ms": 2_000, "lease_ms": 2_000, "startup_grace_ms": 500, "repair_delay_ms": 0,
@@ -178,7 +181,7 @@ async fn hot_read(cluster: &Cluster, size: u64) -> Result<f64> {
     Ok(median(rates))
 }
 
-/// Waits for something, and says when it came.
+/// Waits until the cluster status satisfies a condition, and returns the time at which it did.
 pub(super) async fn until(
     cluster: &Cluster,
     what: &str,

@@ -112,7 +112,7 @@ async fn start(dir: &Path) -> Result<(Vec<Daemon>, Entry)> {
     Ok((daemons, entry))
 }
 
-/// A client with the certificate of a new user.
+/// Returns a client with the certificate of a new user.
 async fn join(root: &Entry, name: &str) -> Result<Cluster> {
     let entry = closed::join_as_user(root, name).await?;
     Ok(entry.client().identity(Identity { user: name.into(), groups: Vec::new() }).connect())

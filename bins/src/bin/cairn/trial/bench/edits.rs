@@ -1,4 +1,4 @@
-//! A file that is changed in place: 4 KiB written anywhere in it, and how it reads when it consists of many parts.
+//! Overwrite benchmark: random 4 KiB writes to a file, and reads of the fragmented result.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -13,11 +13,11 @@ use super::appends::percentile;
 use super::{Figure, READ_ROUNDS, SMALL, blocking, ceiling, log_ceiling, median, read_all, store};
 use crate::args::StorageArgs;
 
-/// The file is no longer than this: what counts is how many parts it has.
+/// Maximum file length. The number of extents matters here, not the size.
 const LONGEST: u64 = 64 << 20;
-/// Of so many writes that are synced together, one is synced alone.
+/// One individually synced write is measured for every `ALONE` writes that are synced together.
 const ALONE: u32 = 20;
-/// The file that is changed, and one that stays as it was stored.
+/// The file that is overwritten. `WHOLE` is an unmodified file for comparison.
 const CHANGED: &str = "/changed";
 const WHOLE: &str = "/whole";
 
@@ -57,7 +57,7 @@ pub(super) async fn measure(
     figures.push(Figure::new("the same, a sync after each, median", ours, "µs").beside(bare));
 
     let (mut changed, mut whole) = (Vec::new(), Vec::new());
-    // In turns, so that both see the same noise.
+    // Alternate with the baseline, so that both see the same noise.
     for _ in 0..READ_ROUNDS {
         whole.push(read_all(cluster, WHOLE, length).await?);
         changed.push(read_all(cluster, CHANGED, length).await?);
@@ -73,7 +73,7 @@ fn block() -> Bytes {
     Bytes::from_static(&[7; SMALL])
 }
 
-/// How long each write takes until it is stored and everybody sees it.
+/// Returns the latency of each write until it is durable and visible to all clients.
 async fn one_by_one(file: &File, offsets: &[u64]) -> Result<Vec<Duration>> {
     let mut times = Vec::with_capacity(offsets.len());
     for offset in offsets {

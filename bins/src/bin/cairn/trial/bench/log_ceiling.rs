@@ -1,4 +1,4 @@
-//! What this machine can do at best with small records that have to survive a loss of power.
+//! Baselines for durable appends of small records, without Cairn.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -12,11 +12,12 @@ use anyhow::{Result, anyhow};
 
 use super::ceiling::connect;
 
-/// Logs that take every record.
+/// Number of log files. Every record is written to each.
 const LOGS: usize = 3;
 
-/// Records a second of [`LOGS`] files, each written by a thread of its own in groups: one write and one fdatasync for all records that came
-/// meanwhile. Each of `writers` has one record under way, and the next one as soon as all files have that.
+/// Returns the records per second of group commit to [`LOGS`] files. Each file has its own thread, which does
+/// one write and one fdatasync for all pending records. Each of `writers` has one record in flight, and sends
+/// the next when all files have synced it.
 pub(super) fn grouped(dir: &Path, records: u64, bytes: usize, writers: u64) -> Result<f64> {
     std::fs::create_dir_all(dir)?;
     let shared = Shared { records, writers, synced: Mutex::default(), changed: Condvar::new() };
@@ -26,7 +27,7 @@ pub(super) fn grouped(dir: &Path, records: u64, bytes: usize, writers: u64) -> R
         let log = |log: usize| {
             scope.spawn(move || {
                 let written = shared.write(log, &dir.join(format!("log-{log}")), bytes);
-                // After an error the others must not wait for this one.
+                // Unblock the other threads if this one failed.
                 shared.has_synced(log, records);
                 written
             })
@@ -41,11 +42,11 @@ pub(super) fn grouped(dir: &Path, records: u64, bytes: usize, writers: u64) -> R
     Ok(records as f64 / seconds)
 }
 
-/// What the threads of [`grouped`] know of each other.
+/// State shared by the threads of [`grouped`].
 struct Shared {
     records: u64,
     writers: u64,
-    /// Records that each log has on the disk.
+    /// Number of durable records in each log.
     synced: Mutex<[u64; LOGS]>,
     changed: Condvar,
 }
@@ -65,7 +66,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Waits until writers have sent more than `written` records, and says how many.
+    /// Waits until the writers have sent more than `written` records, and returns the total sent.
     fn sent_beyond(&self, written: u64) -> u64 {
         let sent = |synced: &[u64; LOGS]| {
             let everywhere = synced.iter().min().copied().unwrap_or(0);
@@ -82,7 +83,8 @@ impl Shared {
     }
 }
 
-/// How long each of `count` records takes that makes two round trips over TCP on loopback, and is written and fdatasynced once.
+/// Returns the latencies of `count` records, each of which makes two TCP round trips on loopback and is then
+/// written and fdatasynced once.
 pub(super) fn alone(dir: &Path, count: usize, bytes: usize) -> Result<Vec<Duration>> {
     std::fs::create_dir_all(dir)?;
     let path = dir.join("alone");

@@ -1,5 +1,5 @@
-//! `cairn bench`: what the file system does, beside what this machine can do at best, measured in the same run on a
-//! temporary cluster of separate processes.
+//! `cairn bench`: benchmarks a temporary cluster of separate processes, and compares the results with
+//! baselines measured on the same machine in the same run.
 
 mod appends;
 mod ceiling;
@@ -33,13 +33,13 @@ use crate::output::{self, Output};
 use crate::trial::closed::{self, Entry, Founded};
 use crate::trial::processes::{Daemon, peak_memory};
 
-/// Chunkservers of the temporary cluster.
+/// Number of chunkservers in the temporary cluster.
 const SERVERS: u16 = 3;
-/// Bytes of a small file.
+/// Size of a small file in bytes.
 const SMALL: usize = 4096;
-/// Uploads of small files and directories under way at once.
+/// Number of small files or directories that are created concurrently.
 const PARALLEL: u32 = 16;
-/// Hot reads of the large file, of which the median counts. Odd.
+/// Number of hot reads of the large file. Odd, because the median is reported.
 const READ_ROUNDS: usize = 5;
 
 struct Figure {
@@ -115,7 +115,7 @@ pub(crate) async fn run(out: Output, args: BenchArgs) -> Result<()> {
     }
     small_files(&cluster, dir, args.files, args.storage, &mut figures).await.context("small files")?;
     listing(&cluster, args.entries, &mut figures).await.context("listing")?;
-    // Their ceilings are synced.
+    // The baselines of these benchmarks sync, so they are comparable only in `sync` mode.
     let is_synced = args.storage.durability.is_none_or(|only| Durability::from(only) == Durability::Sync);
     if args.writes > 0 && is_synced {
         let edits = edits::measure(&cluster, dir, (args.size.0, args.writes), args.storage).await;
@@ -124,7 +124,7 @@ pub(crate) async fn run(out: Output, args: BenchArgs) -> Result<()> {
     if args.records > 0 && is_synced {
         let appends = appends::measure(&cluster, dir, args.records, args.storage).await;
         figures.extend(appends.context("appends")?);
-        // Fewer calls than this have no 99th percentile.
+        // Fewer calls give no meaningful 99th percentile.
         if args.records >= slow::LEAST_RECORDS {
             let beside_slow =
                 slow::measure(&cluster, &daemons, args.records.div_ceil(20), args.storage).await;
@@ -135,12 +135,12 @@ pub(crate) async fn run(out: Output, args: BenchArgs) -> Result<()> {
     report(out, "THIS MACHINE'S CEILING", &figures, &memory)
 }
 
-/// Ends the cluster, and tells how much memory everybody had.
+/// Stops the cluster, and returns the peak memory of each process.
 async fn finish(mut daemons: Vec<Daemon>) -> Result<Vec<(String, u64)>> {
     let mut memory: Vec<(String, u64)> =
         vec![("client".into(), peak_memory(std::process::id()).unwrap_or(0))];
     for daemon in &mut daemons {
-        // Figures of a cluster that lost somebody are not what they seem.
+        // The results are invalid if a daemon died during the run.
         anyhow::ensure!(daemon.is_running(), "{} ended by itself: {}", daemon.name, daemon.last_words()?);
         memory.push((daemon.name.clone(), daemon.pid().and_then(peak_memory).unwrap_or(0)));
         daemon.kill().await?;
@@ -148,11 +148,11 @@ async fn finish(mut daemons: Vec<Daemon>) -> Result<Vec<(String, u64)>> {
     Ok(memory)
 }
 
-/// Starts a cluster, with members alone if it is `closed`.
+/// Starts a cluster, which is secure if `closed` is set.
 async fn start(dir: &Path, closed: bool) -> Result<(Vec<Daemon>, Entry)> {
     std::fs::create_dir_all(dir)?;
     let config = dir.join("chunkserver.yaml");
-    // The temporary directory may be on a small file system; the reserve is not what is measured.
+    // The temporary directory may be on a small file system, so lower the space reserve.
     std::fs::write(&config, json!({ "tuning": { "reserve_bytes": 64 * 1024 * 1024 } }).to_string())?;
     let founded = if closed { Some(Founded::new(&[dir.join("master")])?) } else { None };
     let mut master = Daemon::master(dir, "master", None)?;
@@ -208,7 +208,7 @@ async fn transfers(
     let ours = store(storage.apply(cluster.create(&path)).durability(durability), bytes).await?;
     figures.push(Figure::new(format!("upload, RF {SERVERS}, {durability}"), ours, "B/s").beside(relay));
 
-    // In turns with the ceiling, so that both see the same noise, among it the writing back of what was just uploaded.
+    // Alternate with the baseline, so that both see the same noise, including the writeback of the upload.
     let file = blocking(move || ceiling::stream_file(&ceilings, bytes)).await?;
     let (mut ours, mut bare) = (Vec::new(), Vec::new());
     for _ in 0..READ_ROUNDS {
@@ -227,7 +227,8 @@ fn median(mut values: Vec<f64>) -> f64 {
     values[values.len() / 2]
 }
 
-/// The medians of two who took turns, in the same rows each time. The other one may lack some.
+/// Pairs the medians of two alternating series of rounds by name. `others` is the baseline and may lack some
+/// rows.
 fn compare(ours: &[Vec<Figure>], others: &[Vec<Figure>]) -> Vec<Figure> {
     let of = |rounds: &[Vec<Figure>], name: &str| {
         let found = rounds.iter().flatten().filter(|figure| figure.name == name);

@@ -1,4 +1,4 @@
-//! The S3 gateway beside the client that it uses: the same files, in turns, in one run.
+//! Compares the S3 gateway with the native client by alternating the same transfers between them.
 
 use std::path::Path;
 use std::time::Duration;
@@ -23,12 +23,12 @@ use crate::args::StorageArgs;
 use crate::trial::closed::Entry;
 use crate::trial::processes::Daemon;
 
-/// Turns of the large file, of which the medians count. Odd.
+/// Number of rounds with the large file. Odd, because medians are reported.
 const ROUNDS: usize = 5;
 
 type Body = StreamBody<stream::BoxStream<'static, Result<Frame<Bytes>, std::convert::Infallible>>>;
 
-/// A client of S3 with one connection.
+/// An S3 client with one connection.
 struct Client {
     connection: SendRequest<Body>,
     bucket: Bucket,
@@ -40,14 +40,14 @@ impl Client {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
         let (connection, driver) = handshake(TokioIo::new(stream)).await?;
-        // It ends with the client.
+        // The task ends when the client is dropped.
         tokio::spawn(driver);
         let endpoint = format!("http://{address}").parse()?;
         let bucket = Bucket::new(endpoint, UrlStyle::Path, "bench", "us-east-1")?;
         Ok(Client { connection, bucket, credentials: Credentials::new(&key.id, &key.secret) })
     }
 
-    /// Sends `length` bytes as a body, and tells how many came back.
+    /// Sends a request with a body of `length` bytes, and returns the length of the response body.
     async fn request(&mut self, method: Method, key: &str, length: u64) -> Result<u64> {
         let valid = Duration::from_secs(600);
         let url = match method {
@@ -92,7 +92,7 @@ pub(super) async fn measure(
         let read = times.of("get", get(cluster, "/bench/native")).await?;
         let read = (read, times.of("s3 get", client.request(Method::GET, "s3", 0)).await?);
         anyhow::ensure!(read == (bytes, bytes), "read {read:?} of {bytes} bytes");
-        // The disk need not have room for all turns.
+        // The disk may not have space for the files of all rounds.
         let old = [cluster.delete("/bench/native", false).await?, cluster.delete("/bench/s3", false).await?];
         cluster.purge_trash(&old).await?;
     }
@@ -101,7 +101,8 @@ pub(super) async fn measure(
         times.of("small put", put(&format!("/bench/native-{number}"), SMALL as u64)).await?;
         times.of("s3 small put", client.request(Method::PUT, &format!("s3-{number}"), SMALL as u64)).await?;
     }
-    // Not at once: chunkservers may still be writing what they acknowledged from their journals.
+    // Read in a separate pass: right after a put, chunkservers may still be writing out data that they
+    // acknowledged from their journals.
     for number in 0..files {
         times.of("small get", get(cluster, &format!("/bench/native-{number}"))).await?;
         times.of("s3 small get", client.request(Method::GET, &format!("s3-{number}"), 0)).await?;

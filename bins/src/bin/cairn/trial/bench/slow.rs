@@ -1,4 +1,5 @@
-//! What a program feels of one chunkserver that hardly gets on, once the cluster has noticed: its process is stopped for 99 % of the time.
+//! Measures client latency with one very slow chunkserver, after the cluster has detected it. The server's
+//! process is stopped 99 % of the time.
 
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
@@ -16,24 +17,24 @@ use crate::args::StorageArgs;
 use crate::names::show::locate;
 use crate::trial::processes::Daemon;
 
-/// With fewer records it is not measured.
+/// The benchmark is skipped with fewer records.
 pub(super) const LEAST_RECORDS: u32 = 2_000;
-/// A slow chunkserver is stopped and runs in turns of these lengths: a hundredth of the time.
+/// The slow chunkserver is alternately stopped for this long and run for `RUNNING`.
 const STOPPED: Duration = Duration::from_millis(198);
 const RUNNING: Duration = Duration::from_millis(2);
-/// The cluster has so much time to notice.
+/// Time allowed for the cluster to detect the slow server.
 const NOTICED: Duration = Duration::from_secs(10);
-/// Whatever is measured ends after this time, however little it was.
+/// Time limit of each measurement, however few samples it has collected.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// A chunkserver counts as slow for a while after it is quick again.
+/// Time allowed for the slow flag to clear. It persists for a while after the server recovers.
 const RESTED: Duration = Duration::from_secs(120);
-/// The members of a file's tail, in order.
+/// The replicas of a file's tail, in pipeline order.
 const MEMBERS: [&str; SERVERS as usize] = ["primary", "second replica", "third replica"];
-/// What is done, one after the other.
+/// The workloads, in the order in which they run.
 const WORK: [Work; 3] = [Work::Append, Work::Put, Work::Get];
 const LOG: &str = "/slow-log";
 const FILES: &str = "/slow-files";
-/// Small files that are there before, to be read.
+/// Number of small files that are created in advance for the read workload.
 const TO_READ: u32 = 64;
 
 #[derive(Clone, Copy)]
@@ -85,12 +86,13 @@ struct User<'a> {
     cluster: &'a Cluster,
     appender: FileAppender,
     storage: StorageArgs,
-    /// How often each thing is done.
+    /// Number of operations per workload.
     count: u32,
 }
 
 impl User<'_> {
-    /// The 99th percentile of each kind of work, in microseconds. Each ends after `patience`, and not before if that is short.
+    /// Returns the 99th percentile latency of each workload in microseconds. Each runs for at most
+    /// `patience`. A value below `PATIENCE` marks a warm-up, which runs for that whole time.
     async fn all(&self, patience: Duration) -> Result<Vec<f64>> {
         let mut all = Vec::new();
         for work in WORK {
@@ -119,7 +121,8 @@ impl User<'_> {
         Ok(())
     }
 
-    /// Whose process is at `place` in the log's tail, once that has all its members. `None` if it has fewer places.
+    /// Returns the daemon at position `place` in the pipeline of the log's tail, once the tail has all its
+    /// replicas. Returns `None` if the pipeline is shorter.
     async fn member<'a>(&self, place: usize, daemons: &'a [Daemon]) -> Result<Option<&'a Daemon>> {
         let members = usize::from(self.cluster.stat(LOG).await?.replication).min(SERVERS.into());
         let deadline = Instant::now() + Duration::from_secs(60);

@@ -1,4 +1,4 @@
-//! A closed cluster beside an open one: the same files, in turns, in one run.
+//! Compares a secure cluster with an insecure one by alternating the same workloads between them.
 
 use std::path::Path;
 
@@ -13,7 +13,7 @@ use crate::output::Output;
 use crate::trial::closed::Entry;
 use crate::trial::processes::Daemon;
 
-/// Turns of the large file, of which the medians count. Odd.
+/// Number of rounds with the large file. Odd, because medians are reported.
 const ROUNDS: usize = 5;
 const SHARED_ROUNDS: usize = 3;
 
@@ -44,7 +44,7 @@ pub(super) async fn measure(out: Output, dir: &Path, args: &BenchArgs) -> Result
     let mut figures = Vec::new();
     for what in ["put", "get", "put of 4 KiB", "get of 4 KiB", "round trip to the master"] {
         let [Some(open), Some(closed)] = times.each_ref().map(|times| times.median(what)) else { continue };
-        // All as rates, so that a ratio says the same in each line.
+        // Report everything as a rate, so that a higher ratio is better in every row.
         let (amount, unit) =
             if matches!(what, "put" | "get") { (bytes as f64, "B/s") } else { (1.0, "a second") };
         figures.push(Figure::new(what, amount / closed, unit).beside(amount / open));
@@ -72,7 +72,7 @@ async fn mount_both([open, closed]: [&Entry; 2]) -> Result<[Mount; 2]> {
     ])
 }
 
-/// The rates of programs in a mount of each.
+/// Compares the rates of real programs in a mount of each cluster.
 async fn mounted(mounts: [Mount; 2], tree: &Tree) -> Result<Vec<Figure>> {
     let mut rates: [Vec<Vec<Figure>>; 2] = Default::default();
     for _ in 0..SHARED_ROUNDS {
@@ -85,7 +85,7 @@ async fn mounted(mounts: [Mount; 2], tree: &Tree) -> Result<Vec<Figure>> {
     Ok(figures)
 }
 
-/// The rates of what shares chunks: small files, records and changes in place.
+/// Measures the workloads that share chunks: small files, record appends and overwrites.
 async fn shared(cluster: &Cluster, dir: &Path, args: &BenchArgs) -> Result<Vec<Figure>> {
     let mut figures = Vec::new();
     if args.files > 0 {

@@ -1,4 +1,4 @@
-//! What several measurements do with files, and how long that takes.
+//! File operations and timing helpers shared by the benchmarks.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -10,11 +10,11 @@ use runtime_real::client::{Cluster, CreateFile, FileReader};
 
 use super::median;
 
-/// What large files consist of, again and again.
+/// The repeating content of large files.
 pub(super) static PATTERN: LazyLock<Bytes> =
     LazyLock::new(|| (0..1 << 20).map(|i| (i * 31 % 251) as u8).collect());
 
-/// So many bytes, in the parts in which they are handed over.
+/// Yields `length` bytes of the pattern, one write buffer at a time.
 pub(super) fn pieces(length: u64) -> impl Iterator<Item = Bytes> + Send + 'static {
     let piece = PATTERN.clone();
     (0..length)
@@ -22,7 +22,7 @@ pub(super) fn pieces(length: u64) -> impl Iterator<Item = Bytes> + Send + 'stati
         .map(move |at| piece.slice(..(length - at).min(piece.len() as u64) as usize))
 }
 
-/// Stores a file. Returns how many bytes went in a second.
+/// Writes a file and returns the bytes per second.
 pub(super) async fn store(create: CreateFile, bytes: u64) -> Result<f64> {
     let pieces = pieces(bytes);
     let started = Instant::now();
@@ -34,7 +34,7 @@ pub(super) async fn store(create: CreateFile, bytes: u64) -> Result<f64> {
     Ok(bytes as f64 / started.elapsed().as_secs_f64())
 }
 
-/// Reads a file in order. Returns how many bytes came in a second, from when it was open.
+/// Reads a file sequentially and returns the bytes per second, excluding the time to open it.
 pub(super) async fn read_all(cluster: &Cluster, path: &str, bytes: u64) -> Result<f64> {
     let mut reader = cluster.open(path).await?;
     let started = Instant::now();
@@ -43,7 +43,7 @@ pub(super) async fn read_all(cluster: &Cluster, path: &str, bytes: u64) -> Resul
     Ok(bytes as f64 / started.elapsed().as_secs_f64())
 }
 
-/// Opens a file, reads it, and tells how long it is.
+/// Opens and reads a file, and returns its length.
 pub(super) async fn get(cluster: &Cluster, path: &str) -> Result<u64> {
     drain(&mut cluster.open(path).await?).await
 }
@@ -56,7 +56,7 @@ async fn drain(reader: &mut FileReader) -> Result<u64> {
     Ok(read)
 }
 
-/// How long things took each time, by their names.
+/// Duration samples in seconds, by operation name.
 #[derive(Default)]
 pub(super) struct Times(BTreeMap<&'static str, Vec<f64>>);
 
@@ -68,7 +68,7 @@ impl Times {
         done
     }
 
-    /// In seconds, if it was ever done.
+    /// Returns the median in seconds, or `None` if there is no sample.
     pub(super) fn median(&self, name: &str) -> Option<f64> {
         self.0.get(name).cloned().map(median)
     }

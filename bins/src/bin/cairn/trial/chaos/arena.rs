@@ -1,4 +1,4 @@
-//! Where a storm takes place: a directory of its own, with file systems mounted in it where that is seen by this storm alone.
+//! The working directory of a chaos run, and the file systems mounted in it, which only this run can see.
 
 use std::ffi::CStr;
 use std::io::{Error, ErrorKind, Result as IoResult};
@@ -14,35 +14,35 @@ use tempfile::TempDir;
 use super::party::Party;
 use super::volume::Volume;
 
-/// The small file system.
+/// Name of the small file system that the `full-disk` fault fills.
 const SMALL: &str = "small";
-/// Its size: what the storm stores on one of five chunkservers fits, and filling it takes a moment.
+/// Large enough for the data of one of five chunkservers, and small enough to fill quickly.
 const SMALL_SIZE: &CStr = c"size=384m";
-/// The size of a master's disk where that may run full.
+/// Size of a master's disk when the `full-log` fault is enabled.
 const LOG_SIZE: &CStr = c"size=48m";
-/// The size of each chunkserver's disk where the cluster is to get full. Half of it is kept free.
+/// Size of each chunkserver's disk with `--fill-up`. Half of it is reserved.
 const CRAMPED_SIZE: &CStr = c"size=96m";
-/// A chunkserver with less takes no new chunks.
+/// A chunkserver with less free space accepts no new chunks.
 pub(super) const MIN_FREE_BYTES: u64 = 32 * 1024 * 1024;
-/// Where namespaces have their names.
+/// The directory in which network namespaces are bind-mounted.
 const NAMES: &str = "namespaces";
-/// Where volumes are mounted.
+/// The directory in which volumes are mounted.
 const VOLUMES: &str = "volumes";
 
-/// The directory. Dropped, it is unmounted and removed, unless [`Arena::keep`] was called.
+/// The working directory. On drop it is unmounted, and removed unless [`Arena::keep`] was called.
 #[derive(Debug)]
 pub(super) struct Arena {
     dir: PathBuf,
     temporary: Option<TempDir>,
-    /// Whether anything may be mounted.
+    /// Whether this process may mount file systems.
     mounts: bool,
     mounted: Vec<PathBuf>,
     kept: bool,
 }
 
 impl Arena {
-    /// `dir` must be empty or missing; without one, a temporary directory. With `mounts`, nobody else sees what this process
-    /// mounts.
+    /// Uses `dir`, which must be empty or missing, or else a temporary directory. `mounts` means that this
+    /// process has a private mount namespace.
     pub(super) fn new(dir: Option<&Path>, mounts: bool) -> Result<Arena> {
         let (mounted, kept) = (Vec::new(), false);
         let Some(dir) = dir else {
@@ -56,7 +56,7 @@ impl Arena {
             let what = format!("{}: not empty; chaos starts a cluster of its own", dir.display());
             return Err(usage(what));
         }
-        // Whoever enters it later may be elsewhere.
+        // Make the path absolute: child processes may have another working directory.
         let dir = dir.canonicalize().map_err(fault)?;
         Ok(Arena { dir, temporary: None, mounts, mounted, kept })
     }
@@ -65,23 +65,23 @@ impl Arena {
         &self.dir
     }
 
-    /// Mounts the small file system and returns its place, or says why that can't be.
+    /// Mounts the small file system and returns its mount point.
     pub(super) fn mount_small(&mut self) -> IoResult<PathBuf> {
         self.mount(SMALL, SMALL_SIZE)
     }
 
-    /// Mounts a small file system for the directory of a master, and returns its place, or says why that can't be.
+    /// Mounts a small file system for a master's directory and returns its mount point.
     pub(super) fn mount_log(&mut self, master: &str) -> IoResult<PathBuf> {
         self.mount(&format!("disk-of-{master}"), LOG_SIZE)
     }
 
-    /// Mounts a small file system where each of so many chunkservers has its disk, or says why that can't be.
+    /// Mounts a small file system as the disk of each chunkserver.
     pub(super) fn cramp(&mut self, servers: u16) -> IoResult<()> {
         (0..usize::from(servers))
             .try_for_each(|server| self.mount(&Party::Server(server).to_string(), CRAMPED_SIZE).map(drop))
     }
 
-    /// A place for the names of namespaces, which are mounted there.
+    /// Mounts a directory for the bind mounts of network namespaces.
     pub(super) fn mount_names(&mut self) -> IoResult<PathBuf> {
         self.mount(NAMES, c"size=64k")
     }
@@ -97,7 +97,7 @@ impl Arena {
         Ok(place)
     }
 
-    /// The volume of the daemon called `name`, on the small file system if that is given.
+    /// Creates the volume of the daemon `name`, on the small file system if `small` is given.
     pub(super) fn volume(&self, name: &str, small: Option<&Path>) -> Result<Volume> {
         let disk = small.unwrap_or(&self.dir).join(name);
         std::fs::create_dir_all(&disk)?;
@@ -109,13 +109,14 @@ impl Arena {
         Ok(Volume::mounted(disk, place)?)
     }
 
-    /// Leaves everything where it is; what is on a small file system is copied beside it, to `small.kept`.
+    /// Preserves the directory on drop. The contents of each small file system are copied next to it, for
+    /// example to `small.kept`.
     pub(super) fn keep(&mut self) {
         self.kept = true;
     }
 
-    /// Writes the configurations of a master and of a chunkserver. Time-outs are shorter than in production, so that a
-    /// minute holds many deaths and repairs. A master writes a checkpoint after `log_bytes`.
+    /// Writes the master and chunkserver configuration files. Timeouts are shorter than in production, so
+    /// that many failures and repairs fit into a minute. A master writes a checkpoint after `log_bytes`.
     pub(super) fn configure(&self, undelete_ms: u64, log_bytes: u64) -> Result<(PathBuf, PathBuf)> {
         let master = MasterConfig {
             heartbeat_ms: 400,
@@ -140,19 +141,19 @@ impl Arena {
         let server = ChunkserverConfig {
             reserve_bytes: 16 * 1024 * 1024,
             quarantine_ms: QUARANTINE_MS,
-            // Damage must be found within the time in which a cluster has to become whole.
+            // Scrubbing must find all corruption within the convergence timeout.
             scrub_bytes_per_second: 32 * 1024 * 1024,
             journal_bytes: 2 * 1024 * 1024,
             reconnect_ms: 300,
             copy_timeout_ms: 2_000,
-            // Nobody appends any more when everything has to become whole.
+            // Appends stop before the convergence check, so idle tails must be sealed quickly.
             tail_idle_ms: 1_000,
             ..ChunkserverConfig::default()
         };
         let paths = (self.dir.join("master.yaml"), self.dir.join("chunkserver.yaml"));
         // JSON is YAML.
         std::fs::write(&paths.0, json!({ "tuning": master }).to_string())?;
-        // Wherever this runs, what is judged is what disks promise.
+        // Treat the storage as disks, so that the same guarantees are checked even on a tmpfs.
         std::fs::write(&paths.1, json!({ "media": "hdd", "tuning": server }).to_string())?;
         Ok(paths)
     }
@@ -163,7 +164,7 @@ const QUARANTINE_MS: u64 = 5_000;
 
 impl Drop for Arena {
     fn drop(&mut self) {
-        // What can't be undone is left to whoever finds it: there is nobody to tell.
+        // Cleanup is best effort: `drop` cannot report errors.
         for place in std::mem::take(&mut self.mounted) {
             if self.kept && !place.ends_with(NAMES) {
                 let _ = copy(&place, &place.with_extension("kept"));
@@ -189,7 +190,7 @@ pub(super) fn clear(dir: &Path) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Copies a directory with everything in it.
+/// Copies a directory recursively.
 pub(super) fn copy(from: &Path, to: &Path) -> std::io::Result<()> {
     std::fs::create_dir_all(to)?;
     for entry in std::fs::read_dir(from)? {

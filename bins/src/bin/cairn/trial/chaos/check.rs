@@ -1,4 +1,5 @@
-//! What must hold once everything is well again: the simulator's checkers over the wire, and the files on all disks.
+//! The checks that run after all faults are healed: the simulator's checkers through a real client, and a
+//! comparison of the files on all disks.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -21,26 +22,26 @@ use super::damage::files_below;
 use super::groups;
 use super::people::users::User;
 
-/// How long a cluster may take to become whole: expiry of uploads, death, repair, and scrubbing of everything.
+/// Time allowed for the cluster to converge: to expire uploads, detect dead servers, repair, and scrub all
+/// data.
 pub(super) const WHOLE_WITHIN: Duration = Duration::from_secs(120);
-/// How often it is looked at.
 const LOOK_EVERY: Duration = Duration::from_millis(300);
 
-/// What a check came to.
+/// Statistics of a check.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Checked {
     pub(super) files: usize,
     pub(super) bytes: u64,
     pub(super) replicas: usize,
-    /// Groups whose parity was compared, and the bytes of files that had one replica because of them.
+    /// Number of stripes whose parity was verified.
     pub(super) groups: usize,
     pub(super) coded_bytes: u64,
-    /// Seconds until everything was whole.
+    /// Seconds until the cluster converged.
     pub(super) after: f64,
 }
 
 impl Checked {
-    /// Adds another check; the longer time counts.
+    /// Adds the counts of another check, and keeps the longer convergence time.
     pub(super) fn add(&mut self, other: Checked) {
         self.files += other.files;
         self.bytes += other.bytes;
@@ -51,7 +52,7 @@ impl Checked {
     }
 }
 
-/// Bytes that a file must have.
+/// The expected content of a file.
 pub(super) trait Written {
     fn length(&self) -> u64;
     fn part(&self, offset: u64, length: u64) -> Bytes;
@@ -77,8 +78,8 @@ impl Written for Bytes {
     }
 }
 
-/// Waits until every chunk is at its goal and the master says so, compares everything that can be read with what may be
-/// there, and reads every replica of every file from the disks. It may take its time from `start` on.
+/// Waits until the master reports every chunk at its replication target, compares each user's files with the
+/// model, and verifies every replica on disk. The timeout counts from `start`.
 pub(super) async fn whole(
     cluster: &Processes,
     start: Instant,
@@ -99,14 +100,14 @@ pub(super) async fn whole(
     on_disks(cluster, start, &files, violations).await
 }
 
-/// Reads every replica of `files` from the disks.
+/// Verifies every replica of `files` on disk.
 pub(super) async fn on_disks<W: Written>(
     cluster: &Processes,
     start: Instant,
     files: &[(String, W)],
     violations: &Violations,
 ) -> Checked {
-    // In a closed cluster nobody else is told the members of groups.
+    // In a secure cluster, only root is guaranteed to see all shards of a stripe.
     let (client, volumes) = (cluster.operator(), cluster.volumes());
     let bytes = files.iter().map(|(_, written)| written.length()).sum();
     let mut checked = Checked { files: files.len(), bytes, ..Checked::default() };
@@ -118,7 +119,7 @@ pub(super) async fn on_disks<W: Written>(
     checked
 }
 
-/// Repeats `check` until it succeeds or the time since `start` is over.
+/// Retries `check` until it succeeds or `WHOLE_WITHIN` has elapsed since `start`.
 pub(super) async fn until<T, F: Future<Output = Result<T, String>>>(
     start: Instant,
     check: impl Fn() -> F,
@@ -134,7 +135,7 @@ pub(super) async fn until<T, F: Future<Output = Result<T, String>>>(
     }
 }
 
-/// What an operator sees: `status` and `fsck`.
+/// Checks what an operator sees: `status` and `fsck`.
 async fn healthy(client: &Cluster, servers: usize) -> Result<(), String> {
     health::worries(&health::status(client).await?, servers)?;
     let mut scan = client.fsck();
@@ -146,7 +147,7 @@ async fn healthy(client: &Cluster, servers: usize) -> Result<(), String> {
     Ok(())
 }
 
-/// Reads every replica of `files` from the disks, and the other members of their groups; says how many there are.
+/// Verifies every replica of `files` on disk, and the other shards of their stripes. Returns the counts.
 async fn replicas<W: Written>(
     client: &Cluster,
     volumes: &[(String, PathBuf)],
@@ -159,10 +160,10 @@ async fn replicas<W: Written>(
         let goal = usize::from(status.replication).min(volumes.len());
         let extents = crate::names::show::extents(client, path, written.length());
         for extent in extents.await.map_err(|error| format!("{path}: {error:#}"))? {
-            // A member that needs its group no more has all of its replicas.
+            // A shard that no longer depends on its stripe is fully replicated.
             let is_coded = extent.group.is_some() && extent.replicas.len() == 1;
             let compare = || {
-                // No two groups have the same parity, which comes last.
+                // Identify a stripe by its last parity chunk, which is unique to it.
                 let is_new =
                     |group: &&GroupPlan| groups.insert(group.members.last().map(|parity| parity.chunk.chunk));
                 if let Some(group) = extent.group.as_deref().filter(is_new) {
@@ -178,7 +179,7 @@ async fn replicas<W: Written>(
     Ok(Checked { groups: groups.len(), ..found })
 }
 
-/// Compares all replicas of a chunk, which must be on the very servers that the master names.
+/// Verifies all replicas of a chunk, which must be on exactly the servers that the master lists.
 fn compare(
     cluster: ClusterId,
     volumes: &[(String, PathBuf)],
@@ -207,7 +208,7 @@ fn compare(
     Ok(holders.len())
 }
 
-/// Deletes everything that a user has.
+/// Deletes a user's home directory.
 pub(super) async fn delete_home(client: &Cluster, user: &mut User, violations: &Violations) {
     let operation = Operation::Delete { path: home(user.number), recursive: true };
     let outcome = perform(client, &operation).await;
@@ -219,7 +220,7 @@ pub(super) async fn delete_home(client: &Cluster, user: &mut User, violations: &
     }
 }
 
-/// Deletes the parts of files that users were still putting together when they were killed.
+/// Deletes the temporary files that users were assembling when their clients were killed.
 pub(super) async fn delete_parts(client: &Cluster, violations: &Violations) {
     let operation = Operation::Delete { path: PARTS.to_owned(), recursive: true };
     if let Outcome::Failed(error) | Outcome::Unknown(error) = perform(client, &operation).await {
@@ -227,8 +228,8 @@ pub(super) async fn delete_parts(client: &Cluster, violations: &Violations) {
     }
 }
 
-/// Once everything is deleted and `undelete` is over, no disk holds a chunk any more. The chunkservers `keepers`, whose
-/// journals rotted, keep for an operator what no journal describes.
+/// Checks that no disk holds a chunk once everything is deleted and `undelete` has passed. The chunkservers
+/// in `keepers` had a corrupt journal, so they may retain `.keep` files for the operator.
 pub(super) async fn empty(
     cluster: &Processes,
     undelete: Duration,

@@ -1,4 +1,4 @@
-//! The daemons of a storm, each a process of its own behind its proxy.
+//! The daemons of a chaos run. Each is a separate process behind its own proxy.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -18,21 +18,21 @@ use super::wires::Wires;
 use crate::trial::closed::{self, Entry, Founded};
 use crate::trial::processes::Daemon;
 
-/// A blank cluster must serve within this time.
+/// A new cluster must be serving within this time.
 const START_WITHIN: Duration = Duration::from_secs(60);
-/// What has the first master make a cluster, though there are to be others.
+/// Makes the first master create a cluster although other masters are configured.
 const NEW_CLUSTER: &str = "--new-cluster";
-/// A master that leads says so within this time.
+/// Timeout of the status request that identifies the leader.
 const LEADS_WITHIN: Duration = Duration::from_millis(500);
 
-/// Masters behind take so long at the most until they have all that counts.
+/// Time allowed for followers to catch up with the committed log.
 const LEVEL_WITHIN: Duration = Duration::from_secs(10);
 
 /// The daemons and the network between them.
 pub(super) struct Processes {
     pub(super) network: Network,
     masters: Vec<Master>,
-    /// Where there are several, one more machine: it is switched on with a copy of another one's disk.
+    /// With several masters, a spare machine on which a copy of a master's disk can be started.
     double: Option<Master>,
     servers: Vec<Server>,
     entry: Entry,
@@ -41,7 +41,7 @@ pub(super) struct Processes {
 struct Master {
     daemon: Daemon,
     address: String,
-    /// Its directory.
+    /// The master's data directory.
     log: PathBuf,
 }
 
@@ -52,8 +52,9 @@ struct Server {
 }
 
 impl Processes {
-    /// Starts a blank cluster on `wires`. The last chunkserver keeps its chunks on `small`, if there is such a place, and each master its log on
-    /// one of `disks`, if there are any. Masters write a checkpoint after `log_bytes`.
+    /// Starts a new cluster on `wires`. The last chunkserver stores its chunks on `small`, if given, and each
+    /// master stores its log on one of `disks`, if there are any. Masters write a checkpoint after
+    /// `log_bytes`.
     pub(super) async fn start(
         arena: &Arena,
         wires: Wires,
@@ -110,7 +111,7 @@ impl Processes {
             }
             cluster.up(party).await?;
         }
-        // It may lose its disk, too.
+        // This master may lose its disk too, and must not create a second cluster then.
         cluster.masters[0].daemon.drop_flag(NEW_CLUSTER);
         let operator = cluster.operator();
         for master in &cluster.masters[1..] {
@@ -120,9 +121,9 @@ impl Processes {
         Ok(cluster)
     }
 
-    /// Has the users be members, and the chunkservers become ones when they start.
+    /// Obtains a certificate for the clients, and gives the chunkservers an invitation to use at startup.
     async fn have_join(&mut self, founded: &Founded, masters: Vec<String>) -> Result<()> {
-        // The others have yet to belong to the cluster.
+        // The other masters have not joined the cluster yet.
         let identity = founded.enter(masters[..1].to_vec()).await?;
         self.entry = closed::entry(masters, identity)?;
         let line = closed::invite_servers(&self.entry).await?;
@@ -149,22 +150,22 @@ impl Processes {
         }
     }
 
-    /// A new client, as its own process would have it.
+    /// Returns a new client that shares no state with others, like a separate process.
     pub(super) fn client(&self) -> Cluster {
         client(&self.entry)
     }
 
-    /// The same for somebody who may do everything.
+    /// Returns a new client that acts as root.
     pub(super) fn operator(&self) -> Cluster {
         self.client().with_identity(Identity { user: "root".into(), groups: Vec::new() })
     }
 
-    /// How users find the masters, and get in.
+    /// Returns the master addresses and credentials for clients.
     pub(super) fn entry(&self) -> Entry {
         self.entry.clone()
     }
 
-    /// Who leads now. Whoever is to be started again must not wait until somebody does.
+    /// Returns the current leader. It does not wait for an election, which would delay pending restarts.
     pub(super) async fn leader(&self) -> Option<Party> {
         let client = self.client();
         let status = tokio::time::timeout(LEADS_WITHIN, client.status()).await.ok()?.ok()?;
@@ -176,10 +177,10 @@ impl Processes {
         self.masters.iter().position(|master| *master.address == *leader.address.0).map(Party::Master)
     }
 
-    /// Waits until all masters but one, which is down, have every change that was acknowledged so far: then none is on its disk alone. Returns who
-    /// leads them; `None` if that takes too long.
+    /// Waits until all masters except `lost`, which is down, have every change acknowledged so far, so that
+    /// no change is only on its disk. Returns the leader, or `None` on timeout.
     pub(super) async fn level_without(&self, lost: usize) -> Option<Party> {
-        // One client for all attempts: a new one would begin with the master that is down.
+        // Reuse one client: a new one would try the dead master first each time.
         let client = self.client();
         let lost = &self.masters[lost].address;
         let level = async {
@@ -198,38 +199,37 @@ impl Processes {
         tokio::time::timeout(LEVEL_WITHIN, level).await.ok()?
     }
 
-    /// How many masters there are.
+    /// Returns the number of masters.
     pub(super) fn masters(&self) -> usize {
         self.masters.len()
     }
 
-    /// The directory of a master.
+    /// Returns the data directory of a master.
     pub(super) fn log_of(&self, master: usize) -> &Path {
         &self.masters[master].log
     }
 
-    /// Looks at the disk of a master as a power cut would leave it.
+    /// Runs `look` while a master is stopped, so that it sees a consistent image of the disk.
     pub(super) async fn standing_still<T>(&self, master: usize, look: impl FnOnce() -> T) -> Result<T> {
         self.masters[master].daemon.standing_still(look).await
     }
 
-    /// All daemons.
+    /// Returns all daemons.
     pub(super) fn parties(&self) -> Vec<Party> {
         let masters = (0..self.masters.len()).map(Party::Master);
         masters.chain((0..self.servers.len()).map(Party::Server)).collect()
     }
 
-    /// The volumes, in order of their servers: the address that the master knows, and where the bytes are.
+    /// Returns the advertised address and the backing directory of each chunkserver, in order.
     pub(super) fn volumes(&self) -> Vec<(String, PathBuf)> {
         self.servers.iter().map(|server| (server.address.clone(), server.volume.disk())).collect()
     }
 
-    /// Where the bytes of a chunkserver are.
+    /// Returns the backing directory of a chunkserver's volume.
     pub(super) fn disk(&self, server: usize) -> PathBuf {
         self.servers[server].volume.disk()
     }
 
-    /// The directory of a chunkserver.
     pub(super) fn volume(&mut self, server: usize) -> &mut Volume {
         &mut self.servers[server].volume
     }
@@ -245,13 +245,13 @@ impl Processes {
         }
     }
 
-    /// kill -9.
+    /// Kills a daemon with SIGKILL.
     pub(super) async fn down(&mut self, party: Party) -> Result<()> {
         self.network.locate(party, None);
         self.daemon(party).kill().await
     }
 
-    /// Starts a process that is down.
+    /// Starts a daemon unless it is running.
     pub(super) async fn up(&mut self, party: Party) -> Result<()> {
         let daemon = self.daemon(party);
         if !daemon.is_running() {
@@ -263,7 +263,8 @@ impl Processes {
         Ok(())
     }
 
-    /// Starts a copy of a master's disk on the machine that is there for it. With `hangs` the original stands still from now on.
+    /// Starts a copy of a master's disk on the spare machine. With `hangs`, the original is stopped with
+    /// SIGSTOP.
     pub(super) async fn start_double(&mut self, master: usize, hangs: bool) -> Result<()> {
         let disk = &self.double.as_ref().context("a machine for the copy")?.log;
         clear(disk)?;
@@ -274,13 +275,14 @@ impl Processes {
         self.up(Party::Master(self.masters.len())).await
     }
 
-    /// Switches the copy off, in peace. If it has taken the original's place, its disk moves to the original's machine; returns whether.
+    /// Shuts down the cloned master after the faults are healed. If it has replaced the original, its disk is
+    /// moved to the original's machine. Returns whether that happened.
     pub(super) async fn end_double(&mut self, master: usize) -> Result<bool> {
         let (party, double) = (Party::Master(master), Party::Master(self.masters.len()));
         let at = self.double.as_ref().context("a machine for the copy")?;
         let (there, disk) = (at.address.clone(), at.log.clone());
         let here = self.masters[master].address.clone();
-        // Whoever does not count ends, or has never been a master.
+        // Only one of the two is a voter. The other exits or was never admitted.
         let has_moved = self.heard_at(&[&here, &there]).await? == there;
         self.down(double).await?;
         if has_moved {
@@ -293,7 +295,7 @@ impl Processes {
         Ok(has_moved)
     }
 
-    /// Waits until the leader hears of a voter at one of these addresses, and says at which.
+    /// Waits until the leader reports a live voter at one of `addresses`, and returns that address.
     async fn heard_at(&self, addresses: &[&str]) -> Result<String> {
         let (client, deadline) = (self.client(), Instant::now() + START_WITHIN);
         loop {
@@ -307,24 +309,24 @@ impl Processes {
         }
     }
 
-    /// SIGSTOP or SIGCONT.
+    /// Sends a signal, such as SIGSTOP or SIGCONT, to a daemon.
     pub(super) fn signal(&mut self, party: Party, signal: Signal) -> Result<()> {
         self.daemon(party).signal(signal)
     }
 
-    /// Processes other than those `expected` to be down that have ended by themselves.
+    /// Returns the daemons that have exited, except those that are `expected` to be down.
     pub(super) fn fallen(&mut self, expected: &[Party]) -> Vec<Party> {
         let mut parties = self.parties();
         parties.retain(|party| !expected.contains(party) && !self.daemon(*party).is_running());
         parties
     }
 
-    /// Whether a chunkserver that ended by itself did so because it found no disk at its start.
+    /// Returns whether a chunkserver exited because it found no usable volume at startup.
     pub(super) fn found_no_disk(&mut self, party: Party) -> Result<bool> {
         Ok(self.daemon(party).last_words()?.starts_with("cairn: none of the volumes can be used"))
     }
 
-    /// kill -9 to everybody, whatever state they are in.
+    /// Kills all daemons with SIGKILL, whatever their state.
     pub(super) async fn kill_all(&mut self) -> Result<()> {
         let double = self.double.as_ref().map(|_| Party::Master(self.masters.len()));
         for party in self.parties().into_iter().chain(double) {
@@ -333,7 +335,7 @@ impl Processes {
         Ok(())
     }
 
-    /// SIGTERM to everybody; says who did not end with code 0.
+    /// Sends SIGTERM to all daemons. The error names the first that did not exit with code 0.
     pub(super) async fn shut_down(&mut self) -> Result<(), String> {
         for party in self.parties().into_iter().rev() {
             match self.daemon(party).shut_down().await {
@@ -346,12 +348,12 @@ impl Processes {
     }
 }
 
-/// A client with time-outs shorter than in production.
+/// Returns a client with shorter timeouts than in production.
 pub(super) fn client(entry: &Entry) -> Cluster {
     client_within(entry, 12_000)
 }
 
-/// The same, whose operations end after so long without progress.
+/// Like `client`, but operations fail after `operation_deadline_ms` without progress.
 pub(super) fn client_within(entry: &Entry, operation_deadline_ms: u64) -> Cluster {
     let config = ClientConfig {
         request_timeout_ms: 1_500,

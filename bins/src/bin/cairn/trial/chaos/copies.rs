@@ -1,4 +1,5 @@
-//! Copies of the masters' disks from a while ago: what a snapshot, a rolled back machine or a wrong mount brings back.
+//! Periodic copies of the masters' disks for the `old-disk` fault, which mimics a restored snapshot, a
+//! rolled-back machine or a wrong mount.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -10,19 +11,19 @@ use super::arena::{clear, copy};
 use super::cluster::Processes;
 use super::damage::master_id;
 
-/// The pause between two copies of each disk.
+/// Interval between copies of each disk.
 const EVERY: Duration = Duration::from_secs(4);
-/// How many are kept of each: the oldest is a minute old.
+/// Copies retained per disk. The oldest is about a minute old.
 const KEPT: usize = 16;
 
-/// A disk as it was.
+/// One copy of a master's disk.
 struct Copied {
     master: usize,
     at: Instant,
     place: PathBuf,
 }
 
-/// All that there are, the oldest first.
+/// All retained copies, oldest first.
 pub(super) struct Copies {
     home: PathBuf,
     taken: VecDeque<Copied>,
@@ -31,12 +32,13 @@ pub(super) struct Copies {
 }
 
 impl Copies {
-    /// They lie in `home`, which is made with the first.
+    /// Stores the copies in `home`, which is created with the first one.
     pub(super) fn new(home: PathBuf) -> Copies {
         Copies { home, taken: VecDeque::new(), next: Instant::now(), number: 0 }
     }
 
-    /// Copies the disks of `masters` if it is time. Each stands still for the moment that it takes.
+    /// Copies the disks of `masters` if the interval has elapsed. Each master is stopped while its disk is
+    /// copied.
     pub(super) async fn take(&mut self, cluster: &Processes, masters: &[usize]) -> Result<()> {
         if Instant::now() < self.next {
             return Ok(());
@@ -57,8 +59,8 @@ impl Copies {
         Ok(())
     }
 
-    /// Sets the disk of a master that is down back by `age`, or by as much as there is. Returns by how much; `None` if there is no copy of
-    /// the same master: one whose disk was lost is another one since.
+    /// Rolls the disk of a stopped master back by at least `age`, or else to the oldest copy, and returns the
+    /// age of the copy. Returns `None` if no copy has the same master id, which changes when a disk is wiped.
     pub(super) fn set_back(&self, master: usize, disk: &Path, age: Duration) -> Result<Option<Duration>> {
         let id = master_id(disk);
         let of_it =

@@ -1,4 +1,4 @@
-//! What goes wrong with the bytes on a disk: they flip, or there is no room for more.
+//! Disk faults: bit flips and full disks.
 
 use std::fs::File;
 use std::io::{ErrorKind, Write};
@@ -9,10 +9,10 @@ use anyhow::{Context, Result};
 use cairn_core::log::{FileHeader, HEADER_BYTES, Scan};
 use cairn_core::rng::Rng;
 
-/// Takes the space of a small file system, beside the volume on it.
+/// The file that fills a small file system, next to the volume on it.
 const FILLER: &str = "filler";
 
-/// Leaves no free byte on the file system of `small`.
+/// Fills the file system mounted at `small` completely.
 pub(super) fn fill(small: &Path) -> Result<()> {
     let mut filler = File::create(small.join(FILLER))?;
     let zeros = vec![0; 1 << 20];
@@ -25,12 +25,13 @@ pub(super) fn fill(small: &Path) -> Result<()> {
     }
 }
 
-/// Ends [`fill`].
+/// Undoes [`fill`].
 pub(super) fn free(small: &Path) -> Result<()> {
     std::fs::remove_file(small.join(FILLER)).context("freeing a disk")
 }
 
-/// Flips bits in chunk files and sidecars of a volume; says which, none if there are no files.
+/// Flips bits in the chunk files and sidecars of a volume. Returns a description of each flip, which is none
+/// if there are no files.
 pub(super) fn flip(volume: &Path, bits: u64, rng: &mut Rng) -> Result<Vec<String>> {
     let mut flipped = Vec::new();
     for _ in 0..bits {
@@ -47,10 +48,11 @@ pub(super) fn flip(volume: &Path, bits: u64, rng: &mut Rng) -> Result<Vec<String
     Ok(flipped)
 }
 
-/// Flips a bit of the journal of a volume whose process is down, and says which. The next process must notice it: no bit
-/// flips in the last group of records, where a length that grew looks like a write that the kill tore (docs/internals/on-disk-format.md).
+/// Flips a bit in the journal of a stopped chunkserver, and returns a description. The corruption must be
+/// detectable at the next start, so the last batch of records is spared: an increased length there would look
+/// like a torn write (docs/internals/on-disk-format.md).
 pub(super) fn flip_journal(volume: &Path, rng: &mut Rng) -> Result<Option<String>> {
-    // The number in its name is of fixed width; the latest is the one that is read.
+    // Journal names have fixed-width numbers, so the greatest name is the newest, which recovery reads.
     let journals = std::fs::read_dir(volume)?.flatten().map(|entry| entry.path()).filter(|path| {
         path.extension().is_some_and(|end| end == "log")
             && path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("journal-"))
@@ -61,7 +63,7 @@ pub(super) fn flip_journal(volume: &Path, rng: &mut Rng) -> Result<Option<String
     }
 }
 
-/// How much of a log a later group of records calls durable.
+/// Returns the length of the log prefix that a later batch declares durable.
 fn durable_end(log: &[u8]) -> u64 {
     let Ok(header) = FileHeader::decode(log) else { return 0 };
     let mut scan = Scan::new(header.first_index);
@@ -69,7 +71,7 @@ fn durable_end(log: &[u8]) -> u64 {
     scan.finish().map_or(0, |end| end.durable_end)
 }
 
-/// Flips one of the first `length` bytes' bits.
+/// Flips one bit within the first `length` bytes of a file.
 fn flip_below(path: &Path, length: u64, rng: &mut Rng) -> Result<Option<String>> {
     if length == 0 {
         return Ok(None);
@@ -84,25 +86,25 @@ fn flip_below(path: &Path, length: u64, rng: &mut Rng) -> Result<Option<String>>
     };
     match flip() {
         Ok(()) => Ok(Some(format!("bit {bit} of byte {at} of {}", path.display()))),
-        // The chunkserver dropped or cut it meanwhile.
+        // The chunkserver dropped or truncated the file meanwhile.
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof) => Ok(None),
         Err(error) => Err(error).with_context(|| format!("flipping a bit of {}", path.display())),
     }
 }
 
-/// The id of a volume as it is formatted now (docs/internals/on-disk-format.md).
+/// Reads the current id of a volume (docs/internals/on-disk-format.md).
 pub(super) fn volume_id(volume: &Path) -> Option<u64> {
     let identity = std::fs::read(volume.join(cairn_core::chunkserver::VOLUME_IDENTITY)).ok()?;
     Some(u64::from_le_bytes(identity.get(28..36)?.try_into().ok()?))
 }
 
-/// Which master a directory belongs to, if it has others: the id in `master-vote`.
+/// Reads the master id from `master-vote`, which exists only in a cluster with several masters.
 pub(super) fn master_id(disk: &Path) -> Option<u64> {
     let vote = std::fs::read(disk.join("master-vote")).ok()?;
     Some(u64::from_le_bytes(vote.get(12..20)?.try_into().ok()?))
 }
 
-/// All files at any depth; what vanishes meanwhile is left out.
+/// Lists files recursively, skipping any that disappear meanwhile.
 pub(super) fn files_below(dir: &Path) -> Vec<PathBuf> {
     let mut files = Vec::new();
     for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
@@ -118,7 +120,7 @@ mod tests {
 
     use super::*;
 
-    /// A journal of so many groups of one record.
+    /// Builds a journal of `groups` batches with one record each.
     fn journal(groups: u8) -> Vec<u8> {
         let header = FileHeader { kind: LogKind::Journal, owner: 1, first_index: 1 };
         let mut bytes = header.encode().to_vec();

@@ -1,8 +1,10 @@
-//! Namespaces for a storm alone. Its mounts and its network exist in them and nowhere else, and the kernel takes them away
-//! with the last process in them, however that ends: nothing is left to clean up after a kill, and two storms never meet.
+//! Private Linux namespaces for a chaos run. Its mounts and network exist only there, and the kernel removes
+//! them with the last process. A killed run therefore leaves nothing to clean up, and concurrent runs cannot
+//! interfere.
 //!
-//! A process with threads can't make them for itself, so the program runs itself anew by `unshare`, which execs: the process
-//! stays the same, and so do its signals and its exit code. A trial before finds out whether all that is needed is permitted.
+//! A multithreaded process cannot unshare these namespaces, so the program re-executes itself through
+//! `unshare`. That execs too, so the pid, signals and exit code are preserved. A probe run first checks that
+//! everything needed is permitted.
 
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
@@ -15,47 +17,48 @@ use super::arena::Arena;
 use super::party::Party;
 use super::switch::Switch;
 
-/// How parties are to be kept apart.
+/// How network partitions are implemented.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum NetworkArg {
-    /// Namespaces where they are permitted, else proxies.
+    /// Use network namespaces if they are permitted, otherwise proxies.
     #[default]
     Auto,
-    /// Each party in a network namespace of its own; the kernel drops packets.
+    /// Run each process in its own network namespace; the kernel drops packets.
     Namespaces,
-    /// Everybody on loopback; proxies hold back what is sent.
+    /// Run everything on loopback; proxies hold traffic back.
     Proxies,
 }
 
-/// What the program tells itself when it runs itself anew; nobody types these.
+/// Hidden arguments that the program passes to itself when it re-executes.
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct Reentry {
-    /// Which namespaces this one was started from: of mounts, and of the network.
+    /// The mount and network namespaces from which this process was started.
     #[arg(long, hide = true, value_name = "MNT,NET")]
     outside: Option<String>,
-    /// Why there are no network namespaces, though they were wanted.
+    /// Why network namespaces are unavailable although they were requested.
     #[arg(long, hide = true, value_name = "WHY", requires = "outside")]
     denied: Option<String>,
-    /// Only find out whether what is needed is permitted.
+    /// Only check whether the required operations are permitted.
     #[arg(long, hide = true, requires = "outside")]
     trial: bool,
 }
 
-/// What of a storm is invisible outside.
+/// Which private namespaces this run has.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Enclosure {
     pub(super) mounts: bool,
     pub(super) network: bool,
-    /// Why the network is not, though it was wanted.
+    /// Why there is no private network namespace although one was requested.
     pub(super) denied: Option<String>,
 }
 
 const MOUNTS: &[&str] = &["--mount"];
 const MOUNTS_AND_NETWORK: &[&str] = &["--mount", "--net"];
-/// What makes anybody root among namespaces of his own, where that is permitted.
+/// Flags that make any user root in a new user namespace, where that is permitted.
 const AS_ROOT: &[&str] = &["--user", "--map-root-user"];
 
-/// Returns inside, in the same process, or where namespaces are not permitted. `None`: this was a trial, which succeeded.
+/// Re-executes this process in private namespaces. Returns once inside them, or if they are not permitted.
+/// Returns `None` after a successful probe run.
 pub(super) async fn enter(wanted: NetworkArg, told: &Reentry) -> Result<Option<Enclosure>> {
     if let Some(outside) = &told.outside {
         let enclosure = Enclosure::seen_from(outside, told.denied.clone())?;
@@ -93,14 +96,14 @@ impl Enclosure {
     }
 }
 
-/// The identity of one of this process's namespaces.
+/// Returns the identifier of one of this process's namespaces.
 fn namespace(kind: &str) -> Result<String> {
     let path = format!("/proc/self/ns/{kind}");
     let link = std::fs::read_link(&path).with_context(|| path)?;
     Ok(link.to_string_lossy().into_owned())
 }
 
-/// What `unshare` must be told for namespaces of these `kinds` in which a storm can take place.
+/// Finds `unshare` flags that create usable namespaces of these `kinds`.
 async fn permitted(kinds: &[&'static str]) -> Result<Vec<&'static str>> {
     let plain = kinds.to_vec();
     let as_root = [AS_ROOT, kinds].concat();
@@ -109,7 +112,7 @@ async fn permitted(kinds: &[&'static str]) -> Result<Vec<&'static str>> {
     }
     match attempt(&plain).await {
         Ok(()) => Ok(plain),
-        // Root in a container may lack the right that it would have in a user namespace.
+        // Root in a container may lack a capability that it would have in a user namespace.
         Err(why) => attempt(&as_root).await.map(|()| as_root).map_err(|_| why),
     }
 }
@@ -134,7 +137,7 @@ async fn try_out(enclosure: &Enclosure) -> Result<()> {
     Ok(())
 }
 
-/// Continues inside; returns only why it can't.
+/// Re-executes this process in new namespaces. Returns only on failure.
 fn run_anew(flags: &[&str], denied: Option<&str>) -> anyhow::Error {
     let exec = || -> Result<std::io::Error> {
         let mut program = again(flags)?;
@@ -154,14 +157,15 @@ fn outside() -> Result<String> {
     Ok(format!("{},{}", namespace("mnt")?, namespace("net")?))
 }
 
-/// This very program, in new namespaces.
+/// Returns a command that runs this executable in new namespaces.
 fn again(flags: &[&str]) -> Result<Command> {
     let mut command = tool("unshare");
     command.args(flags).arg("--").arg(std::env::current_exe().context("own path")?);
     Ok(command)
 }
 
-/// A program of iproute2 or util-linux. Those for administrators are not on everybody's path.
+/// Returns a command for an iproute2 or util-linux program. Adds the `sbin` directories, which are not on
+/// every user's `PATH`.
 pub(super) fn tool(name: &str) -> Command {
     let path = std::env::var("PATH").unwrap_or_default();
     let mut command = Command::new(name);
@@ -169,14 +173,14 @@ pub(super) fn tool(name: &str) -> Command {
     command
 }
 
-/// Runs a program to its end, which must be a good one; else the error is what it said.
+/// Runs a program to completion. If it fails, the error contains its standard error.
 pub(super) async fn run(mut command: tokio::process::Command) -> Result<()> {
     let name = command.as_std().get_program().to_string_lossy().into_owned();
     let child = command.kill_on_drop(true).spawn().with_context(|| format!("starting {name}"))?;
     verdict(&name, &child.wait_with_output().await?)
 }
 
-/// An error if a program ended badly: what it said.
+/// Converts a program's failure into an error that contains its standard error.
 pub(super) fn verdict(name: &str, output: &std::process::Output) -> Result<()> {
     if output.status.success() {
         return Ok(());
@@ -195,11 +199,11 @@ pub(super) fn verdict(name: &str, output: &std::process::Output) -> Result<()> {
 pub(super) mod tests {
     use super::*;
 
-    /// Tells a test that it runs inside.
+    /// Set for a test that has been re-executed in private namespaces.
     const INSIDE: &str = "CAIRN_TEST_INSIDE";
 
-    /// Whether this process may mount what it likes and change its network. If not, the `test` of this name runs once more in
-    /// one that may, where that is permitted.
+    /// Returns whether this process is in private mount and network namespaces. If not, it first reruns the
+    /// named `test` in such namespaces, where that is permitted.
     pub(in crate::trial::chaos) fn in_namespaces(test: &str) -> bool {
         if std::env::var_os(INSIDE).is_some() {
             return true;

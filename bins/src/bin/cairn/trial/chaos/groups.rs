@@ -1,4 +1,5 @@
-//! What must hold of a group of cold chunks on the disks. Parity is computed here in another way than the daemons do, so that a fault of theirs shows.
+//! Verifies erasure-coded stripes on disk. Parity is computed independently of the daemons' implementation,
+//! so that a bug there is detected.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -7,7 +8,8 @@ use cairn_core::chunkserver::chunk_path;
 use cairn_core::id::ClusterId;
 use cairn_core::message::{GroupMember, GroupPlan, ReplicaPlace, SealedChunk};
 
-/// Reads every member from the disks: each is what the master knows, has a server of its own, and the parity is that of the data.
+/// Reads every shard from disk. Checks that each matches the master's record and has its own server, and that
+/// the parity matches the data.
 pub(super) fn compare(
     cluster: ClusterId,
     volumes: &[(String, PathBuf)],
@@ -32,7 +34,7 @@ pub(super) fn compare(
     Ok(())
 }
 
-/// A member, which must be on the very servers that the master names.
+/// Reads a shard, which must be on exactly the servers that the master lists.
 fn read(cluster: ClusterId, volumes: &[(String, PathBuf)], member: &GroupMember) -> Result<Vec<u8>, String> {
     let SealedChunk { chunk, length, crc, .. } = member.chunk;
     let (mut holders, mut found) = (BTreeSet::new(), Vec::new());
@@ -53,7 +55,8 @@ fn read(cluster: ClusterId, volumes: &[(String, PathBuf)], member: &GroupMember)
     }
 }
 
-/// Whether each of these has a replica on a server that is not `taken`, with at most `per_rack` in a rack.
+/// Returns whether each shard has a replica on a distinct server that is not in `taken`, with at most
+/// `per_rack` in any rack.
 fn can_spread<'a>(members: &'a [GroupMember], per_rack: usize, taken: &mut Vec<&'a ReplicaPlace>) -> bool {
     let Some((first, others)) = members.split_first() else { return true };
     first.replicas.iter().any(|place| {
@@ -68,7 +71,7 @@ fn can_spread<'a>(members: &'a [GroupMember], per_rack: usize, taken: &mut Vec<&
     })
 }
 
-/// The sum of (2^number)^i · chunk i by Horner's rule, eight bytes at a time.
+/// Computes the sum of (2^number)^i · chunk i in GF(2^8) by Horner's rule, eight bytes at a time.
 fn parity_of(data: &[Vec<u8>], number: usize) -> Vec<u8> {
     const LOWEST: u64 = 0x0101_0101_0101_0101;
     let double = |word: u64| ((word << 1) & !LOWEST) ^ (((word >> 7) & LOWEST) * 0x1d);

@@ -1,6 +1,8 @@
-//! Whether all masters have one history: what each of them has on its disk comes to the same catalog.
+//! Checks that the masters have not diverged: the checkpoint and log on each disk must yield the same
+//! catalog.
 //!
-//! A master that went on with other records under the same numbers serves users another file system as soon as it leads.
+//! A master with different records at the same indexes would serve a different file system as soon as it
+//! became the leader.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -16,21 +18,21 @@ use workload::violation::Violations;
 use super::cluster::Processes;
 use super::party::Party;
 
-/// What its violations are called.
+/// The checker name for violations.
 const NAME: &str = "histories";
-/// Masters in contact have the same within this time, whatever else has to be repaired.
+/// Connected masters must agree within this time, regardless of other repairs.
 const ALIKE_WITHIN: Duration = Duration::from_secs(20);
 const LOOK_EVERY: Duration = Duration::from_millis(300);
 
-/// What a master's disk has.
+/// The contents of a master's disk.
 struct History {
     /// The newest checkpoint.
     catalog: Catalog,
-    /// The log, also from before that checkpoint.
+    /// The log records by index, including any from before the checkpoint.
     records: BTreeMap<u64, (u8, Vec<u8>)>,
 }
 
-/// Waits until all masters have the same. Returns up to which record.
+/// Waits until all masters agree, and returns the index of the last record compared.
 pub(super) async fn check(cluster: &Processes, violations: &Violations) -> Result<u64> {
     let start = Instant::now();
     loop {
@@ -51,10 +53,10 @@ pub(super) async fn check(cluster: &Processes, violations: &Violations) -> Resul
     }
 }
 
-/// Names and contents.
+/// File names and contents.
 type Files = Vec<(String, Vec<u8>)>;
 
-/// What is read while the master stands still.
+/// Reads a master's identity, log and checkpoint files. The master must be stopped.
 fn files(disk: &Path) -> std::io::Result<Files> {
     let mut files = Vec::new();
     for entry in std::fs::read_dir(disk)? {
@@ -86,10 +88,10 @@ fn read(files: Files) -> Result<History, String> {
         check_segment(bytes, cluster, first).map_err(|error| error.to_string())?;
         let mut scan = Scan::new(first);
         scan.feed(&bytes[HEADER_BYTES as usize..]);
-        // What is torn is no part of it; the master's own start is the judge of that.
+        // A torn tail is ignored here; the master's own recovery deals with it.
         let end = scan.finish();
         while let Some((index, op, payload)) = scan.next_record() {
-            // It takes the place of what another leader had decided on.
+            // A repeated index supersedes the records from there on, which an earlier leader wrote.
             drop(records.split_off(&index));
             records.insert(index, (op, payload));
         }
@@ -103,7 +105,7 @@ impl History {
         self.records.last_key_value().map_or(0, |(last, _)| *last).max(self.catalog.applied())
     }
 
-    /// The catalog after a record.
+    /// Returns the digest of the catalog after record `index`.
     fn digest(&self, index: u64) -> Result<u64, String> {
         let mut catalog = self.catalog.clone();
         if catalog.applied() > index {
@@ -120,7 +122,7 @@ impl History {
     }
 }
 
-/// Up to which record all are alike, which has to be the last.
+/// Checks that all histories agree up to the end of the shortest, and returns that index.
 fn compare(all: &[History]) -> Result<u64, String> {
     let last = all.iter().map(History::last).min().unwrap_or_default();
     let first = all.first().ok_or("there is no master")?;
@@ -146,7 +148,7 @@ mod tests {
 
     use super::*;
 
-    /// A history of starts at these times.
+    /// Builds a history of `Start` records with these timestamps.
     fn history(times: &[u64]) -> History {
         let record = |(at, change): (u64, Change)| Command { origin: None, at: UnixMs(at), change }.encode();
         let format = (0, Change::Format { cluster: ClusterId(7) });
@@ -160,7 +162,7 @@ mod tests {
         assert_eq!(compare(&[history(&[5, 6, 7]), history(&[5, 6])]), Ok(3));
         let said = compare(&[history(&[5, 6, 7]), history(&[5, 9, 7])]).unwrap_err();
         assert_eq!(said, "master and master2 have different records under the number 3");
-        // What differed is only in a checkpoint by now.
+        // The difference is now only in the checkpoints.
         let (mut one, mut other) = (history(&[5, 6, 7]), history(&[5, 9, 7]));
         for history in [&mut one, &mut other] {
             for (index, (op, payload)) in history.records.iter().take(3) {

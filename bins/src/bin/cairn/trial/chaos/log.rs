@@ -1,4 +1,4 @@
-//! What happens in a storm, as it happens: for people on standard output, for later in `events.log`.
+//! The event log of a chaos run, written to standard output and to `events.log`.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -11,7 +11,7 @@ use anyhow::Result;
 use super::plan::{Kind, Strike};
 use crate::output::Output;
 
-/// Counts and tells.
+/// Writes timestamped events and counts the injected faults.
 pub(super) struct Log {
     out: Output,
     file: File,
@@ -30,7 +30,7 @@ impl Log {
         self.out.say(&self.stamped(text))
     }
 
-    /// Into the file alone.
+    /// Writes a line to `events.log` only.
     pub(super) fn note(&mut self, text: &str) -> Result<()> {
         let line = self.stamped(text);
         Ok(writeln!(self.file, "{line}")?)
@@ -45,12 +45,12 @@ impl Log {
         self.say(&format!("  {strike}"))
     }
 
-    /// Since the beginning.
+    /// Returns the seconds since the run began.
     pub(super) fn seconds(&self) -> f64 {
         self.start.elapsed().as_secs_f64()
     }
 
-    /// How often each kind struck.
+    /// Returns the number of injected faults of each kind.
     pub(super) fn strikes(&self) -> &BTreeMap<Kind, u64> {
         &self.strikes
     }

@@ -1,7 +1,9 @@
-//! The storm around real processes: the simulator's users, model and checkers over daemons that are killed, paused, cut off
-//! and robbed of their disks. The same machines run in the simulator; this proves the processes around them.
+//! `cairn chaos`: runs the simulator's workloads, model and checkers against real daemons that are killed,
+//! paused, partitioned and deprived of their disks. The simulator tests the state machines; this tests the
+//! runtime around them.
 //!
-//! A run is a series of rounds: users work while things go wrong, then everything is healed and must become whole.
+//! A run is a series of rounds. In each, the workloads run while faults are injected. All faults are then
+//! healed, and the cluster must converge.
 
 mod arena;
 mod check;
@@ -57,16 +59,16 @@ use self::wires::Wires;
 use crate::args::ChaosArgs;
 use crate::output::Output;
 
-/// How long things go wrong in one round.
+/// Duration of fault injection in one round.
 const ROUND: Duration = Duration::from_secs(25);
-/// What users of earlier rounds left is looked at again for so many rounds, then deleted.
+/// The files of a round are checked again for this many rounds, and then deleted.
 const ROUNDS_KEPT: usize = 2;
-/// A master writes a checkpoint after so many bytes of its log. Where copies are to be slow it takes few, so that whoever was away for a moment
-/// needs one.
+/// A master writes a checkpoint after this many log bytes. The `slow-copy` fault uses the lower value, so
+/// that even a briefly absent master needs a checkpoint transfer.
 const LOG_BYTES: u64 = 256 * 1024;
 const LOG_BYTES_FEW: u64 = 16 * 1024;
-/// How long the trash keeps files: longer than a round, where users bring things back; else so briefly that what was
-/// deleted is collected in the middle of the storm.
+/// Trash retention: either short enough that deleted files are freed during the faults, or longer than a
+/// round if users restore files.
 const UNDELETE: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(60)];
 
 pub(crate) async fn run(out: Output, args: ChaosArgs) -> Result<()> {
@@ -88,7 +90,7 @@ pub(crate) async fn run(out: Output, args: ChaosArgs) -> Result<()> {
         _ = terminate.recv() => None,
         told = story(&args, &enclosure, &mut arena, &mut log, &mut cluster) => Some(told),
     };
-    // Directories are removed only when nobody writes to them any more.
+    // Stop all writers before the directories are removed.
     if let Some(cluster) = &mut cluster {
         cluster.kill_all().await?;
     }
@@ -108,7 +110,7 @@ pub(crate) async fn run(out: Output, args: ChaosArgs) -> Result<()> {
     Err(Exit::Failed.because(again))
 }
 
-/// What draws the same storm. Its timing is the machine's.
+/// Returns the command line that selects the same faults. Their timing still depends on the machine.
 fn command(args: &ChaosArgs, network: &str) -> String {
     let mut text = format!(
         "cairn chaos --minutes {} --seed {} --chunkservers {} --network {network}",
@@ -194,13 +196,14 @@ async fn story(
     Ok(storm.report)
 }
 
-/// The network's lowest part.
+/// Builds the transport under the proxies: a virtual switch if there are network namespaces, or else
+/// loopback.
 async fn wires(enclosure: &Enclosure, args: &ChaosArgs, arena: &mut Arena) -> Result<Wires> {
     if !enclosure.network {
         return Ok(Wires::Loopback);
     }
     let mut parties = vec![Party::Users];
-    // One more machine, for a copy of a master's disk.
+    // Add a spare machine for the clone of a master.
     parties.extend((0..usize::from(args.masters + u16::from(args.masters > 1))).map(Party::Master));
     parties.extend((0..usize::from(args.chunkservers)).map(Party::Server));
     Ok(Wires::Switch(Switch::build(&arena.mount_names()?, parties).await?))
@@ -220,7 +223,7 @@ fn small(kinds: &[Kind], arena: &mut Arena, log: &mut Log) -> Result<Option<Path
     }
 }
 
-/// Mounts a small file system for each master if one of them is to run full.
+/// Mounts a small file system for each master if the `full-log` fault is enabled.
 fn disks(kinds: &mut Vec<Kind>, masters: u16, arena: &mut Arena, log: &mut Log) -> Result<Vec<PathBuf>> {
     if !kinds.contains(&Kind::FullLog) {
         return Ok(Vec::new());
@@ -238,24 +241,24 @@ fn disks(kinds: &mut Vec<Kind>, masters: u16, arena: &mut Arena, log: &mut Log) 
     }
 }
 
-/// All that a run consists of, but the daemons.
+/// The state of a chaos run, apart from the daemons.
 struct Storm<'a> {
     args: &'a ChaosArgs,
     stage: Stage,
     habits: Habits,
     striker: Striker,
-    /// With `--fill-up`, who is there in place of all others.
+    /// The workload of `--fill-up`, which replaces all others.
     hoard: Option<Hoard>,
-    /// Who has cold files, where the cluster has a code.
+    /// The cold-file workload, if the cluster can erasure-code.
     archive: Option<Archive>,
     users: Vec<User>,
-    /// What was appended to, by rounds; kept for as long as the users of its round.
+    /// The append logs of each round, retained as long as that round's users.
     logs: Vec<Logs>,
-    /// What was changed in place, likewise.
+    /// The overwritten files of each round, retained likewise.
     desks: Vec<Desk>,
-    /// What the last round's guests saw, until it is judged.
+    /// The last round's history of the shared directory, until it is checked.
     met: Option<Record>,
-    /// Where mounts are made, if any are, and what was done in those of the last round.
+    /// The parent directory of the mounts, if `--mount` is given.
     places: Option<PathBuf>,
     worked: Option<Work>,
     violations: Violations,
@@ -264,7 +267,7 @@ struct Storm<'a> {
 }
 
 impl Storm<'_> {
-    /// Round after round until the time is over, then everybody down at once.
+    /// Runs rounds until the time is up, then kills and restarts all daemons at once.
     async fn rage(&mut self, cluster: &mut Processes) -> Result<()> {
         if self.hoard.is_none() {
             self.archive = Archive::new(cluster, self.args.seed).await?;
@@ -291,7 +294,7 @@ impl Storm<'_> {
         self.settle(cluster).await
     }
 
-    /// New users at work while things go wrong; healed at its end.
+    /// Runs new workloads while injecting faults, then heals the faults.
     async fn round(&mut self, cluster: &mut Processes) -> Result<()> {
         let (round, seed) = (self.report.rounds, self.args.seed);
         let strikes = self.stage.draw(&mut Rng::stream(seed, &format!("round {round}")));
@@ -313,7 +316,7 @@ impl Storm<'_> {
         let struck = self.striker.storm(cluster, &strikes, self.stage.length, &clients, self.log).await;
         let healed = self.striker.heal(cluster, self.log).await;
         self.log.say("healed")?;
-        // Whoever walked away from a half-written file leaves a client that rightly keeps it alive: it ends here.
+        // A client keeps an abandoned upload alive for as long as it exists, so drop the clients here.
         let (users, figures) = crowd.disperse(&self.violations).await;
         self.users.extend(users);
         self.met = Some(meeting.stop(&self.violations).await);
@@ -333,7 +336,7 @@ impl Storm<'_> {
         struck.and(healed)
     }
 
-    /// A round in which the cluster gets full, again and again.
+    /// Runs a round in which the cluster is repeatedly filled.
     async fn fill_up(&mut self, cluster: &mut Processes, hoard: Hoard) -> Result<()> {
         let round = format!("round {}", self.report.rounds);
         let strikes = self.stage.draw(&mut Rng::stream(self.args.seed, &round));
@@ -347,7 +350,7 @@ impl Storm<'_> {
         self.log.say(&told)
     }
 
-    /// Everything must be whole, and as the users were told.
+    /// Checks that the cluster converges and matches the responses that the users received.
     async fn settle(&mut self, cluster: &Processes) -> Result<()> {
         if self.violations.any() {
             return Ok(());
@@ -394,7 +397,7 @@ impl Storm<'_> {
         ))
     }
 
-    /// Deletes what the first `count` users have, and the logs and changed files of their rounds.
+    /// Deletes the files of the first `count` users, and the logs and overwritten files of their rounds.
     async fn delete(&mut self, cluster: &Processes, count: usize) {
         let client = cluster.client();
         for mut user in self.users.drain(..count) {
@@ -408,7 +411,7 @@ impl Storm<'_> {
         }
     }
 
-    /// Nothing may be left of what is deleted, and every daemon must end in good order.
+    /// Deletes everything, then checks that no data remains and that every daemon shuts down cleanly.
     async fn end(&mut self, cluster: &mut Processes, undelete: Duration) -> Result<()> {
         if !self.violations.any() {
             self.log.say("everything is deleted; nothing may be left")?;

@@ -1,5 +1,6 @@
-//! The network between the parties: a proxy before every daemon, which delays, breaks or garbles what passes between two of
-//! them. A cut is the switch's, which loses packets, or the proxy's, which holds back what it got.
+//! The network of a chaos run. A proxy in front of every daemon delays, resets or corrupts the traffic
+//! between two parties. Partitions are made by the switch, which drops packets, or by the proxies, which hold
+//! data back.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -17,34 +18,34 @@ use tokio::task::JoinSet;
 use super::party::Party;
 use super::wires::Wires;
 
-/// Bytes passed on at once.
+/// Maximum number of bytes forwarded at a time.
 const PIECE_BYTES: usize = 64 * 1024;
 
-/// Something wrong with the network.
+/// A network fault.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Trouble {
-    /// Nothing passes from `some` to `others`, nor back unless `one_way`. What was sent arrives later, if the connection still
-    /// stands: TCP sends it again, or the proxy has kept it.
+    /// Blocks traffic from `some` to `others`, and back unless `one_way`. If a connection survives, its data
+    /// arrives later: TCP retransmits it, or the proxy has held it.
     Cut { some: Vec<Party>, others: Vec<Party>, one_way: bool },
-    /// Whatever one party sends or gets takes longer.
+    /// Delays all traffic to and from one party.
     Slow(Party, Duration),
-    /// Of so many pieces to this chunkserver or from it one gets a flipped bit. The master's connections rely on TCP's
-    /// checksums and are left alone.
+    /// Flips a bit in one of every N buffers to or from this chunkserver. Connections to masters rely on TCP
+    /// checksums and are exempt.
     Garbled(Party, u64),
 }
 
-/// All that is wrong now, as proxies see it.
+/// The active faults, as the proxies see them.
 #[derive(Clone, Debug, Default)]
 struct Troubles {
     standing: BTreeMap<u64, Trouble>,
-    /// From whom nothing passes to whom through a proxy.
+    /// The (sender, receiver) pairs that the proxies block.
     cut: BTreeSet<(Party, Party)>,
-    /// Counts the breaks of all connections of two parties.
+    /// The number of resets for each pair of parties. An increment breaks all their connections.
     breaks: BTreeMap<(Party, Party), u64>,
 }
 
 impl Troubles {
-    /// Who can't be heard by whom.
+    /// Returns the blocked (sender, receiver) pairs.
     fn cuts(&self) -> BTreeSet<(Party, Party)> {
         let mut cuts = BTreeSet::new();
         for trouble in self.standing.values() {
@@ -88,19 +89,19 @@ impl Troubles {
     }
 }
 
-/// Who is where just now.
+/// The current address and process id of each party.
 #[derive(Debug, Default)]
 struct Directory {
     addresses: BTreeMap<Party, SocketAddr>,
     processes: BTreeMap<Party, u32>,
 }
 
-/// The proxies. Dropped, they end, and every connection with them.
+/// The proxies. Dropping this stops them and closes every connection.
 #[derive(Debug)]
 pub(super) struct Network {
     wires: Arc<Wires>,
     troubles: watch::Sender<Troubles>,
-    /// Which packets the switch drops.
+    /// The (sender, receiver) pairs whose packets the switch drops.
     dropped: BTreeSet<(Party, Party)>,
     directory: Arc<Mutex<Directory>>,
     proxies: JoinSet<()>,
@@ -109,7 +110,7 @@ pub(super) struct Network {
 }
 
 impl Network {
-    /// Nobody is there yet but the users.
+    /// Creates a network whose only party is the users.
     pub(super) fn new(wires: Wires, seed: u64) -> Network {
         let directory = Directory {
             processes: BTreeMap::from([(Party::Users, std::process::id())]),
@@ -126,12 +127,12 @@ impl Network {
         }
     }
 
-    /// What carries its packets.
+    /// Returns the transport under the proxies.
     pub(super) fn wires(&self) -> &Wires {
         &self.wires
     }
 
-    /// Opens the address under which `party` is reached from now on.
+    /// Starts the proxy of `party`, and returns the address at which others reach it.
     pub(super) async fn open(&mut self, party: Party) -> Result<SocketAddr> {
         let listener = self.wires.listener(party).await?;
         let address = listener.local_addr()?;
@@ -145,7 +146,7 @@ impl Network {
         Ok(address)
     }
 
-    /// Tells where the process of `party` listens; `None` while it is down.
+    /// Sets the listening address and process id of `party`, or `None` while it is down.
     pub(super) fn locate(&self, party: Party, place: Option<(SocketAddr, u32)>) {
         let mut directory = lock(&self.directory);
         match place {
@@ -160,7 +161,7 @@ impl Network {
         }
     }
 
-    /// Begins a trouble; the number ends it.
+    /// Injects a fault, and returns an id for `end`.
     pub(super) async fn begin(&mut self, trouble: Trouble) -> Result<u64> {
         self.next += 1;
         self.troubles.send_modify(|all| drop(all.standing.insert(self.next, trouble)));
@@ -168,19 +169,19 @@ impl Network {
         Ok(self.next)
     }
 
-    /// Ends a trouble.
+    /// Heals one fault.
     pub(super) async fn end(&mut self, number: u64) -> Result<()> {
         self.troubles.send_modify(|all| drop(all.standing.remove(&number)));
         self.cut().await
     }
 
-    /// Ends all troubles.
+    /// Heals all faults.
     pub(super) async fn heal(&mut self) -> Result<()> {
         self.troubles.send_modify(|all| all.standing.clear());
         self.cut().await
     }
 
-    /// Cuts off who has to be, and nobody else.
+    /// Makes the partitions match the active faults.
     async fn cut(&mut self) -> Result<()> {
         let cuts = self.troubles.borrow().cuts();
         match &*self.wires {
@@ -205,7 +206,7 @@ fn lock(directory: &Mutex<Directory>) -> MutexGuard<'_, Directory> {
     directory.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// What stands before the daemon of a party.
+/// The proxy in front of one daemon.
 #[derive(Clone)]
 struct Proxy {
     of: Party,
@@ -230,15 +231,15 @@ impl Proxy {
         }
     }
 
-    /// Carries one connection from its beginning to its end.
+    /// Forwards one connection until it closes.
     async fn carry(self, mut near: TcpStream, peer: SocketAddr, rng: Rng) {
         let Proxy { of: to, wires, mut troubles, directory } = self;
         let processes = lock(&directory).processes.iter().map(|(party, pid)| (*party, *pid)).collect();
         let Ok(local) = near.local_addr() else { return };
-        // Whoever died meanwhile needs no connection.
+        // The sender may have died meanwhile.
         let Some(from) = wires.sender(peer, local, processes).await else { return };
         let broken = troubles.borrow().breaks(from, to);
-        // Opening a connection takes both directions.
+        // The TCP handshake needs both directions.
         if troubles.wait_for(|all| !all.is_cut(from, to) && !all.is_cut(to, from)).await.is_err() {
             return;
         }
@@ -251,7 +252,7 @@ impl Proxy {
             refuse(&near);
             return;
         };
-        // Without it small frames would wait for acknowledgements.
+        // Otherwise Nagle's algorithm would delay small frames.
         let _ = (near.set_nodelay(true), far.set_nodelay(true));
         let mut watched = troubles.clone();
         let whole = {
@@ -272,13 +273,13 @@ impl Proxy {
     }
 }
 
-/// Makes the end of a connection a reset.
+/// Makes the stream send a TCP reset when it is closed.
 fn refuse(stream: &TcpStream) {
-    // Whoever is gone already needs no reset.
+    // A peer that is already gone needs no reset.
     let _ = stream.set_zero_linger();
 }
 
-/// Passes bytes on in one direction, as the troubles allow.
+/// Forwards bytes in one direction, subject to the active faults.
 async fn pump(
     mut from: ReadHalf<'_>,
     mut to: WriteHalf<'_>,
@@ -312,7 +313,7 @@ async fn pump(
 pub(super) mod tests {
     use super::*;
 
-    /// Says back what it hears, on every connection.
+    /// Runs an echo server.
     pub(in crate::trial::chaos) async fn echo(listener: TcpListener) {
         while let Ok((mut stream, _)) = listener.accept().await {
             tokio::spawn(async move {
@@ -322,7 +323,7 @@ pub(super) mod tests {
         }
     }
 
-    /// A server that says everything back, behind a proxy.
+    /// Starts an echo server behind a proxy, and connects to it.
     async fn proxied() -> (Network, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut network = Network::new(Wires::Loopback, 1);

@@ -1,12 +1,11 @@
-//! Who takes part in a storm, and which process a connection comes from.
+//! The participants of a chaos run, and a lookup of the process that owns a connection.
 
 use std::fmt;
 use std::net::SocketAddr;
 
-/// A process, or all users together: they live in the process of `cairn chaos`.
+/// A daemon, or all users together, which run in the `cairn chaos` process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Party {
-    /// All clients.
     Users,
     /// Master number `.0 + 1`.
     Master(usize),
@@ -25,8 +24,8 @@ impl fmt::Display for Party {
     }
 }
 
-/// Which of `processes` has a socket at `local` that is connected with `remote`. From the tables of the kernel: a connection
-/// on loopback names ports only.
+/// Finds which of `processes` owns the socket from `local` to `remote`. It uses the kernel's tables, because
+/// on loopback the addresses do not identify a party.
 pub(super) fn owner(local: SocketAddr, remote: SocketAddr, processes: &[(Party, u32)]) -> Option<Party> {
     let table = std::fs::read_to_string("/proc/net/tcp").ok()?;
     let socket = format!("socket:[{}]", inode(&table, local, remote)?);
@@ -40,7 +39,7 @@ pub(super) fn owner(local: SocketAddr, remote: SocketAddr, processes: &[(Party, 
     processes.iter().find(|(_, pid)| holds(*pid)).map(|(party, _)| *party)
 }
 
-/// The inode of a socket in the text of `/proc/net/tcp` (columns: proc(5)).
+/// Finds the inode of a socket in the text of `/proc/net/tcp` (see proc(5) for the columns).
 fn inode(table: &str, local: SocketAddr, remote: SocketAddr) -> Option<u64> {
     let (local, remote) = (hex(local)?, hex(remote)?);
     table.lines().find_map(|line| {
@@ -50,7 +49,7 @@ fn inode(table: &str, local: SocketAddr, remote: SocketAddr) -> Option<u64> {
     })
 }
 
-/// As the kernel writes it: the address in the machine's byte order, the port as a number.
+/// Formats an address as the kernel does: the IP address in native byte order, then the port.
 fn hex(address: SocketAddr) -> Option<String> {
     let SocketAddr::V4(address) = address else { return None };
     Some(format!("{:08X}:{:04X}", u32::from_ne_bytes(address.ip().octets()), address.port()))

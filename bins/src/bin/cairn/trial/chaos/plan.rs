@@ -1,4 +1,4 @@
-//! What goes wrong in one round, drawn from the seed before it begins.
+//! The fault schedule of one round, generated from the seed before the round begins.
 
 use std::fmt;
 use std::time::Duration;
@@ -8,56 +8,60 @@ use clap::ValueEnum;
 
 use super::party::Party;
 
-/// A kind of fault, by its name on the command line.
+/// A kind of fault, as named on the command line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub(crate) enum Kind {
-    /// `kill -9`, and a later start.
+    /// Kill a daemon with SIGKILL, and restart it later.
     Kill,
-    /// `kill -9` of the master that leads, and a later start. Needs three masters.
+    /// Kill the leader with SIGKILL, and restart it later. Needs three masters.
     KillLeader,
-    /// A master's disk is replaced by a blank one. One master in each round; needs three.
+    /// Replace a master's disk with a blank one. Affects one master per round; needs three.
     WipeMaster,
-    /// A master comes back on a copy of its disk that was made seconds to a minute earlier, half of the time while the leader is frozen. The
-    /// same master; needs three.
+    /// Restart a master on a copy of its disk that is up to a minute old, half of the time while the leader
+    /// is stopped. Affects one master per round; needs three.
     OldDisk,
-    /// A copy of a master's disk is started on another machine, while the master runs or hangs. The same master; needs three.
+    /// Start a copy of a master's disk on another machine while the original runs or hangs. Affects one
+    /// master per round; needs three.
     CopiedDisk,
-    /// A master that has missed something comes back and goes on in short turns only, so that whatever it copies takes long. Needs three.
+    /// Restart a lagging master and let it run only in short bursts, so that its checkpoint transfer is slow.
+    /// Needs three masters.
     SlowCopy,
-    /// The machine of the master that leads vanishes without a word, and comes back seconds later. Needs three.
+    /// Stop the leader and drop all its traffic for a few seconds. Needs three masters.
     Vanish,
-    /// The disk of the master that leads has no byte left, for a while. Needs three, and the right to mount.
+    /// Fill the leader's disk for a while. Needs three masters and permission to mount.
     FullLog,
-    /// The master that leads hears the other masters, and no chunkserver, or no client. Needs three.
+    /// Partition the leader from all chunkservers or all clients, but not from the other masters. Needs three
+    /// masters.
     Unreached,
-    /// SIGSTOP, and a later SIGCONT.
+    /// Stop a daemon with SIGSTOP, and resume it later.
     Pause,
-    /// One small disk has no byte left, for a while. Needs the right to mount.
+    /// Fill one chunkserver's disk for a while. Needs permission to mount.
     FullDisk,
-    /// Nothing passes between one party and others.
+    /// Partition one party from one or all others.
     Cut,
-    /// Nothing passes in one direction.
+    /// Block traffic in one direction only.
     OneWay,
-    /// Everything to and from one party takes longer.
+    /// Delay all traffic to and from one party.
     Slow,
-    /// The connections between two parties break.
+    /// Reset the connections between two parties.
     Reset,
-    /// Bits flip in data that passes to or from a chunkserver.
+    /// Flip bits in the traffic to and from a chunkserver.
     Garble,
-    /// Bits flip in chunk files and sidecars at rest. One chunkserver in each round.
+    /// Flip bits in chunk files and sidecars on disk. Affects one chunkserver per round.
     Flip,
-    /// A bit flips in a journal, and the next process reads it. The same chunkserver.
+    /// Kill a chunkserver and flip a bit in its journal before it restarts. Affects one chunkserver per
+    /// round.
     FlipJournal,
-    /// A disk is replaced by a blank one. The same chunkserver.
+    /// Replace a chunkserver's disk with a blank one. Affects one chunkserver per round.
     Wipe,
-    /// A disk is unmounted under its chunkserver, and mounted again before its next start.
+    /// Unmount a running chunkserver's disk, and mount it again before the next start.
     Unmount,
-    /// A client's process ends in the middle of what it does.
+    /// Kill a client in the middle of an operation.
     Client,
 }
 
 impl Kind {
-    /// Whether it takes several masters: one alone has nobody to take over, or to be behind of.
+    /// Returns whether the fault needs several masters, for a failover or a lagging follower.
     fn needs_masters(self) -> bool {
         use Kind::{CopiedDisk, FullLog, KillLeader, OldDisk, SlowCopy, Unreached, Vanish, WipeMaster};
         matches!(
@@ -66,7 +70,7 @@ impl Kind {
         )
     }
 
-    /// The least time for which it makes sense: what is over sooner has hardly begun.
+    /// Returns the minimum duration that the fault needs to have an effect.
     fn lasts_at_least(self) -> Duration {
         match self {
             Kind::OldDisk | Kind::CopiedDisk | Kind::SlowCopy | Kind::Vanish | Kind::FullLog => {
@@ -78,8 +82,8 @@ impl Kind {
     }
 }
 
-/// The kinds that a storm draws from: those that were `named`, else all, as far as it can have them. With them, a line for each reason for which
-/// named ones are left out.
+/// Returns the enabled fault kinds: those that are `named`, or else all, as far as the configuration allows.
+/// Also returns one message for each reason that named kinds were skipped.
 pub(super) fn kinds(named: &[Kind], masters: u16, fill_up: bool) -> (Vec<Kind>, Vec<String>) {
     let mut kinds = Kind::value_variants().to_vec();
     kinds.retain(|kind| named.is_empty() || named.contains(kind));
@@ -101,7 +105,7 @@ pub(super) fn kinds(named: &[Kind], masters: u16, fill_up: bool) -> (Vec<Kind>, 
     (kinds, lines)
 }
 
-/// A fault that is drawn.
+/// A fault with its targets and parameters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Fault {
     Kill(Party),
@@ -109,24 +113,25 @@ pub(super) enum Fault {
     WipeMaster(usize),
     OldDisk {
         master: usize,
-        /// How old the copy is at least, if there is such an old one.
+        /// Minimum age of the copy, if one that old exists.
         age: Duration,
-        /// Whether the leader is frozen while it starts, and the third master lacks the newest changes.
+        /// Whether the leader is stopped while this master starts, and the third master lacks the newest
+        /// changes.
         freezes: bool,
     },
     CopiedDisk {
         master: usize,
-        /// Whether the original stands still at first. The copy runs until the round ends.
+        /// Whether the original is stopped at first. The clone runs until the round ends.
         hangs: bool,
     },
     SlowCopy(usize),
     Vanish,
     FullLog,
-    /// By these.
+    /// The parties that cannot reach the leader.
     Unreached(Vec<Party>),
     Pause(Party),
     FullDisk(usize),
-    /// From the first to the second, and back unless `one_way`.
+    /// Blocks traffic from `some` to `others`, and back unless `one_way`.
     Cut {
         some: Vec<Party>,
         others: Vec<Party>,
@@ -145,31 +150,32 @@ pub(super) enum Fault {
     Client(usize),
 }
 
-/// A fault and its time.
+/// A scheduled fault.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Strike {
-    /// After the round's beginning.
+    /// Offset from the start of the round.
     pub(super) at: Duration,
-    /// How long it lasts; means nothing to what is over at once.
+    /// Ignored for instantaneous faults.
     pub(super) lasts: Duration,
     pub(super) fault: Fault,
 }
 
-/// What a round is drawn for.
+/// The inputs from which a round's schedule is generated.
 #[derive(Clone, Debug)]
 pub(super) struct Stage {
     pub(super) kinds: Vec<Kind>,
     pub(super) masters: usize,
     pub(super) servers: usize,
     pub(super) users: usize,
-    /// The chunkserver on a small disk of its own.
+    /// The chunkserver that has its own small disk.
     pub(super) small: Option<usize>,
     pub(super) length: Duration,
 }
 
 impl Stage {
-    /// The strikes of one round, in order of time. Bytes are lost on one chunkserver at the most: a seal makes sure of two
-    /// holders only (docs/internals/testing/fault-injection.md#how-much-data-a-run-may-destroy).
+    /// Generates the faults of one round, in time order. At most one chunkserver loses data, because a seal
+    /// guarantees only two replicas
+    /// (docs/internals/testing/fault-injection.md#how-much-data-a-run-may-destroy).
     pub(super) fn draw(&self, rng: &mut Rng) -> Vec<Strike> {
         let victim = rng.below(self.servers as u64) as usize;
         let master = if self.masters > 1 { rng.below(self.masters as u64) as usize } else { 0 };
@@ -240,7 +246,8 @@ impl Stage {
             Kind::Flip => Fault::Flip { server: victim, bits: 1 + rng.below(3) },
             Kind::FlipJournal => Fault::FlipJournal(victim),
             Kind::Wipe => Fault::Wipe(victim),
-            // Nothing is lost by it: what was acknowledged is on the disk that went away, and comes back.
+            // Any server can be the target, because no data is lost: acknowledged writes return with the
+            // disk.
             Kind::Unmount => Fault::Unmount(any(rng)),
             Kind::Client => Fault::Client(rng.below(self.users as u64) as usize),
         })
@@ -252,7 +259,7 @@ impl Stage {
     }
 }
 
-/// Whether no earlier strike has `fault`'s process in its hands at that time.
+/// Returns whether the process that `fault` targets is unaffected by earlier faults at time `at`.
 fn is_free(strikes: &[Strike], fault: &Fault, at: Duration) -> bool {
     fault.process().is_none_or(|party| {
         let is_over =
@@ -262,7 +269,7 @@ fn is_free(strikes: &[Strike], fault: &Fault, at: Duration) -> bool {
 }
 
 impl Fault {
-    /// Whose process it stops for a while.
+    /// Returns the process that the fault occupies for its duration.
     fn process(&self) -> Option<Party> {
         match self {
             Fault::Kill(party) | Fault::Pause(party) => Some(*party),
@@ -278,7 +285,6 @@ impl Fault {
         }
     }
 
-    /// Its kind.
     pub(super) fn kind(&self) -> Kind {
         match self {
             Fault::Kill(_) => Kind::Kill,
@@ -388,7 +394,7 @@ mod tests {
         assert_eq!(kinds(&named, 3, false), (vec![Kill, KillLeader, Vanish, FullDisk, Client], vec![]));
         assert_eq!(kinds(&named, 2, false), (vec![Kill, FullDisk, Client], vec![few.to_owned()]));
         assert_eq!(kinds(&named, 1, true), (vec![Kill], vec![few.to_owned(), full.to_owned()]));
-        // Who names none means those that there can be.
+        // Without `--faults`, every possible kind is enabled and no message is printed.
         let (all, lines) = kinds(&[], 1, true);
         assert!(lines.is_empty() && all.contains(&Kill) && !all.contains(&Vanish) && !all.contains(&Client));
     }

@@ -1,4 +1,4 @@
-//! What a storm came to, in words and as JSON.
+//! The result of a chaos run, as text and as JSON.
 
 use std::time::Duration;
 
@@ -13,32 +13,32 @@ use super::people::users::Figures;
 use super::people::writers::Records;
 use crate::output;
 
-/// Bytes shown of one violation: those of the model list everything that might be.
+/// Maximum bytes printed per violation. The model's violations list every possible state and can be long.
 const SHOWN: usize = 600;
 
-/// The sum of a run.
+/// The totals of a run.
 #[derive(Debug, Default)]
 pub(super) struct Report {
-    /// What carried packets, as the argument `--network` calls it.
+    /// The network mode, as `--network` names it.
     pub(super) network: &'static str,
     pub(super) rounds: usize,
     pub(super) figures: Figures,
     pub(super) records: Records,
     pub(super) edits: Edits,
     pub(super) cold: Option<Cold>,
-    /// Sums over all checks, and the longest time until everything was whole.
+    /// Totals over all checks, and the longest convergence time.
     pub(super) checked: Checked,
-    /// Calls on shared names whose answers were put in order.
+    /// Number of calls on shared names that were checked for linearizability.
     pub(super) ordered: usize,
     pub(super) violations: Vec<Violation>,
-    /// For how long nothing could be changed after each death of a leader, the shortest first.
+    /// How long writes were unavailable after each kill of the leader, in ascending order.
     pub(super) failovers: Vec<Duration>,
-    /// The same each time that a leader's machine vanished.
+    /// The same, for each time that the leader's machine vanished.
     pub(super) vanished: Vec<Duration>,
 }
 
 impl Report {
-    /// A run that stored and checked nothing proves nothing.
+    /// Returns whether the run passed. A run that checked no replica does not.
     pub(super) fn is_clean(&self) -> bool {
         self.violations.is_empty() && self.checked.replicas > 0
     }

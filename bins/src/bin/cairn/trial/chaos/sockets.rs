@@ -1,5 +1,5 @@
-//! Sockets in another network namespace. A socket stays in the namespace of the thread that made it, whoever uses it: one
-//! thread lives there and makes them for all.
+//! Creates sockets in another network namespace. A socket stays in the namespace of the thread that created
+//! it, so one dedicated thread enters the namespace and creates them on request.
 
 use std::fs::File;
 use std::io;
@@ -13,17 +13,17 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use tokio::net::TcpSocket;
 use tokio::sync::oneshot;
 
-/// An address to bind, and whom to give the socket.
+/// An address to bind, and the channel on which to return the socket.
 type Order = (Ipv4Addr, oneshot::Sender<io::Result<TcpSocket>>);
 
-/// The thread. It ends when this is dropped.
+/// A handle to the thread, which exits when the handle is dropped.
 #[derive(Debug)]
 pub(super) struct Sockets {
     orders: mpsc::Sender<Order>,
 }
 
 impl Sockets {
-    /// In the namespace that has its name at `path`.
+    /// Starts the thread in the namespace that is mounted at `path`.
     pub(super) fn within(path: &Path) -> Result<Sockets> {
         let namespace = File::open(path).with_context(|| path.display().to_string())?;
         let (orders, ordered) = mpsc::channel::<Order>();
@@ -31,7 +31,7 @@ impl Sockets {
         std::thread::Builder::new().name("sockets".into()).spawn(move || {
             let there = move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network));
             let is_there = there.is_ok();
-            // Whoever asked waits for it, or is gone.
+            // The caller may be gone.
             let _ = moved.send(there);
             if is_there {
                 for (address, reply) in ordered {
@@ -43,7 +43,7 @@ impl Sockets {
         Ok(Sockets { orders })
     }
 
-    /// A TCP socket bound to a free port of `address`.
+    /// Returns a TCP socket that is bound to a free port of `address`.
     pub(super) async fn bound(&self, address: Ipv4Addr) -> io::Result<TcpSocket> {
         let (reply, made) = oneshot::channel();
         self.orders.send((address, reply)).map_err(io::Error::other)?;

@@ -1,4 +1,4 @@
-//! Carries strikes out on processes, proxies and disks, and undoes them.
+//! Injects faults into processes, proxies and disks, and reverts them.
 
 use std::collections::BTreeSet;
 use std::fs::Permissions;
@@ -23,39 +23,42 @@ use super::network::Trouble;
 use super::party::Party;
 use super::plan::{Fault, Strike};
 
-/// How often it is seen to that no daemon ended by itself.
+/// Interval between checks for daemons that have exited unexpectedly.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// Whether anything can be changed is tried for so long.
+/// Maximum time for which write availability is probed after the leader is lost.
 const GIVES_UP_AFTER: Duration = Duration::from_secs(60);
 
-/// A leader that is frozen while an old disk comes back stays so for this long.
+/// How long the leader stays stopped when a master returns with an old disk.
 const FROZEN: Duration = Duration::from_secs(4);
-/// Who goes on in turns stands still for so many milliseconds at the most, then runs for so many.
+/// A throttled master alternates between being stopped and running. These are the maximum milliseconds of
+/// each phase.
 const TURNS_MS: [u64; 2] = [400, 40];
 
-/// What ends a fault, or begins its next part.
+/// The action that ends a fault or begins its next phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Undo {
     Nothing,
     Start(Party),
-    /// The same with a disk that is so old, if there is a copy.
+    /// Starts a master on a copy of its disk of this age, if there is one.
     StartOld {
         master: usize,
         age: Duration,
     },
-    /// Sets the disk of a master back that the leader needed so far, since a third one stood still; that one goes on then, and the leader does not.
+    /// Rolls back `master`, which formed the majority with `leader` while `behind` was stopped. Then `behind`
+    /// resumes and the leader is stopped.
     SwapOld {
         master: usize,
         age: Duration,
         leader: Party,
         behind: Party,
     },
-    /// The same, and it runs in turns for so long.
+    /// Starts a master and throttles it for this long.
     StartInTurns(usize, Duration),
-    /// It stands still, or runs, until it is its turn again; for good at that time.
+    /// Switches a throttled master, which is running if the flag is set, to its other phase. From the given
+    /// time on it runs normally.
     Turn(usize, bool, Instant),
     Continue(Party),
-    /// The machine is back on the network, and its process goes on.
+    /// Reconnects a vanished machine and resumes its process.
     ComeBack(Party, u64),
     FreeLog(usize),
     EndTrouble(u64),
@@ -63,25 +66,25 @@ enum Undo {
     Mount(usize),
 }
 
-/// Faults under way.
+/// Injects faults and tracks the active ones.
 pub(super) struct Striker {
     rng: Rng,
-    /// Draws how long turns are: how many there are depends on the machine.
+    /// A separate stream for throttling phases, because their number depends on the machine's timing.
     turns: Rng,
     standing: Vec<(Instant, Undo)>,
-    /// Chunkservers whose journals rotted, and the ids of their volumes then.
+    /// Chunkservers whose journals were corrupted, with their volume ids at that time.
     rotten: Vec<(usize, Option<u64>)>,
-    /// Chunkservers whose journals ever rotted.
+    /// All chunkservers whose journals were corrupted during this run.
     keepers: BTreeSet<usize>,
-    /// The place of the small file system.
+    /// The mount point of the small file system.
     small: Option<PathBuf>,
-    /// Those of the masters' disks, if these may run full.
+    /// The mount points of the masters' disks, if `full-log` is enabled.
     disks: Vec<PathBuf>,
-    /// Of the masters' disks, if one may come back old.
+    /// Copies of the masters' disks, if `old-disk` is enabled.
     copies: Option<Copies>,
-    /// The master of whose disk a copy runs, until all is healed. Either of the two may be told to end.
+    /// The master whose clone runs until the faults are healed. Either of the two may be told to exit.
     doubled: Option<usize>,
-    /// For how long nothing could be changed after a leader was lost, and whether its machine had vanished.
+    /// For each lost leader: whether its machine vanished, and how long writes were unavailable.
     failovers: JoinSet<(bool, Duration)>,
 }
 
@@ -101,8 +104,8 @@ impl Striker {
         }
     }
 
-    /// Strikes as planned for `length`, and undoes what is over. What lasts longer is left to [`Striker::heal`]. Each of `clients`
-    /// ends when it is notified.
+    /// Injects the scheduled faults for `length`, and reverts those that expire. Longer ones are left to
+    /// [`Striker::heal`]. Notifying one of `clients` kills that client.
     pub(super) async fn storm(
         &mut self,
         cluster: &mut Processes,
@@ -122,13 +125,14 @@ impl Striker {
                 log.strike(strike)?;
                 let undo = self.strike(cluster, strike, clients, log).await;
                 let undo = undo.with_context(|| strike.to_string())?;
-                // By the plan's clock, however long it took: a later strike on the same process counts on it.
+                // Use the planned end time, however long the injection took: a later fault on the same
+                // process relies on it.
                 self.standing.push((start + strike.at + strike.lasts, undo));
             } else {
                 self.copy_disks(cluster).await?;
                 let expected = [self.down(), self.doubled.map(Party::Master).into_iter().collect()].concat();
                 for party in cluster.fallen(&expected) {
-                    // It may have been starting when its disk went away.
+                    // A chunkserver may exit if its disk was unmounted while it was starting.
                     if !self.lacks_disk(party) || !cluster.found_no_disk(party)? {
                         bail!("{party} ended by itself");
                     }
@@ -143,7 +147,7 @@ impl Striker {
         Ok(())
     }
 
-    /// Undoes everything.
+    /// Reverts all active faults.
     pub(super) async fn heal(&mut self, cluster: &mut Processes, log: &mut Log) -> Result<()> {
         for (_, undo) in std::mem::take(&mut self.standing) {
             let at_once = match undo {
@@ -162,20 +166,21 @@ impl Striker {
         log.note(&format!("    of the two of {}, {counts} counted", Party::Master(master)))
     }
 
-    /// Chunkservers that have read a rotten journal since they were asked about last, and go on as the same volume
-    /// (invariant 31).
+    /// Returns the chunkservers that have read a corrupt journal since the last call but kept their volume
+    /// id, which violates invariant 31.
     pub(super) fn trusting(&mut self, cluster: &Processes) -> Vec<Party> {
         let rotten = std::mem::take(&mut self.rotten).into_iter();
         let same = rotten.filter(|(server, id)| damage::volume_id(&cluster.disk(*server)) == *id);
         same.map(|(server, _)| Party::Server(server)).collect()
     }
 
-    /// Chunkservers that may keep for good what their rotten journals do not describe any more.
+    /// Returns the chunkservers that may permanently retain files that their corrupt journals no longer
+    /// describe.
     pub(super) fn keepers(&self) -> &BTreeSet<usize> {
         &self.keepers
     }
 
-    /// Who is down because of a fault.
+    /// Returns the daemons that are down because of a fault.
     fn down(&self) -> Vec<Party> {
         let down = self.standing.iter().filter_map(|(_, undo)| match undo {
             Undo::Start(party) => Some(*party),
@@ -185,7 +190,8 @@ impl Striker {
         down.collect()
     }
 
-    /// The masters whose processes are down, or stand still, because of a fault. Who goes on in turns is there.
+    /// Returns the masters that are down or stopped because of a fault. A throttled master counts as
+    /// available.
     fn held_masters(&self) -> Vec<Party> {
         let held = self.standing.iter().filter_map(|(_, undo)| match undo {
             Undo::Continue(party) | Undo::ComeBack(party, _) | Undo::SwapOld { behind: party, .. } => {
@@ -196,7 +202,7 @@ impl Striker {
         held.chain(self.down()).filter(|party| matches!(party, Party::Master(_))).collect()
     }
 
-    /// Who leads, if all masters are there: with two of three away nobody could lead.
+    /// Returns the leader if all masters are available. Otherwise losing it could cost the majority.
     async fn leader(&self, cluster: &Processes, log: &mut Log) -> Result<Option<Party>> {
         let leader = if self.held_masters().is_empty() { cluster.leader().await } else { None };
         if leader.is_none() {
@@ -205,14 +211,15 @@ impl Striker {
         Ok(leader)
     }
 
-    /// For how long nothing could be changed after each death of a leader, and after each time that its machine vanished, the shortest first.
+    /// Returns how long writes were unavailable after each kill of the leader, and after each time that it
+    /// vanished, both in ascending order.
     pub(super) async fn failovers(&mut self) -> [Vec<Duration>; 2] {
         let mut all = std::mem::take(&mut self.failovers).join_all().await;
         all.sort_unstable();
         [false, true].map(|vanished| all.iter().filter(|one| one.0 == vanished).map(|one| one.1).collect())
     }
 
-    /// Loses the leader by `lose`, and measures from then on for how long nothing can be changed.
+    /// Takes the leader out with `lose`, and measures how long writes are then unavailable.
     async fn lose_leader<T>(
         &mut self,
         cluster: &mut Processes,
@@ -221,13 +228,13 @@ impl Striker {
     ) -> Result<T> {
         let client = cluster.operator();
         let root = tokio::time::timeout(LOOK_EVERY, client.stat("/")).await.ok().and_then(Result::ok);
-        // One that is slowed down may be needed, which is nothing to be measured.
+        // A throttled master may be needed for the majority, which would distort the measurement.
         let is_fair = !self.standing.iter().any(|(_, undo)| matches!(undo, Undo::Turn(..)));
         let lost = lose(cluster).await?;
         if let Some(mode) = root.map(|root| root.mode).filter(|_| is_fair) {
             self.failovers.spawn(async move {
                 let died = Instant::now();
-                // A change like any other, which leaves nothing behind.
+                // An ordinary logged change that has no lasting effect.
                 while client.chmod("/", mode).await.is_err() && died.elapsed() < GIVES_UP_AFTER {}
                 (vanishes, died.elapsed())
             });
@@ -235,7 +242,8 @@ impl Striker {
         Ok(lost)
     }
 
-    /// Copies the masters' disks from time to time, for later. Those that a fault has in its hands are left alone.
+    /// Periodically copies the masters' disks for later rollbacks, skipping masters that a fault currently
+    /// affects.
     async fn copy_disks(&mut self, cluster: &Processes) -> Result<()> {
         let held = self.held_masters();
         let slow = |master| {
@@ -250,8 +258,8 @@ impl Striker {
         }
     }
 
-    /// Starts a master that is down with its disk set back. Every acknowledged change is on all the other disks then: nothing that comes of it
-    /// may lose one.
+    /// Starts a master that is down, after rolling its disk back. Every acknowledged change is on all other
+    /// disks by then, so none may be lost.
     async fn start_old(
         &mut self,
         cluster: &mut Processes,
@@ -273,7 +281,9 @@ impl Striker {
         cluster.up(name).await
     }
 
-    /// Has a third master miss what the leader and `master` agree on from now on. `None` if the leader is needed otherwise.
+    /// Stops a third master, so that it misses what the leader and `master` commit from now on. Returns the
+    /// leader and that master, or `None` if there is no leader, `master` is the leader, or a master is
+    /// unavailable.
     async fn leave_behind(&self, cluster: &mut Processes, master: usize) -> Result<Option<(Party, Party)>> {
         let leader = if self.held_masters().is_empty() { cluster.leader().await } else { None };
         let Some(leader) = leader.filter(|leader| *leader != Party::Master(master)) else { return Ok(None) };
@@ -325,7 +335,7 @@ impl Striker {
             }
             Fault::OldDisk { master, age, freezes } => {
                 let (master, age) = (*master, *age);
-                // Of five, two more would have to miss it.
+                // With five masters, two would have to miss the changes.
                 if *freezes
                     && cluster.masters() == 3
                     && let Some((leader, behind)) = self.leave_behind(cluster, master).await?
@@ -415,7 +425,7 @@ impl Striker {
             Undo::StartOld { master, age } => self.start_old(cluster, (master, age), log).await?,
             Undo::SwapOld { master, age, leader, behind } => {
                 let name = Party::Master(master);
-                // What was acknowledged meanwhile stays on the leader's disk.
+                // The changes acknowledged meanwhile remain on the leader's disk.
                 cluster.signal(leader, Signal::STOP)?;
                 self.standing.push((Instant::now() + FROZEN, Undo::Continue(leader)));
                 cluster.down(name).await?;
@@ -436,7 +446,7 @@ impl Striker {
                 self.standing.push((now, Undo::Turn(master, true, now + lasts)));
             }
             Undo::Turn(master, runs, until) => {
-                // It ran until now, and stands still until its next turn; or the other way around.
+                // Switch between running and stopped.
                 let stands = runs && Instant::now() < until;
                 cluster.signal(Party::Master(master), if stands { Signal::STOP } else { Signal::CONT })?;
                 if Instant::now() < until {
@@ -457,7 +467,7 @@ impl Striker {
                 if let Some(path) = strange.first() {
                     bail!("{party} wrote {} while its disk was not there", path.display());
                 }
-                // What went out of use stays so until an operator starts its server again.
+                // A volume that went out of service stays so until its server is restarted.
                 cluster.down(party).await?;
                 cluster.up(party).await?;
             }
@@ -465,7 +475,7 @@ impl Striker {
                 if let Some(small) = &self.small {
                     damage::free(small)?;
                 }
-                // A volume that met an error stays out of use until an operator starts its server again.
+                // A volume that had an error stays out of service until its server is restarted.
                 cluster.down(Party::Server(server)).await?;
                 cluster.up(Party::Server(server)).await?;
             }
@@ -474,7 +484,7 @@ impl Striker {
     }
 }
 
-/// What was hit, for whoever reads `events.log`.
+/// Records the flipped bits in `events.log`.
 fn tell(flipped: &[String], log: &mut Log) -> Result<()> {
     if flipped.is_empty() {
         return log.note("    nothing is there that could flip");
@@ -482,7 +492,8 @@ fn tell(flipped: &[String], log: &mut Log) -> Result<()> {
     flipped.iter().try_for_each(|what| log.note(&format!("    flipped {what}")))
 }
 
-/// Leaves a directory blank, but for what proves whose it is in a closed cluster: an operator puts that on the new disk.
+/// Empties a directory except for the credentials of a secure cluster, which an operator would put on the new
+/// disk.
 fn replace_disk(directory: &Path) -> Result<()> {
     let kept = [AUTHORITY, IDENTITY].map(|name| directory.join(name));
     let kept: Vec<_> = kept.into_iter().filter_map(|file| Some((std::fs::read(&file).ok()?, file))).collect();

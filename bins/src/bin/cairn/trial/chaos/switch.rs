@@ -1,5 +1,6 @@
-//! A network of the kernel's: a namespace for each party, joined by a pair of virtual Ethernet devices with the one in which
-//! the proxies listen and dial, the switch. Nobody forwards packets: whoever talks to another party talks to its proxy.
+//! A kernel-level test network. Each party has its own network namespace, connected by a veth pair to a
+//! central namespace, the switch, in which the proxies run. No packets are forwarded: a party reaches another
+//! only through that party's proxy.
 //!
 //! ```text
 //!   home of A                      switch                       home of B
@@ -7,9 +8,10 @@
 //!                        stand-ins 198.19.0.a, 198.19.0.b
 //! ```
 //!
-//! B's proxy listens on B's stand-in, and dials B's home from A's stand-in on behalf of A. So all packets from A to B are
-//! those from A's home to B's stand-in and from A's stand-in to B's home, and no others. A cut makes the namespace at which
-//! they *arrive* drop them in silence, by a routing rule: where they leave, their sender would be told.
+//! B's proxy listens on B's stand-in address. On behalf of A, it connects from A's stand-in to B's home
+//! address. The packets from A to B are therefore exactly those from A's home to B's stand-in, and those from
+//! A's stand-in to B's home. A partition is a routing rule that silently drops them where they *arrive*; a
+//! rule on the sending side would return an error to the sender.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -25,38 +27,38 @@ use super::enclosure::{run, tool, verdict};
 use super::party::Party;
 use super::sockets::Sockets;
 
-/// The namespace in the middle.
+/// The name of the central namespace.
 const SWITCH: &str = "switch";
-/// A party's end of its wire.
+/// The name of the veth device in a party's namespace.
 const WIRE: &str = "wire";
-/// Rules that drop come before the one that delivers what is addressed to the namespace itself.
+/// Drop rules must precede the rule for local delivery.
 const PRIORITY_DROP: u32 = 50;
 const PRIORITY_LOCAL: u32 = 100;
-/// What is not addressed to the switch itself goes nowhere, even if this machine is set to forward packets.
+/// Drops packets that are not addressed to the switch, even if IP forwarding is enabled on this machine.
 const PRIORITY_FOREIGN: u32 = 101;
-/// Where all homes are.
+/// The subnet of all home addresses.
 const HOMES: &str = "198.18.0.0/16";
 
-/// The network. Its namespaces end with the processes in them once the names are unmounted.
+/// The network. Once their names are unmounted, its namespaces disappear with their last processes.
 #[derive(Debug)]
 pub(super) struct Switch {
-    /// Where namespaces have their names.
+    /// The directory in which the namespaces are bind-mounted.
     names: PathBuf,
     parties: Vec<Party>,
     sockets: Sockets,
 }
 
-/// The address of a party's process.
+/// Returns the address of a party's process.
 pub(super) fn home(party: Party) -> Ipv4Addr {
     Ipv4Addr::new(198, 18, number(party), 2)
 }
 
-/// The address that stands in for a party in the switch.
+/// Returns the address that represents a party in the switch.
 pub(super) fn stand_in(party: Party) -> Ipv4Addr {
     Ipv4Addr::new(198, 19, 0, number(party))
 }
 
-/// The switch's end of a party's wire.
+/// Returns the address of the switch's end of a party's veth pair.
 fn gateway(party: Party) -> Ipv4Addr {
     Ipv4Addr::new(198, 18, number(party), 1)
 }
@@ -64,20 +66,21 @@ fn gateway(party: Party) -> Ipv4Addr {
 fn number(party: Party) -> u8 {
     match party {
         Party::Users => 1,
-        // Both have few enough.
+        // There are few enough masters and chunkservers for these ranges not to overlap.
         Party::Master(index) => 2 + index as u8,
         Party::Server(index) => 100 + index as u8,
     }
 }
 
-/// The link-layer address of an end of a party's wire.
+/// Returns the MAC address of one end of a party's veth pair.
 fn hardware(party: Party, end: u8) -> String {
     format!("02:00:00:00:{:02x}:{end:02x}", number(party))
 }
 
 impl Switch {
-    /// Wires `parties` up; users stay in this process's namespace, which must be one for this storm alone. `names` is an empty
-    /// directory on a file system that can be unmounted with what is mounted in it.
+    /// Builds the network for `parties`. The users stay in this process's namespace, which must be private to
+    /// this run. `names` is an empty directory on a file system that can be unmounted together with its
+    /// submounts.
     pub(super) async fn build(names: &Path, parties: Vec<Party>) -> Result<Switch> {
         let daemons = parties.iter().filter(|party| **party != Party::Users).map(Party::to_string);
         for name in daemons.chain([SWITCH.into()]) {
@@ -95,24 +98,25 @@ impl Switch {
         Ok(Switch { names: names.to_owned(), parties, sockets })
     }
 
-    /// Where proxies listen and dial.
+    /// Returns the factory for sockets in the switch's namespace, which the proxies use.
     pub(super) fn sockets(&self) -> &Sockets {
         &self.sockets
     }
 
-    /// What launches a program in the namespace of `party`. It execs: the process is the program's.
+    /// Returns a command prefix that runs a program in the namespace of `party`. It execs, so the pid is the
+    /// program's.
     pub(super) fn entrance(&self, party: Party) -> Result<Vec<String>> {
         let path = self.names.join(party.to_string());
         let path = path.to_str().with_context(|| format!("{} is not UTF-8", path.display()))?;
         Ok(vec!["nsenter".into(), format!("--net={path}"), "--".into()])
     }
 
-    /// Whose home it is.
+    /// Returns the party whose home address this is.
     pub(super) fn party_at(&self, address: IpAddr) -> Option<Party> {
         self.parties.iter().copied().find(|party| IpAddr::V4(home(*party)) == address)
     }
 
-    /// From now on packets of the pairs `begin` (from, to) get lost, and those of `end` do not any more.
+    /// Starts dropping the packets of the (from, to) pairs in `begin`, and stops dropping those in `end`.
     pub(super) async fn drop_packets(&self, begin: &[(Party, Party)], end: &[(Party, Party)]) -> Result<()> {
         let mut lines = Batches::new();
         for (verb, pairs) in [("add", begin), ("delete", end)] {
@@ -130,13 +134,13 @@ impl Switch {
     }
 }
 
-/// Users live in this process's namespace, which has no other name.
+/// Returns the name of a party's namespace, or `None` for the users, which share this process's.
 fn namespace_of(party: Party) -> Option<String> {
     (party != Party::Users).then(|| party.to_string())
 }
 
-/// The wire of a party, as the switch has it. Neighbours are known from the start: a request for one would be dropped with
-/// what a rule drops, and nobody else would find it either.
+/// Returns the `ip` commands for the switch's end of a party's link. Neighbour entries are static, because
+/// drop rules would also drop ARP requests and so affect other parties.
 fn middle(party: Party) -> Vec<String> {
     let (near, far) = (hardware(party, 1), hardware(party, 2));
     let namespace =
@@ -152,7 +156,7 @@ fn middle(party: Party) -> Vec<String> {
     ]
 }
 
-/// The other end.
+/// Returns the `ip` commands for the party's end of its link.
 fn end(party: Party) -> Vec<String> {
     let mut lines = vec![
         "link set dev lo up".into(),
@@ -165,15 +169,15 @@ fn end(party: Party) -> Vec<String> {
     lines
 }
 
-/// Makes room for rules before the one that the kernel has first.
+/// Moves the kernel's rule for local delivery down, so that drop rules can precede it.
 fn rules() -> [String; 2] {
     [format!("rule add pref {PRIORITY_LOCAL} lookup local"), "rule delete pref 0 lookup local".into()]
 }
 
-/// Lines for `ip` by namespaces; without a name in this process's own.
+/// `ip` commands by namespace; `None` is this process's namespace.
 type Batches = BTreeMap<Option<String>, Vec<String>>;
 
-/// Runs them side by side.
+/// Runs the batches concurrently.
 async fn batch(names: &Path, batches: Batches) -> Result<()> {
     let mut running: Vec<Child> = Vec::new();
     for (at, lines) in batches {
@@ -188,7 +192,7 @@ async fn batch(names: &Path, batches: Batches) -> Result<()> {
         ip.args(["-batch", "-"]).stdin(Stdio::piped());
         let mut child = ip.spawn().context("starting ip")?;
         if let Some(mut stdin) = child.stdin.take() {
-            // One that ended early tells why below.
+            // If `ip` exited early, its error is reported below.
             let _ = stdin.write_all(format!("{}\n", lines.join("\n")).as_bytes()).await;
         }
         running.push(child);
@@ -199,7 +203,8 @@ async fn batch(names: &Path, batches: Batches) -> Result<()> {
     Ok(())
 }
 
-/// Names of namespaces are told relative to `names`: a path could have blanks in it.
+/// Returns a command that runs in `names`. Namespaces are given as relative paths, because the full path may
+/// contain spaces.
 fn command(name: &str, names: &Path) -> Command {
     let mut command = Command::from(tool(name));
     command.current_dir(names).kill_on_drop(true);
@@ -219,7 +224,7 @@ mod tests {
     use crate::trial::chaos::enclosure::tests::in_namespaces;
     use crate::trial::chaos::network::tests::echo;
 
-    /// Longer than the first attempts to send again take.
+    /// Longer than TCP's first retransmissions take.
     const SILENCE: Duration = Duration::from_millis(700);
     const MASTER: Party = Party::Master(0);
     const USERS: Party = Party::Users;
@@ -233,12 +238,12 @@ mod tests {
         hears(stream, 1).await
     }
 
-    /// Nothing but silence answers a new connection.
+    /// Returns whether a connection attempt gets no response at all.
     async fn is_silent(dial: impl Future<Output = std::io::Result<TcpStream>>) -> bool {
         tokio::time::timeout(SILENCE, dial).await.is_err()
     }
 
-    /// The users' process is at home in this test's own namespace; the master's sockets are made in its one.
+    /// The users' sockets are in this test's own namespace, and the master's sockets in the master's.
     #[tokio::test(flavor = "multi_thread")]
     async fn packets_of_a_cut_get_lost_without_a_word_and_are_sent_again_when_it_heals() {
         if !in_namespaces(
@@ -258,7 +263,7 @@ mod tests {
             tokio::spawn(echo(listener));
             address
         };
-        // What a proxy of the master would do for users, and who dials it.
+        // Set up both legs of a proxied connection from the users to the master.
         let behind = listen(masters.bound(home(MASTER)).await).await;
         let proxy = listen(switch.sockets().bound(stand_in(MASTER)).await).await;
         let dial = async || switch.sockets().bound(stand_in(USERS)).await?.connect(behind).await;
@@ -270,7 +275,7 @@ mod tests {
 
         assert!(is_silent(TcpStream::connect(behind)).await, "there is a way around the proxy");
 
-        // What users say gets lost on both legs, and what they are told: for the whole of a connection, or of a new one.
+        // A partition in either direction stalls both legs, for existing and new connections.
         for cut in [(USERS, MASTER), (MASTER, USERS)] {
             switch.drop_packets(&[cut], &[]).await.unwrap();
             assert!(!talks(&mut leg).await && !talks(&mut other_leg).await, "{cut:?}");
@@ -279,7 +284,7 @@ mod tests {
             assert_eq!((leg.read_u8().await.unwrap(), other_leg.read_u8().await.unwrap()), (1, 1));
         }
 
-        // One direction alone: what comes the other way is heard. Third parties hear both.
+        // A one-way partition lets the other direction through, and does not affect third parties.
         let third = switch.sockets().bound(stand_in(Party::Server(0))).await.unwrap();
         let mut third = third.connect(behind).await.unwrap();
         let listener = masters.bound(home(MASTER)).await.unwrap().listen(8).unwrap();
@@ -296,7 +301,7 @@ mod tests {
         switch.drop_packets(&[], &[(USERS, MASTER)]).await.unwrap();
         assert_eq!(near.read_u8().await.unwrap(), 6);
 
-        // A rule that is not there can't be deleted, and `ip` says so.
+        // Deleting a rule that does not exist reports the error from `ip`.
         let refused = switch.drop_packets(&[], &[(USERS, MASTER)]).await.unwrap_err().to_string();
         assert!(refused.starts_with("ip: RTNETLINK answers: No such file"), "{refused}");
     }

@@ -1,39 +1,39 @@
-//! A chunkserver's directory, which can go away under its running daemon as an unmounted disk does, and come back.
+//! A chunkserver's data directory, which can be unmounted under the running daemon and mounted again.
 
 use std::io::Result;
 use std::path::{Path, PathBuf};
 
 use rustix::mount::{UnmountFlags, mount_bind, unmount};
 
-/// The directory, mounted at its place; or at its place by itself, where mounting is not permitted.
+/// A bind-mounted data directory, or a plain one that is renamed where mounting is not permitted.
 #[derive(Debug)]
 pub(super) struct Volume {
-    /// Where its bytes are while all is well.
+    /// The directory that normally holds the data.
     disk: PathBuf,
-    /// Where its daemon finds it.
+    /// The path that the daemon uses.
     place: PathBuf,
     is_mounted: bool,
     is_away: bool,
 }
 
 impl Volume {
-    /// Mounts `disk` at `place`.
+    /// Bind-mounts `disk` at `place`.
     pub(super) fn mounted(disk: PathBuf, place: PathBuf) -> Result<Volume> {
         mount_bind(&disk, &place)?;
         Ok(Volume { disk, place, is_mounted: true, is_away: false })
     }
 
-    /// `disk` itself is where the daemon finds it, and will be renamed.
+    /// Uses `disk` directly. Unmounting is simulated by renaming it.
     pub(super) fn renamed(disk: PathBuf) -> Volume {
         Volume { place: disk.clone(), disk, is_mounted: false, is_away: false }
     }
 
-    /// What a daemon is told.
+    /// Returns the path to give to the daemon.
     pub(super) fn place(&self) -> &Path {
         &self.place
     }
 
-    /// Where its bytes are just now.
+    /// Returns the current location of the data.
     pub(super) fn disk(&self) -> PathBuf {
         if self.is_away && !self.is_mounted { self.aside() } else { self.disk.clone() }
     }
@@ -42,7 +42,7 @@ impl Volume {
         self.disk.with_extension("away")
     }
 
-    /// Leaves an empty directory in its place.
+    /// Unmounts the volume, leaving an empty directory.
     pub(super) fn take_away(&mut self) -> Result<()> {
         if self.is_mounted {
             unmount(&self.place, UnmountFlags::DETACH)?;
@@ -54,7 +54,8 @@ impl Volume {
         Ok(())
     }
 
-    /// Ends [`Volume::take_away`]; returns what was written in its place meanwhile.
+    /// Undoes [`Volume::take_away`], and returns the files that were written to the empty mount point
+    /// meanwhile.
     pub(super) fn put_back(&mut self) -> Result<Vec<PathBuf>> {
         let strange = std::fs::read_dir(&self.place)?.map(|entry| entry.map(|entry| entry.path()));
         let strange = strange.collect::<Result<Vec<PathBuf>>>()?;
@@ -72,7 +73,7 @@ impl Volume {
 
 impl Drop for Volume {
     fn drop(&mut self) {
-        // What can't be undone is left to whoever finds it: there is nobody to tell.
+        // Cleanup is best effort: `drop` cannot report errors.
         if self.is_mounted && !self.is_away {
             let _ = unmount(&self.place, UnmountFlags::DETACH);
         } else if self.is_away && !self.is_mounted {
@@ -86,7 +87,7 @@ mod tests {
     use super::*;
     use crate::trial::chaos::enclosure::tests::in_namespaces;
 
-    /// Takes it away and puts it back; something is written to the disk and to the place meanwhile.
+    /// Unmounts and remounts the volume, writing to the disk and to the mount point in between.
     fn away_and_back(volume: &mut Volume) {
         let place = volume.place().to_owned();
         std::fs::write(place.join("kept"), "before").unwrap();

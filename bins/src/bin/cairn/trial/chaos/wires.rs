@@ -1,5 +1,5 @@
-//! What carries packets between the parties: loopback, where the kernel can't tell them apart, or a switch, to which each
-//! has a wire of its own.
+//! The transport between the parties: either loopback, where the kernel cannot tell them apart, or a virtual
+//! switch with one link per party.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -10,12 +10,12 @@ use super::party::{Party, owner};
 use super::switch::{Switch, home, stand_in};
 use crate::trial::processes::Daemon;
 
-/// Where a master listens in a namespace of its own. It must keep its port over restarts.
+/// A master's port in its own namespace. It must stay the same across restarts.
 const MASTER_PORT: u16 = 7400;
-/// Connections that may wait for a proxy.
+/// The listen backlog of a proxy.
 const BACKLOG: u32 = 1024;
 
-/// The one or the other.
+/// The transport of a chaos run.
 #[derive(Debug)]
 pub(super) enum Wires {
     Loopback,
@@ -23,7 +23,7 @@ pub(super) enum Wires {
 }
 
 impl Wires {
-    /// What the report calls it.
+    /// Returns the name used by `--network` and in the report.
     pub(super) fn name(&self) -> &'static str {
         match self {
             Wires::Loopback => "proxies",
@@ -31,18 +31,18 @@ impl Wires {
         }
     }
 
-    /// Has the daemon of `party` live at that party's end of the wire.
+    /// Configures the daemon of `party` to run in that party's namespace.
     pub(super) fn settle(&self, party: Party, daemon: Daemon) -> Result<Daemon> {
         let Wires::Switch(switch) = self else { return Ok(daemon) };
         let port = if matches!(party, Party::Master(_)) { MASTER_PORT } else { 0 };
         Ok(daemon
             .launched_by(switch.entrance(party)?)
             .with_argument("--listen", &format!("{}:{port}", home(party)))
-            // Nobody else is on this network.
+            // The network is private to this run.
             .with_flag("--insecure-any-interface"))
     }
 
-    /// Where the proxy of `party` is reached.
+    /// Binds the listener for the proxy of `party`.
     pub(super) async fn listener(&self, party: Party) -> std::io::Result<TcpListener> {
         match self {
             Wires::Loopback => TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await,
@@ -58,7 +58,8 @@ impl Wires {
         }
     }
 
-    /// Whose connection a proxy has accepted: by its address, or by which of `processes` has the socket.
+    /// Identifies the party that opened a connection to a proxy: by its address, or by which of `processes`
+    /// owns the socket.
     pub(super) async fn sender(
         &self,
         peer: SocketAddr,
@@ -68,7 +69,7 @@ impl Wires {
         match self {
             Wires::Switch(switch) => switch.party_at(peer.ip()),
             Wires::Loopback => {
-                // Looking through the tables takes milliseconds: not on a thread that others wait for.
+                // Scanning `/proc` takes milliseconds, so keep it off the async worker threads.
                 tokio::task::spawn_blocking(move || owner(peer, local, &processes)).await.ok()?
             }
         }

@@ -1,4 +1,5 @@
-//! Calls to a master without a client's machine around them, so that all calls cost the caller the same.
+//! Raw gRPC calls to a master. They bypass the client state machine, so that every kind of call has the same
+//! client-side cost.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,14 +19,14 @@ use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::{Channel, Endpoint};
 
-/// Callers at once.
+/// Number of concurrent callers.
 const CALLERS: u64 = 64;
-/// For how long each kind of call is made.
+/// How long each kind of call is measured.
 const MEASURED: Duration = Duration::from_secs(2);
-/// A call that the server answers without looking at anything.
+/// An RPC that the server answers without doing any work.
 const EMPTY: &str = "/grpc.health.v1.Health/Check";
 
-/// A master to be called.
+/// A connection to a master.
 #[derive(Clone, Debug)]
 pub(super) struct Calls {
     channel: Channel,
@@ -39,7 +40,7 @@ impl Calls {
         Ok(Calls { channel, identity: identity.clone(), requests: Arc::default() })
     }
 
-    /// The same master, called by root.
+    /// Returns a handle that calls the same master as root.
     pub(super) fn as_root(&self) -> Calls {
         Calls { identity: Identity { user: "root".into(), groups: Vec::new() }, ..self.clone() }
     }
@@ -51,7 +52,7 @@ impl Calls {
         Ok(reply.into_inner())
     }
 
-    /// Asks as one of several callers: each waits for its answer before it asks again.
+    /// Sends a request under the client id `caller`. Each caller must have only one request in flight.
     async fn ask_as(&self, caller: u64, body: MasterRequest) -> Result<MasterReply> {
         macro_rules! dispatch {
             ($($rpc:ident($request:ident)),*) => {
@@ -77,7 +78,7 @@ impl Calls {
         self.ask_as(CALLERS, body).await
     }
 
-    /// Asks until there is an answer.
+    /// Retries a request until it succeeds or `patience` elapses.
     pub(super) async fn wait(&self, body: &MasterRequest, patience: Duration) -> Result<()> {
         let started = Instant::now();
         while let Err(error) = self.ask(body.clone()).await {
@@ -89,12 +90,12 @@ impl Calls {
         Ok(())
     }
 
-    /// Empty calls a second.
+    /// Returns the no-op calls per second.
     pub(super) async fn empty_rate(&self) -> Result<f64> {
         self.clone().rate(|calls, _, _| async move { calls.unary(EMPTY, Bytes::new()).await.map(drop) }).await
     }
 
-    /// Requests a second, each made of a number of its own.
+    /// Returns the requests per second. `request` builds each one from a unique number.
     pub(super) async fn rate_of(&self, request: fn(u64) -> MasterRequest) -> Result<f64> {
         let ask = move |calls: Calls, caller, number| async move {
             calls.ask_as(caller, request(number)).await.map(drop)
@@ -125,7 +126,7 @@ impl Calls {
         Ok(numbers.load(Ordering::Relaxed) as f64 / started.elapsed().as_secs_f64())
     }
 
-    /// Runs `work`, and tells how long somebody else had to wait for a `stat` meanwhile, at the most.
+    /// Runs `work`, and also returns the highest `stat` latency that another client saw meanwhile.
     pub(super) async fn longest_wait<T>(
         &self,
         work: impl Future<Output = Result<T>>,

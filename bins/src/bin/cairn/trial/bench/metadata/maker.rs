@@ -1,4 +1,4 @@
-//! A catalog full of files, made by the changes that clients cause.
+//! Generates a large catalog by applying the changes that clients would cause.
 
 use anyhow::{Context, Result, bail, ensure};
 use cairn_core::id::{
@@ -13,45 +13,45 @@ use cairn_core::message::{
 };
 use cairn_core::time::UnixMs;
 
-/// Files of one directory, as a rule.
+/// Files in a typical directory.
 const TOGETHER: u64 = 1_000;
 const CHUNK_BYTES: u64 = 64 * 1024 * 1024;
-/// How all of them are stored.
+/// Storage options of all files.
 const OPTIONS: StorageOptions =
     StorageOptions { replication: 3, quorum: 2, chunk_bytes: CHUNK_BYTES, durability: Durability::Sync };
-/// Of how many clients the catalog remembers what it answered.
+/// Number of clients whose responses the catalog retains for deduplication.
 const CLIENTS: u32 = 4_096;
-/// What has all files.
+/// The directory that contains all generated files.
 pub(super) const TREE: &str = "/warehouse";
-/// The directory that has a tenth of them.
+/// The directory that holds a tenth of the files.
 pub(super) const LARGE: &str = "/warehouse/events/all";
-/// The servers that have each chunk.
+/// The chunkservers, each of which holds every chunk.
 pub(super) const SERVERS: std::ops::RangeInclusive<u64> = 1..=3;
 
-/// Bytes of a file that shares its chunk with others.
+/// Size of a packed file in bytes.
 const SMALL: u64 = 4096;
-/// How many of them fill a chunk.
+/// Number of packed files that fill a chunk.
 const SHARERS: u64 = CHUNK_BYTES / SMALL;
 
-/// What is to be made.
+/// Describes the catalog to generate.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Stock {
     pub(crate) files: u64,
-    /// Whether they are small and share chunks, as a client stores them that makes many.
+    /// Whether the files are small and share chunks, as when one client writes many of them.
     pub(crate) packed: bool,
-    /// Of all files, with changes between.
+    /// Number of snapshots of the whole tree, with changes between them.
     pub(crate) snapshots: u64,
-    /// Of a directory.
+    /// Number of copies of one directory.
     pub(crate) copies: u64,
 }
 
 impl Stock {
-    /// How many chunks the files have.
+    /// Returns the total number of chunks.
     pub(super) fn chunks(self) -> u64 {
         if self.packed { self.files.div_ceil(SHARERS) } else { self.files }
     }
 
-    /// Chunk number `number`.
+    /// Returns the chunk with the given index.
     pub(super) fn sealed(self, number: u64) -> SealedChunk {
         let random = random(number);
         let length = match self.packed {
@@ -61,21 +61,21 @@ impl Stock {
         SealedChunk { chunk: ChunkId(number + 1), version: ChunkVersion(2), length, crc: random as u32 }
     }
 
-    /// Where file `number` is.
+    /// Returns the path of file `number`.
     fn path(self, number: u64) -> String {
         path(number, self.files)
     }
 }
 
-/// A catalog and the time in it.
+/// Builds a catalog, using a synthetic clock.
 pub(super) struct Maker {
     pub(super) catalog: Catalog,
     stock: Stock,
     at: u64,
     identity: Identity,
-    /// Where the last file was made.
+    /// The directory of the most recently created file.
     directory: String,
-    /// Bytes of all names.
+    /// Total length of all file names in bytes.
     pub(super) names: u64,
 }
 
@@ -83,10 +83,11 @@ fn random(number: u64) -> u64 {
     number.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32
 }
 
-/// Where file `number` of `files` is.
+/// Returns the path of file `number` out of `files`.
 pub(super) fn path(number: u64, files: u64) -> String {
     let random = random(number);
-    // As jobs write them: a directory for each run, and parts with a number and something random.
+    // Mimic the output of batch jobs: one directory per run, and file names with a sequence number and a
+    // random suffix.
     match number < files / 10 {
         true => format!("{LARGE}/part-{number:08}-{random:08x}.parquet"),
         false => {
@@ -117,7 +118,7 @@ impl Maker {
         Ok(maker)
     }
 
-    /// Makes all files, then what years bring.
+    /// Creates all files, then the copies, snapshots and deletions that accumulate over time.
     pub(super) fn make(&mut self) -> Result<()> {
         self.make_files()?;
         for copy in 0..self.stock.copies {
@@ -152,7 +153,7 @@ impl Maker {
         Ok(())
     }
 
-    /// Deletes one file in a thousand, but none of the large directory.
+    /// Deletes one file in a thousand, except in the large directory.
     fn delete_some(&mut self, turn: u64) -> Result<()> {
         let first = self.stock.files.div_ceil(10).next_multiple_of(TOGETHER) + turn % TOGETHER;
         for number in (first..self.stock.files).step_by(TOGETHER as usize) {
@@ -180,7 +181,7 @@ impl Maker {
         }
     }
 
-    /// The path of file `number`, whose directory is there then.
+    /// Returns the path of file `number`, creating its directory if necessary.
     fn place(&mut self, number: u64) -> Result<String> {
         let path = self.stock.path(number);
         let (directory, name) = path.rsplit_once('/').context("an absolute path")?;
@@ -193,7 +194,7 @@ impl Maker {
         Ok(path)
     }
 
-    /// A file with a chunk of its own.
+    /// Creates a file with its own chunk.
     fn make_large(&mut self, number: u64) -> Result<()> {
         let (path, identity) = (self.place(number)?, self.identity.clone());
         self.apply(Change::BeginUpload {
@@ -219,7 +220,7 @@ impl Maker {
         self.apply(Change::CompleteUpload { identity, upload, length, undelete_ms: 0 }).map(drop)
     }
 
-    /// All files that share chunk number `number`, which has a pack of its own.
+    /// Creates all files that share chunk `number`, using one pack.
     fn make_small(&mut self, number: u64) -> Result<()> {
         let identity = self.identity.clone();
         let begin = Change::BeginPack { identity: identity.clone(), options: OPTIONS };

@@ -1,7 +1,8 @@
-//! What files cost a master: memory, the time of a start, and what others notice while much happens to many of them.
+//! `cairn bench metadata`: measures a master's memory use, startup time and request latency during bulk
+//! operations on a large catalog.
 //!
-//! The files are made by the master's own catalog, without a log and a network. A master of its own then starts on a checkpoint of it, and
-//! meets chunkservers that have all chunks, but no disks.
+//! The files are created directly in a `Catalog`, without a log or a network. A private master then starts
+//! from a checkpoint of that catalog, and mock chunkservers report replicas of all its chunks.
 
 mod calls;
 mod maker;
@@ -26,28 +27,28 @@ use self::server::Server;
 use crate::output::Output;
 use crate::trial::processes::{Daemon, processor_time, resident_memory};
 
-/// However many files there are.
+/// Generous enough for any number of files.
 const PATIENCE: Duration = Duration::from_secs(600);
-/// Entries of one page of a listing.
+/// Entries per page of a listing.
 const PAGE: u32 = 1_000;
 
-/// Makes a request of a number.
+/// Builds a request from a unique number.
 type Request = fn(u64) -> MasterRequest;
 
-/// What was measured, told as soon as it is known.
+/// Collects the results, and prints each as soon as it is known.
 struct Report {
     out: Output,
     figures: Map<String, Value>,
 }
 
 impl Report {
-    /// Tells a figure with so many decimals, and behind it what it is.
+    /// Records `value` under `key`, and prints it followed by its description.
     fn say(&mut self, key: &str, value: f64, decimals: usize, text: &str) -> Result<()> {
         self.figures.insert(key.into(), json!(value));
         self.out.say(&format!("{value:8.decimals$} {text}"))
     }
 
-    /// Tells how long something took that has just ended.
+    /// Records and prints the time elapsed since `started`.
     fn took(&mut self, key: &str, started: Instant, text: &str) -> Result<()> {
         self.say(&format!("{key}_seconds"), started.elapsed().as_secs_f64(), 2, &format!("s     {text}"))
     }
@@ -73,13 +74,14 @@ pub(crate) async fn measure(out: Output, dir: &Path, stock: Stock) -> Result<()>
     report.figures.insert("copies".into(), json!(copies));
 
     let config = dir.join("master.yaml");
-    // Reports of many millions of replicas take longer than a heartbeat may be late, and nobody has an hour for a checkpoint.
+    // Block reports of many millions of replicas take longer than the default heartbeat timeout. A low
+    // checkpoint threshold avoids a long wait for a checkpoint.
     let tuning = json!({ "dead_after_ms": 20_000, "checkpoint_bytes": 8 * 1024 * 1024 });
     std::fs::write(&config, json!({ "tuning": tuning }).to_string())?;
     let mut master = Daemon::master(dir, "master", Some(&config))?;
     let calls = Calls::new(master.listen(), &identity)?;
     master.start().await?;
-    // The first question that a master answers: others wait for a chunkserver that knows the master's log.
+    // A new master answers this request first. Others wait until a chunkserver has confirmed its log.
     calls.wait(&MasterRequest::ClusterStatus, PATIENCE).await?;
     let empty = memory(&master)?;
     master.kill().await?;
@@ -109,9 +111,9 @@ pub(crate) async fn measure(out: Output, dir: &Path, stock: Stock) -> Result<()>
     let replicas = (stock.chunks() * servers.len() as u64) as f64;
     let rate = replicas / started.elapsed().as_secs_f64();
     report.say("replicas_per_second", rate, 0, "replicas/s reported for the first time")?;
-    // Of a few chunks it can't be measured.
+    // Packed files have too few chunks to measure this.
     if !packed {
-        // What was told after the first report need not be in the second one; from then on it goes without saying.
+        // Measure a repeated report of unchanged replicas, which is the steady state.
         let busy =
             || master.pid().and_then(processor_time).context("the master's processor time is not told");
         let before = busy()?;
@@ -140,7 +142,8 @@ pub(crate) async fn measure(out: Output, dir: &Path, stock: Stock) -> Result<()>
     out.done(&Value::Object(report.figures))
 }
 
-/// Writes a master's directory with so many files. Returns how many were made in a second, and how long their names are.
+/// Writes a master's data directory with the generated catalog. Returns the files created per second and
+/// their average name length.
 fn make(dir: &Path, identity: &Identity, stock: Stock) -> Result<(f64, f64)> {
     let mut maker = Maker::new(identity, stock)?;
     let started = Instant::now();
@@ -184,13 +187,14 @@ async fn rates(calls: &Calls, report: &mut Report, files: u64) -> Result<()> {
     report.say("listed", rate, 0, &format!("entries/s listed, of a directory with {entries}"))
 }
 
-/// The name of the last checkpoint in a master's directory.
+/// Returns the name of the newest checkpoint in a master's directory.
 fn newest_checkpoint(dir: &Path) -> Result<Option<OsString>> {
     let names = std::fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name())).collect::<Result<Vec<_>>>()?;
     Ok(names.into_iter().filter(|name| name.to_str().and_then(checkpoint::index).is_some()).max())
 }
 
-/// What takes a look at all files and snapshots: how long that is, and what others notice.
+/// Measures the operations that scan all files and snapshots: their duration, and their effect on other
+/// clients' latency.
 async fn look_at_all(calls: &Calls, report: &mut Report, snapshots: u64) -> Result<()> {
     let root = calls.as_root();
     let mut looks = vec![
@@ -227,10 +231,10 @@ async fn look_at_all(calls: &Calls, report: &mut Report, snapshots: u64) -> Resu
     report.wait("wait_forget", waited, "that was done")
 }
 
-/// The snapshots that [`go_back`] leaves.
+/// The snapshots that [`go_back`] creates.
 const BEFORE: [&str; 2] = ["deleted", "tenth"];
 
-/// Compares with the first snapshot and restores it; then again without a tenth of all files.
+/// Diffs against the first snapshot and restores it, then deletes a tenth of all files and restores it again.
 async fn go_back(calls: &Calls, report: &mut Report) -> Result<()> {
     let (started, mut lines) = (Instant::now(), 0);
     let diff = async {
@@ -263,7 +267,7 @@ async fn go_back(calls: &Calls, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-/// Waits for a state of the cluster.
+/// Waits until the cluster status satisfies a condition.
 async fn until(calls: &Calls, is_so: impl Fn(&ClusterStatus) -> bool) -> Result<()> {
     loop {
         match calls.ask(MasterRequest::ClusterStatus).await? {
@@ -274,7 +278,7 @@ async fn until(calls: &Calls, is_so: impl Fn(&ClusterStatus) -> bool) -> Result<
     }
 }
 
-/// What others notice while something happens to everything.
+/// Measures the `stat` latency that other clients see during bulk operations.
 async fn waits(
     calls: &Calls,
     report: &mut Report,

@@ -1,4 +1,4 @@
-//! A chunkserver that has replicas of all chunks, and no disks.
+//! A mock chunkserver that reports replicas of all chunks but stores nothing.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,18 +15,18 @@ use tokio::task::AbortHandle;
 
 use super::maker::Stock;
 
-/// Replicas in one part of a report, as chunkservers have them.
+/// Replicas per block report message, as on a real chunkserver.
 const PART: u64 = 1_000;
 const HEARTBEAT: Duration = Duration::from_secs(1);
 
-/// Tells the server what the master says.
+/// Forwards the master's messages to the mock server.
 #[derive(Clone, Debug)]
 struct Ear(mpsc::UnboundedSender<ToServer>);
 
 impl Inbox for Ear {
     fn message(&self, _: Peer, message: Message) {
         if let Message::ToServer(message) = message {
-            // Nobody may be listening any more.
+            // The receiver may have been dropped.
             let _ = self.0.send(message);
         }
     }
@@ -71,7 +71,7 @@ impl Session {
     }
 }
 
-/// The server. Dropped, it falls silent.
+/// The mock chunkserver. It stops sending heartbeats when dropped.
 pub(super) struct Server {
     session: Arc<Mutex<Session>>,
     heard: mpsc::UnboundedReceiver<ToServer>,
@@ -86,7 +86,7 @@ impl Drop for Server {
 }
 
 impl Server {
-    /// Registers number `number`.
+    /// Registers a chunkserver whose id is `number`.
     pub(super) async fn register(master: &str, number: u64) -> Result<Server> {
         let (ear, heard) = mpsc::unbounded_channel();
         let free = 1 << 50;
@@ -132,7 +132,7 @@ impl Server {
         Ok(())
     }
 
-    /// Reports all chunks, and returns when the master has taken it.
+    /// Sends a block report of all chunks, and returns when the master has processed it.
     pub(super) async fn report(&mut self, stock: Stock) -> Result<()> {
         self.reports += 1;
         let (mut from, chunks) = (0, stock.chunks());

@@ -1,4 +1,4 @@
-//! System calls in a directory, many of one kind.
+//! Repeats one kind of system call in a directory and times it.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -13,10 +13,10 @@ use crate::trial::bench::work::PATTERN;
 use crate::trial::bench::{Figure, PARALLEL, SMALL};
 
 const PIECE: usize = 1 << 20;
-/// So often each file is asked for.
+/// Number of `stat` calls per file.
 const STATS: u64 = 10;
 
-/// What is done. Those that read follow those that make.
+/// The operation to time. Reads need the files that an earlier write or create has made.
 #[derive(Clone, Copy, Debug, PartialEq, ValueEnum)]
 pub(crate) enum Call {
     Write,
@@ -44,12 +44,12 @@ impl Call {
         Figure { name, value, unit, ceiling: None }
     }
 
-    /// How much it does with so many bytes, files or directories.
+    /// Returns the units of work performed for `amount` bytes, files or directories.
     pub(super) fn done(self, amount: u64) -> u64 {
         if self == Call::Stat { amount * STATS } else { amount }
     }
 
-    /// Does it in a directory, and tells how long that took.
+    /// Runs the operation in `dir` and returns the elapsed time.
     pub(in crate::trial::bench) fn make(self, dir: &Path, amount: u64) -> Result<Duration> {
         let (large, at) = (dir.join("large"), |kind: &str, number: u64| dir.join(format!("{kind}{number}")));
         fs::create_dir_all(dir).with_context(|| dir.display().to_string())?;
@@ -82,7 +82,7 @@ fn write(path: &Path, piece: &[u8], length: u64, is_synced: bool) -> io::Result<
     if is_synced {
         file.sync_all()?;
     }
-    // Dropping it would hide an error.
+    // Close explicitly: dropping the file would hide an error.
     Ok(nix::unistd::close(file)?)
 }
 

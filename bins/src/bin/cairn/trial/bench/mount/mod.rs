@@ -1,6 +1,8 @@
-//! A mount beside the client library, or beside a directory of another file system: the same work, in turns, in one run.
+//! Compares a mount with the client library, or with a directory on another file system, by alternating the
+//! same workload between them.
 //!
-//! This process serves the mount and never enters it: killed while it waits for itself, it would never end.
+//! This process serves the mount and must never access it: if it were killed while waiting for its own FUSE
+//! reply, it could never exit.
 
 mod calls;
 mod programs;
@@ -22,16 +24,17 @@ use super::{Figure, compare, listing, read_all, small_files, store};
 use crate::args::BenchArgs;
 use crate::trial::closed::Entry;
 
-/// Turns, of which the medians count. Odd.
+/// Number of rounds. Odd, because medians are reported.
 const ROUNDS: usize = 3;
 
-/// All of a cluster, in a temporary place.
+/// A temporary mount of the whole file system.
 pub(super) struct Mount {
     place: Place,
     _mounted: Mounted,
 }
 
-/// It is taken away however the measurement ends. Nobody waits for that: a container that was started meanwhile may keep a copy.
+/// A mount point that is unmounted on drop. The unmount is lazy, because a container that started meanwhile
+/// may hold a copy of the mount.
 struct Place(PathBuf);
 
 impl Drop for Place {
@@ -44,7 +47,7 @@ impl Drop for Place {
 }
 
 impl Mount {
-    /// With a client of its own, as `cairn mount` has.
+    /// Mounts the cluster with a dedicated client, as `cairn mount` does.
     pub(super) async fn new(entry: &Entry, everybody: bool, mode: CommitMode) -> Result<Mount> {
         let place = Place(tempfile::Builder::new().prefix("cairn-bench-mount-").tempdir()?.keep());
         let options =
@@ -68,7 +71,7 @@ pub(super) async fn measure(
     let mode = if args.writeback { CommitMode::WriteBack } else { CommitMode::OnClose };
     let mount = Mount::new(entry, false, mode).await?;
     let is_root = rustix::process::geteuid().is_root();
-    // `initdb` refuses to be root.
+    // `initdb` does not run as root, so it needs a mount that other users can access.
     let for_all = if is_root { Some(Mount::new(entry, true, mode).await?) } else { None };
     let tree = if args.files > 0 { Some(Tree::make(dir, args.files).await?) } else { None };
     let (mut ours, mut others) = (Vec::new(), Vec::new());
@@ -83,7 +86,7 @@ pub(super) async fn measure(
     Ok(compare(&ours, &others))
 }
 
-/// One turn of a directory. `for_all` is where other users get in.
+/// Runs one round in a directory. `for_all` is a directory that other users can access.
 async fn in_directory(
     (dir, for_all): (&Path, &Path),
     tree: Option<&Tree>,
@@ -114,7 +117,7 @@ async fn in_directory(
     Ok(figures)
 }
 
-/// One turn of the library, which syncs all that it stores.
+/// Runs one round through the client library, which syncs everything it stores.
 async fn by_library(cluster: &Cluster, dir: &Path, args: &BenchArgs) -> Result<Vec<Figure>> {
     let (mut figures, mut made, mut old) = (Vec::new(), Vec::new(), Vec::new());
     if args.size.0 > 0 {

@@ -1,4 +1,5 @@
-//! Programs of this machine at work in a directory. Those that are not installed are left out.
+//! Times real programs (`tar`, `make`, `git`, `initdb`) in a directory. Programs that are not installed are
+//! skipped.
 
 use std::fmt::Write as _;
 use std::fs::{self, Permissions};
@@ -15,15 +16,15 @@ use tokio::process::Command;
 
 use crate::trial::bench::Figure;
 
-/// Files in each directory of the tree: one source, and the headers that it includes.
+/// Files per directory of the tree: one source file and the headers that it includes.
 const NEIGHBOURS: u32 = 20;
-/// A header has up to so many lines of about 50 bytes.
+/// Maximum number of lines in a header. Each is about 50 bytes long.
 const LINES: u64 = 400;
 const MAKEFILE: &str = "all.a: $(patsubst %.c,%.o,$(wildcard */*.c))\n\t$(AR) rc $@ $^\n";
-/// Who runs what root may not.
+/// The uid and gid for programs that refuse to run as root.
 const NOBODY: u32 = 65_534;
 
-/// A project in C on this machine's disk: as an archive, and as a repository.
+/// A generated C project on the local disk, as a tar archive and as a git repository.
 pub(in crate::trial::bench) struct Tree {
     dir: PathBuf,
     files: u32,
@@ -59,7 +60,7 @@ impl Tree {
         Ok(Tree { dir, files })
     }
 
-    /// Unpacks it, searches it, perhaps builds it, and removes it.
+    /// Times unpacking, searching, optionally building, and removing the tree.
     pub(in crate::trial::bench) async fn unpack(&self, dir: &Path, builds: bool) -> Result<Vec<Figure>> {
         if !["tar", "grep"].into_iter().all(has) {
             return Ok(Vec::new());
@@ -93,7 +94,7 @@ impl Tree {
     }
 }
 
-/// Has PostgreSQL make a database, and removes it.
+/// Times PostgreSQL's `initdb`, and removes the database.
 pub(super) async fn database(dir: &Path) -> Result<Option<Figure>> {
     if !has("initdb") {
         return Ok(None);
@@ -102,7 +103,7 @@ pub(super) async fn database(dir: &Path) -> Result<Option<Figure>> {
     initdb.args(["--no-locale", "--username", "bench"]).arg(&data).current_dir("/");
     if rustix::process::geteuid().is_root() {
         if run(Command::new("test").arg("-w").arg(dir).uid(NOBODY).gid(NOBODY)).await.is_err() {
-            // A directory above lets nobody else in.
+            // A parent directory denies access to other users.
             return Ok(None);
         }
         initdb.uid(NOBODY).gid(NOBODY);
@@ -112,7 +113,7 @@ pub(super) async fn database(dir: &Path) -> Result<Option<Figure>> {
     Ok(Some(Figure::new("initdb", value, "ms")))
 }
 
-/// A directory to work in, for every user.
+/// Creates a world-writable temporary directory in `other`.
 pub(super) fn directory_in(other: &Path) -> Result<TempDir> {
     let made = tempfile::Builder::new().prefix("cairn-bench-").tempdir_in(other);
     let made = made.map_err(|error| usage(format!("{}: {error}", other.display())))?;
@@ -124,7 +125,7 @@ pub(super) async fn remove(tree: &Path) -> Result<()> {
     run(Command::new("rm").arg("-rf").arg(tree)).await.map(drop)
 }
 
-/// Without this account's settings and hooks, and outside of the repository that it may be in.
+/// Returns a git command that ignores the user's settings, hooks and `GIT_*` environment.
 fn git() -> Command {
     let mut git = Command::new("git");
     git.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path))).env("GIT_CONFIG_NOSYSTEM", "1");
@@ -143,7 +144,7 @@ async fn seconds(command: &mut Command) -> Result<f64> {
     Ok(started.elapsed().as_secs_f64())
 }
 
-/// What a program prints that has to succeed.
+/// Runs a program that must succeed, and returns its standard output.
 pub(super) async fn run(command: &mut Command) -> Result<String> {
     let name = command.as_std().get_program().display().to_string();
     let done = command.stdin(Stdio::null()).kill_on_drop(true).output().await.context(name.clone())?;

@@ -1,4 +1,5 @@
-//! The user who has cold files: stores, reads, copies and deletes them, keeps a snapshot, and has some get their replicas back and be coded again.
+//! The erasure coding workload. It stores, reads, copies and deletes cold files, keeps a snapshot, and
+//! switches some files between replication and erasure coding.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -16,44 +17,45 @@ use crate::trial::chaos::check::{self, Checked};
 use crate::trial::chaos::cluster::{Processes, client_within};
 use crate::trial::closed::Entry;
 
-/// Of the promises that are checked here.
+/// The checker name for violations.
 const NAME: &str = "cold";
 const HOME: &str = "/archive";
-/// Directories that are always cold, and by turns.
+/// This directory is always cold; `FICKLE` alternates between cold and standard.
 const COLD: &str = "/archive/cold";
 const FICKLE: &str = "/archive/fickle";
 const CHUNK_BYTES: u64 = 256 * 1024;
-/// Shorter files would share their chunks.
+/// Shorter files would be packed into shared chunks.
 const LEAST_BYTES: u64 = 1 << 20;
-/// So many files are there before the first fault, and at the most.
+/// Number of files that are stored before the first fault.
 const FIRST_FILES: usize = 6;
 const MOST_FILES: usize = 16;
-/// An operation waits so long for progress.
+/// An operation fails after this long without progress.
 const GIVES_UP_MS: u64 = 4_000;
-/// Between two operations.
+/// Pause between operations.
 const PAUSE: Duration = Duration::from_millis(150);
 
-/// What came of cold files.
+/// Statistics of the cold-file workload.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::trial::chaos) struct Cold {
-    /// Reads that got the right bytes of a file though the server of one of its chunks was away.
+    /// Reads that returned the correct bytes although a shard of the file was unavailable.
     pub(in crate::trial::chaos) read_around: u64,
-    /// Lost members that were computed again, as far as their master told before it died.
+    /// Reconstructed shards. This is a lower bound, because a leader's counter is lost when it dies.
     pub(in crate::trial::chaos) derived: u64,
 }
 
-/// All that this user has.
+/// The state of the cold-file workload.
 pub(in crate::trial::chaos) struct Archive {
     entry: Entry,
     rng: Rng,
     own: Belongings,
-    /// What the master said last that it had derived.
+    /// The master's last reported count of reconstructed shards.
     derived: u64,
     pub(in crate::trial::chaos) figures: Cold,
 }
 
 impl Archive {
-    /// With its first files, which are coded; `None` in a cluster that has no code.
+    /// Stores the first files and waits until they are encoded. Returns `None` if the cluster cannot
+    /// erasure-code.
     pub(in crate::trial::chaos) async fn new(cluster: &Processes, seed: u64) -> Result<Option<Archive>> {
         let client = cluster.client();
         if client.status().await?.cold.is_none_or(|cold| cold.code.is_none()) {
@@ -78,18 +80,18 @@ impl Archive {
         Ok(Some(archive))
     }
 
-    /// Works until `end`, whatever fails.
+    /// Runs until `end`, ignoring failed operations.
     pub(in crate::trial::chaos) async fn in_a_storm(
         mut self,
         end: Instant,
         violations: Violations,
     ) -> Archive {
-        // Its uploads that have failed end with it.
+        // Dropping this client ends its failed uploads.
         let client = client_within(&self.entry, GIVES_UP_MS);
-        // In a closed cluster nobody else may add chunks up.
+        // In a secure cluster, only root is guaranteed to decode on the client.
         let root = client.with_identity(Identity { user: "root".into(), groups: Vec::new() });
         while Instant::now() < end {
-            // What fails is not counted on.
+            // The model does not rely on failed operations.
             let _ = match self.rng.below(40) {
                 0 => self.turn_class(&client).await,
                 1 => self.keep_snapshot(&client).await,
@@ -105,7 +107,7 @@ impl Archive {
         self
     }
 
-    /// Waits until all is coded that can be, and compares every chunk and its group on the disks.
+    /// Waits until everything that can be encoded is, and verifies every chunk and its stripe on disk.
     pub(in crate::trial::chaos) async fn check(
         &mut self,
         cluster: &Processes,
@@ -124,7 +126,7 @@ impl Archive {
         checked
     }
 
-    /// Leaves nothing.
+    /// Deletes all files and snapshots.
     pub(in crate::trial::chaos) async fn delete(&mut self, client: &Cluster, violations: &Violations) {
         self.own.delete(client, violations).await;
     }
@@ -183,7 +185,7 @@ impl Archive {
         Ok(self.own.learn((path, content), done)?)
     }
 
-    /// Within its directory, so that what is always cold shares no chunk with what is not.
+    /// Copies a file within its directory, so that always-cold files share no chunk with the others.
     async fn copy(&mut self, client: &Cluster) -> Result<()> {
         let Some((from, content)) = self.rng.pick(&self.own.files).cloned() else { return Ok(()) };
         let path = format!("{}/{}", if from.starts_with(COLD) { COLD } else { FICKLE }, self.own.name());
@@ -211,10 +213,10 @@ impl Archive {
         Ok(client.set_class(FICKLE, is_cold.then_some(StorageClass::Standard), 0).await?)
     }
 
-    /// In place of the last one.
+    /// Replaces the previous snapshot with a new one.
     async fn keep_snapshot(&mut self, client: &Cluster) -> Result<()> {
         self.own.give_up_snapshots();
-        // One that may not have been made goes, too.
+        // If this fails, the snapshot may still exist, and is deleted too.
         let _ = self.own.snapshot(client).await;
         Ok(self.own.throw_away(client).await?)
     }

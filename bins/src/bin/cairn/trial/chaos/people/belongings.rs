@@ -1,4 +1,4 @@
-//! Files with known bytes below one directory, whose owner remembers which are there, and which are to go.
+//! Tracks files with known contents in one directory: which exist, and which are to be deleted.
 
 use cairn_core::error::{ClientError, MasterError};
 use runtime_real::client::Cluster;
@@ -12,9 +12,9 @@ pub(super) struct Belongings {
     home: &'static str,
     names: u32,
     pub(super) files: Files,
-    /// With what each has, the oldest first.
+    /// Each snapshot with its files, oldest first.
     snapshots: Vec<(String, Files)>,
-    /// Files and snapshots that are to go, or of which nobody knows whether they were made.
+    /// Files that are to be deleted, including those whose creation had an unknown outcome.
     pub(super) unwanted: Vec<String>,
     unwanted_snapshots: Vec<String>,
 }
@@ -24,13 +24,13 @@ impl Belongings {
         Belongings { home, ..Belongings::default() }
     }
 
-    /// A number that nothing has yet.
+    /// Returns an unused number.
     pub(super) fn name(&mut self) -> u32 {
         self.names += 1;
         self.names
     }
 
-    /// The files, also as the snapshots have them.
+    /// Returns all files, including those in snapshots.
     pub(super) fn all(&self) -> Files {
         let mut files = self.files.clone();
         for (snapshot, had) in &self.snapshots {
@@ -40,7 +40,7 @@ impl Belongings {
         files
     }
 
-    /// Notes how the making of a file has ended, and returns that.
+    /// Records the outcome of creating a file, and passes it through.
     pub(super) fn learn(
         &mut self,
         file: (String, Content),
@@ -67,7 +67,8 @@ impl Belongings {
         self.unwanted_snapshots.extend(self.snapshots.drain(..).map(|(name, _)| name));
     }
 
-    /// Deletes unwanted snapshots, then files, whether they are there or not. What can't be deleted now stays in its list.
+    /// Deletes the unwanted snapshots and then the unwanted files, ignoring those that do not exist. After an
+    /// error, the rest stay queued.
     pub(super) async fn throw_away(&mut self, client: &Cluster) -> Result<(), ClientError> {
         let or_gone = |done: Result<(), ClientError>| match done {
             Err(ClientError::Master(MasterError::NotFound(_))) => Ok(()),
@@ -84,7 +85,7 @@ impl Belongings {
         Ok(())
     }
 
-    /// Leaves nothing.
+    /// Deletes all files and snapshots.
     pub(super) async fn delete(&mut self, client: &Cluster, violations: &Violations) {
         self.give_up_snapshots();
         if let Err(error) = self.throw_away(client).await.and(client.delete(self.home, true).await) {

@@ -1,4 +1,5 @@
-//! Users who change files in place while things go wrong, each of them files of their own (invariant 55).
+//! The overwrite workload: each user modifies its own files in place while faults are injected (invariant
+//! 55).
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -17,27 +18,27 @@ use super::team::{Round, Team, Worker};
 use crate::trial::chaos::check::{self, Checked};
 use crate::trial::chaos::cluster::{Processes, client};
 
-/// How many edit.
+/// Number of users in this workload.
 pub(in crate::trial::chaos) const EDITORS: usize = 2;
-/// What its violations are called.
+/// The checker name for violations.
 const NAME: &str = "edits";
-/// A user goes on to another file after so many steps.
+/// A user moves to a new file after this many steps.
 const STEPS: u32 = 60;
-/// A file is closed and opened again after so many of them, at the most.
+/// Maximum number of steps before a file is closed and reopened.
 const SITTING: u64 = 20;
-/// Files hardly get longer.
+/// Approximate maximum file length.
 const LONGEST: u64 = 300_000;
-/// Changes that may be under way at once, and bytes that may be possible: each is compared.
+/// Maximum number of unsynced changes. Each adds a possible file content that must be compared.
 const MOST_ASKED: usize = 16;
 
-/// What became of changes.
+/// Statistics of the overwrite workload.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::trial::chaos) struct Edits {
-    /// Those that were synced.
+    /// Changes that were synced.
     pub(in crate::trial::chaos) synced: u64,
-    /// Those that may be there, or not.
+    /// Changes with an unknown outcome.
     pub(in crate::trial::chaos) doubtful: u64,
-    /// Files that were compared afterwards, over all checks.
+    /// Files that were verified afterwards, summed over all checks.
     pub(in crate::trial::chaos) checked: u64,
 }
 
@@ -49,14 +50,14 @@ impl Edits {
     }
 }
 
-/// Editors at work.
+/// The running overwrite workload.
 pub(in crate::trial::chaos) struct Editors {
     team: Team<(Vec<Owned>, Edits)>,
     dir: String,
 }
 
 impl Editors {
-    /// Makes a directory for the editors of a round, and sends them there.
+    /// Creates the round's directory and starts the users.
     pub(in crate::trial::chaos) async fn start(round: &Round<'_>) -> Editors {
         let (dir, habits) = (format!("/edited{}", round.number), round.habits);
         round.mkdir(&dir).await;
@@ -80,12 +81,12 @@ impl Editors {
         Editors { team, dir }
     }
 
-    /// As of [`Team::killers`].
+    /// See [`Team::killers`].
     pub(in crate::trial::chaos) fn killers(&self) -> &[Arc<Notify>] {
         &self.team.killers
     }
 
-    /// Lets everybody sync what they have written, and end.
+    /// Stops the users after they have synced their writes.
     pub(in crate::trial::chaos) async fn stop(mut self, violations: &Violations) -> (Desk, Edits) {
         let (mut files, mut edits) = (Vec::new(), Edits::default());
         for (owned, told) in self.team.stop(violations).await {
@@ -96,12 +97,12 @@ impl Editors {
     }
 }
 
-/// A file that one user changes.
+/// A file that only one user modifies.
 #[derive(Clone)]
 struct Owned {
     path: String,
     contents: Contents,
-    /// Whether it was ever opened: it need not be there before.
+    /// Whether the file was ever opened successfully. Until then it may not exist.
     is_made: bool,
     storage: Storage,
     steps: u32,
@@ -119,13 +120,13 @@ struct Life {
     rng: Rng,
     storages: Vec<Storage>,
     pause_ms: u64,
-    /// What the names of this user's files begin with.
+    /// The path prefix of this user's files.
     home: String,
-    /// What is being changed.
+    /// The file currently being modified.
     file: Owned,
-    /// What this user has done with, and copies: nobody changes them any more.
+    /// Finished files and copies, which no longer change.
     others: Vec<Owned>,
-    /// The number of the last bytes that were written: no two changes bring the same.
+    /// The number of the last content written. Every write has unique content.
     written: u32,
     edits: Edits,
 }
@@ -138,7 +139,8 @@ impl Life {
             let is_over = tokio::select! {
                 biased;
                 () = killed.notified() => {
-                    // What a dead client has sent may come in later than what the next one sends: nobody touches that file any more.
+                    // A dead client's requests may arrive after those of its successor, so move on to a new
+                    // file.
                     self.doubt();
                     self.begin_file();
                     client = self::client(&self.worker.entry);
@@ -174,7 +176,7 @@ impl Life {
         self.worker.violations.add(NAME, format!("{}: {text}", self.file.path));
     }
 
-    /// Opens the file, changes it for a while, and closes it. Returns whether the storm is over.
+    /// Opens the file, modifies it for a while, and closes it. Returns whether the round is over.
     async fn sit(&mut self, client: &Cluster) -> bool {
         let pause = self.rng.below(self.pause_ms + 1);
         if self.worker.is_over(pause).await {
@@ -198,7 +200,7 @@ impl Life {
                 Ok(()) if is_over => self.done(),
                 Ok(()) => {}
                 Err(error) => {
-                    // Opened again, the file has what it has: nothing of this comes later.
+                    // These changes cannot take effect after the file is reopened.
                     self.doubt();
                     self.judge(&error);
                     return is_over;
@@ -209,7 +211,7 @@ impl Life {
             }
         }
         if self.rng.chance(1, 4) {
-            // What was not sent is gone with what was opened.
+            // Dropping the handle discards unsent writes.
             self.file.contents.forget();
             return false;
         }
@@ -223,7 +225,8 @@ impl Life {
         false
     }
 
-    /// Nobody but this user touches these files, so none of the changes is wrong.
+    /// Reports a definite rejection as a violation: only this user touches these files, so every change is
+    /// valid.
     fn judge(&self, error: &ClientError) {
         if let ClientError::Master(refusal) = error
             && is_definite(refusal)
@@ -232,7 +235,7 @@ impl Life {
         }
     }
 
-    /// What a user does at once. After an error nobody knows what became of what was asked for.
+    /// Performs one random operation. After an error, the outcome of the pending changes is unknown.
     async fn step(&mut self, client: &Cluster, file: &File) -> Result<(), ClientError> {
         self.file.steps += 1;
         if self.file.contents.asked() >= MOST_ASKED {
@@ -254,7 +257,7 @@ impl Life {
         }
     }
 
-    /// Bytes that no other change has.
+    /// Returns unique content for a write.
     fn bytes(&mut self) -> Bytes {
         self.written += EDITORS as u32;
         let most = if self.rng.chance(1, 6) { 100_000 } else { 5_000 };
@@ -262,7 +265,7 @@ impl Life {
         Content { number: self.written, length: length as u32 }.bytes(0, length)
     }
 
-    /// Anywhere, or at the end. It is not sent yet.
+    /// Buffers a write at a random offset or at the end.
     async fn write(&mut self, file: &File) -> Result<(), ClientError> {
         let bytes = self.bytes();
         let end = self.file.contents.longest().min(LONGEST);
@@ -270,7 +273,7 @@ impl Life {
             self.file.contents.ask(Change::Add(bytes.clone()));
             return file.write_end(bytes).await;
         }
-        // Now and then beyond the end.
+        // Occasionally write past the end.
         let room = if self.rng.chance(1, 10) { 20_000 } else { 0 };
         let offset = self.rng.below(end + room + 1);
         self.file.contents.ask(Change::Write(offset, bytes.clone()));
@@ -297,7 +300,7 @@ impl Life {
         Ok(())
     }
 
-    /// Through the open file, which sends first what was written.
+    /// Reads through the open handle, which first flushes its writes.
     async fn read(&mut self, file: &File) -> Result<(), ClientError> {
         let all = self.file.contents.longest() as usize + 1;
         let bytes = file.read_at(0, all).await?;
@@ -306,7 +309,7 @@ impl Life {
         Ok(())
     }
 
-    /// As anybody else does, who must find what was synced.
+    /// Syncs, then reads by path as another client would. All synced writes must be visible.
     async fn look(&mut self, client: &Cluster, file: &File) -> Result<(), ClientError> {
         file.sync().await?;
         self.done();
@@ -322,25 +325,26 @@ impl Life {
         }
     }
 
-    /// A copy stays as it is, whatever becomes of the file.
+    /// Copies the file. The copy must not change when the original does.
     async fn copy(&mut self, client: &Cluster, file: &File) -> Result<(), ClientError> {
         self.read(file).await?;
         let path = format!("{}-{}-copy", self.home, self.others.len() + 1);
-        // If nobody knows whether it is there, nobody looks for it.
+        // A copy with an unknown outcome is not checked.
         client.concat([&*self.file.path], &*path, false, 0o644).await?;
         self.others.push(Owned { path, ..self.file.clone() });
         Ok(())
     }
 }
 
-/// The files of one round, and what is known of them.
+/// The files of one round and their possible contents.
 pub(in crate::trial::chaos) struct Desk {
     dir: String,
     files: Vec<Owned>,
 }
 
 impl Desk {
-    /// Reads all files, and compares every replica with them. To be called when everything else is whole.
+    /// Reads all files and verifies every replica. Call this after the cluster has converged. Also returns
+    /// the number of files.
     pub(in crate::trial::chaos) async fn check(
         &mut self,
         cluster: &Processes,
@@ -365,7 +369,7 @@ impl Desk {
         (check::on_disks(cluster, start, &files, violations).await, count)
     }
 
-    /// Deletes them.
+    /// Deletes the files.
     pub(in crate::trial::chaos) async fn delete(self, client: &Cluster, violations: &Violations) {
         let outcome = perform(client, &Operation::Delete { path: self.dir, recursive: true }).await;
         if let Outcome::Failed(error) | Outcome::Unknown(error) = outcome {

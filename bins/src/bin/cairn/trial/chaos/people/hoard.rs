@@ -1,4 +1,5 @@
-//! The user of `--fill-up`, who stores small and large files, copies and snapshots until the cluster is full, and then deletes nine of ten.
+//! The workload of `--fill-up`. It stores small and large files, copies and snapshots until the cluster is
+//! full, and then deletes nine tenths of the files.
 
 use std::time::{Duration, Instant};
 
@@ -15,24 +16,24 @@ use crate::trial::chaos::check::{self, Checked};
 use crate::trial::chaos::cluster::{Processes, client_within};
 use crate::trial::closed::Entry;
 
-/// Of the promise that is checked here.
+/// The checker name for violations.
 const NAME: &str = "room";
 const HOME: &str = "/hoard";
-/// After the deletions there is room within this time.
+/// Space must be available within this time after the deletions.
 const ROOM_WITHIN: Duration = Duration::from_secs(60);
-/// Disks of this size are full long before.
+/// The small disks fill well within this time.
 const FULL_WITHIN: Duration = Duration::from_secs(180);
-/// The most bytes of a file that shares its chunk, and of one that has several.
+/// Maximum size of a packed file. `LARGE` is the maximum for a file with its own chunks.
 const SMALL: u64 = 200_000;
 const LARGE: u64 = 3_000_000;
-/// Small files that are written at once.
+/// Number of small files that are written concurrently.
 const AT_ONCE: usize = 12;
-/// A write waits so long for room.
+/// How long a write waits for space.
 const GIVES_UP_MS: u64 = 4_000;
-/// Between an error and the next attempt.
+/// Pause after an error before the next attempt.
 const PAUSE: Duration = Duration::from_millis(300);
 
-/// All that this user has.
+/// The state of the fill-up workload.
 pub(in crate::trial::chaos) struct Hoard {
     client: Cluster,
     rng: Rng,
@@ -49,20 +50,21 @@ impl Hoard {
         Ok(Hoard { client, rng: Rng::stream(seed, "hoard"), own: Belongings::below(HOME) })
     }
 
-    /// Fills and deletes in turns until `end`, whatever fails.
+    /// Alternately fills the cluster and deletes files until `end`, ignoring failed operations.
     pub(in crate::trial::chaos) async fn in_a_storm(mut self, end: Instant) -> Hoard {
         while Instant::now() < end {
             if self.is_refused().await {
-                // What can't be deleted now is deleted later.
+                // Failed deletions are retried later.
                 let _ = self.thin_out().await;
             }
         }
         self
     }
 
-    /// Fills the cluster once more, deletes, and waits for room. Says what came of it.
+    /// Fills the cluster once more, deletes files, and waits for space. Returns a summary line.
     pub(in crate::trial::chaos) async fn in_peace(&mut self, violations: &Violations) -> String {
-        // What is on its way back comes back first, or a cluster is "full" of what was deleted in the storm.
+        // First wait for pending reclamation. Otherwise the cluster would be "full" of data that was deleted
+        // during the faults.
         let mut full = 0;
         for _ in 0..2 {
             if let Err(error) = self.until(ROOM_WITHIN, Hoard::thin_out).await {
@@ -88,7 +90,7 @@ impl Hoard {
         String::new()
     }
 
-    /// Compares every replica of the files, and what the snapshots have.
+    /// Verifies every replica of the files, including those in snapshots.
     pub(in crate::trial::chaos) async fn check(
         &self,
         cluster: &Processes,
@@ -98,7 +100,7 @@ impl Hoard {
         check::on_disks(cluster, start, &self.own.all(), violations).await
     }
 
-    /// Leaves nothing.
+    /// Deletes all files and snapshots.
     pub(in crate::trial::chaos) async fn delete(mut self, violations: &Violations) {
         self.own.delete(&self.client, violations).await;
     }
@@ -117,7 +119,7 @@ impl Hoard {
         }
     }
 
-    /// Stores something, and returns whether that has failed in a cluster that has no room for it.
+    /// Stores something, and returns whether that failed because the cluster is full.
     async fn is_refused(&mut self) -> bool {
         if self.store().await.is_ok() {
             return false;
@@ -177,7 +179,8 @@ impl Hoard {
         self.own.learn((path, content), done.map(drop))
     }
 
-    /// Deletes nine of ten files, and all snapshots. A new one keeps what is left, half of which goes then: it alone has that.
+    /// Deletes all snapshots and nine tenths of the files. Then takes a new snapshot and deletes half of the
+    /// remaining files, which become snapshot-only.
     async fn thin_out(&mut self) -> Result<(), ClientError> {
         self.own.give_up_snapshots();
         self.give_up(10);
@@ -187,7 +190,7 @@ impl Hoard {
         self.own.throw_away(&self.client).await
     }
 
-    /// Keeps one file of so many.
+    /// Keeps one file in `of` on average, and queues the rest for deletion.
     fn give_up(&mut self, of: u64) {
         let gone = self.own.files.extract_if(.., |_| !self.rng.chance(1, of));
         self.own.unwanted.extend(gone.map(|(path, _)| path));

@@ -1,5 +1,5 @@
-//! Users who meet in one directory while things go wrong: what all of them saw must be what a single machine could have shown
-//! (invariant 18). The simulator's steps and the simulator's judge.
+//! The shared-directory workload: several users operate on the same names while faults are injected, and the
+//! history must be linearizable (invariant 18). It uses the simulator's steps and checker.
 
 use std::time::Instant;
 
@@ -18,16 +18,16 @@ use super::team::{Round, Team};
 use super::users::USERS;
 use crate::trial::chaos::cluster::client;
 
-/// How many meet.
+/// Number of users in this workload.
 const GUESTS: usize = 3;
 
-/// Users at work on the same names.
+/// The running shared-directory workload.
 pub(in crate::trial::chaos) struct Meeting {
     guests: Team<()>,
     record: Record,
 }
 
-/// What was asked and answered, to be judged when all is well again.
+/// The history of requests and responses, which is checked after the faults are healed.
 #[derive(Clone)]
 pub(in crate::trial::chaos) struct Record {
     recorder: Recorder,
@@ -44,7 +44,8 @@ impl Record {
         outcome
     }
 
-    /// Looks at every name as a last guest would, and judges all that was seen; leaves nothing behind. How many calls were put in order.
+    /// Reads every name once more, checks the history for linearizability, and deletes the directory. Returns
+    /// the number of calls linearized.
     pub(in crate::trial::chaos) async fn judge(self, client: &Cluster, violations: &Violations) -> usize {
         for look in looks(&self.names) {
             self.note(client, "judge", &look).await;
@@ -63,7 +64,7 @@ impl Record {
 }
 
 impl Meeting {
-    /// Makes the directory, which must not be there, and sends the guests of a round there.
+    /// Creates the directory, which must not exist, and starts the round's users.
     pub(in crate::trial::chaos) async fn start(round: &Round<'_>) -> Meeting {
         round.mkdir(ROOT).await;
         let (mut rng, habits) = (round.rng(&format!("meeting {}", round.number)), round.habits);
@@ -95,7 +96,7 @@ impl Meeting {
         Meeting { guests, record }
     }
 
-    /// Lets everybody end what they are doing.
+    /// Stops the users after their current operations.
     pub(in crate::trial::chaos) async fn stop(mut self, violations: &Violations) -> Record {
         self.guests.stop(violations).await;
         self.record

@@ -1,4 +1,4 @@
-//! Who works on the cluster during a storm, and remembers what they were told.
+//! The workloads of a chaos run. Each records the responses it receives, so that they can be checked later.
 
 pub(super) mod archive;
 mod belongings;

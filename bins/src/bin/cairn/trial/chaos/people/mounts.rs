@@ -1,6 +1,8 @@
-//! Two mounts, and ordinary programs in them while things go wrong: they add to one log, replace a document, and read what the other host has written.
+//! The mount workload: ordinary programs in two mounts append to one log, replace a document, and read each
+//! other's writes while faults are injected.
 //!
-//! This process serves the mounts and never enters them: killed while it waits for itself, it would never end.
+//! This process serves the mounts and must never access them: if it were killed while waiting for its own
+//! FUSE reply, it could never exit.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -18,15 +20,15 @@ use workload::violation::Violations;
 use super::team::{Round, Team};
 use crate::trial::chaos::cluster::client;
 
-/// What its violations are called.
+/// The checker name for violations.
 const NAME: &str = "mounts";
 const HOSTS: usize = 2;
-/// A program pauses for so long at the most.
+/// Maximum pause between operations.
 const PAUSE_MS: u64 = 300;
-/// Makes one write of all that it is given.
+/// Writes its whole input with a single system call.
 const WRITE: &str = "dd bs=1M iflag=fullblock status=none";
 
-/// A line of the log, or a version of a document. No two are alike, and each says how long it is.
+/// Returns a log line or a document version. Each is unique, and its leading number determines its length.
 fn text(number: u64) -> String {
     format!("{number} {}\n", format!("{number:x}.").repeat((number * 7_919 % 1_500) as usize))
 }
@@ -36,7 +38,7 @@ fn number_of(line: &str) -> Option<u64> {
     (line == text(number)).then_some(number)
 }
 
-/// A log without the line that is being added: as on a disk, a read may end within that.
+/// Strips a partial last line. As on a local disk, a read may end within a concurrent append.
 fn without_begun(log: &[u8]) -> &[u8] {
     let (whole, begun) = log.split_at(log.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1));
     let number =
@@ -44,19 +46,20 @@ fn without_begun(log: &[u8]) -> &[u8] {
     if number.is_some_and(|number| text(number.into()).as_bytes().starts_with(begun)) { whole } else { log }
 }
 
-/// What programs have written, by numbers that count up, and what they were told.
+/// The writes so far, numbered sequentially, and which of them were acknowledged.
 #[derive(Clone, Debug, Default)]
 struct Acknowledged {
     last: u64,
     lines: BTreeSet<u64>,
-    /// The latest version that was saved, and those that may be, also later.
+    /// The latest acknowledged document version. Those in `doubtful` have an unknown outcome and may still
+    /// appear later.
     saved: u64,
     doubtful: BTreeSet<u64>,
     reads: u64,
 }
 
 impl Acknowledged {
-    /// Judges a log that was opened after all this was told.
+    /// Checks a log that was opened after these acknowledgements.
     fn judge_log(&self, bytes: &[u8]) -> Result<(), String> {
         let mut found = BTreeSet::new();
         for line in String::from_utf8_lossy(bytes).split_inclusive('\n') {
@@ -72,7 +75,7 @@ impl Acknowledged {
         lost.map_or(Ok(()), |number| Err(format!("line {number} was synced, and is not in the log")))
     }
 
-    /// The same of the document.
+    /// Checks a document that was opened after these acknowledgements.
     fn judge_document(&self, bytes: &[u8]) -> Result<(), String> {
         match number_of(&String::from_utf8_lossy(bytes)) {
             None => Err(format!("the document has {} bytes that nobody saved", bytes.len())),
@@ -82,7 +85,7 @@ impl Acknowledged {
     }
 }
 
-/// What the hosts of one round have done.
+/// The record of one round's mount workload.
 #[derive(Clone)]
 pub(in crate::trial::chaos) struct Work {
     dir: String,
@@ -90,7 +93,7 @@ pub(in crate::trial::chaos) struct Work {
     violations: Violations,
 }
 
-/// Where a mount is. It is taken away before anybody removes the directory.
+/// A mount point. It is unmounted on drop, before its directory is removed.
 struct Place(PathBuf);
 
 impl Drop for Place {
@@ -99,7 +102,7 @@ impl Drop for Place {
     }
 }
 
-/// Hosts at work.
+/// The running mount workload.
 pub(in crate::trial::chaos) struct Hosts {
     programs: Team<()>,
     mounts: Vec<(Mounted, Place)>,
@@ -107,7 +110,7 @@ pub(in crate::trial::chaos) struct Hosts {
 }
 
 impl Hosts {
-    /// Mounts a directory for a round below `places`, and starts programs there.
+    /// Mounts the round's directory below `places`, once per host, and starts the programs.
     pub(in crate::trial::chaos) async fn start(round: &Round<'_>, places: &Path) -> Result<Hosts> {
         let Round { entry, number, violations, .. } = round;
         let work = Work {
@@ -120,7 +123,7 @@ impl Hosts {
         for host in 0..HOSTS {
             let at = places.join(format!("mount-{host}"));
             std::fs::create_dir_all(&at)?;
-            // What is replaced must be gone in the end, as soon as all else is.
+            // Replaced files must be freed by the final leak check, as promptly as all others.
             let mode = if host == 0 { CommitMode::WriteBack } else { CommitMode::OnClose };
             let options = MountOptions {
                 path: hosts.work.dir.clone(),
@@ -135,7 +138,7 @@ impl Hosts {
                 let (work, at) = (hosts.work.clone(), at.clone());
                 hosts.programs.send(round, |mut worker| async move {
                     while worker.goes_on(rng.below(PAUSE_MS)).await {
-                        // One host saves the document, and the other one reads it.
+                        // One host saves the document, and the other reads it.
                         let is_document = (host == 0) == is_writer && rng.chance(1, 2);
                         if is_writer {
                             work.write(&at, is_document).await
@@ -149,7 +152,7 @@ impl Hosts {
         Ok(hosts)
     }
 
-    /// Lets the programs end, and unmounts.
+    /// Stops the programs and unmounts.
     pub(in crate::trial::chaos) async fn stop(mut self) -> Work {
         self.programs.stop(&self.work.violations).await;
         for (mounted, _place) in self.mounts {
@@ -159,7 +162,7 @@ impl Hosts {
     }
 }
 
-/// What a script has printed, if it succeeded. `$0` is the mount.
+/// Runs a shell script with the mount point as `$0`, and returns its output if it succeeds.
 async fn run(script: &str, at: &Path, input: &str) -> Option<Vec<u8>> {
     let mut shell = Command::new("sh");
     shell.args(["-c", script]).arg(at).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
@@ -209,7 +212,8 @@ impl Work {
         self.told().reads += 1;
     }
 
-    /// Reads what is there when all is whole, and deletes it. Returns what to say of it.
+    /// Checks the final log and document after the cluster has converged, and deletes them. Returns a summary
+    /// line.
     pub(in crate::trial::chaos) async fn judge(self, client: &Cluster) -> String {
         let told = self.told().clone();
         let read = async |name: &str| {

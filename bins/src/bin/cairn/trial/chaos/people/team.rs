@@ -1,4 +1,4 @@
-//! What all who work during one round have in common: how they are sent off, struck, and called back.
+//! Task management shared by the workloads: starting users, killing their clients, and stopping them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,10 +15,10 @@ use workload::violation::Violations;
 use crate::trial::chaos::cluster::client;
 use crate::trial::closed::Entry;
 
-/// How long an operation may go on after everything is well again.
+/// Time allowed for an operation to finish after the faults are healed.
 const END_WITHIN: Duration = Duration::from_secs(60);
 
-/// What users are sent off with.
+/// The parameters of one round.
 pub(in crate::trial::chaos) struct Round<'a> {
     pub(in crate::trial::chaos) entry: Entry,
     pub(in crate::trial::chaos) seed: u64,
@@ -32,7 +32,7 @@ impl Round<'_> {
         Rng::stream(self.seed, stream)
     }
 
-    /// Makes a directory, which must not be there, before anything goes wrong.
+    /// Creates a directory, which must not exist, before faults are injected.
     pub(super) async fn mkdir(&self, dir: &str) {
         let mkdir = Operation::Mkdir { path: dir.to_owned(), parents: false };
         let outcome = perform(&client(&self.entry), &mkdir).await;
@@ -42,15 +42,16 @@ impl Round<'_> {
     }
 }
 
-/// Users at work, each of whom comes back with a `T`. Dropped, they end in the middle of what they do.
+/// A set of user tasks, each of which returns a `T`. Dropping it aborts them.
 pub(in crate::trial::chaos) struct Team<T> {
     tasks: JoinSet<T>,
-    /// The client process of each user ends when this is notified; the user then takes a new one.
+    /// One per user. A notification simulates the death of the user's client, and the user continues with a
+    /// new one.
     pub(in crate::trial::chaos) killers: Vec<Arc<Notify>>,
     stop: watch::Sender<bool>,
 }
 
-/// One of them.
+/// The context of one user task.
 pub(super) struct Worker {
     pub(super) entry: Entry,
     pub(super) killed: Arc<Notify>,
@@ -63,7 +64,7 @@ impl<T: Send + 'static> Team<T> {
         Team { tasks: JoinSet::new(), killers: Vec::new(), stop: watch::Sender::new(false) }
     }
 
-    /// Sends one more off.
+    /// Spawns a user task.
     pub(super) fn send<F>(&mut self, round: &Round<'_>, life: impl FnOnce(Worker) -> F)
     where
         F: Future<Output = T> + Send + 'static,
@@ -74,7 +75,7 @@ impl<T: Send + 'static> Team<T> {
         self.tasks.spawn(life(worker));
     }
 
-    /// Tells everybody to end, which they must be able to, and returns what they come back with.
+    /// Stops all users and returns their results. A user that does not finish in time is a violation.
     pub(super) async fn stop(&mut self, violations: &Violations) -> Vec<T> {
         self.stop.send_replace(true);
         let mut results = Vec::new();
@@ -96,18 +97,19 @@ impl<T: Send + 'static> Team<T> {
 }
 
 impl Worker {
-    /// Waits before a step. Whether the storm, or its task, is over meanwhile.
+    /// Pauses before a step, and returns whether the user was told to stop.
     pub(super) async fn is_over(&mut self, pause_ms: u64) -> bool {
         let pause = Duration::from_millis(pause_ms);
         tokio::time::timeout(pause, self.stopped.wait_for(|stop| *stop)).await.is_ok()
     }
 
-    /// Waits likewise. Whether there is a next step: not after a broken promise either.
+    /// Pauses before a step, and returns whether to take it: not after a stop request or a violation.
     pub(super) async fn goes_on(&mut self, pause_ms: u64) -> bool {
         !self.is_over(pause_ms).await && !self.violations.any()
     }
 
-    /// `None` if the client's process ended first; `process` is a new one then.
+    /// Performs an operation. If the client is killed first, replaces `process` with a new client and returns
+    /// `None`.
     pub(super) async fn attempt(&self, process: &mut Cluster, operation: &Operation) -> Option<Outcome> {
         tokio::select! {
             biased;

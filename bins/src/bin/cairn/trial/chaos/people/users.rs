@@ -1,4 +1,5 @@
-//! The users of a storm: the simulator's steps, done by clients on real sockets, judged by the simulator's model.
+//! The file and namespace workload: the simulator's steps, performed by real clients and checked against the
+//! simulator's model.
 
 use cairn_core::error::ClientError;
 use cairn_core::rng::Rng;
@@ -10,10 +11,10 @@ use workload::violation::Violations;
 use super::team::{Round, Team, Worker};
 use crate::trial::chaos::cluster::client;
 
-/// Users at once.
+/// Number of concurrent users.
 pub(in crate::trial::chaos) const USERS: usize = 4;
 
-/// How operations ended.
+/// Counts of operation outcomes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::trial::chaos) struct Figures {
     pub(in crate::trial::chaos) done: u64,
@@ -52,20 +53,20 @@ impl Figures {
     }
 }
 
-/// What a user may have, and what is known of it.
+/// A user and the model of its possible files.
 pub(in crate::trial::chaos) struct User {
-    /// Unique in a run: names the user's directory.
+    /// Unique within a run, and part of the name of the user's directory.
     pub(in crate::trial::chaos) number: usize,
     pub(in crate::trial::chaos) model: Model,
 }
 
-/// How users behave in a run, drawn from its seed.
+/// Derives the workload parameters of a run from its seed.
 pub(in crate::trial::chaos) fn habits(seed: u64, servers: u16, restores: bool) -> Habits {
     let mut rng = Rng::stream(seed, "habits");
     let storages = (0..3)
         .map(|_| {
             let replication = (2 + rng.below(3) as u8).min(servers as u8);
-            // One holder alone could be the one that loses its disk.
+            // The quorum is at least two, because a single replica could be on the disk that is wiped.
             let quorum = if rng.chance(1, 4) { replication } else { replication / 2 + 1 };
             let chunk_bytes = 65_536 * (1 + rng.below(32));
             Storage { replication, quorum, chunk_bytes, relaxed: rng.chance(1, 3) }
@@ -81,11 +82,11 @@ pub(in crate::trial::chaos) fn habits(seed: u64, servers: u16, restores: bool) -
     }
 }
 
-/// Users at work.
+/// The running file and namespace workload.
 pub(in crate::trial::chaos) type Crowd = Team<(User, Figures)>;
 
 impl Crowd {
-    /// Sends the users of a round off.
+    /// Starts the users of a round.
     pub(in crate::trial::chaos) fn start(round: &Round<'_>) -> Crowd {
         let mut crowd = Team::new();
         let (first, end) = (round.number * USERS, (round.number + 1) * USERS);
@@ -96,7 +97,8 @@ impl Crowd {
         crowd
     }
 
-    /// Lets everybody end what they are doing. Their clients go with them, so that nothing is asked for any more.
+    /// Stops the users after their current operations, and drops their clients so that no more requests are
+    /// sent.
     pub(in crate::trial::chaos) async fn disperse(mut self, violations: &Violations) -> (Vec<User>, Figures) {
         let mut figures = Figures::default();
         let mut users = Vec::new();
@@ -131,7 +133,7 @@ async fn live(mut worker: Worker, number: usize, steps: Vec<Step>) -> (User, Fig
     (user, figures)
 }
 
-/// What a user knows of an operation during which the client died.
+/// Returns the outcome of an operation during which the client died.
 fn cut_short(operation: &Operation) -> Outcome {
     if operation.is_change() {
         Outcome::Unknown(ClientError::Closed)

@@ -1,5 +1,5 @@
-//! Users who append to the same few files while things go wrong, and others who follow these files (invariant 46). The simulator's steps and
-//! the simulator's ledger.
+//! The append workload: users append to a few shared files while followers read them and faults are injected
+//! (invariant 46). It uses the simulator's steps and ledger.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,23 +20,24 @@ use super::team::{Round, Team, Worker};
 use crate::trial::chaos::check::{self, Checked};
 use crate::trial::chaos::cluster::{Processes, client};
 
-/// How many append.
+/// Number of appending users.
 pub(in crate::trial::chaos) const WRITERS: usize = 3;
-/// Within this time after healing a follower has read all that was acknowledged: it asks anew after 30 s at a server that tells nothing.
+/// A follower must read all acknowledged records within this time after healing. It retries a silent server
+/// only after 30 s.
 const FOLLOWED_WITHIN: Duration = Duration::from_secs(40);
-/// How often a follower looks for a file that is not there yet, and how often it is asked how far it is.
+/// Interval at which a follower retries a missing file, and at which its progress is polled.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// What became of records.
+/// Statistics of the append workload.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::trial::chaos) struct Records {
-    /// Those whose writers were told where they are.
+    /// Records whose offsets were returned to the writer.
     pub(in crate::trial::chaos) acknowledged: u64,
-    /// Those that may be there once, or not at all.
+    /// Records with an unknown outcome, which may be present at most once.
     pub(in crate::trial::chaos) doubtful: u64,
     /// Bytes that followers read.
     pub(in crate::trial::chaos) followed_bytes: u64,
-    /// Those that were found in the files afterwards, over all checks.
+    /// Records found in the files afterwards, summed over all checks.
     pub(in crate::trial::chaos) found: u64,
 }
 
@@ -57,7 +58,7 @@ impl Records {
     }
 }
 
-/// Writers and followers at work.
+/// The running append workload.
 pub(in crate::trial::chaos) struct Writers {
     team: Team<Records>,
     followers: JoinSet<()>,
@@ -65,7 +66,7 @@ pub(in crate::trial::chaos) struct Writers {
 }
 
 impl Writers {
-    /// Sends the writers of a round off, and a follower for each of their files.
+    /// Starts the writers of a round, and one follower per file.
     pub(in crate::trial::chaos) fn start(round: &Round<'_>) -> Writers {
         let (mut team, mut followers, ledger) = (Team::new(), JoinSet::new(), Ledger::default());
         let mut paths = BTreeSet::new();
@@ -73,7 +74,7 @@ impl Writers {
             let rng = &mut round.rng(&format!("writer{writer} of round {}", round.number));
             let mut steps = steps(rng, round.habits, writer);
             for path in steps.iter_mut().flat_map(|step| step.operation.paths_mut()) {
-                // Each round has files of its own, so that none grows for as long as the storm.
+                // Each round has its own files, so that no file grows for the whole run.
                 path.push_str(&format!("-{}", round.number));
                 paths.insert(path.clone());
             }
@@ -83,7 +84,8 @@ impl Writers {
             let (client, ledger) = (client(&round.entry), ledger.clone());
             followers.spawn(async move {
                 loop {
-                    // The file is not there yet, or could not be reached for too long: the follower begins anew.
+                    // If the file does not exist yet or was unreachable for too long, the follower starts
+                    // again.
                     let _ = follow(&client, &path, &ledger).await;
                     tokio::time::sleep(LOOK_EVERY).await;
                 }
@@ -92,12 +94,12 @@ impl Writers {
         Writers { team, followers, logs: Logs { ledger } }
     }
 
-    /// As of [`Team::killers`].
+    /// See [`Team::killers`].
     pub(in crate::trial::chaos) fn killers(&self) -> &[Arc<Notify>] {
         &self.team.killers
     }
 
-    /// Lets the writers end what they are doing, and the followers read all of it.
+    /// Stops the writers, and waits until the followers have read all acknowledged records.
     pub(in crate::trial::chaos) async fn stop(mut self, violations: &Violations) -> (Logs, Records) {
         let mut records = Records::default();
         for told in self.team.stop(violations).await {
@@ -127,7 +129,7 @@ async fn live(mut worker: Worker, ledger: Ledger, steps: Vec<Step>) -> Records {
         let operation = step.operation;
         let least = ledger.begin(&operation);
         let Some(outcome) = worker.attempt(&mut client, &operation).await else {
-            // The ledger knows what was begun: it may be there or not.
+            // The ledger already treats the begun operation as possibly applied.
             continue;
         };
         records.count(&outcome);
@@ -141,14 +143,14 @@ async fn live(mut worker: Worker, ledger: Ledger, steps: Vec<Step>) -> Records {
     records
 }
 
-/// The files of one round, and what is known of them.
+/// The files of one round and their ledger.
 pub(in crate::trial::chaos) struct Logs {
     ledger: Ledger,
 }
 
 impl Logs {
-    /// Judges whole files, and compares every replica with them. To be called when everything else is whole. Returns what was checked and
-    /// how many records there are.
+    /// Checks each file against the ledger and verifies every replica. Call this after the cluster has
+    /// converged. Also returns the number of records.
     pub(in crate::trial::chaos) async fn check(
         &self,
         cluster: &Processes,
@@ -164,7 +166,7 @@ impl Logs {
                     files.push((path, Bytes::from(bytes)));
                     judged
                 }
-                // Nobody may have got so far as to make it.
+                // The file may never have been created.
                 Err(_) if self.ledger.is_blank(&path) => Ok(0),
                 Err(error) => Err(format!("{path} can't be read: {error}")),
             };
